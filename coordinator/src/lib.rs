@@ -21,32 +21,29 @@ mod background;
 pub mod chunks;
 pub mod clock;
 mod clock_steps;
-pub mod discovery;
 pub mod engine;
 pub mod folder_snapshots;
-pub mod health_exchange;
+mod health;
 pub mod hold_after_restore;
 mod http_server;
-pub mod join;
 pub mod leadership;
-pub mod members;
+mod membership;
 pub mod node_files;
-mod own_disks;
 mod private_file;
 mod released_paths;
 pub mod remotes;
-pub mod replaced_coordinators;
 pub mod replication;
 mod request_span;
 pub mod service;
 pub mod sign_in;
 pub mod sled_store;
-mod status_command;
 mod stored_jobs;
 mod task_log;
 pub mod tunnels;
-pub mod version_upgrade;
-mod worker_disks;
+
+pub use self::health::health_exchange;
+use self::health::{own_disks, status_command, worker_disks};
+pub use self::membership::{discovery, join, members, replaced_coordinators, version_upgrade};
 
 #[doc(hidden)]
 pub use crate::released_paths::root::*;

@@ -8,40 +8,33 @@
 
 #![deny(clippy::print_stdout, clippy::print_stderr, reason = "use `lote_terminal::streams`")]
 
-pub mod api_error;
-pub mod applied_changes;
 pub mod async_runtime;
 pub mod batch_types;
 mod blobs;
 pub mod common_options;
-mod coordinator_failover;
-pub mod data_dir;
-pub mod env_file;
-pub mod error_report;
+mod connection;
 mod filtered_jobs;
 pub mod find_members;
-pub mod hidden_queue;
-pub mod hints;
+mod identity;
 pub mod interrupts;
 pub mod jobs;
-pub mod local_worker;
-pub mod outage_retry;
-pub mod personal_queue;
+mod local_cluster;
 mod piped;
-pub mod private_file;
 mod released_paths;
-pub mod retry_policy;
-pub mod run_as_submitter;
-pub mod secret_arguments;
-pub mod selected_account;
-pub mod sign_in;
+mod reporting;
 #[doc(hidden)]
 pub mod testing;
 pub mod text_encoding;
-pub mod tls;
-pub mod websocket;
-pub mod withhold_credentials;
 mod xml;
+
+use self::connection::coordinator_failover;
+pub use self::connection::{outage_retry, retry_policy, tls, websocket};
+pub use self::identity::{
+    env_file, private_file, run_as_submitter, secret_arguments, selected_account, sign_in,
+    withhold_credentials,
+};
+pub use self::local_cluster::{data_dir, hidden_queue, local_worker, personal_queue};
+pub use self::reporting::{api_error, applied_changes, error_report, hints};
 
 use api_error::{ApiError, ErrorBody};
 pub use blobs::files::{FileChanged, FileTransfers};

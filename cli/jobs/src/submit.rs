@@ -1,41 +1,28 @@
 //! `lote job submit`: a command, once or for each number of a range or line of a file, as the tasks
 //! of a job.
 
-mod column_names;
-mod command_source;
-mod common_inputs;
-pub mod default_pool;
-mod dry_run;
-pub mod env_file;
-mod file_warnings;
-pub mod getopt;
-mod list_file;
-pub mod lists;
+mod checks;
+mod expansion;
 pub mod notify;
-pub mod output;
+mod options;
+mod placement;
 mod prepare;
-mod remote_option;
-pub mod resources;
 mod resume;
 pub mod run;
 pub mod schedule;
-mod script_options;
-mod script_variables;
 pub mod send;
 pub mod shell;
-pub mod slurm;
-pub mod slurm_settings;
-pub mod start_conditions;
-pub mod stdin;
-mod store_option;
 mod stored_job;
-mod sweep_checks;
-pub mod table;
-pub mod table_rows;
-mod task_command;
-mod task_set;
-mod typed_options;
-pub mod workdir_and_env;
+
+use self::checks::{common_inputs, dry_run, file_warnings, sweep_checks};
+use self::expansion::{column_names, command_source, task_command, task_set};
+pub use self::expansion::{lists, stdin, table, table_rows};
+pub use self::options::{
+    env_file, getopt, output, resources, slurm, slurm_settings, start_conditions,
+};
+use self::options::{remote_option, script_options, store_option, typed_options};
+use self::placement::script_variables;
+pub use self::placement::{default_pool, workdir_and_env};
 
 use crate::follow::pruning::Pruning;
 use crate::sent_files::{FileOptions, collect, origin_record};

@@ -3,45 +3,33 @@
 
 #![deny(clippy::print_stdout, clippy::print_stderr, reason = "use `lote_terminal::streams`")]
 
-pub mod allow_join;
 pub mod azure;
-pub mod backup;
-mod child_command;
-pub mod coordinator;
 pub mod demo;
-mod detach;
-pub mod discover;
-mod discovery_switch;
-pub mod disk;
-pub mod down;
-mod guessed_address;
-pub mod https;
-pub mod init;
-mod leave_cluster;
-mod local_networks;
-pub mod locked_data_dir;
-pub mod member_settings;
-mod misspelt_settings;
-mod other_instances;
+mod embedded;
+mod maintenance;
+mod membership;
 mod piped;
-pub mod recover;
 mod released_paths;
-mod remembered_options;
 pub mod remote;
-pub mod saved_membership;
-pub mod service;
+mod servers;
 pub mod sim;
-pub mod stop_signals;
-pub mod temp_data_dir;
-pub mod temporary_worker;
-pub mod up;
-mod up_process;
-pub mod up_settings;
-pub mod up_with_command;
-pub mod worker;
-mod worker_address;
-mod workers_after_init;
-pub mod write_env_file;
+
+pub use self::embedded::{
+    allow_join, down, https, locked_data_dir, temp_data_dir, up, up_settings, up_with_command,
+    write_env_file,
+};
+use self::embedded::{
+    child_command, detach, other_instances, remembered_options, up_process, workers_after_init,
+};
+pub use self::maintenance::{backup, disk, recover};
+pub use self::membership::{discover, saved_membership};
+use self::membership::{
+    discovery_switch, guessed_address, leave_cluster, local_networks, worker_address,
+};
+use self::servers::misspelt_settings;
+pub use self::servers::{
+    coordinator, init, member_settings, service, stop_signals, temporary_worker, worker,
+};
 
 use std::pin::Pin;
 

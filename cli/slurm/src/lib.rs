@@ -5,19 +5,13 @@
 
 #![deny(clippy::print_stdout, clippy::print_stderr, reason = "use `lote_terminal::streams`")]
 
-mod accounting_table;
 mod array_elements;
-mod format_columns;
+mod commands;
+mod formats;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
-mod install_links;
-mod interactive;
 mod invocation;
-mod job_rows;
-mod job_states;
 mod job_wrapper;
-mod json;
-mod machine_as_node;
 mod own_jobs;
 mod partitions;
 #[cfg(test)]
@@ -25,19 +19,16 @@ mod reference_docs;
 #[cfg(test)]
 mod released_options;
 mod released_paths;
-mod reports;
-mod sacct;
-mod sbatch;
-mod scancel;
-mod scontrol;
-mod scontrol_update;
 mod selection;
-mod sinfo;
-mod squeue;
-mod srun;
-mod step_rows;
-mod times;
-mod user_names;
+
+use self::commands::{
+    install_links, interactive, reports, sacct, sbatch, scancel, scontrol, scontrol_update, sinfo,
+    squeue, srun,
+};
+use self::formats::{
+    accounting_table, format_columns, job_rows, job_states, json, machine_as_node, step_rows,
+    times, user_names,
+};
 
 #[cfg(feature = "fuzzing")]
 pub use lote_steps::mpi::pmi;

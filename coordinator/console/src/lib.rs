@@ -9,52 +9,33 @@
 //! updates, draws maps and follows logs. The templates escape all text that comes from users and
 //! tasks.
 
-mod admin_actions;
-mod alerts;
-mod applications;
 mod button_actions;
-mod cluster_page;
-mod delete_files;
+mod capacity;
+mod cluster;
+mod file_storage;
 mod format;
 mod forms;
-mod job;
-mod job_charts;
-mod job_failures;
-mod job_labels;
-mod job_overview;
-mod job_resources;
-mod job_tabs;
-mod job_tasks;
-mod jobs;
-mod last_lines;
+mod job_control;
+mod job_status;
 mod layout;
 mod live_updates;
 mod manual_pages;
-mod nodes;
-mod package_contents;
 mod page_url;
-mod pool_history;
-mod pools;
-mod results;
-mod retried_tasks;
-mod retry;
-mod schedules;
-mod search;
 mod sign_in;
-mod specs;
-mod storage;
-mod stuck_tasks;
-mod sweep_columns;
-mod task;
-mod task_attempts;
-mod task_charts;
-mod task_files;
-mod task_inputs;
-mod task_selection;
-mod timeline;
-mod upload;
-mod usage;
-mod wait_reasons;
+mod task_details;
+
+use self::capacity::{nodes, pool_history, pools, timeline, usage};
+use self::cluster::{admin_actions, alerts, cluster_page};
+use self::file_storage::{applications, delete_files, package_contents, results, storage, upload};
+use self::job_control::{job_resources, retry, schedules, task_selection};
+use self::job_status::{
+    job, job_charts, job_failures, job_labels, job_overview, job_tabs, jobs, search, specs,
+    wait_reasons,
+};
+use self::task_details::{
+    job_tasks, last_lines, retried_tasks, stuck_tasks, task, task_attempts, task_charts,
+    task_files, task_inputs,
+};
 
 use actix_web::error::InternalError;
 use actix_web::http::Method;

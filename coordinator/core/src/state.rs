@@ -15,44 +15,39 @@
 //! queries, [`invariants`] for the conditions that always hold.
 
 mod accounts;
-mod apply_context;
+mod applying;
 mod attempts;
 mod backups;
 pub mod blobs;
 mod clock_correction;
 mod cluster;
 pub mod cluster_version;
+mod collections;
 pub mod command;
-pub mod delta_encoding;
-mod dense_map;
-mod digest;
-mod dirty_set;
-mod idempotency;
 mod index;
-mod interval_set;
 pub mod invariants;
 mod jobs;
-pub mod keys;
-mod load;
-mod long_operations;
 pub mod members;
 pub mod people;
+mod persistence;
 pub mod planner_view;
 mod pools;
-mod precondition;
 pub mod query;
 pub mod queue;
 pub mod records;
 pub mod remotes;
 pub mod reply;
-mod spec_rows;
-mod stored_message;
 mod tasks;
 #[doc(hidden)]
 pub mod testing;
 mod url_history;
 mod versions;
-mod write_batch;
+
+use self::applying::{apply_context, idempotency, long_operations, precondition, stored_message};
+pub use self::collections::delta_encoding;
+use self::collections::{dense_map, dirty_set, interval_set};
+pub use self::persistence::keys;
+use self::persistence::{spec_rows, write_batch};
 
 pub use accounts::applications::{APPLICATIONS_MAX, PACKAGES_MAX};
 pub use accounts::{access_tokens, audit, certificates};

@@ -1,58 +1,34 @@
 //! Lote's own interface: the endpoints below `/lote`, and those for monitoring.
 
-pub mod account_keys;
-pub mod applications;
-pub mod arrays;
-pub mod audit;
-pub mod azure_sign_in;
-pub mod backup;
-pub mod change_resources;
-pub mod chunk_status;
-mod core_quota;
-pub mod download_links;
-pub mod events;
-pub mod failures;
-pub mod folder_probe;
-pub mod folder_snapshots;
-pub mod gpu_notes;
-pub mod health;
-pub mod host_show_and_reboot;
-pub mod inspect;
-pub mod job_cleanup;
-pub(crate) mod job_files;
-pub mod job_names;
-pub mod job_overview;
-pub mod job_search;
-pub mod jobs;
-pub mod logins;
-pub mod members;
-mod metrics;
-pub mod monitoring;
-mod node_failures;
-pub mod nodes;
-pub mod partitions;
-pub mod people_admin;
-pub mod pool_rules;
-pub mod provenance;
-pub mod queue;
-pub mod queue_position;
-pub mod remotes;
-pub mod resource_usage;
-pub mod results_container;
-pub mod retention;
-pub mod retry;
-pub mod signals;
-pub mod slurm_options;
-pub mod start_conditions;
-pub mod status;
-pub mod submission;
-pub mod task_history;
-pub mod task_resources;
-pub mod task_table;
-pub mod tunnels;
-pub mod upgrade;
-pub mod usage;
-pub mod vouched_tasks;
+mod access;
+mod capacity;
+mod cluster;
+mod file_storage;
+mod job_control;
+mod job_status;
+mod task_details;
+
+pub use self::access::{account_keys, audit, azure_sign_in, logins, people_admin};
+use self::capacity::{core_quota, node_failures};
+pub use self::capacity::{nodes, partitions, pool_rules, usage};
+use self::cluster::metrics;
+pub use self::cluster::{
+    backup, health, host_show_and_reboot, members, monitoring, remotes, status, upgrade,
+};
+pub(crate) use self::file_storage::job_files;
+pub use self::file_storage::{
+    applications, chunk_status, download_links, folder_probe, folder_snapshots, provenance,
+    results_container,
+};
+pub use self::job_control::{
+    arrays, change_resources, job_cleanup, retention, retry, slurm_options, start_conditions,
+    submission, task_resources, vouched_tasks,
+};
+pub use self::job_status::{
+    events, failures, gpu_notes, inspect, job_names, job_overview, job_search, jobs, queue,
+    queue_position,
+};
+pub use self::task_details::{resource_usage, signals, task_history, task_table, tunnels};
 
 pub use metrics::PrometheusMetrics;
 

@@ -1,51 +1,34 @@
 //! What coordinators and their clients agree on: the requests and answers of Lote's own routes,
 //! error codes and credentials.
 
-pub mod accounts;
-pub mod applications;
-pub mod azure_pool;
-pub mod backups;
-pub mod change_resources;
+mod access;
+mod capacity;
+mod cluster;
 pub mod command_codes;
-pub mod credentials;
 pub mod errors;
-pub mod events;
-pub mod hosts;
-pub mod inspect_job_and_task;
-pub mod inspect_pool_and_node;
-pub mod job_cleanup;
-pub mod job_files;
-pub mod job_filter;
-pub mod job_mentions;
-pub mod job_names;
-pub mod job_overview;
-pub mod job_views;
-pub mod jobs;
-pub mod members;
-pub mod partitions;
-pub mod people;
-pub mod pools;
+mod file_storage;
+mod job_control;
+mod job_status;
 mod released_paths;
-pub mod remotes;
-pub mod resource_usage;
-pub mod retry;
-pub mod running_tasks;
-pub mod schedule;
-pub mod size_limits;
-pub mod slurm_options;
 pub mod states;
-pub mod status;
-pub mod storage;
-pub mod storage_room;
 pub mod stored_jobs;
-pub mod submission;
-pub mod submitter_folder;
-pub mod task_history;
-pub mod task_table;
-pub mod upgrade;
-pub mod usage;
-pub mod websocket_fragments;
+mod task_details;
 pub mod wording;
+
+pub use self::access::{accounts, credentials, people};
+pub use self::capacity::{azure_pool, inspect_pool_and_node, partitions, pools, usage};
+pub use self::cluster::{backups, hosts, members, remotes, status, upgrade};
+pub use self::file_storage::{applications, job_files, storage, storage_room, submitter_folder};
+pub use self::job_control::{
+    change_resources, job_cleanup, retry, schedule, size_limits, slurm_options, submission,
+};
+pub use self::job_status::{
+    events, inspect_job_and_task, job_filter, job_mentions, job_names, job_overview, job_views,
+    jobs,
+};
+pub use self::task_details::{
+    resource_usage, running_tasks, task_history, task_table, websocket_fragments,
+};
 
 #[doc(hidden)]
 pub use crate::released_paths::root::*;

@@ -5,47 +5,32 @@
 //! their progress. Older releases store and send these types with bincode, so their fields must not
 //! change: copy a type to [`crate::versions`] before you change it.
 
-pub mod application;
-mod attempt_details;
 pub mod azure_names;
-pub mod container;
-mod dependency;
 pub mod duration;
 mod extra_properties;
-mod fault_policy;
-pub mod file;
-mod host_choice;
-mod host_health;
-mod host_survey;
-mod idle_gpus;
+mod files;
+mod hosts;
 pub mod ids;
-pub mod job;
-mod job_label;
-mod machine_boot;
-mod machine_load;
-pub mod member;
-pub mod node;
-pub mod node_system;
-mod output_redirection;
+mod jobs;
 mod owner;
-pub mod pool;
-mod pool_rules;
-mod port_range;
-mod ranks;
-mod remote;
+mod pools;
 mod resources;
-pub mod result_stamp;
-pub mod schedule;
-mod signals;
-pub mod size_catalogue;
-pub mod task;
-pub mod task_resources;
-mod temporary_worker;
-mod terminal;
+mod tasks;
 pub mod time;
-mod usage;
-mod usage_series;
-mod user;
+
+pub use self::files::{application, file, result_stamp};
+pub use self::hosts::member;
+use self::hosts::{
+    host_health, host_survey, idle_gpus, machine_boot, machine_load, remote, temporary_worker,
+};
+use self::jobs::{fault_policy, host_choice, job_label, port_range, ranks};
+pub use self::jobs::{job, schedule, task_resources};
+use self::pools::pool_rules;
+pub use self::pools::{node, node_system, pool, size_catalogue};
+use self::tasks::{
+    attempt_details, dependency, output_redirection, signals, terminal, usage, usage_series, user,
+};
+pub use self::tasks::{container, task};
 
 pub use application::{PackageReference, package_directory};
 pub use attempt_details::ReportedAttemptDetails;

@@ -27,43 +27,28 @@
 //! searched.
 
 mod attempt_table;
-mod cgroups;
-pub mod client;
-mod connection;
-pub mod core_pinning;
 mod deadlines;
-mod device_filter;
-pub mod exec_in_task;
 mod exits;
+mod isolation;
 pub mod journal;
-pub mod measure_usage;
-mod memory_watch;
-pub mod mounts;
+mod launch;
+mod monitoring;
 mod pid_records;
-mod priorities;
-mod private_tmp;
 pub mod process;
-pub mod process_stat;
-mod process_tree;
+mod protocol;
 mod released_paths;
 pub mod remove_tree;
-mod requests;
-pub mod sample_usage;
 mod shutdown;
-pub mod sockets;
-pub mod spawn;
-mod spawner_threads;
 mod startup;
 pub mod sys;
-pub mod system;
-pub mod systemd_scope;
-pub mod terminals;
-mod unmount;
-pub mod user_setup;
-pub mod users;
-pub mod versions;
-mod vfork_choice;
-pub mod wire;
+
+use self::isolation::{cgroups, device_filter, priorities, private_tmp};
+pub use self::isolation::{core_pinning, mounts, system, systemd_scope};
+pub use self::launch::{exec_in_task, spawn, terminals, user_setup, users};
+use self::launch::{spawner_threads, vfork_choice};
+pub use self::monitoring::{measure_usage, process_stat, sample_usage};
+use self::monitoring::{memory_watch, process_tree};
+pub use self::protocol::{client, sockets, versions, wire};
 
 pub use cgroups::CONTROLLERS;
 pub use process_tree::{belongs_to_task, has_children};

@@ -1,0 +1,163 @@
+//! `--dry-run`: prints the command of each task, as a shell would read it.
+
+use super::common_inputs::note_large_copies;
+use crate::submit::command_source::CommandSource;
+use crate::submit::prepare::{PreparedJob, SubmitDestination};
+use crate::submit::resume::ResumedJob;
+use crate::submit::send::warn_about_inputs;
+use crate::submit::stored_job::StoredSubmission;
+use crate::submit::{SubmitArguments, TasksToSubmit};
+use lote_api::stored_jobs::resume::RunReason;
+use lote_api::submission::{Submission, SubmissionTasks};
+use lote_client::common_options::{client, print_json_value, stdout_is_terminal};
+use lote_terminal::output::{OutputFormat, one_line};
+use lote_terminal::{note, outln};
+use lote_types::format::is_terminal_control;
+use lote_types::model::OutputTo;
+use lote_types::parse::parallel_placeholders::fill_plain;
+use lote_types::parse::shell;
+use lote_types::spec::process::SCRIPT_FILE;
+use lote_types::spec::stored_job::{InputPath, StoredFolder};
+use serde_json::json;
+use std::process::ExitCode;
+
+/// Needs a cluster only with `--resume` or `lote:` paths.
+pub async fn print(arguments: &SubmitArguments) -> anyhow::Result<ExitCode> {
+    let (mut task_set, reasons) = select_tasks(arguments).await?;
+    let resumed = match &arguments.id {
+        Some(job) if arguments.resume && !arguments.is_stored_job() => {
+            ResumedJob::find(&client(&arguments.common)?, job, &arguments.after, &mut task_set)
+                .await?
+        }
+        _ => None,
+    };
+
+    let TasksToSubmit { tasks, command, .. } = &task_set;
+    let output = arguments.output.templates();
+    let lines: Box<dyn Iterator<Item = String>> = match tasks {
+        SubmissionTasks::One => {
+            Box::new(std::iter::once(command_line(arguments, "1", command, &output)))
+        }
+        SubmissionTasks::Numbers { ranges, width } => {
+            Box::new(ranges.iter().flat_map(|range| range.numbers()).map(|number| {
+                let id = format!("{number:0width$}", width = *width);
+                let argv: Vec<String> = command.iter().map(|word| fill_plain(word, &id)).collect();
+                command_line(arguments, &id, &argv, &output)
+            }))
+        }
+        SubmissionTasks::List { first, entries } => {
+            let ids = resumed.iter().flat_map(ResumedJob::task_ids).copied().chain(*first..);
+            Box::new(ids.zip(entries).map(|(id, entry)| {
+                command_line(
+                    arguments,
+                    &id.to_string(),
+                    &entry.command,
+                    entry.output.as_deref().unwrap_or(&output),
+                )
+            }))
+        }
+    };
+
+    let mut reasons = reasons.into_iter();
+    let lines = lines.map(|line| match reasons.next() {
+        Some(reason) => format!("{line}  # {}", reason.text()),
+        None => line,
+    });
+    match arguments.common.output {
+        OutputFormat::Json => print_json_value(&json!({ "commands": Vec::from_iter(lines) }))?,
+        OutputFormat::Text => lines.for_each(|line| outln!("{line}")),
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Reads the tasks. Of a stored job that is resumed, returns only those that have to run, each with
+/// its reason.
+async fn select_tasks(
+    arguments: &SubmitArguments,
+) -> anyhow::Result<(TasksToSubmit, Vec<RunReason>)> {
+    if !arguments.is_stored_job() {
+        return Ok((TasksToSubmit::from_arguments(arguments)?, Vec::new()));
+    }
+
+    let client = client(&arguments.common)?;
+    let mut stored = StoredSubmission::begin(&client, arguments).await?;
+    let mut task_set = TasksToSubmit::read(arguments, stored.rows.take())?;
+
+    let destination = SubmitDestination::find(&client, arguments, None).await?;
+    let job = PreparedJob::build(&client, arguments, task_set.clone(), &destination).await?;
+    let selected = stored.select_tasks(&client, arguments, job.submission, job.local_files).await?;
+    note_large_copies(&client, &selected).await;
+    print_effects(&stored, &selected, job.results.as_ref());
+
+    let Some(plan) = stored.plan.resume else { return Ok((task_set, Vec::new())) };
+    task_set.tasks.retain(|index| plan.reasons[index].is_some());
+    Ok((task_set, plan.reasons.into_iter().flatten().collect()))
+}
+
+/// Prints what the commands of a stored job do not show.
+fn print_effects(stored: &StoredSubmission, selected: &Submission, results: Option<&StoredFolder>) {
+    let plan = &stored.plan;
+    warn_about_inputs(&plan.unmatched_inputs, true);
+    if let Some(folder) = results {
+        if let Some(warning) = stored.foreign_files_warning(folder) {
+            note!("warning: {warning}");
+        }
+        for name in &plan.prunable {
+            note!("would delete the obsolete result {}", one_line(&folder.path_of(name)));
+        }
+    }
+    if plan.abandoned_tasks > 0 {
+        note!(
+            "would delete the unsuccessful tasks that this submission no longer has: {} in total",
+            plan.abandoned_tasks
+        );
+    }
+
+    let inputs = first_inputs(selected).unwrap_or_default();
+    if !inputs.is_empty() {
+        let typed: Vec<String> = inputs.iter().map(|input| InputPath::as_typed(input)).collect();
+        note!("inputs of the first task: {}", one_line(&typed.join(", ")));
+    }
+}
+
+/// Returns `None` if there is no task.
+fn first_inputs(submission: &Submission) -> Option<Vec<String>> {
+    Some(match &submission.tasks {
+        SubmissionTasks::One => submission.inputs.clone(),
+        SubmissionTasks::Numbers { ranges, width } => {
+            let id = format!("{:0width$}", ranges.first()?.first);
+            submission.inputs.iter().map(|input| fill_plain(input, &id)).collect()
+        }
+        SubmissionTasks::List { entries, .. } => entries.first()?.files.as_ref()?.inputs.clone(),
+    })
+}
+
+fn command_line(
+    arguments: &SubmitArguments,
+    id: &str,
+    argv: &[String],
+    output: &OutputTo,
+) -> String {
+    // A script may pipe the lines into a shell that lacks `$'…'`.
+    let is_shown = stdout_is_terminal();
+    let quote = if is_shown { shell::quote_for_terminal } else { shell::quote_for_shell };
+
+    let mut line = match (arguments.command_source(), argv.last()) {
+        (CommandSource::Script, _) => quote(&[&[SCRIPT_FILE.to_owned()], argv].concat()),
+        (CommandSource::Words, _) | (_, None) => quote(argv),
+        (_, Some(script)) if is_shown && script.contains(is_terminal_control) => quote(argv),
+        (_, Some(script)) if output.paths().next().is_none() => script.clone(),
+        (_, Some(script)) => format!("( {script} )"),
+    };
+
+    let arrow = if output.append { ">>" } else { ">" };
+    let quoted_path = |path: &str| quote(&[fill_plain(path, id)]);
+    if let Some(path) = &output.stdout {
+        line += &format!(" {arrow} {}", quoted_path(path));
+    }
+    match &output.stderr {
+        Some(_) if output.stderr == output.stdout => line + " 2>&1",
+        Some(path) => format!("{line} 2{arrow} {}", quoted_path(path)),
+        None => line,
+    }
+}

@@ -1,0 +1,130 @@
+//! Decides where a job's command comes from, and what becomes of standard input.
+
+use crate::submit::{SubmitArguments, file_warnings, lists, notify, stdin};
+use anyhow::{bail, ensure};
+use lote_client::secret_arguments;
+use lote_terminal::note;
+use std::io::IsTerminal;
+use std::path::Path;
+
+/// What the tasks of a job run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::submit) enum CommandSource {
+    /// A program and its arguments.
+    Words,
+    /// The line of `--shell`.
+    ShellLine,
+    /// Each input after `:::` or `::::` is a line of shell.
+    InputLines,
+    /// A script from standard input or from Slurm's commands. Inputs after `:::` are its arguments.
+    Script,
+}
+
+/// Whether a shell has nothing to run in this text, because it has only blanks and comments.
+pub(in crate::submit) fn is_empty_command(text: &str) -> bool {
+    text.lines().map(str::trim_start).all(|line| line.is_empty() || line.starts_with('#'))
+}
+
+impl SubmitArguments {
+    pub(in crate::submit) fn command_source(&self) -> CommandSource {
+        match self.command.first() {
+            _ if self.shell.is_some() => CommandSource::ShellLine,
+            Some(word) if !lists::is_list_separator(word) => CommandSource::Words,
+            Some(_) if !self.stdin => CommandSource::InputLines,
+            _ => CommandSource::Script,
+        }
+    }
+
+    /// What the job runs, for messages; `None` for a script, or if its inputs are its commands.
+    pub(in crate::submit) fn program(&self) -> Option<&String> {
+        match self.command_source() {
+            CommandSource::Words => self.command.first(),
+            CommandSource::ShellLine => self.shell.as_ref(),
+            CommandSource::InputLines | CommandSource::Script => None,
+        }
+    }
+
+    /// The command that runs a line of shell.
+    pub(in crate::submit) fn shell_command(&self, line: &str) -> Vec<String> {
+        // Many images have no bash.
+        let shell = if self.image.is_some() { "/bin/sh" } else { "bash" };
+        [shell, "-c", line].map(str::to_owned).into()
+    }
+
+    /// Tells the user of input that `lote job submit` would leave unread.
+    pub(in crate::submit) fn check_unread_input(&self) -> anyhow::Result<()> {
+        if self.stdin || self.no_stdin || self.reads_list_from_stdin() {
+            return Ok(());
+        }
+
+        // The input may be a script, whose arguments must not run as commands.
+        ensure!(
+            self.command_source() != CommandSource::InputLines || !stdin::has_waiting_data(),
+            "there is no command before the list of values, but there is data on standard input. \
+             Add --stdin to run standard input as a script, with each value as its argument. Or \
+             add -n to ignore standard input and run each value as a shell command"
+        );
+
+        if let Some(program) = self.program()
+            && stdin::is_unsent(program, self.command.len())
+        {
+            note!(
+                "standard input is not sent to `{program}`; --stdin sends it. You can also add \
+                 `:::: -` after the command to run a task for each line, or omit the command to \
+                 run the input as a script"
+            );
+        }
+        Ok(())
+    }
+
+    /// Reads standard input if it is the script or the command's input. First re-executes the
+    /// program if the arguments contain a secret.
+    pub(in crate::submit) fn take_input(&mut self) -> anyhow::Result<()> {
+        if self.notify.as_deref().is_some_and(notify::is_url) {
+            secret_arguments::hide_argument("--notify", notify::VARIABLE, self.command.len())?;
+        }
+        self.add_shell()?;
+        for warning in file_warnings::check_options(self, Path::exists)? {
+            note!("warning: {warning}");
+        }
+
+        if self.command_source() == CommandSource::Script {
+            ensure!(
+                !(self.command.is_empty() && std::io::stdin().is_terminal()),
+                "there is nothing to run: give a command after the options, or pass a script on \
+                 standard input"
+            );
+            let script = stdin::read()?;
+            ensure!(
+                !script.trim_ascii().is_empty(),
+                "there is nothing to run: the script on standard input is empty"
+            );
+            self.input = Some(script);
+        } else if self.stdin {
+            self.input = Some(stdin::read()?).filter(|input| !input.is_empty());
+        }
+        Ok(())
+    }
+
+    /// Puts the shell and the line of `--shell` before the command's lists.
+    fn add_shell(&mut self) -> anyhow::Result<()> {
+        let Some(line) = &self.shell else { return Ok(()) };
+        if let Some(word) = self.command.first().filter(|word| !lists::is_list_separator(word)) {
+            bail!(
+                "--shell takes the whole line as one argument, but `{word}` follows it; put the \
+                 line in single quotes"
+            );
+        }
+
+        // After a blank line, a list's values are appended, and name the programs.
+        let has_values = self.is_sweep() && self.array.is_none();
+        ensure!(
+            !is_empty_command(line) || (has_values && line.trim().is_empty()),
+            "there is nothing to run: the --shell argument contains no command"
+        );
+
+        let shell_command = self.shell_command(line);
+        self.command.splice(..0, shell_command);
+        Ok(())
+    }
+}

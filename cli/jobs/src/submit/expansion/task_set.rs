@@ -1,0 +1,376 @@
+//! Turns a command and its range, lists or table into the tasks of a job.
+
+use super::command_source::{CommandSource, is_empty_command};
+use super::lists::{self, SweepList};
+use super::table::Header;
+use crate::snapshot::missing_program::{is_executable, is_in_search_path};
+use crate::submit::{SubmitArguments, column_names, stdin, sweep_checks, table_rows};
+use anyhow::{bail, ensure};
+use clap::Args;
+use lote_api::submission::SubmissionTasks;
+use lote_terminal::output::one_line;
+use lote_terminal::{Output, note};
+use lote_types::model::OutputTo;
+use lote_types::parse::file_templates::{FileTemplates, RowSource};
+use lote_types::parse::parallel_placeholders::{SweepEntry, fill_path, placeholders};
+use lote_types::parse::script::ShellLine;
+use lote_types::spec::stored_job::{split_path, without_prefix};
+use lote_types::spec::table_row::TableVersion;
+use std::path::Path;
+
+/// The tasks of a job, and the command that they share.
+#[derive(Clone)]
+pub(in crate::submit) struct TasksToSubmit {
+    pub tasks: SubmissionTasks,
+    /// The command without its `:::` lists.
+    pub command: Vec<String>,
+    /// The paths of `--input` and `--store`, which refer to columns by number.
+    pub files: FileTemplates,
+    pub widened_input: Option<WidenedInput>,
+}
+
+/// An input that an empty cell has turned into a whole folder.
+#[derive(Clone)]
+pub(in crate::submit) struct WidenedInput {
+    pub row: String,
+    pub folder: String,
+}
+
+/// A command with the values of its tasks. Its templates refer to columns by number.
+pub(in crate::submit) struct Sweep {
+    pub list: SweepList,
+    pub output: OutputTo,
+    pub files: FileTemplates,
+    /// The header of `--table`.
+    pub names: Vec<String>,
+    /// The file of `--table`, unless it is a pipe.
+    pub table: Option<TableVersion>,
+}
+
+impl TasksToSubmit {
+    /// Reads the lists, and prints warnings about them.
+    pub fn from_arguments(arguments: &SubmitArguments) -> anyhow::Result<TasksToSubmit> {
+        TasksToSubmit::read(arguments, None)
+    }
+
+    /// Like [`TasksToSubmit::from_arguments`]. `stored_rows` are the files of `--each lote:…`.
+    pub fn read(
+        arguments: &SubmitArguments,
+        stored_rows: Option<Vec<Vec<String>>>,
+    ) -> anyhow::Result<TasksToSubmit> {
+        check_lists(arguments)?;
+
+        if let Some(mut sweep) = Sweep::read(arguments, stored_rows)? {
+            print_warnings(&sweep_checks::check_list(arguments, &sweep)?);
+            print_pipefail_hint(arguments, Some(&sweep));
+            let mut entries = sweep.entries(arguments)?;
+            let widened = sweep.files.find_widened_input(&sweep.list.entries);
+            let widened_input =
+                widened.map(|(row, folder)| WidenedInput { row: row.join(","), folder });
+
+            sweep.move_rows_into(&mut entries, arguments)?;
+            return Ok(TasksToSubmit {
+                tasks: SubmissionTasks::List { first: 1, entries },
+                command: sweep.list.command,
+                files: sweep.files,
+                widened_input,
+            });
+        }
+
+        let is_input_piped = stdin::detect() != stdin::StdinOwnership::None;
+        print_warnings(&sweep_checks::check_without_list(arguments, is_input_piped));
+        print_pipefail_hint(arguments, None);
+
+        let tasks = match &arguments.array {
+            Some(numbers) => SubmissionTasks::Numbers {
+                ranges: numbers.ranges().to_vec(),
+                width: numbers.width(),
+            },
+            None => SubmissionTasks::One,
+        };
+        let files = file_templates(arguments);
+        Ok(TasksToSubmit { tasks, command: arguments.command.clone(), files, widened_input: None })
+    }
+}
+
+/// The input that `--each lote:…` implies comes first.
+fn file_templates(arguments: &SubmitArguments) -> FileTemplates {
+    let name = if lists::has_lists(&arguments.command) { "{1}" } else { "{}" };
+    let implied = arguments.file_selection().map(|selection| selection.input_for(name));
+    let typed = arguments.files.inputs.iter().map(|input| without_prefix(input).to_owned());
+    FileTemplates {
+        inputs: implied.into_iter().chain(typed).collect(),
+        patterns: arguments.store.patterns.clone(),
+    }
+}
+
+fn print_warnings(warnings: &[String]) {
+    for warning in warnings {
+        note!("warning: {}", one_line(warning));
+    }
+}
+
+/// The line does what a shell does, so the hint is left out of the logs of scripts.
+fn print_pipefail_hint(arguments: &SubmitArguments, sweep: Option<&Sweep>) {
+    if Output::Stderr.is_terminal()
+        && let Some(hint) = sweep_checks::pipefail_hint(arguments, sweep)
+    {
+        note!("hint: {hint}");
+    }
+}
+
+/// Reads the lists of a command line without a command, and drops the inputs that would run
+/// nothing.
+fn read_input_lines(arguments: &SubmitArguments) -> anyhow::Result<Option<SweepList>> {
+    let read = if arguments.null { lists::read_null_terminated } else { lists::read_lines };
+    let Some(mut list) = lists::from_command_with(&arguments.command, read)? else {
+        return Ok(None);
+    };
+
+    let input_count = list.entries.len();
+    list.entries.retain(|values| !is_empty_command(&values.join(" ")));
+    ensure!(
+        !list.entries.is_empty(),
+        "there is nothing to run: no command was given, and every input in the list is empty or a \
+         comment"
+    );
+
+    let skipped_count = input_count - list.entries.len();
+    if skipped_count > 0 {
+        let inputs = if skipped_count == 1 {
+            "input that is empty or a comment"
+        } else {
+            "inputs that are empty or comments"
+        };
+        note!("skipped {skipped_count} {inputs}");
+    }
+    Ok(Some(SweepList { command: arguments.shell_command("{}"), ..list }))
+}
+
+/// The line of shell for the inputs of a task without a command. If the first one is, as a whole,
+/// the path of an executable file, the line runs that file.
+fn input_as_line(values: &[String], folder: &Path) -> String {
+    let mut words = values.to_vec();
+    if let Some(program) = words.first_mut()
+        && is_executable(&folder.join(&program))
+    {
+        let search_path = std::env::var("PATH").unwrap_or_default();
+        if !program.contains('/') && !is_in_search_path(program, &search_path, folder) {
+            program.insert_str(0, "./");
+        }
+        // `--resume` compares commands, so a line that needs no quotes must not get any.
+        if !program.chars().all(|letter| letter.is_alphanumeric() || "/._-+,=%@:".contains(letter))
+        {
+            *program = format!("'{}'", program.replace('\'', r"'\''"));
+        }
+    }
+    words.join(" ")
+}
+
+/// Refuses `:::` lists that would not be read as the user means them.
+fn check_lists(arguments: &SubmitArguments) -> anyhow::Result<()> {
+    if !lists::has_lists(&arguments.command) {
+        return Ok(());
+    }
+
+    // With the options of earlier releases alone, such a `:::` is an ordinary argument.
+    if arguments.command_source() != CommandSource::Words
+        || arguments.table.is_some()
+        || arguments.null
+        || arguments.is_stored_job()
+    {
+        let has_local_list =
+            arguments.list_file().is_some() && arguments.stored_selection().is_none();
+        ensure!(
+            arguments.array.is_none() && !has_local_list,
+            "`:::` cannot be combined with --array, --each or --table, except with `--each \
+             lote:…`; several `:::` lists give all combinations"
+        );
+    }
+
+    if !std::env::args_os().any(|word| word == "--") {
+        let definition = SubmitArguments::augment_args(clap::Command::new("submit"));
+        let values = arguments.command.iter().skip_while(|word| !lists::is_list_separator(word));
+        let mut options = values.filter_map(|value| value.strip_prefix("--")?.split('=').next());
+        if let Some(option) = options
+            .find(|long| definition.get_arguments().any(|known| known.get_long() == Some(long)))
+        {
+            bail!(
+                "--{option} appears in a list of inputs; put options before the command, or write \
+                 `--` there if it is a value"
+            );
+        }
+    }
+    Ok(())
+}
+
+impl Sweep {
+    /// Returns `None` for a range or a single task.
+    fn read(
+        arguments: &SubmitArguments,
+        stored_rows: Option<Vec<Vec<String>>>,
+    ) -> anyhow::Result<Option<Sweep>> {
+        let command = &arguments.command;
+        let output = arguments.output.templates();
+        let mut files = file_templates(arguments);
+        let separator = arguments.colsep.as_deref();
+        let header = arguments.header.map(|lines| lines.map_or(Header::Present, Header::Lines));
+        let with_values =
+            |entries| SweepList { command: command.clone(), entries, is_plain: false };
+
+        if let Some(file) = &arguments.table {
+            let words = command.iter().chain(&files.inputs).chain(&files.patterns);
+            let templates: Vec<&str> = words.map(String::as_str).chain(output.paths()).collect();
+            let (sheet, table) = lists::read_table_file(file, separator, header, &templates)?;
+            let command = command
+                .iter()
+                .map(|word| column_names::replace_names_with_numbers(word, &sheet.names))
+                .collect();
+            let output =
+                output.map(|path| column_names::replace_names_with_numbers(&path, &sheet.names));
+            for path in files.inputs.iter_mut().chain(&mut files.patterns) {
+                *path = column_names::replace_names_with_numbers(path, &sheet.names);
+            }
+            return Ok(Some(Sweep {
+                list: SweepList { command, ..with_values(sheet.rows) },
+                output,
+                files,
+                names: sheet.names,
+                table,
+            }));
+        }
+
+        let header = header.unwrap_or(Header::Absent);
+        let list = match arguments.list_file() {
+            _ if stored_rows.is_some() => {
+                stored_rows.map(|rows| lists::combine(rows, command)).transpose()?
+            }
+            Some(file) if arguments.null => Some(with_values(
+                lists::read_null_terminated(file)?.into_iter().map(|value| vec![value]).collect(),
+            )),
+            // These have all placeholders, so the checks of --each do not apply to them.
+            Some(file) if arguments.shell.is_some() || arguments.is_stored_job() => {
+                Some(with_values(lists::read_each_file(file, separator, header, &[])?.entries))
+            }
+            Some(file) => Some(lists::read_each_file(file, separator, header, command)?),
+            None if arguments.array.is_some() => None,
+            None if arguments.command_source() == CommandSource::InputLines => {
+                read_input_lines(arguments)?
+            }
+            None if arguments.null => {
+                lists::from_command_with(command, lists::read_null_terminated)?
+            }
+            None => lists::from_command(command)?,
+        };
+        Ok(list.map(|list| Sweep { list, output, files, names: Vec::new(), table: None }))
+    }
+
+    fn entries(&self, arguments: &SubmitArguments) -> anyhow::Result<Vec<SweepEntry>> {
+        let mut entries = match (arguments.command_source(), self.list.command.split_last()) {
+            (CommandSource::ShellLine, Some((line, shell))) => {
+                self.shell_line_entries(shell, line)?
+            }
+            (CommandSource::InputLines, Some((_, shell))) => {
+                let folder = arguments.place.cwd.as_deref().unwrap_or(Path::new("."));
+                self.entries_in_shell(shell, |values, _| input_as_line(values, folder))
+            }
+            _ => self.list.entries().collect(),
+        };
+
+        if self.output.paths().flat_map(placeholders).any(|(placeholder, _)| placeholder != "{}") {
+            for ((number, values), entry) in (1..).zip(&self.list.entries).zip(&mut entries) {
+                entry.output = Some(Box::new(self.task_output(values, number)?));
+            }
+        }
+
+        if arguments.is_stored_job() || self.has_files_per_entry() {
+            let source = match arguments.file_selection() {
+                Some(selection) => RowSource::Container(selection.container),
+                None if arguments.table.is_some() => RowSource::Table,
+                None => RowSource::List,
+            };
+            self.files.fill(&mut entries, &self.list.entries, source);
+        }
+        Ok(entries)
+    }
+
+    /// Whether the files have placeholders that the cluster cannot fill. It knows only the `{}`
+    /// after an input's container.
+    fn has_files_per_entry(&self) -> bool {
+        let has_placeholder = |text: &str| placeholders(text).next().is_some();
+        let is_beyond_cluster = |input: &String| {
+            let (container, prefix) = split_path(input);
+            has_placeholder(container) || has_placeholder(&prefix.replace("{}", ""))
+        };
+        self.files.inputs.iter().any(is_beyond_cluster)
+            || self.files.patterns.iter().any(|pattern| has_placeholder(pattern))
+    }
+
+    /// Moves each row of a table into the entry that was made from it.
+    fn move_rows_into(
+        &mut self,
+        entries: &mut [SweepEntry],
+        arguments: &SubmitArguments,
+    ) -> anyhow::Result<()> {
+        let Some(table) = self.table.take() else { return Ok(()) };
+        let width = self.list.entries[0].len();
+
+        // Fill in a marked row to see which columns the templates use.
+        let rows = std::mem::replace(&mut self.list.entries, vec![table_rows::marked_row(width)]);
+        let marked = self.entries(arguments)?;
+        let mut used_columns = table_rows::marked_columns(&marked[0]);
+        // The cluster fills the whole row into `--input`.
+        if arguments.files.inputs.iter().any(|input| input.contains("{}")) {
+            used_columns.extend(0..width);
+        }
+
+        table_rows::attach(entries, rows, table, used_columns);
+        Ok(())
+    }
+
+    fn shell_line_entries(&self, shell: &[String], given: &str) -> anyhow::Result<Vec<SweepEntry>> {
+        let uses_values = ShellLine::parse(given).has_placeholder() || given.contains("LOTE_ENTRY");
+        let text =
+            if uses_values { given.to_owned() } else { format!("{} {{}}", given.trim_end()) };
+        let line = ShellLine::parse(&text);
+        ensure!(
+            !line.has_placeholder_in_document(),
+            "--shell cannot quote a value in or after a here-document; begin the line with \
+             `value={{}};`, and write $value there"
+        );
+
+        Ok(self.entries_in_shell(shell, |values, number| line.fill(values, number)))
+    }
+
+    /// `line` returns the line of shell for the values and the number of a task.
+    fn entries_in_shell(
+        &self,
+        shell: &[String],
+        line: impl Fn(&[String], usize) -> String,
+    ) -> Vec<SweepEntry> {
+        let entry = |(number, values): (usize, &Vec<String>)| SweepEntry {
+            command: [shell, &[line(values, number)]].concat(),
+            name: values.join(" "),
+            output: None,
+            table_row: None,
+            files: None,
+        };
+        (1..).zip(&self.list.entries).map(entry).collect()
+    }
+
+    fn task_output(&self, values: &[String], number: usize) -> anyhow::Result<OutputTo> {
+        let output = self.output.clone().map(|path| fill_path(&path, values, number));
+
+        // The cluster fills these later, and cannot tell that they were part of a value.
+        for (template, path) in self.output.paths().zip(output.paths()) {
+            for pattern in ["{}", "%N"] {
+                ensure!(
+                    path.matches(pattern).count() <= template.matches(pattern).count(),
+                    "a task cannot write to `{path}` with --stdout or --stderr, because of the \
+                     `{pattern}` in its value; redirect the output with --shell instead"
+                );
+            }
+        }
+        Ok(output)
+    }
+}

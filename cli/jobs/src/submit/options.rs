@@ -1,0 +1,13 @@
+//! The first step of a submission: reads its options, from the command line and from scripts.
+
+pub mod env_file;
+pub mod getopt;
+pub mod output;
+pub(super) mod remote_option;
+pub mod resources;
+pub(super) mod script_options;
+pub mod slurm;
+pub mod slurm_settings;
+pub mod start_conditions;
+pub(super) mod store_option;
+pub(super) mod typed_options;

@@ -1,0 +1,116 @@
+//! `--store`: results that outlive their node.
+
+use anyhow::Context;
+use lote_api::errors::Code;
+use lote_api::submission::{ResultUpload, StoreGrant, StoreRequest};
+use lote_client::Client;
+use lote_client::error_report::cluster_error;
+use lote_terminal::note;
+use lote_types::spec::stored_job::{STORAGE_PREFIX, StoredFolder};
+
+#[derive(Debug, Clone, Default, clap::Args)]
+pub struct StoreArguments {
+    /// When a task ends, store its matching files or folders in the cluster, e.g. `{.}.png`,
+    /// `out/*.csv` or `tables/`; can be repeated. In a job with `lote:` paths, results keep their
+    /// paths, and a task fails if it has none. Other jobs store them under `JOB/TASK/`
+    #[arg(long = "store", value_name = "PATTERN")]
+    pub(in crate::submit) patterns: Vec<String>,
+    /// Where --store puts the results; the container is created if necessary [default: JOB/ in the
+    /// container `results`, or for a signed-in user in lote-results-ID, where ID is the user id]
+    #[arg(long, value_name = "lote:CONTAINER[/FOLDER]")]
+    store_in: Option<String>,
+}
+
+/// The right to store a job's results, and their folder.
+pub(in crate::submit) struct ResultDestination {
+    pub upload: ResultUpload,
+    pub folder: StoredFolder,
+}
+
+impl StoreArguments {
+    pub fn is_empty(&self) -> bool {
+        self.patterns.is_empty()
+    }
+
+    /// Whether `--store-in` makes the job a stored job.
+    pub(in crate::submit) fn has_stored_folder(&self) -> bool {
+        !self.is_empty()
+            && self.store_in.as_ref().is_some_and(|path| path.starts_with(STORAGE_PREFIX))
+    }
+
+    /// Requests storage access for the results of the job `id`.
+    pub(in crate::submit) async fn request_store(
+        &self,
+        client: &Client,
+        job: StoringJob<'_>,
+    ) -> anyhow::Result<Option<ResultDestination>> {
+        if self.is_empty() {
+            return Ok(None);
+        }
+
+        let named = self.store_in.as_deref().map(StoredFolder::parse);
+        if let Some(folder) = &named
+            && !job.is_stored
+            && !folder.prefix.is_empty()
+        {
+            let message = format!(
+                "--store-in names a folder, which only a job with `{STORAGE_PREFIX}` paths can \
+                 have; write --store-in {folder}"
+            );
+            return Err(cluster_error(Code::InvalidPropertyValue, message));
+        }
+
+        let grant = match &named {
+            // A dry run creates no container.
+            Some(folder) if job.is_dry_run => {
+                StoreGrant { container: folder.container.clone(), query: String::new() }
+            }
+            _ => request_grant(client, named.as_ref()).await?,
+        };
+        if named.is_none() && client.person().is_some() {
+            note!("the results are stored in lote:{}", grant.container);
+        }
+
+        let upload = grant.store(&client.blob_endpoint, job.patterns);
+        let folder = named.filter(|_| job.is_stored).unwrap_or_else(|| StoredFolder {
+            container: grant.container,
+            prefix: format!("{}/", job.id),
+        });
+        Ok(Some(ResultDestination { upload, folder }))
+    }
+}
+
+/// What decides where a job stores its results.
+#[derive(Clone, Copy)]
+pub(in crate::submit) struct StoringJob<'a> {
+    pub id: &'a str,
+    /// The patterns of `--store`, which refer to columns by number.
+    pub patterns: &'a [String],
+    pub is_stored: bool,
+    pub is_dry_run: bool,
+}
+
+async fn request_grant(
+    client: &Client,
+    folder: Option<&StoredFolder>,
+) -> anyhow::Result<StoreGrant> {
+    let container = folder.map(|folder| folder.container.clone());
+    let request = serde_json::to_value(StoreRequest { container })?;
+    let response = client.post("/lote/storage/results", &request).await.context("--store")?;
+    Ok(serde_json::from_slice(&response)?)
+}
+
+/// The warning for a new ordinary job whose folder has the results of an earlier job with its id.
+pub(in crate::submit) async fn check_occupied(
+    client: &Client,
+    folder: &StoredFolder,
+) -> Option<String> {
+    match client.has_blobs(&folder.container, &folder.prefix).await {
+        Ok(false) => None,
+        Ok(true) => Some(format!(
+            "{folder} already has files, and this job's results will be mixed with them; for a \
+             clean folder, choose another --id, or delete the old files with `lote storage rm`"
+        )),
+        Err(error) => Some(format!("could not check whether {folder} has older files: {error:#}")),
+    }
+}

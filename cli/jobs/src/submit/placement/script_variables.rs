@@ -1,0 +1,128 @@
+//! Chooses which of Slurm's variables a script gets from `lote job submit` and `lote run`.
+//!
+//! The values come from the table that also serves `sbatch`. They are sent with the job, so those
+//! that describe the machine are missing.
+
+use crate::submit::SubmitArguments;
+use crate::submit::prepare::SubmitDestination;
+use crate::submit::script_options::{ScriptKind, SubmittedScript};
+use crate::submit::slurm::ArrayRequest;
+use lote_terminal::note;
+use lote_types::spec::slurm::variables::JobAllocation;
+use lote_types::spec::slurm::{SlurmJobOptions, variables};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A program without `#SBATCH` lines gets at most these, because it could otherwise assume that it
+/// runs under Slurm.
+const ARRAY_VARIABLES: [&str; 5] = [
+    "SLURM_ARRAY_JOB_ID",
+    "SLURM_ARRAY_TASK_COUNT",
+    "SLURM_ARRAY_TASK_ID",
+    "SLURM_ARRAY_TASK_MAX",
+    "SLURM_ARRAY_TASK_MIN",
+];
+/// Scripts expect these to be missing unless their option was given.
+const OPTIONAL_VARIABLES: [&str; 3] =
+    ["SLURM_ARRAY_TASK_ID", "SLURM_CPUS_PER_TASK", "SLURM_NTASKS"];
+
+/// Adds Slurm's variables to the environment of the job `id`, and tells the user about those that
+/// the script reads in vain.
+pub(in crate::submit) fn add(
+    environment: &mut BTreeMap<String, String>,
+    arguments: &SubmitArguments,
+    destination: &SubmitDestination,
+    id: &str,
+) -> anyhow::Result<()> {
+    let Some(script) = &arguments.script else { return Ok(()) };
+
+    let mentioned: BTreeSet<&str> = find_mentions(&script.text).map(|(name, _)| name).collect();
+    for (name, value) in slurm_variables(script, arguments, destination, id)? {
+        let is_wanted = match script.kind {
+            ScriptKind::Plain => mentioned.contains(name) && ARRAY_VARIABLES.contains(&name),
+            ScriptKind::DirectivesIgnored => mentioned.contains(name),
+            ScriptKind::DirectivesFollowed => {
+                mentioned.contains(name) || !misleads_launchers(name, arguments)
+            }
+        };
+
+        let is_set_by_user = environment
+            .get(name)
+            .is_some_and(|existing| !destination.place.is_inherited(name, existing));
+        if is_wanted && !is_set_by_user {
+            environment.insert(name.to_owned(), value);
+        }
+    }
+
+    let needed = find_mentions(&script.text)
+        .filter_map(|(name, has_default)| (!has_default).then_some(name));
+    let missing: BTreeSet<&str> = needed
+        .filter(|name| !environment.contains_key(*name) && !OPTIONAL_VARIABLES.contains(name))
+        .collect();
+    if script.kind != ScriptKind::Plain && !missing.is_empty() {
+        note!(
+            "the script reads variables that are not set here: {}; set them with --env, or use \
+             `lote slurm sbatch`, which sets more of Slurm's variables",
+            Vec::from_iter(missing).join(", ")
+        );
+    }
+    Ok(())
+}
+
+fn misleads_launchers(name: &str, arguments: &SubmitArguments) -> bool {
+    match name {
+        // Open MPI's `mpirun` recognises Slurm by this old name, and then fails without a list of
+        // nodes.
+        "SLURM_JOBID" => true,
+        // `srun` would leave the other cores of the machine idle.
+        "SLURM_CPUS_ON_NODE" | "SLURM_JOB_CPUS_PER_NODE" => arguments.wants.exclusive,
+        _ => false,
+    }
+}
+
+/// All variables that are known at submission. The worker expands the `$AZ_BATCH_…` in their
+/// values.
+fn slurm_variables(
+    script: &SubmittedScript,
+    arguments: &SubmitArguments,
+    destination: &SubmitDestination,
+    id: &str,
+) -> anyhow::Result<Vec<(&'static str, String)>> {
+    let slurm_options = SlurmJobOptions {
+        name: arguments.job_name().unwrap_or(id).to_owned(),
+        partition: destination.pool.clone(),
+        submit_dir: destination
+            .place
+            .folder()?
+            .unwrap_or_else(|| "$AZ_BATCH_TASK_WORKING_DIR".to_owned()),
+        array: arguments.array.clone().map(|numbers| {
+            ArrayRequest { numbers, max_parallel: arguments.max_parallel }.summary()
+        }),
+        ..script.order.clone()
+    };
+
+    let is_array = arguments.array.is_some() || arguments.list_file().is_some();
+    // Scripts name files after the job id, so each task of an array needs its own.
+    let job_id =
+        if is_array { "${AZ_BATCH_JOB_ID}_${AZ_BATCH_TASK_ID}" } else { "$AZ_BATCH_JOB_ID" };
+    let job = JobAllocation {
+        job_id: job_id.to_owned(),
+        array_ids: is_array
+            .then(|| ("$AZ_BATCH_JOB_ID".to_owned(), "$AZ_BATCH_TASK_ID".to_owned())),
+        cores_per_node: Vec::from_iter(arguments.wants.cores),
+        gpus_per_node: arguments.wants.gpu_count(),
+    };
+    Ok(variables::request_variables(&slurm_options, job))
+}
+
+/// The Slurm variables that a script names, each with whether a default follows it, as in
+/// `${SLURM_NTASKS:-1}`.
+fn find_mentions(script: &str) -> impl Iterator<Item = (&str, bool)> {
+    let starts_word =
+        |at: &usize| !script[..*at].ends_with(|c: char| c.is_ascii_alphanumeric() || c == '_');
+    script.match_indices("SLURM_").map(|(at, _)| at).filter(starts_word).map(|at| {
+        let rest = &script[at..];
+        let length = rest.find(|c: char| !c.is_ascii_uppercase() && c != '_').unwrap_or(rest.len());
+        let (name, following) = rest.split_at(length);
+        (name, following.starts_with([':', '-', '+']))
+    })
+}

@@ -1,0 +1,10 @@
+//! The commands that set up and run the coordinators and workers of a cluster of several machines.
+
+pub mod coordinator;
+pub mod init;
+pub mod member_settings;
+pub(super) mod misspelt_settings;
+pub mod service;
+pub mod stop_signals;
+pub mod temporary_worker;
+pub mod worker;

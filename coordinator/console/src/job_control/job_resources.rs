@@ -1,0 +1,81 @@
+//! The form that changes the time limit and the resources of a job's tasks.
+
+use crate::PageRequest;
+use crate::button_actions::{ActionOutcome, SubmittedForm};
+use crate::layout::{FormAction, form};
+use lote_api::change_resources::{NeedsChange, TaskNeeds};
+use lote_coordinator::api::batch::errors::Error;
+use lote_coordinator::api::native::change_resources;
+use lote_coordinator::auth::rights::Right;
+use lote_core::state::JobRecord;
+use lote_types::parse::MemorySize;
+use lote_types::parse::duration::Seconds;
+use maud::{Markup, html};
+use std::fmt::Display;
+use std::num::NonZeroU32;
+use std::str::FromStr;
+
+/// Renders the fields that can still change in `run`, the open run of the job `id`.
+pub fn render(request: &PageRequest, id: &str, run: &JobRecord) -> Markup {
+    let can_resize = !change_resources::has_started(run);
+    html! {
+        @if run.counts.active + run.counts.running > 0 {
+            details {
+                summary { "Time limit" @if can_resize { " and resources" } }
+                (form(request, &FormAction {
+                    kind: "needs",
+                    targets: &[("job", id)],
+                    confirmation: None,
+                }, &html! {
+                    label { "Time for each task " input name="time" size="6" placeholder="2h"; }
+                    @if can_resize {
+                        label { "Cores " input name="cores" size="3"; }
+                        label { "Memory " input name="memory" size="5" placeholder="4G"; }
+                        label { "GPUs " input name="gpus" size="3"; }
+                    }
+                    button { "Change" }
+                }))
+            }
+        }
+    }
+}
+
+pub async fn change_resources(
+    request: &PageRequest,
+    form: &SubmittedForm,
+) -> Result<ActionOutcome, Error> {
+    let job = form.get("job");
+    request.check(Right::Change, job)?;
+
+    let needs = TaskNeeds {
+        time_limit_s: parse_field(form, "time")?.map(|Seconds(seconds)| seconds),
+        cores: parse_field(form, "cores")?.map(NonZeroU32::get),
+        memory_mib: parse_field(form, "memory")?.map(MemorySize::mib),
+        gpus: parse_field(form, "gpus")?,
+    };
+    if needs.is_empty() {
+        return ActionOutcome::message("Nothing was changed, because all fields are empty.");
+    }
+
+    let change = NeedsChange { needs, ..NeedsChange::default() };
+    let mut lines = vec!["The job has been updated.".to_owned()];
+    lines.extend(
+        change_resources::change(&request.console.api, &request.visitor.caller, job, &change)
+            .await?
+            .warnings,
+    );
+    ActionOutcome::message(&lines.join("\n"))
+}
+
+fn parse_field<T: FromStr<Err: Display>>(
+    form: &SubmittedForm,
+    name: &str,
+) -> Result<Option<T>, Error> {
+    match form.get(name).trim() {
+        "" => Ok(None),
+        text => text
+            .parse::<T>()
+            .map(Some)
+            .map_err(|error| Error::property(name, text, error.to_string())),
+    }
+}

@@ -1,0 +1,401 @@
+//! The page of one job: task counts, failure reasons, and a filtered task table with the selected
+//! task's log beside it.
+
+use super::job_labels;
+use super::job_overview::{self, OnlyTask};
+use super::jobs::{blocked_reason, estimate_time_left, is_over, job_wording, render_status};
+use super::wait_reasons::PageForecast;
+use crate::format::{self, DisplayState, count, timestamp};
+use crate::forms::copy_job;
+use crate::job_tasks::TaskFilter;
+use crate::layout::{FormAction, HtmlPage, button, form, main_button};
+use crate::page_url::{PageUrl, encode, link};
+use crate::retry::{self, Retryable};
+use crate::{
+    PageRequest, job_charts, job_failures, job_resources, job_tabs, job_tasks, results,
+    retried_tasks,
+};
+use lote_api::resource_usage::SEES_NO_GPU_NOTE;
+use lote_coordinator::api::native::gpu_notes::has_task_without_gpu;
+use lote_coordinator::api::native::inspect::results_report;
+use lote_coordinator::api::native::job_names;
+use lote_coordinator::api::native::job_overview::display_name;
+use lote_coordinator::auth::rights::Right;
+use lote_core::state::{Cluster, JobRecord};
+use lote_types::model::{JobId, JobState};
+use maud::{Markup, html};
+
+/// The data from which the sections of the job page are rendered.
+struct JobPageContext<'a> {
+    request: &'a PageRequest,
+    address: &'a PageUrl,
+    cluster: &'a Cluster,
+    job: &'a JobRecord,
+    outlook: &'a PageForecast<'a>,
+    retryable: Retryable,
+    /// Whether the page shows the job's only task instead of a table.
+    is_single: bool,
+    can_be_copied: bool,
+}
+
+pub async fn page(request: &PageRequest, address: &PageUrl, id: &str) -> Option<HtmlPage> {
+    let id = JobId::new(id).ok()?;
+    let now = (request.console.api.clock)();
+    let engine = &request.console.api.engine;
+    let (name, key, has_dependencies) = engine.read(|cluster| {
+        let job = cluster.job_by_id(request.visitor.caller.account, &id)?;
+        Some((job.id.to_string(), job.key, job.spec.uses_task_dependencies))
+    })?;
+
+    job_charts::refresh_strips(&request.console, &[key]).await;
+    let outlook = PageForecast::new(request, now);
+    let retryable = Retryable::for_job(request, &name);
+    let can_be_copied = request.may_add() && matches!(copy_job(request, &id), Ok(Ok(_)));
+    let only_task = OnlyTask::for_job(request, key);
+    let overview_html =
+        job_overview::render(&job_overview::read(request, key), only_task.is_some());
+    // An address that picks a task is a link into the table.
+    let single = only_task.filter(|task| task.is_complete_job && address.get("task").is_empty());
+
+    // Each section takes the read lock separately, so that other requests do not wait for the whole
+    // page.
+    let section = |render: fn(&JobPageContext) -> Markup| {
+        engine.read(|cluster| {
+            let job =
+                &cluster.with_retries(cluster.job_by_id(request.visitor.caller.account, &id)?);
+            Some(render(&JobPageContext {
+                request,
+                address,
+                cluster,
+                job,
+                outlook: &outlook,
+                retryable,
+                can_be_copied,
+                is_single: single.is_some(),
+            }))
+        })
+    };
+    let progress = html! {
+        @if address.get("view").is_empty() { (overview_html) }
+        (section(|view| view.progress())?)
+        @if has_task_without_gpu(engine, key) { p.warning { (format::sentence(SEES_NO_GPU_NOTE)) } }
+        (outlook.render_next_start(key).await)
+        (section(|view| view.change_forms())?)
+    };
+
+    let mut sections = vec![("head", section(|view| view.head())?), ("progress", progress)];
+    if let Err(error) = request.check(Right::Read, id.as_str()) {
+        let reason = job_labels::reword(request, &error.detail);
+        sections.push(("closed", html! { p.note { (reason) } }));
+        return Some(HtmlPage::new(job_labels::title(request, id.as_str()), sections));
+    }
+
+    match address.get("view") {
+        "" if let Some(task) = &single => sections.extend(task.sections(request).await),
+        "" => {
+            sections.push(("map", section(|view| view.grid())?));
+            sections.push(("failures", job_failures::render(request, address, key, retryable)));
+            let (list, picked) = job_tasks::render(request, address, key, retryable, now).await;
+            sections.extend([("tasks", list), ("picked", picked)]);
+        }
+        "results" => {
+            sections.push(("results", results::gallery::render(request, address, key).await))
+        }
+        "times" => sections.push((
+            "times",
+            html! {
+                h2 { "When tasks ran, by machine" }
+                (job_charts::render_times(request, key, now).await)
+            },
+        )),
+        "graph" => sections.push((
+            "graph",
+            html! {
+                h2 { "Dependencies" }
+                @if has_dependencies {
+                    (job_charts::render_graph(&request.console, key).await)
+                } @else {
+                    p { "No task of this job depends on another." }
+                }
+            },
+        )),
+        "events" => sections.push(("events", job_tabs::events(request, &id))),
+        "settings" => sections.push(("settings", job_tabs::settings(request, &id).await)),
+        _ => return None,
+    }
+
+    Some(HtmlPage::new(job_labels::title(request, &name), sections))
+}
+
+impl JobPageContext<'_> {
+    fn id(&self) -> &str {
+        self.job.id.as_str()
+    }
+
+    /// Whether a pause would keep any task from starting. It leaves running tasks alone. A job of
+    /// Azure's interface may get more tasks at any time.
+    fn has_tasks_to_start(&self) -> bool {
+        let run = self.cluster.current_run(self.job);
+        let may_get_more = !run.spec.faults.is_native() || run.spec.is_partial;
+        may_get_more || self.job.counts.active > 0 || self.cluster.array_left(run.key) > 0
+    }
+
+    fn head(&self) -> Markup {
+        let request = self.request;
+        let job = self.job;
+        let id = self.id();
+        let failed = job.counts.failed;
+        let wording = job_wording(self.cluster, job);
+        let job_targets = [("job", id)];
+        let run_targets = [(
+            "job",
+            self.cluster.job(job.key).map_or(id, |job| self.cluster.current_run(job).id.as_str()),
+        )];
+
+        // The pause and cancel buttons act on the job's unfinished run.
+        let action = |kind, confirmation| FormAction {
+            kind,
+            targets: if ["pause", "resume", "end"].contains(&kind) {
+                &run_targets
+            } else {
+                &job_targets
+            },
+            confirmation,
+        };
+
+        let first_run =
+            self.cluster.job(job.key).and_then(|job| self.cluster.job(job.spec.retry_of?));
+        let name = display_name(self.cluster, &request.visitor.caller, job);
+        let is_deleting = job.state == JobState::Deleting;
+        let delete_question = if first_run.is_some() {
+            "Delete only this retry? The earlier runs of its tasks will count again."
+        } else if self.cluster.runs(job.key).nth(1).is_some() {
+            "Delete the job and its retries, with their tasks and files?"
+        } else {
+            "Delete the job, with its tasks and their files?"
+        };
+
+        let tab = |view: &str, text: &str| {
+            let is_current = self.address.get("view") == view;
+            let url = format!(
+                "{}{}{view}",
+                link(&["jobs", id]),
+                if view.is_empty() { "" } else { "?view=" }
+            );
+            html! { a href=(url) aria-current=[is_current.then_some("page")] { (text) } }
+        };
+
+        html! {
+            div.head {
+                h1 { @if let Some(name) = name { (name) } @else { "@" (job.key.0) } }
+                p.note {
+                    @if name.is_some() { "@" (job.key.0) } @else { "id " (id) }
+                    " · "
+                    (render_status(self.cluster, job))
+                    @if let Some(owner) = self.cluster.owner(job.key) { " · owner " (owner) }
+                    " · pool " a href=(link(&["pools", job.spec.pool.as_str()])) { (job.spec.pool) }
+                    " · priority " (job.spec.priority) " · created " (timestamp(job.created))
+                    @if let Some(ended) = job.ended { " · ended " (timestamp(ended)) }
+                    @if let Some(first) = first_run {
+                        " · retry of "
+                        a href=(link(&["jobs", first.id.as_str()])) {
+                            (job_names::label(self.cluster, &request.visitor.caller, first))
+                        }
+                    }
+                    @for retry in self.cluster.runs(job.key).skip(1) {
+                        " · " a href=(link(&["jobs", retry.id.as_str()])) { (retry.id) }
+                    }
+                }
+                div.deeds {
+                    @if failed > 0 && self.retryable != Retryable::None {
+                        (main_button(
+                            request,
+                            &format!(
+                                "{} {} {}",
+                                format::RETRY,
+                                count(failed),
+                                wording.label(DisplayState::Failed),
+                            ),
+                            &action("retry", None),
+                        ))
+                    }
+                    @match job.state {
+                        JobState::Active if self.has_tasks_to_start() => {
+                            (button(request, "Pause", &action("pause", None)))
+                        }
+                        JobState::Disabled | JobState::Disabling => {
+                            (button(request, "Resume", &action("resume", None)))
+                        }
+                        _ => {}
+                    }
+                    @if !is_over(job) {
+                        (button(
+                            request,
+                            format::CANCEL,
+                            &action("end", Some("Cancel the job and its running tasks?")),
+                        ))
+                    }
+                    @if self.can_be_copied {
+                        a.button href=(format!("{}?like={}", link(&["new", "job"]), encode(id))) {
+                            "Run again with changes"
+                        }
+                    }
+                    @if !is_deleting {
+                        (button(request, "Delete …", &action("delete", Some(delete_question))))
+                    }
+                }
+            }
+            @if failed > 0 && self.retryable == Retryable::None && !is_deleting {
+                (retry::render_command_hint(request, &format!("@{}", job.key.0)))
+            }
+            nav.tabs aria-label="Views of the job" {
+                (tab("", if self.is_single { "Overview" } else { "Tasks" }))
+                (tab("results", "Results"))
+                @if !self.is_single { (tab("times", "Times")) (tab("graph", "Graph")) }
+                (tab("events", "Events")) (tab("settings", "Settings"))
+            }
+        }
+    }
+
+    /// Renders the task counts, which filter the table.
+    fn counts(&self) -> Markup {
+        let job = self.job;
+        let active_filter = job_tasks::parse_filter(self.address, &job.counts);
+        let wording = job_wording(self.cluster, job);
+        let shows_table = self.address.get("view").is_empty();
+        // An ended job has no more running or waiting tasks, so hide those filters when they are
+        // empty.
+        let is_visible = |kind: &DisplayState| {
+            !is_over(job)
+                || matches!(kind, DisplayState::Done | DisplayState::Failed)
+                || kind.count(&job.counts) > 0
+        };
+
+        html! {
+            @if !shows_table { (self.strip()) }
+            nav.chips aria-label="Which tasks" {
+                @for kind in DisplayState::ALL.into_iter().filter(is_visible) {
+                    @let is_current = shows_table && active_filter == TaskFilter::State(kind);
+                    a.(wording.kind(kind).name()) href=(self.filter_url(kind.name()))
+                        aria-current=[is_current.then_some("true")]
+                    {
+                        (count(kind.count(&job.counts))) " " (wording.label(kind))
+                    }
+                }
+                a href=(self.filter_url("all"))
+                    aria-current=[
+                        (shows_table && active_filter == TaskFilter::All).then_some("true")
+                    ]
+                {
+                    "all"
+                }
+                @if let Some(estimate) = estimate_time_left(self.cluster, job, self.outlook.now) {
+                    span.note { (estimate) }
+                }
+            }
+        }
+    }
+
+    fn progress(&self) -> Markup {
+        let job = self.job;
+        html! {
+            @if !self.is_single { (self.counts()) }
+            @if let Some(report) = results_report(self.cluster, &self.request.visitor.caller, job) {
+                @for sentence in report.sentences(self.id()) {
+                    p.warning { (format::sentence(&sentence)) }
+                }
+            }
+            @if let Some(reason) =
+                blocked_reason(self.cluster, &self.request.visitor.caller, self.outlook, job)
+            {
+                p.warning {
+                    @if !is_over(job) { "No task is running: " }
+                    (format::sentence(&reason))
+                }
+            }
+        }
+    }
+
+    /// Renders the forms that change an open job.
+    fn change_forms(&self) -> Markup {
+        let run = self.cluster.current_run(self.job);
+        // Only an operator can raise a priority above 0.
+        let priority_max = if self.request.visitor.caller.person.is_some() {
+            run.spec.priority.max(0)
+        } else {
+            1_000
+        };
+        html! {
+            @if self.request.visitor.may_act && !is_over(run) {
+                div.changes {
+                    details {
+                        summary { "Priority" }
+                        (form(
+                            self.request,
+                            &FormAction {
+                                kind: "priority",
+                                targets: &[("job", run.id.as_str())],
+                                confirmation: None,
+                            },
+                            &html! {
+                                label {
+                                    "Priority, −1000 to " (priority_max) " "
+                                    input type="number" name="priority"
+                                        min="-1000" max=(priority_max) value=(run.spec.priority);
+                                }
+                                button { "Set" }
+                            },
+                        ))
+                    }
+                    (job_resources::render(self.request, self.id(), run))
+                }
+            }
+        }
+    }
+
+    fn filter_url(&self, state: &str) -> String {
+        self.address.with(&[
+            ("state", state),
+            ("group", ""),
+            ("after", ""),
+            ("task", ""),
+            ("view", ""),
+        ])
+    }
+
+    fn strip(&self) -> Markup {
+        job_charts::render_strip(
+            &self.request.console,
+            self.job,
+            job_wording(self.cluster, self.job),
+        )
+    }
+
+    /// Renders the task grid, which the page's script draws; without JavaScript a one-line bar of
+    /// the tasks is shown instead.
+    fn grid(&self) -> Markup {
+        let counts = &self.job.counts;
+        let total = retried_tasks::task_count(self.cluster, self.job.key);
+        // The page's script reloads the task grid whenever these counts change.
+        let stamp = format!("{} {} {}", counts.succeeded, counts.failed, counts.running);
+        let highlighted = match job_tasks::parse_filter(self.address, counts) {
+            TaskFilter::Group(group) => job_charts::group_letter(group),
+            _ => None,
+        };
+
+        html! {
+            @if total > 1 {
+                h2 {
+                    "All " (count(total as u64)) " tasks "
+                    span.note { "Click a task to read its log. Shift-click to select a range." }
+                }
+                noscript { (self.strip()) }
+                canvas.map data-map=(format!("/lote/ui/map/{}", crate::page_url::encode(self.id())))
+                    data-stamp=(stamp) data-lit=[highlighted] height="120" role="img"
+                    aria-label="All tasks in the order in which they were added, coloured by \
+                                state; the list below has the same data" {}
+                p.tip hidden {}
+            }
+        }
+    }
+}

@@ -1,0 +1,496 @@
+//! The filtered, paginated table of a job's tasks, with the selected task's log beside it.
+
+use super::sweep_columns::{self, SortKey, TaskInput};
+use crate::format::{self, DisplayState, count, optional_timestamp, state};
+use crate::jobs::{is_over, job_wording, pagination_links};
+use crate::page_url::{PageUrl, link};
+use crate::retry::Retryable;
+use crate::{PageRequest, job_failures, last_lines, retried_tasks, task_files, task_inputs};
+use lote_coordinator::api::batch::lookup::{ListSlice, collect_slice};
+use lote_coordinator::clock::monotonic;
+use lote_coordinator::engine::ReadBudget;
+use lote_core::state::{Cluster, JobRecord, JobTaskCounts, TaskRecord};
+use lote_types::format::duration;
+use lote_types::model::{JobKey, TaskId, TaskKey, Timestamp};
+use maud::{Markup, html};
+use std::cmp::Ordering;
+use std::time::Duration;
+
+const PAGE_SIZE: usize = 100;
+/// Maximum number of tasks in a job whose table can be sorted, because sorting reads the spec of
+/// every task.
+const SORTABLE_TASKS_MAX: usize = 10_000;
+/// The name of the column with each task's last line of output.
+const LAST_LINE_COLUMN: &str = "line";
+/// Beside the log, a longer last line takes the room of the table's minor columns.
+const SHORT_LINE_MAX: usize = 20;
+/// Time limit for a filtered search; the page then shows the tasks found so far.
+const SEARCH_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// Which tasks a table shows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TaskFilter {
+    State(DisplayState),
+    /// The tasks of one failure group.
+    Group(u32),
+    All,
+}
+
+pub fn parse_filter(address: &PageUrl, counts: &JobTaskCounts) -> TaskFilter {
+    if let Ok(group) = address.get("group").parse() {
+        return TaskFilter::Group(group);
+    }
+
+    let state_name = address.get("state");
+    match DisplayState::ALL.into_iter().find(|kind| kind.name() == state_name) {
+        Some(kind) => TaskFilter::State(kind),
+        None if state_name == "all" => TaskFilter::All,
+        None if counts.failed > 0 => TaskFilter::State(DisplayState::Failed),
+        None if counts.running > 0 => TaskFilter::State(DisplayState::Running),
+        None => TaskFilter::All,
+    }
+}
+
+/// Parses two numbers joined by a dot, the usual format of a position in a paginated list.
+fn parse_pair<A: std::str::FromStr, B: std::str::FromStr>(text: &str) -> Option<(A, B)> {
+    let (first, second) = text.split_once('.')?;
+    Some((first.parse().ok()?, second.parse().ok()?))
+}
+
+/// Lists matching tasks after the list position `after`, using the most selective index for the
+/// filter.
+fn list_matching(
+    cluster: &Cluster,
+    job: JobKey,
+    filter: TaskFilter,
+    after: &str,
+    limit: usize,
+) -> ListSlice<TaskKey> {
+    let is_match = |task: &&TaskRecord| match filter {
+        TaskFilter::State(kind) => {
+            DisplayState::from_task(cluster.latest_of(job, task)).counted_as() == kind
+        }
+        TaskFilter::Group(_) | TaskFilter::All => true,
+    };
+    let key = |task: &&TaskRecord| Some(task.key);
+    let by_key = |task: &&TaskRecord| task.key.to_string();
+
+    // The indexes by task state cover a single run, so use them only if the job has no retries.
+    let has_retries = cluster.runs(job).nth(1).is_some();
+    let cursor = TaskKey(after.parse().unwrap_or(0));
+    match filter {
+        TaskFilter::Group(group) => collect_slice(
+            cluster.tasks_in_failure_group(job, group, cursor),
+            limit,
+            is_match,
+            by_key,
+            key,
+        ),
+        TaskFilter::State(DisplayState::Failed) if !has_retries => {
+            let by_end =
+                |task: &&TaskRecord| format!("{}.{}", task.ended.unwrap_or_default().0, task.key);
+            let before = parse_pair(after).map(|(at, task)| (Timestamp(at), TaskKey(task)));
+            collect_slice(cluster.latest_failures(job, before), limit, is_match, by_end, key)
+        }
+        TaskFilter::State(DisplayState::Running) if !has_retries => {
+            collect_slice(cluster.tasks_on_nodes(job, cursor), limit, is_match, by_key, key)
+        }
+        TaskFilter::State(DisplayState::Waiting)
+            if !has_retries && cluster.tasks_ready(job, Default::default()).next().is_some() =>
+        {
+            let by_slots = |task: &&TaskRecord| format!("{}.{}", task.slots, task.key);
+            let after =
+                parse_pair(after).map(|(slots, task)| (slots, TaskKey(task))).unwrap_or_default();
+            collect_slice(cluster.tasks_ready(job, after), limit, is_match, by_slots, key)
+        }
+        TaskFilter::State(_) | TaskFilter::All => {
+            let (from, before) =
+                parse_pair(after).map(|(task, before)| (TaskKey(task), before)).unwrap_or_default();
+            list_in_creation_order(cluster, job, (from, before), limit, is_match)
+        }
+    }
+}
+
+/// Lists tasks in creation order, starting at `from`. `before` is the number of the job's tasks
+/// that precede `from`.
+fn list_in_creation_order(
+    cluster: &Cluster,
+    job: JobKey,
+    (from, before): (TaskKey, usize),
+    limit: usize,
+    is_match: impl Fn(&&TaskRecord) -> bool,
+) -> ListSlice<TaskKey> {
+    let total = retried_tasks::task_count(cluster, job);
+    let mut seen = before;
+    let mut budget = ReadBudget::begin();
+    let mut items = Vec::new();
+
+    for task in cluster.tasks_from(from.max(cluster.first_task(job).unwrap_or_default())) {
+        if seen >= total {
+            break;
+        }
+        if items.len() == limit || budget.is_over() {
+            return ListSlice { items, next: Some(format!("{}.{seen}", task.key)) };
+        }
+        if retried_tasks::is_first_run(cluster, job, task) {
+            seen += 1;
+            items.extend(is_match(&task).then_some(task.key));
+        }
+    }
+
+    ListSlice { items, next: None }
+}
+
+/// Returns a page of tasks and the position at which the next page starts.
+async fn find_page(
+    request: &PageRequest,
+    job: JobKey,
+    filter: TaskFilter,
+    after: &str,
+) -> (Vec<TaskKey>, Option<String>) {
+    let mut tasks = Vec::new();
+    let mut after = after.to_owned();
+    let started = monotonic();
+
+    loop {
+        let engine = &request.console.api.engine;
+        let batch = engine
+            .read(|cluster| list_matching(cluster, job, filter, &after, PAGE_SIZE - tasks.len()));
+        tasks.extend(batch.items);
+        match batch.next {
+            Some(cursor)
+                if tasks.len() < PAGE_SIZE
+                    && monotonic().saturating_sub(started) < SEARCH_TIMEOUT =>
+            {
+                after = cursor
+            }
+            batch => return (tasks, batch),
+        }
+        tokio::task::yield_now().await;
+    }
+}
+
+/// Returns a page of tasks in the order of the address's `sort`, and the offset of the next page.
+/// Empty cells come last.
+async fn sorted_page(
+    request: &PageRequest,
+    address: &PageUrl,
+    job: JobKey,
+    filter: TaskFilter,
+    now: Timestamp,
+) -> (Vec<TaskKey>, Option<String>) {
+    let engine = &request.console.api.engine;
+    let sort = address.get("sort");
+    let column = sort.trim_start_matches('-');
+    let sort_key = |task: TaskKey| match column.parse() {
+        Ok(column) => {
+            task_inputs::for_task(request, task).map(|input| SortKey::from_cell(input.cell(column)))
+        }
+        Err(_) => engine.read(|cluster| {
+            let task = cluster.latest_of(job, cluster.task(task)?);
+            match column {
+                "took" => took_ms(task, now).map(|ms| SortKey::Number(ms as f64)),
+                "result" => Some(SortKey::from_cell(&outcome(task, false))),
+                _ => Some(SortKey::from_cell(task.id.as_str())),
+            }
+        }),
+    };
+
+    let mut keyed_tasks = Vec::new();
+    let mut after = Some(String::new());
+    while let Some(cursor) = after {
+        let batch = engine.read(|cluster| list_matching(cluster, job, filter, &cursor, PAGE_SIZE));
+        keyed_tasks.extend(batch.items.into_iter().map(|task| (sort_key(task), task)));
+        after = batch.next;
+        tokio::task::yield_now().await;
+    }
+
+    if column == LAST_LINE_COLUMN {
+        let tasks: Vec<TaskKey> = keyed_tasks.iter().map(|(_, task)| *task).collect();
+        let lines = last_lines::for_tasks(request, job, &tasks).await;
+        for ((key, _), line) in keyed_tasks.iter_mut().zip(lines) {
+            *key = line.as_deref().and_then(last_lines::sort_key);
+        }
+    }
+
+    keyed_tasks.sort_by(|(left, _), (right, _)| {
+        let order = left.partial_cmp(right).unwrap_or(Ordering::Equal);
+        left.is_none().cmp(&right.is_none()).then(if sort == column {
+            order
+        } else {
+            order.reverse()
+        })
+    });
+
+    let offset = address.get("after").parse().unwrap_or(0).min(keyed_tasks.len());
+    let page = keyed_tasks.iter().skip(offset).take(PAGE_SIZE).map(|(_, task)| *task).collect();
+    (page, (offset + PAGE_SIZE < keyed_tasks.len()).then(|| (offset + PAGE_SIZE).to_string()))
+}
+
+/// Renders a column's heading. If the table sorts, a click sorts by the column, and a second click
+/// reverses the order.
+fn heading(address: &PageUrl, is_sortable: bool, column: &str, text: &str) -> Markup {
+    let reversed = format!("-{column}");
+    let (order, next) = match address.get("sort") {
+        sort if sort == column => (Some("ascending"), reversed.as_str()),
+        sort => ((sort == reversed).then_some("descending"), column),
+    };
+    html! {
+        th.number[column == "took"] aria-sort=[order.filter(|_| is_sortable)] {
+            @if is_sortable {
+                a.view href=(address.with(&[("sort", next), ("after", "")])) { (text) }
+            } @else {
+                (text)
+            }
+        }
+    }
+}
+
+/// Returns a failed task's exit code or failure code, and the state of any other task.
+fn outcome(task: &TaskRecord, is_job_over: bool) -> String {
+    match (DisplayState::from_task(task), &task.failure) {
+        (DisplayState::Failed, Some(failure)) => {
+            format::failure(task.exit_code, &failure.code, &failure.message)
+        }
+        (kind, ..) => kind.label(is_job_over).to_owned(),
+    }
+}
+
+fn start_time(task: &TaskRecord) -> Option<Timestamp> {
+    task.started.filter(|_| DisplayState::from_task(task) != DisplayState::Waiting)
+}
+
+fn took_ms(task: &TaskRecord, now: Timestamp) -> Option<u64> {
+    Some(task.ended.unwrap_or(now).since_ms(start_time(task)?))
+}
+
+/// Renders the task table, and the log of the picked task.
+pub async fn render(
+    request: &PageRequest,
+    address: &PageUrl,
+    job: JobKey,
+    retryable: Retryable,
+    now: Timestamp,
+) -> (Markup, Markup) {
+    let engine = &request.console.api.engine;
+    let Some(job) =
+        engine.read(|cluster| Some(cluster.with_retries(cluster.job(job)?).into_owned()))
+    else {
+        return Default::default();
+    };
+
+    let filter = parse_filter(address, &job.counts);
+    let title = match filter {
+        TaskFilter::State(DisplayState::Failed)
+            if engine.read(|cluster| job_wording(cluster, &job).are_cancelled) =>
+        {
+            "Cancelled tasks".to_owned()
+        }
+        TaskFilter::State(DisplayState::Failed) => "Failed tasks".to_owned(),
+        TaskFilter::Group(group) => {
+            let cause = engine.read(|cluster| {
+                let cause = cluster.failure_groups(job.key).find(|(number, ..)| *number == group);
+                cause.map(|(_, cause, _)| job_failures::result_text(cause))
+            });
+            format!(
+                "Tasks that failed{}",
+                cause.map_or_else(String::new, |cause| format!(": {cause}"))
+            )
+        }
+        TaskFilter::State(kind) => format!("Tasks: {}", kind.label(is_over(&job))),
+        TaskFilter::All => "Tasks".to_owned(),
+    };
+
+    let task_count = engine.read(|cluster| retried_tasks::task_count(cluster, job.key));
+    let are_lines_sortable = task_count <= last_lines::SORTABLE_TASKS_MAX;
+    let is_sorted_by_line = address.get("sort").trim_start_matches('-') == LAST_LINE_COLUMN;
+    let is_sortable = task_count <= SORTABLE_TASKS_MAX;
+    let is_sort_requested = !address.get("sort").is_empty();
+    let (tasks, next) =
+        if is_sortable && is_sort_requested && (are_lines_sortable || !is_sorted_by_line) {
+            sorted_page(request, address, job.key, filter, now).await
+        } else {
+            find_page(request, job.key, filter, address.get("after")).await
+        };
+
+    let inputs: Vec<_> = tasks.iter().map(|task| task_inputs::for_task(request, *task)).collect();
+    let columns =
+        sweep_columns::columns(&inputs.iter().filter_map(Option::as_deref).collect::<Vec<_>>());
+
+    let lines = last_lines::for_tasks(request, job.key, &tasks).await;
+    let has_lines = lines.iter().any(Option::is_some);
+    let has_long_lines = lines.iter().flatten().any(|line| line.chars().count() > SHORT_LINE_MAX);
+
+    let picked = engine.read(|cluster| {
+        let requested =
+            TaskId::new(address.get("task")).ok().and_then(|id| cluster.latest_task(job.key, &id));
+        let mut listed =
+            tasks.iter().filter_map(|task| Some(cluster.latest_of(job.key, cluster.task(*task)?)));
+        // By default, show the first task that can have a log.
+        requested.or_else(|| listed.find(|task| task.started.is_some())).cloned()
+    });
+    let name = picked
+        .as_ref()
+        .map(|task| task_inputs::name(request, task.key, task.id.as_str()))
+        .unwrap_or_default();
+
+    let can_select = request.visitor.may_act && (retryable == Retryable::All || !is_over(&job));
+    let (rows, panel) = engine.read(|cluster| {
+        let table = TaskTable {
+            can_select,
+            address,
+            cluster,
+            job: &job,
+            now,
+            picked: picked.as_ref().map(|task| task.key),
+            columns: &columns,
+            has_lines,
+        };
+        let rows = tasks.iter().zip(&inputs).zip(&lines).filter_map(|((task, input), line)| {
+            let task = cluster.latest_of(job.key, cluster.task(*task)?);
+            Some(table.row(task, input.as_deref(), line.as_deref()))
+        });
+        (rows.collect::<Vec<_>>(), picked.as_ref().map(|task| table.panel(task, &name)))
+    });
+
+    let line_heading = heading(address, are_lines_sortable, LAST_LINE_COLUMN, "Last line");
+    let heading = |column: &str, text: &str| heading(address, is_sortable, column, text);
+    let list = html! {
+        h2 { (title) }
+        @if can_select { (selection_form(&job, retryable)) }
+        @if !is_sortable && (is_sort_requested || !columns.is_empty()) {
+            p.note {
+                "Only jobs of up to " (count(SORTABLE_TASKS_MAX as u64)) " tasks can be sorted."
+            }
+        }
+        @if !rows.is_empty() {
+            table.tasks.long-lines[has_long_lines] {
+                thead { tr {
+                    (heading("task", "Task"))
+                    @for (column, text) in &columns { (heading(&column.to_string(), text)) }
+                    (heading("result", "Result"))
+                    th.number.minor { "Retries" }
+                    (heading("took", "Duration"))
+                    th { "Machine" }
+                    th.minor { "Time" }
+                    @if has_lines { (line_heading) }
+                } }
+                tbody { @for row in &rows { (row) } }
+            }
+        } @else if next.is_some() {
+            p { "No matching tasks on this page; the next page may have some." }
+        } @else { p { "None." } }
+        (pagination_links(address, next))
+    };
+
+    let placeholder = || html! { p.note { "Select a task to read its log." } };
+    (list, panel.unwrap_or_else(placeholder))
+}
+
+/// Renders the form that retries or cancels the selected tasks.
+fn selection_form(job: &JobRecord, retryable: Retryable) -> Markup {
+    html! {
+        div.choosing {
+            form.deed #chosen method="post" action=(link(&["do"])) {
+                input type="hidden" name="job" value=(job.id);
+                label { input type="checkbox" data-all; " all of these" }
+                label {
+                    "Tasks "
+                    input name="tasks" size="12" placeholder="100-150, 200" autocomplete="off";
+                }
+                output {}
+                @if retryable == Retryable::All {
+                    button name="what" value="retry-chosen" { "Retry chosen" }
+                }
+                @if !is_over(job) {
+                    button name="what" value="end-chosen" data-ask="Cancel the chosen tasks?" {
+                        "Cancel chosen"
+                    }
+                }
+            }
+        }
+    }
+}
+
+struct TaskTable<'a> {
+    can_select: bool,
+    address: &'a PageUrl,
+    cluster: &'a Cluster,
+    job: &'a JobRecord,
+    now: Timestamp,
+    picked: Option<TaskKey>,
+    columns: &'a [(usize, String)],
+    has_lines: bool,
+}
+
+impl TaskTable<'_> {
+    fn result(&self, task: &TaskRecord) -> Markup {
+        state(DisplayState::from_task(task).name(), &outcome(task, is_over(self.job)))
+    }
+
+    fn took(&self, task: &TaskRecord) -> Option<String> {
+        took_ms(task, self.now).map(duration)
+    }
+
+    fn host(&self, task: &TaskRecord) -> Option<String> {
+        Some(format::machine(self.cluster, task.last_node?))
+    }
+
+    /// The id of the job, or of the retry, in which the task runs.
+    fn run_id(&self, task: &TaskRecord) -> &str {
+        self.cluster.job(task.job).unwrap_or(self.job).id.as_str()
+    }
+
+    fn task_url(&self, task: &TaskRecord) -> String {
+        link(&["jobs", self.run_id(task), task.id.as_str()])
+    }
+
+    fn row(&self, task: &TaskRecord, input: Option<&TaskInput>, line: Option<&str>) -> Markup {
+        let id = task.id.as_str();
+        html! {
+            tr aria-current=[(self.picked == Some(task.key)).then_some("true")] {
+                th scope="row" {
+                    @if self.can_select {
+                        input.choose type="checkbox" form="chosen" name="task" value=(id)
+                            aria-label=(format!("Choose {id}"));
+                        " "
+                    }
+                    a.pick href=(self.address.with(&[("task", id)])) title="Show its log" { (id) }
+                    " "
+                    a.open href=(self.task_url(task)) aria-label=(format!("Details of {id}")) {
+                        "›"
+                    }
+                }
+                @for (column, _) in self.columns {
+                    td.input { @if let Some(input) = input { span { (input.cell(*column)) } } }
+                }
+                td { (self.result(task)) }
+                td.number.minor { (task.retry_count) }
+                td.number { @if let Some(took) = self.took(task) { (took) } }
+                td { @if let Some(host) = self.host(task) { (host) } }
+                td.minor { (optional_timestamp(task.ended.or(start_time(task)))) }
+                @if self.has_lines {
+                    td.line.last-line { @if let Some(line) = line { (line) } }
+                }
+            }
+        }
+    }
+
+    /// Renders the selected task's log and its key facts.
+    fn panel(&self, task: &TaskRecord, name: &str) -> Markup {
+        html! {
+            p.note data-picked=(task.id) {
+                (self.result(task))
+                @if let Some(took) = self.took(task) { " · " (took) }
+                @if let Some(host) = self.host(task) { " · " (host) }
+                " · " a href=(self.task_url(task)) { "details" }
+            }
+            (task_files::render_log(
+                self.run_id(task),
+                task.id.as_str(),
+                name,
+                DisplayState::from_task(task) == DisplayState::Running,
+            ))
+        }
+    }
+}

@@ -1,0 +1,29 @@
+//! The tasks of a job together with its retries. A task keeps the position of its first run, and
+//! `--resume` can add tasks at the end.
+
+use crate::format::DisplayState;
+use lote_core::state::{Cluster, TaskRecord};
+use lote_types::model::{JobKey, TaskId};
+
+/// Counts each task once, however often it was retried.
+pub fn task_count(cluster: &Cluster, job: JobKey) -> usize {
+    match cluster.job(job).filter(|_| cluster.runs(job).nth(1).is_some()) {
+        Some(job) => {
+            let counts = cluster.latest_counts(job);
+            DisplayState::ALL.into_iter().map(|kind| kind.count(&counts) as usize).sum()
+        }
+        None => cluster.task_count(job),
+    }
+}
+
+/// Returns the task with this id from the earliest run of the job that contains it.
+pub fn first_run<'a>(cluster: &'a Cluster, job: JobKey, id: &TaskId) -> Option<&'a TaskRecord> {
+    cluster.runs(job).find_map(|run| cluster.task_by_id(run.key, id))
+}
+
+/// Whether `task` is the first run of one of the job's tasks.
+pub fn is_first_run(cluster: &Cluster, job: JobKey, task: &TaskRecord) -> bool {
+    task.job == job
+        || cluster.runs(job).any(|run| run.key == task.job)
+            && first_run(cluster, job, &task.id).is_some_and(|first| first.key == task.key)
+}

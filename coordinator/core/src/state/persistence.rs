@@ -1,0 +1,7 @@
+//! The state as rows of the store: their keys, and how they are written, loaded and compared.
+
+pub(super) mod digest;
+pub mod keys;
+pub(super) mod load;
+pub(super) mod spec_rows;
+pub(super) mod write_batch;

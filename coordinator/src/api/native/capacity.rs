@@ -1,0 +1,8 @@
+//! The routes for pools and their nodes, and for the usage and limits of their resources.
+
+pub(super) mod core_quota;
+pub(super) mod node_failures;
+pub mod nodes;
+pub mod partitions;
+pub mod pool_rules;
+pub mod usage;

@@ -1,0 +1,10 @@
+//! The routes for stored files, application packages and users' folders.
+
+pub mod applications;
+pub mod chunk_status;
+pub mod download_links;
+pub mod folder_probe;
+pub mod folder_snapshots;
+pub(crate) mod job_files;
+pub mod provenance;
+pub mod results_container;

@@ -1,0 +1,327 @@
+//! `/lote/storage` reports the state of the chunks on all coordinators. `/lote/storage/verify` and
+//! `/repair` start a check or a repair of the chunks on every coordinator, and `/copies` sets how
+//! many coordinators store the account's content. Signed like a Batch request.
+
+use crate::api::batch::{self, BatchCaller, GuardedRoutes, RouteAccess};
+use crate::api::native::members::{AdminContext, propose_account_change};
+use crate::chunks::capacity::StorageCapacity;
+use crate::chunks::copies_status::{self, CopiesStatus};
+use crate::chunks::maintenance::{ChunkMaintenance, rpc};
+use crate::chunks::peer_coordinators::{PeerCoordinatorsFn, holders_hash};
+use crate::engine::Engine;
+use crate::version_upgrade::VersionTracker;
+use actix_web::http::Method;
+use actix_web::{HttpResponse, web};
+use futures::future::join_all;
+use lote_api::storage::{ChunkStoreStatus, CoordinatorStorage, MaintenancePass, StorageStatus};
+use lote_core::state::Action;
+use lote_core::state::blobs::{BlobAction, BlobCatalog};
+use lote_shared::network::{Network, PeerId};
+use lote_types::model::{AccountId, Timestamp};
+use lote_types::protocol::storage::{
+    CoordinatorStorageStatus, MaintenanceKind, ScanProgress, StorageRequest, StorageResponse,
+    StorageSpace,
+};
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+#[doc(hidden)]
+pub use crate::released_paths::api_native_storage::*;
+
+/// Timeout for a coordinator's answer. A slower coordinator is shown as not answering.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for a coordinator's space. `lote status` waits for it.
+const SPACE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Gives the handlers access to the stores of all coordinators.
+#[derive(Clone)]
+pub struct CoordinatorStores {
+    pub engine: Engine,
+    pub network: Network,
+    pub others: PeerCoordinatorsFn,
+    pub upkeep: ChunkMaintenance,
+    pub versions: VersionTracker,
+    pub known: CopiesStatus,
+}
+
+impl std::fmt::Debug for CoordinatorStores {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("CoordinatorStores").finish_non_exhaustive()
+    }
+}
+
+/// Registers the routes; call this before registering any catch-all route.
+pub fn service(config: &mut web::ServiceConfig, stores: CoordinatorStores) {
+    config
+        .app_data(web::Data::new(stores))
+        .page(RouteAccess::Operator, Method::GET, "/lote/storage", status)
+        .page(RouteAccess::Operator, Method::POST, "/lote/storage/verify", verify)
+        .page(RouteAccess::Operator, Method::POST, "/lote/storage/repair", repair)
+        .page(RouteAccess::Operator, Method::POST, "/lote/storage/free", free)
+        .page(RouteAccess::KeyHolders, Method::POST, "/lote/storage/copies", set_copies);
+}
+
+#[derive(Debug, serde::Deserialize)]
+#[serde(deny_unknown_fields)]
+struct SetCopiesRequest {
+    copies: u8,
+}
+
+/// Sets how many coordinators store the content of the caller's account.
+async fn set_copies(
+    BatchCaller { account, .. }: BatchCaller,
+    stores: web::Data<CoordinatorStores>,
+    admin: web::Data<AdminContext>,
+    batch::SignedJson(request): batch::SignedJson<SetCopiesRequest>,
+) -> HttpResponse {
+    let copies = request.copies;
+    let action = Action::Blob(Box::new(BlobAction::Copies { copies }));
+    let response =
+        propose_account_change(&admin, account, action, || json!({ "copies": copies })).await;
+
+    if response.status().is_success() {
+        // Repair now, so that under-replicated content does not wait for the next scheduled repair.
+        start_on_all_coordinators(&stores, MaintenanceKind::Repair).await;
+    }
+    response
+}
+
+async fn status(
+    BatchCaller { account, .. }: BatchCaller,
+    stores: web::Data<CoordinatorStores>,
+) -> HttpResponse {
+    HttpResponse::Ok().json(storage_status(&stores, account).await)
+}
+
+async fn verify(
+    BatchCaller { account, .. }: BatchCaller,
+    stores: web::Data<CoordinatorStores>,
+) -> HttpResponse {
+    start_maintenance(account, &stores, MaintenanceKind::Verify).await
+}
+
+async fn repair(
+    BatchCaller { account, .. }: BatchCaller,
+    stores: web::Data<CoordinatorStores>,
+) -> HttpResponse {
+    start_maintenance(account, &stores, MaintenanceKind::Repair).await
+}
+
+async fn free(
+    BatchCaller { account, .. }: BatchCaller,
+    stores: web::Data<CoordinatorStores>,
+) -> HttpResponse {
+    start_maintenance(account, &stores, MaintenanceKind::Free).await
+}
+
+/// Starts the maintenance. Responds with the status from before the start, and with the
+/// coordinators that started it.
+async fn start_maintenance(
+    account: AccountId,
+    stores: &CoordinatorStores,
+    kind: MaintenanceKind,
+) -> HttpResponse {
+    let mut before = storage_status(stores, account).await;
+    let started = start_on_all_coordinators(stores, kind).await;
+    for coordinator in &mut before.coordinators {
+        coordinator.begun = Some(started.iter().any(|peer| coordinator.peer == peer.to_string()));
+    }
+
+    HttpResponse::Accepted().json(before)
+}
+
+/// Starts the maintenance on all coordinators, and returns the ones that started. An older build
+/// may not support this `kind`.
+pub async fn start_on_all_coordinators(
+    stores: &CoordinatorStores,
+    kind: MaintenanceKind,
+) -> Vec<PeerId> {
+    stores.upkeep.begin(kind);
+
+    let peers = (stores.others)().all();
+    let responses = join_all(
+        peers.iter().map(|peer| send_request(&stores.network, *peer, StorageRequest::Begin(kind))),
+    )
+    .await;
+    let started = peers.into_iter().zip(responses).filter(|(_, response)| response.is_some());
+    std::iter::once(stores.network.peer()).chain(started.map(|(peer, _)| peer)).collect()
+}
+
+async fn send_request(
+    network: &Network,
+    peer: PeerId,
+    request: StorageRequest,
+) -> Option<StorageResponse> {
+    let result =
+        tokio::time::timeout(RESPONSE_TIMEOUT, rpc::request_once(network, peer, &request)).await;
+    result
+        .ok()?
+        .inspect_err(
+            |error| tracing::debug!(%peer, %error, "a storage request to a coordinator failed"),
+        )
+        .ok()
+}
+
+/// The space of each coordinator that tells it. Asks only those that have just reported their
+/// health.
+async fn spaces(stores: &CoordinatorStores) -> BTreeMap<PeerId, StorageSpace> {
+    let answering = stores.versions.builds();
+    let mut peers = (stores.others)().all();
+    peers.retain(|peer| answering.contains_key(&peer.to_string()));
+
+    let ask = |peer| async move {
+        let asking = tokio::time::timeout(SPACE_TIMEOUT, rpc::request_space(&stores.network, peer));
+        Some((peer, asking.await.ok()??))
+    };
+    let answers = join_all(peers.into_iter().map(ask)).await;
+    let own = stores.upkeep.space().map(|space| (stores.network.peer(), space));
+    answers.into_iter().flatten().chain(own).collect()
+}
+
+/// `None` unless the space of every coordinator that stays is known.
+fn capacity(
+    stores: &CoordinatorStores,
+    spaces: &BTreeMap<PeerId, StorageSpace>,
+    account: AccountId,
+) -> Option<StorageCapacity> {
+    let mut coordinators = (stores.others)();
+    if !coordinators.own_leaves {
+        coordinators.staying.push(stores.network.peer());
+    }
+
+    let disks = coordinators.staying.iter().map(|peer| spaces.get(peer).copied());
+    let copies = stores.engine.read(|cluster| cluster.blobs().copies(account));
+    Some(StorageCapacity::new(disks.collect::<Option<_>>()?, copies))
+}
+
+/// The notes for `lote status` about storage that will soon be full.
+pub(in crate::api::native) async fn warnings(
+    stores: &CoordinatorStores,
+    account: AccountId,
+) -> Vec<String> {
+    let capacity = capacity(stores, &spaces(stores).await, account);
+    capacity.iter().flat_map(StorageCapacity::warnings).collect()
+}
+
+pub async fn storage_status(stores: &CoordinatorStores, account: AccountId) -> StorageStatus {
+    let own_peer = stores.network.peer();
+    let known = (stores.others)();
+    let staying = known.staying.len() + usize::from(!known.own_leaves);
+    let peers = known.all();
+
+    let responses = join_all(
+        peers.iter().map(|peer| send_request(&stores.network, *peer, StorageRequest::Status)),
+    )
+    .await;
+    let mut statuses = vec![(own_peer, Some(stores.upkeep.status()))];
+    statuses.extend(peers.iter().zip(responses).map(|(peer, response)| match response {
+        Some(StorageResponse::Status(status)) => (*peer, Some(*status)),
+        _ => (*peer, None),
+    }));
+
+    // Refresh first: findings from before a change of coordinators are stale.
+    stores.versions.refresh().await;
+    let reported = stores.versions.builds().into_values().map(|reported| reported.condition.copies);
+    let (files, bytes, copies, copy_status) = stores.engine.read(|cluster| {
+        let (files, bytes) = count_files(cluster.blobs());
+        let copy_status =
+            copies_status::combine(reported.chain([stores.known.get()]), holders_hash(cluster));
+        (files, bytes, cluster.blobs().copies(account), copy_status)
+    });
+    let copy_status = stores.upkeep.reachable_copies(copy_status, stores.versions.silent_holders());
+
+    let name = |peer: &PeerId| {
+        let peer = peer.to_string();
+        stores.engine.read(|cluster| cluster.member(&peer).map(|member| member.name.clone()))
+    };
+
+    let known: Vec<&CoordinatorStorageStatus> =
+        statuses.iter().filter_map(|(_, status)| status.as_ref()).collect();
+    // Every coordinator counts all references, so use the most recent count.
+    let newest = known.iter().max_by_key(|status| status.repair.finished_ms);
+    let ratio = newest.filter(|status| status.sampled_distinct > 0).map(|status| {
+        // Keep two decimal places.
+        (status.sampled * 100 / status.sampled_distinct) as f64 / 100.0
+    });
+    let sum = |field: fn(&CoordinatorStorageStatus) -> u64| {
+        known.iter().map(|status| field(status)).sum::<u64>()
+    };
+
+    let spaces = spaces(stores).await;
+    let capacity = capacity(stores, &spaces, account);
+    let losses = stores.upkeep.losses();
+    StorageStatus {
+        files: files as u64,
+        file_bytes: bytes,
+        copies: staying.min(usize::from(copies)),
+        copies_wanted: Some(copies),
+        chunks: sum(|status| status.chunks),
+        bytes: sum(|status| status.bytes),
+        unreferenced_chunks: sum(|status| status.unreferenced),
+        unreferenced_bytes: sum(|status| status.unreferenced_bytes),
+        // Whether all copies exist, as far as is known now; true only if all chunks were checked.
+        are_whole: Some(copy_status.are_whole),
+        under_replicated: copy_status.missing,
+        lost: copy_status.lost,
+        lost_files: losses.files.clone(),
+        lost_file_count: losses.file_count,
+        room_bytes: capacity.as_ref().map(StorageCapacity::room_bytes),
+        warnings: capacity.iter().flat_map(StorageCapacity::warnings).collect(),
+        damaged: sum(|status| status.damaged),
+        deduplication_ratio: ratio,
+        coordinators: statuses
+            .iter()
+            .map(|(peer, status)| CoordinatorStorage {
+                name: name(peer),
+                peer: peer.to_string(),
+                storage: status.as_ref().map(|status| chunk_store_status(status, spaces.get(peer))),
+                begun: None,
+            })
+            .collect(),
+    }
+}
+
+/// Counts the blobs and their bytes, before deduplication.
+fn count_files(blobs: &BlobCatalog) -> (usize, u64) {
+    (blobs.counts().1, blobs.bytes())
+}
+
+fn chunk_store_status(
+    status: &CoordinatorStorageStatus,
+    space: Option<&StorageSpace>,
+) -> ChunkStoreStatus {
+    ChunkStoreStatus {
+        chunks: status.chunks,
+        bytes: status.bytes,
+        unreferenced_chunks: status.unreferenced,
+        unreferenced_bytes: status.unreferenced_bytes,
+        collected_chunks: status.collected,
+        collected_bytes: status.collected_bytes,
+        references: status.references,
+        under_replicated: status.under_replicated,
+        lost: status.lost,
+        repaired: status.repaired,
+        damaged: status.damaged,
+        collection: pass(&status.collection),
+        repair: pass(&status.repair),
+        verification: pass(&status.verification),
+        spare_bytes: space.map(|space| space.spare_bytes),
+        last_refusal: time(space.and_then(|space| space.refused_ms)),
+    }
+}
+
+fn time(ms: Option<u64>) -> Option<String> {
+    ms.map(|ms| Timestamp(ms.min(Timestamp::MAX.0)).to_string())
+}
+
+fn pass(scan_progress: &ScanProgress) -> MaintenancePass {
+    MaintenancePass {
+        running: scan_progress.running,
+        started: time(scan_progress.started_ms),
+        finished: time(scan_progress.finished_ms),
+        done: scan_progress.done,
+        total: scan_progress.total,
+        trouble: scan_progress.trouble.clone(),
+    }
+}

@@ -1,0 +1,292 @@
+//! `/lote/jobs/{job}/files`: a job's applications and inputs, and an account of the folder in which
+//! it stores its results.
+
+use crate::api::batch::errors::{Code, Error};
+use crate::api::batch::{BatchApi, BatchCaller, GuardedRoutes, RouteAccess, lookup};
+use crate::api::native::refuse;
+use crate::api::native::submission::input_and_store::input_location;
+use crate::api::retries;
+use crate::auth::rights::Right;
+use crate::chunks::storage::FileStorage;
+use crate::stored_jobs::earlier_stages::{EarlierStages, unchecked_message};
+use crate::stored_jobs::report::StageReport;
+use crate::stored_jobs::stage::{StageReader, read_stages};
+use crate::stored_jobs::{StorageReader, collisions};
+use actix_web::http::Method;
+use actix_web::{HttpResponse, web};
+use lote_api::job_files::{JobFiles, StoredResults};
+use lote_api::stored_jobs::recipe::{RecipeTask, StageId};
+use lote_api::stored_jobs::state::{StageInputs, TaskInputs, judge};
+use lote_core::state::{Cluster, ClusterVersion, TaskPlace};
+use lote_types::model::file::FILES_PREFIX;
+use lote_types::model::result_stamp::Digest;
+use lote_types::model::{JobKey, JobState, PackageReference, TaskId, TaskKey, TaskResult};
+use lote_types::spec::stored_job::{InputPath, StoredFolder, StoredJob};
+use lote_types::spec::{JobSpec, TaskSpec};
+use serde::Deserialize;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// Number of tasks that are read while the state is locked.
+const BATCH_TASKS: usize = 1_000;
+
+/// Registers the route; call this before registering any catch-all route.
+pub fn service(config: &mut web::ServiceConfig) {
+    config.page(RouteAccess::May(Right::See), Method::GET, "/lote/jobs/{job}/files", get);
+}
+
+#[derive(Deserialize)]
+struct FilesQuery {
+    /// Whether the earlier stages are judged too.
+    #[serde(default)]
+    stages: bool,
+}
+
+async fn get(
+    caller: BatchCaller,
+    job: web::Path<String>,
+    query: web::Query<FilesQuery>,
+    api: web::Data<BatchApi>,
+    files: web::Data<FileStorage>,
+) -> HttpResponse {
+    let work = move |reader: &StageReader<'_>| describe(reader, &job, &query);
+    match read_stages(&api.engine, &files, &caller, work).await {
+        Ok(files) => HttpResponse::Ok().json(files),
+        Err(error) => refuse(&error),
+    }
+}
+
+/// A job as it was last submitted or resumed.
+struct LatestSubmission {
+    /// The job's first run.
+    job: JobKey,
+    spec: Arc<JobSpec>,
+    first_task: Option<TaskKey>,
+    pool_packages: Vec<PackageReference>,
+    tasks: u64,
+    are_all_successful: bool,
+    has_ended: bool,
+}
+
+impl LatestSubmission {
+    /// Returns `None` if the caller may not read the job.
+    fn find(
+        cluster: &Cluster,
+        caller: &BatchCaller,
+        id: &str,
+    ) -> Result<Option<LatestSubmission>, Error> {
+        let named =
+            cluster.job(lookup::job_key(cluster, caller.account, id)?).ok_or(Code::JobNotFound)?;
+        let job = cluster.job(named.first_run()).unwrap_or(named);
+        if !cluster.runs(job.key).all(|run| caller.may_read(cluster, run.id.as_str())) {
+            return Ok(None);
+        }
+
+        let parts = || retries::parts(cluster, job.key).rev();
+        let spec = Arc::clone(&parts().next().unwrap_or(job).spec);
+        let pool = cluster.pool_by_id(job.account, &spec.pool);
+        let counts = cluster.latest_counts(job);
+        let unsuccessful = counts.active + counts.running + counts.failed;
+
+        Ok(Some(LatestSubmission {
+            job: job.key,
+            first_task: parts().find_map(|part| cluster.first_task(part.key)),
+            pool_packages: pool.map(|pool| pool.spec.packages.clone()).unwrap_or_default(),
+            tasks: unsuccessful + counts.succeeded,
+            are_all_successful: unsuccessful == 0,
+            has_ended: cluster.current_run(job).state == JobState::Completed,
+            spec,
+        }))
+    }
+}
+
+/// Reads from disk.
+fn describe(reader: &StageReader<'_>, id: &str, query: &FilesQuery) -> Result<JobFiles, Error> {
+    let StageReader { storage, caller, .. } = reader;
+    let engine = storage.engine;
+    let Some(job) = engine.read(|cluster| LatestSubmission::find(cluster, caller, id))? else {
+        return Ok(JobFiles::default());
+    };
+    let task = match job.first_task {
+        Some(task) => engine.task_spec(caller.account, task)?,
+        None => None,
+    };
+
+    let packages = job.pool_packages.iter().chain(task.iter().flat_map(|task| &task.packages));
+    let applications = BTreeSet::from_iter(packages).into_iter().map(ToString::to_string).collect();
+    let mut files = JobFiles { applications, ..JobFiles::default() };
+
+    if let Some(stored) = &job.spec.stored {
+        let inputs = stored.each.iter().chain(&stored.inputs);
+        files.is_stored_job = true;
+        files.inputs = inputs.map(|input| InputPath::as_typed(input)).collect();
+        judge_results(reader, &job, stored, query, &mut files)?;
+    } else if let Some(task) = &task {
+        let inputs = task.resource_files.iter().filter_map(input_location);
+        files.inputs = inputs.filter(|input| !input.starts_with(FILES_PREFIX)).collect();
+        files.inputs_of_task = (job.tasks > 1).then(|| task.id.to_string());
+        files.results = results_by_task(storage, &job, task);
+    }
+    Ok(files)
+}
+
+/// Accounts for the folders `JOB/TASK/` of an ordinary job. A file belongs to its task's latest run
+/// if it is not older than that run.
+fn results_by_task(
+    storage: &StorageReader<'_>,
+    job: &LatestSubmission,
+    task: &TaskSpec,
+) -> Option<StoredResults> {
+    let (job_folder, _) = task.output_files.first()?.destination.path.split_once('/')?;
+    let container = job.spec.store.as_ref()?.container.clone();
+    let folder = StoredFolder { container, prefix: format!("{job_folder}/") };
+    if !storage.can_read(&folder.container) {
+        return None;
+    }
+
+    let mut results = StoredResults {
+        folder: folder.to_string(),
+        patterns: task.output_files.iter().map(|file| file.pattern.clone()).collect(),
+        tasks: job.tasks,
+        ..StoredResults::default()
+    };
+    let mut last_counted = None;
+    let mut from = Some(String::new());
+    while let Some(start) = from {
+        let mut batch = Vec::new();
+        from = storage.visit_batch(&folder, &start, &mut |name, blob| {
+            let task = name[folder.prefix.len()..].split_once('/').map(|(task, _)| task);
+            let task = task.and_then(|task| TaskId::new(task).ok());
+            batch.push((task, blob.version.modified, blob.content.length));
+        });
+
+        storage.engine.read(|cluster| {
+            for (task, modified, bytes) in batch {
+                let Some(task) = task else {
+                    results.foreign_files += 1;
+                    continue;
+                };
+                if cluster.latest_task(job.job, &task).is_none_or(|run| run.created > modified) {
+                    results.older_files += 1;
+                    continue;
+                }
+
+                results.files += 1;
+                results.bytes += bytes;
+                // The files of one task are neighbours in a listing.
+                if last_counted.as_ref() != Some(&task) {
+                    results.tasks_with_results += 1;
+                    last_counted = Some(task);
+                }
+            }
+        });
+    }
+    Some(results)
+}
+
+/// Adds the account of a stored job's results to `files`.
+fn judge_results(
+    reader: &StageReader<'_>,
+    job: &LatestSubmission,
+    stored: &StoredJob,
+    query: &FilesQuery,
+    files: &mut JobFiles,
+) -> Result<(), Error> {
+    let storage = &reader.storage;
+    if stored.results.as_ref().is_some_and(|folder| !storage.can_read(&folder.container)) {
+        return Ok(());
+    }
+    if job.tasks > stored.values {
+        files.notes.push(format!(
+            "the job's counts include tasks of earlier submissions; the last submission has {}",
+            stored.values
+        ));
+    }
+
+    let unfinished = &unsuccessful_values(storage, job)?;
+    let stage = match reader.load(&StageId::of(stored)) {
+        Ok(stage) => stage,
+        Err(reason) => {
+            files.results = results_without_recipe(storage, stored, unfinished);
+            if job.has_ended && storage.engine.version() >= ClusterVersion::V16 {
+                files.warnings.push(unchecked_message(&stored.id, &reason));
+            }
+            return Ok(());
+        }
+    };
+
+    let verdict = &stage.verdict();
+    let report = StageReport { job: stored, verdict, unfinished };
+    let foreign_files = stage.results.foreign_files;
+    files.results = report.results().map(|results| StoredResults { foreign_files, ..results });
+    files.notes.extend(report.pruning_note());
+
+    let made_with = verdict.files.iter().map(|judged| judged.file.stamp.task.fingerprint.versions);
+    let versions = BTreeSet::from_iter(made_with).into_iter().filter_map(|v| stage.versions(v));
+    files.versions = BTreeSet::from_iter(versions.flatten().cloned()).into_iter().collect();
+
+    if job.has_ended {
+        files.warnings = report.warnings();
+    }
+    files.warnings.extend(report.skipped_warning());
+    if query.stages {
+        let earlier = EarlierStages::judge(reader, &stage, job.has_ended);
+        files.warnings.extend(collisions::warning(storage, &stage.recipe));
+        files.warnings.extend(earlier.warnings);
+        files.notes.extend(earlier.note);
+    }
+    Ok(())
+}
+
+/// Without a recipe, the inputs are unknown, and a task is selected unless the job has dropped it.
+fn results_without_recipe(
+    storage: &StorageReader<'_>,
+    job: &StoredJob,
+    unfinished: &BTreeSet<Digest>,
+) -> Option<StoredResults> {
+    let results = storage.results(job);
+    let dropped: BTreeSet<&Digest> = job.dropped.iter().collect();
+    let selected = results.index.iter().filter(|(value, _)| !dropped.contains(value));
+    let tasks =
+        Vec::from_iter(selected.map(|(value, _)| RecipeTask { value, ..Default::default() }));
+
+    let unknown = vec![TaskInputs::default(); tasks.len()];
+    let inputs = StageInputs { tasks: unknown, ..StageInputs::default() };
+    let verdict = &judge(&tasks, &inputs, &results);
+    let own = StageReport { job, verdict, unfinished }.results()?;
+    Some(StoredResults { foreign_files: results.foreign_files, ..own })
+}
+
+/// The values of the tasks whose latest run has not succeeded. Their files are from earlier runs.
+fn unsuccessful_values(
+    storage: &StorageReader<'_>,
+    job: &LatestSubmission,
+) -> Result<BTreeSet<Digest>, Error> {
+    const SUCCEEDED: TaskPlace = TaskPlace::Completed { result: TaskResult::Success };
+
+    let mut values = BTreeSet::new();
+    if job.are_all_successful {
+        return Ok(values);
+    }
+
+    let mut after = None;
+    loop {
+        let (keys, last) = storage.engine.read(|cluster| {
+            let tasks =
+                Vec::from_iter(cluster.latest_tasks(job.job, after.as_ref()).take(BATCH_TASKS));
+            let unsuccessful = tasks.iter().filter(|task| task.place != SUCCEEDED);
+            let keys: Vec<TaskKey> = unsuccessful.map(|task| task.key).collect();
+            (keys, tasks.last().map(|task| task.id.clone()))
+        });
+        if last.is_none() {
+            break;
+        }
+
+        for key in keys {
+            let spec = storage.engine.task_spec(storage.account, key)?;
+            values.extend(spec.map(|spec| spec.stored_value()));
+        }
+        after = last;
+    }
+    Ok(values)
+}

@@ -1,0 +1,89 @@
+//! `/lote/jobs/{job}/retry` runs tasks of a job again, and `/lote/jobs/{job}/runs` shows a job with
+//! its retries.
+
+use super::vouched_tasks::VouchedRequest;
+use crate::api::batch::errors::{Code, Error};
+use crate::api::batch::{BatchApi, BatchCaller, GuardedRoutes, RouteAccess, SignedJson, lookup};
+use crate::api::native::refuse;
+use crate::api::retries;
+use crate::audit;
+use crate::auth::rights::Right;
+use actix_web::http::Method;
+use actix_web::{HttpResponse, web};
+use lote_api::retry::{JobRuns, RetryRequest, RetryResponse};
+use serde_json::Value;
+use tracing::Instrument;
+
+/// Registers the routes; call this before registering any catch-all route.
+pub fn service(config: &mut web::ServiceConfig) {
+    // `Read` is enough: a caller who may not change the job gets the retry as a separate job.
+    config.page(RouteAccess::May(Right::Read), Method::POST, "/lote/jobs/{job}/retry", post);
+    config.page(RouteAccess::May(Right::See), Method::GET, "/lote/jobs/{job}/runs", get_runs);
+}
+
+async fn post(
+    caller: BatchCaller,
+    job: web::Path<String>,
+    SignedJson(body): SignedJson<Value>,
+    api: web::Data<BatchApi>,
+) -> HttpResponse {
+    let agent = caller.agent.clone();
+    let work = async move { retry(&api, &caller, &job, body).await };
+
+    // Spawn the work, so that it continues if the connection closes.
+    match actix_web::rt::spawn(audit::on_behalf_of(agent, work).in_current_span()).await {
+        Ok(Ok(retried)) => HttpResponse::Ok().json(retried),
+        Ok(Err(error)) => refuse(&error),
+        Err(_) => refuse(&Code::InternalError.into()),
+    }
+}
+
+async fn retry(
+    api: &BatchApi,
+    caller: &BatchCaller,
+    job: &str,
+    body: Value,
+) -> Result<RetryResponse, Error> {
+    let invalid = |reason: String| Error::new(Code::InvalidRequestBody).because(reason);
+    let (request, person): (RetryRequest, _) = VouchedRequest::open(body, api, caller)?;
+    if request.job != job {
+        return Err(invalid(
+            "The job in the request body differs from the job in the path.".to_owned(),
+        ));
+    }
+
+    retries::retry(api, caller, &request, person.as_ref()).await
+}
+
+async fn get_runs(
+    caller: BatchCaller,
+    job: web::Path<String>,
+    api: web::Data<BatchApi>,
+) -> HttpResponse {
+    let runs = api.engine.read(|cluster| {
+        let job = cluster
+            .job(lookup::job_key(cluster, caller.account, &job)?)
+            .ok_or(Code::JobNotFound)?;
+        let combined = cluster.with_retries(job);
+
+        Ok::<_, Error>(JobRuns {
+            retries: cluster.runs(job.key).skip(1).map(|run| run.id.to_string()).collect(),
+            current: cluster.current_run(job).id.to_string(),
+            state: combined.state.into(),
+            terminate_reason: if caller.may_read(cluster, job.id.as_str()) {
+                combined.terminate_reason.clone()
+            } else {
+                combined.public_reason()
+            },
+            active: combined.counts.active,
+            running: combined.counts.running,
+            succeeded: combined.counts.succeeded,
+            failed: combined.counts.failed,
+        })
+    });
+
+    match runs {
+        Ok(runs) => HttpResponse::Ok().json(runs),
+        Err(error) => refuse(&error),
+    }
+}

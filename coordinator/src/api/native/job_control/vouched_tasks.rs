@@ -1,0 +1,299 @@
+//! `/lote/jobs/{job}/vouched`: adds tasks that run as the submitting user, whose identity a worker
+//! attests (`lote_shared::voucher`). Signed like a Batch request.
+//!
+//! The request alone defines these tasks and includes the hashes of their files. A caller with an
+//! account key may not use application packages: other holders of the key could change the
+//! packages, and the changed code would still run as the submitting user.
+
+use super::arrays::AddArrayRequest;
+use crate::api::batch::access::{self, AccessProperties};
+use crate::api::batch::errors::{Code, Error};
+use crate::api::batch::requests::task;
+use crate::api::batch::{self, BatchApi, BatchCaller, GuardedRoutes, RouteAccess, lookup};
+use crate::api::native::refuse;
+use crate::auth::rights::{Principal, Right};
+use crate::clock;
+use actix_web::http::Method;
+use actix_web::{HttpResponse, web};
+use lote_core::state::command::TaskAdd;
+use lote_core::state::people::known_people::removed_user_message;
+use lote_core::state::{Action, ClusterVersion, CommandOutcome};
+use lote_shared::voucher::Voucher;
+use lote_types::model::{AccountId, JobId, MemberRole, Person, TaskId, UserIdentity};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value, json};
+
+/// Registers the routes; call this before any catch-all service is registered.
+pub fn service(config: &mut web::ServiceConfig) {
+    config.page(RouteAccess::May(Right::Change), Method::POST, "/lote/jobs/{job}/vouched", add);
+    config.page(
+        RouteAccess::May(Right::See),
+        Method::GET,
+        "/lote/jobs/{job}/vouched",
+        list_user_ids,
+    );
+}
+
+/// Maximum number of tasks in one query.
+const QUERY_TASKS_MAX: usize = 100;
+
+#[derive(Debug, Deserialize)]
+struct TasksQuery {
+    /// Task ids, separated by commas.
+    tasks: String,
+}
+
+/// Returns the user id of each given task that runs as its submitting user. The Azure Batch API
+/// shows only user names, and a pool's user account may have any name.
+async fn list_user_ids(
+    BatchCaller { account, .. }: BatchCaller,
+    job: web::Path<String>,
+    query: web::Query<TasksQuery>,
+    api: web::Data<BatchApi>,
+) -> HttpResponse {
+    let ids = query.tasks.split(',').take(QUERY_TASKS_MAX).filter_map(|id| TaskId::new(id).ok());
+    let found = api.engine.read(|cluster| {
+        let job = lookup::job_key(cluster, account, &job)?;
+        let tasks = ids.filter_map(|id| cluster.task_by_id(job, &id));
+        Ok(tasks.map(|task| (task.id.to_string(), task.key)).collect::<Vec<_>>())
+    });
+
+    let user_ids = found.and_then(|found| {
+        let mut user_ids = Map::new();
+        for (id, key) in found {
+            if let Some(UserIdentity::Person(person)) =
+                api.engine.task_spec(account, key)?.map(|spec| spec.user_identity)
+            {
+                user_ids.insert(id, person.user.into());
+            }
+        }
+        Ok(user_ids)
+    });
+
+    match user_ids {
+        Ok(user_ids) => HttpResponse::Ok().json(json!({ "people": user_ids })),
+        Err(error) => refuse(&error),
+    }
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(in crate::api) struct VouchedRequest {
+    /// The text for which the worker attests the sender: the job's id, a newline, and the body of
+    /// an `addtaskcollection` or array request.
+    pub request: String,
+    voucher: Voucher,
+}
+
+fn authentication_failed(reason: String) -> Error {
+    Error::new(Code::AuthenticationFailed).because(reason)
+}
+
+impl VouchedRequest {
+    /// Reads a request that may come with a voucher (a worker's signed statement of who sent it),
+    /// and returns the user whom the voucher names.
+    pub fn open<T: DeserializeOwned>(
+        body: Value,
+        api: &BatchApi,
+        caller: &BatchCaller,
+    ) -> Result<(T, Option<Person>), Error> {
+        // Every request is read from a `Value`, so that its large deserializer is compiled only
+        // once.
+        let (request, person) = VouchedRequest::verify(body, api, caller)?;
+        Ok((T::deserialize(request).map_err(|error| invalid_body(error.to_string()))?, person))
+    }
+
+    fn verify(
+        body: Value,
+        api: &BatchApi,
+        caller: &BatchCaller,
+    ) -> Result<(Value, Option<Person>), Error> {
+        let invalid = |error: serde_json::Error| invalid_body(error.to_string());
+        if body.get("voucher").is_none() {
+            return Ok((body, None));
+        }
+
+        let vouched = VouchedRequest::deserialize(body).map_err(invalid)?;
+        let person = vouched.person(api, &api.engine.read(|cluster| caller.who(cluster)))?.clone();
+        Ok((serde_json::from_str(&vouched.request).map_err(invalid)?, Some(person)))
+    }
+
+    /// Verifies that a worker of this cluster signed the statement of who sent the request, and
+    /// returns that user. A caller who is a named user must be the same user.
+    pub fn person(&self, api: &BatchApi, principal: &Principal) -> Result<&Person, Error> {
+        let VouchedRequest { request, voucher } = self;
+        voucher
+            .check(clock::wall(), request.as_bytes(), api.is_alone)
+            .map_err(|reason| {
+                authentication_failed(format!(
+                    "The coordinator could not verify your identity, because {reason}."
+                ))
+            })
+            .map_err(|error| api.allow_for_own_clock(error))?;
+
+        let (role, may_vouch) = api.engine.read(|cluster| {
+            (
+                cluster.member(&voucher.peer).map(|member| member.role),
+                cluster.may_vouch(&voucher.peer),
+            )
+        });
+        if role != Some(MemberRole::Worker) {
+            return Err(authentication_failed(
+                "The machine that confirmed your identity is not a worker of this cluster."
+                    .to_owned(),
+            ));
+        }
+        if !may_vouch {
+            let reason = "The worker that confirmed your identity is not trusted; an operator can \
+                          mark it as trusted with `lote host trust`.";
+            return Err(authentication_failed(reason.to_owned()));
+        }
+
+        let person = &voucher.person;
+        let (owner, is_removed) = api.engine.read(|cluster| {
+            (cluster.as_owner(&person.name, person.user), cluster.is_removed(&person.name))
+        });
+        match principal {
+            _ if is_removed => Err(authentication_failed(removed_user_message(&person.name))),
+            Principal::Person(caller) if *caller != owner => Err(authentication_failed(format!(
+                "The worker identified you as `{owner}` with user id {}, but you are signed in as \
+                 another user, `{caller}`.",
+                person.user
+            ))),
+            _ => Ok(person),
+        }
+    }
+}
+
+fn invalid_body(reason: impl Into<String>) -> Error {
+    Error::new(Code::InvalidRequestBody).because(reason.into())
+}
+
+/// Makes a task run as the operating-system user `person`.
+pub(crate) fn run_as(
+    add: &mut TaskAdd,
+    person: &Person,
+    principal: &Principal,
+) -> Result<(), Error> {
+    // A task token is allowed: it covers only the task's job, which belongs to this user. Files are
+    // allowed: the command in the attested request checks them against their hashes.
+    let spec = &add.spec;
+    if spec.container.is_some() {
+        return Err(invalid_body(
+            "A task in a container runs as the user of its image, not as the submitting user; add \
+             the task without the `voucher` field.",
+        ));
+    }
+
+    if !spec.packages.is_empty() && principal.person().is_none() {
+        return Err(invalid_body(
+            "A task that is added with an account key cannot both run as the submitting user and \
+             use application packages, because anyone with the key could change the packages. \
+             Run the task in a scratch folder instead, for example with --input or --file.",
+        ));
+    }
+
+    add.spec.user_identity = UserIdentity::Person(Box::new(person.clone()));
+    Ok(())
+}
+
+/// Checks that the caller may add tasks to the job `id`. `person` is the user as whom the tasks
+/// run, if any.
+pub(in crate::api) async fn check_may_add(
+    api: &BatchApi,
+    caller: (&Principal, AccountId),
+    id: &str,
+    person: Option<&Person>,
+) -> Result<(), Error> {
+    let subject = access::authorize_job(api, caller, Right::Change, id).await?;
+    check_same_person(api, &subject, person)
+}
+
+/// Refuses tasks that would run as `person` in another user's job, from which they would take
+/// variables and names.
+pub(in crate::api) fn check_same_person(
+    api: &BatchApi,
+    job: &AccessProperties,
+    person: Option<&Person>,
+) -> Result<(), Error> {
+    match job.owner.as_ref().zip(person) {
+        Some((owner, person))
+            if *owner != api.engine.read(|cluster| cluster.as_owner(&person.name, person.user)) =>
+        {
+            Err(authentication_failed(format!(
+                "The worker identified you as `{}`, but the job belongs to another user.",
+                person.name
+            )))
+        }
+        _ => Ok(()),
+    }
+}
+
+async fn propose_tasks(
+    api: &BatchApi,
+    (principal, account): (&Principal, AccountId),
+    id: &str,
+    vouched: &VouchedRequest,
+) -> Result<Value, Error> {
+    let person = vouched.person(api, principal)?;
+    check_may_add(api, (principal, account), id, Some(person)).await?;
+
+    let version = api.engine.version();
+    if version < ClusterVersion::V9 {
+        let reason = format!(
+            "Tasks that run as the submitting user need cluster version 9, but the cluster is at \
+             version {version}."
+        );
+        return Err(Error::new(Code::NotImplemented).because(reason));
+    }
+
+    let (job, body) =
+        vouched.request.split_once('\n').filter(|(job, _)| *job == id).ok_or_else(|| {
+            invalid_body(
+                "The worker confirmed your identity for a different job, not for this one.",
+            )
+        })?;
+    let job = JobId::new(job).map_err(|_| Code::JobNotFound)?;
+
+    if let Ok(array) = serde_json::from_str::<AddArrayRequest>(body) {
+        let mut array = array.into_tasks()?;
+        run_as(&mut array.task, person, principal)?;
+        api.engine.propose(account, Action::ArrayAdd { job, array: Box::new(array) }).await??;
+        return Ok(json!({}));
+    }
+
+    let mut tasks = Vec::new();
+    for item in task::collection(body.as_bytes())? {
+        let mut task = item.task?;
+        run_as(&mut task, person, principal)?;
+        tasks.push(task);
+    }
+
+    match api.engine.propose(account, Action::TasksAdd { job, tasks }).await?? {
+        CommandOutcome::TasksAdded(results) => {
+            let errors = results
+                .into_iter()
+                .filter_map(|(id, result)| Some((id, Error::from(result.err()?))));
+            let errors = errors.filter(|(_, error)| error.code != Code::TaskExists);
+            match errors.into_iter().next() {
+                Some((id, error)) => Err(error.with("TaskId", id.as_str())),
+                None => Ok(json!({})),
+            }
+        }
+        _ => Err(Code::InternalError.into()),
+    }
+}
+
+async fn add(
+    caller: BatchCaller,
+    job: web::Path<String>,
+    batch::SignedJson(vouched): batch::SignedJson<VouchedRequest>,
+    api: web::Data<BatchApi>,
+) -> HttpResponse {
+    let principal = api.engine.read(|cluster| caller.who(cluster));
+    match propose_tasks(&api, (&principal, caller.account), &job, &vouched).await {
+        Ok(added) => HttpResponse::Ok().json(added),
+        Err(error) => refuse(&error),
+    }
+}

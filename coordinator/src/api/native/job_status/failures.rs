@@ -1,0 +1,143 @@
+//! `/lote/jobs/{job}/failures`: a job's failed tasks, grouped by cause. Signed like a Batch
+//! request.
+
+use crate::api::batch::errors::{Code, Error};
+use crate::api::batch::{BatchApi, BatchCaller, GuardedRoutes, RouteAccess};
+use crate::api::native::refuse;
+use crate::auth::rights::Right;
+use actix_web::http::Method;
+use actix_web::{HttpResponse, web};
+use lote_api::jobs::{FailedTasks, FailureGroupList, FailureSummary};
+use lote_core::state::Cluster;
+use lote_types::model::{AccountId, JobId, JobKey, TaskKey};
+use serde::Deserialize;
+use std::collections::BTreeMap;
+
+/// Maximum number of tasks on a page.
+const PAGE_SIZE: usize = 1_000;
+/// Maximum number of failed tasks that are searched for those without a group.
+const EXAMINED_MAX: usize = 2_000;
+/// Maximum number of example tasks named for each failure group.
+const EXAMPLE_TASKS_MAX: usize = 5;
+
+/// Registers the routes; call this before registering any catch-all route.
+pub fn service(config: &mut web::ServiceConfig) {
+    config.page(
+        RouteAccess::May(Right::Read),
+        Method::GET,
+        "/lote/jobs/{job}/failures",
+        list_groups,
+    );
+    config.page(
+        RouteAccess::May(Right::Read),
+        Method::GET,
+        "/lote/jobs/{job}/failures/{group}",
+        list_tasks,
+    );
+}
+
+fn summarize_failures(cluster: &Cluster, job: JobKey) -> FailureGroupList {
+    let failed = cluster.job(job).map_or(0, |job| cluster.latest_counts(job).failed);
+    let summaries = cluster.failure_groups(job).map(|(number, group, count)| {
+        let tasks: Vec<_> = cluster
+            .tasks_in_failure_group(job, number, TaskKey::default())
+            .take(EXAMPLE_TASKS_MAX)
+            .collect();
+        FailureSummary {
+            group: number,
+            count,
+            exit_code: group.exit_code,
+            code: group.code.clone(),
+            end_cause: tasks.first().and_then(|task| task.failure.as_ref()?.end_cause()),
+            said: group.line.clone(),
+            machine: cluster.machine_of_failure_group(job, number).map(str::to_owned),
+            tasks: tasks.iter().map(|task| task.id.as_str().to_owned()).collect(),
+            names: None,
+        }
+    });
+
+    let mut groups: Vec<FailureSummary> = summaries.collect();
+    groups.sort_by_key(|group| std::cmp::Reverse(group.count));
+    let grouped: u64 = groups.iter().map(|group| group.count).sum();
+    let ungrouped = if grouped < failed { summarize_ungrouped(cluster, job) } else { Vec::new() };
+    FailureGroupList { failed, groups, ungrouped }
+}
+
+/// A task joins its group when its last output arrives. That never happens if it was cancelled or
+/// ended during an outage, or if the job has too many groups.
+fn summarize_ungrouped(cluster: &Cluster, job: JobKey) -> Vec<FailureSummary> {
+    let failed = cluster.runs(job).rev().flat_map(|run| cluster.latest_failures(run.key, None));
+    let mut tasks: Vec<_> = failed
+        .take(EXAMINED_MAX)
+        .filter(|task| !cluster.is_superseded(task) && cluster.failure_group(task).is_none())
+        .collect();
+    tasks.sort_by_key(|task| task.key);
+
+    let mut by_cause = BTreeMap::new();
+    for task in tasks {
+        let Some(failure) = task.failure.as_deref() else { continue };
+        let cause = (&failure.code, task.exit_code, failure.end_cause().map(|cause| cause as u8));
+        let summary = by_cause.entry(cause).or_insert_with(|| FailureSummary {
+            exit_code: task.exit_code,
+            code: failure.code.clone(),
+            end_cause: failure.end_cause(),
+            said: failure.message.clone(),
+            ..FailureSummary::default()
+        });
+
+        summary.count += 1;
+        if summary.tasks.len() < EXAMPLE_TASKS_MAX {
+            summary.tasks.push(task.id.to_string());
+        }
+    }
+    by_cause.into_values().collect()
+}
+
+fn find_job(api: &BatchApi, account: AccountId, job: &str) -> Result<JobKey, Error> {
+    let found = JobId::new(job).ok().and_then(|id| {
+        api.engine.read(|cluster| cluster.job_by_id(account, &id).map(|job| job.key))
+    });
+    found.ok_or_else(|| Error::new(Code::JobNotFound).because(format!("There is no job `{job}`.")))
+}
+
+async fn list_groups(
+    caller: BatchCaller,
+    job: web::Path<String>,
+    api: web::Data<BatchApi>,
+) -> HttpResponse {
+    match find_job(&api, caller.account, &job) {
+        Ok(job) => {
+            HttpResponse::Ok().json(api.engine.read(|cluster| summarize_failures(cluster, job)))
+        }
+        Err(error) => refuse(&error),
+    }
+}
+
+#[derive(Debug, Default, Deserialize)]
+struct FailedTasksQuery {
+    #[serde(default)]
+    after: u64,
+}
+
+/// Returns a page of a failure group's task ids, and the start of the next page.
+async fn list_tasks(
+    caller: BatchCaller,
+    path: web::Path<(String, u32)>,
+    query: web::Query<FailedTasksQuery>,
+    api: web::Data<BatchApi>,
+) -> HttpResponse {
+    let (job, group) = path.into_inner();
+    let key = match find_job(&api, caller.account, &job) {
+        Ok(key) => key,
+        Err(error) => return refuse(&error),
+    };
+
+    let page: Vec<(TaskKey, String)> = api.engine.read(|cluster| {
+        let group_tasks = cluster.tasks_in_failure_group(key, group, TaskKey(query.after));
+        group_tasks.take(PAGE_SIZE).map(|task| (task.key, task.id.as_str().to_owned())).collect()
+    });
+
+    let next = page.last().filter(|_| page.len() == PAGE_SIZE).map(|(key, _)| key.0);
+    let ids: Vec<String> = page.into_iter().map(|(_, id)| id).collect();
+    HttpResponse::Ok().json(FailedTasks { tasks: ids, next })
+}

@@ -1,0 +1,500 @@
+//! `/lote/queue/jobs`: the jobs that a filter selects, with their tasks, in pages.
+//! `/lote/queue/cancel` ends such jobs. The types are in `lote_api`.
+//!
+//! Waiting tasks of an array are returned as ranges of numbers, so that the response for a large
+//! array is short.
+
+mod cancel;
+mod search;
+
+use crate::api::batch::errors::{Code, Error};
+use crate::api::batch::{BatchApi, BatchCaller, GuardedRoutes, RouteAccess};
+use crate::api::native::resource_usage::read_row;
+use crate::api::native::{inspect, refuse};
+use crate::auth::rights::Right;
+use crate::clock;
+use crate::engine::Engine;
+use actix_web::http::Method;
+use actix_web::{HttpResponse, web};
+use lote_api::job_filter::{CANCEL_PATH, JOBS_PATH, JobCursor, JobQuery, TaskDetail};
+use lote_api::job_views::{
+    FailureCause, JobPage, JobView, TaskView, WaitCause, WaitDetail, WaitingTasks,
+};
+use lote_core::scheduling::Forecast;
+use lote_core::state::people::user_limits;
+use lote_core::state::query::WaitReason;
+use lote_core::state::{
+    AwaitedEnd, Cluster, JobRecord, StartObstacle, TaskPlace, TaskRecord, keys,
+};
+use lote_types::model::{
+    AccountId, Attempt, ENDING_SIGNAL_PROPERTY, EndCause, ExtraProperties, FailureInfo, JobKey,
+    TaskId, TaskKey, TaskState, Usage,
+};
+use lote_types::spec::slurm::steps::ReportedSteps;
+use serde::Deserialize;
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use std::sync::OnceLock;
+
+/// Maximum number of jobs on a page.
+const JOBS_MAX: usize = 1_000;
+/// Maximum number of tasks and ranges on a page.
+const ROWS_MAX: usize = 10_000;
+/// The lower row limit that applies when each task's usage is read from disk.
+const USAGE_ROWS_MAX: usize = 2_000;
+/// Maximum number of steps of one job on a page. The caller reads any further steps from their
+/// machines.
+const STEP_ROWS_MAX: usize = 50_000;
+
+/// Registers the routes; call this before any catch-all service is registered.
+pub fn service(config: &mut web::ServiceConfig) {
+    config.page(RouteAccess::May(Right::See), Method::GET, JOBS_PATH, list_jobs);
+    // The handler checks the caller's right to change each job.
+    config.page(RouteAccess::May(Right::See), Method::POST, CANCEL_PATH, cancel::cancel);
+}
+
+#[derive(Debug, Deserialize)]
+struct QueueParameters {
+    /// A [`JobQuery`] as JSON.
+    query: Option<String>,
+}
+
+async fn list_jobs(
+    caller: BatchCaller,
+    parameters: web::Query<QueueParameters>,
+    api: web::Data<BatchApi>,
+) -> HttpResponse {
+    let text = parameters.query.as_deref().unwrap_or("{}");
+    let query: JobQuery = match serde_json::from_str(text) {
+        Ok(query) => query,
+        Err(error) => {
+            return refuse(&Error::query(
+                Code::InvalidQueryParameterValue,
+                "query",
+                text,
+                error.to_string(),
+            ));
+        }
+    };
+
+    // Catch up with the leader, so that the response includes a job that was just submitted.
+    if let Err(error) = api.engine.linearize().await {
+        return refuse(&error.into());
+    }
+
+    HttpResponse::Ok().json(build_page(&api.engine, &caller, &query).await)
+}
+
+/// Builds one page for a caller.
+pub(crate) async fn build_page(engine: &Engine, caller: &BatchCaller, query: &JobQuery) -> JobPage {
+    let after = query.after.as_ref();
+    let (found, has_more) = search::find(engine, caller, &query.filter, after, JOBS_MAX).await;
+    let unfinished = after.filter(|after| after.task.is_some()).cloned();
+    let mut page =
+        JobPage { next: found.last().filter(|_| has_more).cloned(), ..JobPage::default() };
+
+    let mut rows_left = if query.tasks == TaskDetail::Usage { USAGE_ROWS_MAX } else { ROWS_MAX };
+    let mut cursors = unfinished.into_iter().chain(found).peekable();
+    let forecast = OnceLock::new();
+    while let Some(cursor) = cursors.next() {
+        let key = JobKey(cursor.job);
+        let read_job = |cluster: &Cluster| {
+            let job = cluster.job(key).filter(|job| job.account == caller.account)?;
+            // A search finds a retry by the retry's own end time, but shows the original job.
+            let is_named = !query.filter.numbers.is_empty() || !query.filter.ids.is_empty();
+            let job = if !is_named && cluster.is_part_of_another(job) {
+                cluster.job(job.first_run())?
+            } else {
+                job
+            };
+
+            let mut view = job_view(cluster, caller, &cluster.with_retries(job));
+            if view.active > 0 {
+                let forecast = forecast.get_or_init(|| Forecast::compute(cluster, clock::wall()));
+                let start = forecast.reservation(job.key).and_then(|reservation| reservation.start);
+                view.starts_at = start.map(|at| at.0).or(view.starts_at);
+                view.is_behind = forecast.is_behind(cluster, job);
+            }
+            Some((job.key, view, caller.may_read(cluster, job.id.as_str())))
+        };
+        let Some((key, mut job, may_read)) = engine.read(read_job) else { continue };
+
+        page.continues |= cursor.task.is_some();
+        let mut last_task = cursor.task.as_deref().and_then(|id| TaskId::new(id).ok());
+        if query.tasks != TaskDetail::Counts {
+            last_task = add_tasks(
+                engine,
+                (caller.account, key),
+                &mut job,
+                query.tasks,
+                (last_task, rows_left),
+            )
+            .await;
+        }
+
+        if !may_read {
+            for task in &mut job.tasks {
+                task.steps = None;
+                task.results = None;
+            }
+        }
+
+        rows_left = rows_left
+            .saturating_sub(job.tasks.iter().map(row_count).sum::<usize>() + job.waiting.len());
+        page.jobs.push(job);
+        if last_task.is_some() || (rows_left == 0 && cursors.peek().is_some()) {
+            page.next = Some(JobCursor {
+                task: last_task
+                    .filter(|_| query.tasks != TaskDetail::Counts)
+                    .map(|id| id.to_string()),
+                ..cursor
+            });
+            break;
+        }
+    }
+
+    JobPage { now: clock::wall().0, ..page }
+}
+
+/// Builds the view of a job without its tasks, limited to the fields that the caller may see.
+fn job_view(cluster: &Cluster, caller: &BatchCaller, job: &JobRecord) -> JobView {
+    let may_read = caller.may_read(cluster, job.id.as_str());
+    let request = job.spec.request.as_deref();
+    let resources = request.map(|request| request.resources).unwrap_or_default();
+    let metadata = job.spec.metadata.iter().filter(|_| may_read);
+    let options = job.spec.slurm_options();
+    let counts = cluster.task_counts(job);
+
+    JobView {
+        number: job.key.0.into(),
+        id: job.id.to_string(),
+        name: visible_name(cluster, caller, job).to_owned(),
+        owner: cluster.owner(job.key).map(str::to_owned),
+        pool: job.spec.pool.to_string(),
+        state: job.state,
+        standing: super::jobs::job_status(cluster, job),
+        priority: job.spec.priority.into(),
+        created: job.created.0,
+        ended: job.ended.map(|ended| ended.0),
+        max_parallel_tasks: job.spec.max_parallel_tasks.into(),
+        cores: resources.cores,
+        memory_mib: resources.memory_mib,
+        gpus: resources.gpus,
+        gpu_type: request.and_then(|request| request.gpu_type.clone()),
+        time_limit_ms: super::job_overview::time_limit_ms(cluster, job),
+        deadline: cluster
+            .job(job.key)
+            .and_then(|job| cluster.current_run(job).deadline())
+            .map(|at| at.0),
+        limits: request.map(|request| request.limits.clone()).unwrap_or_default(),
+        starts_at: cluster.start_conditions(job).not_before.map(|at| at.0),
+        eligible: cluster.eligible_since(job.key).map(|at| at.0),
+        ranks: request.and_then(|request| request.ranks),
+        is_preemptible: request.is_some_and(|request| request.is_preemptible),
+        is_behind: false,
+        wait_detail: None,
+        has_snapshot: job.spec.snapshot.is_some(),
+        runs_once: job.spec.faults.runs_once,
+        start: cluster.start_conditions(job).into_owned(),
+        hosts: job.spec.others.get("hosts"),
+        after: cluster.awaited_jobs(job).iter().map(|other| other.key.0.into()).collect(),
+        metadata: metadata.map(|item| (item.name.clone(), item.value.clone())).collect(),
+        array: options.as_ref().and_then(|options| options.array.as_deref().cloned()),
+        slurm: options
+            .map(|options| if may_read { options.into_owned() } else { options.outline() }),
+        active: counts.active,
+        running: counts.running,
+        succeeded: counts.succeeded,
+        failed: counts.failed,
+        tasks: Vec::new(),
+        waiting: Vec::new(),
+        starting: Vec::new(),
+        omitted: 0,
+    }
+}
+
+/// Returns the job name that the caller may see. A caller without read access gets the id instead,
+/// except for a Slurm job, whose id contains the name anyway.
+pub(in crate::api::native) fn visible_name<'a>(
+    cluster: &'a Cluster,
+    caller: &BatchCaller,
+    job: &'a JobRecord,
+) -> &'a str {
+    let is_visible =
+        job.spec.slurm_options().is_some() || caller.may_read(cluster, job.id.as_str());
+    cluster.job_name(job.key).filter(|_| is_visible).unwrap_or(job.id.as_str())
+}
+
+fn array_number(task: &TaskRecord) -> Option<u32> {
+    task.id.as_str().parse().ok()
+}
+
+/// Adds the tasks after `last_task` to a view, in up to `row_limit` rows and ranges. If more
+/// follow, returns the last task examined.
+async fn add_tasks(
+    engine: &Engine,
+    (account, job): (AccountId, JobKey),
+    view: &mut JobView,
+    detail: TaskDetail,
+    (mut last_task, row_limit): (Option<TaskId>, usize),
+) -> Option<TaskId> {
+    let omits_ended =
+        detail == TaskDetail::Open && view.active + view.running + view.succeeded + view.failed > 1;
+    let mut attempts = Vec::new();
+    let mut waiting = WaitingRanges::default();
+
+    let scan = engine.read_in_batches(|cluster, budget| {
+        let after = last_task.take();
+        // Cache the wait reason: it is the same for most tasks of a job, and slow to compute.
+        let mut cached_cause = None;
+        let mut tasks = cluster.latest_tasks(job, after.as_ref()).peekable();
+        while let Some(task) = tasks.next() {
+            if matches!(task.place, TaskPlace::Assigned { .. } | TaskPlace::Coordinating { .. }) {
+                view.starting.extend(array_number(task).map(u64::from));
+            }
+
+            match (array_number(task), task.state()) {
+                (Some(number), TaskState::Active) if task.ending.is_none() => {
+                    let is_ready = task.place == TaskPlace::Ready;
+                    let mut find_cause = || {
+                        let Some(reason) = cluster.explain_task(task.key) else {
+                            return WaitCause::Resources;
+                        };
+                        view.wait_detail = wait_detail(cluster, task, &reason).or(view.wait_detail);
+                        wait_cause(&reason)
+                    };
+                    waiting.add(
+                        number.into(),
+                        if is_ready {
+                            *cached_cause.get_or_insert_with(find_cause)
+                        } else {
+                            find_cause()
+                        },
+                    );
+                }
+                (Some(_), TaskState::Completed) if omits_ended && !is_ending(cluster, task) => {
+                    view.omitted += 1
+                }
+                _ => {
+                    attempts.push((task.key, task.attempt));
+                    view.tasks.push(task_view(cluster, task));
+                }
+            }
+
+            let is_full = view.tasks.len() + waiting.0.len() >= row_limit;
+            if (is_full || budget.is_over()) && tasks.peek().is_some() {
+                last_task = Some(task.id.clone());
+                return if is_full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) };
+            }
+        }
+        ControlFlow::Break(())
+    });
+    scan.await;
+
+    view.waiting = waiting.0.into_values().collect();
+    if detail == TaskDetail::Usage {
+        let mut rows = 0;
+        for (task, (key, attempt)) in view.tasks.iter_mut().zip(attempts) {
+            add_usage(task, engine, account, key, attempt);
+            rows += row_count(task);
+            if rows > STEP_ROWS_MAX && task.steps.is_some() {
+                task.steps = Some(ReportedSteps::OnlyInLog);
+            }
+        }
+    }
+
+    last_task
+}
+
+fn row_count(task: &TaskView) -> usize {
+    match &task.steps {
+        Some(ReportedSteps::All(steps)) => 1 + steps.len(),
+        _ => 1,
+    }
+}
+
+/// Adds the details of an attempt that its host has reported.
+fn add_usage(
+    view: &mut TaskView,
+    engine: &Engine,
+    account: AccountId,
+    task: TaskKey,
+    attempt: Attempt,
+) {
+    view.peak_mib = crate::api::native::resource_usage::peak_mib(engine, account, task, attempt);
+    let usage = read_row::<Usage>(engine, &keys::usage(account, task, attempt));
+    view.cpu_ms = usage.map(|usage| usage.user_ms.saturating_add(usage.kernel_ms));
+    view.kernel_ms = usage.map(|usage| usage.kernel_ms);
+
+    let result =
+        read_row::<(Attempt, ExtraProperties)>(engine, &keys::result(account, task, attempt));
+    if let Some((_, result)) = result.filter(|(stored_attempt, _)| *stored_attempt == attempt) {
+        (view.signal, view.steps) =
+            (result.get(ENDING_SIGNAL_PROPERTY), result.get(ReportedSteps::MEMBER));
+    }
+}
+
+/// Ranges of waiting tasks, keyed by first number. Tasks arrive sorted as text (`10` before `2`)
+/// and are merged immediately, so a million tasks need little memory.
+#[derive(Debug, Default)]
+struct WaitingRanges(BTreeMap<u64, WaitingTasks>);
+
+impl WaitingRanges {
+    fn add(&mut self, number: u64, cause: WaitCause) {
+        let is_continued = self.0.get(&(number + 1)).is_some_and(|next| next.why == cause);
+        let next = is_continued.then(|| self.0.remove(&(number + 1))).flatten();
+        let last = next.map_or(number, |next| next.last);
+
+        match self.0.range_mut(..=number).next_back() {
+            Some((_, range)) if range.last + 1 == number && range.why == cause => range.last = last,
+            // A range may already contain the number: the tasks `7` and `007` have the same number.
+            Some((_, range)) if range.last >= number => range.last = range.last.max(last),
+            _ => {
+                self.0.insert(number, WaitingTasks { first: number, last, why: cause });
+            }
+        }
+    }
+}
+
+/// Whether the task still counts as ending. It does so until its files are copied to the
+/// submitter's folder, because workflow tools read the files as soon as a task has ended.
+fn is_ending(cluster: &Cluster, task: &TaskRecord) -> bool {
+    task.ending == Some(AwaitedEnd::Closed)
+        || (task.state() == TaskState::Completed && cluster.is_delivering(task.job, Some(task)))
+}
+
+fn task_view(cluster: &Cluster, task: &TaskRecord) -> TaskView {
+    let node = task.last_node.filter(|_| task.state() != TaskState::Active);
+    let host_name = |node| inspect::machine_name(cluster, node);
+    let host = node.map(host_name);
+    let job = cluster.job(task.job);
+    let remote_subtasks = cluster
+        .subtasks_of(task.key)
+        .filter(|subtask| node.is_some_and(|first| first != subtask.node));
+    let nodes: Vec<_> =
+        node.into_iter().chain(remote_subtasks.map(|subtask| subtask.node)).collect();
+
+    let is_exclusive =
+        job.and_then(|job| job.spec.request.as_ref()).is_some_and(|request| request.is_exclusive);
+    let cores_on = |node: &_| cluster.grant_of(task.key, Some(*node)).resources.cores;
+    let is_completed = task.state() == TaskState::Completed;
+    let failure = task.failure.as_deref();
+
+    TaskView {
+        task: task.id.to_string(),
+        state: task.state(),
+        is_ending: is_ending(cluster, task),
+        result: failure.filter(|_| is_completed).map(failure_cause),
+        is_preempted: is_completed && failure.is_some_and(FailureInfo::is_preemption),
+        exit_code: task.exit_code.filter(|_| is_completed),
+        host,
+        started: task.started.filter(|_| node.is_some()).map(|at| at.0),
+        ended: task.ended.filter(|_| is_completed).map(|at| at.0),
+        requeues: cluster.restart_count(task),
+        restart_cause: cluster.restart_cause(task.key),
+        hosts: nodes.iter().filter(|_| nodes.len() > 1).map(|node| host_name(*node)).collect(),
+        parts: nodes
+            .iter()
+            .filter_map(|node| Some(cluster.part_on(task.key, *node)?.resources))
+            .collect(),
+        cores: (is_exclusive && node.is_some()).then(|| nodes.iter().map(cores_on).sum()),
+        retry: job.filter(|job| job.spec.retry_of.is_some()).map(|job| job.id.to_string()),
+        results: job
+            .filter(|job| job.spec.snapshot.is_some())
+            .and_then(|job| cluster.results_report(job.first_run(), Some(&task.id), clock::wall()))
+            .map(Box::new),
+        ..TaskView::default()
+    }
+}
+
+/// Classifies a task's failure.
+fn failure_cause(failure: &FailureInfo) -> FailureCause {
+    match failure.code.as_str() {
+        "FailureExitCode" => FailureCause::ExitCode,
+        "TaskOverMemory" => FailureCause::Memory,
+        "TaskEnded" if failure.end_cause() == Some(EndCause::TimeLimit) => FailureCause::WallClock,
+        "TaskEnded" | FailureInfo::SKIPPED => FailureCause::Ended,
+        "MaxInternalRetryCountReached" | FailureInfo::INTERRUPTED => FailureCause::Host,
+        _ => FailureCause::Start,
+    }
+}
+
+fn wait_detail(cluster: &Cluster, task: &TaskRecord, reason: &WaitReason) -> Option<WaitDetail> {
+    match reason {
+        WaitReason::Share { share, .. } if share.is_memory => Some(WaitDetail::MemoryLimit),
+        WaitReason::Share { share, .. } if share.name == user_limits::CORES => {
+            Some(WaitDetail::CoreLimit)
+        }
+        WaitReason::Share { share, .. } if share.name == user_limits::GPUS => {
+            Some(WaitDetail::GpuLimit)
+        }
+        WaitReason::Remote { .. } if reason.needs_a_change() => Some(WaitDetail::FitsNoMachine),
+        WaitReason::MachineTooSmall { .. }
+        | WaitReason::TooLarge { .. }
+        | WaitReason::TooFewNodes { .. }
+        | WaitReason::NoGpuType { .. }
+        | WaitReason::Ranks { is_too_large: true, .. } => {
+            let pool = cluster.pool_by_id(task.account, &cluster.job(task.job)?.spec.pool)?;
+            let nodes = cluster.nodes_of(pool.key, None);
+            let mut nodes = nodes.filter(|node| cluster.is_place_of_job(node.host, task.job));
+            if nodes.all(|node| cluster.node_accepts(node.key)) {
+                Some(WaitDetail::FitsNoMachine)
+            } else {
+                Some(WaitDetail::FitsNoAvailableMachine)
+            }
+        }
+        _ => None,
+    }
+}
+
+/// Classifies a task's wait reason.
+pub(crate) fn wait_cause(reason: &WaitReason) -> WaitCause {
+    match reason {
+        WaitReason::Start(StartObstacle::Awaits { .. }) | WaitReason::Dependency { .. } => {
+            WaitCause::Dependency
+        }
+        WaitReason::Start(StartObstacle::Never(_)) => WaitCause::Never,
+        WaitReason::Start(StartObstacle::HeldByCluster(_)) => WaitCause::HeldByCluster,
+        WaitReason::JobNotActive { .. } | WaitReason::Start(StartObstacle::Held) => WaitCause::Held,
+        WaitReason::Backoff { .. } | WaitReason::Start(StartObstacle::NotBefore(_)) => {
+            WaitCause::Backoff
+        }
+        WaitReason::ParallelLimit { .. } => WaitCause::Parallel,
+        WaitReason::Limit { .. } | WaitReason::Share { .. } => WaitCause::Limit,
+        WaitReason::NoPool { .. }
+        | WaitReason::PoolDeleting
+        | WaitReason::BlockedWorker(_)
+        | WaitReason::NoReadyNode { .. } => WaitCause::Pool,
+        _ => WaitCause::Resources,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tasks_that_wait_for_the_same_reason_are_ranges() {
+        let mut ranges = WaitingRanges::default();
+        for number in [1, 10, 11, 3, 7, 9, 2, 2] {
+            ranges.add(number, WaitCause::Resources);
+        }
+        ranges.add(4, WaitCause::Backoff);
+        let ends: Vec<_> = ranges.0.values().map(|range| (range.first, range.last)).collect();
+        assert_eq!(ends, [(1, 3), (4, 4), (7, 7), (9, 11)]);
+    }
+
+    #[test]
+    fn failures_have_a_word() {
+        for (failure, expected) in [
+            (FailureInfo::exit_code(3), FailureCause::ExitCode),
+            (FailureInfo::wall_clock(), FailureCause::WallClock),
+            (FailureInfo::wall_clock().with("SubtaskId", "1"), FailureCause::WallClock),
+            (FailureInfo::ended_by_user(), FailureCause::Ended),
+            (FailureInfo::over_memory(2, 1), FailureCause::Memory),
+            (FailureInfo::user("CommandProgramNotFound", ""), FailureCause::Start),
+        ] {
+            assert_eq!(failure_cause(&failure), expected);
+        }
+    }
+}

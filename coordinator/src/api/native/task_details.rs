@@ -1,0 +1,7 @@
+//! The routes for single tasks: their attempts, results and usage, and access to running ones.
+
+pub mod resource_usage;
+pub mod signals;
+pub mod task_history;
+pub mod task_table;
+pub mod tunnels;

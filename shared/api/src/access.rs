@@ -1,0 +1,5 @@
+//! Requests and answers about accounts, their users and their credentials.
+
+pub mod accounts;
+pub mod credentials;
+pub mod people;

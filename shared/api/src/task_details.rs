@@ -1,0 +1,8 @@
+//! Requests and answers about single tasks: their attempts, results and usage, and access to
+//! running ones.
+
+pub mod resource_usage;
+pub mod running_tasks;
+pub mod task_history;
+pub mod task_table;
+pub mod websocket_fragments;

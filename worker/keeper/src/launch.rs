@@ -1,0 +1,9 @@
+//! Starts the processes of attempts, as their users and with their streams.
+
+pub mod exec_in_task;
+pub mod spawn;
+pub(super) mod spawner_threads;
+pub mod terminals;
+pub mod user_setup;
+pub mod users;
+pub(super) mod vfork_choice;

@@ -1,0 +1,8 @@
+//! How a worker and its keeper talk: the sockets, the messages and both ends of the connection.
+
+pub mod client;
+pub(super) mod connection;
+pub(super) mod requests;
+pub mod sockets;
+pub mod versions;
+pub mod wire;
