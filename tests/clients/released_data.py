@@ -222,6 +222,12 @@ def add_stored_jobs_and_quotas(user: User) -> None:
     user.lote("limit set cores 3 --account guests")
 
 
+def add_recipes(user: User) -> None:
+    files = "--each lote:files/*.txt --input common=lote:sums/ --store {1.}-{2}.sum --store-in lote:pairs"
+    command = "cat {1} common/* | cksum > {1.}-{2}.sum"
+    user.lote(f"submit --pool slots --id pairs --resume --wait {files} --shell", command, ":::", "a", "b")
+
+
 # What each release stores beyond the earlier ones, oldest first.
 ADDITIONS = {
     "07d097f": add_azure_resources,
@@ -232,6 +238,7 @@ ADDITIONS = {
     "da4d1c04": add_failure_limits_and_lines,
     "c1bbbf64": add_systems_and_azure_names,
     "a6ab4321": add_stored_jobs_and_quotas,
+    "d3852c45": add_recipes,
 }
 
 
@@ -281,6 +288,9 @@ def read_contents(user: User, release: str) -> dict:
         contents["stamp"] = user.storage.get_blob_client("sums", "words.sum").get_blob_properties().metadata
         # The cores and nodes in use depend on the machine.
         del contents["account list"]["resources"]["lote"]
+    if "d3852c45" in releases_up_to(release):
+        paths = ["/lote/jobs/pairs/files", "/lote/storage/provenance/pairs%2Fwords-a.sum"]
+        contents |= {path: user.get(path) for path in paths}
     return without_transient(contents)
 
 

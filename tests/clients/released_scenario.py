@@ -458,6 +458,24 @@ def teams_of_a6ab4321(c: Calls):
     c.lote("limit remove cores --account team")
 
 
+def recipes_of_d3852c45(c: Calls):
+    files = "--each lote:files/*.txt --store {{1.}}-{{2}}.sum --store-in lote:pairs"
+    submit = f"submit --id pairs --resume --pool main {files}"
+    command = "cp {{1}} {{1.}}-{{2}}.sum"
+    c.lote(f"{submit} --prune --wait -- {command} ::: a b")
+    c.lote(f"{submit} --dry-run -- {command} ::: a")
+    c.names["result"] = c.lote("storage ls lote:pairs")[0]["name"]
+    c.lote("show lote:pairs/{result}")
+    c.route("GET /lote/storage/provenance/pairs%2F{result}")
+
+    submission = {"key": "planned", "id": "planned", "pool": "main", "command": ["true"]}
+    c.route("POST /lote/submissions/plan", {"submission": submission | {"stored": {"command": ["true"]}}})
+
+    (c.folder / "mirrored").mkdir()
+    (c.folder / "mirrored/kept.txt").write_text("kept")
+    c.lote("storage cp --delete mirrored lote:mirror")
+
+
 PARTS_OF_8974E15 = (
     hosts,
     pools,
@@ -480,11 +498,13 @@ PARTS_OF_7732DAE = (*PARTS_OF_8974E15, jobs_of_7732dae, operating_of_7732dae)
 PARTS_OF_5A9D32BD = (*PARTS_OF_7732DAE, jobs_of_5a9d32bd, operating_of_5a9d32bd)
 PARTS_OF_DA4D1C04 = (*PARTS_OF_5A9D32BD, jobs_of_da4d1c04, operating_of_da4d1c04)
 PARTS_OF_C1BBBF64 = (*PARTS_OF_DA4D1C04, packages_of_c1bbbf64)
+PARTS_OF_A6AB4321 = (*PARTS_OF_C1BBBF64, stored_jobs_of_a6ab4321, teams_of_a6ab4321)
 PARTS = {
     "8974e15": PARTS_OF_8974E15,
     "7732dae": PARTS_OF_7732DAE,
     "5a9d32bd": PARTS_OF_5A9D32BD,
     "da4d1c04": PARTS_OF_DA4D1C04,
     "c1bbbf64": PARTS_OF_C1BBBF64,
-    "a6ab4321": (*PARTS_OF_C1BBBF64, stored_jobs_of_a6ab4321, teams_of_a6ab4321),
+    "a6ab4321": PARTS_OF_A6AB4321,
+    "d3852c45": (*PARTS_OF_A6AB4321, recipes_of_d3852c45),
 }

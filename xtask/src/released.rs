@@ -172,7 +172,7 @@ const EMULATED_LAB: (&str, &str) = (
 );
 
 /// All releases, oldest first.
-const RELEASES: [ReleasedBuild; 8] = [
+const RELEASES: [ReleasedBuild; 9] = [
     ReleasedBuild {
         commit: "07d097f",
         is_before_task_users: true,
@@ -325,6 +325,7 @@ const RELEASES: [ReleasedBuild; 8] = [
     ReleasedBuild { commit: "da4d1c04", is_before_task_users: false, skipped_tests: &[] },
     ReleasedBuild { commit: "c1bbbf64", is_before_task_users: false, skipped_tests: &CUT_LOGS },
     ReleasedBuild { commit: "a6ab4321", is_before_task_users: false, skipped_tests: &[] },
+    ReleasedBuild { commit: "d3852c45", is_before_task_users: false, skipped_tests: &[] },
 ];
 
 /// The commits of all releases, oldest first.

@@ -53,8 +53,10 @@ const ENTRY_BYTES: usize = 1024 * 1024;
 /// The newest version that has a recorded log.
 const RECORDED: ClusterVersion = ClusterVersion::V16;
 /// Commits of the builds that users have.
-const RELEASES: [&str; 8] =
-    ["07d097f", "430dd06", "8974e15", "7732dae", "5a9d32bd", "da4d1c04", "c1bbbf64", "a6ab4321"];
+const RELEASES: [&str; 9] = [
+    "07d097f", "430dd06", "8974e15", "7732dae", "5a9d32bd", "da4d1c04", "c1bbbf64", "a6ab4321",
+    "d3852c45",
+];
 
 fn folder(version: u32) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("golden/version-{version}"))
