@@ -99,7 +99,8 @@ fn single_jobs_without_limits_use_the_gpus_that_a_large_job_waits_for() {
         let starts: Vec<_> =
             results.iter().map(|result| result.unwrap().start_ms / HOUR_MS).collect();
         assert_eq!(starts[2], 100);
-        assert_eq!(starts[3..].iter().max(), Some(&(hour + 9)));
+        // One job starts, then two, then four, and from then on seven in each hour.
+        assert_eq!(starts[3..].iter().max(), Some(&(hour + 11)));
     }
 }
 

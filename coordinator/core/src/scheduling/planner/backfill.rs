@@ -1,10 +1,11 @@
 //! Backfilling: a task may start on a reserved machine if it ends before the reservation begins,
 //! can be preempted for it, or uses only resources that the reserving task does not need.
 //!
-//! A task without a time limit is backfilled by its estimate. Two rules limit the harm of wrong
-//! estimates. The more guessed tasks a user has in the way, the more time the next one must have to
-//! spare. And a user whose task has overrun in the way of an overdue job needs a time limit to
-//! overtake that job again.
+//! A task without a time limit is backfilled by its estimate. Three rules limit the harm of wrong
+//! estimates. A user starts with one guessed task in the way, and gets more as guesses come true.
+//! The more guessed tasks are in the way, the more time the next one must have to spare. And a user
+//! whose task has overrun in the way of an overdue job needs a time limit to overtake that job
+//! again.
 
 use super::ResourcePlanner;
 use super::free_resources::{MachineReservation, SiteIndex};
@@ -205,12 +206,22 @@ impl<'a> ResourcePlanner<'a> {
             return Some(BackfillPermit::EndsInTime);
         }
 
+        // A short trial run says little about the long runs that follow it. So only guesses that
+        // came true while the reserving job waited allow further ones.
+        let in_the_way = window.guessed_tasks.get(&owner).map_or(0, BTreeSet::len);
+        let confirmed = self.cluster.confirmed_guesses_after(
+            task.record.account,
+            task.owner,
+            window.waiting_since,
+        );
+        if in_the_way > confirmed {
+            return None;
+        }
+
         // Each further guess is another chance to delay the reservation, so the user's guessed
         // tasks must end in time even if they ran one after the other.
-        let in_the_way = window.guessed_tasks.get(&owner).map_or(0, BTreeSet::len) as u64;
-        let total_ms = estimate.ms().saturating_mul(in_the_way + 1);
-        let may_guess = in_the_way == 0 || (estimate.is_from_ended_tasks() && is_in_time(total_ms));
-        may_guess.then_some(BackfillPermit::EndsInTimeByGuess)
+        let total_ms = estimate.ms().saturating_mul(in_the_way as u64 + 1);
+        is_in_time(total_ms).then_some(BackfillPermit::EndsInTimeByGuess)
     }
 
     /// Counts a starting task against the reservations on its machines.

@@ -21,6 +21,8 @@ const RUNNING_READ_MAX: usize = 8;
 const OVERRUN_MARGIN_MIN_MS: u64 = 10_000;
 /// Maximum number of task sizes for which a user's run times are kept.
 const SIZES_MAX: usize = 32;
+/// Maximum number of confirmed guesses that are kept for a user.
+const CONFIRMED_GUESSES_MAX: usize = 256;
 
 /// How one user's tasks have run.
 #[derive(Debug, Clone, Default)]
@@ -30,6 +32,9 @@ pub(in crate::state) struct RunHistory {
     by_size: Vec<(Resources, LastRunTimes)>,
     /// For each host, the latest start of a task that overran there and has ended.
     overruns: BTreeMap<HostKey, Timestamp>,
+    /// When the latest tasks ended that had no time limit and took no longer than their guess, in
+    /// order.
+    confirmed_guesses: Vec<Timestamp>,
 }
 
 impl RunHistory {
@@ -44,6 +49,21 @@ impl RunHistory {
             self.by_size.remove(0);
         }
         self.by_size.push((size, of_size));
+    }
+
+    fn record_confirmed_guess(&mut self, ended: Timestamp) {
+        // A restart reads the tasks in the order of their keys, not of their ends.
+        let position = self.confirmed_guesses.partition_point(|known| *known <= ended);
+        self.confirmed_guesses.insert(position, ended);
+
+        if self.confirmed_guesses.len() > CONFIRMED_GUESSES_MAX {
+            self.confirmed_guesses.remove(0);
+        }
+    }
+
+    fn confirmed_guesses_after(&self, time: Timestamp) -> usize {
+        let earlier = self.confirmed_guesses.partition_point(|ended| *ended <= time);
+        self.confirmed_guesses.len() - earlier
     }
 
     /// Prefers tasks of the same size, because those often run the same program.
@@ -112,11 +132,6 @@ impl RunTimeEstimate {
     pub fn end(&self, started: Timestamp, now: Timestamp) -> Timestamp {
         let ran_ms = now.since_ms(started);
         if ran_ms < self.ms() { started.plus_ms(self.ms()) } else { now.plus_ms(ran_ms) }
-    }
-
-    /// Whether the job or its owner has an ended task, so that this is more than the default.
-    pub(crate) fn is_from_ended_tasks(&self) -> bool {
-        self.ended_ms.is_some()
     }
 
     /// Whether ended tasks say anything about the end of a task that has run for `ran_ms`.
@@ -194,6 +209,16 @@ impl Cluster {
         self.run_history(account, person)?.overruns.get(&host).copied()
     }
 
+    /// How many of the user's tasks have ended within their guess after `time`.
+    pub(crate) fn confirmed_guesses_after(
+        &self,
+        account: AccountId,
+        person: &Person,
+        time: Timestamp,
+    ) -> usize {
+        self.run_history(account, person).map_or(0, |history| history.confirmed_guesses_after(time))
+    }
+
     /// Records an ended task's run time.
     pub(in crate::state) fn record_run_time(
         &mut self,
@@ -212,6 +237,7 @@ impl Cluster {
             return;
         };
         let overrun = self.find_overrun(task, job, took_ms);
+        let confirmed_guess = self.find_confirmed_guess(task, job, took_ms);
 
         let Some(job) = self.jobs.get_mut(&job) else { return };
         job.longest_run_ms = job.longest_run_ms.max(Some(took_ms));
@@ -222,10 +248,24 @@ impl Cluster {
         let Some(account) = self.accounts.get_mut(&job.record.account) else { return };
         let history = account.run_histories.entry(job.owner.clone()).or_default();
         history.record(job.task_size(), took_ms);
+        if let Some(ended) = confirmed_guess {
+            history.record_confirmed_guess(ended);
+        }
         if let Some((host, started)) = overrun {
             let latest = history.overruns.entry(host).or_default();
             *latest = started.max(*latest);
         }
+    }
+
+    /// Returns when a task ended, if it had no time limit and took no longer than its guess.
+    fn find_confirmed_guess(&self, task: TaskKey, job: JobKey, took_ms: u64) -> Option<Timestamp> {
+        let job = self.jobs.get(&job).filter(|job| job.longest_run_ms.is_none())?;
+        if took_ms > self.estimate_from_ended(job).ms() {
+            return None;
+        }
+
+        let task = self.tasks.get(task).filter(|task| task.time_limit_ms().is_none())?;
+        Some(task.started?.plus_ms(took_ms))
     }
 
     /// Returns where and when an ended task started, if it had no time limit and overran.
@@ -259,6 +299,16 @@ mod tests {
             history.record(cores(size), took_ms);
         }
         assert_eq!([1, 4, 2].map(|size| history.guess_ms(cores(size))), [20, 300, 500]);
+    }
+
+    #[test]
+    fn the_latest_confirmed_guesses_are_counted_in_whatever_order_they_are_recorded() {
+        let mut history = RunHistory::default();
+        for ended in (1..=1_000).rev() {
+            history.record_confirmed_guess(Timestamp(ended));
+        }
+        let counts = [0, 990, 1_000].map(|time| history.confirmed_guesses_after(Timestamp(time)));
+        assert_eq!(counts, [CONFIRMED_GUESSES_MAX, 10, 0]);
     }
 
     #[test]

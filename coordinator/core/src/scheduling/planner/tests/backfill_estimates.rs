@@ -56,6 +56,42 @@ fn a_user_without_ended_tasks_overtakes_with_one_guess_at_a_time() {
 }
 
 #[test]
+fn a_trial_run_lets_only_one_long_task_overtake() {
+    for trial_ms in [1_000, 61_000] {
+        let mut lab = Lab::new(&[size(8, 4)]);
+        lab.submit("trial", gpu("ann"));
+        lab.end_all_after(trial_ms);
+        lab.submit("last", gpu("cy").limit(5).runs(5));
+        lab.submit("large", Ask::of("bob", size(4, 4)));
+
+        let trainings = ["first", "second", "third"];
+        trainings.iter().for_each(|id| lab.submit(id, gpu("ann").runs(9_000)));
+        lab.pass(4);
+        assert_eq!(trainings.map(|id| lab.starts(id).len()), [1, 0, 0], "{trial_ms} ms");
+    }
+}
+
+#[test]
+fn each_guess_that_comes_true_lets_one_more_task_overtake() {
+    // The third job outlasts its guess, so its end allows no further task.
+    let minutes = [10, 10, 15, 60, 60, 60, 60];
+    let ids = ["a", "b", "c", "d", "e", "f", "g"];
+    let mut lab = Lab::new(&[size(64, 8)]);
+    lab.submit("running", gpu("anna").limit(600).runs(600));
+    lab.submit("large", Ask::of("ben", size(8, 8)));
+    for (id, minutes) in ids.into_iter().zip(minutes) {
+        lab.submit(id, gpu("carl").runs(minutes));
+    }
+
+    lab.pass(22);
+    lab.fail_over();
+    lab.pass(18);
+
+    let starts = ids.map(|id| lab.starts(id).first().copied());
+    assert_eq!(starts, [Some(0), Some(10), Some(10), Some(20), Some(20), Some(25), None]);
+}
+
+#[test]
 fn a_users_guesses_overtake_if_they_would_end_in_time_one_after_the_other() {
     for (machines, minutes_left, expected) in
         [(1, 10, 0), (1, 11, 1), (1, 30, 2), (1, 31, 3), (1, 600, 7), (2, 31, 3)]
@@ -64,8 +100,12 @@ fn a_users_guesses_overtake_if_they_would_end_in_time_one_after_the_other() {
         lab.submit("earlier", gpu("carl").runs(10));
         lab.submit("other-size", Ask::of("carl", size(2, 2)).runs(40));
         lab.pass(40);
-        lab.submit("running", gpu("anna").limit(minutes_left).runs(minutes_left));
+        lab.submit("running", gpu("anna").limit(70 + minutes_left).runs(70 + minutes_left));
         lab.submit("large", Ask::of("ben", size(8, 8)).machines(machines).priority(1));
+
+        // Enough guesses come true to allow a task on every GPU.
+        (0..7).for_each(|number| lab.submit(&format!("short-{number}"), gpu("carl").runs(10)));
+        lab.pass(70);
 
         lab.submit("guesses", gpu("carl").machines(machines).tasks(9).runs(10));
         lab.fail_over();
