@@ -94,9 +94,10 @@ impl Declarations {
                     self.modules.insert(path.clone());
                 }
                 scopes.push((indentation(line), path));
-            } else if code.starts_with("pub use ") {
+            } else if is_reexport(code) {
                 let text = item_text(&lines[index..]);
-                self.read_reexports(scope, "", text["pub use ".len()..].trim_end_matches(';'));
+                let tree = text.split_once("use ").map_or("", |(_, tree)| tree);
+                self.read_reexports(scope, "", tree.trim_end_matches(';'));
             } else if let Some((name, mut declaration)) = read_declaration(&lines[index..]) {
                 let mut preamble = lines[..index].iter().rev().take_while(|line| !line.is_empty());
                 declaration.is_non_exhaustive =
@@ -133,6 +134,12 @@ fn source_folder(file: &SourceFile) -> Option<(String, String)> {
 
 fn indentation(line: &str) -> usize {
     line.len() - line.trim_start().len()
+}
+
+/// Whether a line starts an import that a public path can lead through. Private modules of a group
+/// are imported from `self`, and their items are then re-exported.
+fn is_reexport(code: &str) -> bool {
+    code.starts_with("pub use ") || code.starts_with("use self::")
 }
 
 /// The name in `mod name {` or `impl Name {`.
