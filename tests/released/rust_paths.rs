@@ -46,5 +46,6 @@ include!("5a9d32bd/rust-paths.in");
 include!("da4d1c04/rust-paths.in");
 include!("c1bbbf64/rust-paths.in");
 include!("a6ab4321/rust-paths.in");
+include!("d3852c45/rust-paths.in");
 
 fn main() {}

@@ -5,7 +5,7 @@
 
 use clap::{Arg, Command, CommandFactory};
 
-const RELEASES: [&str; 8] = [
+const RELEASES: [&str; 9] = [
     include_str!("../../../tests/release-07d097f.txt"),
     include_str!("../../../tests/release-430dd06.txt"),
     include_str!("../../../tests/release-8974e15.txt"),
@@ -14,6 +14,7 @@ const RELEASES: [&str; 8] = [
     include_str!("../../../tests/release-da4d1c04.txt"),
     include_str!("../../../tests/release-c1bbbf64.txt"),
     include_str!("../../../tests/release-a6ab4321.txt"),
+    include_str!("../../../tests/release-d3852c45.txt"),
 ];
 
 /// One line for this command and for each subcommand, in the format that [`find_missing`] reads.
