@@ -6,8 +6,10 @@
 //! change. All functions that read a folder block.
 
 pub(crate) mod collisions;
+pub(crate) mod division;
 pub(crate) mod earlier_stages;
 pub(crate) mod fingerprint;
+pub(crate) mod problem;
 pub(crate) mod recipes;
 pub(crate) mod report;
 pub(crate) mod secret;

@@ -12,6 +12,7 @@
 mod find_script;
 pub mod follow;
 pub mod local_pool;
+pub mod local_programs;
 pub mod local_time;
 mod piped;
 mod released_paths;

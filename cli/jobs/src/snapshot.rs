@@ -72,18 +72,13 @@ impl SnapshotArguments {
         !self.with.is_empty()
     }
 
-    pub(crate) fn check_for_stored_job(&self) -> anyhow::Result<()> {
-        ensure!(
-            self.sync.is_empty(),
-            "--sync does not apply to a job with `lote:` paths, because nothing is copied back; \
-             keep results with --store"
-        );
-        ensure!(
-            self.bring.is_none_or(|policy| self.has_project() && policy != SnapshotPolicy::Never),
-            "a job with `lote:` paths sends only the folders of --with, and always sends them; \
-             omit --bring, or write `--with . --bring always` for a large project"
-        );
-        Ok(())
+    pub(crate) fn has_sync(&self) -> bool {
+        !self.sync.is_empty()
+    }
+
+    /// Whether `--bring` is given, but there is no project that it would send.
+    pub(crate) fn has_policy_without_project(&self) -> bool {
+        self.bring.is_some_and(|policy| !self.has_project() || policy == SnapshotPolicy::Never)
     }
 
     fn policy(&self) -> anyhow::Result<SnapshotPolicy> {

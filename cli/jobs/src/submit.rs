@@ -20,18 +20,19 @@ pub use self::expansion::{lists, stdin, table, table_rows};
 pub use self::options::{
     env_file, getopt, output, resources, slurm, slurm_settings, start_conditions,
 };
-use self::options::{remote_option, script_options, store_option, typed_options};
+use self::options::{job_kind, remote_option, script_options, store_option, typed_options};
 use self::placement::script_variables;
 pub use self::placement::{default_pool, workdir_and_env};
 
-use crate::follow::pruning::Pruning;
+use crate::follow::progress::StoredResume;
+use crate::sent_files::origin_record::FileOrigins;
 use crate::sent_files::{FileOptions, collect, origin_record};
 use crate::{follow, local_time, piped, snapshot};
-use anyhow::{bail, ensure};
+use anyhow::ensure;
 use clap::builder::TypedValueParser;
+use job_kind::JobKind;
 use lote_api::applications::parse_reference;
-use lote_api::stored_jobs::pruning::PruneRequest;
-use lote_api::stored_jobs::recipe::StageId;
+use lote_api::submission::{Submission, SubmissionReceipt};
 use lote_client::common_options::{ClientOptions, choose_wording, client, print_json_value};
 use lote_client::jobs::{labels, reference};
 use lote_client::outage_retry::with_retries;
@@ -53,7 +54,7 @@ use start_conditions::AfterSpec;
 use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use stored_job::StoredSubmission;
+use std::sync::OnceLock;
 use task_set::TasksToSubmit;
 use typed_options::OptionsWithBraces;
 use workdir_and_env::PlaceArguments;
@@ -221,6 +222,8 @@ pub struct SubmitArguments {
     /// The terminal that replaces the task's output files.
     #[arg(skip)]
     terminal: Option<Terminal>,
+    #[arg(skip)]
+    kind: OnceLock<JobKind>,
     /// Set by other commands that submit jobs.
     #[arg(skip)]
     pub batch: Option<SlurmSettings>,
@@ -246,11 +249,6 @@ pub async fn submit(mut arguments: SubmitArguments) -> anyhow::Result<ExitCode> 
         arguments.wait || arguments.collect.is_empty(),
         "--collect needs --wait; to download the files later, use `lote job collect JOB PATTERN`"
     );
-    ensure!(
-        !arguments.prune || arguments.is_stored_job(),
-        "--prune works only in a stored job; write `lote:` before the path of --each, --input or \
-         --store-in"
-    );
 
     arguments.check_unread_input()?;
     arguments.take_input()?;
@@ -265,12 +263,12 @@ pub async fn submit(mut arguments: SubmitArguments) -> anyhow::Result<ExitCode> 
     let started_at = clock::wall();
     let client = client(&arguments.common)?;
     arguments.resolve_jobs(&client).await?;
-    let CreatedJob { id, count, pruning } = create(&client, &arguments).await?;
+    let CreatedJob { id, count, resume } = create(&client, &arguments).await?;
     if arguments.wait {
         origin_record::CollectRecord::remember(&client, &id, &arguments.collect);
         let output = arguments.common.output;
         let exit_code =
-            follow::progress::wait_and_prune(&client, &id, output, pruning.as_ref()).await;
+            follow::progress::wait_and_prune(&client, &id, output, resume.as_ref()).await;
         collect::collect_files(&client, &id, &arguments.collect, Path::new("."), Some(started_at))
             .await?;
         return exit_code;
@@ -388,22 +386,19 @@ struct CreatedJob {
     id: String,
     /// The number of submitted tasks.
     count: u64,
-    pruning: Option<Pruning>,
+    resume: Option<StoredResume>,
 }
 
 async fn create(client: &Client, arguments: &SubmitArguments) -> anyhow::Result<CreatedJob> {
-    let mut stored = None;
     if arguments.is_stored_job() {
-        stored = Some(StoredSubmission::begin(client, arguments).await?);
+        return stored_job::create(client, arguments).await;
     }
 
     // The list is read first, so that an error in it leaves no job behind.
-    let stored_rows = stored.as_mut().and_then(|stored| stored.rows.take());
-    let mut task_set = TasksToSubmit::read(arguments, stored_rows)?;
+    let mut task_set = TasksToSubmit::from_arguments(arguments)?;
     let mut resumed = None;
     if let Some(job) = arguments.id.as_ref()
         && arguments.resume
-        && stored.is_none()
     {
         resumed = ResumedJob::find(client, job, &arguments.after, &mut task_set).await?;
         if let Some(input) = resumed.as_ref().and(arguments.files.inputs.first()) {
@@ -413,31 +408,13 @@ async fn create(client: &Client, arguments: &SubmitArguments) -> anyhow::Result<
             );
         }
         if task_set.tasks.count() == 0 {
-            return Ok(CreatedJob { id: job.clone(), count: 0, pruning: None });
+            return Ok(CreatedJob { id: job.clone(), count: 0, resume: None });
         }
     }
 
-    let earlier_remotes = match &stored {
-        Some(stored) => stored.remotes(),
-        None => resumed.as_ref().and_then(ResumedJob::remotes),
-    };
-    let remotes = arguments.remote.choice(earlier_remotes);
-    if remotes.is_some() {
-        remote_option::check_collect(arguments)?;
-    }
-
-    let mut destination = SubmitDestination::find(client, arguments, remotes).await?;
-    ensure!(
-        destination.place.is_here() || stored.is_some() || !arguments.snapshot.is_any_given(),
-        "--bring, --with and --sync apply only to a job that runs in your folder; add --here. \
-         --with also works in a job with `lote:` paths"
-    );
-    if arguments.files.has_folder() && arguments.image.is_none() {
-        destination.tree_container =
-            snapshot::find_tree_container(client, &destination.pool).await?;
-    }
-
-    let PreparedJob { mut submission, origin, person, results, local_files } =
+    let earlier_remotes = resumed.as_ref().and_then(ResumedJob::remotes);
+    let destination = SubmitDestination::for_job(client, arguments, earlier_remotes).await?;
+    let PreparedJob { mut submission, origin, person, results, .. } =
         PreparedJob::build(client, arguments, task_set, &destination).await?;
     if let Some(resumed) = &resumed {
         submission.start.after.extend_from_slice(resumed.dependencies());
@@ -454,84 +431,81 @@ async fn create(client: &Client, arguments: &SubmitArguments) -> anyhow::Result<
         slurm.allow_division(&mut submission);
     }
 
-    let id = submission.id.clone();
-    let folder_warning = match (&mut stored, resumed, &results) {
-        (Some(stored), ..) => {
-            submission = stored.select_tasks(client, arguments, submission, local_files).await?;
-            results.as_ref().and_then(|folder| stored.foreign_files_warning(folder))
-        }
-        (None, Some(resumed), _) => {
-            resumed.apply(&mut submission);
-            None
-        }
-        (None, None, Some(folder)) if arguments.id.is_some() => {
-            store_option::check_occupied(client, folder).await
-        }
-        (None, None, _) => None,
-    };
-
+    let mut folder_warning = None;
+    if let Some(resumed) = resumed {
+        resumed.apply(&mut submission);
+    } else if let Some(folder) = &results
+        && arguments.id.is_some()
+    {
+        folder_warning = store_option::check_occupied(client, folder).await;
+    }
     common_inputs::note_large_copies(client, &submission).await;
 
-    let count = submission.tasks.count();
-    let sent_container = submission.sent.clone();
-    let has_orphans = submission.stored.as_ref().is_some_and(|stored| !stored.dropped.is_empty());
-
-    let needs_pull =
-        submission.snapshot.as_ref().is_some_and(|snapshot| snapshot.courier.is_none());
-    let run_id = submission.id.clone();
-    let receipt = match send::send_submission(client, person.as_ref(), submission, &arguments.after)
-        .await
-    {
-        Err(error) if run_id != id && error_code(&error) == "JobExists" => {
-            bail!(
-                "another command has just resumed the job `{id}`, so no tasks were added; run your \
-                 command again"
-            )
-        }
-        receipt => receipt?,
-    };
-
-    let mut pruning = None;
-    if let Some(stored) = &stored {
-        // Without a serial, the coordinator refuses to prune, and says why.
-        let recipe_serial = stored.save_recipe(client, &id).await.unwrap_or_default();
-        let stage = StageId { job: id.to_ascii_lowercase(), folder: results };
-        pruning = arguments.prune.then_some(Pruning {
-            request: PruneRequest { stage, recipe_serial },
-            results_before: stored.plan.result_files,
-        });
-    }
-
-    if let Some(container) = sent_container.as_ref().filter(|_| count > 0) {
-        origin.remember(client, &run_id, container);
-    }
-
+    let run = SentRun::new(&submission, origin);
+    let receipt = send::send_run(client, person.as_ref(), submission, &arguments.after).await?;
     if let Some(warning) = folder_warning {
         note!("warning: {warning}");
     }
-    if has_orphans && !arguments.wait {
-        follow::stored_files::warn_about_orphans(client, &id).await;
+    Ok(run.announce(client, arguments, &destination, &receipt).await)
+}
+
+/// What is needed of a submission after it has been sent.
+struct SentRun {
+    job: String,
+    /// The id of the run, which differs from the job's if it is resumed.
+    id: String,
+    count: u64,
+    sent_container: Option<String>,
+    origin: FileOrigins,
+    needs_pull: bool,
+}
+
+impl SentRun {
+    fn new(submission: &Submission, origin: FileOrigins) -> SentRun {
+        SentRun {
+            job: submission.resumes.as_ref().map_or(&submission.id, |resume| &resume.job).clone(),
+            id: submission.id.clone(),
+            count: submission.tasks.count(),
+            sent_container: submission.sent.clone(),
+            origin,
+            needs_pull: submission.snapshot.iter().any(|snapshot| snapshot.courier.is_none()),
+        }
     }
 
-    labels::look_up(client, &id).await;
-    if needs_pull && !arguments.wait {
-        snapshot::pull::note_pull_needed(&id).print_as_note(arguments.common.output);
-    }
-    if let Some(slurm) = &arguments.batch {
-        let _ = slurm.number.set(receipt.number);
-    } else if arguments.when.hold && count > 0 {
-        labels::look_up(client, &run_id).await;
-        note!("the job is held; `lote job release {run_id}` lets it start");
-    }
-    if let Some(begin) = arguments.when.begin {
-        note!("the job will start no earlier than {}", local_time::format_local(begin));
-    }
-    if destination.pool_lookup.is_err_and(|error| error_code(&error) == "PoolNotFound") {
-        note!(
-            "there is no pool `{}` yet; the job will wait until the pool is created",
-            destination.pool
-        );
-    }
+    /// Remembers where the accepted run's files come from, and says what keeps it from starting.
+    async fn announce(
+        self,
+        client: &Client,
+        arguments: &SubmitArguments,
+        destination: &SubmitDestination,
+        receipt: &SubmissionReceipt,
+    ) -> CreatedJob {
+        let SentRun { job: id, id: run_id, count, sent_container, origin, needs_pull } = self;
+        if let Some(container) = sent_container.as_ref().filter(|_| count > 0) {
+            origin.remember(client, &run_id, container);
+        }
 
-    Ok(CreatedJob { id, count, pruning })
+        labels::look_up(client, &id).await;
+        if needs_pull && !arguments.wait {
+            snapshot::pull::note_pull_needed(&id).print_as_note(arguments.common.output);
+        }
+        if let Some(slurm) = &arguments.batch {
+            let _ = slurm.number.set(receipt.number);
+        } else if arguments.when.hold && count > 0 {
+            labels::look_up(client, &run_id).await;
+            note!("the job is held; `lote job release {run_id}` lets it start");
+        }
+        if let Some(begin) = arguments.when.begin {
+            note!("the job will start no earlier than {}", local_time::format_local(begin));
+        }
+        if destination.pool_lookup.as_ref().is_err_and(|error| error_code(error) == "PoolNotFound")
+        {
+            note!(
+                "there is no pool `{}` yet; the job will wait until the pool is created",
+                destination.pool
+            );
+        }
+
+        CreatedJob { id, count, resume: None }
+    }
 }

@@ -1,5 +1,6 @@
 //! Formats numbers, times and states for pages.
 
+use lote_api::job_files::COMMAND_LINE_START;
 use lote_api::wording;
 use lote_coordinator::api::batch::errors::{Code, Error};
 use lote_coordinator::api::native::inspect::machine_name;
@@ -99,6 +100,15 @@ pub fn sentence(text: &str) -> Markup {
                 }
             }
         }
+    }
+}
+
+/// Renders a warning about a stored job. It may end in a command that is to be pasted.
+pub fn warning(text: &str) -> Markup {
+    let (text, command) = text.split_once(COMMAND_LINE_START).unwrap_or((text, ""));
+    html! {
+        p.warning { (sentence(text.trim_end_matches(':'))) }
+        @if !command.is_empty() { pre { (command) } }
     }
 }
 

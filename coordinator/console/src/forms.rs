@@ -4,6 +4,7 @@
 //! ```text
 //! GET  ─► the form, empty or prefilled from an existing object
 //! POST ─► read ─► invalid: the form again, with the input and its errors
+//!             ├─► new warnings: the form again, with the warnings and "Create anyway"
 //!             └─► valid: create the object as the CLI would, and redirect to its page
 //! ```
 
@@ -25,9 +26,13 @@ use actix_web::{HttpResponse, web};
 pub use copy::copy_job;
 use lote_coordinator::api::batch::errors::{Code, Error};
 use lote_coordinator::audit;
+use lote_types::model::result_stamp::Digest;
 use maud::{Markup, html};
 use std::fmt::Display;
 use std::str::FromStr;
+
+/// The button that creates an object despite warnings. Its value identifies them.
+const ACCEPTED_FIELD: &str = "accepted";
 
 /// The values that a user typed into a form, and the errors in them.
 #[derive(Debug, Clone, Default)]
@@ -35,6 +40,8 @@ pub struct FormValues {
     values: Vec<(String, String)>,
     /// Errors by field name. An error with an empty name concerns the whole form.
     errors: Vec<(&'static str, String)>,
+    /// What the user has to see before the object is created.
+    warnings: Vec<String>,
 }
 
 impl FormValues {
@@ -54,6 +61,15 @@ impl FormValues {
 
     pub fn is_valid(&self) -> bool {
         self.errors.is_empty()
+    }
+
+    /// Whether there are no warnings, or the user has seen these very ones and has gone ahead.
+    fn are_warnings_accepted(&self) -> bool {
+        self.warnings.is_empty() || self.get(ACCEPTED_FIELD) == self.warnings_digest()
+    }
+
+    fn warnings_digest(&self) -> String {
+        Digest::of(&self.warnings).to_string()
     }
 
     /// Returns a required field, and records the error `message` if it is empty.
@@ -202,7 +218,8 @@ impl FormKind {
         }
     }
 
-    /// Creates the object and returns the URL of its page; `None` if the input is invalid.
+    /// Creates the object and returns the URL of its page; `None` if the input is invalid, or
+    /// if it has warnings that the user has not accepted.
     async fn create(
         self,
         request: &PageRequest,
@@ -233,15 +250,27 @@ fn render_form(
     values: &FormValues,
     command: &str,
 ) -> HtmlPage {
+    let has_warnings = values.is_valid() && !values.warnings.is_empty();
     let html = html! {
         h1 { (kind.title()) }
         @if !request.may_add() { p.warning { "You are signed in with read-only access." } }
         @else {
             @if let Some(message) = values.error_for("") { p.warning role="alert" { (message) } }
+            @if has_warnings {
+                div role="alert" tabindex="-1" {
+                    @for warning in &values.warnings { (format::warning(warning)) }
+                }
+            }
             form.fields method="post" action=(request.http.uri().path()) {
                 (kind.fields(request, values))
                 div.head {
-                    button.main { "Create" }
+                    @if has_warnings {
+                        button.main name=(ACCEPTED_FIELD) value=(values.warnings_digest()) {
+                            "Create anyway"
+                        }
+                    } @else {
+                        button.main { "Create" }
+                    }
                     button name="look" value="command" data-look { "Show the command" }
                 }
                 div #as-command {
@@ -273,7 +302,7 @@ pub async fn submit(request: PageRequest, form: web::Form<Vec<(String, String)>>
         return layout::respond(&request, HttpResponse::NotFound(), &layout::not_found_page());
     };
 
-    let mut values = FormValues { values: form.into_inner(), errors: Vec::new() };
+    let mut values = FormValues { values: form.into_inner(), ..FormValues::default() };
     let is_preview = !values.get("look").is_empty();
     let is_allowed = is_same_origin(&request.http) && request.may_add();
     let created = if is_preview {
@@ -296,7 +325,9 @@ pub async fn submit(request: PageRequest, form: web::Form<Vec<(String, String)>>
     }
 
     let error_count = values.errors.len();
+    let warning_count = values.warnings.len();
     let command = kind.command(&request, &mut values);
+    values.warnings.truncate(warning_count);
     if !is_preview {
         values.errors.truncate(error_count);
     }

@@ -9,4 +9,5 @@ pub(super) mod job_tabs;
 pub(super) mod jobs;
 pub(super) mod search;
 pub(super) mod specs;
+pub(super) mod stored_job_warnings;
 pub(super) mod wait_reasons;

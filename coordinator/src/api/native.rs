@@ -15,10 +15,9 @@ use self::cluster::metrics;
 pub use self::cluster::{
     backup, health, host_show_and_reboot, members, monitoring, remotes, status, upgrade,
 };
-pub(crate) use self::file_storage::job_files;
 pub use self::file_storage::{
-    applications, chunk_status, download_links, folder_probe, folder_snapshots, provenance,
-    results_container,
+    applications, chunk_status, download_links, folder_probe, folder_snapshots, job_files,
+    provenance, results_container,
 };
 pub use self::job_control::{
     arrays, change_resources, job_cleanup, retention, retry, slurm_options, start_conditions,

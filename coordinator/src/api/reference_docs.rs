@@ -6,10 +6,12 @@ use super::{batch, blob};
 use expect_test::expect_file;
 use lote_api::command_codes::CommandCode;
 use lote_api::size_limits;
+use lote_api::stored_jobs::plan::{RECIPE_TASKS_MAX, REQUEST_BYTES_MAX};
 use lote_core::state;
 use lote_core::state::members;
 use lote_core::state::people::quotas::Quota;
 use lote_types::model::size_catalogue::{Catalogue, FALLBACK_NAME};
+use lote_types::spec::folder_snapshot::TREES_MAX;
 use std::collections::BTreeMap;
 
 const COMMAND_CODES_INTRODUCTION: &str = r#"
@@ -105,6 +107,16 @@ fn the_manual_has_all_sizes() {
         (
             "lines of `--each` or `--table`, without the header",
             number(size_limits::LIST_ROWS_MAX as u64),
+        ),
+        (
+            "tasks of a stored job with `--with`, `--prune`, `--each-folder`, `--each lote:…` and \
+             `:::`, or `--input FOLDER=lote:…`",
+            number(RECIPE_TASKS_MAX),
+        ),
+        ("the commands and paths of such a job", format!("{} MiB", REQUEST_BYTES_MAX as u64 / MIB)),
+        (
+            "folders of a snapshot, including those of `--with` and environments",
+            number(TREES_MAX as u64),
         ),
         ("a script for `sbatch`", format!("{} MiB", size_limits::SCRIPT_BYTES_MAX / MIB)),
         (

@@ -276,6 +276,7 @@ impl Retrier<'_> {
             }
         };
         let is_unchanged = self.request.files.is_none()
+            && !self.request.has_changed_programs
             && self.request.snapshot.is_none()
             && self.request.needs.is_empty()
             && !self.request.is_held

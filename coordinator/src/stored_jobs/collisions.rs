@@ -2,6 +2,7 @@
 //! one, which is sometimes intended, so this is only a warning. Blocks.
 
 use super::StorageReader;
+use super::problem::{Cause, StageProblem};
 use super::stage::input_paths;
 use lote_api::stored_jobs::recipe::{Recipe, SentFiles};
 use lote_core::state::blobs::BlobRecord;
@@ -33,13 +34,10 @@ impl FileContent {
     }
 }
 
-/// The warning about the job's first collision.
-pub(crate) fn warning(storage: &StorageReader<'_>, recipe: &Recipe) -> Option<String> {
-    let Collision { path, sources: [one, other] } = find(storage, recipe)?;
-    Some(format!(
-        "{one} and {other} differ, but a task gets both as `{path}`, so it sees only one of them; \
-         to keep both, place an input in a folder, as in --input 'FOLDER=lote:CONTAINER/'"
-    ))
+/// The job's first collision.
+pub(crate) fn problem(storage: &StorageReader<'_>, recipe: &Recipe) -> Option<StageProblem> {
+    let Collision { path, sources } = find(storage, recipe)?;
+    Some(StageProblem::new(&recipe.job.id, Cause::Collision { path, sources }))
 }
 
 fn find(storage: &StorageReader<'_>, recipe: &Recipe) -> Option<Collision> {

@@ -2,9 +2,10 @@
 //! of the inputs. Blocks.
 
 use super::fingerprint::InputSource;
-use super::recipes;
+use super::problem::{Cause, StageProblem};
 use super::report::StageReport;
 use super::stage::{Stage, StageReader, Unchecked};
+use super::{division, recipes};
 use lote_api::stored_jobs::recipe::StageId;
 use lote_types::model::JobState;
 use lote_types::spec::stored_job::StoredFolder;
@@ -15,7 +16,9 @@ const STAGES_MAX: usize = 1_000;
 #[derive(Debug, Default)]
 pub(crate) struct EarlierStages {
     /// What is wrong with the earliest stage that is not wholly current.
-    pub warnings: Vec<String>,
+    pub problems: Vec<StageProblem>,
+    /// Whether there are more stages than were checked.
+    has_more: bool,
     /// Names the first stage outside `--after` that could not be checked.
     pub note: Option<String>,
     /// Whether a stage lacks current results, or could not be checked.
@@ -43,7 +46,7 @@ impl EarlierStages {
             let mut problems = Vec::new();
             if visited.len() > STAGES_MAX {
                 found.is_incomplete = true;
-                found.warnings.push(format!("only {STAGES_MAX} earlier stages were checked"));
+                found.has_more = true;
                 break;
             }
 
@@ -53,68 +56,74 @@ impl EarlierStages {
                         links.extend(links_of(reader, &stage));
                         found.add_stage(reader, &stage, link.is_awaited && !has_ended)
                     }
-                    Err(reason) => found.add_unchecked(&link, &reason),
+                    Err(reason) => found.add_unchecked(&link, reason),
                 };
             }
-            problems.extend(link.foreign_input.map(|path| {
-                format!(
-                    "the input `{path}` is among the results of job `{}`, but no job made it; if \
-                     it does not belong there, delete it with `lote storage rm`",
-                    link.stage.job
-                )
-            }));
+            let foreign_input = link.foreign_input.map(|path| Cause::ForeignInput { path });
+            problems.extend(foreign_input.map(|cause| StageProblem::new(&link.stage.job, cause)));
 
             if !problems.is_empty() {
-                let as_warning = |problem| format!("in an earlier stage, {problem}");
-                found.warnings = problems.into_iter().map(as_warning).collect();
+                found.problems = problems;
             }
         }
         found
     }
 
+    pub fn warnings(&self) -> Vec<String> {
+        let as_warning = |problem| format!("in an earlier stage, {problem}");
+        let limit = self.has_more.then(|| format!("only {STAGES_MAX} earlier stages were checked"));
+        self.problems.iter().map(as_warning).chain(limit).collect()
+    }
+
     /// Returns the stage's problems.
-    fn add_stage(&mut self, reader: &StageReader<'_>, stage: &Stage, may_run: bool) -> Vec<String> {
+    fn add_stage(
+        &mut self,
+        reader: &StageReader<'_>,
+        stage: &Stage,
+        may_run: bool,
+    ) -> Vec<StageProblem> {
         let job = &stage.recipe.job;
         let progress = reader.storage.engine.read(|cluster| {
-            let job = recipes::find_job(cluster, reader.storage.account, &job.id)?;
+            let job = recipes::find_job_of(cluster, reader.storage.account, &stage.recipe)?;
             let is_open = cluster.current_run(job).state != JobState::Completed;
             Some((is_open, cluster.latest_counts(job).failed > 0))
         });
         let (is_open, has_failed) = progress.unwrap_or_default();
 
         let verdict = stage.verdict();
-        self.is_incomplete |= is_open || has_failed || verdict.lacks_results();
+        let other_division = division::problem(&stage.recipe);
+        self.is_incomplete |=
+            is_open || has_failed || verdict.lacks_results() || other_division.is_some();
         if is_open && may_run {
             return Vec::new();
         }
 
         let report = StageReport { job, verdict: &verdict, unfinished: &BTreeSet::new() };
-        let mut problems = [report.warnings(), report.leftover_warnings()].concat();
+        let mut problems = report.problems();
+        problems.extend(other_division);
+        problems.extend(report.leftover_problems());
         if has_failed && problems.is_empty() {
-            problems.push(format!("job `{0}` has failed tasks; see `lote show {0}`", job.id));
+            problems.push(StageProblem::new(&job.id, Cause::FailedTasks));
         }
         problems
     }
 
     /// Returns the stage's problems.
-    fn add_unchecked(&mut self, link: &StageLink, reason: &Unchecked) -> Vec<String> {
+    fn add_unchecked(&mut self, link: &StageLink, reason: Unchecked) -> Vec<StageProblem> {
         // A job without `--store` leaves nothing behind when it is deleted.
         if link.stage.folder.is_none() && matches!(reason, Unchecked::NoRecipe) {
             return Vec::new();
         }
 
         self.is_incomplete = true;
-        let message = unchecked_message(&link.stage.job, reason);
-        if link.is_awaited || matches!(reason, Unchecked::Moved) {
-            return vec![message];
+        let is_problem = link.is_awaited || matches!(reason, Unchecked::Moved);
+        let problem = StageProblem::new(&link.stage.job, Cause::Unchecked(reason));
+        if is_problem {
+            return vec![problem];
         }
-        self.note.get_or_insert(message);
+        self.note.get_or_insert(problem.to_string());
         Vec::new()
     }
-}
-
-pub(crate) fn unchecked_message(job: &str, reason: &Unchecked) -> String {
-    format!("Lote cannot tell whether the results of job `{job}` are current, because {reason}")
 }
 
 fn links_of(reader: &StageReader<'_>, stage: &Stage) -> Vec<StageLink> {

@@ -62,6 +62,15 @@ pub(crate) fn find_job<'c>(
     cluster.job_by_id(account, &JobId::new(id).ok()?).filter(|job| job.state != JobState::Deleting)
 }
 
+/// The job that has the id of a recipe today, unless another user has taken that id.
+pub(crate) fn find_job_of<'c>(
+    cluster: &'c Cluster,
+    account: AccountId,
+    recipe: &Recipe,
+) -> Option<&'c JobRecord> {
+    find_job(cluster, account, &recipe.job.id).filter(|job| job.spec.owner() == recipe.owner)
+}
+
 /// The stage of a file that has the stamp of `job`: the innermost folder above the file for which
 /// the job has a recipe.
 pub(crate) fn stage_of(

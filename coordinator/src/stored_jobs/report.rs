@@ -1,10 +1,11 @@
-//! Turns the verdict on a stage into counts, lists of leftover files, and warnings. Pure.
+//! Turns the verdict on a stage into counts, lists of leftover files, and problems. Pure.
 
+use super::problem::{Cause, StageProblem};
 use lote_api::job_files::{StoredResults, count_files};
 use lote_api::stored_jobs::pruning::is_prunable;
 use lote_api::stored_jobs::state::{Finding, JudgedFile, OldStartNode, Verdict};
 use lote_types::model::result_stamp::Digest;
-use lote_types::spec::stored_job::{STORAGE_PREFIX, StoredJob};
+use lote_types::spec::stored_job::StoredJob;
 use std::collections::BTreeSet;
 
 pub(crate) struct StageReport<'a> {
@@ -54,68 +55,49 @@ impl StageReport<'_> {
         Some(results)
     }
 
-    /// The warnings about the files that [`StageReport::results`] lists.
-    pub fn leftover_warnings(&self) -> Vec<String> {
+    /// The problems with the files that [`StageReport::results`] lists.
+    pub fn leftover_problems(&self) -> Vec<StageProblem> {
         let Some(results) = self.results() else { return Vec::new() };
-        let job = &self.job.id;
-        results.orphaned_message(job).into_iter().chain(results.outdated_message(job)).collect()
+        let mut causes = Vec::new();
+        if results.orphaned.len() > results.left_out.len() {
+            causes.push(Cause::Orphaned(Box::new(results.clone())));
+        }
+        if !results.outdated.is_empty() {
+            causes.push(Cause::Outdated(Box::new(results)));
+        }
+        causes.into_iter().map(|cause| StageProblem::new(&self.job.id, cause)).collect()
     }
 
     /// All other reasons why the results may differ from those of a fresh run.
-    pub fn warnings(&self) -> Vec<String> {
-        let job = &self.job.id;
+    pub fn problems(&self) -> Vec<StageProblem> {
         let Verdict { due, left_out, new_inputs, old_starts, old_start_node, files: _ } =
             self.verdict;
-        let mut warnings = Vec::new();
+        let mut causes = Vec::new();
 
         let due = due.iter().filter(|(task, _)| !self.unfinished.contains(&task.value));
         if let Some(((task, reason), count)) = first_and_count(due) {
-            warnings.push(format!(
-                "job `{job}` lacks current results for {count} of its tasks, such as `{}` ({}); \
-                 submit it again with --resume",
-                task.name,
-                reason.text()
-            ));
+            causes.push(Cause::Due { count, task: task.name.clone(), reason: *reason });
         }
         if let Some(node) = old_start_node
             && !old_starts.is_empty()
         {
-            warnings.push(format!(
-                "job `{job}` may have used an old version of an application for {} of its tasks: \
-                 {}, and then resume the job",
-                old_starts.len(),
-                old_start_advice(node)
-            ));
+            let node = OldStartNode { pool: node.pool.clone(), node: node.node.clone() };
+            causes.push(Cause::OldStart { count: old_starts.len() as u64, node });
         }
         if let Some((input, count)) = first_and_count(new_inputs.iter()) {
-            warnings.push(format!(
-                "job `{job}` has no task yet for {count} of its inputs, such as \
-                 `{STORAGE_PREFIX}{input}`; submit it again with --resume"
-            ));
+            causes.push(Cause::NewInputs { count, input: (*input).to_owned() });
         }
         if let Some((task, count)) = first_and_count(left_out.iter()) {
-            warnings.push(format!(
-                "job `{job}` no longer has {count} of its tasks, such as `{}`, although their \
-                 inputs exist; select them again. To leave them out for good, delete their results \
-                 with `lote storage rm`, run `lote job delete {job}`, and resume the job",
-                task.name
-            ));
+            causes.push(Cause::LeftOut { count, task: task.name.clone() });
         }
 
-        if let Some((path, files)) = self.find(|judged| judged.finding == Finding::InputGoneLater) {
-            warnings.push(format!(
-                "job `{job}` made {files} from inputs that have been deleted since, such as \
-                 `{path}`; to delete such results, submit the job with --resume --wait --prune"
-            ));
+        if let Some((path, count)) = self.find(|judged| judged.finding == Finding::InputGoneLater) {
+            causes.push(Cause::InputsGone { count, path });
         }
-        if let Some((path, files)) = self.find(|judged| judged.finding == Finding::Edited) {
-            warnings.push(format!(
-                "a user or program has changed or renamed {files} of job `{job}`, such as \
-                 `{path}`. Lote never replaces or deletes such a file; to make it again, save your \
-                 changes, delete it with `lote storage rm`, and resume the job"
-            ));
+        if let Some((path, count)) = self.find(|judged| judged.finding == Finding::Edited) {
+            causes.push(Cause::Edited { count, path });
         }
-        warnings
+        causes.into_iter().map(|cause| StageProblem::new(&self.job.id, cause)).collect()
     }
 
     /// A fresh run would skip the same links and folders, so later stages do not repeat this.
@@ -131,14 +113,15 @@ impl StageReport<'_> {
     }
 
     pub fn pruning_note(&self) -> Option<String> {
-        let (_, files) = self.find(is_prunable)?;
+        let (_, count) = self.find(is_prunable)?;
+        let files = count_files(count);
         Some(format!("with --resume --wait --prune, Lote deletes the obsolete results ({files})"))
     }
 
-    /// The path of the first matching file, and the number of such files in words.
-    fn find(&self, matches: impl Fn(&JudgedFile<'_>) -> bool) -> Option<(String, String)> {
+    /// The path of the first matching file, and the number of such files.
+    fn find(&self, matches: impl Fn(&JudgedFile<'_>) -> bool) -> Option<(String, u64)> {
         let (first, count) = first_and_count(self.verdict.files.iter().filter(|f| matches(f)))?;
-        Some((self.path(first), count_files(count)))
+        Some((self.path(first), count))
     }
 
     fn path(&self, judged: &JudgedFile<'_>) -> String {
@@ -147,14 +130,7 @@ impl StageReport<'_> {
     }
 }
 
-pub(crate) fn old_start_advice(OldStartNode { pool, node }: &OldStartNode) -> String {
-    format!(
-        "nodes of pool `{pool}` ran their start task before its applications changed. Reboot them, \
-         as in `lote node reboot {pool} {node}`"
-    )
-}
-
-fn first_and_count<T>(mut items: impl Iterator<Item = T>) -> Option<(T, u64)> {
+pub(super) fn first_and_count<T>(mut items: impl Iterator<Item = T>) -> Option<(T, u64)> {
     let first = items.next()?;
     Some((first, 1 + items.count() as u64))
 }

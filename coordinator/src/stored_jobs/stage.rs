@@ -17,7 +17,8 @@ use lote_api::stored_jobs::state::{
 use lote_core::state::Cluster;
 use lote_shared::chunks::ChunkStore;
 use lote_shared::file_selection::FileSelection;
-use lote_types::model::result_stamp::Digest;
+use lote_types::model::PoolId;
+use lote_types::model::result_stamp::{Digest, Fingerprint};
 use lote_types::spec::stored_job::{InputPath, STORAGE_PREFIX, StoredFolder};
 use std::collections::BTreeSet;
 
@@ -129,7 +130,7 @@ impl<'a> StageReader<'a> {
     fn check_latest(&self, saved: &SavedRecipe) -> Result<(), Unchecked> {
         let own = &saved.recipe.job;
         self.storage.engine.read(|cluster| {
-            let job = recipes::find_job(cluster, self.storage.account, &own.id);
+            let job = recipes::find_job_of(cluster, self.storage.account, &saved.recipe);
             let parts = job.into_iter().flat_map(|job| retries::parts(cluster, job.key));
 
             let later = parts.filter(|part| part.key > saved.run);
@@ -179,17 +180,10 @@ impl<'a> StageReader<'a> {
         }
 
         let selection = selection.map(|each| self.selected_inputs(each)).unwrap_or_default();
-        let inputs = StageInputs { tasks, selection, old_start_node: self.old_start_node(&recipe) };
+        let old_start_node = old_start_node(&self.storage, &recipe.pool);
+        let inputs = StageInputs { tasks, selection, old_start_node };
         let sources = hasher.sources.unwrap_or_default();
         Some(Stage { recipe, serial: 0, inputs, results, sources, packages })
-    }
-
-    fn old_start_node(&self, recipe: &Recipe) -> Option<OldStartNode> {
-        self.storage.engine.read(|cluster| {
-            let pool = cluster.pool_by_id(self.storage.account, &recipe.pool)?;
-            let node = cluster.node_with_old_start(pool)?;
-            Some(OldStartNode { pool: pool.id.to_string(), node: node.id.clone() })
-        })
     }
 
     /// Whether the job exists, and the latest run of each of its tasks has succeeded.
@@ -218,6 +212,27 @@ impl<'a> StageReader<'a> {
         let rows = selection.rows(blobs).unwrap_or_default();
         rows.iter().flatten().map(|name| selection.input_for(name)).collect()
     }
+}
+
+pub(crate) fn old_start_node(storage: &StorageReader<'_>, pool: &PoolId) -> Option<OldStartNode> {
+    storage.engine.read(|cluster| {
+        let pool = cluster.pool_by_id(storage.account, pool)?;
+        let node = cluster.node_with_old_start(pool)?;
+        Some(OldStartNode { pool: pool.id.to_string(), node: node.id.clone() })
+    })
+}
+
+/// For each task, the fingerprint of the results that spare it another run.
+pub(crate) fn fingerprints_to_keep(
+    tasks: &[RecipeTask],
+    inputs: &StageInputs,
+    verdict: &Verdict<'_>,
+) -> Vec<Option<Fingerprint>> {
+    let fingerprints = tasks.iter().zip(&inputs.tasks).map(|(task, inputs)| {
+        let has_old_start = verdict.old_starts.contains(&task.value);
+        if has_old_start { inputs.today.map(Fingerprint::with_old_start) } else { inputs.today }
+    });
+    fingerprints.collect()
 }
 
 pub(crate) fn input_paths(task: &RecipeTask) -> Vec<InputPath<'_>> {

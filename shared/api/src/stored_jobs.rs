@@ -7,6 +7,7 @@
 //! ```
 
 pub mod checks;
+pub mod local_facts;
 pub mod pairing;
 pub mod plan;
 pub mod provenance;
@@ -16,10 +17,11 @@ pub mod results;
 pub mod resume;
 pub mod selection;
 pub mod state;
+pub mod submitting;
 
 use crate::submission::SubmissionTasks;
 use lote_types::model::result_stamp::Digest;
-use lote_types::spec::stored_job::StoredFolder;
+use lote_types::spec::stored_job::{InputPath, STORAGE_PREFIX, StoredFolder};
 use results::ResultFile;
 use serde::{Deserialize, Serialize};
 
@@ -47,6 +49,12 @@ pub struct StampsPage {
     /// The number of all other files.
     pub others: u64,
     pub next: Option<String>,
+}
+
+/// Whether the typed values of `--input`, `--store` and `--store-in` make a job a stored job.
+pub fn has_stored_paths(inputs: &[String], patterns: &[String], store_in: &str) -> bool {
+    inputs.iter().any(|input| InputPath::is_stored(input))
+        || (!patterns.is_empty() && store_in.starts_with(STORAGE_PREFIX))
 }
 
 /// The value of each task, as the stamps of its results have it.

@@ -12,7 +12,7 @@ use lote_client::jobs::{labels, python_calls, reference};
 use lote_client::{Client, encode_segment, hints};
 use lote_jobs::sent_files::origin_record::{CollectRecord, FileChanges};
 use lote_jobs::submit::table_rows;
-use lote_jobs::{follow, sent_files};
+use lote_jobs::{follow, local_programs, sent_files};
 use lote_terminal::output::OutputFormat;
 use lote_terminal::{Output, note, output, say};
 use lote_types::parse::array_ranges::TaskNumbers;
@@ -103,6 +103,8 @@ pub async fn main(arguments: &RetryArguments) -> anyhow::Result<ExitCode> {
         );
     }
 
+    let has_changed_programs = local_programs::warn_if_changed(&client, name).await;
+    let request = RetryRequest { has_changed_programs, ..request };
     let RetryResponse { job, tasks, waiting_again, .. } = if plan.parts.is_empty() {
         retry_with_changed_files(&client, request, &plan).await?
     } else {

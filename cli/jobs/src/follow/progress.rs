@@ -20,7 +20,7 @@ use lote_client::error_report::{CodedMessage, command_error};
 use lote_client::jobs::{details, labels, python_calls, waiting_reason};
 use lote_client::{Client, api_error, encode_segment, error_code, hints, interrupts};
 use lote_terminal::output::OutputFormat;
-use lote_terminal::{note, outln, say};
+use lote_terminal::{Output, note, outln, say};
 use lote_types::model::JobState;
 use lote_types::spec::FailureLimit;
 use serde::Deserialize;
@@ -44,6 +44,11 @@ enum WaitOutcome {
     Interrupted,
 }
 
+/// A stored job that this very command has submitted with `--resume`.
+pub(crate) struct StoredResume {
+    pub pruning: Option<Pruning>,
+}
+
 pub async fn wait(client: &Client, job: &str, output: OutputFormat) -> anyhow::Result<ExitCode> {
     wait_and_prune(client, job, output, None).await
 }
@@ -53,9 +58,9 @@ pub(crate) async fn wait_and_prune(
     client: &Client,
     job: &str,
     output: OutputFormat,
-    pruning: Option<&Pruning>,
+    resume: Option<&StoredResume>,
 ) -> anyhow::Result<ExitCode> {
-    Ok(match wait_and_report(client, job, output, pruning).await? {
+    Ok(match wait_and_report(client, job, output, resume).await? {
         WaitOutcome::Succeeded => ExitCode::SUCCESS,
         WaitOutcome::Failed => ExitCode::FAILURE,
         WaitOutcome::Interrupted => ExitCode::from(INTERRUPTED_EXIT_CODE),
@@ -96,7 +101,7 @@ async fn wait_and_report(
     client: &Client,
     job: &str,
     output: OutputFormat,
-    pruning: Option<&Pruning>,
+    resume: Option<&StoredResume>,
 ) -> anyhow::Result<WaitOutcome> {
     labels::look_up(client, job).await;
     let label = labels::label(job);
@@ -154,13 +159,13 @@ async fn wait_and_report(
                 note!("{line}");
             }
             if !groups.is_empty() {
-                let hint = failure_hint(client, job, &groups).await?;
+                let hint = failure_hint(client, job, &groups, resume).await?;
                 say!("{}", hints::next_step(hint, &format!("tasks/{job}")));
             }
         }
     }
 
-    if let Some(pruning) = pruning {
+    if let Some(pruning) = resume.and_then(|resume| resume.pruning.as_ref()) {
         pruning.run(client).await?;
     }
     let has_outdated_results = stored_files::report(client, job, failed + counts.active > 0).await;
@@ -180,6 +185,7 @@ async fn failure_hint(
     client: &Client,
     job: &str,
     groups: &[FailureSummary],
+    resume: Option<&StoredResume>,
 ) -> anyhow::Result<String> {
     if failure_origin::are_all_skipped(groups) {
         let Some(origin) = failure_origin::find(client, job).await else {
@@ -196,6 +202,14 @@ async fn failure_hint(
         return Ok(python_calls::RETRY_ADVICE.to_owned());
     }
 
+    // A retry would mix corrected code with the results of the old code. In a pipe, the hint keeps
+    // its released wording.
+    if resume.is_some() && Output::Stdout.is_terminal() {
+        return Ok(format!(
+            "`lote logs {job} --failed` shows the output of the failed tasks; fix the cause, and \
+             repeat this command"
+        ));
+    }
     Ok(piped::failed_tasks_hint(job))
 }
 

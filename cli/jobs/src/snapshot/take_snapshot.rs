@@ -5,7 +5,7 @@ use super::ignore_rules::{IGNORE_FILE, ProjectRules};
 use super::python_environments::{self, RequiredFolders};
 use super::scan::{FolderScan, ScanPurpose};
 use super::{abbreviated_list, base_python, display_path, home_dir, needed_libc, upload, warnings};
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use indicatif::DecimalBytes;
 use lote_api::submitter_folder::FolderProbeResults;
 use lote_client::Client;
@@ -14,7 +14,9 @@ use lote_shared::snapshots::index::{TreeIndex, as_path};
 use lote_shared::snapshots::is_python_environment;
 use lote_shared::snapshots::write_back::{SyncedFiles, folder_identity};
 use lote_terminal::note;
-use lote_types::spec::folder_snapshot::{ROUND_RANGES_MAX, SentTree, Snapshot, is_sendable_folder};
+use lote_types::spec::folder_snapshot::{
+    ROUND_RANGES_MAX, SentTree, Snapshot, TREES_MAX, is_sendable_folder,
+};
 use std::path::{Path, PathBuf};
 
 pub struct SnapshotListing {
@@ -100,6 +102,12 @@ impl SnapshotListing {
             }
         }
 
+        ensure!(
+            scans.len() <= TREES_MAX,
+            "the job needs {} folders, including its environments, but a snapshot can contain at \
+             most {TREES_MAX}; name a common parent folder with --with",
+            scans.len()
+        );
         Ok(SnapshotListing { scans, required })
     }
 

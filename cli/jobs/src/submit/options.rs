@@ -2,6 +2,7 @@
 
 pub mod env_file;
 pub mod getopt;
+pub(super) mod job_kind;
 pub mod output;
 pub(super) mod remote_option;
 pub mod resources;

@@ -3,17 +3,17 @@
 
 use super::command_source::CommandSource;
 use super::output::{self, PatternValues};
-use super::store_option::StoringJob;
-use super::stored_job::local_digest::{self, LocalFiles};
+use super::stored_job::local_digest::{self, LocalDigest, LocalFiles};
 use super::stored_job::warn_about_widened_input;
 use super::task_command::CommandWithFiles;
 use super::workdir_and_env::PlaceArguments;
 use super::{
-    SubmitArguments, TasksToSubmit, default_pool, file_warnings, job_id_from_name, lists,
-    new_job_id, notify, script_variables, start_conditions,
+    SubmitArguments, TasksToSubmit, default_pool, file_warnings, job_id_from_name, new_job_id,
+    notify, remote_option, script_variables, start_conditions, stored_job,
 };
 use crate::sent_files::FileSet;
 use crate::sent_files::origin_record::FileOrigins;
+use crate::snapshot;
 use anyhow::{Context, anyhow, ensure};
 use lote_api::stored_jobs::checks;
 use lote_api::submission::{Submission, SubmissionTasks};
@@ -41,6 +41,32 @@ pub struct SubmitDestination {
 }
 
 impl SubmitDestination {
+    /// Finds the destination of a job that is really submitted, and refuses the options that do not
+    /// work there. A resumed job keeps its `earlier_remotes`, unless `--remote` names others.
+    pub async fn for_job(
+        client: &Client,
+        arguments: &SubmitArguments,
+        earlier_remotes: Option<&RemoteChoice>,
+    ) -> anyhow::Result<SubmitDestination> {
+        let remotes = arguments.remote.choice(earlier_remotes);
+        if remotes.is_some() {
+            remote_option::check_collect(arguments)?;
+        }
+
+        let mut destination = SubmitDestination::find(client, arguments, remotes).await?;
+        let can_have_snapshot = destination.place.is_here() || arguments.is_stored_job();
+        ensure!(
+            can_have_snapshot || !arguments.snapshot.is_any_given(),
+            "--bring, --with and --sync apply only to a job that runs in your folder; add --here. \
+             --with also works in a job with `lote:` paths"
+        );
+        if arguments.files.has_folder() && arguments.image.is_none() {
+            destination.tree_container =
+                snapshot::find_tree_container(client, &destination.pool).await?;
+        }
+        Ok(destination)
+    }
+
     pub async fn find(
         client: &Client,
         arguments: &SubmitArguments,
@@ -179,12 +205,7 @@ impl PreparedJob {
         }
 
         let can_be_vouched = || place.is_here() || program.files.can_be_summed();
-        let person = if destination.person.is_some() && can_be_vouched() {
-            destination.person.clone()
-        } else {
-            None
-        };
-
+        let person = destination.person.clone().filter(|_| can_be_vouched());
         let mut process = ProcessSettings { start: program.start, ..place.process()? };
         if person.is_some() || arguments.batch.is_some() {
             program.protect_inputs(&mut process)?;
@@ -200,31 +221,15 @@ impl PreparedJob {
         let mut environment = place.environment(&client.secret())?;
         process.implied_variables = place.find_implied(&environment);
         let code = command_texts(arguments, &command, &tasks);
-        let mut stored = None;
-        let mut project = None;
-        let mut local_files = LocalFiles::default();
-        if arguments.is_stored_job() {
-            let local =
-                local_digest::prepare(arguments, place, &code, &mut environment, &mut program)?;
-            local_files = local.files;
-            project = local.project;
+        let local = if arguments.is_stored_job() {
+            local_digest::prepare(arguments, place, &code, &mut environment, &mut program)?
+        } else {
+            LocalDigest::default()
+        };
+        let LocalDigest { digest, files: mut local_files, project } = local;
 
-            let each = arguments.stored_selection().map(str::to_owned);
-            stored = Some(StoredJob {
-                command,
-                inputs: files.inputs[usize::from(each.is_some())..].to_vec(),
-                is_each_folder: arguments.each_folder.is_some(),
-                has_parameters: each.is_some() && lists::has_lists(&arguments.command),
-                each,
-                patterns: files.patterns.clone(),
-                digest: local.digest,
-                // The project is sent only after the checks.
-                project: project.is_some().then(Box::default),
-                ..StoredJob::default()
-            });
-        }
-
-        script_variables::add(&mut environment, arguments, destination, &id)?;
+        local_files.facts.division =
+            script_variables::add(&mut environment, arguments, destination, &id)?;
         let settings =
             environment.into_iter().map(|(name, value)| EnvironmentSetting { name, value });
         let (functions, environment) =
@@ -236,73 +241,31 @@ impl PreparedJob {
              task reads them"
         );
 
-        let storing_job = StoringJob {
-            id: &id,
-            patterns: &files.patterns,
-            is_stored: stored.is_some(),
-            is_dry_run: arguments.dry_run,
-        };
-        let destination_of_results = arguments.store.request_store(client, storing_job).await?;
         let (store, results) =
-            destination_of_results.map(|found| (found.upload, found.folder)).unzip();
-        let has_files_per_entry = matches!(
-            &tasks,
-            SubmissionTasks::List { entries, .. } if entries.iter().any(|entry| entry.files.is_some())
-        );
-
-        let notification = arguments.notify.as_ref().map(|notify| notify::for_job(notify, &id));
-        let request = arguments.wants.request();
-        let has_time_limit = arguments.time_limit.is_some()
-            || request.as_ref().is_some_and(|demand| demand.is_preemptible);
+            arguments.store.request_store(client, arguments, &id, &files.patterns).await?.unzip();
+        let stored = arguments.is_stored_job().then(|| StoredJob {
+            digest,
+            results: results.clone(),
+            ..stored_job::from_options(arguments, &command, &files)
+        });
         let mut submission = Submission {
             is_person_optional: !place.is_here() && process.output.is_none(),
-            key: uuid::Uuid::new_v4().simple().to_string(),
-            dry_run: arguments.dry_run,
-            name: name.map(str::to_owned),
-            pool: destination.pool.clone(),
             command: program.command,
+            has_files_per_entry: has_files_per_entry(&tasks),
             tasks,
             has_output_per_entry,
-            has_files_per_entry,
-            image: arguments.image.clone(),
-            packages: arguments.packages.clone(),
             process: ProcessSettings { functions, ..process },
             environment,
-            sent: arguments.files.earlier().cloned(),
             inputs: files.inputs,
-            terminal: arguments.terminal.clone(),
-            slots: destination.slots(arguments),
-            request,
-            hosts: arguments.wants.hosts(),
-            remotes: destination.remotes.clone(),
-            priority: arguments.priority,
-            max_parallel: arguments.max_parallel,
-            start: start_conditions::from_arguments(&arguments.after, &arguments.when)?,
-            time_limit_s: arguments.time_limit.map(|Seconds(seconds)| seconds),
-            warning: arguments.output.warning(has_time_limit)?.cloned(),
-            retries: arguments.retries,
-            max_failures: arguments.max_failures,
-            notification: notification.transpose().context("--notify")?,
-            if_cut_off: arguments.if_cut_off,
-            no_requeue: arguments.no_requeue,
-            keep: arguments.keep,
-            output_time_s: arguments.keep_output.map(|Seconds(seconds)| seconds),
-            share: arguments.share,
             store,
-            stored: stored.map(|stored| StoredJob { results: results.clone(), ..stored }),
-            id,
-            ..Submission::default()
+            stored,
+            ..from_options(arguments, destination, id)?
         };
         if let Some(slurm) = &arguments.batch {
             slurm.apply_to(&mut submission);
         }
         submission.unbuffer_python();
-
-        checks::check(&submission).map_err(|reason| anyhow!(reason))?;
-        let is_set_here = |name: &str| std::env::var_os(name).is_some();
-        for warning in file_warnings::check(&submission, &code.join("\n"), is_set_here) {
-            note!("warning: {}", one_line(&warning));
-        }
+        check(&submission, &code)?;
 
         if let Some(listing) = project {
             let (project, files) = listing.send(client, &submission).await?;
@@ -319,6 +282,64 @@ impl PreparedJob {
 
         Ok(PreparedJob { submission, origin, person, results, local_files })
     }
+}
+
+/// The members of a submission that come straight from its options.
+fn from_options(
+    arguments: &SubmitArguments,
+    destination: &SubmitDestination,
+    id: String,
+) -> anyhow::Result<Submission> {
+    let notification = arguments.notify.as_ref().map(|notify| notify::for_job(notify, &id));
+    let request = arguments.wants.request();
+    let has_time_limit = arguments.time_limit.is_some()
+        || request.as_ref().is_some_and(|demand| demand.is_preemptible);
+
+    Ok(Submission {
+        key: uuid::Uuid::new_v4().simple().to_string(),
+        dry_run: arguments.dry_run,
+        id,
+        name: arguments.job_name().map(str::to_owned),
+        pool: destination.pool.clone(),
+        image: arguments.image.clone(),
+        packages: arguments.packages.clone(),
+        sent: arguments.files.earlier().cloned(),
+        terminal: arguments.terminal.clone(),
+        slots: destination.slots(arguments),
+        request,
+        hosts: arguments.wants.hosts(),
+        remotes: destination.remotes.clone(),
+        priority: arguments.priority,
+        max_parallel: arguments.max_parallel,
+        start: start_conditions::from_arguments(&arguments.after, &arguments.when)?,
+        time_limit_s: arguments.time_limit.map(|Seconds(seconds)| seconds),
+        warning: arguments.output.warning(has_time_limit)?.cloned(),
+        retries: arguments.retries,
+        max_failures: arguments.max_failures,
+        notification: notification.transpose().context("--notify")?,
+        if_cut_off: arguments.if_cut_off,
+        no_requeue: arguments.no_requeue,
+        keep: arguments.keep,
+        output_time_s: arguments.keep_output.map(|Seconds(seconds)| seconds),
+        share: arguments.share,
+        ..Submission::default()
+    })
+}
+
+fn has_files_per_entry(tasks: &SubmissionTasks) -> bool {
+    let SubmissionTasks::List { entries, .. } = tasks else { return false };
+    entries.iter().any(|entry| entry.files.is_some())
+}
+
+/// Refuses a submission that cannot work, and prints the warnings about its files.
+fn check(submission: &Submission, code: &[String]) -> anyhow::Result<()> {
+    checks::check(submission).map_err(|reason| anyhow!(reason))?;
+
+    let is_set_here = |name: &str| std::env::var_os(name).is_some();
+    for warning in file_warnings::check(submission, &code.join("\n"), is_set_here) {
+        note!("warning: {}", one_line(&warning));
+    }
+    Ok(())
 }
 
 /// The words and the shell code that the tasks run, with their placeholders.

@@ -4,6 +4,7 @@ use super::start_conditions;
 use anyhow::{Context, anyhow};
 use indicatif::{ProgressBar, ProgressStyle};
 use lote_api::jobs::ArrayProgress;
+use lote_api::submission::warnings::{self, UNMATCHED_SHOWN_MAX};
 use lote_api::submission::{PATH, Submission, SubmissionReceipt, UnmatchedInput};
 use lote_client::api_error::{self, UNKNOWN_ROUTE_CODES};
 use lote_client::jobs::labels;
@@ -16,8 +17,6 @@ use tokio::time::{sleep, timeout};
 
 #[doc(hidden)]
 pub use crate::released_paths::submit_send::*;
-
-const UNMATCHED_SHOWN_MAX: usize = 3;
 
 /// The error for a submission that the cluster did not confirm, so that the job may or may not
 /// exist.
@@ -38,6 +37,23 @@ impl fmt::Display for UnconfirmedSubmission {
             "it is not known whether the job `{job}` was submitted: {reason}; check `lote queue` \
              before you submit it again"
         )
+    }
+}
+
+/// Like [`send_submission`], but explains why the next run of a resumed job exists already.
+pub(crate) async fn send_run(
+    client: &Client,
+    person: Option<&VouchedSubmitter>,
+    submission: Submission,
+    dependencies: &[start_conditions::AfterSpec],
+) -> anyhow::Result<SubmissionReceipt> {
+    let resumed = submission.resumes.as_ref().map(|resume| resume.job.clone());
+    match (send_submission(client, person, submission, dependencies).await, resumed) {
+        (Err(error), Some(job)) if error_code(&error) == "JobExists" => Err(anyhow!(
+            "another command has just resumed the job `{job}`, so no tasks were added; run your \
+             command again"
+        )),
+        (receipt, _) => receipt,
     }
 }
 
@@ -117,25 +133,8 @@ pub async fn send_submission(
 }
 
 pub(super) fn warn_about_inputs(unmatched: &[UnmatchedInput], is_stored_job: bool) {
-    for UnmatchedInput { container, prefix } in unmatched.iter().take(UNMATCHED_SHOWN_MAX) {
-        match prefix {
-            Some(name) if is_stored_job => note!(
-                "warning: the input `lote:{container}/{name}` does not exist, so its task will \
-                 fail; `lote storage ls {container}` lists the files"
-            ),
-            Some(prefix) => note!(
-                "warning: --input `{container}/{prefix}` matches no file, but the job runs anyway; \
-                 `lote storage ls {container}` lists the files"
-            ),
-            None => note!(
-                "warning: --input: there is no storage container `{container}` that you may read; \
-                 `lote storage ls` lists the containers, and --file sends local files"
-            ),
-        }
-    }
-
-    if unmatched.len() > UNMATCHED_SHOWN_MAX {
-        note!("warning: more values of --input match no file");
+    for warning in warnings::unmatched_inputs(unmatched, is_stored_job) {
+        note!("warning: {warning}");
     }
 }
 

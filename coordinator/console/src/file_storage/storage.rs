@@ -1,11 +1,10 @@
 //! The storage page: containers, their blobs, and whether all copies exist.
 
 use super::results::{ResultFile, ResultLocation, preview, stored_folder_zip};
-use crate::format::{counted, error_text, sentence, state, timestamp};
+use crate::format::{counted, error_text, sentence, state, timestamp, warning};
 use crate::layout::{FormAction, HtmlPage, button, form, unseen_heading};
 use crate::page_url::{PageUrl, encode, encode_path, link};
 use crate::{PageRequest, ROOT, delete_files};
-use lote_api::job_files::COMMAND_LINE_START;
 use lote_api::storage::{CoordinatorStorage, StorageStatus};
 use lote_coordinator::api::blob::reserved_containers;
 use lote_coordinator::api::native::chunk_status::{CoordinatorStores, storage_status};
@@ -259,11 +258,7 @@ async fn render_provenance(request: &PageRequest, path: String) -> Markup {
                 div { dt { "written" } dd { (timestamp(at)) } }
             }
         }
-        @for warning in &file.warnings {
-            @let (text, command) = warning.split_once(COMMAND_LINE_START).unwrap_or((warning, ""));
-            p.warning { (sentence(text.trim_end_matches(':'))) }
-            @if !command.is_empty() { pre { (command) } }
-        }
+        @for text in &file.warnings { (warning(text)) }
         @for note in &file.notes { p.note { (sentence(note)) } }
     }
 }

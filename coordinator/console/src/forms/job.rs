@@ -5,13 +5,11 @@ use super::{FormValues, TextField, copy_job, packages, stored_job};
 use crate::PageRequest;
 use crate::page_url::{PageUrl, link};
 use crate::results::{BLOBS_MAX, BlobListing, list_stored_blobs};
-use lote_api::stored_jobs::checks;
-use lote_api::submission::{ResultUpload, Submission};
+use lote_api::submission::{ResultUpload, Submission, warnings};
 use lote_coordinator::api::batch::errors::Error;
 use lote_coordinator::api::blob::reserved_containers;
 use lote_coordinator::api::native::results_container;
 use lote_coordinator::api::native::submission::specs::ENTRY_VARIABLE;
-use lote_coordinator::api::native::submission::{self};
 use lote_coordinator::auth::rights::Right;
 use lote_shared::file_selection::FileSelection;
 use lote_types::model::{JobId, Resources, TaskResources};
@@ -280,6 +278,8 @@ fn list_files(request: &PageRequest, values: &mut FormValues, job: &mut JobFormD
 
     let BlobListing { blobs, is_cut } =
         list_stored_blobs(request, selection.container, selection.prefix(), None);
+    let missed = selection.missed_by_case(blobs.iter().map(|(name, _)| name.as_str()));
+    let case_warning = missed.map(warnings::missed_by_case);
     let names = if is_cut {
         Err(format!(
             "`{from}` has more than {BLOBS_MAX} files; choose a smaller folder, or use `lote submit \
@@ -293,6 +293,7 @@ fn list_files(request: &PageRequest, values: &mut FormValues, job: &mut JobFormD
 
     let names = names.map_err(|reason| values.add_error("from", reason));
     job.task_values = TaskValues::Lines(names.unwrap_or_default());
+    values.warnings.extend(case_warning);
 }
 
 /// Renders the fields for the command, the pool and the applications.
@@ -516,22 +517,13 @@ pub async fn create(
         }
     };
 
-    let mut planned = None;
+    let page = link(&["jobs", &id]);
     if job.is_stored_job() {
         new_submission.stored = Some(job.stored_job(folder));
-        if let Err(reason) = checks::check(&new_submission) {
-            values.add_error("", reason);
-            return Ok(None);
-        }
-        planned = stored_job::select_tasks(request, &mut new_submission, job.resumes).await?;
+        let is_submitted = stored_job::submit(request, values, new_submission, job.resumes).await?;
+        return Ok(is_submitted.then_some(page));
     }
 
-    for submit_request in new_submission.into_requests() {
-        submission::submit(&request.console.api, &request.visitor.caller, &submit_request, None)
-            .await?;
-    }
-    if let Some(planned) = planned {
-        stored_job::save_recipe(request, planned).await?;
-    }
-    Ok(Some(link(&["jobs", &id])))
+    stored_job::send(request, new_submission).await?;
+    Ok(Some(page))
 }

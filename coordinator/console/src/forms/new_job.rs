@@ -2,20 +2,19 @@
 //! no I/O.
 
 use super::copied_settings::CopiedSettings;
+use lote_api::stored_jobs::has_stored_paths;
+use lote_api::stored_jobs::local_facts::form_digest;
 use lote_api::submission::{ResultUpload, Submission, SubmissionTasks};
 use lote_coordinator::api::blob::reserved_containers::RESULTS;
 use lote_shared::file_selection::FileSelection;
 use lote_types::model::file::FILES_PREFIX;
-use lote_types::model::result_stamp::Digest;
 use lote_types::model::{EnvironmentSetting, PackageReference, TaskResources};
 use lote_types::parse::array_ranges::TaskNumbers;
 use lote_types::parse::duration::Seconds;
 use lote_types::parse::file_templates::{FileTemplates, RowSource};
 use lote_types::parse::parallel_placeholders::SweepList;
 use lote_types::parse::shell;
-use lote_types::spec::stored_job::{
-    InputPath, STORAGE_PREFIX, StoredFolder, StoredJob, without_prefix,
-};
+use lote_types::spec::stored_job::{STORAGE_PREFIX, StoredFolder, StoredJob, without_prefix};
 
 /// Maximum number of tasks that are created individually.
 const INDIVIDUAL_TASKS_MAX: u64 = 100_000;
@@ -64,9 +63,7 @@ impl JobFormData {
     /// Whether the job has `lote:` paths.
     pub fn is_stored_job(&self) -> bool {
         let (patterns, folder) = &self.stores;
-        self.each.is_some()
-            || self.inputs.iter().any(|input| InputPath::is_stored(input))
-            || (!patterns.is_empty() && folder.starts_with(STORAGE_PREFIX))
+        self.each.is_some() || has_stored_paths(&self.inputs, patterns, folder)
     }
 
     /// Adds the settings that a copy takes from its original job.
@@ -171,7 +168,7 @@ impl JobFormData {
     pub fn stored_job(&self, results: Option<StoredFolder>) -> StoredJob {
         // Fingerprints leave out the files that were sent with a job, which a copy reuses.
         let sent = self.inputs.iter().filter(|input| input.contains(FILES_PREFIX));
-        let variables = self.variables.iter().flat_map(|(name, value)| [name, value]);
+        let variables = self.variables.iter().map(|(name, value)| (name, value));
 
         StoredJob {
             command: self.words.clone(),
@@ -179,7 +176,7 @@ impl JobFormData {
             inputs: self.inputs.iter().map(|input| without_prefix(input).to_owned()).collect(),
             patterns: self.stores.0.clone(),
             results,
-            digest: Digest::of(variables.chain(sent)),
+            digest: form_digest(variables, sent),
             ..StoredJob::default()
         }
     }

@@ -1,65 +1,173 @@
-//! Lets the job form submit and resume a stored job, by the steps of `lote submit`.
+//! Lets the job form submit and resume a stored job, by the steps that `lote submit` takes too
+//! ([`lote_api::stored_jobs::submitting`]).
 
+use super::FormValues;
 use crate::PageRequest;
-use lote_api::stored_jobs::plan::PlanRequest;
-use lote_api::stored_jobs::selection::{self, StoredJobCluster};
-use lote_api::stored_jobs::{StampsPage, StampsRequest};
-use lote_api::submission::Submission;
+use lote_api::stored_jobs::local_facts::is_inherited_variable;
+use lote_api::stored_jobs::plan::{PlanRequest, SubmissionPlan};
+use lote_api::stored_jobs::pruning::ObsoleteFile;
+use lote_api::stored_jobs::selection::StoredJobCluster;
+use lote_api::stored_jobs::submitting::{PlannedJob, SubmissionTarget};
+use lote_api::stored_jobs::{StampsPage, StampsRequest, checks};
+use lote_api::submission::{Submission, SubmissionReceipt, warnings};
 use lote_api::task_table::TaskRow;
 use lote_coordinator::api::batch::errors::{Code, Error};
 use lote_coordinator::api::batch::{BatchApi, BatchCaller};
-use lote_coordinator::api::native::submission::{plan, resume, stored};
+use lote_coordinator::api::native::submission::{self, plan, resume, stored};
 use lote_coordinator::api::native::task_table;
+use lote_coordinator::api::retries;
+use lote_coordinator::chunks::storage::FileStorage;
 use lote_core::state::{Action, Precondition};
 use lote_types::model::result_stamp::Fingerprint;
-use lote_types::model::{JobId, TaskId};
+use lote_types::model::{AFTER_VARIABLE, EnvironmentSetting, FILES_METADATA, JobId, TaskId};
+use lote_types::spec::stored_job::StoredFolder;
+use lote_types::spec::{JobSpec, TaskSpec};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
-/// Has the submission checked, and with `resumes` leaves only the tasks that have to run. Returns
-/// the request for [`save_recipe`], unless the job needs no new recipe.
-pub(super) async fn select_tasks(
+/// Returns false if the job is not submitted, because `values` has got an error, or warnings that
+/// the user has not accepted.
+pub(super) async fn submit(
     request: &PageRequest,
-    submission: &mut Submission,
+    values: &mut FormValues,
+    mut submission: Submission,
     resumes: bool,
-) -> Result<Option<PlanRequest>, Error> {
-    let api = &request.console.api;
-    let caller = &request.visitor.caller;
-    let cluster = OwnCluster { api, caller };
-
-    let mut next_run = None;
-    if resumes {
-        next_run = match resume::find_next_run(api, caller, &submission.id).await {
-            Err(error) if error.code == Code::JobNotFound => None,
-            found => Some(found?.id),
-        };
+) -> Result<bool, Error> {
+    if let Err(reason) = checks::check(&submission) {
+        values.add_error("", reason);
+        return Ok(false);
     }
 
-    let whole =
-        PlanRequest { submission: submission.clone(), resumes, next_run, ..PlanRequest::default() };
-    let files = &request.console.blobs.storage;
-    let Some(plan) = plan::plan(api, files, caller, whole.clone()).await? else {
-        let (results, _) = selection::read_results(&cluster, submission).await?;
-        if resumes {
-            selection::resume(&cluster, submission, &results, whole.next_run).await?;
-        }
-        return Ok(None);
-    };
-
-    if plan.abandoned_tasks > 0 {
-        selection::delete_abandoned_tasks(&cluster, submission).await?;
+    let cluster = OwnCluster::new(request);
+    let next_run = if resumes { cluster.next_run(&submission.id).await? } else { None };
+    if next_run.is_some()
+        && let Some((job, task)) = cluster.last_submission(&submission.id)?
+    {
+        keep_recorded_digest(&mut submission, &job, &task);
     }
-    *submission = plan.apply(whole.clone());
-    Ok(plan.recipe_serial.is_none().then_some(whole))
+
+    let code = submission.command.join("\n");
+    values.warnings.extend(warnings::unused_versions(&submission.packages, &code));
+    let whole = PlanRequest { submission, resumes, next_run, ..PlanRequest::default() };
+    let planned = PlannedJob::new(&cluster, whole).await?;
+
+    // The command prints these while it submits the job, but the form is gone by then.
+    let trial = planned.check(&cluster).await?;
+    values.warnings.extend_from_slice(&planned.plan.warnings);
+    values.warnings.extend(warnings::unmatched_inputs(&trial.unmatched_inputs, true));
+    values.warnings.extend(planned.foreign_files_warning());
+    if !values.are_warnings_accepted() {
+        return Ok(false);
+    }
+
+    // The job runs without a recipe too, and its page then says that its results are unchecked.
+    if let Err(error) = planned.submit(&cluster).await?.recipe_serial {
+        tracing::warn!(error = %error.text(), "could not save the recipe of a stored job");
+    }
+    Ok(true)
 }
 
-/// Call this when the submission has been accepted.
-pub(super) async fn save_recipe(request: &PageRequest, whole: PlanRequest) -> Result<(), Error> {
-    let files = &request.console.blobs.storage;
-    plan::save_recipe(&request.console.api, files, &request.visitor.caller, whole).await.map(drop)
+/// Creates a job of any kind, and returns the receipt of its last request.
+pub(super) async fn send(
+    request: &PageRequest,
+    submission: Submission,
+) -> Result<SubmissionReceipt, Error> {
+    OwnCluster::new(request).submit(submission).await
+}
+
+/// Gives a submission the digest of the job that it resumes, if both have the same command and
+/// variables. The console cannot hash the local programs that the command's digest covers, and
+/// another digest would run all tasks again. `task` is one of the job's tasks.
+fn keep_recorded_digest(submission: &mut Submission, job: &JobSpec, task: &TaskSpec) {
+    let (Some(stored), Some(recorded)) = (&mut submission.stored, &job.stored) else { return };
+    let has_other_code = submission.sent.is_some()
+        || job.metadata.iter().any(|item| item.name == FILES_METADATA)
+        || recorded.project.is_some()
+        || task.process.iter().any(|process| !process.functions.is_empty());
+
+    // What the command has inherited from its shell, the form inherits from the job.
+    let mut environment = submission.environment.clone();
+    let is_inherited = |setting: &&EnvironmentSetting| is_inherited_variable(&setting.name);
+    if task.implied_variables.path && !environment.iter().any(|setting| is_inherited(&setting)) {
+        environment.extend(job.environment.iter().filter(is_inherited).cloned());
+    }
+
+    if !has_other_code
+        && stored.command == recorded.command
+        && by_name(&environment) == by_name(&job.environment)
+    {
+        stored.digest = recorded.digest;
+        submission.environment = environment;
+        submission.process.implied_variables = task.implied_variables;
+    }
+}
+
+/// The values of the variables, except the one that the cluster adds.
+fn by_name(environment: &[EnvironmentSetting]) -> BTreeMap<&str, &str> {
+    let settings = environment.iter().filter(|setting| setting.name != AFTER_VARIABLE);
+    settings.map(|setting| (setting.name.as_str(), setting.value.as_str())).collect()
 }
 
 struct OwnCluster<'a> {
     api: &'a BatchApi,
+    files: &'a FileStorage,
     caller: &'a BatchCaller,
+}
+
+impl<'a> OwnCluster<'a> {
+    fn new(request: &'a PageRequest) -> OwnCluster<'a> {
+        let PageRequest { console, visitor, .. } = request;
+        OwnCluster { api: &console.api, files: &console.blobs.storage, caller: &visitor.caller }
+    }
+
+    /// The id of the run that would resume the job; `None` if the job does not exist.
+    async fn next_run(&self, job: &str) -> Result<Option<String>, Error> {
+        match resume::find_next_run(self.api, self.caller, job).await {
+            Err(error) if error.code == Code::JobNotFound => Ok(None),
+            found => Ok(Some(found?.id)),
+        }
+    }
+
+    /// The job as it was last submitted, and a task of the last submission that had any.
+    fn last_submission(&self, job: &str) -> Result<Option<(Arc<JobSpec>, TaskSpec)>, Error> {
+        let account = self.caller.account;
+        let found = self.api.engine.read(|cluster| {
+            let job = cluster.job_by_id(account, &JobId::new(job).ok()?)?;
+            let parts = || retries::parts(cluster, job.key).rev();
+            let task = parts().find_map(|part| cluster.first_task(part.key))?;
+            Some((Arc::clone(&parts().next()?.spec), task))
+        });
+
+        let Some((job, task)) = found else { return Ok(None) };
+        Ok(self.api.engine.task_spec(account, task)?.map(|task| (job, task)))
+    }
+}
+
+impl SubmissionTarget for OwnCluster<'_> {
+    async fn plan(&self, request: &PlanRequest) -> Result<Option<SubmissionPlan>, Error> {
+        plan::plan(self.api, self.files, self.caller, request.clone()).await
+    }
+
+    async fn check(&self, trial: &Submission) -> Result<SubmissionReceipt, Error> {
+        submission::submit(self.api, self.caller, trial, None).await
+    }
+
+    /// The form cannot ask for pruning, so no plan has files to delete.
+    async fn delete_results(&self, _: &StoredFolder, _: &[ObsoleteFile]) -> Result<(), Error> {
+        Err(Code::InternalError.into())
+    }
+
+    async fn submit(&self, whole: Submission) -> Result<SubmissionReceipt, Error> {
+        let mut receipt = SubmissionReceipt::default();
+        for request in whole.into_requests() {
+            receipt = submission::submit(self.api, self.caller, &request, None).await?;
+        }
+        Ok(receipt)
+    }
+
+    async fn save_recipe(&self, request: &PlanRequest) -> Result<Option<u64>, Error> {
+        plan::save_recipe(self.api, self.files, self.caller, request.clone()).await
+    }
 }
 
 impl StoredJobCluster for OwnCluster<'_> {

@@ -13,7 +13,7 @@ use crate::page_url::{PageUrl, encode, link};
 use crate::retry::{self, Retryable};
 use crate::{
     PageRequest, job_charts, job_failures, job_resources, job_tabs, job_tasks, results,
-    retried_tasks,
+    retried_tasks, stored_job_warnings,
 };
 use lote_api::resource_usage::SEES_NO_GPU_NOTE;
 use lote_coordinator::api::native::gpu_notes::has_task_without_gpu;
@@ -88,6 +88,11 @@ pub async fn page(request: &PageRequest, address: &PageUrl, id: &str) -> Option<
         let reason = job_labels::reword(request, &error.detail);
         sections.push(("closed", html! { p.note { (reason) } }));
         return Some(HtmlPage::new(job_labels::title(request, id.as_str()), sections));
+    }
+
+    if ["", "results"].contains(&address.get("view")) {
+        let warnings = stored_job_warnings::render(request, key, &name).await;
+        sections.extend(warnings.map(|warnings| ("warnings", warnings)));
     }
 
     match address.get("view") {

@@ -5,6 +5,6 @@ pub mod chunk_status;
 pub mod download_links;
 pub mod folder_probe;
 pub mod folder_snapshots;
-pub(crate) mod job_files;
+pub mod job_files;
 pub mod provenance;
 pub mod results_container;

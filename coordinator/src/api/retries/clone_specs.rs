@@ -91,6 +91,9 @@ impl<'a> SpecCopier<'a> {
                 stored.digest = Digest::of([&stored.digest.to_string(), &files.container]);
             }
         }
+        if let Some(stored) = spec.stored.as_mut().filter(|_| request.has_changed_programs) {
+            stored.digest = Digest::of([stored.digest.to_string().as_str(), "changed programs"]);
+        }
 
         Ok(spec)
     }

@@ -1,8 +1,9 @@
 //! What a job reads, and what it has stored: the answer of `/lote/jobs/{job}/files`.
 
+use lote_types::model::result_stamp::Digest;
 use lote_types::parse::shell;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of paths in a suggested command.
 const COMMAND_PATHS_MAX: usize = 200;
@@ -34,6 +35,10 @@ pub struct JobFiles {
     /// The packages, as `NAME:VERSION`, with which a stored job's results were made.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub versions: Vec<String>,
+    /// The paths of the submitter's own programs that a stored job runs in place. Only the job's
+    /// owner gets their checksums.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub local_programs: BTreeMap<String, Option<Digest>>,
     /// Why a stored job's results may differ from a fresh run's, beyond what `results` lists.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,

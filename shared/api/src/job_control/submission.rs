@@ -1,5 +1,7 @@
 //! A job as a user submits it. Every command fills one [`Submission`] and posts it to [`PATH`].
 
+pub mod warnings;
+
 use lote_types::model::{
     EnvironmentSetting, HostChoice, IfCutOff, NOTIFY_SUFFIX, PackageReference, RemoteChoice,
     TaskResources, Terminal, WarnBefore,

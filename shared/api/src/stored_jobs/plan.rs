@@ -6,7 +6,9 @@
 //! 4. The coordinator saves the recipe.
 //!
 //! A client that dies before the last step leaves a job that is reported as unchecked.
+//! [`super::submitting`] has the client's side.
 
+use super::local_facts::LocalFacts;
 use super::pruning::ObsoleteFile;
 use super::recipe::SentFiles;
 use super::resume::ResumePlan;
@@ -39,6 +41,8 @@ pub struct PlanRequest {
     pub waits: bool,
     pub is_table: bool,
     pub sent_files: SentFiles,
+    #[serde(skip_serializing_if = "LocalFacts::is_empty")]
+    pub local: LocalFacts,
 }
 
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,6 +51,10 @@ pub struct SubmissionPlan {
     /// The value of each row of a table.
     pub row_values: Vec<Digest>,
     pub resume: Option<ResumePlan>,
+    /// Set if the job keeps [`LocalFacts::form_digest`] in place of the submitted digest.
+    pub kept_digest: Option<Digest>,
+    /// The `division` of each task for the recipe, if the job has a division.
+    pub task_divisions: Vec<Digest>,
     /// See [`StoredJob::is_narrowed`](lote_types::spec::stored_job::StoredJob::is_narrowed).
     pub is_narrowed: bool,
     /// The number of unsuccessful tasks that the submission no longer has.
@@ -82,6 +90,7 @@ impl SubmissionPlan {
         if let Some(stored) = &mut submission.stored {
             stored.values = submission.tasks.count();
             stored.is_narrowed = self.is_narrowed;
+            stored.digest = self.kept_digest.unwrap_or(stored.digest);
         }
 
         if let Some(resume) = &self.resume {

@@ -1,6 +1,7 @@
 //! The recipe of a stored job: all that is needed to judge its results, even after the job has been
 //! deleted. It is stored as JSON, so new members need defaults. Since cluster version 16.
 
+use super::local_facts::{Division, LocalPrograms};
 use lote_types::model::result_stamp::Digest;
 use lote_types::model::{Owner, PackageReference, PoolId};
 use lote_types::parse::parallel_placeholders::placeholders;
@@ -23,6 +24,10 @@ pub struct Recipe {
     /// The stored jobs of `--after`.
     pub after: Vec<StageId>,
     pub sent_files: SentFiles,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub programs: LocalPrograms,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub division: Option<Division>,
     /// The selected tasks come first, in the order of the submission.
     pub tasks: Vec<RecipeTask>,
 }
@@ -58,6 +63,9 @@ pub struct RecipeTask {
     pub has_each_input: bool,
     /// The `inputs` of the task's fingerprint at the last submission that selected it.
     pub submitted_inputs: Option<Digest>,
+    /// Covers what the task was told about its share of the work when it was last submitted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub division: Option<Digest>,
     /// Whether only an earlier submission had the task.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_unselected: bool,

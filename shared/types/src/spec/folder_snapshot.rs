@@ -19,7 +19,8 @@ pub const MOUNTS_LABEL: &str = "lote.mounts";
 pub const SNAPSHOT_VARIABLE: &str = "LOTE_SNAPSHOT";
 /// The limit of [`Snapshot::from_rounds`], which is sent with every task.
 pub const ROUND_RANGES_MAX: usize = 1_000;
-const TREES_MAX: usize = 64;
+/// Maximum number of folders in a [`Snapshot`].
+pub const TREES_MAX: usize = 64;
 const SYNC_PATTERNS_MAX: usize = 100;
 const SYNC_PATTERN_BYTES_MAX: usize = 1_000;
 const AWAITED_MAX: usize = 2_000;

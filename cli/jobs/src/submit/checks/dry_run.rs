@@ -1,13 +1,13 @@
 //! `--dry-run`: prints the command of each task, as a shell would read it.
 
-use super::common_inputs::note_large_copies;
 use crate::submit::command_source::CommandSource;
-use crate::submit::prepare::{PreparedJob, SubmitDestination};
+use crate::submit::prepare::SubmitDestination;
 use crate::submit::resume::ResumedJob;
 use crate::submit::send::warn_about_inputs;
 use crate::submit::stored_job::StoredSubmission;
 use crate::submit::{SubmitArguments, TasksToSubmit};
 use lote_api::stored_jobs::resume::RunReason;
+use lote_api::stored_jobs::submitting::PlannedJob;
 use lote_api::submission::{Submission, SubmissionTasks};
 use lote_client::common_options::{client, print_json_value, stdout_is_terminal};
 use lote_terminal::output::{OutputFormat, one_line};
@@ -17,7 +17,7 @@ use lote_types::model::OutputTo;
 use lote_types::parse::parallel_placeholders::fill_plain;
 use lote_types::parse::shell;
 use lote_types::spec::process::SCRIPT_FILE;
-use lote_types::spec::stored_job::{InputPath, StoredFolder};
+use lote_types::spec::stored_job::InputPath;
 use serde_json::json;
 use std::process::ExitCode;
 
@@ -80,28 +80,24 @@ async fn select_tasks(
     }
 
     let client = client(&arguments.common)?;
-    let mut stored = StoredSubmission::begin(&client, arguments).await?;
-    let mut task_set = TasksToSubmit::read(arguments, stored.rows.take())?;
-
+    let (stored, mut task_set) = StoredSubmission::begin(&client, arguments).await?;
     let destination = SubmitDestination::find(&client, arguments, None).await?;
-    let job = PreparedJob::build(&client, arguments, task_set.clone(), &destination).await?;
-    let selected = stored.select_tasks(&client, arguments, job.submission, job.local_files).await?;
-    note_large_copies(&client, &selected).await;
-    print_effects(&stored, &selected, job.results.as_ref());
+    let (planned, _) = stored.plan(&client, arguments, task_set.clone(), &destination).await?;
+    print_effects(&planned);
 
-    let Some(plan) = stored.plan.resume else { return Ok((task_set, Vec::new())) };
+    let Some(plan) = planned.plan.resume else { return Ok((task_set, Vec::new())) };
     task_set.tasks.retain(|index| plan.reasons[index].is_some());
     Ok((task_set, plan.reasons.into_iter().flatten().collect()))
 }
 
 /// Prints what the commands of a stored job do not show.
-fn print_effects(stored: &StoredSubmission, selected: &Submission, results: Option<&StoredFolder>) {
-    let plan = &stored.plan;
+fn print_effects(planned: &PlannedJob) {
+    let plan = &planned.plan;
     warn_about_inputs(&plan.unmatched_inputs, true);
-    if let Some(folder) = results {
-        if let Some(warning) = stored.foreign_files_warning(folder) {
-            note!("warning: {warning}");
-        }
+    if let Some(warning) = planned.foreign_files_warning() {
+        note!("warning: {warning}");
+    }
+    if let Some(folder) = planned.results() {
         for name in &plan.prunable {
             note!("would delete the obsolete result {}", one_line(&folder.path_of(name)));
         }
@@ -113,7 +109,7 @@ fn print_effects(stored: &StoredSubmission, selected: &Submission, results: Opti
         );
     }
 
-    let inputs = first_inputs(selected).unwrap_or_default();
+    let inputs = first_inputs(&planned.selected).unwrap_or_default();
     if !inputs.is_empty() {
         let typed: Vec<String> = inputs.iter().map(|input| InputPath::as_typed(input)).collect();
         note!("inputs of the first task: {}", one_line(&typed.join(", ")));

@@ -2,14 +2,13 @@
 //! means, and paths that were given to the wrong option. Pure.
 
 use crate::submit::SubmitArguments;
-use anyhow::{bail, ensure};
+use anyhow::bail;
 use lote_api::submission::Submission;
+use lote_api::submission::warnings::{find_variables, unused_versions};
 use lote_client::hints::explain_url;
-use lote_types::model::PackageReference;
 use lote_types::parse::file_templates::literal_path;
 use lote_types::parse::parallel_placeholders::placeholders;
 use lote_types::spec::stored_job::{STORAGE_PREFIX, split_path, without_prefix};
-use std::collections::BTreeSet;
 use std::path::Path;
 
 /// Variables that a task gets from its node, with a value that serves as well as the submitter's.
@@ -21,14 +20,10 @@ pub(in crate::submit) fn check(
     code: &str,
     is_set_here: impl Fn(&str) -> bool,
 ) -> Vec<String> {
-    let variables = find_variables(code);
-    let pinned =
-        submission.packages.iter().filter_map(|package| check_version(package, &variables));
-
-    let mut warnings: Vec<String> = pinned.collect();
+    let mut warnings = unused_versions(&submission.packages, code);
     warnings.extend(check_shared_folder(submission));
     if submission.stored.is_some() {
-        warnings.extend(check_variables(submission, code, &variables, is_set_here));
+        warnings.extend(check_variables(submission, code, is_set_here));
     } else {
         warnings.extend(check_wildcards(&submission.inputs));
     }
@@ -41,16 +36,7 @@ pub(in crate::submit) fn check_options(
     arguments: &SubmitArguments,
     exists: impl Fn(&Path) -> bool,
 ) -> anyhow::Result<Vec<String>> {
-    let SubmitArguments { files, each, table, place, snapshot, .. } = arguments;
-    if arguments.is_stored_job() {
-        snapshot.check_for_stored_job()?;
-        ensure!(
-            !(snapshot.has_project() && files.has_folder()),
-            "--folder cannot be used with --with; to run the tasks in that folder, change to it, \
-             and write `--with .`"
-        );
-    }
-
+    let SubmitArguments { files, each, table, place, .. } = arguments;
     let local_paths = [
         ("--file", files.files.as_slice()),
         ("--folder", files.folder.as_slice()),
@@ -77,7 +63,7 @@ pub(in crate::submit) fn check_options(
             ));
         }
     }
-    if place.is_shared() && !files.inputs.is_empty() && !arguments.is_stored_job() {
+    if place.is_shared() && !files.inputs.is_empty() {
         warnings.push(
             "--input puts its files into $AZ_BATCH_TASK_WORKING_DIR, not into the folder in which \
              the task runs"
@@ -112,30 +98,6 @@ fn may_be_stored(path: &str) -> bool {
         && container.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'))
 }
 
-/// The names after each `$` or `${`.
-fn find_variables(code: &str) -> BTreeSet<&str> {
-    let is_in_name = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
-    let texts = code.split('$').skip(1).map(|rest| rest.strip_prefix('{').unwrap_or(rest));
-    let names = texts.filter_map(|text| text.split(|letter| !is_in_name(letter)).next());
-    names.filter(|name| !name.is_empty()).collect()
-}
-
-fn check_version(pinned: &PackageReference, variables: &BTreeSet<&str>) -> Option<String> {
-    pinned.version.as_ref()?;
-    let find_used = |package: &PackageReference| {
-        package.variables().into_iter().find(|name| variables.contains(name.as_str()))
-    };
-
-    let plain = find_used(&PackageReference { version: None, ..pinned.clone() })?;
-    find_used(pinned).is_none().then(|| {
-        format!(
-            "the command does not use the version of --app {pinned}: `${plain}` is the default \
-             version; write `${}`",
-            pinned.variables()[0]
-        )
-    })
-}
-
 fn check_shared_folder(submission: &Submission) -> Option<String> {
     if submission.process.folder.is_none() || submission.tasks.count() < 2 {
         return None;
@@ -163,7 +125,6 @@ fn check_wildcards(inputs: &[String]) -> Option<String> {
 fn check_variables(
     submission: &Submission,
     code: &str,
-    variables: &BTreeSet<&str>,
     is_set_here: impl Fn(&str) -> bool,
 ) -> Option<String> {
     let is_lacking = |name: &&str| {
@@ -175,7 +136,7 @@ fn check_variables(
         is_set_here(name) && !is_from_node && !is_passed && !is_assigned
     };
 
-    let name = variables.iter().copied().find(is_lacking)?;
+    let name = find_variables(code).into_iter().find(is_lacking)?;
     Some(format!(
         "the command uses `${name}`, but a stored job does not inherit your variables; pass it \
          with --env {name}"

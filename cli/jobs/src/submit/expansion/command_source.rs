@@ -84,6 +84,7 @@ impl SubmitArguments {
             secret_arguments::hide_argument("--notify", notify::VARIABLE, self.command.len())?;
         }
         self.add_shell()?;
+        self.check_options_of_kind()?;
         for warning in file_warnings::check_options(self, Path::exists)? {
             note!("warning: {warning}");
         }

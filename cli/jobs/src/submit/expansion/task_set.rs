@@ -4,7 +4,7 @@ use super::command_source::{CommandSource, is_empty_command};
 use super::lists::{self, SweepList};
 use super::table::Header;
 use crate::snapshot::missing_program::{is_executable, is_in_search_path};
-use crate::submit::{SubmitArguments, column_names, stdin, sweep_checks, table_rows};
+use crate::submit::{SubmitArguments, column_names, stdin, stored_job, sweep_checks, table_rows};
 use anyhow::{bail, ensure};
 use clap::Args;
 use lote_api::submission::SubmissionTasks;
@@ -61,6 +61,15 @@ impl TasksToSubmit {
         check_lists(arguments)?;
 
         if let Some(mut sweep) = Sweep::read(arguments, stored_rows)? {
+            if arguments.is_stored_job() {
+                let job = stored_job::from_options(arguments, &sweep.list.command, &sweep.files);
+                stored_job::check_list_size(
+                    &job,
+                    arguments.prune,
+                    sweep.list.entries.len() as u64,
+                )?;
+            }
+
             print_warnings(&sweep_checks::check_list(arguments, &sweep)?);
             print_pipefail_hint(arguments, Some(&sweep));
             let mut entries = sweep.entries(arguments)?;

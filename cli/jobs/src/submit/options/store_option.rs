@@ -1,5 +1,6 @@
 //! `--store`: results that outlive their node.
 
+use crate::submit::SubmitArguments;
 use anyhow::Context;
 use lote_api::errors::Code;
 use lote_api::submission::{ResultUpload, StoreGrant, StoreRequest};
@@ -18,13 +19,7 @@ pub struct StoreArguments {
     /// Where --store puts the results; the container is created if necessary [default: JOB/ in the
     /// container `results`, or for a signed-in user in lote-results-ID, where ID is the user id]
     #[arg(long, value_name = "lote:CONTAINER[/FOLDER]")]
-    store_in: Option<String>,
-}
-
-/// The right to store a job's results, and their folder.
-pub(in crate::submit) struct ResultDestination {
-    pub upload: ResultUpload,
-    pub folder: StoredFolder,
+    pub(in crate::submit) store_in: Option<String>,
 }
 
 impl StoreArguments {
@@ -32,25 +27,22 @@ impl StoreArguments {
         self.patterns.is_empty()
     }
 
-    /// Whether `--store-in` makes the job a stored job.
-    pub(in crate::submit) fn has_stored_folder(&self) -> bool {
-        !self.is_empty()
-            && self.store_in.as_ref().is_some_and(|path| path.starts_with(STORAGE_PREFIX))
-    }
-
-    /// Requests storage access for the results of the job `id`.
+    /// Returns the right to store the results of the job `id`, and their folder. `patterns` are
+    /// those of `--store`, and refer to columns by number.
     pub(in crate::submit) async fn request_store(
         &self,
         client: &Client,
-        job: StoringJob<'_>,
-    ) -> anyhow::Result<Option<ResultDestination>> {
+        arguments: &SubmitArguments,
+        id: &str,
+        patterns: &[String],
+    ) -> anyhow::Result<Option<(ResultUpload, StoredFolder)>> {
         if self.is_empty() {
             return Ok(None);
         }
 
         let named = self.store_in.as_deref().map(StoredFolder::parse);
         if let Some(folder) = &named
-            && !job.is_stored
+            && !arguments.is_stored_job()
             && !folder.prefix.is_empty()
         {
             let message = format!(
@@ -62,7 +54,7 @@ impl StoreArguments {
 
         let grant = match &named {
             // A dry run creates no container.
-            Some(folder) if job.is_dry_run => {
+            Some(folder) if arguments.dry_run => {
                 StoreGrant { container: folder.container.clone(), query: String::new() }
             }
             _ => request_grant(client, named.as_ref()).await?,
@@ -71,23 +63,13 @@ impl StoreArguments {
             note!("the results are stored in lote:{}", grant.container);
         }
 
-        let upload = grant.store(&client.blob_endpoint, job.patterns);
-        let folder = named.filter(|_| job.is_stored).unwrap_or_else(|| StoredFolder {
+        let upload = grant.store(&client.blob_endpoint, patterns);
+        let folder = named.filter(|_| arguments.is_stored_job()).unwrap_or_else(|| StoredFolder {
             container: grant.container,
-            prefix: format!("{}/", job.id),
+            prefix: format!("{id}/"),
         });
-        Ok(Some(ResultDestination { upload, folder }))
+        Ok(Some((upload, folder)))
     }
-}
-
-/// What decides where a job stores its results.
-#[derive(Clone, Copy)]
-pub(in crate::submit) struct StoringJob<'a> {
-    pub id: &'a str,
-    /// The patterns of `--store`, which refer to columns by number.
-    pub patterns: &'a [String],
-    pub is_stored: bool,
-    pub is_dry_run: bool,
 }
 
 async fn request_grant(

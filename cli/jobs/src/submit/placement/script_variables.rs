@@ -7,7 +7,9 @@ use crate::submit::SubmitArguments;
 use crate::submit::prepare::SubmitDestination;
 use crate::submit::script_options::{ScriptKind, SubmittedScript};
 use crate::submit::slurm::ArrayRequest;
+use lote_api::stored_jobs::local_facts::Division;
 use lote_terminal::note;
+use lote_types::model::result_stamp::Digest;
 use lote_types::spec::slurm::variables::JobAllocation;
 use lote_types::spec::slurm::{SlurmJobOptions, variables};
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,21 +23,25 @@ const ARRAY_VARIABLES: [&str; 5] = [
     "SLURM_ARRAY_TASK_MAX",
     "SLURM_ARRAY_TASK_MIN",
 ];
+/// A script that reads one of these may give each task a share that depends on the other tasks.
+const BOUND_VARIABLES: [&str; 3] =
+    ["SLURM_ARRAY_TASK_COUNT", "SLURM_ARRAY_TASK_MAX", "SLURM_ARRAY_TASK_MIN"];
 /// Scripts expect these to be missing unless their option was given.
 const OPTIONAL_VARIABLES: [&str; 3] =
     ["SLURM_ARRAY_TASK_ID", "SLURM_CPUS_PER_TASK", "SLURM_NTASKS"];
 
 /// Adds Slurm's variables to the environment of the job `id`, and tells the user about those that
-/// the script reads in vain.
+/// the script reads in vain. Returns how the script may divide its work by them.
 pub(in crate::submit) fn add(
     environment: &mut BTreeMap<String, String>,
     arguments: &SubmitArguments,
     destination: &SubmitDestination,
     id: &str,
-) -> anyhow::Result<()> {
-    let Some(script) = &arguments.script else { return Ok(()) };
+) -> anyhow::Result<Option<Division>> {
+    let Some(script) = &arguments.script else { return Ok(None) };
 
     let mentioned: BTreeSet<&str> = find_mentions(&script.text).map(|(name, _)| name).collect();
+    let mut read_values = BTreeMap::new();
     for (name, value) in slurm_variables(script, arguments, destination, id)? {
         let is_wanted = match script.kind {
             ScriptKind::Plain => mentioned.contains(name) && ARRAY_VARIABLES.contains(&name),
@@ -49,6 +55,7 @@ pub(in crate::submit) fn add(
             .get(name)
             .is_some_and(|existing| !destination.place.is_inherited(name, existing));
         if is_wanted && !is_set_by_user {
+            read_values.extend(mentioned.contains(name).then(|| (name, value.clone())));
             environment.insert(name.to_owned(), value);
         }
     }
@@ -65,7 +72,15 @@ pub(in crate::submit) fn add(
             Vec::from_iter(missing).join(", ")
         );
     }
-    Ok(())
+    Ok(find_division(&read_values, arguments.array.is_none()))
+}
+
+/// `read_values` has the variables that the script both names and gets from Lote.
+fn find_division(read_values: &BTreeMap<&str, String>, is_list: bool) -> Option<Division> {
+    let bounds = Vec::from_iter(BOUND_VARIABLES.iter().filter_map(|name| read_values.get(name)));
+    let uses_list_numbers = is_list && read_values.contains_key("SLURM_ARRAY_TASK_ID");
+    (uses_list_numbers || !bounds.is_empty())
+        .then(|| Division { bounds: Digest::of(bounds), uses_list_numbers })
 }
 
 fn misleads_launchers(name: &str, arguments: &SubmitArguments) -> bool {

@@ -3,9 +3,11 @@
 use crate::local_pool::HERE_METADATA_KEY;
 use crate::submit::env_file;
 use anyhow::{Context, ensure};
+use lote_api::stored_jobs::local_facts::{form_digest, is_inherited_variable};
 use lote_client::batch_types::{self, BatchPool};
 use lote_client::{text_encoding, withhold_credentials};
 use lote_terminal::note;
+use lote_types::model::result_stamp::Digest;
 use lote_types::spec::process::{FUNCTION_PREFIX as FUNCTION, ImpliedVariables, ProcessSettings};
 use lote_types::spec::slurm::variables::is_job_variable;
 use rustix::fs::Mode;
@@ -102,11 +104,18 @@ impl PlaceArguments {
 
     /// The variables of [`PlaceArguments::export_path_by_default`].
     pub(in crate::submit) fn implied_variables(&self) -> impl Iterator<Item = (String, String)> {
-        own_variables().filter(|(name, _)| {
-            self.is_path_implied
-                && (["PATH", "LANG", "LANGUAGE"].contains(&name.as_str())
-                    || name.starts_with("LC_"))
-        })
+        own_variables().filter(|(name, _)| self.is_path_implied && is_inherited_variable(name))
+    }
+
+    /// The digest that the console gives a job with the same variables, in the order of `--env`.
+    /// `environment` is the result of [`PlaceArguments::environment`].
+    pub(in crate::submit) fn form_digest(&self, environment: &BTreeMap<String, String>) -> Digest {
+        let position = |name: &str| {
+            self.variables.iter().position(|variable| variable.split('=').next() == Some(name))
+        };
+        let mut variables = Vec::from_iter(environment);
+        variables.sort_by_cached_key(|(name, _)| position(name));
+        form_digest(variables.into_iter(), std::iter::empty())
     }
 
     pub(in crate::submit) fn prefers_export_all(&self) -> bool {

@@ -7,18 +7,20 @@
 use super::named_paths;
 use super::unsent_files::UnsentFiles;
 use crate::find_script::find_script;
-use crate::sent_files::{FileSource, fingerprint_file};
+use crate::local_programs;
+use crate::sent_files::FileSource;
 use crate::snapshot::missing_program::is_executable;
 use crate::snapshot::project::{ComparedFiles, ProjectListing};
 use crate::snapshot::python_environments::normalize;
 use crate::submit::task_command::CommandWithFiles;
 use crate::submit::workdir_and_env::PlaceArguments;
 use crate::submit::{SubmitArguments, lists};
+use lote_api::stored_jobs::local_facts::LocalFacts;
 use lote_api::stored_jobs::recipe::SentFiles;
 use lote_types::model::result_stamp::{Digest, DigestHasher};
 use lote_types::parse::shell;
+use lote_types::spec::folder_snapshot::is_sendable_folder;
 use std::collections::{BTreeMap, BTreeSet};
-use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 
 const SHELL_OPERATORS: [char; 8] = [';', '|', '&', '(', ')', '<', '>', '`'];
@@ -87,6 +89,7 @@ pub(super) fn split_words(text: &str) -> Vec<String> {
     words
 }
 
+#[derive(Default)]
 pub(in crate::submit) struct LocalDigest {
     pub digest: Digest,
     pub files: LocalFiles,
@@ -100,6 +103,7 @@ pub(in crate::submit) struct LocalFiles {
     pub sent: SentFiles,
     pub unsent: UnsentFiles,
     pub project: Option<ComparedFiles>,
+    pub facts: LocalFacts,
 }
 
 /// Returns the job's digest. Adds the variables that the job inherits to those that the user has
@@ -113,6 +117,7 @@ pub(in crate::submit) fn prepare(
 ) -> anyhow::Result<LocalDigest> {
     let mut hasher = DigestHasher::default();
     hasher.add_digest(Digest::of(environment.iter().flat_map(|(name, value)| [name, value])));
+    let form_digest = place.form_digest(environment);
     for (name, value) in place.implied_variables() {
         environment.entry(name).or_insert(value);
     }
@@ -142,16 +147,27 @@ pub(in crate::submit) fn prepare(
     let checksums = command.files.checksums()?;
     hasher.add_digest(Digest::of(checksums.iter().flat_map(|(name, md5)| [name.as_bytes(), md5])));
 
+    let has_local_code = project.is_some()
+        || arguments.files.earlier().is_some()
+        || !checksums.is_empty()
+        || !programs.absolute.is_empty();
+    let mut facts = LocalFacts {
+        form_digest: (!has_local_code).then_some(form_digest),
+        ..LocalFacts::default()
+    };
+
     // A container has the programs of its image.
     for program in programs.absolute.iter().filter(|_| arguments.image.is_none()) {
         if is_in_project(program) {
             continue;
         }
-        match fingerprint_file(program) {
-            Ok(content) => hasher.add(content.md5),
-            // A program may be executable without being readable.
-            Err(_) => hasher.add(program.metadata()?.mtime().to_le_bytes()),
-        };
+
+        let checksum = local_programs::checksum(program)?;
+        hasher.add(&checksum);
+        // Other machines rightly have other versions of the system's programs.
+        if let Some(path) = program.to_str().filter(|_| is_sendable_folder(program)) {
+            facts.programs.insert(path.to_owned(), Digest::of([checksum]));
+        }
     }
 
     let sent_paths = command.files.by_name.values().filter_map(|source| match source {
@@ -166,7 +182,7 @@ pub(in crate::submit) fn prepare(
     }
 
     let sent = checksums.into_iter().map(|(name, md5)| (name, Digest::of([md5]))).collect();
-    let files = LocalFiles { sent, unsent, project: None };
+    let files = LocalFiles { sent, unsent, project: None, facts };
     Ok(LocalDigest { digest: hasher.finish(), files, project })
 }
 

@@ -8,10 +8,11 @@ use crate::api::native::submission::input_and_store::input_location;
 use crate::api::retries;
 use crate::auth::rights::Right;
 use crate::chunks::storage::FileStorage;
-use crate::stored_jobs::earlier_stages::{EarlierStages, unchecked_message};
+use crate::stored_jobs::earlier_stages::EarlierStages;
+use crate::stored_jobs::problem::{Cause, StageProblem};
 use crate::stored_jobs::report::StageReport;
 use crate::stored_jobs::stage::{StageReader, read_stages};
-use crate::stored_jobs::{StorageReader, collisions};
+use crate::stored_jobs::{StorageReader, collisions, division};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::job_files::{JobFiles, StoredResults};
@@ -31,7 +32,7 @@ use std::sync::Arc;
 const BATCH_TASKS: usize = 1_000;
 
 /// Registers the route; call this before registering any catch-all route.
-pub fn service(config: &mut web::ServiceConfig) {
+pub(crate) fn service(config: &mut web::ServiceConfig) {
     config.page(RouteAccess::May(Right::See), Method::GET, "/lote/jobs/{job}/files", get);
 }
 
@@ -54,6 +55,17 @@ async fn get(
         Ok(files) => HttpResponse::Ok().json(files),
         Err(error) => refuse(&error),
     }
+}
+
+/// Describes a job's files, with the warnings about its earlier stages.
+pub async fn find_with_stages(
+    api: &BatchApi,
+    files: &FileStorage,
+    caller: &BatchCaller,
+    job: String,
+) -> Result<JobFiles, Error> {
+    let work = move |reader: &StageReader<'_>| describe(reader, &job, &FilesQuery { stages: true });
+    read_stages(&api.engine, files, caller, work).await
 }
 
 /// A job as it was last submitted or resumed.
@@ -209,7 +221,7 @@ fn judge_results(
         Err(reason) => {
             files.results = results_without_recipe(storage, stored, unfinished);
             if job.has_ended && storage.engine.version() >= ClusterVersion::V16 {
-                files.warnings.push(unchecked_message(&stored.id, &reason));
+                files.warnings.push(StageProblem::new(&stored.id, Cause::Unchecked(reason)).into());
             }
             return Ok(());
         }
@@ -225,14 +237,20 @@ fn judge_results(
     let versions = BTreeSet::from_iter(made_with).into_iter().filter_map(|v| stage.versions(v));
     files.versions = BTreeSet::from_iter(versions.flatten().cloned()).into_iter().collect();
 
-    if job.has_ended {
-        files.warnings = report.warnings();
+    let is_owner = stage.recipe.owner == storage.person;
+    for (path, checksum) in &stage.recipe.programs {
+        files.local_programs.insert(path.clone(), is_owner.then_some(*checksum));
     }
+
+    if job.has_ended {
+        files.warnings.extend(report.problems().into_iter().map(String::from));
+    }
+    files.warnings.extend(division::problem(&stage.recipe).map(String::from));
     files.warnings.extend(report.skipped_warning());
     if query.stages {
         let earlier = EarlierStages::judge(reader, &stage, job.has_ended);
-        files.warnings.extend(collisions::warning(storage, &stage.recipe));
-        files.warnings.extend(earlier.warnings);
+        files.warnings.extend(collisions::problem(storage, &stage.recipe).map(String::from));
+        files.warnings.extend(earlier.warnings());
         files.notes.extend(earlier.note);
     }
     Ok(())

@@ -5,9 +5,10 @@ use crate::api::batch::{BatchApi, BatchCaller, GuardedRoutes, RouteAccess};
 use crate::api::native::refuse;
 use crate::auth::rights::Right;
 use crate::chunks::storage::FileStorage;
-use crate::stored_jobs::earlier_stages::{EarlierStages, unchecked_message};
+use crate::stored_jobs::earlier_stages::EarlierStages;
+use crate::stored_jobs::problem::{Cause, StageProblem};
 use crate::stored_jobs::stage::{Stage, StageReader, Unchecked, input_paths, read_stages};
-use crate::stored_jobs::{is_edited, recipes, stamp_of};
+use crate::stored_jobs::{division, is_edited, recipes, stamp_of};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::stored_jobs::provenance::{Provenance, provenance_path};
@@ -72,7 +73,7 @@ fn describe(reader: &StageReader<'_>, path: &str) -> Result<Provenance, Error> {
         Ok(stage) => stage,
         Err(_) if is_edited(name, &blob) => return Ok(with_finding(provenance, Finding::Edited)),
         Err(reason) => {
-            let reason = unchecked_message(&job, &reason);
+            let reason = StageProblem::new(&job, Cause::Unchecked(reason)).to_string();
             return Ok(Provenance { state: ResultState::Unknown, reason, ..provenance });
         }
     };
@@ -86,7 +87,8 @@ fn describe(reader: &StageReader<'_>, path: &str) -> Result<Provenance, Error> {
     provenance.versions = stage.versions(judged.file.stamp.task.fingerprint.versions).cloned();
 
     let earlier = EarlierStages::judge(reader, &stage, true);
-    provenance.warnings = earlier.warnings;
+    provenance.warnings.extend(division::problem(&stage.recipe).map(String::from));
+    provenance.warnings.extend(earlier.warnings());
     provenance.notes.extend(earlier.note);
     Ok(with_finding(provenance, judged.finding))
 }

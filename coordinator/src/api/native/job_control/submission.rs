@@ -40,7 +40,8 @@ use lote_api::submission::{PATH, Submission, SubmissionReceipt};
 use lote_core::state::command::{FirstTasks, JobWithTasks, TaskAdd, TaskArray};
 use lote_core::state::query::WaitReason;
 use lote_core::state::{
-    Action, Cluster, ClusterVersion, Command, CommandOutcome, IdempotencyKey, Precondition,
+    Action, Cluster, ClusterVersion, Command, CommandOutcome, IdempotencyKey, JobRecord,
+    Precondition,
 };
 use lote_types::model::{AccountId, AllTasksAction, JobId, JobKey, Person};
 use lote_types::spec::process::TREE_FILE;
@@ -145,42 +146,7 @@ async fn submit_over(
         stored::admit(api, submission, person).await?;
     }
 
-    let mut specs = SubmissionSpecs::new(submission, &principal, person)?;
-    specs.job.is_interactive = submission.terminal.is_some() && version >= ClusterVersion::V12;
-    specs.task.retention = template::retention(submission, api.is_personal_queue);
-    specs.describes_sweep = version >= ClusterVersion::V13;
-    if version >= ClusterVersion::V15 {
-        specs.task.spec.implied_variables = submission.process.implied_variables;
-    }
-    if version >= ClusterVersion::V14 {
-        specs.job.store = granted_store(api, caller, submission).map(Box::new);
-    }
-    if let Some(snapshot) = &submission.snapshot {
-        specs.set_snapshot(
-            crate::api::native::folder_snapshots::accept(api, caller, snapshot, person).await?,
-        )?;
-    }
-    if !submission.dry_run {
-        stored::accept_project(api, caller, &mut specs.job).await?;
-    }
-    // A notification stays on the cluster's own machines. In a snapshot it would wait for ever if
-    // none of them can mount one.
-    if let Some(notification) = &mut specs.notification
-        && submission.remotes.is_some()
-        && !api.engine.read(remotes::can_mount_locally)
-    {
-        notification.spec.snapshot = None;
-    }
-    if let Some(container) = &submission.sent {
-        api.engine.linearize().await?;
-        if api
-            .engine
-            .read(|cluster| cluster.blobs().blob(caller.account, container, TREE_FILE).is_ok())
-        {
-            specs.set_tree()?;
-        }
-    }
-
+    let mut specs = complete_specs(api, caller, submission, &principal, person).await?;
     let resumed = api.engine.read(|cluster| {
         remotes::check_submission(cluster, caller.account, submission, &specs.job)?;
         node_systems::check(cluster, caller.account, submission, &specs.job)?;
@@ -247,27 +213,83 @@ async fn submit_over(
     });
 
     if !submission.has_more {
-        let warning = api.engine.read(|cluster| remotes::warning(cluster, submission));
-        receipt.warnings.extend(warning.map(str::to_owned));
+        receipt.warnings.extend(finish(api, &principal, submission, resumed, person).await);
     }
+    Ok(receipt)
+}
+
+/// Builds the specs, with the members that depend on the cluster's version and storage.
+async fn complete_specs<'a>(
+    api: &BatchApi,
+    caller: &BatchCaller,
+    submission: &'a Submission,
+    principal: &Principal,
+    person: Option<&Person>,
+) -> Result<SubmissionSpecs<'a>, Error> {
+    let version = api.engine.version();
+    let mut specs = SubmissionSpecs::new(submission, principal, person)?;
+    specs.job.is_interactive = submission.terminal.is_some() && version >= ClusterVersion::V12;
+    specs.task.retention = template::retention(submission, api.is_personal_queue);
+    specs.describes_sweep = version >= ClusterVersion::V13;
+    if version >= ClusterVersion::V15 {
+        specs.task.spec.implied_variables = submission.process.implied_variables;
+    }
+    if version >= ClusterVersion::V14 {
+        specs.job.store = granted_store(api, caller, submission).map(Box::new);
+    }
+    if let Some(snapshot) = &submission.snapshot {
+        specs.set_snapshot(
+            crate::api::native::folder_snapshots::accept(api, caller, snapshot, person).await?,
+        )?;
+    }
+    if !submission.dry_run {
+        stored::accept_project(api, caller, &mut specs.job).await?;
+    }
+    // A notification stays on the cluster's own machines. In a snapshot it would wait for ever if
+    // none of them can mount one.
+    if let Some(notification) = &mut specs.notification
+        && submission.remotes.is_some()
+        && !api.engine.read(remotes::can_mount_locally)
+    {
+        notification.spec.snapshot = None;
+    }
+    if let Some(container) = &submission.sent {
+        api.engine.linearize().await?;
+        if api
+            .engine
+            .read(|cluster| cluster.blobs().blob(caller.account, container, TREE_FILE).is_ok())
+        {
+            specs.set_tree()?;
+        }
+    }
+    Ok(specs)
+}
+
+/// Does what follows the last request of a submission, and returns the warnings.
+async fn finish(
+    api: &BatchApi,
+    principal: &Principal,
+    submission: &Submission,
+    resumed: Option<JobRecord>,
+    person: Option<&Person>,
+) -> Vec<String> {
+    let warning = api.engine.read(|cluster| remotes::warning(cluster, submission));
+    let mut warnings = Vec::from_iter(warning.map(str::to_owned));
     // Warn instead of refusing, because earlier releases accepted scripts with this option.
-    if submission.no_requeue && !submission.has_more && version < ClusterVersion::V11 {
+    if submission.no_requeue && api.engine.version() < ClusterVersion::V11 {
         let warning = "--no-requeue is ignored until the cluster is upgraded (see `lote upgrade \
                        status`)";
-        receipt.warnings.push(warning.to_owned());
-    }
-    if let Some(job) = resumed.filter(|_| !submission.has_more) {
-        if !submission.stored.as_ref().is_some_and(|stored| stored.is_narrowed) {
-            receipt.warnings.extend(retries::revive(api, &principal, &job, person).await.notes());
-        }
-        if let Err(error) = old_runs::trim(&api.engine, &job).await {
-            receipt
-                .warnings
-                .push(format!("the job's oldest run was not deleted. {}", error.text()));
-        }
+        warnings.push(warning.to_owned());
     }
 
-    Ok(receipt)
+    let Some(job) = resumed else { return warnings };
+    if !submission.stored.as_ref().is_some_and(|stored| stored.is_narrowed) {
+        warnings.extend(retries::revive(api, principal, &job, person).await.notes());
+    }
+    if let Err(error) = old_runs::trim(&api.engine, &job).await {
+        warnings.push(format!("the job's oldest run was not deleted. {}", error.text()));
+    }
+    warnings
 }
 
 fn granted_store(

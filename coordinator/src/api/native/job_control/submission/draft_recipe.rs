@@ -16,27 +16,39 @@ use lote_types::model::result_stamp::Digest;
 use lote_types::parse::file_templates::value_in_container;
 use lote_types::spec::stored_job::{StoredFolder, StoredJob};
 use lote_types::spec::{DependencyTarget, JobDependency, TaskSpec};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) struct DraftRecipe {
     pub stage: Stage,
     /// The recipe that this one replaces, if it has the same owner.
     pub earlier: std::io::Result<Option<SavedRecipe>>,
+    /// The console's digest, if the job keeps it in place of the submitted one.
+    pub kept_digest: Option<Digest>,
 }
 
 pub(super) fn build(reader: &StageReader<'_>, request: &PlanRequest) -> Result<DraftRecipe, Error> {
     let storage = &reader.storage;
-    let mut recipe = from_submission(reader, request)?;
+    let submitted = request.submission.stored.as_ref().ok_or(Error::missing("stored"))?;
+    let job = request.submission.id.to_ascii_lowercase();
+    let earlier =
+        recipes::load(storage, reader.chunks, &StageId { job, folder: submitted.results.clone() })
+            .map(|saved| saved.filter(|saved| saved.recipe.owner == storage.person));
+
+    let is_recorded = |digest: &Digest| matches!(&earlier, Ok(Some(earlier)) if earlier.recipe.job.digest == *digest);
+    let kept_digest = request.local.form_digest.filter(is_recorded);
+    let mut recipe = from_submission(reader, request, kept_digest.unwrap_or(submitted.digest))?;
     let results = storage.results(&recipe.job);
 
-    let earlier = recipes::load(storage, reader.chunks, &StageId::of(&recipe.job))
-        .map(|saved| saved.filter(|saved| saved.recipe.owner == recipe.owner));
     if let Ok(Some(earlier)) = &earlier {
         if request.is_table {
             let has_own_patterns = recipe.has_named_result_per_task();
             identify_rows(&mut recipe.tasks, &earlier.recipe.tasks, has_own_patterns);
         }
+        carry_over_local_facts(&mut recipe, &earlier.recipe, request);
         carry_over(reader, &mut recipe, earlier, &results);
+    }
+    for (task, division) in recipe.tasks.iter_mut().zip(&request.local.task_divisions) {
+        task.division = Some(*division);
     }
     list_unknown_results(reader, &mut recipe, &results);
 
@@ -48,7 +60,7 @@ pub(super) fn build(reader: &StageReader<'_>, request: &PlanRequest) -> Result<D
             task.submitted_inputs = inputs.today.map(|today| today.inputs);
         }
     }
-    Ok(DraftRecipe { stage, earlier })
+    Ok(DraftRecipe { stage, earlier, kept_digest })
 }
 
 fn leaves_out_unfinished_task(stage: &Stage) -> bool {
@@ -60,14 +72,19 @@ fn leaves_out_unfinished_task(stage: &Stage) -> bool {
     stage.recipe.job.results.is_some() && !stage.verdict().left_out.into_iter().all(has_finished)
 }
 
-fn from_submission(reader: &StageReader<'_>, request: &PlanRequest) -> Result<Recipe, Error> {
+fn from_submission(
+    reader: &StageReader<'_>,
+    request: &PlanRequest,
+    digest: Digest,
+) -> Result<Recipe, Error> {
     let engine = reader.storage.engine;
     let account = reader.storage.account;
     let principal = engine.read(|cluster| reader.caller.who(cluster));
     let submission = &request.submission;
 
     let mut recipe = None;
-    for page in submission.clone().into_pages() {
+    for mut page in submission.clone().into_pages() {
+        page.stored.get_or_insert_default().digest = digest;
         let specs = SubmissionSpecs::new(&page, &principal, None)?;
         let fingerprinter =
             engine.read(|cluster| Fingerprinter::new(engine, cluster, account, &specs.job));
@@ -83,6 +100,8 @@ fn from_submission(reader: &StageReader<'_>, request: &PlanRequest) -> Result<Re
             versions: Default::default(),
             after: engine.read(|cluster| awaited_stages(cluster, account, &page.start.after)),
             sent_files: request.sent_files.clone(),
+            programs: request.local.programs.clone(),
+            division: request.local.division,
             tasks: Vec::new(),
         });
         for task in specs.single_tasks(true) {
@@ -105,6 +124,7 @@ fn recipe_task(job: &StoredJob, spec: &TaskSpec, command: Digest) -> RecipeTask 
         inputs: inputs.map(|input| input.to_string()).collect(),
         has_each_input: job.each.is_some(),
         submitted_inputs: None,
+        division: None,
         is_unselected: false,
     }
 }
@@ -130,6 +150,24 @@ fn awaited_stages(cluster: &Cluster, account: AccountId, after: &[JobDependency]
         latest.spec.stored.as_deref().map(StageId::of)
     };
     after.iter().filter_map(to_stage).collect()
+}
+
+/// Keeps how the earlier tasks divided their work. The console and older commands send no local
+/// facts, so those stay too, as long as the digest says that the code is the same.
+fn carry_over_local_facts(recipe: &mut Recipe, earlier: &Recipe, request: &PlanRequest) {
+    if recipe.job.digest != earlier.job.digest {
+        return;
+    }
+    if request.local.programs.is_empty() && request.local.division.is_none() {
+        recipe.programs.clone_from(&earlier.programs);
+        recipe.division = earlier.division;
+    }
+
+    let divided = earlier.tasks.iter().filter_map(|task| Some((task.value, task.division?)));
+    let divisions: BTreeMap<Digest, Digest> = divided.collect();
+    for task in &mut recipe.tasks {
+        task.division = divisions.get(&task.value).copied();
+    }
 }
 
 /// Keeps what the earlier recipe knows about existing results, and about tasks that are left out.

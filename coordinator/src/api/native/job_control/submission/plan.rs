@@ -8,11 +8,12 @@ use crate::api::batch::{BatchApi, BatchCaller};
 use crate::api::native::{refuse, results_container, task_table};
 use crate::api::retries;
 use crate::chunks::storage::FileStorage;
-use crate::stored_jobs::collisions;
 use crate::stored_jobs::earlier_stages::EarlierStages;
+use crate::stored_jobs::problem::old_start_advice;
 use crate::stored_jobs::recipes::{self, SavedRecipe};
-use crate::stored_jobs::report::{StageReport, old_start_advice};
-use crate::stored_jobs::stage::{Stage, StageReader, read_stages};
+use crate::stored_jobs::report::StageReport;
+use crate::stored_jobs::stage::{Stage, StageReader, fingerprints_to_keep, read_stages};
+use crate::stored_jobs::{collisions, division};
 use actix_web::{HttpResponse, web};
 use lote_api::stored_jobs::pairing;
 use lote_api::stored_jobs::plan::{
@@ -24,14 +25,14 @@ use lote_api::stored_jobs::resume::{JobEvidence, ResumePlan, RunReason, abandone
 use lote_api::stored_jobs::state::Verdict;
 use lote_api::submission::{Submission, SubmissionTasks};
 use lote_api::task_table::TaskRow;
-use lote_core::state::{Cluster, ClusterVersion};
-use lote_types::model::result_stamp::Fingerprint;
+use lote_core::state::{Cluster, ClusterVersion, JobRecord};
 use lote_types::spec::DependencyEvent;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 const BODY_TIMEOUT: Duration = Duration::from_secs(120);
 const CHANGED_FILES_SHOWN_MAX: usize = 3;
+const SKIPPED_JOBS_SHOWN_MAX: usize = 20;
 
 pub(super) async fn post_plan(
     caller: BatchCaller,
@@ -127,6 +128,7 @@ fn decide(
     let verdict = &stage.verdict();
     let mut plan = SubmissionPlan {
         is_narrowed: stage.recipe.job.is_narrowed,
+        kept_digest: draft.kept_digest,
         result_files: verdict.files.len() as u64,
         foreign_files: stage.results.foreign_files,
         ..SubmissionPlan::default()
@@ -144,14 +146,16 @@ fn decide(
     let prunes = request.prunes;
     let reports_later = request.waits && !request.submission.dry_run;
     let submission = plan.apply(request);
+    plan.task_divisions = division::assign(&stage.recipe, plan.resume.as_ref(), &submission);
     plan.warnings.extend(check_pairs(reader, &submission)?);
+    plan.warnings.extend(name_skipped_jobs(reader, &stage.recipe));
     if reports_later && submission.tasks.count() == 0 {
         return Ok((plan, submission));
     }
 
     let earlier = EarlierStages::judge(reader, stage, false);
-    plan.warnings.extend(collisions::warning(&reader.storage, &stage.recipe));
-    plan.warnings.extend(earlier.warnings);
+    plan.warnings.extend(collisions::problem(&reader.storage, &stage.recipe).map(String::from));
+    plan.warnings.extend(earlier.warnings());
     plan.notes.extend(earlier.note);
     if submission.tasks.count() > 0 {
         plan.notes.extend(verdict.old_start_node.map(old_start_advice));
@@ -163,10 +167,11 @@ fn decide(
     if !reports_later {
         let unfinished = &verdict.due.iter().map(|(task, _)| task.value).collect();
         let report = StageReport { job: &stage.recipe.job, verdict, unfinished };
-        plan.warnings.extend(report.warnings());
+        let other_division = division::foresee_problem(&stage.recipe, &plan.task_divisions);
+        plan.warnings.extend(report.problems().into_iter().chain(other_division).map(String::from));
 
         if !prunes {
-            plan.warnings.extend(report.leftover_warnings());
+            plan.warnings.extend(report.leftover_problems().into_iter().map(String::from));
         } else if earlier.is_incomplete {
             let obstacle = PruneObstacle::EarlierStage;
             plan.warnings.push(format!("--prune would delete nothing, because {obstacle}"));
@@ -186,7 +191,7 @@ fn plan_resume(
     plan: &mut SubmissionPlan,
 ) -> Result<(), Error> {
     let submission = &request.submission;
-    let fingerprints = &fingerprints_to_keep(stage, verdict);
+    let fingerprints = &fingerprints_to_keep(&stage.recipe.tasks, &stage.inputs, verdict);
     let evidence = JobEvidence { fingerprints, results: &stage.results.index, tasks: &[] };
     let mut resume = ResumePlan::decide(submission, evidence)?;
 
@@ -202,14 +207,31 @@ fn plan_resume(
     Ok(())
 }
 
-/// For each task, the fingerprint of the results that spare it another run.
-fn fingerprints_to_keep(stage: &Stage, verdict: &Verdict<'_>) -> Vec<Option<Fingerprint>> {
-    let tasks = stage.recipe.tasks.iter().zip(&stage.inputs.tasks);
-    let fingerprints = tasks.map(|(task, inputs)| {
-        let has_old_start = verdict.old_starts.contains(&task.value);
-        if has_old_start { inputs.today.map(Fingerprint::with_old_start) } else { inputs.today }
-    });
-    fingerprints.collect()
+/// A narrowed resume does not restart the jobs that were skipped because this job had failed, since
+/// they would work on partial results.
+fn name_skipped_jobs(reader: &StageReader<'_>, recipe: &Recipe) -> Vec<String> {
+    if !recipe.job.is_narrowed {
+        return Vec::new();
+    }
+
+    let id = &recipe.job.id;
+    reader.storage.engine.read(|cluster| {
+        let job = recipes::find_job_of(cluster, reader.storage.account, recipe);
+        let followers = job.map(|job| cluster.skipped_followers(job.key)).unwrap_or_default();
+        let is_own = |run: &&JobRecord| run.is_skipped() && run.spec.owner() == recipe.owner;
+
+        let skipped = followers.into_iter().filter(is_own).take(SKIPPED_JOBS_SHOWN_MAX);
+        let first_runs = skipped.map(|run| cluster.job(run.first_run()).unwrap_or(run));
+        let describe = |job: &JobRecord| {
+            format!(
+                "job `{0}` stays skipped, because this resume leaves out unfinished tasks of job \
+                 `{id}`; to run it without their results, run `lote retry {0}` when `{id}` has \
+                 finished",
+                job.id
+            )
+        };
+        first_runs.map(describe).collect()
+    })
 }
 
 fn task_rows(reader: &StageReader<'_>, job: &str) -> Result<Vec<TaskRow>, Error> {

@@ -7,10 +7,14 @@ use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{BatchApi, BatchCaller, SignedJson};
 use crate::api::native::{folder_snapshots, refuse};
 use crate::stored_jobs::fingerprint::Fingerprinter;
+use crate::stored_jobs::stage::{fingerprints_to_keep, old_start_node};
 use crate::stored_jobs::{StorageReader, is_edited, result_file, secret, stamp_of};
 use actix_web::{HttpResponse, web};
 use lote_api::job_files::{count_files, removal_line};
+use lote_api::stored_jobs::recipe::RecipeTask;
 use lote_api::stored_jobs::resume::ResumeRefusal;
+use lote_api::stored_jobs::state::{StageInputs, StageResults, TaskInputs, judge};
+use lote_api::stored_jobs::submitting::RecipeRefusal;
 use lote_api::stored_jobs::{StampsPage, StampsRequest, checks};
 use lote_api::submission::{SINGLE_TASKS_MAX, Submission};
 use lote_core::state::ClusterVersion;
@@ -37,6 +41,12 @@ const PAGE_BATCHES: usize = 5;
 
 impl From<ResumeRefusal> for Error {
     fn from(refusal: ResumeRefusal) -> Error {
+        Error::new(Code::OperationInvalidForCurrentState).because(refusal.to_string())
+    }
+}
+
+impl From<RecipeRefusal> for Error {
+    fn from(refusal: RecipeRefusal) -> Error {
         Error::new(Code::OperationInvalidForCurrentState).because(refusal.to_string())
     }
 }
@@ -255,7 +265,7 @@ pub(super) async fn post_fingerprints(
 }
 
 /// Today's fingerprint of each task of one of [`Submission::into_pages`]; `None` for a task that
-/// lacks an input.
+/// lacks an input. For a task whose results of an old start are kept, it is their fingerprint.
 pub async fn fingerprints(
     api: &BatchApi,
     caller: &BatchCaller,
@@ -275,8 +285,21 @@ pub async fn fingerprints(
             .read(|cluster| Fingerprinter::new(&engine, cluster, account, &specs.job))
             .ok_or_else(|| Error::missing("stored"))?;
 
-        let tasks = specs.single_tasks(true);
-        Ok(tasks.map(|task| Some(fingerprinter.fingerprint(&task.spec).ok()?.hash)).collect())
+        let storage = StorageReader { engine: &engine, account, person: specs.job.owner() };
+        let old_start_node = old_start_node(&storage, &specs.job.pool);
+        let results = match specs.job.stored.as_deref() {
+            Some(job) if old_start_node.is_some() => storage.results(job),
+            _ => StageResults::default(),
+        };
+
+        let mut tasks = Vec::new();
+        let mut inputs = StageInputs { old_start_node, ..StageInputs::default() };
+        for task in specs.single_tasks(true) {
+            let today = fingerprinter.fingerprint(&task.spec).ok().map(|today| today.hash);
+            tasks.push(RecipeTask { value: task.spec.stored_value(), ..RecipeTask::default() });
+            inputs.tasks.push(TaskInputs { today, ..TaskInputs::default() });
+        }
+        Ok(fingerprints_to_keep(&tasks, &inputs, &judge(&tasks, &inputs, &results)))
     };
     web::block(compute).await.unwrap_or_else(|_| Err(Code::InternalError.into()))
 }

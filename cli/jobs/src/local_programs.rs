@@ -1,0 +1,54 @@
+//! The submitter's own programs that a stored job runs in place. A retry runs them as they are
+//! today, under the stamp of the submission, so it compares them first.
+
+use crate::follow::stored_files;
+use crate::sent_files::fingerprint_file;
+use lote_client::Client;
+use lote_terminal::note;
+use lote_terminal::output::one_line;
+use lote_types::model::result_stamp::Digest;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+/// What a job's digest covers of a program. This is a stored format. Blocks.
+pub(crate) fn checksum(program: &Path) -> std::io::Result<Vec<u8>> {
+    match fingerprint_file(program) {
+        Ok(content) => Ok(content.md5.to_vec()),
+        // A program may be executable without being readable.
+        Err(_) => Ok(program.metadata()?.mtime().to_le_bytes().to_vec()),
+    }
+}
+
+/// Warns, and returns true, if a program has changed since the job was last submitted.
+pub async fn warn_if_changed(client: &Client, job: &str) -> bool {
+    let advice = format!("repeat the submission with `--id {job} --resume`");
+    let programs = match stored_files::fetch(client, job).await {
+        Ok(files) => files.local_programs,
+        Err(error) => {
+            note!("warning: could not check whether the job's programs have changed: {error:#}");
+            return false;
+        }
+    };
+
+    let mut has_changed = false;
+    for (path, recorded) in programs {
+        let today = checksum(Path::new(&path)).ok().map(|checksum| Digest::of([checksum]));
+        let path = one_line(&path);
+        match recorded.zip(today) {
+            Some((recorded, today)) if recorded == today => {}
+            Some(_) => {
+                has_changed = true;
+                note!(
+                    "warning: `{path}` has changed since the job was submitted, so the results of \
+                     this retry will not count as current; to run all tasks with the new program, \
+                     {advice}"
+                );
+            }
+            None => note!(
+                "Lote cannot check here whether `{path}` has changed since the job was submitted; \
+                 if it has, {advice}"
+            ),
+        }
+    }
+    has_changed
+}

@@ -1,0 +1,54 @@
+//! What only the submitter's machine knows about a stored job, beyond its digest. None of it is part
+//! of a fingerprint. The recipe keeps it, so that Lote can warn about changes that stamps miss.
+
+use lote_types::model::result_stamp::Digest;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// A coordinator of version 16 refuses a request that has any of these.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct LocalFacts {
+    /// The [`form_digest`] of the job, unless the job has local code, which that digest misses. A
+    /// job that was last submitted with this digest keeps it.
+    pub form_digest: Option<Digest>,
+    pub programs: LocalPrograms,
+    pub division: Option<Division>,
+    /// In the request that saves the recipe, the plan's member of this name.
+    pub task_divisions: Vec<Digest>,
+}
+
+impl LocalFacts {
+    pub fn is_empty(&self) -> bool {
+        *self == LocalFacts::default()
+    }
+}
+
+/// The checksums of the programs that a job's digest covers, by their paths. It has neither those
+/// that are sent with the job, nor those of the system.
+pub type LocalPrograms = BTreeMap<String, Digest>;
+
+/// How a script that reads Slurm's array variables may divide its work among the tasks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Division {
+    /// Covers the count and the bounds of the array, as far as the script names them.
+    pub bounds: Digest,
+    /// Whether the script reads the number of a task in a list. A resumed task keeps its number,
+    /// while a fresh run would number the tasks by their positions.
+    pub uses_list_numbers: bool,
+}
+
+/// The digest that the console gives a job. It is a stored format, and differs from the digest of
+/// the command, because the console cannot hash local programs.
+pub fn form_digest<'a>(
+    variables: impl Iterator<Item = (&'a String, &'a String)>,
+    sent_containers: impl Iterator<Item = &'a String>,
+) -> Digest {
+    Digest::of(variables.flat_map(|(name, value)| [name, value]).chain(sent_containers))
+}
+
+/// Whether a stored job of a personal queue inherits this variable. No digest covers it then.
+pub fn is_inherited_variable(name: &str) -> bool {
+    ["PATH", "LANG", "LANGUAGE"].contains(&name) || name.starts_with("LC_")
+}
