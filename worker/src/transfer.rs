@@ -120,6 +120,14 @@ pub trait DownloadSource: Send + Sync {
         Box::pin(async { files })
     }
 
+    /// The manifest of a file, if it is in the cluster's own storage.
+    fn find_manifest<'a>(
+        &'a self,
+        _url: &'a str,
+    ) -> BoxFuture<'a, Result<Option<Manifest>, Error>> {
+        Box::pin(async { Ok(None) })
+    }
+
     /// Streams `file` into the new or emptied file `target` with permission bits `mode`. On success
     /// the length and any MD5 have been verified; after an error the content of `target` is
     /// undefined.

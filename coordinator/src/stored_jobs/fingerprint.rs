@@ -97,7 +97,11 @@ impl<'a> Fingerprinter<'a> {
         Ok(TaskFingerprint {
             hash: packages.fingerprint(command, inputs.all.hash),
             modified: inputs.all.modified.max(packages.modified),
-            inputs: StampedInputs { paths: hasher.hash_paths(&paths), contents },
+            inputs: StampedInputs {
+                paths: hasher.hash_paths(&paths),
+                contents,
+                packages: packages.zips,
+            },
         })
     }
 
@@ -204,6 +208,8 @@ pub(crate) struct HashedInputs {
 pub(crate) struct ResolvedPackages {
     /// Each is `NAME:VERSION`.
     pub names: Vec<String>,
+    /// The digest of each package's zip, by its name.
+    zips: BTreeMap<String, Digest>,
     pub versions: Digest,
     contents: Digest,
     modified: Timestamp,
@@ -354,6 +360,7 @@ impl<'a> InputHasher<'a> {
         }
 
         ResolvedPackages {
+            zips: packages.iter().map(|(name, zip)| (name.clone(), zip.hash)).collect(),
             names: packages.into_keys().collect(),
             versions: versions.finish(),
             contents: contents.finish(),

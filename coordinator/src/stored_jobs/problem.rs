@@ -20,6 +20,9 @@ pub(crate) enum Cause {
     Due { count: u64, task: String, reason: RunReason },
     /// Tasks ran on a node whose start task had other versions of the applications.
     OldStart { count: u64, node: OldStartNode },
+    /// Results are of an old start, although no node is known to have one. Either the nodes have
+    /// been rebooted, or their start task got a version that has since been added again.
+    ReplacedPackage { pool: String },
     /// `--each` selects inputs that have no task.
     NewInputs { count: u64, input: String },
     /// Tasks are not selected, although their inputs exist.
@@ -72,6 +75,12 @@ impl fmt::Display for StageProblem {
                 "job `{job}` may have used an old version of an application for {count} of its \
                  tasks: {}, and then resume the job",
                 old_start_advice(node)
+            ),
+            Cause::ReplacedPackage { pool } => write!(
+                f,
+                "job `{job}` ran on nodes whose start task had other files of an application. If \
+                 this warning stays after a resume, a version was added again, and the nodes of \
+                 pool `{pool}` need `lote node reimage`"
             ),
             Cause::NewInputs { count, input } => write!(
                 f,

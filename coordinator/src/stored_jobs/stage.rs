@@ -3,6 +3,7 @@
 
 use super::StorageReader;
 use super::fingerprint::{InputHasher, InputSources, ResolvedPackages};
+use super::problem::{Cause, StageProblem};
 use super::recipes::{self, SavedRecipe};
 use crate::api::batch::BatchCaller;
 use crate::api::batch::errors::{Code, Error};
@@ -12,7 +13,8 @@ use crate::chunks::storage::FileStorage;
 use crate::engine::Engine;
 use lote_api::stored_jobs::recipe::{Recipe, RecipeTask, StageId};
 use lote_api::stored_jobs::state::{
-    EachInput, OldStartNode, StageInputs, StageResults, TaskInputs, Verdict, judge,
+    EachInput, Finding, JudgedFile, OldStartNode, StageInputs, StageResults, TaskInputs, Verdict,
+    judge,
 };
 use lote_core::state::Cluster;
 use lote_shared::chunks::ChunkStore;
@@ -40,6 +42,22 @@ impl Stage {
             verdict.due.clear();
         }
         verdict
+    }
+
+    /// Explains results that a worker has stamped as of an old start, which the cluster knows
+    /// nothing of.
+    pub fn replaced_package_problem(&self, verdict: &Verdict<'_>) -> Option<StageProblem> {
+        let today = self.packages.fingerprint(Digest::default(), Digest::default());
+        let old_start = today.with_old_start();
+        let is_of_old_start = |judged: &JudgedFile<'_>| {
+            matches!(judged.finding, Finding::Outdated(_))
+                && judged.file.stamp.task.fingerprint.versions == old_start.versions
+        };
+
+        let is_unexplained =
+            self.inputs.old_start_node.is_none() && verdict.files.iter().any(is_of_old_start);
+        let cause = Cause::ReplacedPackage { pool: self.recipe.pool.to_string() };
+        is_unexplained.then(|| StageProblem::new(&self.recipe.job.id, cause))
     }
 
     /// The packages behind the `versions` of a fingerprint, if they are known.

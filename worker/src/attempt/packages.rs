@@ -4,6 +4,7 @@
 //! Attempts that need the same package at the same time wait for the first of them.
 
 pub(crate) mod eviction;
+pub(crate) mod replaced;
 pub(crate) mod write_protection;
 
 use crate::disk::space;
@@ -13,6 +14,7 @@ use crate::users::TaskUsers;
 use lote_keeper::remove_tree::remove_tree;
 use lote_shared::keyed_lock::KeyedLock;
 use lote_shared::package_zip;
+use lote_types::model::result_stamp::Digest;
 use lote_types::model::{
     ApplicationId, FailureInfo, PackageReference, PackageVersion, package_directory,
 };
@@ -100,11 +102,18 @@ pub(crate) async fn install_for(
     let unpacked = parent.join(format!(".{name}.new"));
     tokio::fs::create_dir_all(&parent).await.map_err(|error| failed(error.to_string()))?;
 
-    let file = FileToFetch::at(url);
-    let fetched = retrying(retries, || source.fetch(&file, &zip, 0o600)).await;
-    let result = match fetched {
-        Err(error) => Err(failed(error.to_string())),
-        Ok(_) => {
+    let fetch = || async {
+        let content = source.find_manifest(url).await?;
+        source.fetch(&FileToFetch { url: url.to_owned(), content }, &zip, 0o600).await?;
+        Ok(content.as_ref().map(Digest::of_file))
+    };
+    let recorded = match retrying(retries, fetch).await {
+        Ok(digest) => replaced::record(&target, digest).map_err(|error| error.to_string()),
+        Err(error) => Err(error.to_string()),
+    };
+    let result = match recorded {
+        Err(error) => Err(failed(error)),
+        Ok(()) => {
             let mut installed = unpack_and_rename(&zip, &unpacked, &target, access).await;
             let is_full = matches!(
                 &installed,

@@ -4,6 +4,7 @@
 use crate::transfer::cluster_store::ClusterStore;
 use crate::transfer::{ContainerListPage, DownloadSource, Error, FileToFetch};
 use futures::future::BoxFuture;
+use lote_shared::chunks::Manifest;
 use lote_types::model::result_stamp::{Digest, DigestHasher};
 use lote_types::model::{ResourceFile, ResourceSource};
 use parking_lot::Mutex;
@@ -75,6 +76,10 @@ impl CheckedSource {
 impl DownloadSource for CheckedSource {
     fn gather(&self, files: Vec<FileToFetch>) -> BoxFuture<'_, Vec<FileToFetch>> {
         self.store.gather(files)
+    }
+
+    fn find_manifest<'a>(&'a self, url: &'a str) -> BoxFuture<'a, Result<Option<Manifest>, Error>> {
+        self.store.find_manifest(url)
     }
 
     fn fetch<'a>(

@@ -24,6 +24,7 @@ use crate::attempt::assigned_attempt::AssignedAttempt;
 use crate::attempt::container::podman;
 use crate::attempt::mounts;
 use crate::attempt::packages::eviction::PackagesInUse;
+use crate::attempt::packages::replaced;
 use crate::attempt::state_machine::{AttemptEvent, ProcessEnd};
 use crate::context::{HostContext, NodeContext, catch_panic, signal};
 use crate::disk::layout::{NodeLayout, removed_directory, set_aside, task_path};
@@ -309,6 +310,8 @@ impl NodeActor {
 
     fn start_task(&mut self, work: Arc<AssignedAttempt>, ctx: &mut Context<Self>) {
         self.packs.stop(&work.job.job_id);
+        let start_task = self.context.grant.start_task.as_ref();
+        let work = replaced::redirect(&self.context.layout.root, start_task, work);
 
         let attempt = work.launch.attempt;
         self.packages.add(attempt, &work.launch.spec.resource_files);

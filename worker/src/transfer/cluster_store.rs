@@ -645,6 +645,10 @@ impl DownloadSource for ClusterStore {
         Box::pin(self.gather_files(files))
     }
 
+    fn find_manifest<'a>(&'a self, url: &'a str) -> BoxFuture<'a, Result<Option<Manifest>, Error>> {
+        Box::pin(async move { self.manifest_of(&FileToFetch::at(url)).await })
+    }
+
     fn fetch<'a>(
         &'a self,
         file: &'a FileToFetch,

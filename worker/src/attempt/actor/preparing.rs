@@ -2,7 +2,7 @@
 //! checks the files' hashes.
 
 use super::{AttemptActor, AttemptSubject};
-use crate::attempt::packages::PackageAccess;
+use crate::attempt::packages::{PackageAccess, replaced};
 use crate::attempt::stamped_inputs::CheckedSource;
 use crate::attempt::state_machine::AttemptEvent;
 use crate::attempt::upload::input_record::InputRecord;
@@ -189,8 +189,14 @@ impl AttemptActor {
         };
 
         // A lost attempt returns to the queue, and the task's next launch gets a new stamp.
+        let subject = self.subject.clone();
+        let node = Arc::clone(&self.node);
         let to_event = move |fetched| {
-            if !check.has_changed() {
+            let has_other_package = matches!(
+                &subject,
+                AttemptSubject::Task(work) if replaced::has_other_files(&node.layout.root, work)
+            );
+            if !check.has_changed() && !has_other_package {
                 return AttemptEvent::Fetched(fetched);
             }
             let reason = "an input changed before the task had started".to_owned();

@@ -244,6 +244,7 @@ fn judge_results(
 
     if job.has_ended {
         files.warnings.extend(report.problems().into_iter().map(String::from));
+        files.warnings.extend(stage.replaced_package_problem(verdict).map(String::from));
     }
     files.warnings.extend(division::problem(&stage.recipe).map(String::from));
     files.warnings.extend(report.skipped_warning());

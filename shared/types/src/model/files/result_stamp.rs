@@ -3,6 +3,7 @@
 
 use crate::content::Manifest;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
@@ -222,6 +223,9 @@ pub struct StampedInputs {
     /// The digest of each of the task's own resource files, which follow its packages. It is `None`
     /// for the files that were sent with the job.
     pub contents: Vec<Option<Digest>>,
+    /// The digest of each package's zip, by `NAME:VERSION` in lower case. Since version 17.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub packages: BTreeMap<String, Digest>,
 }
 
 /// The optional fields that follow a [`ResultStamp`], as `/NAME=VALUE`. Version 15 ignores them.
