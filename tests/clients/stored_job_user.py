@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import html
 import json
 import re
 import shlex
 import tempfile
+import urllib.request
 from pathlib import Path
-from urllib.parse import quote
+from urllib.parse import quote, urlencode
 
 import pytest
-from harness.signed_in import Person
+from harness.signed_in import Person, link
 from harness.unix_users import new_user_id
 from lote_cluster import Cluster, wait_for
 
@@ -30,6 +32,21 @@ class User:
         status, output, notes = self.person(*shlex.split(line.replace("@@", str(self.id))))
         assert status == code, f"{line}: {output}{notes}"
         return (output + notes).replace(str(self.id), "@@")
+
+    def open_page(self, path: str, form: dict[str, str] | None = None) -> str:
+        """Opens a page of the console, or posts a form to it, and returns the page that a browser ends on."""
+        address = link(self.person)
+        origin = address.partition("/lote/ui")[0]
+        browser = urllib.request.build_opener(urllib.request.HTTPCookieProcessor())
+        browser.open(address).close()
+
+        fields = {name: value.replace("@@", str(self.id)) for name, value in (form or {}).items()}
+        url = f"{origin}/lote/ui{path}".replace("@@", str(self.id))
+        with browser.open(urllib.request.Request(url, urlencode(fields).encode() or None, {"Origin": origin})) as page:
+            return html.unescape(page.read().decode()).replace(str(self.id), "@@")
+
+    def post_job(self, form: dict[str, str]) -> str:
+        return self.open_page("/new/job", {"pool": "p", "many": "one"} | form)
 
     def upload(self, container: str, files: dict[str, str]) -> None:
         source = Path(tempfile.mkdtemp(dir=self.folder))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 import subprocess
 
@@ -38,13 +39,38 @@ def test_a_refused_resume_changes_nothing_and_a_narrow_one_revives_nothing(user)
     with promise(NOTHING_IS_LOST):
         assert "1 failed" in user("wait copy@@", 1)
 
-    assert "such as `b`, although their inputs exist" in user(narrow)
+    said = user(narrow)
+    assert "such as `b`, although their inputs exist" in said
+    assert "stays skipped" in said and "`lote retry merge@@`" in said, said
     user("wait merge@@", 1)
 
     user.upload("in@@", {"b": "b"})
     user(COPY_ALL)
     assert "warning" not in user("wait merge@@")
     assert user.files("all@@") == {"all": "a\nb\n"}
+
+
+def test_the_job_that_a_narrow_resume_leaves_skipped_can_be_retried(user):
+    user.upload("in@@", {"a": "a", "b": "bad"})
+    user(f"{COPY} --each lote:in@@ --hold")
+    user(f"{MERGE} --after copy@@")
+    user("job release copy@@")
+    user("wait merge@@", 1)
+
+    advice = re.search("`lote (retry .*?)`", user(f"{COPY} --each lote:in@@/a --wait"))[1]
+    user(f"{advice} --wait")
+    assert user.files("all@@") == {"all": "a\n"}
+
+
+def test_results_stay_current_when_another_user_takes_the_id_of_their_job(lab, user, tmp_path):
+    user.upload("in@@", {"a": "a"})
+    user(COPY_ALL)
+    user.delete_job("copy@@")
+
+    other = User(lab, tmp_path)
+    other(f"submit --id copy{user.id} --wait --store out --store-in lote:other@@ false", 1)
+    assert user.show("lote:out@@/a.out")["state"] == "current"
+    assert "warning" not in user(f"{MERGE} --wait")
 
 
 def test_resuming_only_the_corrected_file_revives_the_merge(user):

@@ -203,6 +203,30 @@ class Pipeline:
         assert "new version" in self.user(self.split("pages"), 1)
         return self.change_package()
 
+    def add_package_again(self) -> set[str]:
+        """A version is tried, deleted, and added again with other files."""
+        self.change_package()
+        self.user("run --app mark@@ true")
+        self.change_package()
+        self.user(f"app package delete mark@@ {self.version - 1}")
+        self.version -= 2
+        changed = self.change_package()
+        self.version += 1
+
+        self.user(f"{self.split('pages')} --wait")
+        mark = (self.user.folder / "mark/mark").read_text()
+        assert self.user.blob("GET", self.first_page(self.any_name())).body.decode().endswith(mark)
+        return changed
+
+    def switch_front_end(self) -> set[str]:
+        """The console resumes the last stage, which has nothing to do."""
+        form = {"id": "pages-book@@", "resume": "on", "store": "book", "store_in": "lote:pages-book@@"}
+        command = shlex.join(["bash", "-c", shlex.split(self.bind("pages"))[-1]])
+        page = self.user.post_job(form | {"inputs": "lote:pages-joined@@/", "command": command})
+        assert "<h1>New job" not in page, page
+        self.user("wait pages-book@@")
+        return set()
+
     def fail_and_repair(self) -> set[str]:
         name = self.any_name()
         text = self.texts[name]
@@ -279,6 +303,8 @@ CHANGES = [
     Pipeline.change_common_input,
     Pipeline.change_package,
     Pipeline.overwrite_package,
+    Pipeline.add_package_again,
+    Pipeline.switch_front_end,
     Pipeline.fail_and_repair,
     Pipeline.fail_and_delete,
     Pipeline.cancel,

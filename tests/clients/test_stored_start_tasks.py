@@ -6,6 +6,7 @@ import re
 
 import pytest
 import stored_job_user
+from harness.releases import release
 
 pytestmark = pytest.mark.once
 
@@ -13,7 +14,7 @@ lab = stored_job_user.lab
 user = stored_job_user.user
 
 
-def test_results_of_an_old_installation_are_made_again_after_the_reboot(lab, user, tmp_path):
+def test_results_of_an_old_installation_are_made_again_after_the_reboot(lab, user, tmp_path, monkeypatch):
     tool = tmp_path / "tool"
     tool.mkdir()
 
@@ -40,9 +41,26 @@ def test_results_of_an_old_installation_are_made_again_after_the_reboot(lab, use
     assert "0 to run" in said and "may have used an old version" in said
     assert user.files("work@@") == {"out": "1"}
     assert user.show("lote:work@@/out")["state"] == "outdated"
+    with monkeypatch.context() as old_client:
+        old_client.setenv("LOTE_BIN", release("a6ab4321", tmp_path))
+        assert "0 to run" in resume()
 
-    lab.lote(*re.search("`lote (node reboot .*?)`", said)[1].split())
+    reboot = re.search("`lote (node reboot .*?)`", said)[1]
+    lab.lote(*reboot.split())
     said = resume()
     assert "application changed: 1" in said and "reboot" not in said
     assert user.files("work@@") == {"out": "2"}
     assert "0 to run" in resume()
+
+    # The node still has the files of the deleted version, and what its start task made of them.
+    lab.lote("app", "package", "add", "tool", "other", str(tool), "--default")
+    lab.lote("app", "package", "delete", "tool", "2")
+    (tool / "version").write_text("corrected")
+    lab.lote("app", "package", "add", "tool", "2", str(tool), "--default")
+    user("storage rm lote:work@@/out")
+    assert "need `lote node reimage`" in resume()
+    assert user.show("lote:work@@/out")["state"] == "outdated"
+
+    lab.lote(*reboot.replace("reboot", "reimage").split())
+    assert "warning" not in resume()
+    assert user.files("work@@") == {"out": "corrected"}

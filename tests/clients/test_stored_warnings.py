@@ -55,6 +55,23 @@ def test_many_copies_of_a_common_input_get_a_note(user):
     assert "each of the 1001 tasks gets its own copy" in user(f"{job} 1-1001 true")
 
 
+def test_a_sweep_that_is_too_large_is_refused_with_its_size(user):
+    user.upload("in@@", {str(number): "x" for number in range(10)})
+    (user.folder / "values").write_text("".join(f"{number}\n" for number in range(25_001)))
+    (user.folder / "fewer").write_text("".join(f"{number}\n" for number in range(20_000)))
+    job = "submit --each lote:in@@/ --store {1}-{2} cp {1} {1}-{2}"
+
+    said = user(f"{job} :::: values", 1)
+    assert "has 250010 tasks" in said and "at most 250000" in said and "version" not in said, said
+    said = user(f"{job} {'x' * 30_000} :::: fewer", 1)
+    assert "at least 5723 MiB" in said and "at most 128 MiB" in said, said
+
+    for number in range(65):
+        (user.folder / f"part{number}").mkdir()
+    folders = " ".join(f"--with part{number}" for number in range(65))
+    assert "needs 65 folders" in user(f"submit --dry-run --input lote:in@@/ {folders} true", 1)
+
+
 def test_the_console_does_not_copy_a_job_without_its_project(user):
     (user.folder / "model").mkdir()
     user("submit --id model@@ --hold --with model --store out --store-in lote:out@@ touch out")

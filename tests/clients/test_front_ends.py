@@ -1,0 +1,206 @@
+"""The command and the console submit a stored job alike, and each resumes what the other has submitted."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+import stored_job_user
+from harness.promises import NOTHING_IS_LOST, promise
+from harness.releases import release
+from lote_cluster import binary, free_ports, wait_for
+from stored_job_user import User
+
+pytestmark = pytest.mark.once
+
+lab = stored_job_user.lab
+user = stored_job_user.user
+
+JOB = {"id": "job@@", "resume": "on", "store_in": "lote:out@@", "variables": "B=1\nA=2"}
+PER_VALUE = {"inputs": "lote:in@@/{}", "store": "{}.out", "command": "cp {} {}.out"}
+EACH_FILE = {"many": "files", "from": "lote:in@@/", "store": "{}.out", "command": "cp {} {}.out"}
+KINDS = {
+    "one": {"inputs": "first=lote:in@@/1", "store": "out", "command": "cp first/1 out"},
+    "numbers": PER_VALUE | {"many": "numbers", "numbers": "1-2"},
+    "lines": PER_VALUE | {"many": "lines", "lines": "2\n1"},
+    "files": EACH_FILE,
+}
+#: The form runs this line with `/bin/sh`, which the command hashes as a local program.
+WITH_LOCAL_CODE = EACH_FILE | {"command": "cat {} > {}.out"}
+
+
+def command_of(user: User, form: dict[str, str]) -> str:
+    """The command that the form shows, without `lote`."""
+    return re.search(r'<pre tabindex="0">lote (.*?)</pre>', user.post_job(form | {"look": "command"}))[1]
+
+
+def run_command(user: User, form: dict[str, str]) -> str:
+    return user(command_of(user, form).replace("submit", "submit --wait", 1))
+
+
+def run_form(user: User, form: dict[str, str]) -> None:
+    page = user.post_job(form)
+    assert "<h1>New job" not in page, page
+    user(f"wait {form['id']}")
+
+
+def stamps(user: User, container: str = "out@@") -> dict[str, str]:
+    """Each run of a task gives its results another stamp."""
+    heads = {name: user.blob("HEAD", f"{container}/{name}").expect(200) for name in user.files(container)}
+    return {name: head.headers["x-ms-meta-lote_result"] for name, head in heads.items()}
+
+
+def specs(user: User) -> list[dict]:
+    path = f"/jobs/job{user.id}"
+    job = user.person.send("GET", path).expect(200).json()
+    job["commonEnvironmentSettings"].sort(key=lambda setting: setting["name"])
+    tasks = user.person.send("GET", f"{path}/tasks").expect(200).json()["value"]
+    for file in (file for task in tasks for file in task["outputFiles"]):
+        container = file["destination"]["container"]
+        container["containerUrl"] = container["containerUrl"].partition("?")[0]
+
+    def is_spec(name: str) -> bool:
+        return not re.search("Time$|^eTag$|^lastModified$|^executionInfo$|^nodeInfo$|^stats$|[sS]tate$", name)
+
+    return [{name: value for name, value in record.items() if is_spec(name)} for record in [job, *tasks]]
+
+
+def warnings_on(page: str) -> set[str]:
+    texts = re.findall(r'<p class="warning">(.*?)</p>', page)
+    return {re.sub("</?code>", "`", text) for text in texts}
+
+
+def warnings_in(said: str) -> set[str]:
+    return set(re.findall("^lote: warning: (.*)", said, re.MULTILINE))
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_both_make_the_same_job_and_resume_the_other_ones(user, kind):
+    user.upload("in@@", {"1": "one", "2": "two"})
+    form = JOB | KINDS[kind]
+
+    made = []
+    for first, second in [(run_form, run_command), (run_command, run_form)]:
+        first(user, form)
+        made.append((specs(user), user.files("out@@")))
+        before = stamps(user)
+        for resume in [second, first]:
+            resume(user, form)
+            assert stamps(user) == before
+
+        user.delete_job("job@@")
+        user(f"storage rm {' '.join(f'lote:out@@/{name}' for name in before)}")
+    assert made[0] == made[1]
+
+
+def test_local_code_runs_again_once_and_changed_variables_always(user):
+    user.upload("in@@", {"1": "one"})
+    form = JOB | WITH_LOCAL_CODE
+    run_form(user, form)
+    assert "1 to run" in run_command(user, form)
+
+    before = stamps(user)
+    run_form(user, form)
+    assert "0 to run" in run_command(user, form)
+    assert stamps(user) == before
+
+    user.upload("in@@", {"2": "two"})
+    run_form(user, form)
+    assert "2 done, 0 waiting or running, 0 to run" in run_command(user, form)
+
+    run_form(user, form | {"variables": "B=1"})
+    assert stamps(user)["1.out"] != before["1.out"]
+
+
+def test_the_console_shows_the_warnings_of_the_command(user):
+    user.upload("in@@", {"a.txt": "a", "b.TXT": "b"})
+    user.upload("north@@", {"sales.csv": "1"})
+    user.upload("south@@", {"sales.csv": "2"})
+    user.upload("out@@", {"notes": "mine"})
+    inputs = "lote:north@@/, lote:south@@/, lote:in@@/{}.mask"
+    form = JOB | EACH_FILE | {"from": "lote:in@@/*.txt", "inputs": inputs}
+
+    expected = warnings_in(user(command_of(user, form).replace("submit", "submit --dry-run", 1)))
+    page = user.post_job(form)
+    assert len(expected) == 4 and warnings_on(page) == expected
+    user("show job@@", 1)
+
+    accepted = re.search(r'name="accepted" value="(.*?)"', page)[1]
+    assert "Create anyway" in user.post_job(form | {"accepted": "other warnings"})
+    assert "<h1>New job" not in user.post_job(form | {"accepted": accepted})
+    user("wait job@@", 1)
+    for view in ["", "?view=results"]:
+        assert any("sales.csv` differ" in text for text in warnings_on(user.open_page(f"/jobs/job@@{view}")))
+
+
+def start_release(own_cluster, monkeypatch, folder, name: str):
+    monkeypatch.setenv("LOTE_BIN", release(name, folder))
+    cluster = own_cluster("front-ends", workers=1, ports=free_ports())
+    cluster.start()
+    cluster.lote("pool", "create", "p", "--nodes", "1", "--slots", "4", "--wait")
+    return cluster
+
+
+def test_a_resume_that_the_console_refuses_keeps_the_failed_tasks_without_a_recipe(own_cluster, tmp_path, monkeypatch):
+    this_build = str(binary())
+    cluster = start_release(own_cluster, monkeypatch, tmp_path, "a6ab4321")
+    cluster.lote("upgrade", "hold")
+    cluster.stop()
+    monkeypatch.setenv("LOTE_BIN", this_build)
+    cluster.start()
+
+    user = User(cluster, tmp_path)
+    user.upload("in@@", {"a": "a", "b": "bad"})
+    form = JOB | EACH_FILE | {"command": "grep -v bad {} > {}.out"}
+    user.post_job(form)
+    user("wait job@@", 1)
+
+    narrow = form | {"from": "lote:in@@/a"}
+    assert "does not exist" in user.post_job(narrow | {"inputs": "lote:in@@/typo"})
+    with promise(NOTHING_IS_LOST):
+        assert "1 failed" in user("wait job@@", 1)
+    run_form(user, narrow)
+
+
+def test_an_unchanged_resume_runs_nothing_after_the_upgrade_from_version_16(own_cluster, tmp_path, monkeypatch):
+    this_build = str(binary())
+    cluster = start_release(own_cluster, monkeypatch, tmp_path, "d3852c45")
+    user = User(cluster, tmp_path)
+    user.upload("in@@", {"1": "one", "2": "two"})
+    user.upload("folders@@", {"x/1": "one"})
+    (user.folder / "tool").mkdir()
+    (user.folder / "tool/make.sh").write_text('touch "$1" # $SLURM_ARRAY_TASK_COUNT')
+    (user.folder / "rows.csv").write_text("name,file\nx,1\ny,2\n")
+    user("app package add tool@@ 1 tool --default")
+
+    kinds = KINDS | {"code": WITH_LOCAL_CODE}
+    forms = [JOB | form | {"id": kind, "store_in": f"lote:{kind}@@"} for kind, form in kinds.items()]
+    resume = "submit --resume --wait --app tool@@ --env A=1 --id"
+    commands = [
+        f"{resume} rows --table rows.csv --input lote:in@@/{{file}} --store {{name}} /usr/bin/touch {{name}}",
+        f"{resume} array --array 1-2 --input lote:in@@/ --store {{}} sh tool/make.sh {{}}",
+        f"{resume} sweep --each lote:in@@/ --store {{1}}{{2}} touch {{1}}{{2}} ::: p q",
+        f"{resume} folders --each-folder lote:folders@@/ --store out touch out",
+    ]
+    for form in forms:
+        run_form(user, form)
+    for command in commands:
+        user(command)
+    before = [stamps(user, f"{kind}@@") for kind in kinds]
+
+    def check_commands() -> None:
+        for command in commands:
+            said = user(command)
+            assert ", 0 to run" in said and "warning" not in said, said
+
+    # The new command works with the old cluster too.
+    monkeypatch.setenv("LOTE_BIN", this_build)
+    check_commands()
+    cluster.stop()
+    cluster.start()
+    wait_for("version 17", lambda: "17" in cluster.lote("upgrade", "status"))
+
+    check_commands()
+    for form in forms:
+        run_form(user, form)
+    assert [stamps(user, f"{kind}@@") for kind in kinds] == before

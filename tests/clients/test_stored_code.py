@@ -1,0 +1,123 @@
+"""A stored job's results pass for current only if its tasks ran the code, and had the share, that a fresh run would."""
+
+from __future__ import annotations
+
+import re
+import tempfile
+from pathlib import Path
+
+import pytest
+import stored_job_user
+from harness.terminals import Terminal
+from lote_cluster import binary
+
+pytestmark = pytest.mark.once
+
+lab = stored_job_user.lab
+user = stored_job_user.user
+
+MERGE = (
+    "submit --id merge@@ --resume --wait --input lote:out@@/ --store all --store-in lote:all@@ --shell 'sort * >all'"
+)
+
+
+@pytest.fixture
+def program():
+    """The path of a program that tasks can run in place."""
+    with tempfile.TemporaryDirectory(prefix="lote-program-") as folder:
+        Path(folder).chmod(0o755)
+        path = Path(folder, "tool")
+        path.touch()
+        path.chmod(0o755)
+        yield path
+
+
+def test_a_retry_with_a_changed_program_is_not_current(lab, user, program):
+    user.upload("in@@", {"a": "good", "b": "odd"})
+    program.write_text('#!/bin/sh\ngrep -q good "$1" && echo old >"$1.out"\n')
+    job = f"submit --id work@@ --resume --wait --each lote:in@@/ --store {{}}.out --store-in lote:out@@ {program} {{}}"
+
+    as_user = ["env", f"XDG_CONFIG_HOME={user.folder / 'config'}", binary()]
+    with Terminal(lab, *job.replace("@@", str(user.id)).split(), program=as_user, size=(24, 200)) as terminal:
+        terminal.sees("repeat this command")
+        assert terminal.ends() == 1
+    assert f"cannot check whether <code>{program}" in user.open_page("/jobs/work@@")
+
+    program.write_text('#!/bin/sh\necho new >"$1.out"\n')
+    assert f"warning: `{program}` has changed" in user("retry work@@ --wait")
+    assert "in an earlier stage" in user(MERGE)
+
+    assert "warning" not in user(job) + user(MERGE)
+    assert user.files("all@@") == {"all": "new\nnew\n"}
+
+
+def test_the_retry_of_a_flaky_task_is_silent(user, program):
+    user.upload("in@@", {"a": "bad"})
+    program.write_text('#!/bin/sh\ngrep good "$1" >"$1.out"\n')
+    user(
+        f"submit --id work@@ --resume --wait --each lote:in@@/ --store {{}}.out --store-in lote:out@@ {program} {{}}", 1
+    )
+
+    user.upload("in@@", {"a": "good"})
+    said = user("retry work@@ --wait") + user(MERGE)
+    assert "warning" not in said and str(program) not in said, said
+
+
+def write_script(user, line: str) -> None:
+    script = user.folder / "shard.sh"
+    script.write_text(f"#!/bin/sh\n{line}\n")
+    script.chmod(0o755)
+
+
+def test_a_wider_array_warns_about_the_old_shards(user):
+    user.upload("in@@", {"numbers": "1\n2\n3\n4\n"})
+    job = "submit --id shards@@ --resume --wait --input lote:in@@/ --store {}.part --store-in lote:out@@"
+
+    write_script(user, "touch $SLURM_ARRAY_TASK_ID.part")
+    assert "warning" not in user(f"{job} --array 0 ./shard.sh") + user(f"{job} --array 0-1 ./shard.sh")
+
+    write_script(user, 'awk "NR % $SLURM_ARRAY_TASK_COUNT == $SLURM_ARRAY_TASK_ID" numbers >$SLURM_ARRAY_TASK_ID.part')
+    assert "warning" not in user(f"{job} --array 0-1 ./shard.sh")
+    for options in ["--dry-run", "", ""]:
+        said = user(f"{job} {options} --array 0-3 ./shard.sh")
+        assert "different for 2 of its tasks" in said, said
+    assert "in an earlier stage" in user(MERGE)
+
+    advice = re.search("`(--env LOTE_DIVISION=.*?)`", said)[1]
+    assert "warning" not in user(f"{job} {advice} --array 0-3 ./shard.sh") + user(MERGE)
+    assert user.files("all@@") == {"all": "1\n2\n3\n4\n"}
+
+
+def test_a_list_warns_if_its_numbers_are_not_its_positions(user):
+    write_script(user, "echo $SLURM_ARRAY_TASK_ID >$1.out")
+    job = "submit --id rows@@ --resume --wait --each lote:in@@/ --store {}.out --store-in lote:out@@"
+    for name in "bc":
+        user.upload("in@@", {name: name})
+        assert "warning" not in user(f"{job} ./shard.sh {{}}")
+
+    user.upload("in@@", {"a": "a"})
+    said = user(f"{job} ./shard.sh {{}}")
+    assert "for 3 of its tasks" in said and "`lote job delete rows@@`" in said, said
+
+    user.delete_job("rows@@")
+    advice = re.search("`(--env LOTE_DIVISION=.*?)`", said)[1]
+    assert "warning" not in user(f"{job} {advice} ./shard.sh {{}}")
+    assert user.files("out@@") == {"a.out": "1\n", "b.out": "2\n", "c.out": "3\n"}
+
+
+def test_a_version_that_was_added_again_reaches_stored_tasks(user):
+    (user.folder / "tool").mkdir()
+    read = f"cat $AZ_BATCH_APP_PACKAGE_tool{user.id}_1/text"
+
+    (user.folder / "tool/text").write_text("deleted text")
+    user("app package add tool@@ 1 tool")
+    assert "deleted text" in user(f"run --app tool@@:1 --shell '{read}'")
+    user("app package delete tool@@ 1")
+
+    (user.folder / "tool/text").write_text("new text")
+    user("app package add tool@@ 1 tool")
+    job = f"submit --id real@@ --resume --wait --app tool@@:1 --store out --store-in lote:out@@ --shell '{read} >out'"
+    assert "warning" not in user(job)
+    assert user.files("out@@") == {"out": "new text"}
+    assert "0 to run" in user(job)
+    assert "deleted text" in user(f"run --app tool@@:1 --shell '{read}'")
