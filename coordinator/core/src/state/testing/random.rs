@@ -516,7 +516,7 @@ fn action(cluster: &Cluster, (kind, a, b, c): Op) -> Action {
             };
             Action::JobPatch { job, condition, patch: Box::new(patch) }
         }
-        63 | 68..=70 => start_conditions::action(cluster, job, a, b, c),
+        63 | 68..=70 => start_conditions::action(cluster, job, [a, b, c]),
         19 => Action::JobDisable { job, condition, tasks: pick(&DISABLES, b) },
         20 if b.is_multiple_of(3) => {
             let end = pick(&[JobEnd::Any, JobEnd::Succeeded, JobEnd::Failed], c);

@@ -4,51 +4,70 @@ use crate::state::command::{Action, Command, IdempotencyKey};
 use crate::state::testing::*;
 use crate::state::{Cluster, CommandOutcome, LogStamp, WriteBatch, keys};
 
-#[test]
-fn the_same_key_answers_as_before_without_applying() {
+/// A cluster with the job `j`, which has the task `b`.
+fn world_with_task() -> World {
     let mut w = World::new();
     w.job("j", "p");
     w.task("j", "b");
-    let add = |id: u128, names: &[&str]| Command {
-        account: ACCOUNT,
-        key: IdempotencyKey(id),
-        action: Action::TasksAdd {
-            job: job_id("j"),
-            tasks: names.iter().map(|n| task_add(n)).collect(),
-        },
-    };
-    let first = w.apply(add(77_000, &["a", "b", "c"])).unwrap();
-    let rows = w.rows.clone();
-    assert_eq!(w.apply(add(77_000, &["a", "b", "c"])).unwrap(), first);
-    assert_eq!(w.rows, rows);
-    let CommandOutcome::TasksAdded(results) = first else { panic!("no results") };
+    w
+}
+
+/// Adds three tasks to the job `j`. Applied a second time, it would add none.
+fn add_tasks() -> Command {
+    let tasks = ["a", "b", "c"].into_iter().map(task_add).collect();
+    let action = Action::TasksAdd { job: job_id("j"), tasks };
+    Command { account: ACCOUNT, key: IdempotencyKey(77_000), action }
+}
+
+/// Adds the job `j`, which is refused while that job exists.
+fn add_job() -> Command {
+    let action = Action::JobAdd { spec: Box::new(job_spec("j", "p")) };
+    Command { account: ACCOUNT, key: IdempotencyKey(77_001), action }
+}
+
+#[test]
+fn the_same_key_answers_as_before_without_applying() {
+    let mut w = world_with_task();
+    let first = w.apply(add_tasks()).unwrap();
+    let CommandOutcome::TasksAdded(results) = &first else { panic!("no results") };
     assert_eq!(results.iter().filter(|(_, result)| result.is_ok()).count(), 2);
-    // A replica that was rebuilt from its rows gives the same reply.
+
+    let rows = w.rows.clone();
+    assert_eq!(w.apply(add_tasks()).unwrap(), first);
+    assert_eq!(w.rows, rows);
+}
+
+#[test]
+fn a_replica_that_was_rebuilt_from_its_rows_remembers_the_answer() {
+    let mut w = world_with_task();
+    let first = w.apply(add_tasks()).unwrap();
+
     let mut reloaded = w.reload();
     let stamp = w.log.last().unwrap().0;
-    let again = reloaded.apply(stamp, &add(77_000, &["a", "b", "c"]), &mut WriteBatch::default());
-    assert_eq!(again, Ok(CommandOutcome::TasksAdded(results)));
-    let refused = w.apply(Command {
-        action: Action::JobAdd { spec: Box::new(job_spec("j", "p")) },
-        ..add(77_001, &[])
-    });
-    let key = IdempotencyKey(77_001);
+    assert_eq!(reloaded.apply(stamp, &add_tasks(), &mut WriteBatch::default()), Ok(first));
+}
+
+#[test]
+fn a_refusal_is_repeated_after_its_reason_has_gone() {
+    let mut w = world_with_task();
+    let refused = w.apply(add_job());
+    assert!(refused.is_err());
+
     w.delete("j").unwrap();
-    let again = Command {
-        account: ACCOUNT,
-        key,
-        action: Action::JobAdd { spec: Box::new(job_spec("j", "p")) },
-    };
-    assert_eq!(w.apply(again), refused);
+    assert_eq!(w.apply(add_job()), refused);
+}
+
+#[test]
+fn a_key_is_forgotten_after_ten_minutes() {
+    let mut w = world_with_task();
+    assert!(w.apply(add_job()).is_err());
+    w.delete("j").unwrap();
+
+    // Old answers are removed while later commands are applied.
     w.pass_ms(11 * 60 * 1000);
     w.job("other", "p");
     w.ok(Action::TasksAdd { job: job_id("other"), tasks: vec![] });
-    let again = Command {
-        account: ACCOUNT,
-        key,
-        action: Action::JobAdd { spec: Box::new(job_spec("j", "p")) },
-    };
-    assert!(w.apply(again).is_ok(), "forgotten after ten minutes");
+    assert!(w.apply(add_job()).is_ok());
 }
 
 #[test]
