@@ -1,15 +1,23 @@
 //! The keeper's table of all attempts that it tracks: a plain structure behind one lock.
 //!
-//! An entry goes `Spawning → Running → Ending → Exited` and is forgotten when its exit is
-//! acknowledged. `AttemptEnding` means the main process has ended, or is being ended, and the
-//! attempt's other processes are being ended; only when no process is left does the entry become
-//! `Exited` and the exit go to the record file and to the worker. Some attempts first run a
-//! clean-up command, for example to remove a container ([`AttemptTable::begin_clean_up`]).
+//! ```text
+//! Spawning ─► Running ─► MainExited ─► (CleaningUp) ─► the exit is stored ─► it is acknowledged
+//! ```
+//!
+//! An entry passes through these phases ([`EntryPhase`]), and is removed when no process of the
+//! attempt is left. Its exit then goes to the record file and to the worker, and stays in
+//! [`AttemptTable::exited`] until the worker acknowledges it. If background processes may stay, the
+//! exit is stored while they run, and the entry remains as `Lingering`.
+//!
+//! Ending an attempt ([`AttemptEnding`]) is no phase, because it can begin in any of them.
 
 use super::process::ProcessSpec;
 use super::shutdown::{self, ShutdownReason};
 use super::wire::{AttemptExit, ExitCause, KeeperEvent, ListedAttempt, ProcessUsage, SpawnError};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+/// The exit code that shells report after SIGKILL.
+const SIGKILL_EXIT_CODE: i32 = 128 + 9;
 
 /// How an attempt is being ended.
 #[derive(Debug, Clone)]
@@ -28,26 +36,49 @@ impl AttemptEnding {
     }
 }
 
+/// The exit of an attempt's main process.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct MainExit {
+    code: i32,
+    at_ms: u64,
+}
+
+/// How far an attempt's processes have come.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum EntryPhase {
+    #[default]
+    Spawning,
+    Running {
+        pid: u32,
+    },
+    /// The main process was reaped, but other processes may be left.
+    MainExited {
+        pid: u32,
+        exit: MainExit,
+    },
+    /// The clean-up command starts or runs, for example to remove a container. It is never
+    /// interrupted. Once it has started, `pid` is its id.
+    CleaningUp {
+        pid: u32,
+        exit: MainExit,
+        cause: ExitCause,
+    },
+    /// The exit was reported, and only permitted background processes remain.
+    Lingering,
+}
+
 #[derive(Debug, Default)]
 pub struct AttemptEntry {
     pub context: Vec<u8>,
-    /// The id of the main process; `None` while the process is being started.
-    pub main_pid: Option<u32>,
+    phase: EntryPhase,
     pub started_ms: u64,
-    /// Exit code and time of the main process, once it was reaped.
-    pub main_exit: Option<(i32, u64)>,
     pub ending: Option<AttemptEnding>,
     /// The clean-up command to run after the attempt was killed.
     pub clean_up: Option<Box<ProcessSpec>>,
-    /// The cause of the attempt's end; set only while the clean-up command runs. That command is
-    /// never interrupted.
-    pub cause_during_clean_up: Option<ExitCause>,
     /// Whether background processes may keep running after the main process exits.
     pub leave_children: bool,
     /// The attempt's memory limit.
     pub memory_mib: Option<u64>,
-    /// Whether the exit was reported, and only permitted background processes remain.
-    pub is_lingering: bool,
     /// See [`ProcessSpec::spared_until_ms`].
     pub spared_until_ms: Option<u64>,
     /// The cores on which an attempt without cores of its own runs now.
@@ -64,6 +95,42 @@ pub struct AttemptEntry {
     pub overlays: Option<std::sync::Arc<super::mounts::Namespaces>>,
     pub has_guests: bool,
     pub shutdown_grace_ms: Option<u64>,
+}
+
+impl AttemptEntry {
+    /// The id of the main process; `None` while the process is being started.
+    pub fn main_pid(&self) -> Option<u32> {
+        match self.phase {
+            EntryPhase::Spawning => None,
+            EntryPhase::Running { pid }
+            | EntryPhase::MainExited { pid, .. }
+            | EntryPhase::CleaningUp { pid, .. } => Some(pid),
+            // Another process may have reused the id, and no process has this one.
+            EntryPhase::Lingering => Some(0),
+        }
+    }
+
+    pub fn has_main_exited(&self) -> bool {
+        !matches!(self.phase, EntryPhase::Spawning | EntryPhase::Running { .. })
+    }
+
+    pub fn is_lingering(&self) -> bool {
+        self.phase == EntryPhase::Lingering
+    }
+
+    fn on_spawned(&mut self, new_pid: u32) {
+        match &mut self.phase {
+            EntryPhase::CleaningUp { pid, .. } => *pid = new_pid,
+            phase => *phase = EntryPhase::Running { pid: new_pid },
+        }
+    }
+
+    /// The exit of a clean-up command does not replace that of the main process.
+    fn on_reaped(&mut self, exit: MainExit) {
+        if let EntryPhase::Running { pid } = self.phase {
+            self.phase = EntryPhase::MainExited { pid, exit };
+        }
+    }
 }
 
 /// An exit that is held back, because a shutdown may turn out to be its cause; see [`shutdown`].
@@ -169,13 +236,13 @@ impl AttemptTable {
         }
 
         let entry = self.entries.get_mut(key)?;
-        entry.main_pid = Some(main_pid);
+        entry.on_spawned(main_pid);
         let Some(end) = early else {
             self.by_main_pid.insert(main_pid, key.to_owned());
             return None;
         };
 
-        entry.main_exit.get_or_insert((end.exit_code, now_ms));
+        entry.on_reaped(MainExit { code: end.exit_code, at_ms: now_ms });
         let has_orphans = end.has_orphans;
         self.main_exits.entry(key.to_owned()).or_insert(end);
         Some(has_orphans)
@@ -197,7 +264,10 @@ impl AttemptTable {
             // The process may belong to any start that is not registered yet.
             None => {
                 self.starting > 0
-                    && self.entries.values().any(|entry| entry.main_pid.is_none() && is_old(entry))
+                    && self
+                        .entries
+                        .values()
+                        .any(|entry| entry.main_pid().is_none() && is_old(entry))
             }
         }
     }
@@ -212,7 +282,7 @@ impl AttemptTable {
         };
 
         if let Some(entry) = self.entries.get_mut(&key) {
-            entry.main_exit.get_or_insert((end.exit_code, now_ms));
+            entry.on_reaped(MainExit { code: end.exit_code, at_ms: now_ms });
             self.main_exits.entry(key.clone()).or_insert(end);
         }
         Reaped::Main(key)
@@ -221,7 +291,7 @@ impl AttemptTable {
     /// Starts ending an attempt. A repeated call can only shorten the grace period.
     pub fn end(&mut self, key: &str, cause: ExitCause, grace_ms: u64) {
         let Some(entry) = self.entries.get_mut(key) else { return };
-        if let Some(ended_by) = &mut entry.cause_during_clean_up {
+        if let EntryPhase::CleaningUp { cause: ended_by, .. } = &mut entry.phase {
             if cause == ExitCause::Deadline {
                 *ended_by = cause;
             }
@@ -244,13 +314,14 @@ impl AttemptTable {
     pub fn begin_clean_up(&mut self, key: &str) -> Option<Box<ProcessSpec>> {
         let entry = self.entries.get_mut(key)?;
         let clean_up = entry.clean_up.take()?;
-        let (exit_code, _) = entry.main_exit?;
+        let EntryPhase::MainExited { pid, exit } = entry.phase else { return None };
         let cause = entry.ending.as_ref().map(|ending| ending.cause);
-        if cause.is_none() && exit_code != 128 + 9 {
+        if cause.is_none() && exit.code != SIGKILL_EXIT_CODE {
             return None;
         }
 
-        entry.cause_during_clean_up = Some(cause.unwrap_or(ExitCause::Itself));
+        let cause = cause.unwrap_or(ExitCause::Itself);
+        entry.phase = EntryPhase::CleaningUp { pid, exit, cause };
         entry.ending = None;
         self.starting += 1;
         Some(clean_up)
@@ -259,8 +330,8 @@ impl AttemptTable {
     /// Records that the clean-up command could not start. `false` if the failed spawn was the
     /// attempt itself.
     pub fn clean_up_failed(&mut self, key: &str) -> bool {
-        let is_clean_up =
-            self.entries.get(key).is_some_and(|entry| entry.cause_during_clean_up.is_some());
+        let phase = self.entries.get(key).map(|entry| entry.phase);
+        let is_clean_up = matches!(phase, Some(EntryPhase::CleaningUp { .. }));
         if is_clean_up {
             self.start_failed();
         }
@@ -278,22 +349,28 @@ impl AttemptTable {
     /// unknown key, or if the exit is held back.
     pub fn finish(&mut self, key: &str, survivors: u32, now_ms: u64) -> Option<AttemptExit> {
         let entry = self.entries.remove(key)?;
-        if entry.is_lingering {
-            return None;
-        }
+        let ending_cause = entry.ending.map(|ending| ending.cause);
+        let (main_exit, cause) = match entry.phase {
+            // The main process is stuck in the kernel, and has survived SIGKILL.
+            EntryPhase::Spawning | EntryPhase::Running { .. } => {
+                (MainExit { code: SIGKILL_EXIT_CODE, at_ms: now_ms }, ending_cause)
+            }
+            EntryPhase::MainExited { exit, .. } => (exit, ending_cause),
+            EntryPhase::CleaningUp { exit, cause, .. } => (exit, Some(cause)),
+            EntryPhase::Lingering => return None,
+        };
 
-        let (exit_code, ended_ms) = entry.main_exit.unwrap_or((128 + 9, now_ms));
         let exit = AttemptExit {
             key: key.to_owned(),
-            exit_code,
-            cause: match entry.cause_during_clean_up.or(entry.ending.map(|ending| ending.cause)) {
+            exit_code: main_exit.code,
+            cause: match cause {
                 None | Some(ExitCause::Itself) => {
                     entry.over_memory.map_or(ExitCause::Itself, |(_, cause)| cause)
                 }
                 Some(cause) => cause,
             },
             started_ms: entry.started_ms,
-            ended_ms,
+            ended_ms: main_exit.at_ms,
             survivors,
         };
 
@@ -350,12 +427,9 @@ impl AttemptTable {
         let started_ms = self.entries.get(key)?.started_ms;
         let exit = self.finish(key, 0, now_ms);
         let entry = AttemptEntry {
-            // Forget the main process's id, because another process may reuse it.
-            main_pid: Some(0),
+            phase: EntryPhase::Lingering,
             started_ms,
-            main_exit: Some((0, now_ms)),
             leave_children: true,
-            is_lingering: true,
             ..AttemptEntry::default()
         };
         self.entries.insert(key.to_owned(), entry);
@@ -392,12 +466,12 @@ impl AttemptTable {
 
     /// Whether nothing runs except permitted background processes.
     pub fn is_idle(&self) -> bool {
-        self.entries.values().all(|entry| entry.is_lingering)
+        self.entries.values().all(AttemptEntry::is_lingering)
     }
 
     /// Lists all tracked attempts. The list covers the events that were queued for the writer.
     fn listing(&self) -> KeeperEvent {
-        let active = self.entries.iter().filter(|(_, entry)| !entry.is_lingering);
+        let active = self.entries.iter().filter(|(_, entry)| !entry.is_lingering());
         let running = active.map(|(key, entry)| ListedAttempt {
             key: key.clone(),
             started_ms: entry.started_ms,

@@ -32,7 +32,7 @@ const UNATTENDED_SHUTDOWN: ShutdownReason = ShutdownReason::Keeper { grace_ms: L
 pub(super) fn process_owners(table: &AttemptTable) -> Vec<process_tree::ProcessOwner> {
     let owner = |(key, entry): (&String, &AttemptEntry)| process_tree::ProcessOwner {
         key: key.clone(),
-        main_pid: entry.main_pid,
+        main_pid: entry.main_pid(),
         started_ms: entry.started_ms,
     };
     table.entries.iter().map(owner).collect()
@@ -61,8 +61,8 @@ pub(super) fn run(keeper: &Arc<Keeper>) {
             .table
             .entries
             .iter()
-            .filter(|(_, entry)| entry.main_pid.is_some() && entry.ending.is_some())
-            .map(|(key, entry)| (key.clone(), entry.main_exit.is_some()))
+            .filter(|(_, entry)| entry.main_pid().is_some() && entry.ending.is_some())
+            .map(|(key, entry)| (key.clone(), entry.has_main_exited()))
             .collect();
         if dying.is_empty() {
             empty_searches.clear();
@@ -130,7 +130,7 @@ fn begin_endings(state: &mut KeeperState, now_ms: u64) {
     if table.deadline_ms.is_some_and(|deadline| deadline <= now_ms) {
         // The lease's deadline ends only attempts, not the background processes of a start task.
         let is_spared = |entry: &AttemptEntry| {
-            entry.is_lingering
+            entry.is_lingering()
                 || entry
                     .spared_until_ms
                     .is_some_and(|until_ms| table.is_connected || now_ms < until_ms)
@@ -173,11 +173,9 @@ fn send_due_signals(
     processes: &[(u32, process_tree::ProcessInfo)],
     now_ms: u64,
 ) {
-    let Some(AttemptEntry { ending: Some(ending), main_pid: main, .. }) =
-        state.table.entries.get_mut(key)
-    else {
-        return;
-    };
+    let Some(entry) = state.table.entries.get_mut(key) else { return };
+    let main_pid = entry.main_pid();
+    let Some(ending) = &mut entry.ending else { return };
 
     let send = |signal: Signal| {
         for (pid, process) in processes {
@@ -190,7 +188,7 @@ fn send_due_signals(
             // The main process of a subtask is suspended, so it outlasts a SIGTERM that has ended
             // the rest of the subtask.
             let is_request = ending.cause == ExitCause::Asked && state.table.shutdown.is_none();
-            if is_request && main.is_some_and(process_tree::is_suspended_with_sigterm) {
+            if is_request && main_pid.is_some_and(process_tree::is_suspended_with_sigterm) {
                 ending.cause = ExitCause::Itself;
             }
 

@@ -76,7 +76,7 @@ pub(crate) fn run_core_mover(keeper: &Arc<Keeper>) {
         let target = state.shared_cores.clone();
         let mut moves = Vec::new();
         for (key, entry) in
-            state.table.entries.iter_mut().filter(|(_, entry)| entry.main_pid.is_some())
+            state.table.entries.iter_mut().filter(|(_, entry)| entry.main_pid().is_some())
         {
             if let Some(cores) = entry.shared_cores.as_mut().filter(|cores| **cores != target) {
                 moves.push((key.clone(), std::mem::replace(cores, target.clone())));

@@ -34,7 +34,7 @@ impl Keeper {
             },
             KeeperRequest::Signal { key, signal } => {
                 if let Some(entry) = state.table.entries.get(&key) {
-                    let only_pid = if signal < 0 { entry.main_pid } else { None };
+                    let only_pid = if signal < 0 { entry.main_pid() } else { None };
                     self.signal_tree(
                         &deadlines::process_owners(&state.table),
                         (&key, only_pid),
