@@ -1,9 +1,10 @@
 //! The simulator: runs the production decision logic in a deterministic, simulated environment.
 //!
 //! One event queue in virtual milliseconds drives the real `Cluster`, `Dispatcher`, `Allocator`,
-//! `Reconciliation`, `Session`, `LeaseTable`, `LeaseClock`, `NodeMachine` and `AttemptMachine`
-//! through a virtual network, disk, keeper and processes. Everything random comes from one seed,
-//! every event goes into one hash; so a run can be repeated to the bit, and a bug has a seed.
+//! `Reconciliation`, `Session`, `LeaseTable`, `LeaseClock`, `NodeMachine`, `StepMachine` and
+//! `AttemptMachine` through a virtual network, disk, keeper and processes. Everything random comes
+//! from one seed, every event goes into one hash; so a run can be repeated to the bit, and a bug
+//! has a seed.
 //!
 //! ```text
 //!  client ──► coordinator ── sessions over the network ──► host ── worker ──► keeper ──► processes

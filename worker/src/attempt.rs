@@ -51,6 +51,7 @@ mod slurm_commands;
 mod slurm_notices;
 mod stamped_inputs;
 pub mod state_machine;
+mod step_machine;
 mod transfer_timer;
 mod unpack;
 pub mod upload;

@@ -1,5 +1,5 @@
-//! The simulated worker process: drives `NodeMachine` and `AttemptMachine`, and runs the host's end
-//! of the session.
+//! The simulated worker process: drives [`NodeMachine`] and [`StepMachine`], and runs the host's
+//! end of the session.
 //!
 //! The worker searches for the leader as the real one does ([`LeaderSearch`]), sends a `Hello`
 //! message with its inventory, and follows the leader's orders. After a crash the next worker
@@ -11,12 +11,18 @@ mod disk_fault;
 mod download;
 mod idle_gpus;
 mod start_task;
+// The worker's crate keeps this module private, so that its enums can grow.
+#[path = "../../../worker/src/attempt/step_machine.rs"]
+#[allow(dead_code, reason = "only the real worker asks for some of the machine's facts")]
+mod step_machine;
+mod steps;
 mod upload;
 
 pub use start_task::StartRun;
 pub use upload::Upload;
 
 use self::download::SimulatedDownload;
+use self::step_machine::{StepInput, StepMachine};
 use super::keeper::KeeperExit;
 use super::{SavedNodeState, WorkerEnvironment};
 use crate::planted_bugs::Sabotage;
@@ -34,7 +40,7 @@ use lote_types::protocol::session::{
 };
 use lote_worker::attempt::assigned_attempt::AssignedAttempt;
 use lote_worker::attempt::idle_gpus::IdleWatch;
-use lote_worker::attempt::state_machine::{AttemptEvent, AttemptMachine, ProcessEnd};
+use lote_worker::attempt::state_machine::{self, AttemptEvent, ProcessEnd};
 use lote_worker::machine::clock::HostTime;
 use lote_worker::node::state_machine::{JournalRecord, NodeEffect, NodeMachine};
 use lote_worker::session::leader_search::LeaderSearch;
@@ -64,6 +70,8 @@ pub enum WorkerTimer {
     Directories(NodeKey),
     Wiped(NodeKey),
     Prepared(AttemptRef),
+    /// A step of the attempt that takes time has this answer.
+    StepDone(AttemptRef, Box<StepInput>),
     /// The coordination command of a multi-node task exits with 0; ignored if the attempt has
     /// ended.
     Returned(AttemptRef),
@@ -123,7 +131,7 @@ pub struct SimulatedAttemptContext {
 #[derive(Debug)]
 struct WorkerAttempt {
     context: SimulatedAttemptContext,
-    state_machine: AttemptMachine,
+    steps: StepMachine,
     idle: Option<IdleWatch>,
     /// The indices of the output files that are not stored yet.
     uploads: Vec<usize>,
@@ -160,7 +168,7 @@ pub struct SimulatedWorker {
     leader_time: Option<(Timestamp, u64)>,
     nodes: BTreeMap<NodeKey, WorkerNode>,
     attempts: LiteMap<AttemptRef, Box<WorkerAttempt>>,
-    start_tasks: BTreeMap<StartRun, AttemptMachine>,
+    start_tasks: BTreeMap<StartRun, StepMachine>,
     download: SimulatedDownload,
     /// The result of the last probe.
     disk_state: DiskState,
@@ -640,6 +648,9 @@ impl SimulatedWorker {
             }
             WorkerTimer::Prepared(attempt) => {
                 self.on_attempt_input(environment, attempt, AttemptEvent::Prepared(Ok(())))
+            }
+            WorkerTimer::StepDone(attempt, answer) => {
+                self.on_step_input(environment, attempt, *answer)
             }
             WorkerTimer::Returned(attempt) => {
                 if self.attempts.contains_key(&attempt) {

@@ -46,20 +46,6 @@ pub struct FailureFindings {
     pub failed_step: Option<SetupStep>,
 }
 
-/// Whether this input reports a failure that should be examined.
-pub fn needs_diagnosis(input: &AttemptEvent) -> bool {
-    match input {
-        AttemptEvent::Prepared(Err(_)) | AttemptEvent::Fetched(Err(_)) => true,
-        AttemptEvent::Process(ProcessEnd::Exited {
-            exit_code: 0,
-            cause: ExitCause::Itself,
-            ..
-        }) => false,
-        AttemptEvent::Process(end) => *end != ProcessEnd::KeeperLost,
-        _ => false,
-    }
-}
-
 /// Examines a failed attempt's output and disk usage. Blocking.
 pub fn examine(sources: &DiagnosisSources) -> FailureFindings {
     let (output_to, user) = sources

@@ -9,10 +9,11 @@
 //! An attempt that has to wait for a prolog or a check of its machine begins one step earlier, in
 //! `Admitting`.
 //!
-//! The machine decides the next step and the outcome. The actor (`attempt::actor`) carries the
-//! effects out and feeds the results back; times are milliseconds of the host's boot clock. Nothing
-//! here survives a crash of the worker; the keeper holds the process and the attempt's saved data,
-//! and [`AttemptMachine::adopt`] starts again from these.
+//! The machine decides the next phase and the outcome. [`step_machine`](super::step_machine) adds
+//! the preparations and checks around its effects, and the [`actor`](super::actor) carries them
+//! out. Times are milliseconds of the host's boot clock. Nothing here survives a crash of the
+//! worker; the keeper holds the process and the attempt's saved data, and [`AttemptMachine::adopt`]
+//! starts again from these.
 
 use lote_keeper::wire::{ExitCause, LEASE_OVER, SpawnError};
 use lote_types::model::{AttemptOutcome, FailureInfo, RestartCause, UploadCondition};

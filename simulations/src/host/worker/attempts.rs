@@ -1,7 +1,8 @@
-//! Drives the [`AttemptMachine`] of each task that runs on this worker.
+//! Starts and adopts the attempts of tasks, and carries out their effects.
 
+use super::step_machine::{StepInput, StepMachine, StepPlan};
 use super::{
-    GRACE_MS, ProcessContext, SimulatedAttemptContext, SimulatedWorker, StartRun, WorkerAttempt,
+    GRACE_MS, ProcessContext, SimulatedAttemptContext, SimulatedWorker, WorkerAttempt,
     WorkerEnvironment, WorkerTimer,
 };
 use crate::host::keeper::KeeperExit;
@@ -11,13 +12,15 @@ use lote_types::model::{AttemptOutcome, AttemptRef, NodeKey};
 use lote_types::protocol::host::{AttemptRole, TaskLaunch};
 use lote_worker::attempt::assigned_attempt::AssignedAttempt;
 use lote_worker::attempt::state_machine::{
-    AttemptEffect, AttemptEffects, AttemptEvent, AttemptMachine, AttemptSettings, ProcessEnd,
+    AttemptEffect, AttemptEvent, AttemptSettings, ProcessEnd,
 };
 use std::sync::Arc;
 
-fn attempt_settings(launch: &TaskLaunch) -> AttemptSettings {
+fn attempt_settings(launch: &TaskLaunch, plan: StepPlan) -> AttemptSettings {
+    let has_preparations =
+        plan.verifies_sent_files || plan.mounts_snapshot || plan.starts_azure_proxy;
     AttemptSettings {
-        has_resource_files: !launch.spec.resource_files.is_empty(),
+        has_resource_files: !launch.spec.resource_files.is_empty() || has_preparations,
         uploads: launch.spec.output_files.iter().map(|file| file.condition).collect(),
         wall_clock_ms: launch.wall_clock_ms,
         last_try: launch.last_try,
@@ -47,26 +50,12 @@ impl SimulatedWorker {
         let SimulatedAttemptContext { node, work, started } = &context;
         let attempt = work.launch.attempt;
         self.nodes.get_mut(node)?.state_machine.on_adopted(work, *started);
-        let machine = AttemptMachine::adopt(
-            attempt_settings(&work.launch),
-            started.ms,
-            self.now(environment).ms,
-        );
 
-        self.attempts.insert(
-            attempt,
-            Box::new(WorkerAttempt {
-                context,
-                state_machine: machine,
-                idle: None,
-                uploads: Vec::new(),
-            }),
-        );
+        let plan = environment.step_plan(attempt);
+        let settings = attempt_settings(&work.launch, plan);
+        let steps = StepMachine::adopt(settings, plan, started.ms, self.now(environment).ms);
         environment.world.counts.adopted += 1;
-
-        self.set_attempt_timer(environment, attempt);
-        self.wait_for_coordination(environment, attempt);
-        self.watch_idleness(environment, attempt);
+        self.begin_attempt(environment, context, steps);
         Some(attempt)
     }
 
@@ -78,88 +67,109 @@ impl SimulatedWorker {
     ) {
         let attempt = work.launch.attempt;
         let started = self.now(environment);
-        let (machine, effects) = AttemptMachine::start(attempt_settings(&work.launch), started.ms);
-        let context = SimulatedAttemptContext { node, work, started };
-        self.attempts.insert(
-            attempt,
-            Box::new(WorkerAttempt {
-                context,
-                state_machine: machine,
-                idle: None,
-                uploads: Vec::new(),
-            }),
-        );
-        self.apply_attempt_effects(environment, attempt, effects);
+        let plan = environment.step_plan(attempt);
+        let steps = StepMachine::start(attempt_settings(&work.launch, plan), plan, started.ms);
+
+        if steps.defers_start()
+            && let Some(worker_node) = self.nodes.get_mut(&node)
+        {
+            worker_node.state_machine.defer_start(attempt);
+        }
+        self.begin_attempt(environment, SimulatedAttemptContext { node, work, started }, steps);
     }
 
-    pub(super) fn on_attempt_input(
+    fn begin_attempt(
+        &mut self,
+        environment: &mut WorkerEnvironment,
+        context: SimulatedAttemptContext,
+        steps: StepMachine,
+    ) {
+        let attempt = context.work.launch.attempt;
+        let running = WorkerAttempt { context, steps, idle: None, uploads: Vec::new() };
+        self.attempts.insert(attempt, Box::new(running));
+        self.on_step_input(environment, attempt, StepInput::Begin);
+    }
+
+    pub(super) fn record_admission(
         &mut self,
         environment: &mut WorkerEnvironment,
         attempt: AttemptRef,
-        input: AttemptEvent,
     ) {
-        let input = environment.apply_disk_fault(input);
-        if let Some(run) = StartRun::from_key(attempt) {
-            return self.on_start_input(environment, run, input);
+        let now = self.now(environment);
+        if let Some(running) = self.attempts.get_mut(&attempt) {
+            running.context.started = now;
         }
+    }
 
-        let clock_ms = environment.clock_ms();
-        let effects = self
-            .attempts
-            .get_mut(&attempt)
-            .map(|running| running.state_machine.on(clock_ms, input));
-        self.apply_attempt_effects(environment, attempt, effects.unwrap_or_default());
+    pub(super) fn report_start(
+        &mut self,
+        environment: &mut WorkerEnvironment,
+        attempt: AttemptRef,
+    ) {
+        let Some(running) = self.attempts.get(&attempt) else { return };
+        let SimulatedAttemptContext { node, started, .. } = running.context;
+        self.with_node(environment, node, |machine, now| machine.on_began(now, attempt, started));
+    }
+
+    pub(super) fn watch_process(
+        &mut self,
+        environment: &mut WorkerEnvironment,
+        attempt: AttemptRef,
+    ) {
+        self.set_attempt_timer(environment, attempt);
+        self.wait_for_coordination(environment, attempt);
+        self.watch_idleness(environment, attempt);
     }
 
     fn set_attempt_timer(&mut self, environment: &mut WorkerEnvironment, attempt: AttemptRef) {
-        let due_ms =
-            self.attempts.get(&attempt).and_then(|running| running.state_machine.next_tick_ms());
+        let due_ms = self.attempts.get(&attempt).and_then(|running| running.steps.next_tick_ms());
         if let Some(due_ms) = due_ms {
             environment.set_timer_at(due_ms, WorkerTimer::AttemptTick(attempt));
         }
     }
 
-    fn apply_attempt_effects(
+    pub(super) fn apply_attempt_effect(
         &mut self,
         environment: &mut WorkerEnvironment,
         attempt: AttemptRef,
-        effects: AttemptEffects,
+        effect: AttemptEffect,
     ) {
-        for effect in effects {
-            match effect {
-                AttemptEffect::Prepare => {
-                    let delay_ms = environment.world.chance.between(0, 3);
-                    environment.set_timer_in(delay_ms, WorkerTimer::Prepared(attempt));
+        match effect {
+            AttemptEffect::Prepare => {
+                let delay_ms = environment.world.chance.between(0, 3);
+                environment.set_timer_in(delay_ms, WorkerTimer::Prepared(attempt));
+            }
+            AttemptEffect::Launch => {
+                let Some(running) = self.attempts.get(&attempt) else { return };
+                environment.spawn(running.context.clone());
+                self.on_step_input(environment, attempt, StepInput::Launched);
+            }
+            AttemptEffect::EndProcess { grace_ms } => {
+                environment.with_keeper(|keeper, clock_ms| keeper.end(clock_ms, attempt, grace_ms));
+            }
+            AttemptEffect::Finish { outcome, survivors } => {
+                self.on_attempt_finished(environment, attempt, outcome, survivors)
+            }
+            AttemptEffect::Fetch => {
+                let Some(running) = self.attempts.get(&attempt) else { return };
+                if running.context.work.launch.spec.resource_files.is_empty() {
+                    self.on_attempt_input(environment, attempt, AttemptEvent::Fetched(Ok(())));
+                } else {
+                    self.fetch(environment, attempt);
                 }
-                AttemptEffect::Launch => {
-                    let Some(running) = self.attempts.get(&attempt) else { continue };
-                    environment.spawn(running.context.clone());
-                    self.set_attempt_timer(environment, attempt);
-                    self.wait_for_coordination(environment, attempt);
-                    self.watch_idleness(environment, attempt);
-                }
-                AttemptEffect::EndProcess { grace_ms } => {
-                    environment
-                        .with_keeper(|keeper, clock_ms| keeper.end(clock_ms, attempt, grace_ms));
-                }
-                AttemptEffect::Finish { outcome, survivors } => {
-                    self.on_attempt_finished(environment, attempt, outcome, survivors)
-                }
-                AttemptEffect::Fetch => self.fetch(environment, attempt),
-                AttemptEffect::CancelTransfer => self.cancel_fetch(environment, attempt),
-                AttemptEffect::Upload(files) => self.upload(environment, attempt, files),
-                // Simulated tasks receive no signals.
-                AttemptEffect::Warn => {}
-                AttemptEffect::Coordinated => {
-                    let Some(node) =
-                        self.attempts.get(&attempt).map(|running| running.context.node)
-                    else {
-                        continue;
-                    };
-                    self.with_node(environment, node, |machine, now| {
-                        machine.on_coordinated(now, attempt)
-                    });
-                }
+            }
+            AttemptEffect::CancelTransfer => self.cancel_fetch(environment, attempt),
+            AttemptEffect::Upload(files) => self.upload(environment, attempt, files),
+            // Simulated tasks receive no signals.
+            AttemptEffect::Warn => {}
+            AttemptEffect::Coordinated => {
+                let Some(node) = self.attempts.get(&attempt).map(|running| running.context.node)
+                else {
+                    return;
+                };
+                self.with_node(environment, node, |machine, now| {
+                    machine.on_coordinated(now, attempt)
+                });
             }
         }
     }

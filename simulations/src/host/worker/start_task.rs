@@ -1,13 +1,12 @@
-//! Runs the start tasks of nodes. As in the real worker, each run has an [`AttemptMachine`], and
-//! its process belongs to the keeper.
+//! Runs the start tasks of nodes. As in the real worker, each run has a [`StepMachine`], and its
+//! process belongs to the keeper.
 
+use super::step_machine::{StepInput, StepMachine, StepPlan};
 use super::{GRACE_MS, ProcessContext, SimulatedWorker, WorkerEnvironment, WorkerTimer};
 use crate::host::process::ProcessBehaviour;
 use lote_types::model::{Attempt, AttemptRef, NodeKey, TaskKey};
 use lote_types::protocol::host::KillReason;
-use lote_worker::attempt::state_machine::{
-    AttemptEffect, AttemptEffects, AttemptEvent, AttemptMachine, AttemptSettings,
-};
+use lote_worker::attempt::state_machine::{AttemptEffect, AttemptEvent, AttemptSettings};
 
 /// One run of a node's start task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -46,16 +45,16 @@ const SETTINGS: AttemptSettings = AttemptSettings {
 
 impl SimulatedWorker {
     pub(super) fn run_start_task(&mut self, environment: &mut WorkerEnvironment, run: StartRun) {
-        let (machine, effects) = AttemptMachine::start(SETTINGS, environment.clock_ms());
-        self.start_tasks.insert(run, machine);
-        self.apply_start_effects(environment, run, effects);
+        let steps = StepMachine::start(SETTINGS, StepPlan::default(), environment.clock_ms());
+        self.start_tasks.insert(run, steps);
+        self.on_step_input(environment, run.key(), StepInput::Begin);
     }
 
     /// Takes over the node's run that an earlier worker has left with the keeper, and returns its
     /// number.
     pub(super) fn adopt_start_task(
         &mut self,
-        environment: &WorkerEnvironment,
+        environment: &mut WorkerEnvironment,
         node: NodeKey,
     ) -> Option<u32> {
         let keeper = environment.host.keeper.as_ref()?;
@@ -66,58 +65,49 @@ impl SimulatedWorker {
         })?;
 
         let now_ms = environment.clock_ms();
-        self.start_tasks.insert(run, AttemptMachine::adopt(SETTINGS, now_ms, now_ms));
+        let steps = StepMachine::adopt(SETTINGS, StepPlan::default(), now_ms, now_ms);
+        self.start_tasks.insert(run, steps);
+        self.on_step_input(environment, run.key(), StepInput::Begin);
         Some(run.number)
     }
 
     pub(super) fn end_start_task(&mut self, environment: &mut WorkerEnvironment, node: NodeKey) {
         if let Some(run) = self.start_tasks.keys().copied().find(|run| run.node == node) {
-            self.on_start_input(environment, run, AttemptEvent::Kill(KillReason::Requeued));
+            self.on_attempt_input(environment, run.key(), AttemptEvent::Kill(KillReason::Requeued));
         }
     }
 
-    pub(super) fn on_start_input(
+    pub(super) fn apply_start_effect(
         &mut self,
         environment: &mut WorkerEnvironment,
         run: StartRun,
-        input: AttemptEvent,
+        effect: AttemptEffect,
     ) {
-        if let Some(machine) = self.start_tasks.get_mut(&run) {
-            let effects = machine.on(environment.clock_ms(), input);
-            self.apply_start_effects(environment, run, effects);
-        }
-    }
-
-    fn apply_start_effects(
-        &mut self,
-        environment: &mut WorkerEnvironment,
-        run: StartRun,
-        effects: AttemptEffects,
-    ) {
-        for effect in effects {
-            match effect {
-                AttemptEffect::Prepare => {
-                    environment.set_timer_in(1, WorkerTimer::Prepared(run.key()));
-                }
-                AttemptEffect::Launch => launch(environment, run),
-                AttemptEffect::EndProcess { grace_ms } => {
-                    environment.with_keeper(|keeper, now| keeper.end(now, run.key(), grace_ms));
-                }
-                AttemptEffect::Finish { outcome, .. } => {
-                    self.start_tasks.remove(&run);
-                    let outcome = self.review_outcome(environment, run.key(), outcome);
-                    environment.with_keeper(|keeper, _| keeper.acknowledge(run.key()));
-                    self.with_node(environment, run.node, |machine, now| {
-                        machine.on_start_task_ended(now, outcome)
-                    });
-                }
-                // The settings ask for none of these.
-                AttemptEffect::Fetch
-                | AttemptEffect::CancelTransfer
-                | AttemptEffect::Warn
-                | AttemptEffect::Upload(_)
-                | AttemptEffect::Coordinated => {}
+        match effect {
+            AttemptEffect::Prepare => {
+                environment.set_timer_in(1, WorkerTimer::Prepared(run.key()));
             }
+            AttemptEffect::Launch => {
+                launch(environment, run);
+                self.on_step_input(environment, run.key(), StepInput::Launched);
+            }
+            AttemptEffect::EndProcess { grace_ms } => {
+                environment.with_keeper(|keeper, now| keeper.end(now, run.key(), grace_ms));
+            }
+            AttemptEffect::Finish { outcome, .. } => {
+                self.start_tasks.remove(&run);
+                let outcome = self.review_outcome(environment, run.key(), outcome);
+                environment.with_keeper(|keeper, _| keeper.acknowledge(run.key()));
+                self.with_node(environment, run.node, |machine, now| {
+                    machine.on_start_task_ended(now, outcome)
+                });
+            }
+            // The settings ask for none of these.
+            AttemptEffect::Fetch
+            | AttemptEffect::CancelTransfer
+            | AttemptEffect::Warn
+            | AttemptEffect::Upload(_)
+            | AttemptEffect::Coordinated => {}
         }
     }
 }

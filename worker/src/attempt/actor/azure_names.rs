@@ -1,6 +1,6 @@
 //! Gives an attempt the proxy that leads Azure's host names to the cluster.
 
-use super::AttemptActor;
+use super::{AttemptActor, AttemptSubject};
 use crate::attempt::container;
 use crate::attempt::state_machine::AttemptEvent;
 use crate::snapshots::blocking;
@@ -12,14 +12,17 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-impl AttemptActor {
+impl AttemptSubject {
     /// The route for the attempt's proxy; `None` if the attempt gets no proxy.
-    pub(super) fn azure_route(&self) -> Option<&AzureRoute> {
-        let route = self.subject.azure_route()?;
+    pub(super) fn proxy_route(&self) -> Option<&AzureRoute> {
+        let route = self.azure_route()?;
         self.container().is_none_or(container::has_host_network).then_some(route)
     }
+}
 
-    pub(super) fn prepare_azure_proxy(&mut self, route: AzureRoute, ctx: &mut Context<Self>) {
+impl AttemptActor {
+    pub(super) fn prepare_azure_proxy(&mut self, ctx: &mut Context<Self>) {
+        let route = self.subject.proxy_route().expect("the plan has found a route").clone();
         let host = Arc::clone(&self.host);
         let work = blocking(move || host.azure_proxies.find_or_start(route, host.trust.file()));
 
@@ -37,7 +40,7 @@ impl AttemptActor {
                     Err(FailureInfo::server("CommandLaunchFailed", message))
                 }
             };
-            actor.on_input(AttemptEvent::Fetched(outcome), ctx);
+            actor.on_event(AttemptEvent::Fetched(outcome), ctx);
         })));
     }
 

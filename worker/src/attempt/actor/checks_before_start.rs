@@ -6,8 +6,8 @@
 //! run.
 
 use super::{AttemptActor, AttemptName, AttemptProgress, AttemptSubject};
-use crate::attempt::state_machine::{AttemptEffects, AttemptEvent};
-use crate::context::{HostContext, catch_panic};
+use crate::attempt::state_machine::AttemptEvent;
+use crate::context::HostContext;
 use crate::hooks::HookJob;
 use crate::users::TaskUser;
 use crate::users::output_files::as_user;
@@ -22,67 +22,28 @@ const FOLDER_CHECK_TIMEOUT: Duration = Duration::from_secs(60);
 /// The exit code that shells use for a program that cannot be executed.
 pub(super) const CANNOT_RUN: i32 = 126;
 
-#[derive(Debug, Default)]
-pub(super) struct AdmissionState {
-    /// Whether the attempt has yet to pass the prolog and the checks.
-    is_pending: bool,
-    is_start_deferred: bool,
-    /// Whether the attempt was admitted, and its epilog has not run.
-    needs_epilog: bool,
+impl AttemptSubject {
+    /// The job to name to the hooks. They run for attempts that take a slot, and so once on each
+    /// machine of a task.
+    pub(super) fn hook_job(&self) -> Option<HookJob> {
+        let AttemptSubject::Task(work) = self else { return None };
+        (work.launch.slots > 0).then(|| self.assignment().map(HookJob::from).unwrap_or_default())
+    }
+
+    pub(super) fn needed_folder(&self) -> Option<&String> {
+        self.assignment()?.needed_folder.as_ref()
+    }
 }
 
 impl AttemptActor {
-    /// The job to name to the hooks. They run for attempts that take a slot, and so once on each
-    /// machine of a task.
-    fn hook_job(&self) -> Option<HookJob> {
-        let AttemptSubject::Task(work) = &self.subject else { return None };
-        (work.launch.slots > 0)
-            .then(|| self.subject.assignment().map(HookJob::from).unwrap_or_default())
-    }
-
-    fn needed_folder(&self) -> Option<&String> {
-        self.subject.assignment()?.needed_folder.as_ref()
-    }
-
-    /// Whether the start is reported only with the process, because downloads too are lost when the
-    /// worker restarts.
-    fn starts_with_process(&self) -> bool {
-        self.subject.assignment().is_some_and(|task| task.runs_once)
-    }
-
-    pub(super) fn plan_admission(&mut self) {
-        let has_checks = self.host.hooks.delays_tasks() || self.needed_folder().is_some();
-        if has_checks && self.hook_job().is_some() {
-            self.admission.is_pending = true;
-            self.state_machine.await_admission();
-        }
-        self.admission.is_start_deferred = self.admission.is_pending || self.starts_with_process();
-    }
-
-    /// Whether the node must wait for [`AttemptProgress::Began`] before it reports the start.
-    pub fn defers_start(&self) -> bool {
-        self.admission.is_start_deferred
-    }
-
-    pub(super) fn begin(&mut self, initial_effects: AttemptEffects, ctx: &mut Context<Self>) {
-        if self.is_done {
-            return;
-        }
-        if self.admission.is_pending {
-            self.admit(ctx);
-        } else if let Err(fault) = catch_panic(|| self.execute_effects(initial_effects, ctx)) {
-            self.crash(&fault, ctx);
-        }
-    }
-
-    fn admit(&mut self, ctx: &mut Context<Self>) {
+    pub(super) fn admit(&mut self, ctx: &mut Context<Self>) {
         let AttemptSubject::Task(work) = &self.subject else { return };
-        let Some(job) = self.hook_job() else { return };
+        let Some(job) = self.subject.hook_job() else { return };
 
         let host = Arc::clone(&self.host);
         let key = self.key();
         let task = work.owner();
-        let folder = self.needed_folder().cloned().zip(self.user.clone().ok());
+        let folder = self.subject.needed_folder().cloned().zip(self.user.clone().ok());
 
         let checks = async move {
             let reject = |cause| Err(AttemptOutcome::Interrupted { exit_code: None, cause });
@@ -102,44 +63,37 @@ impl AttemptActor {
             Some(self.spawn_step(async { Ok(checks.await) }, AttemptEvent::Admitted, ctx));
     }
 
-    /// Called when the attempt's own work begins.
-    pub(super) fn on_admitted(&mut self) {
-        if std::mem::take(&mut self.admission.is_pending) {
-            self.started = self.host.clock.now();
-            self.admission.needs_epilog = self.host.hooks.has_epilog();
-        }
-        if !self.starts_with_process() {
-            self.report_deferred_start();
-        }
+    pub(super) fn record_admission(&mut self) {
+        self.started = self.host.clock.now();
+        self.needs_epilog = self.host.hooks.has_epilog();
     }
 
-    pub(super) fn report_deferred_start(&mut self) {
-        if std::mem::take(&mut self.admission.is_start_deferred)
-            && let AttemptName::Task(attempt) = self.name
-        {
+    pub(super) fn report_start(&self) {
+        if let AttemptName::Task(attempt) = self.name {
             #[expect(clippy::disallowed_methods, reason = "one for each attempt")]
             self.parent.progress.do_send(AttemptProgress::Began(attempt, self.started));
         }
     }
 
     pub(super) fn adopt_epilog(&mut self) {
-        self.admission.needs_epilog =
-            self.hook_job().is_some_and(|job| self.host.hooks.adopt(&self.key(), &job));
+        self.needs_epilog =
+            self.subject.hook_job().is_some_and(|job| self.host.hooks.adopt(&self.key(), &job));
     }
 
     /// Returns the run of the epilog, if the attempt needs one. After an unfinished prolog it may
     /// fail, as it may find nothing to undo.
     pub(super) fn epilog(&self) -> Option<impl Future<Output = ()> + use<>> {
-        let AdmissionState { is_pending, needs_epilog, .. } = self.admission;
-        let is_due = needs_epilog || (is_pending && self.host.hooks.is_epilog_pending(&self.key()));
+        let is_admitted = !self.steps.lacks_admission();
+        let is_due =
+            self.needs_epilog || (!is_admitted && self.host.hooks.is_epilog_pending(&self.key()));
         if !is_due {
             return None;
         }
 
         let hooks = Arc::clone(&self.host.hooks);
         let key = self.key();
-        let job = self.hook_job()?;
-        Some(async move { hooks.run_epilog(&key, &job, !is_pending).await })
+        let job = self.subject.hook_job()?;
+        Some(async move { hooks.run_epilog(&key, &job, is_admitted).await })
     }
 }
 

@@ -3,7 +3,10 @@
 use super::AttemptActor;
 use crate::attempt::directories;
 use crate::attempt::disk_fault::{needs_probe, outcome_after_probe};
+use crate::attempt::state_machine::AttemptEvent;
+use crate::attempt::step_machine::StepInput;
 use crate::disk::health::WorkerDisk;
+use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use lote_types::model::{AttemptOutcome, FailureInfo, NodeError};
 use lote_types::protocol::disk_health::DiskState;
 use std::path::Path;
@@ -61,17 +64,20 @@ impl AttemptActor {
         }
     }
 
-    /// Returns the work that deletes the files of an attempt that has found no room. A disk with a
-    /// fault may only seem full, so it keeps them.
-    pub(super) fn free_directory(&self) -> impl Future<Output = ()> + use<> {
+    /// Deletes the files of an attempt that has found no room. A disk with a fault may only seem
+    /// full, so it keeps them.
+    pub(super) fn free_directory(&self, event: AttemptEvent, ctx: &mut Context<Self>) {
         let disk = self.host.disk.clone();
         let directories = self.directories.clone();
-        async move {
+        let work = async move {
             if !disk.state_after_failure().await.is_fault() {
                 let _ =
                     crate::spans::spawn_blocking(move || directories::clear(&directories)).await;
                 disk.measure().await;
             }
-        }
+        };
+
+        let freed = StepInput::DirectoryFreed(event);
+        ctx.spawn(work.into_actor(self).map(|(), actor, ctx| actor.on_input(freed, ctx)));
     }
 }

@@ -139,7 +139,7 @@ impl AttemptActor {
             at: self.host.clock.now().time,
             result: saving
                 .is_some()
-                .then(|| (self.stage(), result_kind(outcome, self.kill_reason))),
+                .then(|| (self.stage(), result_kind(outcome, self.steps.kill_reason()))),
             logs: self.logs_to_store(outcome),
         };
         let uploads = Box::pin(async move {

@@ -1,7 +1,8 @@
 //! Stops an attempt that fills the disk.
 
 use super::AttemptActor;
-use crate::attempt::state_machine::AttemptEvent;
+use crate::attempt::state_machine::{AttemptEvent, ProcessEnd};
+use crate::attempt::step_machine::StepInput;
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use lote_types::model::OutputTo;
 use std::sync::Arc;
@@ -14,9 +15,19 @@ impl AttemptActor {
 
         let blamed = async move { task.blamed.notified().await };
         let stop = |(), actor: &mut Self, ctx: &mut Context<Self>| {
-            actor.step(AttemptEvent::FillsDisk, ctx);
+            actor.on_event(AttemptEvent::FillsDisk, ctx);
         };
         ctx.spawn(blamed.into_actor(self).map(stop));
+    }
+
+    /// If the watch has blamed the attempt, its verdict becomes the reason for the failure.
+    pub(super) fn stop_disk_watch(&mut self, end: ProcessEnd, ctx: &mut Context<Self>) {
+        let verdict = self.watched.take().and_then(|task| task.verdict.get().cloned());
+        let has_filled_disk = verdict.is_some();
+        if let Some(verdict) = verdict {
+            self.failure_line = verdict;
+        }
+        self.on_input(StepInput::DiskWatchStopped { end, has_filled_disk }, ctx);
     }
 
     /// The worker touches no path that another user has named. In a snapshot, the output counts as

@@ -61,7 +61,6 @@ impl AttemptActor {
 
     /// Called when the attempt's process has been started or adopted.
     pub(super) fn record_usage(&mut self, ctx: &mut Context<Self>) {
-        self.has_launched = true;
         self.counted_process = self.host.temporary.as_ref().map(TemporaryHandle::count_process);
 
         ctx.run_later(SAMPLING_DELAY, |actor, _| {
@@ -90,7 +89,7 @@ impl AttemptActor {
     ) -> Option<impl Future<Output = ()> + use<>> {
         let has_succeeded =
             matches!(outcome, AttemptOutcome::Exited { exit_code: 0, upload: None });
-        if has_succeeded || !self.has_launched {
+        if has_succeeded || !self.steps.has_launched() {
             return None;
         }
 

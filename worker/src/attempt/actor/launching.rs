@@ -3,6 +3,7 @@
 use super::{AttemptActor, AttemptInput, AttemptSubject};
 use crate::attempt::container::{self, ContainerTrust};
 use crate::attempt::state_machine::{AttemptEvent, ProcessEnd};
+use crate::attempt::step_machine::StepInput;
 use crate::attempt::versions::{SavedAttempt, task_for_keeper};
 use crate::attempt::{
     coordination_command, process_setup, redirect_output, sent_files, slurm_commands,
@@ -26,6 +27,7 @@ use std::path::PathBuf;
 
 impl AttemptActor {
     pub(super) fn launch(&mut self, ctx: &mut Context<Self>) {
+        tracing::debug!("starting a task's process");
         match self.describe_process().and_then(|spec| self.enter_system(spec)) {
             Ok(spec) => {
                 self.report_if_no_gpu_is_free(&spec);
@@ -34,14 +36,8 @@ impl AttemptActor {
             Err(message) => return self.fail_launch(message, ctx),
         }
 
-        self.report_deferred_start();
         self.send_start_mail();
-        self.watch_terminal();
-        self.watch_idleness(ctx);
-        self.record_usage(ctx);
-        self.follow_output(ctx);
-        self.watch_marker(ctx);
-        self.watch_container(ctx);
+        self.on_input(StepInput::Launched, ctx);
     }
 
     /// The error tells the user why the process cannot start.
@@ -70,7 +66,7 @@ impl AttemptActor {
             snapshot_mounts: self.mounts.clone(),
             leave_children: matches!(self.subject, AttemptSubject::Start { .. }),
             spared_until_ms: self.spared_until_ms(),
-            shutdown_grace_ms: Some(self.state_machine.grace_ms()),
+            shutdown_grace_ms: Some(self.steps.attempt().grace_ms()),
             ..ProcessSpec::default()
         };
         self.set_limits(&mut spec);
@@ -90,7 +86,7 @@ impl AttemptActor {
             }
         }
 
-        match self.container() {
+        match self.subject.container() {
             Some(container) => self.wrap_in_container(container, &mut spec)?,
             None => self.wrap_in_shell(&mut spec)?,
         }

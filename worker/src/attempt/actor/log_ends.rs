@@ -19,8 +19,9 @@ const COPY_TIMEOUT: Duration = Duration::from_secs(30);
 impl AttemptActor {
     /// `None` if the attempt has no logs that the cluster should keep.
     pub(super) fn logs_to_store(&self, outcome: &AttemptOutcome) -> Option<AttemptLogs> {
-        let has_logs = self.has_launched || matches!(outcome, AttemptOutcome::SetupFailed(_));
-        let is_outdated = self.kill_reason == Some(KillReason::Fenced);
+        let has_logs =
+            self.steps.has_launched() || matches!(outcome, AttemptOutcome::SetupFailed(_));
+        let is_outdated = self.steps.kill_reason() == Some(KillReason::Fenced);
         let is_own_command = self.history_number().is_some();
         if !has_logs || is_outdated || !is_own_command {
             return None;

@@ -1,9 +1,10 @@
-//! An attempt's span and debug lines. They have only ids and codes, because the message of a
+//! An attempt's span and log lines. They have only ids and codes, because the message of a
 //! failure may quote the task's command.
 
 use super::AttemptSubject;
 use crate::attempt::state_machine::{AttemptEvent, ProcessEnd};
-use tracing::{Span, debug, error_span};
+use lote_types::model::Assignment;
+use tracing::{Span, debug, error_span, info};
 
 pub(super) fn span(subject: &AttemptSubject) -> Span {
     let (job, task, attempt) = match subject {
@@ -13,6 +14,19 @@ pub(super) fn span(subject: &AttemptSubject) -> Span {
         }
     };
     error_span!(target: "lote_span", "attempt", %job, %task, attempt = attempt.attempt.0)
+}
+
+pub(super) fn restart(subject: &AttemptSubject) {
+    if let AttemptSubject::Task(work) = subject
+        && let Some(&Assignment { restarts, cause: Some(cause), .. }) = subject.assignment()
+    {
+        info!(
+            job = %work.job.job_id,
+            task = %work.launch.spec.id,
+            restarts,
+            "a task will be restarted because {cause}"
+        );
+    }
 }
 
 pub(super) fn event(event: &AttemptEvent) {

@@ -1,6 +1,7 @@
 //! Gets an attempt's directory ready: creates it, fetches its files, hands it to its user, and
 //! checks the files' hashes.
 
+use super::subordinate_ids::has_subordinate_ids;
 use super::{AttemptActor, AttemptSubject};
 use crate::attempt::packages::{PackageAccess, replaced};
 use crate::attempt::stamped_inputs::CheckedSource;
@@ -13,7 +14,6 @@ use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use lote_types::model::result_stamp::StampedInputs;
 use lote_types::model::{AttemptOutcome, FailureInfo, OutputFile, ResourceFile, StoreRules};
 use lote_types::protocol::host::AttemptRole;
-use lote_types::spec::process::FileSums;
 use std::path::Path;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
@@ -41,7 +41,6 @@ impl AttemptSubject {
 
 impl AttemptActor {
     pub(super) fn prepare_directories(&mut self, ctx: &mut Context<Self>) {
-        self.on_admitted();
         let directories = self.directories.clone();
         let is_released = self.is_released_when_created();
         let owner = self.owner();
@@ -52,7 +51,8 @@ impl AttemptActor {
         let erase_cluster_files = self.erase_cluster_files();
         let check_mount = self.mount_check();
         let check_home = self.check_implied_home();
-        let reclaim_files = self.has_subordinate_ids().then(|| self.reclaim_files());
+        let reclaim_files =
+            has_subordinate_ids(&self.node, &self.subject).then(|| self.reclaim_files());
 
         let work = crate::spans::spawn_blocking(move || {
             refusal.map_or(Ok(()), Err)?;
@@ -206,7 +206,8 @@ impl AttemptActor {
     }
 
     /// Compares the fetched files with their hashes, as the task's user.
-    pub(super) fn verify_sent_files(&mut self, sums: FileSums, ctx: &mut Context<Self>) {
+    pub(super) fn verify_sent_files(&mut self, ctx: &mut Context<Self>) {
+        let sums = self.subject.file_sums().expect("the plan has found hashes").clone();
         let working_dir = self.directories.working();
         let user = self.user.clone().ok().flatten();
         let cancel = CancellationToken::new();
@@ -222,7 +223,7 @@ impl AttemptActor {
             match checked {
                 Ok(verdict) => {
                     actor.sent_files_verdict = Some(verdict.map_err(|error| error.to_string()));
-                    actor.on_input(AttemptEvent::Fetched(Ok(())), ctx);
+                    actor.on_event(AttemptEvent::Fetched(Ok(())), ctx);
                 }
                 Err(join_error) => actor.crash(&join_error.to_string(), ctx),
             }

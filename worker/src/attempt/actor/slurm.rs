@@ -1,7 +1,8 @@
 //! The extra work for a job submitted with Slurm's commands: sends its mails, writes its last
 //! output line, and reports its steps.
 
-use super::{AttemptActor, AttemptSubject, DIAGNOSIS_TIMEOUT};
+use super::examining::DIAGNOSIS_TIMEOUT;
+use super::{AttemptActor, AttemptSubject};
 use crate::attempt::slurm_notices::RunEnd;
 use crate::attempt::{site_variables, slurm_commands};
 use crate::machine::sendmail;
@@ -114,9 +115,9 @@ impl AttemptActor {
             host: &self.host.name,
             at: now.time,
             run_ms: now.ms.saturating_sub(self.started.ms),
-            limit_ms: self.state_machine.wall_clock_ms(),
+            limit_ms: self.steps.attempt().wall_clock_ms(),
             outcome,
-            killed: self.kill_reason,
+            killed: self.steps.kill_reason(),
         };
         let (events, state) = end.mail_events();
         self.send_event_mail(events, &state);

@@ -158,12 +158,10 @@ impl AttemptActor {
         })
     }
 
-    /// Downloads and unpacks the snapshot, as the last part of fetching the attempt's files.
-    pub(super) fn prepare_mounts(
-        &mut self,
-        MountedSnapshot { snapshot, contents, project, .. }: MountedSnapshot,
-        ctx: &mut Context<Self>,
-    ) {
+    /// Downloads and unpacks the snapshot, as a part of fetching the attempt's files.
+    pub(super) fn prepare_mounts(&mut self, ctx: &mut Context<Self>) {
+        let MountedSnapshot { snapshot, contents, project, .. } =
+            self.mounted().expect("the plan has found a snapshot").clone();
         let host = Arc::clone(&self.host);
         let stage = self.stage();
         let record = self.stage_record();
@@ -229,12 +227,12 @@ impl AttemptActor {
                 Ok(Ok((plan, needs_uv_sync))) => {
                     actor.mounts = Some(Box::new(plan));
                     actor.needs_uv_sync = needs_uv_sync;
-                    actor.on_input(AttemptEvent::Fetched(Ok(())), ctx);
+                    actor.on_event(AttemptEvent::Fetched(Ok(())), ctx);
                 }
                 Ok(Err(reason)) => actor.refuse_environment(&reason, ctx),
                 Err(error) => {
                     let failure = preparation_failure(error, &actor.host.name);
-                    actor.on_input(AttemptEvent::Fetched(Err(failure)), ctx);
+                    actor.on_event(AttemptEvent::Fetched(Err(failure)), ctx);
                 }
             })));
     }
@@ -256,7 +254,8 @@ impl AttemptActor {
             reason: self.failure_line.clone(),
             lack: InaccessibleResource::Program,
         };
-        self.finish(AttemptOutcome::SetupFailed(Box::new(failure)), 0, ctx);
+        let outcome = AttemptOutcome::SetupFailed(Box::new(failure));
+        self.on_event(AttemptEvent::Admitted(Err(outcome)), ctx);
     }
 
     /// Sends new lines of the output files, and the rounds of `--sync`, while the attempt runs.
@@ -295,7 +294,7 @@ impl AttemptActor {
             _ => format!("they remain in the folder `{UNSAVED_FOLDER}`; see `lote job files`"),
         };
 
-        let kind = result_kind(outcome, self.kill_reason);
+        let kind = result_kind(outcome, self.steps.kill_reason());
         let saving = Arc::clone(&self.host.folders).save(
             (self.stage(), record),
             kind,

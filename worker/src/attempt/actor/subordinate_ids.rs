@@ -3,25 +3,27 @@
 
 use super::{AttemptActor, AttemptSubject};
 use crate::attempt::container::podman;
-use crate::attempt::state_machine::AttemptEvent;
+use crate::attempt::state_machine::ProcessEnd;
+use crate::attempt::step_machine::StepInput;
+use crate::context::NodeContext;
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 
+/// Whether the attempt can make files that its worker may neither read nor delete.
+pub(super) fn has_subordinate_ids(node: &NodeContext, subject: &AttemptSubject) -> bool {
+    match subject.container() {
+        Some(_) => podman::is_rootless(),
+        None => node.system.as_ref().is_some_and(|system| system.first_id.is_none()),
+    }
+}
+
+/// A start task's files keep their owners until it runs again, as its services use them. So do
+/// those of a job's preparation in a container, which the image's user needs in later tasks.
+pub(super) fn reclaims_files_at_end(node: &NodeContext, subject: &AttemptSubject) -> bool {
+    let AttemptSubject::Task(work) = subject else { return false };
+    has_subordinate_ids(node, subject) && !(work.is_chore() && subject.container().is_some())
+}
+
 impl AttemptActor {
-    /// Whether the attempt can make files that its worker may neither read nor delete.
-    pub(super) fn has_subordinate_ids(&self) -> bool {
-        match self.system() {
-            Some(system) => system.first_id.is_none(),
-            None => self.is_in_container() && podman::is_rootless(),
-        }
-    }
-
-    /// A start task's files keep their owners until it runs again, as its services use them. So do
-    /// those of a job's preparation in a container, which the image's user needs in later tasks.
-    pub(super) fn reclaims_files_at_end(&self) -> bool {
-        let AttemptSubject::Task(work) = &self.subject else { return false };
-        self.has_subordinate_ids() && !(work.is_chore() && self.is_in_container())
-    }
-
     /// Returns the blocking work that gives such files to the worker's user.
     pub(super) fn reclaim_files(&self) -> impl FnOnce() + Send + use<> {
         let directory = self.directories.directory.clone();
@@ -34,9 +36,9 @@ impl AttemptActor {
         }
     }
 
-    /// Reclaims the files of an ended process, and then handles its `end`.
-    pub(super) fn reclaim_files_before(&self, end: AttemptEvent, ctx: &mut Context<Self>) {
+    pub(super) fn reclaim_files_after(&self, end: ProcessEnd, ctx: &mut Context<Self>) {
         let work = crate::spans::spawn_blocking(self.reclaim_files());
-        ctx.spawn(work.into_actor(self).map(|_, actor, ctx| actor.on_input(end, ctx)));
+        let reclaimed = StepInput::FilesReclaimed(end);
+        ctx.spawn(work.into_actor(self).map(|_, actor, ctx| actor.on_input(reclaimed, ctx)));
     }
 }

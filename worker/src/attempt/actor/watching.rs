@@ -15,6 +15,16 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl AttemptActor {
+    /// Begins to follow a process that has been started or adopted.
+    pub(super) fn watch_process(&mut self, ctx: &mut Context<Self>) {
+        self.watch_terminal();
+        self.watch_idleness(ctx);
+        self.record_usage(ctx);
+        self.follow_output(ctx);
+        self.watch_marker(ctx);
+        self.watch_container(ctx);
+    }
+
     /// Returns the path of the marker file that signals the coordination command's success; `None`
     /// for other attempts.
     pub(super) fn marker_path(&self) -> Option<PathBuf> {
@@ -36,12 +46,12 @@ impl AttemptActor {
     }
 
     /// Polls until the coordination command's marker file exists, then informs the state machine.
-    pub(super) fn watch_marker(&self, ctx: &mut Context<Self>) {
+    fn watch_marker(&self, ctx: &mut Context<Self>) {
         let Some(marker) = self.marker_path() else { return };
         let user = self.credentials().map(|credentials| credentials.user);
         ctx.run_later(POLL_INTERVAL, move |actor, ctx| {
             if coordination_command::is_marked(&marker, user) {
-                actor.step(AttemptEvent::Coordinated, ctx);
+                actor.on_event(AttemptEvent::Coordinated, ctx);
             } else {
                 actor.watch_marker(ctx);
             }
@@ -49,7 +59,7 @@ impl AttemptActor {
     }
 
     /// Starts reading the attempt's terminal, if it has one.
-    pub(super) fn watch_terminal(&self) {
+    fn watch_terminal(&self) {
         if self.terminal().is_some() {
             let keeper = self.host.keeper.clone();
             let key = self.key();
@@ -63,7 +73,7 @@ impl AttemptActor {
     }
 
     /// Polls until the container exists, which includes the time to pull its image.
-    pub(super) fn watch_container(&self, ctx: &mut Context<Self>) {
+    fn watch_container(&self, ctx: &mut Context<Self>) {
         if self.is_in_container() {
             ctx.run_later(POLL_INTERVAL, |actor, ctx| {
                 if !actor.report_container_id() {

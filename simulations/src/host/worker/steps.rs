@@ -1,0 +1,145 @@
+//! Drives the [`StepMachine`] of each task and start task that runs on this worker.
+//!
+//! In a workflow, each task needs a random choice of the optional steps, and the steps that wait
+//! for a disk or a script take time. Kills and faults then arrive between these steps.
+
+use super::step_machine::{AttemptStep, StepInput, StepMachine, StepPlan};
+use super::{SimulatedWorker, StartRun, WorkerEnvironment, WorkerTimer};
+use lote_types::model::AttemptRef;
+use lote_worker::attempt::state_machine::AttemptEvent;
+
+const STEP_MS_MAX: u64 = 200;
+/// One in this many tasks needs a given optional step.
+const TASKS_PER_OPTIONAL_STEP: u64 = 4;
+
+impl WorkerEnvironment<'_> {
+    fn has_slow_steps(&self) -> bool {
+        self.world.scenario.workflow.is_some()
+    }
+
+    /// A worker that adopts the attempt gets the same plan.
+    pub(super) fn step_plan(&self, attempt: AttemptRef) -> StepPlan {
+        if !self.has_slow_steps() {
+            return StepPlan::default();
+        }
+
+        let numbers = [attempt.task.0, u64::from(attempt.attempt.0)];
+        let mut stream = self.world.random.short_stream("steps", &numbers);
+        let mut is_needed = || stream.below(TASKS_PER_OPTIONAL_STEP) == 0;
+        StepPlan {
+            looks_up_user: is_needed(),
+            needs_admission: is_needed(),
+            starts_with_process: is_needed(),
+            verifies_sent_files: is_needed(),
+            mounts_snapshot: is_needed(),
+            starts_azure_proxy: is_needed(),
+            reclaims_files: is_needed(),
+            checks_container: is_needed(),
+        }
+    }
+}
+
+impl SimulatedWorker {
+    pub(super) fn on_attempt_input(
+        &mut self,
+        environment: &mut WorkerEnvironment,
+        attempt: AttemptRef,
+        event: AttemptEvent,
+    ) {
+        self.on_step_input(environment, attempt, StepInput::Event(event));
+    }
+
+    pub(super) fn on_step_input(
+        &mut self,
+        environment: &mut WorkerEnvironment,
+        attempt: AttemptRef,
+        input: StepInput,
+    ) {
+        let input = match input {
+            StepInput::Event(event) => StepInput::Event(environment.apply_disk_fault(event)),
+            input => input,
+        };
+
+        let Some(machine) = self.step_machine(attempt) else { return };
+        for step in machine.on(environment.clock_ms(), input) {
+            self.carry_out(environment, attempt, step);
+        }
+    }
+
+    fn step_machine(&mut self, attempt: AttemptRef) -> Option<&mut StepMachine> {
+        match StartRun::from_key(attempt) {
+            Some(run) => self.start_tasks.get_mut(&run),
+            None => self.attempts.get_mut(&attempt).map(|running| &mut running.steps),
+        }
+    }
+
+    fn carry_out(
+        &mut self,
+        environment: &mut WorkerEnvironment,
+        attempt: AttemptRef,
+        step: AttemptStep,
+    ) {
+        match step {
+            AttemptStep::CheckGpus => {
+                self.on_step_input(environment, attempt, StepInput::GpusChecked(Ok(())));
+            }
+            AttemptStep::LookUpUser => {
+                self.answer_later(environment, attempt, StepInput::UserKnown);
+            }
+            AttemptStep::Admit => {
+                let admitted = StepInput::Event(AttemptEvent::Admitted(Ok(())));
+                self.answer_later(environment, attempt, admitted);
+            }
+            AttemptStep::RecordAdmission => self.record_admission(environment, attempt),
+            AttemptStep::ReportStart => self.report_start(environment, attempt),
+            AttemptStep::VerifySentFiles
+            | AttemptStep::MountSnapshot
+            | AttemptStep::StartAzureProxy => {
+                let fetched = StepInput::Event(AttemptEvent::Fetched(Ok(())));
+                self.answer_later(environment, attempt, fetched);
+            }
+            AttemptStep::WatchProcess => self.watch_process(environment, attempt),
+            AttemptStep::ReclaimFiles(end) => {
+                self.answer_later(environment, attempt, StepInput::FilesReclaimed(end));
+            }
+            AttemptStep::StopDiskWatch(end) => {
+                let stopped = StepInput::DiskWatchStopped { end, has_filled_disk: false };
+                self.on_step_input(environment, attempt, stopped);
+            }
+            AttemptStep::CheckContainer(end) => {
+                let examined = StepInput::Examined(AttemptEvent::Process(end));
+                self.on_step_input(environment, attempt, examined);
+            }
+            AttemptStep::Diagnose(failure) => {
+                self.answer_later(environment, attempt, StepInput::Examined(failure));
+            }
+            AttemptStep::FreeDirectory(event) => {
+                self.answer_later(environment, attempt, StepInput::DirectoryFreed(event));
+            }
+            AttemptStep::Effect(effect) => match StartRun::from_key(attempt) {
+                Some(run) => self.apply_start_effect(environment, run, effect),
+                None => self.apply_attempt_effect(environment, attempt, effect),
+            },
+            // A simulated worker has no log, and its tasks fill no disk.
+            AttemptStep::LogRestart | AttemptStep::LogEvent(_) | AttemptStep::WatchDisk => {}
+        }
+    }
+
+    /// Answers a step for which the real worker waits.
+    ///
+    /// On a broken disk the answer comes at once. The disk might otherwise heal before the probe
+    /// that follows a failure, and no worker could then know that the task was not to blame.
+    fn answer_later(
+        &mut self,
+        environment: &mut WorkerEnvironment,
+        attempt: AttemptRef,
+        answer: StepInput,
+    ) {
+        if !environment.has_slow_steps() || environment.is_disk_broken() {
+            return self.on_step_input(environment, attempt, answer);
+        }
+
+        let delay_ms = environment.world.chance.between(0, STEP_MS_MAX);
+        environment.set_timer_in(delay_ms, WorkerTimer::StepDone(attempt, Box::new(answer)));
+    }
+}

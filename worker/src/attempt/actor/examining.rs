@@ -1,0 +1,42 @@
+//! Examines the files of a failed attempt for the cause of the failure.
+
+use super::AttemptActor;
+use crate::attempt::diagnose::{self, DiagnosisSources};
+use crate::attempt::state_machine::AttemptEvent;
+use crate::attempt::step_machine::StepInput;
+use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
+use std::time::Duration;
+
+/// The time limit for examining a failed attempt's files.
+pub(super) const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(10);
+
+impl AttemptActor {
+    /// Works on another thread, because opening a task's file may block.
+    pub(super) fn diagnose(&self, failure: AttemptEvent, ctx: &mut Context<Self>) {
+        let sources = DiagnosisSources {
+            node_root: self.node.layout.root.clone(),
+            directories: self.directories.clone(),
+            stage: self.stage().0,
+            reserved_disk_bytes: self.host.reserved_disk_bytes,
+            output: self.written_output().map(|to| (to, self.user.clone().ok().flatten())),
+        };
+
+        let diagnosis = crate::spans::spawn_blocking(move || diagnose::examine(&sources));
+        let diagnosis = tokio::time::timeout(DIAGNOSIS_TIMEOUT, diagnosis);
+        ctx.spawn(diagnosis.into_actor(self).map(move |result, actor, ctx| {
+            // The report of an attempt that has ended meanwhile must not get these findings.
+            if actor.is_done {
+                return;
+            }
+
+            let findings = result.ok().and_then(Result::ok).unwrap_or_default();
+            let failure = actor.detect_container_failure(failure, findings.stderr_tail());
+            let (failure, failure_line) = findings.apply_to(failure);
+            actor.failure_line = failure_line;
+            actor.failed_step = findings.failed_step;
+
+            let failure = actor.detect_launch_failure(failure);
+            actor.on_input(StepInput::Examined(failure), ctx);
+        }));
+    }
+}
