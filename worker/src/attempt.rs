@@ -3,29 +3,30 @@
 //!
 //! The attempt itself:
 //!
-//! * [`state_machine`]: decides the next step and the outcome; pure.
+//! * [`state_machine`]: decides the next phase and the outcome; pure.
+//! * [`step_machine`]: decides which preparation or check comes next; pure.
 //! * [`actor`]: carries out those steps, and feeds their results back.
 //! * [`assigned_attempt`]: the attempt as the leader has assigned it.
-//! * `keys`, `versions`: the attempt's name and data at the keeper.
+//! * [`keeper_keys`], [`versions`]: the attempt's name and data at the keeper.
 //!
 //! Its files:
 //!
-//! * [`directories`], `mounts`, [`packages`]: the directories, shares and application packages.
-//! * [`fetch`], `unpack`, `sent_files`: download the input files, unpack them and check hashes.
-//! * `stamped_inputs`: checks that the inputs of a stored job have not changed since its launch.
-//! * `output`: redirects the output to files of the task's user.
+//! * [`directories`], [`mounts`], [`packages`]: the directories, shares and application packages.
+//! * [`fetch`], [`unpack`], [`sent_files`]: download the input files, unpack them and check hashes.
+//! * [`stamped_inputs`]: checks that the inputs of a stored job have not changed since its launch.
+//! * [`redirect_output`]: redirects the output to files of the task's user.
 //! * [`upload`], [`pattern`]: upload the output files that match a pattern.
-//! * `transfer_timer`: how long the attempt spends on its inputs and results; pure.
+//! * [`transfer_timer`]: how long the attempt spends on its inputs and results; pure.
 //!
 //! Its process:
 //!
-//! * [`environment`], `process`: the variables and the setup of the process; pure.
-//! * [`container`], `registry_auth`: the command and the logins of a task in a container.
-//! * `coordination`: the coordination command of a task that runs on several nodes.
-//! * `slurm_commands`, `notices`: `srun` and the other commands for a Slurm job, and the
-//!   notifications at its end.
+//! * [`environment`], [`process_setup`]: the variables and the setup of the process; pure.
+//! * [`container`], [`registry_auth`]: the command and the logins of a task in a container.
+//! * [`coordination_command`]: the coordination command of a task that runs on several nodes.
+//! * [`slurm_commands`], [`site_variables`], [`slurm_notices`]: for a Slurm job, `srun` and the
+//!   other commands, the variables of a remote's site, and the notifications at its end.
 //! * [`idle_gpus`]: decides whether the attempt leaves its GPUs idle; pure.
-//! * `diagnose`, `failure_line`: examine a failed attempt, and find the error in its output.
+//! * [`diagnose`], [`failure_line`]: examine a failed attempt, and find the error in its output.
 //! * [`disk_fault`]: decides whether a failure is the disk's fault; pure.
 
 pub mod actor;

@@ -2,13 +2,15 @@
 //!
 //! ```text
 //!  leader ◄─ session ─► Host ─► NodeActor ─► AttemptActor ─► keeper ─► process
-//!                                (NodeMachine) (AttemptMachine)
+//!                                (NodeMachine) (StepMachine, AttemptMachine)
 //! ```
 //!
-//! To see how a worker is put together, read `Worker::open` for the parts that live as long as the
-//! worker, and then `host/keeper_generation.rs` for those that are rebuilt after a failure.
+//! To see how a worker is put together, read [`Worker::open`] for the parts that live as long as
+//! the worker, and then `host/keeper_generation.rs` for those that are rebuilt after a failure.
 //!
-//! Each module uses only those below it in this list:
+//! Outside its tests, each module uses only those below it in this list. The one exception is
+//! [`attempt::container`]: [`options`] needs its reserved ports, and [`node_files`] calls podman
+//! through it to remove a container's files.
 //!
 //! * [`parcels`]: what a remote's worker could not send before it left, and its delivery.
 //! * [`host`]: starts the parts below, connects the keeper, the nodes and the session, and restarts
@@ -16,8 +18,9 @@
 //! * [`services`]: answers the requests of coordinators and of this machine's users.
 //! * [`node`]: a pool's share of this machine, with its slots, start task and directories.
 //! * [`attempt`]: one run of a task, from its directory to its report.
-//! * `context`: the state that the actors of nodes and attempts share.
-//! * `system`: the record, ids and paths of a node's own operating system.
+//! * [`context`]: the state that the actors of nodes and attempts share.
+//! * [`options`]: the settings that [`WorkerConfig`] lacks, because it is released.
+//! * [`system`]: the record, ids and paths of a node's own operating system.
 //! * [`azure_proxy`]: the processes that lead Azure's host names to the cluster, for tasks.
 //! * [`temporary`]: the settings and the activity of a worker that is meant to end.
 //! * [`hooks`]: the operator's health check, prolog and epilog.
@@ -29,7 +32,9 @@
 //! * [`machine`]: cores, memory and GPUs, the clocks, and the network address.
 //! * [`users`]: the users that tasks run as, and the ownership of files.
 //! * [`disk`]: the layout, the health and the free space of the data folder.
-//! * `spans`: keeps the ids of a node or an attempt on its log lines.
+//! * [`spans`]: keeps the ids of a node or an attempt on its log lines.
+//!
+//! [`released_paths`] keeps the names of earlier releases, which Lote's own code does not use.
 
 pub mod attempt;
 pub mod azure_proxy;
