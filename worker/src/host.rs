@@ -45,7 +45,7 @@ use crate::disk::health::WorkerDisk;
 use crate::machine::clock::{HostClock, HostTime};
 use crate::node::actor::{Adopted, DiskChanged, Inventory, IsQuiet, NodeActor, NodeExit, ToNode};
 use crate::node::journal::{NodeJournal, SavedNode};
-use crate::node::state_machine::NodeMachine;
+use crate::node::state_machine::{NodeEffect, NodeMachine};
 use crate::node::system;
 use crate::node_files::ServedNodes;
 use crate::node_files::reclaim::Reclaimer;
@@ -259,12 +259,12 @@ impl HostLoop {
             let adopted: Vec<Adopted> = adopted.into_iter().map(|(_, adopted)| adopted).collect();
 
             let now = self.context.clock.now();
-            let mut machine_and_effects =
+            let (mut machine, effects) =
                 NodeMachine::resume(found.grant.clone(), found.notes, start_run, now);
             if !found.same_boot && adopted.is_empty() {
-                machine_and_effects.0.await_grant();
+                machine.await_grant();
             }
-            self.start_node(&found.grant, machine_and_effects, Some(journal), adopted);
+            self.start_node(machine, effects, Some(journal), adopted);
         }
         Ok(())
     }
@@ -303,28 +303,21 @@ impl HostLoop {
 
     fn start_node(
         &mut self,
-        grant: &NodeGrant,
-        machine_and_effects: (NodeMachine, Vec<crate::node::state_machine::NodeEffect>),
+        machine: NodeMachine,
+        initial_effects: Vec<NodeEffect>,
         journal: Option<NodeJournal>,
         adopted: Vec<Adopted>,
     ) {
+        let NodeGrant { node, node_id, pool_id: pool, .. } = machine.grant_of().clone();
         let context = Arc::clone(&self.context);
+        let signals = self.signals.clone();
         let roots = self.roots.clone();
-        let actor = NodeActor::new(
-            context,
-            machine_and_effects,
-            journal,
-            adopted,
-            self.signals.clone(),
-            roots,
-        );
-        let NodeGrant { pool_id: pool, node_id: node, .. } = grant;
-        let span = tracing::error_span!(target: "lote_span", "node", %pool, %node);
+        let actor =
+            NodeActor::new(context, (machine, initial_effects), journal, adopted, signals, roots);
+
+        let span = tracing::error_span!(target: "lote_span", "node", %pool, node = %node_id);
         let actor = crate::spans::start_actor(actor, span);
-        self.nodes.insert(
-            grant.node,
-            NodeHandle { actor, node_id: grant.node_id.clone(), leaving: false },
-        );
+        self.nodes.insert(node, NodeHandle { actor, node_id, leaving: false });
     }
 
     async fn run(
@@ -614,8 +607,8 @@ impl HostLoop {
             .map_err(|error| tracing::error!(%error, "could not write the journal of a node"))
             .ok();
 
-        let machine_and_effects = NodeMachine::grant(grant.clone(), self.context.clock.now());
-        self.start_node(&grant, machine_and_effects, journal, Vec::new());
+        let (machine, effects) = NodeMachine::grant(grant, self.context.clock.now());
+        self.start_node(machine, effects, journal, Vec::new());
     }
 
     fn create_node_directory(&self, grant: &NodeGrant) -> std::io::Result<NodeJournal> {

@@ -34,6 +34,7 @@ mod unsent_results;
 mod upper_layer;
 mod uv_lock;
 
+pub(crate) use self::mounting::TaskAccess;
 use crate::transfer::Retries;
 use crate::transfer::cluster_store::ClusterStore;
 use crate::users::TaskUser;
@@ -279,8 +280,8 @@ impl SnapshotStore {
         let planning = blocking(move || {
             record.environments = self.environments_among(&keys);
             claimed_stage.write_record(&record)?;
-            let access = (user.as_ref(), &needed[..]);
-            mounting::prepare(&claimed_stage, &record, TreeWrites::Saved, access, self.all_boots())
+            let access = TaskAccess { user, needed_paths: needed };
+            mounting::prepare(&claimed_stage, &record, TreeWrites::Saved, &access, self.all_boots())
         });
         let plan = planning.await?;
         tokio::spawn(sync_record_soon(stage).in_current_span());

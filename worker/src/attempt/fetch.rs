@@ -23,6 +23,23 @@ struct PendingFetch {
     mode: u32,
 }
 
+/// The folders into which a task's files go.
+#[derive(Clone, Copy)]
+pub(crate) struct FetchFolders<'a> {
+    pub working_dir: &'a Path,
+    /// Application packages and shares go below this folder.
+    pub node_root: &'a Path,
+}
+
+/// The blobs to fetch from one container.
+struct ContainerFetch<'a> {
+    container: &'a str,
+    prefix: &'a str,
+    /// Relative to the working directory.
+    subdirectory: &'a Path,
+    mode: u32,
+}
+
 /// Fetches all files, or returns the first failure. Files go below `working_dir`, application
 /// packages below the node's root. The tasks run as the worker's user.
 pub async fn fetch_all(
@@ -31,9 +48,10 @@ pub async fn fetch_all(
     directories: (&Path, &Path),
     retries: Retries,
 ) -> Result<(), FailureInfo> {
-    let (working_dir, _) = directories;
+    let (working_dir, node_root) = directories;
     make_directory(working_dir).await?;
-    fetch_all_for(PackageAccess::AsInZip, source, files, directories, retries).await
+    let folders = FetchFolders { working_dir, node_root };
+    fetch_all_for(PackageAccess::AsInZip, source, files, folders, retries).await
 }
 
 /// Like [`fetch_all`], for any users. The working directory must exist.
@@ -41,7 +59,7 @@ pub(crate) async fn fetch_all_for(
     access: PackageAccess,
     source: &dyn DownloadSource,
     files: &[ResourceFile],
-    (working_dir, root): (&Path, &Path),
+    FetchFolders { working_dir, node_root }: FetchFolders<'_>,
     retries: Retries,
 ) -> Result<(), FailureInfo> {
     let mut pending: BTreeMap<PathBuf, PendingFetch> = BTreeMap::new();
@@ -61,7 +79,7 @@ pub(crate) async fn fetch_all_for(
             }
             ResourceSource::ContainerUrl { url, prefix } => (url, prefix),
             ResourceSource::Package { application, version, url } => {
-                let folder = root.join(&path);
+                let folder = node_root.join(&path);
                 packages::install_for(
                     access,
                     source,
@@ -77,7 +95,7 @@ pub(crate) async fn fetch_all_for(
                 if path.as_os_str().is_empty() {
                     return Err(outside_path_failure(&file.file_path));
                 }
-                mounts::link_share(root, share, &path)?;
+                mounts::link_share(node_root, share, &path)?;
                 continue;
             }
             ResourceSource::NoPackage { reference, why: reason } => {
@@ -93,8 +111,8 @@ pub(crate) async fn fetch_all_for(
         };
 
         fetch_concurrently(source, std::mem::take(&mut pending), working_dir, retries).await?;
-        fetch_container(source, (container, prefix), &path, file.file_mode, working_dir, retries)
-            .await?;
+        let blobs = ContainerFetch { container, prefix, subdirectory: &path, mode: file.file_mode };
+        fetch_container(source, blobs, working_dir, retries).await?;
     }
 
     fetch_concurrently(source, pending, working_dir, retries).await
@@ -102,9 +120,7 @@ pub(crate) async fn fetch_all_for(
 
 async fn fetch_container(
     source: &dyn DownloadSource,
-    (container, prefix): (&str, &str),
-    subdirectory: &Path,
-    mode: u32,
+    ContainerFetch { container, prefix, subdirectory, mode }: ContainerFetch<'_>,
     working_dir: &Path,
     retries: Retries,
 ) -> Result<(), FailureInfo> {

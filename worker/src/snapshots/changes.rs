@@ -324,8 +324,11 @@ impl StageChanges {
                 &layer_entry,
                 LayerEntry::Upper(metadata) if !metadata.is_file() || metadata.mtime() == 0
             );
-            if !is_mount_point && !path.starts_with(b".") {
-                self.add_outside(&home, (b"", &path), layer_entry)?;
+            if !is_mount_point
+                && !path.starts_with(b".")
+                && let Some(change) = self.describe(&home, &path, layer_entry)?
+            {
+                self.add_outside(b"", change);
             }
         }
         Ok(())
@@ -353,7 +356,11 @@ impl StageChanges {
                         if metadata.is_dir() || (is_discarded && metadata.len() == 0) => {}
                     LayerEntry::Deleted => has_dropped = true,
                     _ if is_discarded => has_dropped = true,
-                    layer_entry => self.add_outside(&layer, (&prefix, &path), layer_entry)?,
+                    layer_entry => {
+                        if let Some(change) = self.describe(&layer, &path, layer_entry)? {
+                            self.add_outside(&prefix, change);
+                        }
+                    }
                 }
             }
 
@@ -364,14 +371,9 @@ impl StageChanges {
         Ok(())
     }
 
-    fn add_outside(
-        &mut self,
-        layer: &Arc<UpperLayer>,
-        (prefix, path): (&[u8], &[u8]),
-        layer_entry: LayerEntry,
-    ) -> io::Result<()> {
-        let Some(mut change) = self.describe(layer, path, layer_entry)? else { return Ok(()) };
-        change.entry.path = join(prefix, path);
+    /// Adds a change outside the snapshot's folder, with the folders around it.
+    fn add_outside(&mut self, prefix: &[u8], mut change: FileChange) {
+        change.entry.path = join(prefix, &change.entry.path);
 
         for folder in parents(&change.entry.path) {
             let entry = TreeEntry {
@@ -383,7 +385,6 @@ impl StageChanges {
             self.outside.insert(folder.to_vec(), FileChange { entry, source: None });
         }
         self.outside.insert(change.entry.path.clone(), change);
-        Ok(())
     }
 
     pub fn is_empty(&self) -> bool {

@@ -117,7 +117,7 @@ impl MountPlan {
             }
 
             let target =
-                plan.add_target(&mounts, (path, *mount), machine.real_folder(path).is_some())?;
+                plan.add_target(&mounts, path, *mount, machine.real_folder(path).is_some())?;
             plan.bind(&source, &target, false)?;
         }
         Ok(plan)
@@ -169,7 +169,8 @@ impl MountPlan {
     fn add_target(
         &mut self,
         mounts: &NeededMounts,
-        (path, mount): (&Path, MountKind),
+        path: &Path,
+        mount: MountKind,
         exists: bool,
     ) -> io::Result<PathBuf> {
         let (ancestor, outer) = match path

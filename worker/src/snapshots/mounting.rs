@@ -39,17 +39,27 @@ pub enum TreeWrites<'a> {
     ToScratch(&'a ScratchLayer),
 }
 
-/// The paths in `needed` stay visible to the attempt. `hidden` has the worker's stages and layouts.
+/// What a task may see of its machine.
+#[derive(Clone)]
+pub struct TaskAccess {
+    /// `None` for the worker's user.
+    pub user: Option<TaskUser>,
+    /// These paths stay visible to the task.
+    pub needed_paths: Vec<PathBuf>,
+}
+
+/// `hidden` has the worker's stages and layouts.
 pub fn prepare(
     stage: &Stage,
     record: &StageRecord,
     writes: TreeWrites<'_>,
-    (user, needed): (Option<&TaskUser>, &[PathBuf]),
+    access: &TaskAccess,
     hidden: &Path,
 ) -> io::Result<NamespacePlan> {
+    let user = access.user.as_ref();
     let mut plan = as_user(user, || {
         create_user_cache(record);
-        MountPlan::new(&ThisMachine, &record.snapshot, needed)
+        MountPlan::new(&ThisMachine, &record.snapshot, &access.needed_paths)
     })?;
     if let TreeWrites::ToScratch(scratch) = writes {
         plan.also_show_first_tree(&scratch.folder)?;

@@ -223,7 +223,7 @@ impl RoundLoop {
             self.work_time += clock::monotonic() - started;
         }
 
-        let stored = match outcome {
+        let (content, index) = match outcome {
             Err(Error::Read(error)) if Spoiled::inside(&error).is_some() => {
                 return Err(Error::Read(with_all_spoiled_files(error, prepared).await));
             }
@@ -232,7 +232,7 @@ impl RoundLoop {
 
         let rounds = Arc::clone(rounds);
         let stage = self.stage.clone();
-        blocking(move || rounds.lock().on_stored(&stage, prepared, stored))
+        blocking(move || rounds.lock().on_stored(&stage, prepared, content, index))
             .await
             .map_err(Error::Write)
     }

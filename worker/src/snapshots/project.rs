@@ -1,7 +1,7 @@
 //! Shows a stored job's project to a task. Its trees are unpacked and mounted like those of any
 //! snapshot, but its stage holds nothing that has to be kept.
 
-use super::mounting::{self, TreeWrites};
+use super::mounting::{self, TaskAccess, TreeWrites};
 use super::staging_folder::{Stage, StageRecord};
 use super::upper_layer::{LayerEntry, UpperLayer};
 use super::{SnapshotStore, blocking, remove};
@@ -58,19 +58,19 @@ impl SnapshotStore {
         stage: Stage,
         record: StageRecord,
         scratch: Option<ScratchLayer>,
-        (user, needed): (Option<TaskUser>, Vec<PathBuf>),
+        access: TaskAccess,
         retries: Retries,
     ) -> io::Result<NamespacePlan> {
         let keys = self.claim_and_unpack(&stage, &record, retries).await?;
 
         blocking(move || {
             if let Some((scratch, key)) = scratch.as_ref().zip(keys.first()) {
-                let inputs = scratch.open(user.as_ref())?;
+                let inputs = scratch.open(access.user.as_ref())?;
                 check_inputs(&inputs, &self.unpacked_files(key), &record.snapshot)?;
             }
 
             let writes = scratch.as_ref().map_or(TreeWrites::Discarded, TreeWrites::ToScratch);
-            mounting::prepare(&stage, &record, writes, (user.as_ref(), &needed), self.all_boots())
+            mounting::prepare(&stage, &record, writes, &access, self.all_boots())
         })
         .await
     }

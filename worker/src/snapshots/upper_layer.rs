@@ -105,9 +105,10 @@ impl UpperLayer {
             if moved.contains(split(&path).0) || origin.as_ref() != Some(&path) {
                 moved.insert(path.clone());
                 hide_below(&mut listing, base, &path);
-                origin
-                    .iter()
-                    .for_each(|origin| show_moved(&mut listing, base, (origin, &path), &names));
+                if let Some(origin) = &origin {
+                    let folder = RenamedFolder { origin, path: &path, names: &names };
+                    show_moved(&mut listing, base, folder);
+                }
             }
 
             for name in &names {
@@ -202,14 +203,17 @@ fn hide_below(listing: &mut Listing, base: &TreeIndex, folder: &[u8]) {
     listing.extend(base.below(folder).map(|entry| (entry.path.clone(), LayerEntry::Deleted)));
 }
 
-/// Adds the entries of a renamed folder at their new paths, apart from those that the layer has
-/// under `names`.
-fn show_moved<'a>(
-    listing: &mut Listing<'a>,
-    base: &'a TreeIndex,
-    (origin, path): (&[u8], &[u8]),
-    names: &BTreeSet<Vec<u8>>,
-) {
+/// A folder of the snapshot that the task has renamed from `origin` to `path`.
+struct RenamedFolder<'a> {
+    origin: &'a [u8],
+    path: &'a [u8],
+    /// The entries that the layer itself has in this folder.
+    names: &'a BTreeSet<Vec<u8>>,
+}
+
+/// Adds the entries of a renamed folder at their new paths, apart from those that the layer has.
+fn show_moved<'a>(listing: &mut Listing<'a>, base: &'a TreeIndex, folder: RenamedFolder<'_>) {
+    let RenamedFolder { origin, path, names } = folder;
     for entry in base.below(origin) {
         let rest = &entry.path[join(origin, b"").len()..];
         if rest.split(|byte| *byte == b'/').next().is_some_and(|first| !names.contains(first)) {

@@ -38,7 +38,7 @@ use self::small_inputs::RecentInputs;
 use super::cluster_copy::TransferObserver;
 use super::content_part::{ContentPart, LocalChunks};
 use super::http::HttpStore;
-use super::write_from_cache::{self, ChunksPending, write_file};
+use super::write_from_cache::{self, ChunksPending, Destination, write_file};
 use super::{ContainerListPage, DownloadSource, Error, FileToFetch, ListedBlob, UploadSink};
 use crate::transfer::cache;
 use crate::transfer::swarm::{Bundle, HoldingCoordinator, HostSwarm};
@@ -543,7 +543,7 @@ impl ClusterStore {
                 &cache,
                 &InFlightChunks::default(),
                 &manifest,
-                (file, None),
+                Destination { file, direct: None },
                 &ChunksPending::finished(),
             )
             .map(|()| true)
@@ -575,7 +575,8 @@ impl ClusterStore {
         let target = write_from_cache::direct_target(target, &file, manifest);
         let direct = target.clone();
         let writer = tokio::task::spawn_blocking(move || {
-            write_file(&cache, &in_flight, &content, (file, direct.as_deref()), &pending_reader)
+            let destination = Destination { file, direct: direct.as_deref() };
+            write_file(&cache, &in_flight, &content, destination, &pending_reader)
         });
 
         let places = self.places(route, manifest.length);

@@ -18,6 +18,7 @@ use lote_types::model::Producer;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::{Client, Method, Response, StatusCode, Url, redirect};
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
@@ -198,12 +199,12 @@ impl HttpStore {
         &self,
         url: Url,
         file: &Arc<std::fs::File>,
-        range: (u64, u64),
+        range: Range<u64>,
         headers: &[(String, String)],
         is_block: bool,
     ) -> Result<(), Error> {
-        let (start, length) = range;
-        let body = read_range(Arc::clone(file), start, start + length);
+        let length = range.end - range.start;
+        let body = read_range(Arc::clone(file), range.start, range.end);
 
         let mut request = self
             .client
@@ -234,7 +235,7 @@ impl HttpStore {
         let metadata = tokio::task::spawn_blocking(move || measured.metadata()).await;
         let length = metadata.map_err(io::Error::from).flatten().map_err(Error::Read)?.len();
         if length <= self.limits.single_bytes {
-            self.put(url, &file, (0, length), headers, false).await?;
+            self.put(url, &file, 0..length, headers, false).await?;
             return Ok(length);
         }
 
@@ -242,13 +243,13 @@ impl HttpStore {
         let ids: Vec<String> = (0..length.div_ceil(block_bytes))
             .map(|n| base64::engine::general_purpose::STANDARD.encode(format!("{n:08}")))
             .collect();
-        let blocks: Vec<(Url, (u64, u64))> = (0..)
+        let blocks: Vec<(Url, Range<u64>)> = (0..)
             .zip(&ids)
             .map(|(n, id): (u64, &String)| {
                 let mut url = url.clone();
                 url.query_pairs_mut().append_pair("comp", "block").append_pair("blockid", id);
                 let start = n * block_bytes;
-                (url, (start, block_bytes.min(length - start)))
+                (url, start..start + block_bytes.min(length - start))
             })
             .collect();
 

@@ -177,7 +177,8 @@ impl HostSwarm {
             download.is_partial = !has_all.await.unwrap_or(false);
             Ok(())
         };
-        permit.download(coordinator, None, (name, content.length), fetch_chunks).await
+        let wanted = WantedContent { content: name, length: content.length };
+        permit.download(coordinator, None, wanted, fetch_chunks).await
     }
 
     /// Tells the coordinator that the cache has this content, so that a task which needs it runs on
@@ -307,6 +308,12 @@ pub struct DownloadPermit<'a> {
     _slot: SemaphorePermit<'a>,
 }
 
+/// A file or a bundle, as the leader's plan knows it.
+struct WantedContent {
+    content: ChunkId,
+    length: u64,
+}
+
 impl DownloadPermit<'_> {
     /// Downloads all of the content into the cache, or into a file from which the cache can read
     /// it. False: this coordinator does not support the swarm protocol, and nothing was done.
@@ -331,20 +338,22 @@ impl DownloadPermit<'_> {
             download.target = target;
             fetch_file(&self.swarm.local.cache, manifest, download).await
         };
-        self.download(coordinator, holder, (manifest.root, manifest.length), fetch_chunks).await
+        let wanted = WantedContent { content: manifest.root, length: manifest.length };
+        self.download(coordinator, holder, wanted, fetch_chunks).await
     }
 
     /// As [`DownloadPermit::fetch`], for the contents of a bundle.
     pub async fn fetch_bundle(self, coordinator: PeerId, bundle: &Bundle) -> Result<bool, Error> {
         let fetch_chunks = async |download: &mut SwarmDownload| download.get(&bundle.chunks).await;
-        self.download(coordinator, None, (bundle.id, bundle.length), fetch_chunks).await
+        let wanted = WantedContent { content: bundle.id, length: bundle.length };
+        self.download(coordinator, None, wanted, fetch_chunks).await
     }
 
     async fn download(
         &self,
         coordinator: PeerId,
         holder: Option<HoldingCoordinator<'_>>,
-        (content, length): (ChunkId, u64),
+        WantedContent { content, length }: WantedContent,
         fetch_chunks: impl AsyncFnOnce(&mut SwarmDownload) -> Result<(), fetch::Error>,
     ) -> Result<bool, Error> {
         let swarm = self.swarm;

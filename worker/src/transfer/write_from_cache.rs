@@ -87,21 +87,28 @@ pub fn direct_target(path: &Path, file: &File, manifest: &Manifest) -> Option<Ar
     Some(Arc::new(TargetFile::new(file.try_clone().ok()?, File::open(path).ok()?)))
 }
 
+/// A file to fill from the cache.
+pub struct Destination<'a> {
+    pub file: File,
+    /// The same file as a [`direct_target`], if a download writes to it too.
+    pub direct: Option<&'a TargetFile>,
+}
+
 /// Writes the cached chunks that the file lacks, and waits for the rest while the download runs.
 pub fn write_file(
     cache: &ChunkStore,
     in_flight: &InFlightChunks,
     manifest: &Manifest,
-    (file, target): (File, Option<&TargetFile>),
+    destination: Destination<'_>,
     pending: &ChunksPendingReader,
 ) -> Result<(), Error> {
     // Report cache errors as transient: the next try fetches any missing or damaged chunks.
     let broken =
         |error: chunks::Error| Error::Broken(format!("the download cache failed: {error}"));
-    space::ensure_free(&file, manifest.length).map_err(Error::Write)?;
+    space::ensure_free(&destination.file, manifest.length).map_err(Error::Write)?;
 
-    let mut writer =
-        CachedFileWriter::new(cache, in_flight, manifest, supports_reflink(&file), (file, target));
+    let can_reflink = supports_reflink(&destination.file);
+    let mut writer = CachedFileWriter::new(cache, in_flight, manifest, can_reflink, destination);
     loop {
         // Read the flag before the cache, so that the last chunks of a finished download are not
         // missed.
@@ -144,14 +151,14 @@ impl<'a> CachedFileWriter<'a> {
         in_flight: &'a InFlightChunks,
         manifest: &'a Manifest,
         can_reflink: bool,
-        (file, target): (File, Option<&'a TargetFile>),
+        destination: Destination<'a>,
     ) -> CachedFileWriter<'a> {
         CachedFileWriter {
             cache,
             in_flight,
             manifest,
-            file,
-            target,
+            file: destination.file,
+            target: destination.direct,
             can_reflink,
             walk: None,
             piece: None,
@@ -271,7 +278,7 @@ mod tests {
                     &InFlightChunks::default(),
                     &manifest,
                     shares,
-                    (file, None),
+                    Destination { file, direct: None },
                 )
                 .write_available();
                 assert!(laid.is_ok(), "{length} bytes");
@@ -300,7 +307,7 @@ mod tests {
                 &InFlightChunks::default(),
                 &manifest,
                 shares,
-                (file, None),
+                Destination { file, direct: None },
             )
             .write_available();
             assert!(matches!(laid, Err(CopyError::Read(_))));

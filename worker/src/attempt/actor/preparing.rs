@@ -159,7 +159,7 @@ impl AttemptActor {
             }
 
             let fetch = async |files: &[ResourceFile], destination: &Path| {
-                let folders = (destination, root.as_path());
+                let folders = fetch::FetchFolders { working_dir: destination, node_root: &root };
                 fetch::fetch_all_for(access, &*store, files, folders, host.retries).await
             };
 

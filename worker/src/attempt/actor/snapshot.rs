@@ -4,9 +4,9 @@
 use super::AttemptActor;
 use crate::attempt::fetch::local_failure;
 use crate::attempt::state_machine::AttemptEvent;
-use crate::snapshots::blocking;
 use crate::snapshots::project::{InputCollision, ScratchLayer};
 use crate::snapshots::staging_folder::{Stage, StageRecord};
+use crate::snapshots::{TaskAccess, blocking};
 use crate::users::output_files::as_user;
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use futures::future::OptionFuture;
@@ -199,8 +199,9 @@ impl AttemptActor {
                 let snapshots = Arc::clone(&host.folders);
                 let stage = stage.clone();
                 let record = record.clone();
-                let access = (user.clone(), needed_paths.clone());
+                let access = TaskAccess { user: user.clone(), needed_paths: needed_paths.clone() };
                 if project.is_none() {
+                    let access = (access.user, access.needed_paths);
                     return snapshots.prepare(stage, record, access, host.retries).await;
                 }
                 snapshots

@@ -261,7 +261,8 @@ impl Rounds {
         &mut self,
         stage: &Stage,
         round: PreparedRound,
-        (content, index): (Manifest, TreeIndex),
+        content: Manifest,
+        index: TreeIndex,
     ) -> io::Result<()> {
         self.activity.on_round(|path| round.open.contains(path) || self.outdated.contains(path));
         self.suspects.clear();

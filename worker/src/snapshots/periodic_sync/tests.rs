@@ -68,7 +68,7 @@ impl TestRounds {
         let index = prepared.changes.write(&mut tree)?;
         let (content, ()) =
             FileWriter::cached(&self.store, ()).copy_from(Cursor::new(tree)).unwrap();
-        self.rounds.on_stored(&self.test.stage, prepared, (content, index))
+        self.rounds.on_stored(&self.test.stage, prepared, content, index)
     }
 
     /// Stores a round, and returns its files.
