@@ -67,7 +67,7 @@ def user(lab, tmp_path):
     return User(lab, tmp_path)
 
 
-def test_a_renamed_file_goes_unasked_and_a_deleted_one_needs_consent(user):
+def test_a_renamed_file_goes_unasked_only_if_no_other_file_needs_consent(user):
     assert "--delete" not in user.upload({"a 50%": "1", "b": "2"})
     user("storage cp data/b lote:BOX/input")
     (user.data / "a 50%").rename(user.data / "c")
@@ -75,12 +75,63 @@ def test_a_renamed_file_goes_unasked_and_a_deleted_one_needs_consent(user):
     assert "2 files (`lote:BOX/in/a 50%`, …) that the source lacks; --delete" in user.upload({})
 
     said = user(MIRROR, 1)
-    assert "deleted lote:BOX/in/a 50%\n" in said and "  lote:BOX/in/b\n" in said and "--yes" in said
+    assert "  lote:BOX/in/a 50%\n  lote:BOX/in/b\n" in said and "--yes" in said
     with promise(NOTHING_IS_LOST):
-        assert user.stored() == {"b": "2", "c": "1"}
+        assert user.stored() == {"a 50%": "1", "b": "2", "c": "1"}
 
-    assert json.loads(user(f"{MIRROR} --yes --output json"))["deleted"] == ["lote:BOX/in/b"]
-    assert user.stored("") == {"in/c": "1", "input": "2"}
+    deleted = json.loads(user(f"{MIRROR} --yes --output json"))["deleted"]
+    assert deleted == ["lote:BOX/in/a 50%", "lote:BOX/in/b"]
+    (user.data / "c").rename(user.data / "d")
+    assert "deleted lote:BOX/in/c\n" in user(MIRROR)
+    assert user.stored("") == {"in/d": "1", "input": "2"}
+
+
+def test_a_declined_question_deletes_nothing(lab, user):
+    january = {"settings": "equal", "field": "january"}
+    user.write(january)
+    user("storage cp data lote:BOX/in/january")
+    user.write({"field": "february"})
+
+    with Terminal(lab, *MIRROR.replace("BOX", user.box).split(), folder=user.person.folder) as terminal:
+        terminal.sees(r"delete 2 files\?")
+        terminal.type("n\r")
+        assert terminal.ends() == 1
+    with promise(NOTHING_IS_LOST):
+        assert user.stored("in/january") == january
+
+
+def test_a_mirror_fails_if_another_command_deletes_its_copies(lab, user):
+    user.upload({"a": "1", "b": "2"})
+    (user.data / "b").unlink()
+    with Terminal(lab, *MIRROR.replace("BOX", user.box).split(), folder=user.person.folder) as terminal:
+        terminal.sees(r"delete 1 file\?")
+        user("storage rm BOX/in/a")
+        terminal.type("y\r")
+        assert terminal.ends() == 1 and "the destination lacks 1 file" in terminal.shown
+
+    user(MIRROR)
+    assert user.stored() == {"a": "1"}
+
+
+def test_a_mirror_fails_if_the_last_file_of_a_folder_has_moved(user):
+    user.upload({"in box/new/a": "1", "b": "2"})
+    (user.data / "in box/new/a").rename(user.data / "a")
+
+    said = user(f"{MIRROR} --yes", 1)
+    assert "left out 1 empty folder (`data/in box/new`)" in said
+    subprocess.run(re.search(r"`(rmdir .*?)`", said)[1], shell=True, cwd=user.person.folder, check=True)
+    user(MIRROR)
+    assert user.stored() == {"a": "1", "b": "2"}
+
+
+def test_a_download_names_the_files_that_the_source_lacks(user):
+    user.upload({"a": "1", "deep/b": "2"})
+    assert "lote: " not in user("storage cp lote:BOX/in ./out") + user("storage cp lote:BOX/in out/")
+
+    user("storage rm BOX/in/deep/b")
+    assert "1 file (`out/deep/b`) that the source lacks" in user("storage cp lote:BOX/in out")
+    assert (user.person.folder / "out/deep/b").exists()
+    assert "lote: " not in user("storage cp lote:BOX/in .")
 
 
 def test_a_dry_run_changes_nothing(user):
@@ -93,7 +144,7 @@ def test_a_dry_run_changes_nothing(user):
     (user.data / "b").unlink()
     assert user(f"{MIRROR} --dry-run").splitlines()[:3] == [
         "would copy to lote:BOX/in/c",
-        "would delete lote:BOX/in/a",
+        "would ask before deleting lote:BOX/in/a",
         "would ask before deleting lote:BOX/in/b",
     ]
     assert "would delete lote:BOX/in/b" in user(f"{MIRROR} --dry-run --yes")

@@ -5,6 +5,7 @@ mod arguments;
 mod copy;
 mod copy_report;
 mod files;
+mod left_behind;
 pub(crate) mod local_folder;
 mod location;
 mod maintenance;

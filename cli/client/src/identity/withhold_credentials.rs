@@ -90,7 +90,7 @@ pub fn should_withhold(entry: &walkdir::DirEntry) -> bool {
     let is_denied = |error: std::io::Error| error.kind() == std::io::ErrorKind::PermissionDenied;
     if entry.file_type().is_dir() && entry.path().join(".").metadata().is_err_and(is_denied) {
         note!(
-            "{} is not sent, because you do not have permission to access it",
+            "warning: {} is not sent, because you do not have permission to access it",
             entry.path().display()
         );
         return true;

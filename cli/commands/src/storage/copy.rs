@@ -3,6 +3,7 @@
 
 use super::arguments::CopyOptions;
 use super::copy_report::CopyReport;
+use super::left_behind;
 use super::local_folder::LocalFolder;
 use super::location::{CopyDirection, RemotePath, check_mirror, decide_direction, wildcard_hint};
 use super::mirror::ExtraFiles;
@@ -174,6 +175,9 @@ async fn upload(
 ) -> anyhow::Result<CopyReport> {
     let folder = read_metadata(from)?.is_dir().then(|| LocalFolder::read(from)).transpose()?;
     let (prefix, mut files) = list_sources(from, folder.as_ref(), to)?;
+    if let Some(text) = folder.as_ref().and_then(left_behind::empty_folders) {
+        note!("{text}");
+    }
     let spooled = spool(from)?;
     if let (Some(copy), [(_, path)]) = (&spooled, &mut files[..]) {
         *path = format!("/proc/self/fd/{}", copy.as_raw_fd()).into();
@@ -337,6 +341,13 @@ async fn download(
         let slash =
             if is_file || from.name.is_empty() || from.name.ends_with('/') { "" } else { "/" };
         files.push((format!("{}{slash}{name}", from.name), target, length, fingerprint));
+    }
+
+    if !is_file {
+        let targets = files.iter().map(|(_, target, ..)| target.as_path()).collect();
+        if let Some(text) = left_behind::local_files(to, &targets) {
+            note!("{text}");
+        }
     }
 
     let total = files.len();

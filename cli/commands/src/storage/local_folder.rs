@@ -10,6 +10,7 @@ use walkdir::WalkDir;
 /// The content of a folder, by relative names.
 #[derive(Debug, Default)]
 pub(crate) struct LocalFolder {
+    pub root: PathBuf,
     pub files: BTreeMap<String, PathBuf>,
     /// What is not copied: a cluster's keys, folders that the user may not enter, pipes and so on.
     pub skipped: BTreeSet<PathBuf>,
@@ -22,7 +23,7 @@ impl LocalFolder {
         withhold_credentials::refuse_key_folder(root, "copy the files that you need one by one")?;
         let unreadable = |path: &Path| format!("could not read {}", path.display());
 
-        let mut folder = LocalFolder::default();
+        let mut folder = LocalFolder { root: root.to_owned(), ..LocalFolder::default() };
         let mut entries = WalkDir::new(root).follow_links(true).into_iter();
         while let Some(entry) = entries.next() {
             let entry = entry.with_context(|| unreadable(root))?;

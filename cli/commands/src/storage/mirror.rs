@@ -1,7 +1,8 @@
 //! The stored files that an uploaded folder lacks. A copy notes them, and `--delete` deletes them.
 //!
 //! They are listed before the upload and deleted after it, each only in the listed version. So a
-//! file that another client writes in the meantime stays.
+//! file that another client writes in the meantime stays. If any of them needs the user's consent,
+//! none is deleted without it, because the user may have named the wrong destination.
 
 mod verdict;
 
@@ -9,7 +10,7 @@ use super::arguments::CopyOptions;
 use super::files::CONCURRENT_DELETES_MAX;
 use super::local_folder::LocalFolder;
 use super::location::RemotePath;
-use anyhow::ensure;
+use anyhow::{anyhow, ensure};
 use futures::{StreamExt, stream};
 use lote_api::job_files::count_files;
 use lote_client::api_error::format_error;
@@ -17,11 +18,16 @@ use lote_client::{BlobFingerprint, Client, ListedBlob, unanswered_kind};
 use lote_jobs::sent_files::fingerprint_file;
 use lote_terminal::output::one_line;
 use lote_terminal::{confirmation, errln, note};
+use lote_types::parse::shell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::IsTerminal;
+use std::path::Path;
 use verdict::Verdict;
 
 const CONCURRENT_READS_MAX: usize = 8;
+
+/// The content of the source's files, by their relative names.
+type SourceContents<'a> = BTreeMap<&'a str, BlobFingerprint>;
 
 pub(super) struct ExtraFiles<'a> {
     client: &'a Client,
@@ -38,6 +44,8 @@ pub(super) struct Deletions {
     pub deleted: Vec<String>,
     pub unconfirmed: Vec<String>,
     has_failed: bool,
+    /// Why the destination differs from the source, apart from the files above.
+    mismatch: Option<String>,
 }
 
 impl Deletions {
@@ -45,10 +53,11 @@ impl Deletions {
         ensure!(!self.has_failed, "all files were copied, but not all extra files were deleted");
         ensure!(
             self.unconfirmed.is_empty(),
-            "kept {} that may have no other copy; add --yes to delete such files",
+            "kept {} that the source lacks, because at least one may have no other copy; add --yes \
+             to delete such files",
             count_files(self.unconfirmed.len() as u64)
         );
-        Ok(())
+        self.mismatch.as_ref().map_or(Ok(()), |mismatch| Err(anyhow!("{mismatch}")))
     }
 }
 
@@ -70,16 +79,18 @@ impl<'a> ExtraFiles<'a> {
 
     /// Notes or deletes the files. The whole source must have been copied, except in a dry run.
     pub async fn settle(&self, options: CopyOptions) -> anyhow::Result<Deletions> {
-        let copied = if !options.delete || self.blobs.is_empty() {
-            BTreeSet::new()
+        let contents = if !options.delete || self.blobs.is_empty() {
+            SourceContents::new()
         } else if options.dry_run {
             self.hash_source()?
         } else {
-            self.fetch_copied().await?
+            let copies = self.fetch_copies().await?.into_iter();
+            copies.filter_map(|(name, content)| Some((name, content?))).collect()
         };
-        let select = |wanted: Verdict| {
+        let copied: BTreeSet<BlobFingerprint> = contents.values().copied().collect();
+        let select = |wanted: &[Verdict]| {
             let is_wanted = |name: &&str| {
-                verdict::decide(name, &self.blobs[*name], self.source, &copied) == wanted
+                wanted.contains(&verdict::decide(name, &self.blobs[*name], self.source, &copied))
             };
             Vec::from_iter(self.blobs.keys().map(String::as_str).filter(is_wanted))
         };
@@ -89,15 +100,15 @@ impl<'a> ExtraFiles<'a> {
             (Verdict::Skipped, "at a local path that was not copied"),
             (Verdict::BelowEmptyFolder, "below an empty local folder, which may be a mount point"),
         ] {
-            if let Some(files) = self.describe(&select(verdict)) {
+            if let Some(files) = self.describe(&select(&[verdict])) {
                 note!("{level}kept {files} {place}; only `lote storage rm` deletes such files");
             }
         }
 
         let mut deletions = Deletions::default();
-        let mut unique = select(Verdict::NeedsConsent);
+        let extra = select(&[Verdict::Duplicate, Verdict::NeedsConsent]);
         if !options.delete {
-            if let Some(files) = self.describe(&unique) {
+            if let Some(files) = self.describe(&extra) {
                 note!(
                     "the destination has {files} that the source lacks; --delete removes such files"
                 );
@@ -105,23 +116,53 @@ impl<'a> ExtraFiles<'a> {
             return Ok(deletions);
         }
 
-        let mut duplicates = select(Verdict::Duplicate);
-        if !options.yes {
-            let unproven = self.find_unproven(&duplicates).await;
-            unique.extend(duplicates.extract_if(.., |name| unproven.contains(name)));
+        let needs_consent = !options.yes
+            && (!select(&[Verdict::NeedsConsent]).is_empty() || !self.are_proven(&extra).await);
+        if !needs_consent || (!options.dry_run && self.confirm(&extra)?) {
+            self.delete(&extra, options, &mut deletions).await;
+        } else {
+            deletions.unconfirmed = extra.iter().map(|name| self.path(name)).collect();
         }
 
-        self.delete(&duplicates, options, &mut deletions).await;
-        if unique.is_empty() || options.yes || (!options.dry_run && self.confirm(&unique)?) {
-            self.delete(&unique, options, &mut deletions).await;
-        } else {
-            deletions.unconfirmed = unique.iter().map(|name| self.path(name)).collect();
+        if !options.dry_run && !deletions.has_failed {
+            let missing = self.describe_missing().await?;
+            deletions.mismatch = missing.or_else(|| self.describe_moved(&contents));
         }
         Ok(deletions)
     }
 
-    /// The files whose bytes do not have the listed checksum, or cannot be read.
-    async fn find_unproven<'n>(&self, names: &[&'n str]) -> BTreeSet<&'n str> {
+    /// Checks that the destination still has the source's files. Two mirrors at once take each
+    /// other's copies for renamed files.
+    async fn describe_missing(&self) -> anyhow::Result<Option<String>> {
+        let copies = self.fetch_copies().await?;
+        let names = self.source.files.keys().map(String::as_str);
+        let missing: Vec<&str> = names.filter(|name| !copies.contains_key(name)).collect();
+
+        Ok(self.describe(&missing).map(|files| {
+            format!(
+                "the destination lacks {files} of the source, which another command may have \
+                 deleted in the meantime; run this command again"
+            )
+        }))
+    }
+
+    fn describe_moved(&self, contents: &SourceContents<'_>) -> Option<String> {
+        let folders = verdict::find_vacated(&self.blobs, self.source, contents);
+        let to_word = |folder: &&Path| self.source.root.join(folder).display().to_string();
+        let words: Vec<String> = folders.iter().map(to_word).collect();
+
+        (!words.is_empty()).then(|| {
+            format!(
+                "the files that were moved out of an empty local folder are now stored twice; \
+                 remove the folder with `rmdir -p --ignore-fail-on-non-empty {}`, and run this \
+                 command again",
+                shell::quote_on_one_line(&words)
+            )
+        })
+    }
+
+    /// Whether the bytes of all these files have their listed checksums.
+    async fn are_proven<'n>(&self, names: &[&'n str]) -> bool {
         let check = |name: &'n str| async move {
             let file = self.destination.join(name);
             let actual = self.client.hash_blob(&file.container, &file.name).await;
@@ -129,34 +170,37 @@ impl<'a> ExtraFiles<'a> {
                 let path = one_line(&self.path(name));
                 note!("warning: could not compare `{path}` with its copy: {}", format_error(error));
             }
-            (actual.ok() != self.blobs[name].fingerprint).then_some(name)
+            actual.ok() == self.blobs[name].fingerprint
         };
         let checks = stream::iter(names.iter().copied()).map(check);
-        checks.buffer_unordered(CONCURRENT_READS_MAX).filter_map(std::future::ready).collect().await
+        checks.buffer_unordered(CONCURRENT_READS_MAX).all(std::future::ready).await
     }
 
-    /// The content that the cluster now has under the source's names.
-    async fn fetch_copied(&self) -> anyhow::Result<BTreeSet<BlobFingerprint>> {
+    /// The source's files that the cluster now has, with their checksums if it knows them.
+    async fn fetch_copies(&self) -> anyhow::Result<BTreeMap<&'a str, Option<BlobFingerprint>>> {
         let RemotePath { container, name: prefix } = self.destination;
         let stored = self.client.intact_blobs_from(container, prefix).await?.unwrap_or_default();
-        let copies =
-            self.source.files.keys().filter_map(|name| stored.get(&format!("{prefix}{name}")));
-        Ok(copies.filter_map(|(_, fingerprint)| *fingerprint).collect())
+
+        let with_checksum = |name: &'a String| {
+            let (_, checksum) = stored.get(&format!("{prefix}{name}"))?;
+            Some((name.as_str(), *checksum))
+        };
+        Ok(self.source.files.keys().filter_map(with_checksum).collect())
     }
 
     /// The content of those local files that are as long as an extra file.
-    fn hash_source(&self) -> anyhow::Result<BTreeSet<BlobFingerprint>> {
+    fn hash_source(&self) -> anyhow::Result<SourceContents<'a>> {
         let lengths: BTreeSet<u64> = self.blobs.values().map(|blob| blob.length).collect();
-        let paths = self.source.files.values();
-        paths
-            .filter(|path| path.metadata().is_ok_and(|file| lengths.contains(&file.len())))
-            .map(|path| fingerprint_file(path))
+        let files = self.source.files.iter();
+        files
+            .filter(|(_, path)| path.metadata().is_ok_and(|file| lengths.contains(&file.len())))
+            .map(|(name, path)| Ok((name.as_str(), fingerprint_file(path)?)))
             .collect()
     }
 
     /// Lists the files and asks. Without a terminal, the answer is no.
     fn confirm(&self, names: &[&str]) -> anyhow::Result<bool> {
-        note!("the source lacks these files, and may not have their content under other names:");
+        note!("the source lacks these files, and at least one may have no other copy:");
         names.iter().for_each(|name| errln!("  {}", one_line(&self.path(name))));
 
         let question = format!("lote: delete {}?", count_files(names.len() as u64));

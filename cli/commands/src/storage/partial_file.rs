@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tempfile::TempPath;
 
-const SUFFIX: &str = ".lote-part";
+pub(super) const SUFFIX: &str = ".lote-part";
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// After this many polls, the command says what it is waiting for.
 const EXPLAIN_AFTER_POLLS: u64 = 60;

@@ -3,7 +3,7 @@
 use crate::storage::local_folder::LocalFolder;
 use crate::storage::names::{is_folder_marker, local_name};
 use lote_client::{BlobFingerprint, ListedBlob};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -14,7 +14,7 @@ pub(super) enum Verdict {
     Skipped,
     /// The file is kept, because an empty folder may be the mount point of a missing disk.
     BelowEmptyFolder,
-    /// The file is deleted, because its bytes remain under a copied name.
+    /// The file needs no consent of its own, because its bytes remain under a copied name.
     Duplicate,
     /// The file may be the only copy, so it is deleted only if the user agrees.
     NeedsConsent,
@@ -46,6 +46,29 @@ pub(super) fn decide(
     }
 }
 
+/// Finds the empty folders of the source whose stored files all have a twin of equal name and bytes
+/// elsewhere in the source. They were moved, so later stages would count them twice.
+pub(super) fn find_vacated<'s>(
+    extra_files: &BTreeMap<String, ListedBlob>,
+    source: &'s LocalFolder,
+    contents: &BTreeMap<&str, BlobFingerprint>,
+) -> Vec<&'s Path> {
+    let twins: BTreeSet<_> =
+        contents.iter().map(|(name, content)| (Path::new(name).file_name(), *content)).collect();
+
+    let mut has_only_twins: BTreeMap<&Path, bool> = BTreeMap::new();
+    for (name, blob) in extra_files {
+        let path = Path::new(name.trim_start_matches('/'));
+        if let Some(folder) = path.ancestors().find_map(|path| source.empty_folders.get(path)) {
+            let has_twin = blob
+                .fingerprint
+                .is_some_and(|content| twins.contains(&(path.file_name(), content)));
+            *has_only_twins.entry(folder).or_insert(true) &= has_twin;
+        }
+    }
+    has_only_twins.into_iter().filter_map(|(folder, is_moved)| is_moved.then_some(folder)).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -61,6 +84,7 @@ mod tests {
             files: [("a".to_owned(), PathBuf::new())].into(),
             skipped: ["keys".into()].into(),
             empty_folders: ["disks/usb".into()].into(),
+            ..LocalFolder::default()
         };
         decide(name, blob, &source, &[COPIED].into())
     }
@@ -100,6 +124,24 @@ mod tests {
             assert_eq!(verdict(name, &duplicate()), Verdict::Skipped, "{name}");
         }
         assert_eq!(verdict("keys.txt", &duplicate()), Verdict::Duplicate);
+    }
+
+    #[test]
+    fn a_folder_is_vacated_if_each_of_its_files_has_a_twin() {
+        let source = LocalFolder { empty_folders: ["in".into()].into(), ..LocalFolder::default() };
+        let other = BlobFingerprint { md5: [2; 16], ..COPIED };
+        let contents = BTreeMap::from([("done/a", COPIED), ("b", other)]);
+
+        for (names, is_vacated) in [
+            ("in/a", true),
+            ("in/deep/a gone", true),
+            ("in/a in/b", false),
+            ("in/renamed", false),
+            ("a", false),
+        ] {
+            let files = names.split(' ').map(|name| (name.to_owned(), duplicate())).collect();
+            assert_eq!(!find_vacated(&files, &source, &contents).is_empty(), is_vacated, "{names}");
+        }
     }
 
     #[test]
