@@ -4,7 +4,7 @@
 //! The open itself refuses `..`, absolute paths and symlinks that lead out, whatever a task does to
 //! the tree concurrently. Other symlinks are followed, but a task's symlinks must stay in its own
 //! directory, where only files that the task could read are served. Deletion never follows a final
-//! symlink.
+//! symlink. The files of a task's project are not served, even if the overlay has copied them up.
 //!
 //! A file that is not on the disk may be in a [pack](packs), and is then served from there. Or it
 //! was removed to make room (`reclaim`), and is still listed (`removed_view`).
@@ -26,8 +26,9 @@ pub(crate) mod usage_recorder;
 pub use packs::Packs;
 
 use crate::attempt::container::podman;
-use crate::disk::layout::NODE_DIRECTORIES;
+use crate::disk::layout::{NODE_DIRECTORIES, TASK_DEPTH, TaskLayout};
 use crate::disk::safe_open::open_beneath;
+use crate::snapshots::copied_up::ProjectBeneath;
 use crate::users::permissions::{self, acting_as};
 use cluster_files::{RemovedFiles, TaskRecords};
 use listing::{FileListQuery, Listings};
@@ -54,9 +55,6 @@ use std::sync::Arc;
 /// The maximum number of entries in one response.
 const ENTRIES_MAX: u32 = 1_000;
 const PATH_LENGTH_MAX: usize = 4_096;
-/// The number of components in the path of a task's directory
-/// (`lote_types::model::task_directory`).
-const TASK_DEPTH: usize = 4;
 /// The flags for reading a file; non-blocking, because opening a pipe without a writer would hang.
 const READ_FLAGS: OFlags = OFlags::RDONLY.union(OFlags::NONBLOCK).union(OFlags::NOCTTY);
 
@@ -284,11 +282,14 @@ impl<'a> NodeFileView<'a> {
 }
 
 /// The files of a node as they are on the disk, without the directories archived in packs.
-struct NodeRoot(OwnedFd);
+struct NodeRoot {
+    directory: OwnedFd,
+    path: PathBuf,
+}
 
 impl NodeRoot {
     fn at(root: &Path) -> io::Result<NodeRoot> {
-        Ok(NodeRoot(File::open(root)?.into()))
+        Ok(NodeRoot { directory: File::open(root)?.into(), path: root.to_owned() })
     }
 
     fn open(&self, path: &str, flags: OFlags) -> Result<OwnedFd, Error> {
@@ -324,10 +325,22 @@ impl NodeRoot {
                 .map_err(map_errno)
         };
 
-        let Some((task, rest)) = split_task_path(path) else { return open(&self.0, path, flags) };
+        let Some((task, rest)) = split_task_path(path) else {
+            return open(&self.directory, path, flags);
+        };
+        let io_error = |error: io::Error| Error::Io(error.to_string());
+        let layout = TaskLayout { directory: self.path.join(OsStr::from_bytes(task)) };
         // A task's symlinks must not reach another task's files.
-        let task = open(&self.0, task, OFlags::PATH | OFlags::DIRECTORY)?;
+        let task = open(&self.directory, task, OFlags::PATH | OFlags::DIRECTORY)?;
+
+        // The project is looked up first, because its record goes when the task has ended.
+        let project = ProjectBeneath::of(&layout).map_err(io_error)?;
         let file = open(&task, rest, flags)?;
+        if let Some(project) = project
+            && project.may_be_copy(file.as_fd()).map_err(io_error)?
+        {
+            return Err(Error::NotFound);
+        }
         if flags != READ_FLAGS {
             return Ok(file);
         }
@@ -337,9 +350,7 @@ impl NodeRoot {
             // it.
             Some(owner) if fstat(&file).map_err(map_errno)?.st_uid != owner.user => {
                 let opened = acting_as(owner, || open(&task, rest, flags));
-                opened
-                    .map_err(|error| Error::Io(error.to_string()))?
-                    .map_err(|_| Error::OutsideRoot)
+                opened.map_err(io_error)?.map_err(|_| Error::OutsideRoot)
             }
             _ => Ok(file),
         }

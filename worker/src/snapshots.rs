@@ -15,6 +15,7 @@
 
 pub mod cache_limit;
 mod changes;
+pub(crate) mod copied_up;
 mod layout_check;
 mod live_output;
 mod lower_layer;

@@ -100,14 +100,14 @@ impl StageReport<'_> {
         causes.into_iter().map(|cause| StageProblem::new(&self.job.id, cause)).collect()
     }
 
-    /// A fresh run would skip the same links and folders, so later stages do not repeat this.
+    /// A fresh run would skip the same files, so later stages do not repeat this.
     pub fn skipped_warning(&self) -> Option<String> {
         let mut current = self.verdict.files.iter().filter(|file| file.finding == Finding::Current);
         let judged = current.find(|judged| judged.extras.skipped > 0)?;
         Some(format!(
-            "--store has skipped links or folders, for example {} in the task for `{}`. It does \
-             not follow links to folders, and `*` matches only files; copy what is linked, and end \
-             a folder's name with `/`",
+            "--store has skipped links, folders or hidden files, for example {} in the task for \
+             `{}`. It does not follow links to folders, `*` matches only files, and `**` no hidden \
+             ones; copy what is linked, and write a folder as `FOLDER/`",
             judged.extras.skipped, judged.task?.name
         ))
     }

@@ -12,6 +12,7 @@ use super::pattern::{FileMatch, FilePattern, SearchProblem, is_within};
 use crate::disk::layout::TaskLayout;
 use crate::disk::safe_open::open_without_magic;
 use crate::node_files::open_below;
+use crate::snapshots::copied_up::ProjectBeneath;
 use crate::transfer::{Error, Retries, UploadSink, redact_url, retrying};
 use crate::users::permissions::acting_with_groups;
 use futures::stream::{self, StreamExt};
@@ -26,6 +27,7 @@ use std::io::{self, Write};
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use store_rules::UnwrittenFiles;
 
 #[doc(hidden)]
 pub use crate::released_paths::attempt_upload::*;
@@ -141,7 +143,10 @@ pub(crate) async fn upload_by_rules(
             logs.log_output(&format!("no file matches `{pattern}`"));
         }
         for path in skipped {
-            logs.log_output(&format!("skipped `{}`, which is no regular file", shortened(&path)));
+            logs.log_output(&format!(
+                "skipped `{}`, which is hidden or no regular file",
+                shortened(&path)
+            ));
         }
         for obstacle in obstacles {
             let message =
@@ -258,7 +263,16 @@ fn find_all(
         InputRecord::default()
     };
 
-    let find = |file| store_rules::find(file, context, rules, &inputs);
+    // Only the worker can read the unpacked project.
+    let mut copied_up = BTreeSet::new();
+    if matches!(rules, StoreRules::Stamped(_))
+        && let Some(project) = ProjectBeneath::of(&context.directories)?
+    {
+        copied_up = project.find_copies()?;
+    }
+
+    let unwritten = UnwrittenFiles { inputs, copied_up };
+    let find = |file| store_rules::find(file, context, rules, &unwritten);
     context.as_task(|| Ok(files.iter().map(find).collect()))
 }
 
@@ -321,7 +335,8 @@ struct OutputMatches {
     items: Vec<PlannedUpload>,
     /// Paths that match, or may match, but cannot be uploaded.
     obstacles: Vec<SearchProblem>,
-    /// In a stored job, the links and folders that match, but whose files are not among the items.
+    /// In a stored job, the links, folders and hidden files that the pattern seems to name, but
+    /// that are not among the items.
     skipped: Vec<PathBuf>,
 }
 

@@ -22,6 +22,12 @@ pub use lote_shared::file_names::safe_relative_path;
 pub const NODE_DIRECTORIES: [&str; 6] =
     ["applications", "fsmounts", "shared", "startup", "volatile", "workitems"];
 
+/// The number of components in the path of a task's directory
+/// (`lote_types::model::task_directory`).
+pub(crate) const TASK_DEPTH: usize = 4;
+/// The name of [`TaskLayout::project_link`].
+pub(crate) const PROJECT_LINK: &str = "project";
+
 /// The directories of one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeLayout {
@@ -45,6 +51,13 @@ impl TaskLayout {
 
     pub fn stderr(&self) -> PathBuf {
         self.directory.join("stderr.txt")
+    }
+
+    /// The link to the project beneath the working directory. It is out of the task's reach.
+    pub(crate) fn project_link(&self) -> PathBuf {
+        let node_root = self.directory.ancestors().nth(TASK_DEPTH).unwrap_or(&self.directory);
+        let task_path = self.directory.strip_prefix(node_root).unwrap_or(Path::new(""));
+        history_directory(node_root, task_path).join(PROJECT_LINK)
     }
 }
 
@@ -77,6 +90,11 @@ pub fn task_path(job_id: &str, task_id: &str) -> Option<String> {
 /// The path of a job's directory below its node's root. It contains the task directories.
 pub fn job_path(job_id: &str) -> Option<String> {
     Some(task_path(job_id, "any")?.rsplit_once('/')?.0.to_owned())
+}
+
+/// The directory, beside the node's root, with the worker's records of the task at `task_path`.
+pub(crate) fn history_directory(root: &Path, task_path: &Path) -> PathBuf {
+    root.with_file_name("history").join(task_path)
 }
 
 /// The directory, beside the node's root, that holds task directories until they are deleted.

@@ -5,12 +5,14 @@
 //! <node>/history/<task's path>/cluster-files   a JSON list of the files that may be removed
 //!                              removed-files   a line of JSON for each removal
 //!                              placeholder     a dangling link, if the job may read the files
+//!                              project         see `snapshots::copied_up`
 //! ```
 //!
 //! The list is not synced, because its loss only keeps the files. A removal is durable before its
 //! file goes, because a file that vanished from the listings would be missed without an error.
 
 use super::task_history;
+use crate::disk::layout::PROJECT_LINK;
 use crate::transfer::cluster_copy::ClusterCopy;
 use lote_types::protocol::files::RemovedFile;
 use serde::{Deserialize, Serialize};
@@ -134,7 +136,7 @@ impl TaskRecords {
             return Ok(());
         }
 
-        for name in [LIST_FILE, REMOVALS_FILE, PLACEHOLDER_FILE] {
+        for name in [LIST_FILE, REMOVALS_FILE, PLACEHOLDER_FILE, PROJECT_LINK] {
             match fs::remove_file(folder.join(name)) {
                 Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
                 _ => {}

@@ -15,7 +15,7 @@
 //! attempt that succeeds quickly leaves no history, and so costs nothing.
 
 use super::{NodeFileView, open_below};
-use crate::disk::layout::{TaskLayout, safe_relative_path};
+use crate::disk::layout::{TaskLayout, history_directory, safe_relative_path};
 use lote_keeper::remove_tree::remove_tree;
 use lote_types::model::{Attempt, AttemptRef, TaskKey, UsageSeries};
 use lote_types::protocol::files::{AttemptRecord, Error};
@@ -41,7 +41,7 @@ pub struct TaskHistory {
 
 /// The folder with the history of the task whose directory is `task_path` below the node's root.
 pub fn folder(node_root: &Path, task_path: &Path) -> PathBuf {
-    node_root.with_file_name("history").join(task_path)
+    history_directory(node_root, task_path)
 }
 
 fn extension(record: AttemptRecord) -> &'static str {

@@ -1,10 +1,12 @@
 //! Shows a stored job's project to a task. Its trees are unpacked and mounted like those of any
 //! snapshot, but its stage holds nothing that has to be kept.
 
+use super::copied_up::ProjectBeneath;
 use super::mounting::{self, TaskAccess, TreeWrites};
 use super::staging_folder::{Stage, StageRecord};
 use super::upper_layer::{LayerEntry, UpperLayer};
 use super::{SnapshotStore, blocking, remove};
+use crate::disk::layout::TaskLayout;
 use crate::transfer::Retries;
 use crate::users::TaskUser;
 use lote_keeper::mounts::NamespacePlan;
@@ -31,6 +33,10 @@ impl ScratchLayer {
     pub fn new(folder: PathBuf, node_directory: &Path, stage: &Stage) -> ScratchLayer {
         let name = stage.0.file_name().unwrap_or_default();
         ScratchLayer { folder, work: node_directory.join(WORK_FOLDERS).join(name) }
+    }
+
+    fn task(&self) -> TaskLayout {
+        TaskLayout { directory: self.folder.parent().unwrap_or(&self.folder).to_owned() }
     }
 
     /// The folder already belongs to the task's user, who could have replaced it by a link.
@@ -66,7 +72,9 @@ impl SnapshotStore {
         blocking(move || {
             if let Some((scratch, key)) = scratch.as_ref().zip(keys.first()) {
                 let inputs = scratch.open(access.user.as_ref())?;
-                check_inputs(&inputs, &self.unpacked_files(key), &record.snapshot)?;
+                let project = self.unpacked_files(key);
+                check_inputs(&inputs, &project, &record.snapshot)?;
+                ProjectBeneath::record(&scratch.task(), &stage, &project)?;
             }
 
             let writes = scratch.as_ref().map_or(TreeWrites::Discarded, TreeWrites::ToScratch);
@@ -77,10 +85,17 @@ impl SnapshotStore {
 
     /// Blocking.
     pub(crate) fn remove_project_stage(&self, stage: &Stage, scratch: Option<&ScratchLayer>) {
-        self.remove_stored(stage);
         if let Some(scratch) = scratch {
+            if let Err(error) = ProjectBeneath::remove_copies(&scratch.task(), stage) {
+                tracing::warn!(
+                    %error,
+                    "could not remove a project's files from a task's folder, so the files there \
+                     that are older than the task stay hidden"
+                );
+            }
             remove(&scratch.work);
         }
+        self.remove_stored(stage);
     }
 }
 

@@ -8,7 +8,7 @@ use crate::users::user_namespace::is_real_root;
 use lote_shared::snapshots::index::{
     ENTRIES_MAX, PATH_MAX, TreeEntry, TreeIndex, as_path, invalid, join, split,
 };
-use rustix::fs::{Dir, OFlags};
+use rustix::fs::{Dir, Mode, OFlags};
 use rustix::io::Errno;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, Metadata};
@@ -47,7 +47,16 @@ pub fn is_unreadable(error: &io::Error) -> bool {
 
 impl UpperLayer {
     pub fn at(path: &Path) -> io::Result<UpperLayer> {
-        let root = File::open(path)?;
+        UpperLayer::with_root(File::open(path)?)
+    }
+
+    /// Like [`UpperLayer::at`], but fails if the folder is a symbolic link.
+    pub fn without_link(path: &Path) -> io::Result<UpperLayer> {
+        let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        UpperLayer::with_root(rustix::fs::open(path, flags, Mode::empty())?.into())
+    }
+
+    fn with_root(root: File) -> io::Result<UpperLayer> {
         let metadata = root.metadata()?;
         Ok(UpperLayer { root, user: metadata.uid(), group: metadata.gid() })
     }
@@ -77,6 +86,11 @@ impl UpperLayer {
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, message));
         }
         Ok(file)
+    }
+
+    /// The names that the layer itself has in a folder.
+    pub fn names(&self, folder: &[u8]) -> io::Result<BTreeSet<Vec<u8>>> {
+        names_in(&self.open(folder, OFlags::DIRECTORY)?)
     }
 
     /// Lists all paths at which the task's view differs from `base`, and their parent folders.

@@ -16,6 +16,21 @@ use lote_types::parse::file_templates::literal_path;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+/// The files in a task's working directory that the task has not made.
+pub(super) struct UnwrittenFiles {
+    pub inputs: InputRecord,
+    /// The project's files that the overlay has merely copied there, by their relative paths.
+    pub copied_up: BTreeSet<PathBuf>,
+}
+
+impl UnwrittenFiles {
+    fn contains(&self, working_dir: &Path, path: &Path) -> bool {
+        path.strip_prefix(working_dir).is_ok_and(|relative| {
+            self.copied_up.contains(relative) || self.inputs.has_unchanged(working_dir, relative)
+        })
+    }
+}
+
 /// Whether the rules have to know which files the task got as inputs.
 pub(crate) fn needs_input_record(rules: &StoreRules, files: &[OutputFile]) -> bool {
     matches!(rules, StoreRules::Stamped(_)) && files.iter().any(skips_inputs)
@@ -48,7 +63,7 @@ pub(super) fn find(
     file: &OutputFile,
     context: &UploadContext,
     rules: &StoreRules,
-    inputs: &InputRecord,
+    unwritten: &UnwrittenFiles,
 ) -> OutputMatches {
     let mut matches = find_in(file, context, SearchScope::Files);
     let may_be_folder = may_name_folder(&file.pattern);
@@ -71,7 +86,12 @@ pub(super) fn find(
             continue;
         };
 
-        if !(skips_inputs(file) && inputs.has_unchanged(&working_dir, relative)) {
+        let is_left_out = if skips_inputs(file) {
+            unwritten.contains(&working_dir, &path)
+        } else {
+            !is_one_file && unwritten.copied_up.contains(relative)
+        };
+        if !is_left_out {
             let blob = format!("{}{}", file.destination.path, as_text(relative.as_os_str()));
             matches.items.push(PlannedUpload { file: path, blob });
         }
@@ -79,9 +99,39 @@ pub(super) fn find(
 
     if !(may_be_folder && is_one_file) {
         let scope = if may_be_folder { SearchScope::Folders } else { SearchScope::Files };
-        matches.skipped = find_skipped(file, context, scope, inputs);
+        matches.skipped = find_skipped(file, context, scope, unwritten);
+        matches.skipped.extend(find_hidden(file, context, unwritten));
     }
     matches
+}
+
+/// Finds the hidden files that the task has made below the folder of `FOLDER/**`.
+fn find_hidden(
+    file: &OutputFile,
+    context: &UploadContext,
+    unwritten: &UnwrittenFiles,
+) -> Vec<PathBuf> {
+    let Some(folder) = folder_of_tree(&file.pattern) else { return Vec::new() };
+    let working_dir = context.directories.working();
+
+    let search = |pattern: &str, scope| {
+        let file = OutputFile { pattern: pattern.into(), ..file.clone() };
+        let found = find_in(&file, context, scope).items.into_iter();
+        BTreeSet::from_iter(found.map(|item| item.file))
+    };
+    let all = search(folder, SearchScope::Folders);
+    let visible = search(&file.pattern, SearchScope::Files);
+    all.difference(&visible)
+        .filter(|path| !unwritten.contains(&working_dir, path))
+        .cloned()
+        .collect()
+}
+
+/// The folder whose whole content a pattern seems to name. The working directory does not count,
+/// because it is the task's home, where programs keep their hidden caches.
+fn folder_of_tree(pattern: &str) -> Option<&str> {
+    let folder = pattern.strip_suffix("/**").or_else(|| pattern.strip_suffix("/**/*"))?;
+    (folder != ".").then_some(folder)
 }
 
 /// Finds the links that are not followed, and the new folders that a wildcard for files matches.
@@ -89,7 +139,7 @@ fn find_skipped(
     file: &OutputFile,
     context: &UploadContext,
     scope: SearchScope,
-    inputs: &InputRecord,
+    unwritten: &UnwrittenFiles,
 ) -> Vec<PathBuf> {
     let working_dir = context.directories.working();
     let text = expand(&file.pattern, |name| context.environment.get(name).map(String::as_str));
@@ -99,10 +149,9 @@ fn find_skipped(
         if path.is_symlink() {
             return !path.is_file();
         }
-        let is_input = |relative| inputs.has_unchanged(&working_dir, relative);
         !enters_folders
             && path.read_dir().is_ok_and(|mut entries| entries.next().is_some())
-            && !path.strip_prefix(&working_dir).is_ok_and(is_input)
+            && !unwritten.contains(&working_dir, path)
     };
     // The worker may see more than the task did, so it names nothing outside the task's folder.
     let real_dir = working_dir.canonicalize().unwrap_or_else(|_| working_dir.clone());
