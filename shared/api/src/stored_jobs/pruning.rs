@@ -4,7 +4,7 @@ use super::recipe::{RecipeTask, StageId, unique};
 use super::state::{Finding, JudgedFile, Verdict};
 use lote_types::model::result_stamp::Digest;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Takes a [`PruneRequest`], and answers with a [`PrunePlan`]. It changes nothing.
 pub const PRUNE_PATH: &str = "/lote/submissions/obsolete";
@@ -96,7 +96,8 @@ pub fn is_prunable(judged: &JudgedFile<'_>) -> bool {
 /// renamed to `b.md`. `has_own_patterns` says whether the patterns have placeholders.
 ///
 /// `named` are the files that patterns name exactly. The names behind a wildcard are unknown, but a
-/// task with the very patterns of a former task is its successor.
+/// task with the very patterns of a former task is its successor. If several former tasks had these
+/// patterns, their files count only while no confirmation would be needed to delete them.
 pub fn find_in_the_way<'v, 'a>(
     verdict: &'v Verdict<'a>,
     tasks: &[RecipeTask],
@@ -110,11 +111,26 @@ pub fn find_in_the_way<'v, 'a>(
         has_own_patterns && successors.get(&task.patterns).is_some_and(|value| due.contains(value))
     };
 
-    let is_in_the_way = |judged: &&JudgedFile<'_>| {
-        named.contains(&judged.file.name) || judged.task.is_some_and(has_successor)
-    };
     let of_former_tasks = verdict.files.iter().filter(|judged| !judged.is_selected());
-    of_former_tasks.filter(|judged| is_prunable(judged)).filter(is_in_the_way).collect()
+    let mut prunable: Vec<_> = of_former_tasks.filter(|judged| is_prunable(judged)).collect();
+    let mut predecessors: BTreeMap<Digest, BTreeSet<Digest>> = BTreeMap::new();
+    for task in prunable.iter().filter_map(|judged| judged.task) {
+        predecessors.entry(task.patterns).or_default().insert(task.value);
+    }
+
+    let is_replaced = |judged: &JudgedFile<'_>| {
+        let is_one_for_one =
+            |task: &RecipeTask| has_successor(task) && predecessors[&task.patterns].len() == 1;
+        named.contains(&judged.file.name) || judged.task.is_some_and(is_one_for_one)
+    };
+    let lost = prunable.iter().filter(|judged| !is_replaced(judged)).count();
+    let total = verdict.files.len();
+    let may_guess = !needs_confirmation(total as u64, (total - lost) as u64);
+
+    prunable.retain(|judged| {
+        is_replaced(judged) || (may_guess && judged.task.is_some_and(has_successor))
+    });
+    prunable
 }
 
 #[cfg(test)]
@@ -164,6 +180,21 @@ mod tests {
         };
         assert_eq!(find(true, &[]), ["0"]);
         assert_eq!(find(false, &["1", "2"]), ["1"]);
+    }
+
+    #[test]
+    fn one_task_replaces_several_only_if_half_of_the_results_remain() {
+        for (other_results, expected) in [(0, 0), (1, 0), (2, 2)] {
+            let former = stage().unselected("b.txt", Gone).file(TODAY);
+            let mut stage = former.unselected("b.csv", Gone).file(TODAY).selected("b.md", Exists);
+            for name in &["x", "y"][..other_results] {
+                stage = stage.selected(name, Exists).file(TODAY);
+            }
+
+            let verdict = stage.verdict();
+            let found = find_in_the_way(&verdict, &stage.tasks, true, &BTreeSet::new());
+            assert_eq!(found.len(), expected, "{other_results}");
+        }
     }
 
     #[test]
