@@ -56,12 +56,15 @@ class Pipeline:
         self.user.upload("texts@@", {name: text})
         return {name}
 
-    def mirror(self, options: str = "") -> None:
+    def write_folder(self, texts: dict[str, str]) -> Path:
         folder = Path(tempfile.mkdtemp(dir=self.user.folder))
-        for name, text in self.texts.items():
+        for name, text in texts.items():
             (folder / name).parent.mkdir(parents=True, exist_ok=True)
             (folder / name).write_text(text)
-        self.user(f"storage cp --delete {options} {folder} lote:texts@@")
+        return folder
+
+    def mirror(self, options: str = "") -> None:
+        self.user(f"storage cp --delete {options} {self.write_folder(self.texts)} lote:texts@@")
 
     def first_page(self, name: str) -> str:
         return f"pages@@/{name.rpartition('.')[0]}/1.page"
@@ -116,6 +119,25 @@ class Pipeline:
     def rename_input(self) -> set[str]:
         name = f"renamed/{self.chance.random()}.txt"
         self.texts[name] = self.texts.pop(self.any_name())
+        self.mirror()
+        return {name}
+
+    def decline_deletion(self) -> set[str]:
+        copy = {f"copy/{self.chance.random()}.txt": self.texts[self.any_name()]}
+        self.user(f"storage cp --delete {self.write_folder(copy)} lote:texts@@", 1)
+        self.texts |= copy
+        with promise(NOTHING_IS_LOST):
+            assert self.user.files("texts@@") == self.texts
+        return set(copy)
+
+    def move_last_file(self) -> set[str]:
+        name = f"{self.chance.random()}.txt"
+        self.put(f"inbox/{name}", self.new_text(3))
+        folder = self.write_folder(self.texts)
+        (folder / "inbox" / name).rename(folder / name)
+        self.texts[name] = self.texts.pop(f"inbox/{name}")
+
+        assert "rmdir" in self.user(f"storage cp --delete {folder} lote:texts@@", 1)
         self.mirror()
         return {name}
 
@@ -291,6 +313,8 @@ CHANGES = [
     Pipeline.change_input,
     Pipeline.shorten_input,
     Pipeline.rename_input,
+    Pipeline.decline_deletion,
+    Pipeline.move_last_file,
     Pipeline.change_extension,
     Pipeline.resume_one_file,
     Pipeline.edit_result,

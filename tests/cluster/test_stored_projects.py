@@ -72,7 +72,7 @@ def test_each_resume_runs_what_has_changed_and_equals_a_local_run(anna):
     subprocess.run([*pip, "install", "-q", "--no-compile", "numpy"], check=True)
     subprocess.run(["chown", "-Rh", f"--reference={anna.project}", anna.project], check=True)
 
-    assert "add to .loteignore: `/photos`" in anna(f"{SUBMIT} --dry-run {SCORES}")
+    assert "add to .loteignore: `/photos/*`" in anna(f"{SUBMIT} --dry-run {SCORES}")
     anna("printf '/photos\\n/scores\\n/merged\\n' >.loteignore")
 
     places = itertools.cycle(machines(anna))
@@ -139,9 +139,10 @@ def test_code_outside_a_project_is_sent_or_named(person):
 def test_a_merge_warns_about_project_files_among_its_inputs(person):
     person("mkdir counts; touch merge.sh old.n counts/old.n; lote storage cp ./old.n lote:parts/new.n")
     merge = "lote submit --dry-run --with . --input {}lote:parts/ sh merge.sh"
-    assert "of `lote:parts/`: old.n;" in person(merge.format(""))
+    assert "warning" not in person(merge.format(""))
     assert "of `lote:parts/`: counts/old.n;" in person(merge.format("counts="))
     assert "warning" not in person(merge.format("inputs="))
+    assert "`/counts/new.n`" in person(f"touch counts/new.n; {merge.format('')}")
 
 
 def test_a_project_stays_private_and_outlives_its_worker(lab, person, gate):

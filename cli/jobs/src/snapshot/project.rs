@@ -6,7 +6,8 @@
 mod compared_files;
 mod mixed_inputs;
 mod notes;
-mod stored_names;
+mod search_paths;
+mod stored_copies;
 #[cfg(test)]
 mod tests;
 
@@ -132,12 +133,17 @@ impl ProjectListing {
         }
 
         let activation = self.hash_activation(submission);
+        let path_warnings =
+            search_paths::warnings(&self, &submission.environment, |name| std::env::var(name).ok());
         let ProjectListing { listing, mount } = self;
         let left_out = notes::left_out(&listing);
         let mut warnings = listing.warnings(first_program(submission));
-        warnings.extend(notes::warnings(&listing, submission));
+        warnings.extend(notes::warnings(&listing));
+        warnings.extend(search_paths::workspace_warning(&listing));
+        warnings.extend(path_warnings);
+        warnings.extend(stored_copies::warnings(client, &listing, submission).await);
         if mount == ProjectMount::BeneathScratch {
-            warnings.extend(mixed_inputs::warnings(client, &listing.scans[0], submission).await);
+            warnings.extend(mixed_inputs::warnings(&listing.scans[0], submission));
         }
 
         let roots: Vec<PathBuf> = listing.scans.iter().map(|scan| scan.root.clone()).collect();

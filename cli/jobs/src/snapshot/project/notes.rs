@@ -2,7 +2,6 @@
 //! sent. Lote omits none of those by itself, because a missing optional file would change results
 //! silently. Blocking.
 
-use super::stored_names::StoredNames;
 use crate::snapshot::ignore_rules::{BYTECODE_FOLDER, Exclusion, IGNORE_FILE};
 use crate::snapshot::python_environments::{
     is_installation, list_folder, listed_folders, site_packages,
@@ -10,13 +9,14 @@ use crate::snapshot::python_environments::{
 use crate::snapshot::scan::FolderScan;
 use crate::snapshot::take_snapshot::SnapshotListing;
 use crate::snapshot::{abbreviated_list, display_path, first_names};
-use lote_api::submission::Submission;
 use lote_shared::snapshots::index::{as_path, split};
 use lote_types::spec::folder_snapshot::is_sendable_folder;
 use std::collections::BTreeSet;
 use std::path::Path;
 
 const LEFT_OUT_SHOWN_MAX: usize = 12;
+/// A `.env` file with such an ending only shows which variables there are.
+const TEMPLATE_ENDINGS: [&str; 4] = [".dist", ".example", ".sample", ".template"];
 
 /// A path relative to the current folder, if it is below it.
 pub(super) fn short_path(path: &Path) -> String {
@@ -34,7 +34,7 @@ pub(super) fn ignore_line(path: &Path) -> String {
     line
 }
 
-fn outside_environments(listing: &SnapshotListing) -> impl Iterator<Item = &FolderScan> {
+pub(super) fn outside_environments(listing: &SnapshotListing) -> impl Iterator<Item = &FolderScan> {
     listing.scans.iter().filter(|scan| !is_installation(&scan.root))
 }
 
@@ -56,12 +56,9 @@ pub(super) fn left_out(listing: &SnapshotListing) -> Option<String> {
     Some(format!("left out of the project: {list}; a line `!NAME` in {IGNORE_FILE} sends one"))
 }
 
-pub(super) fn warnings(listing: &SnapshotListing, submission: &Submission) -> Vec<String> {
-    let stored_names = StoredNames::of(submission);
-
+pub(super) fn warnings(listing: &SnapshotListing) -> Vec<String> {
     let mut warnings = Vec::from_iter(warn_about_outside_code(listing));
     for scan in outside_environments(listing) {
-        warnings.extend(warn_about_copies(scan, &stored_names));
         warnings.extend(warn_about_secrets(scan));
         warnings.extend(listing.outward_links(scan).map(|(links, _)| {
             format!(
@@ -73,9 +70,13 @@ pub(super) fn warnings(listing: &SnapshotListing, submission: &Submission) -> Ve
     warnings
 }
 
+fn may_hold_secrets(name: &[u8]) -> bool {
+    name.starts_with(b".env") && !TEMPLATE_ENDINGS.iter().any(|end| name.ends_with(end.as_bytes()))
+}
+
 fn warn_about_secrets(scan: &FolderScan) -> Option<String> {
     let files = scan.files.iter().filter(|(_, metadata)| metadata.is_file());
-    let secrets = files.filter(|(name, _)| split(name).1.starts_with(b".env"));
+    let secrets = files.filter(|(name, _)| may_hold_secrets(split(name).1));
     let list =
         abbreviated_list(secrets.map(|(name, _)| short_path(&scan.root.join(as_path(name)))));
 
@@ -83,22 +84,6 @@ fn warn_about_secrets(scan: &FolderScan) -> Option<String> {
         format!(
             "the project includes {list}, and anyone who has the account's key can read it; to \
              keep secrets here, add the line `.env*` to {IGNORE_FILE}"
-        )
-    })
-}
-
-fn warn_about_copies(scan: &FolderScan, stored_names: &StoredNames) -> Option<String> {
-    let copies =
-        BTreeSet::from_iter(file_names(scan).filter_map(|name| stored_names.find_copies(name)));
-
-    let lines = copies.iter().map(|path| format!("`{}`", ignore_line(Path::new(path))));
-    (!copies.is_empty()).then(|| {
-        format!(
-            "the project seems to contain this job's inputs or results. Each change to them runs \
-             all tasks again, and --store saves only what a task writes; if tasks do not need \
-             these copies, add to {}: {}",
-            short_path(&scan.root.join(IGNORE_FILE)),
-            abbreviated_list(lines)
         )
     })
 }

@@ -1,0 +1,125 @@
+"""What a project's tasks store and share, and the advice that Lote gives about a project's files."""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import sqlite3
+from contextlib import closing
+
+import pytest
+from harness.promises import RIGHTS_ARE_KEPT, promise
+from harness.separate_workers import Project
+from lote_cluster import wait_for
+
+pytestmark = [pytest.mark.once, pytest.mark.skipif(os.geteuid() != 0, reason="mounts projects")]
+
+SUBMIT = "lote submit -n --with . --resume --wait"
+COUNT = f"{SUBMIT} --id count --each lote:data/ --store 'out/{{.}}.count' --store-in lote:counts"
+#: The files of projects that get no warning, although their names resemble those of stored files.
+HEALTHY_LAYOUTS = {
+    "data-science": "src/data/load.py src/models/fit.py data/.gitkeep models/.gitkeep requirements.txt",
+    "package": "pyproject.toml src/tool/__init__.py src/tool/data/table.txt tests/data/sample.txt",
+    "flat": "fit.py config.json requirements.txt LICENSE.txt",
+    "output-folder": "run.sh out/.gitkeep",
+    "settings-template": "app.py .env.example .env.sample",
+    "r-package": "DESCRIPTION R/fit.R data/iris.rda inst/extdata/notes.txt",
+    "cmake": "CMakeLists.txt src/main.c include/data/table.h",
+    "snakemake": "workflow/Snakefile config/config.json resources/README.txt",
+    "node": "package.json tsconfig.json src/models/user.js out/index.js",
+    "uv-workspace": "pyproject.toml uv.lock packages/lib/pyproject.toml packages/lib/src/lib/data.py",
+}
+
+
+@pytest.fixture
+def project(members):
+    project = Project(members)
+    project.worker("near")
+    project("lote pool create main --machines --wait")
+    project("mkdir ../data; echo 1 | tee ../data/a.txt ../data/b.txt >../data/c.json; lote storage cp ../data lote:data")
+    return project
+
+
+def test_a_file_that_a_task_only_opens_is_neither_served_nor_stored(project):
+    with closing(sqlite3.connect(project.path / "people.db")) as database:
+        database.execute("create table people(name)")
+    project("mkdir models; echo same | tee rewritten.db named.db >models/old")
+    gate = project.path.parent / "gate"
+    script = (
+        '/usr/bin/python3 -c \'import sqlite3; sqlite3.connect("people.db").execute("select * from people")\'; '
+        "chmod -R g+w .; echo same >rewritten.db; touch models/new; echo opened; "
+        f"until test -e {gate}; do sleep 0.05; done"
+    )
+    store = "--store '*.db' --store models --store version --store-in lote:out"
+    project(f"lote submit -n --id query --share --with . {store} --shell {shlex.quote(script)}")
+
+    def served() -> list[str]:
+        return re.findall(r"wd/(\S+\.db)", project("lote job files query"))
+
+    wait_for("the query", lambda: "opened" in project("lote job cat query || true"))
+    with promise(RIGHTS_ARE_KEPT):
+        assert served() == ["rewritten.db"]
+        project("lote job cat query --file wd/people.db", 1)
+
+    gate.touch()
+    project("lote job wait query; lote storage cp lote:out ../out")
+    stored = project("cd ../out; find . -type f | sort").split()
+    assert stored == ["./models/new", "./rewritten.db", "./version"]
+
+    node = project.members.data("near") / "nodes"
+    wait_for("the copy's removal", lambda: not list(node.glob("*/history/workitems/query/*/*/project")))
+    with promise(RIGHTS_ARE_KEPT):
+        assert served() == ["rewritten.db"] and not list(node.rglob("people.db"))
+
+
+def test_healthy_projects_get_no_warning(project):
+    job = "--id work --input lote:data/ --store models/ --store '*.json' --store out/n.count --store-in lote:made"
+    job += " --shell 'mkdir -p models out; touch models/best.pt scores.json out/n.count'"
+    assert "warning" not in project(f"{SUBMIT} {job}")
+
+    for name, files in HEALTHY_LAYOUTS.items():
+        for path in (project.path.parent / name / file for file in files.split()):
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.write_text("[tool.uv.workspace]\n" if name == "uv-workspace" else "")
+        assert "warning" not in project(f"cd ../{name}; {SUBMIT} --dry-run {job}"), name
+
+
+def test_the_advice_about_files_can_be_pasted(project):
+    count = f"{COUNT} --shell 'wc -l <{{}} >out/{{.}}.count'"
+    assert "warning" not in project(f"mkdir out; {count}")
+
+    said = project(f"lote storage cp lote:counts .; cp ../data/a.txt .; {count} --dry-run")
+    lines = re.findall(r"`(/.*?)`", re.search(r"add to \.loteignore: (.*)", said)[1])
+    assert lines == ["/a.txt", "/out/*"], said
+    (project.path / ".loteignore").write_text("\n".join(lines))
+    said = project(f"echo edited >version; {count}")
+    assert "3 to run" in said and "warning" not in said, said
+
+    image = "--shell 'mkdir image; touch image/0 image/.zarray'"
+    tree = f"lote submit -n --id tree --resume --wait --store-in lote:trees {image} --store"
+    assert "hidden files, for example 1 in" in project(f"{tree} 'image/**'")
+    said = project(f"{tree} image/")
+    assert "stored 2 files" in said and "warning" not in said, said
+
+
+def test_the_advice_about_code_can_be_pasted(project):
+    project("mkdir src ../other; echo 'N = 1' >src/own.py; echo 'N = 2' >../other/far.py")
+    project("echo 'import own, far; print(own.N + far.N)' >run.py")
+
+    def follow_advice(variables: str, options: str, expected: str) -> str:
+        said = project(f"{variables}; {SUBMIT} --id sum --store sum --store-in lote:sums --dry-run {options}")
+        [advice] = re.findall(r"warning: .*; add `(.*)`", said)
+        assert advice == expected, said
+        return f"{advice} {options}"
+
+    variables = "export PYTHONPATH=$PWD/src:$(dirname $PWD)/other"
+    options = follow_advice(variables, "--shell '/usr/bin/python3 run.py >sum'", "--env PYTHONPATH")
+    options = follow_advice(variables, options, f"--with {project.path.parent}/other")
+    project("touch pyproject.toml; echo '[tool.uv.workspace]' >../pyproject.toml")
+    options = follow_advice(variables, options, f"--with {project.path.parent}")
+
+    job = f"{variables}; {SUBMIT} --id sum --store sum --store-in lote:sums {options}"
+    assert "warning" not in project(job)
+    assert "1 to run" in project(f"echo 'N = 40' >../other/far.py; {job}")
+    assert project("lote storage cp lote:sums/sum ~/sum >/dev/null; cat ~/sum") == "41\n"
