@@ -44,6 +44,36 @@ def test_a_silent_machine_is_named_and_gets_the_folder(project):
     assert "brought back copy" in project("lote job wait job")
 
 
+def test_a_resume_names_only_the_files_that_it_brings_back(project):
+    sweep = "lote submit -n --id sweep --resume --wait -- touch {}.out :::"
+    assert "brought back 2 files" in project(f"{sweep} a b")
+
+    said = project(f"rm a.out b.out; {sweep} a b")
+    assert "brought back" not in said and "only the commands were compared" in said, said
+    said = project(f"{sweep} a b c")
+    assert "brought back c.out\n" in said and "compared" not in said, said
+
+
+def test_a_resume_warns_if_it_keeps_tasks_that_may_be_stale(project):
+    def submit(job: str, words: str, before: str = "true") -> list[str]:
+        said = project(f"{before}; lote submit -n --id {job} --resume --wait {words}")
+        return re.findall(r"warning: --resume keeps tasks (.*); to run all tasks again, choose another --id", said)
+
+    project("echo 'cp version $1' >fit.sh")
+    fit = "sh fit.sh {}.out ::: a"
+    merge = "--after fit --shell 'cat *.out >all'"
+    assert submit("fit", fit) + submit("merge", merge) == []
+    assert submit("fit", fit, "touch a.out") + submit("merge", merge) == []
+
+    assert submit("fit", f"{fit} b") == []
+    assert submit("merge", merge) == ["that ran before the latest tasks of job `fit`"]
+    assert submit("fit", fit, "cp -r . ../copy; cd ../copy") == [f"that ran in another folder, `{project.path}`"]
+    assert submit("fit", fit, "echo : >>fit.sh") == ["that were submitted before `fit.sh` was changed"]
+
+    assert submit("fit2", fit, "echo newer >version") + submit("fit2", fit) == []
+    assert project("cat a.out") == "newer\n"
+
+
 def test_submitting_warns_of_what_a_snapshot_lacks(project):
     sbatch = "lote slurm sbatch --hold"
     project("mkdir ../data; echo 7 >../data/n; echo \"open('../data/n')\" >fit.py")

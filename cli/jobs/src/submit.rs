@@ -27,6 +27,7 @@ pub use self::placement::{default_pool, workdir_and_env};
 use crate::follow::progress::StoredResume;
 use crate::sent_files::origin_record::FileOrigins;
 use crate::sent_files::{FileOptions, collect, origin_record};
+use crate::snapshot::pull::EndedRuns;
 use crate::{follow, local_time, piped, snapshot};
 use anyhow::ensure;
 use clap::builder::TypedValueParser;
@@ -263,12 +264,17 @@ pub async fn submit(mut arguments: SubmitArguments) -> anyhow::Result<ExitCode> 
     let started_at = clock::wall();
     let client = client(&arguments.common)?;
     arguments.resolve_jobs(&client).await?;
+    let earlier_runs = match &arguments.id {
+        Some(job) if arguments.resume && arguments.wait => EndedRuns::fetch(&client, job).await,
+        _ => EndedRuns::default(),
+    };
     let CreatedJob { id, count, resume } = create(&client, &arguments).await?;
     if arguments.wait {
         origin_record::CollectRecord::remember(&client, &id, &arguments.collect);
         let output = arguments.common.output;
         let exit_code =
-            follow::progress::wait_and_prune(&client, &id, output, resume.as_ref()).await;
+            follow::progress::wait_and_prune(&client, &id, output, resume.as_ref(), &earlier_runs)
+                .await;
         collect::collect_files(&client, &id, &arguments.collect, Path::new("."), Some(started_at))
             .await?;
         return exit_code;
@@ -400,7 +406,7 @@ async fn create(client: &Client, arguments: &SubmitArguments) -> anyhow::Result<
     if let Some(job) = arguments.id.as_ref()
         && arguments.resume
     {
-        resumed = ResumedJob::find(client, job, &arguments.after, &mut task_set).await?;
+        resumed = ResumedJob::find(client, job, arguments, &mut task_set).await?;
         if let Some(input) = resumed.as_ref().and(arguments.files.inputs.first()) {
             note!(
                 "warning: --resume has not compared the files of --input, so a changed file keeps \

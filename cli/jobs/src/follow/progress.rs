@@ -5,7 +5,7 @@ use super::silence::SilenceWatch;
 use super::time_left::Countdown;
 use super::{failure_origin, failures, stored_files, usage_summary};
 use crate::piped;
-use crate::snapshot::pull;
+use crate::snapshot::pull::{self, EndedRuns};
 use anyhow::{Context, ensure};
 use indicatif::{ProgressBar, ProgressStyle};
 use lote_api::command_codes::CommandCode;
@@ -50,7 +50,7 @@ pub(crate) struct StoredResume {
 }
 
 pub async fn wait(client: &Client, job: &str, output: OutputFormat) -> anyhow::Result<ExitCode> {
-    wait_and_prune(client, job, output, None).await
+    wait_and_prune(client, job, output, None, &EndedRuns::default()).await
 }
 
 /// Like [`wait`], but prunes before it accounts for the job's results.
@@ -59,8 +59,9 @@ pub(crate) async fn wait_and_prune(
     job: &str,
     output: OutputFormat,
     resume: Option<&StoredResume>,
+    earlier_runs: &EndedRuns,
 ) -> anyhow::Result<ExitCode> {
-    Ok(match wait_and_report(client, job, output, resume).await? {
+    Ok(match wait_and_report(client, job, output, resume, earlier_runs).await? {
         WaitOutcome::Succeeded => ExitCode::SUCCESS,
         WaitOutcome::Failed => ExitCode::FAILURE,
         WaitOutcome::Interrupted => ExitCode::from(INTERRUPTED_EXIT_CODE),
@@ -83,7 +84,7 @@ pub async fn wait_for_all(
 pub async fn wait_for_each(client: &Client, jobs: &[String], output: OutputFormat) -> ExitCode {
     let mut code = ExitCode::SUCCESS;
     for job in jobs {
-        match wait_and_report(client, job, output, None).await {
+        match wait_and_report(client, job, output, None, &EndedRuns::default()).await {
             Ok(WaitOutcome::Succeeded) => {}
             Ok(WaitOutcome::Failed) => code = ExitCode::FAILURE,
             Ok(WaitOutcome::Interrupted) => return ExitCode::from(INTERRUPTED_EXIT_CODE),
@@ -102,6 +103,7 @@ async fn wait_and_report(
     job: &str,
     output: OutputFormat,
     resume: Option<&StoredResume>,
+    earlier_runs: &EndedRuns,
 ) -> anyhow::Result<WaitOutcome> {
     labels::look_up(client, job).await;
     let label = labels::label(job);
@@ -112,7 +114,7 @@ async fn wait_and_report(
         let ended = poll_until_complete(client, job, &bar).await;
         // Pull the results even if the job was cancelled; skip them only after a transient error.
         if !ended.as_ref().is_err_and(lote_client::is_transient) {
-            pull::pull_and_report(client, job, false).await?;
+            pull::pull_and_report_new(client, job, false, earlier_runs).await?;
         }
         ended
     };

@@ -14,7 +14,7 @@ use lote_api::submitter_folder::{
 use lote_client::api_error::UNKNOWN_ROUTE_CODES;
 use lote_client::common_options::{ClientOptions, client};
 use lote_client::error_report::{CodedMessage, command_error};
-use lote_client::jobs::{labels, reference};
+use lote_client::jobs::{labels, latest_runs, reference};
 use lote_client::{Client, encode_segment, error_code, error_status};
 use lote_shared::clock;
 use lote_shared::snapshots::write_back::{LedgerCache, WriteBack};
@@ -22,7 +22,7 @@ use lote_shared::sparse::SparseWriter;
 use lote_terminal::note;
 use lote_terminal::output::{self, one_line};
 use lote_types::model::JobId;
-use lote_types::protocol::results_delivery::Delivery;
+use lote_types::protocol::results_delivery::{Delivery, FileTally};
 use lote_types::protocol::snapshot_results::DeliveryTarget;
 use lote_types::spec::folder_snapshot::Snapshot;
 use lote_types::versions::delivery::unknown_origin;
@@ -60,6 +60,32 @@ struct RunResults {
     listing: FolderResults,
 }
 
+/// The runs of a job that had ended before a resume. The files that they brought back may have been
+/// deleted since, so the resume does not name them.
+#[derive(Debug, Default)]
+pub(crate) struct EndedRuns(Vec<String>);
+
+impl EndedRuns {
+    pub async fn fetch(client: &Client, job: &str) -> EndedRuns {
+        // The resume itself reports a job that cannot be read.
+        let runs = latest_runs::fetch(client, job).await.unwrap_or_default();
+        let has_open_tasks = runs.active + runs.running > 0;
+
+        let mut ids = [vec![job.to_owned()], runs.retries].concat();
+        if runs.current.is_empty() {
+            // The job does not exist yet.
+            ids.clear();
+        } else if has_open_tasks {
+            ids.retain(|id| !id.eq_ignore_ascii_case(&runs.current));
+        }
+        EndedRuns(ids)
+    }
+
+    fn contains(&self, run: &str) -> bool {
+        self.0.iter().any(|id| id.eq_ignore_ascii_case(run))
+    }
+}
+
 pub async fn main(
     PullArguments { job, to, restore, discard, common }: &PullArguments,
 ) -> anyhow::Result<()> {
@@ -91,7 +117,7 @@ pub async fn main(
     }
 
     let (totals, missing) = if restore.is_empty() {
-        pull_all_runs(&client, run, to.as_deref()).await?
+        pull_all_runs(&client, run, to.as_deref(), &EndedRuns::default()).await?
     } else {
         let snapshot = run
             .listing
@@ -118,8 +144,18 @@ pub async fn main(
 
 /// Copies the results of an ended job into the submitter's folder, if the job ran in a snapshot.
 pub async fn pull_and_report(client: &Client, job: &str, is_quiet: bool) -> anyhow::Result<()> {
-    let (totals, missing) =
-        pull_all_runs(client, RunResults::list_if_visible(client, job).await?, None).await?;
+    pull_and_report_new(client, job, is_quiet, &EndedRuns::default()).await
+}
+
+/// Like [`pull_and_report`], for a resumed job.
+pub(crate) async fn pull_and_report_new(
+    client: &Client,
+    job: &str,
+    is_quiet: bool,
+    earlier_runs: &EndedRuns,
+) -> anyhow::Result<()> {
+    let run = RunResults::list_if_visible(client, job).await?;
+    let (totals, missing) = pull_all_runs(client, run, None, earlier_runs).await?;
 
     let summary = if is_quiet { Vec::new() } else { totals.summary() };
     for line in summary.into_iter().chain(totals.differences()) {
@@ -157,8 +193,9 @@ pub(super) async fn fetch_snapshot(client: &Client, job: &str) -> anyhow::Result
 /// count only its own results and the results that this call writes.
 async fn pull_all_runs(
     client: &Client,
-    run: RunResults,
+    mut run: RunResults,
     to: Option<&Path>,
+    earlier_runs: &EndedRuns,
 ) -> anyhow::Result<(Delivery, Option<String>)> {
     if let Some(delay) = &run.listing.delay {
         note!("{}", one_line(&delay.sentence(&run.id)));
@@ -166,15 +203,16 @@ async fn pull_all_runs(
 
     let run_ids = run.listing.runs.clone();
     if run_ids.len() <= 1 {
+        run.forget_files_of(earlier_runs);
         return Ok((run.pull(client, to, true).await?, run.listing.unsaved));
     }
 
     let mut totals = Delivery::default();
     for id in &run_ids {
         let is_requested = [&run_ids[0], id].iter().any(|id| id.eq_ignore_ascii_case(&run.id));
-        totals.add(
-            &RunResults::list_if_visible(client, id).await?.pull(client, to, is_requested).await?,
-        );
+        let mut results = RunResults::list_if_visible(client, id).await?;
+        results.forget_files_of(earlier_runs);
+        totals.add(&results.pull(client, to, is_requested).await?);
     }
 
     // Only now have the machines of every retry stored their files, or failed to.
@@ -254,6 +292,18 @@ impl RunResults {
                 Ok(RunResults { id: id.to_owned(), path, listing: FolderResults::default() })
             }
             result => result,
+        }
+    }
+
+    /// Keeps only the conflicts and remarks of an earlier run's deliveries, because the user may
+    /// not have seen those yet.
+    fn forget_files_of(&mut self, earlier_runs: &EndedRuns) {
+        if !earlier_runs.contains(&self.id) {
+            return;
+        }
+        for delivery in self.listing.results.iter_mut().flat_map(|result| &mut result.delivery) {
+            delivery.written = FileTally::default();
+            delivery.removed = FileTally::default();
         }
     }
 

@@ -2,11 +2,11 @@
 //! commands that still have to run.
 
 mod earlier_stages;
+mod kept_results;
 #[cfg(test)]
 mod tests;
 
-use super::TasksToSubmit;
-use super::start_conditions::AfterSpec;
+use super::{SubmitArguments, TasksToSubmit};
 use anyhow::{Context, ensure};
 use earlier_stages::EarlierStage;
 use lote_api::submission::{NextRun, ResumeTarget, Submission, SubmissionTasks, append_number};
@@ -36,15 +36,18 @@ impl ResumedJob {
     pub(super) async fn find(
         client: &Client,
         job: &str,
-        after: &[AfterSpec],
+        arguments: &SubmitArguments,
         task_set: &mut TasksToSubmit,
     ) -> anyhow::Result<Option<ResumedJob>> {
         let Some(run) = fetch_next_run(client, job).await? else { return Ok(None) };
 
         let rows = latest_runs::fetch_task_rows(client, job).await?;
         let has_table = list_entries(task_set).iter().any(|entry| entry.table_row.is_some());
-        let stages =
-            if has_table { EarlierStage::fetch_all(client, after).await? } else { Vec::new() };
+        let stages = if has_table {
+            EarlierStage::fetch_all(client, &arguments.after).await?
+        } else {
+            Vec::new()
+        };
 
         let total = task_set.tasks.count();
         let mut matcher = TaskMatcher::new(&rows, &stages);
@@ -52,7 +55,7 @@ impl ResumedJob {
             .retain_pending(task_set)
             .with_context(|| format!("could not resume the job `{job}`"))?;
 
-        let done = matcher.done;
+        let done = matcher.done.len() as u64;
         let remaining = task_set.tasks.count();
         note!(
             "resuming {}: {done} done, {} waiting or running, {remaining} to run",
@@ -62,6 +65,13 @@ impl ResumedJob {
 
         for note in matcher.notes(has_table) {
             note!("{}", one_line(&note));
+        }
+
+        for warning in kept_results::warnings(client, arguments, &run, &matcher.done).await {
+            note!("warning: {}", one_line(&warning));
+        }
+        if done > 0 && remaining == 0 {
+            note!("only the commands were compared, and not the files that they read");
         }
 
         let entries = list_entries(task_set);
@@ -124,8 +134,8 @@ struct TaskMatcher<'a> {
     unmatched: BTreeMap<&'a str, &'a TaskRow>,
     /// The tasks that were made from each row of a table, in any of its versions.
     by_row_key: BTreeMap<&'a RowKey, Vec<&'a TaskRow>>,
-    /// The number of commands that have succeeded.
-    done: u64,
+    /// The successful tasks that the submission keeps.
+    done: Vec<&'a TaskRow>,
     /// Each failed task that a changed row replaces, with the new row.
     replaced: Vec<(&'a TaskRow, String)>,
     /// The tasks that stay although their rows have changed, because they have not failed.
@@ -146,7 +156,7 @@ impl<'a> TaskMatcher<'a> {
             stages,
             unmatched: rows.iter().map(|row| (row.id.as_str(), row)).collect(),
             by_row_key,
-            done: 0,
+            done: Vec::new(),
             replaced: Vec::new(),
             kept: Vec::new(),
         }
@@ -234,7 +244,7 @@ impl<'a> TaskMatcher<'a> {
     fn must_run_as(&mut self, id: &str, command: &[String]) -> anyhow::Result<bool> {
         let Some(row) = self.unmatched.remove(id) else { return Ok(true) };
         if command_words(row) == command {
-            self.done += u64::from(row.status == TaskStatus::Done);
+            self.done.extend((row.status == TaskStatus::Done).then_some(row));
             return Ok(must_run(row));
         }
 
@@ -277,7 +287,7 @@ impl<'a> TaskMatcher<'a> {
         entries.retain(|entry| {
             let key = (entry.name.clone(), [script, &entry.command].concat());
             if let Some(row) = settled.get_mut(&key).and_then(Vec::pop) {
-                self.done += u64::from(row.status == TaskStatus::Done);
+                self.done.extend((row.status == TaskStatus::Done).then_some(row));
                 return false;
             }
 

@@ -4,7 +4,7 @@ pub mod warnings;
 
 use lote_types::model::{
     EnvironmentSetting, HostChoice, IfCutOff, NOTIFY_SUFFIX, PackageReference, RemoteChoice,
-    TaskResources, Terminal, WarnBefore,
+    TaskResources, Terminal, Timestamp, WarnBefore,
 };
 use lote_types::parse::array_ranges::NumberRange;
 use lote_types::parse::parallel_placeholders::SweepEntry;
@@ -144,6 +144,20 @@ pub struct NextRun {
     /// The project of that submission.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<Project>,
+    /// The runs in which a task has succeeded, the oldest first. Empty for a stored job.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub successes: Vec<SuccessfulRun>,
+}
+
+/// Where and when a run of a job made results that a resume may keep.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SuccessfulRun {
+    pub id: String,
+    /// The folder in which the tasks ran; `None` for scratch folders.
+    pub folder: Option<String>,
+    pub created: Timestamp,
+    /// When one of the successful tasks started. The jobs that the run waited for had ended then.
+    pub started: Timestamp,
 }
 
 /// The tasks of a job.

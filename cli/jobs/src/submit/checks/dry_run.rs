@@ -26,8 +26,7 @@ pub async fn print(arguments: &SubmitArguments) -> anyhow::Result<ExitCode> {
     let (mut task_set, reasons) = select_tasks(arguments).await?;
     let resumed = match &arguments.id {
         Some(job) if arguments.resume && !arguments.is_stored_job() => {
-            ResumedJob::find(&client(&arguments.common)?, job, &arguments.after, &mut task_set)
-                .await?
+            ResumedJob::find(&client(&arguments.common)?, job, arguments, &mut task_set).await?
         }
         _ => None,
     };

@@ -65,6 +65,15 @@ impl LocalPrograms {
     }
 }
 
+/// All local programs and scripts that the words of a command, or lines of shell, name.
+pub(in crate::submit) fn find_programs<'a>(
+    texts: impl Iterator<Item = &'a str>,
+    search_path: Option<&str>,
+) -> Vec<PathBuf> {
+    let programs = LocalPrograms::find(texts, search_path);
+    programs.relative.into_iter().chain(programs.absolute).collect()
+}
+
 pub(super) fn find_in_search_path(program: &str, search_path: &str) -> Option<PathBuf> {
     let folders = search_path.split(':').map(Path::new).filter(|folder| folder.is_absolute());
     folders.map(|folder| folder.join(program)).find(|file| is_executable(file))

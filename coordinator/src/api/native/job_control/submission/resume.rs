@@ -8,11 +8,13 @@ use crate::api::batch::access::AccessProperties;
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{BatchApi, BatchCaller, lookup};
 use crate::api::native::refuse;
+use crate::api::native::task_table::task_status;
 use crate::api::retries::{self, RerunKind};
 use actix_web::{HttpResponse, web};
-use lote_api::submission::NextRun;
+use lote_api::submission::{NextRun, SuccessfulRun};
+use lote_api::task_table::TaskStatus;
 use lote_core::state::{Cluster, ClusterVersion, JobRecord, RETRIES_MAX};
-use lote_types::model::JobState;
+use lote_types::model::{JobState, TaskKey};
 use lote_types::spec::JobSpec;
 use lote_types::spec::stored_job::StoredJob;
 
@@ -71,7 +73,7 @@ pub async fn find_next_run(
     id: &str,
 ) -> Result<NextRun, Error> {
     api.engine.linearize().await?;
-    api.engine.read(|cluster| {
+    let (mut next, successes) = api.engine.read(|cluster| {
         let job = find_resumable(cluster, caller, id)?;
         let is_growing = |run: &JobRecord| run.spec.is_partial || cluster.array_left(run.key) > 0;
         if cluster.runs(job.key).any(|run| run.takes_tasks().is_ok() && is_growing(run)) {
@@ -90,12 +92,40 @@ pub async fn find_next_run(
 
         let id = retries::next_run_id(cluster, job, RerunKind::Resume)?.to_string();
         let latest = &latest_part(cluster, job).spec;
-        Ok(NextRun {
+        let next = NextRun {
             id,
             remotes: latest.remotes.as_deref().cloned(),
             project: latest.project().cloned(),
-        })
-    })
+            successes: Vec::new(),
+        };
+
+        let plain_runs = cluster.runs(job.key).filter(|run| run.spec.stored.is_none());
+        Ok((next, Vec::from_iter(plain_runs.filter_map(|run| find_success(cluster, run)))))
+    })?;
+
+    for (run, task) in successes {
+        let spec = api.engine.task_spec(caller.account, task)?;
+        let folder = spec.and_then(|spec| spec.process?.folder);
+        next.successes.push(SuccessfulRun { folder, ..run });
+    }
+    Ok(next)
+}
+
+/// Describes a run without its folder, which is in the spec of the returned task.
+fn find_success(cluster: &Cluster, run: &JobRecord) -> Option<(SuccessfulRun, TaskKey)> {
+    if run.counts.succeeded == 0 {
+        return None;
+    }
+
+    let mut tasks = cluster.tasks_of(run.key, None);
+    let task = tasks.find(|task| task_status(cluster, task) == TaskStatus::Done)?;
+    let success = SuccessfulRun {
+        id: run.id.to_string(),
+        folder: None,
+        created: run.created,
+        started: task.started.unwrap_or(run.created),
+    };
+    Some((success, task.key))
 }
 
 fn latest_part<'a>(cluster: &'a Cluster, job: &'a JobRecord) -> &'a JobRecord {
