@@ -37,7 +37,7 @@ def project(members):
     project = Project(members)
     project.worker("near")
     project("lote pool create main --machines --wait")
-    project("mkdir ../data; echo 1 | tee ../data/a.txt ../data/b.txt >../data/c.json; lote storage cp ../data lote:data")
+    project("mkdir ../data; cd ../data; echo 1 | tee a.txt b.txt >c.json; lote storage cp . lote:data")
     return project
 
 

@@ -159,6 +159,16 @@ const CUT_LOGS: [(&str, &str); 2] = [
 ];
 const CUT_LOG_REASON: &str = "its result was wrong: a log is an only copy, and is never shortened";
 
+/// The tests of d3852c45 that expect `--delete` to delete some files although it lacks consent.
+const NO_CONSENT: [(&str, &str); 2] = [
+    (
+        "test_storage_mirror.py::test_a_renamed_file_goes_unasked_and_a_deleted_one_needs_consent",
+        NO_CONSENT_REASON,
+    ),
+    ("test_storage_mirror.py::test_a_dry_run_changes_nothing", NO_CONSENT_REASON),
+];
+const NO_CONSENT_REASON: &str = "its result was wrong: a mirror without consent deletes nothing";
+
 /// A test of the releases from 7732dae on.
 const LINKS_TO_RUNS: (&str, &str) = (
     "test_console_inputs.py::test_a_resumed_job_shows_the_latest_run_of_old_and_new_tasks",
@@ -325,7 +335,7 @@ const RELEASES: [ReleasedBuild; 9] = [
     ReleasedBuild { commit: "da4d1c04", is_before_task_users: false, skipped_tests: &[] },
     ReleasedBuild { commit: "c1bbbf64", is_before_task_users: false, skipped_tests: &CUT_LOGS },
     ReleasedBuild { commit: "a6ab4321", is_before_task_users: false, skipped_tests: &[] },
-    ReleasedBuild { commit: "d3852c45", is_before_task_users: false, skipped_tests: &[] },
+    ReleasedBuild { commit: "d3852c45", is_before_task_users: false, skipped_tests: &NO_CONSENT },
 ];
 
 /// The commits of all releases, oldest first.
