@@ -6,6 +6,7 @@ import base64
 import json
 import random
 import sys
+from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
 from jobs import failure_of, shell
@@ -99,3 +100,47 @@ def test_containers_with_folder_markers(sdk, job, container):
     everything = sdk.resource_file(storage_container_url=container.url("rl"))
     task = job.run(shell("cat run/frames/0001.exr; test -f run-2"), resource_files=[everything])
     assert job.succeeded(task) == "one"
+
+
+def add_with_headers(job, script: str, output: Output, headers: dict[str, str]) -> None:
+    models = job.sdk.models
+    file = job.sdk.output_file(output)
+    file.destination.container.upload_headers = [
+        models.HttpHeader(name=name, value=value) for name, value in headers.items()
+    ]
+    job.sdk.client.task.add(job.id, models.TaskAddParameter(id="t", command_line=shell(script), output_files=[file]))
+
+
+def test_an_upload_gets_its_tags_and_ignores_unknown_headers(job, container):
+    headers = {"Metadata": "true", "x-ms-tags": "stage=first%20draft&run=7", "x-ms-meta-by": "ann"}
+    script = "echo a >small.bin; head -c 300000 /dev/zero >large.bin"
+    add_with_headers(job, script, Output("*.bin", container.url("rcwt")), headers)
+
+    task = job.completed("t")
+    job.succeeded(task)
+    assert [header.name for header in task.output_files[0].destination.container.upload_headers] == list(headers)
+
+    for name in ("small.bin", "large.bin"):
+        blob = container.client.get_blob_client(name)
+        assert blob.get_blob_tags() == {"stage": "first draft", "run": "7"}
+        assert blob.get_blob_properties().metadata == {"by": "ann"}
+
+
+def test_an_ignored_header_is_not_sent_to_other_storage(job):
+    received = {}
+
+    class Storage(BaseHTTPRequestHandler):
+        def do_PUT(self):
+            self.rfile.read(int(self.headers["Content-Length"]))
+            received.update((name.lower(), value) for name, value in self.headers.items())
+            self.send_response(201)
+            self.end_headers()
+
+    with HTTPServer(("127.0.0.1", 0), Storage) as server:
+        server.timeout = 30
+        output = Output("a", f"http://127.0.0.1:{server.server_port}/account/box?sig=any", "a")
+        add_with_headers(job, "echo a >a", output, {"X-Unknown": "1", "x-ms-tags": "run=7"})
+        server.handle_request()
+
+    job.succeeded(job.completed("t"))
+    assert received["x-ms-tags"] == "run=7" and "x-unknown" not in received

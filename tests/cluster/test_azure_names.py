@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shlex
 import shutil
 import signal
@@ -28,6 +29,9 @@ pytestmark = [pytest.mark.cluster, pytest.mark.timeout(240)]
 PROGRAMS = Path(__file__).with_name("azure_programs")
 #: Every user may run the system's Python, and a container can mount it.
 PYTHON = "/usr/bin/python3"
+AZ = os.environ.get("LOTE_AZ")
+NODE = os.environ.get("LOTE_NODE")
+SUBSCRIPTION = "12345678-1111-2222-3333-444444444444"
 ASK_CLUSTER = shlex.join(
     [PYTHON, "-c", "import urllib.request as r; print(r.urlopen('https://a.b.batch.azure.com/healthz').status)"]
 )
@@ -134,6 +138,7 @@ def test_secrets_and_tokens_stay_where_they_belong(operator):
 def test_the_command_keeps_its_exit_code_and_its_jobs_get_the_earlier_variables(operator):
     operator.run("azure", "--", "sh", "-c", "exit 7", code=7)
     assert "could not start `missing`" in operator.run("azure", "missing", code=127).stderr
+    assert operator.run("azure", "printenv", "NODE_USE_ENV_PROXY").stdout == "1\n"
     assert "NO_PROXY covers management.azure.com" in operator.run("azure", "true", NO_PROXY=".azure.com").stderr
 
     submit = ["env", "WGETRC=/changed", binary(), "run", "--export-all", "--", "env"]
@@ -197,6 +202,62 @@ def test_a_client_without_tunnels_finds_the_linked_storage_and_only_its_own_key(
         assert send("POST", f"{storage}other/listKeys")[0] == 404
         assert "was not sent to the cluster" in send("GET", storage, "real")[1]
     assert send("GET", storage.replace("https:", "http:"))[0] == 405
+
+
+def test_a_program_learns_why_its_tasks_wait_or_are_rejected(operator):
+    done = operator.run("azure", sys.executable, PROGRAMS / "submit_only.py")
+    assert done.stdout == "farm 150\nmissing 0\n"
+
+    said = done.stderr
+    assert said.count("job farm: the cluster has rejected tasks, such as `bad") == 1 and "filePath" in said, said
+    assert "job missing: the cluster has rejected all tasks of a request (JobNotFound)" in said
+    assert re.search("pool farm: .* no nodes, and its autoscale formula", said)
+    assert "has not mounted `nas:/absent`" in said
+    assert "`proc`" not in said and "pool idle" not in said
+
+    def last_run():
+        details = json.loads(operator.run("inspect", "pool", "farm", "--output", "json").stdout)
+        return details["scaledByFormula"]["lastRun"]
+
+    wait_for("the formula's first run", last_run)
+    said = operator.run("azure", PYTHON, PROGRAMS / "one_task.py", "later", "farm", '{"commandLine": "true"}').stderr
+    assert "pool farm: its tasks are waiting" in said and "formula does not run again until 20" in said, said
+
+
+def test_management_resources_answer_head_and_list_the_programs_subscription(operator):
+    subscriptions = "https://management.azure.com/subscriptions"
+    group = f"{subscriptions}/0/resourceGroups/team"
+    account = f"{group}/providers/Microsoft.Batch/batchAccounts/lote"
+    for url, status in [(group, 204), (account, 204), (f"{account}/pools", 204), (f"{account}/pools/none", 404)]:
+        assert operator.send_without_tunnel("HEAD", url)[0] == status, url
+
+    ask = ["azure", PYTHON, PROGRAMS / "without_tunnel.py", "GET", subscriptions]
+    answer = operator.run(*ask, AZURE_SUBSCRIPTION_ID=SUBSCRIPTION, ARM_SUBSCRIPTION_ID=SUBSCRIPTION).stdout
+    listed = [entry["subscriptionId"] for entry in json.loads(answer.removeprefix("200"))["value"]]
+    assert listed == [SUBSCRIPTION, "00000000-0000-0000-0000-000000000000"]
+
+
+@pytest.mark.skipif(AZ is None, reason="LOTE_AZ names no az (pip install azure-cli)")
+def test_az_uses_the_scripts_subscription_and_finds_any_group(operator):
+    script = f"""
+        {AZ} login --service-principal -u any -p "$IDENTITY_HEADER" --tenant any >/dev/null
+        {AZ} account set --subscription "$AZURE_SUBSCRIPTION_ID"
+        {AZ} group exists -n team
+        {AZ} batch account show -g team -n lote --query id -o tsv
+    """
+    variables = {"AZURE_SUBSCRIPTION_ID": SUBSCRIPTION, "AZURE_CORE_COLLECT_TELEMETRY": "false"}
+    exists, account = operator.run("azure", "sh", "-ec", script, **variables).stdout.split()
+    assert exists == "true" and account.startswith(f"/subscriptions/{SUBSCRIPTION}/")
+
+
+@pytest.mark.skipif(NODE is None, reason="LOTE_NODE names no Node.js 24 or later")
+def test_the_fetch_of_node_reaches_the_cluster_in_the_command_and_in_tasks(operator):
+    fetch = [NODE, "-e", "fetch('https://a.b.batch.azure.com/healthz').then((it) => console.log(`${it.status}`))"]
+    assert operator.run("azure", "--", *fetch).stdout == "200\n"
+
+    operator.run("pool", "create", "farm", "--nodes", "1", "--wait")
+    operator.add_job("fetch", shlex.join(fetch))
+    assert operator.output_of("fetch") == "200\n"
 
 
 def test_a_coordinator_is_reached_without_the_earlier_proxy(operator):

@@ -61,6 +61,7 @@ pub mod terminals;
 pub mod transfer;
 pub mod users;
 
+pub use attempt::mounts::check_mounted;
 pub use options::WorkerOptions;
 pub use session::Coordinator;
 

@@ -23,6 +23,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+const SUBSCRIPTION_VARIABLES: [&str; 2] = ["AZURE_SUBSCRIPTION_ID", "ARM_SUBSCRIPTION_ID"];
+
 #[derive(Debug, clap::Args)]
 pub struct AzureArguments {
     /// The program, with its arguments
@@ -44,7 +46,9 @@ async fn run(arguments: &AzureArguments) -> anyhow::Result<ExitCode> {
 
     let mut signals = StopSignals::listen()?;
     let proxy = AzureProxy::bind(&client.azure_route(), Admission::OwnUser, show_note).await;
-    let proxy = proxy.context("could not start the proxy for Azure's host names")?;
+    let mut proxy = proxy.context("could not start the proxy for Azure's host names")?;
+    add_subscriptions(&mut proxy);
+
     let folder = tempfile::Builder::new()
         .prefix("lote-azure-")
         .permissions(Permissions::from_mode(0o700))
@@ -67,6 +71,17 @@ async fn run(arguments: &AzureArguments) -> anyhow::Result<ExitCode> {
 
     reporter.report_new_jobs().await;
     Ok(exit_code)
+}
+
+/// `az` accepts only the subscriptions that the cluster lists.
+fn add_subscriptions(proxy: &mut AzureProxy) {
+    for name in SUBSCRIPTION_VARIABLES {
+        let id = std::env::var_os(name).unwrap_or_default();
+        let id = id.to_string_lossy();
+        if !id.trim().is_empty() && proxy.add_subscription(id.trim()).is_err() {
+            note!("warning: {name} is not the id of a subscription, so `az` will not find it");
+        }
+    }
 }
 
 /// Refuses an older cluster, whose tasks would send their files to Azure.

@@ -7,6 +7,7 @@
 
 use super::signed_urls::TaskIdentity;
 use super::{own_urls, packages, pool_mounts, store_urls, stored_launch, task_users};
+use crate::api::batch::upload_headers;
 use crate::auth::blob::sas::{self, ContainerSas};
 use crate::auth::rights::Right;
 use crate::auth::task_token::{self, JobToken};
@@ -218,6 +219,7 @@ impl MessageBuilder {
             }
             self.sign_auto_storage(engine, identity, &mut spec.resource_files);
             identity.sign(self, engine, &mut spec.resource_files, &mut spec.output_files);
+            upload_headers::remove_ignored(&mut spec.output_files);
 
             let task_packages = std::mem::take(&mut spec.packages);
             let packages = engine

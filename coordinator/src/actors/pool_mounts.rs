@@ -40,6 +40,15 @@ pub(crate) fn are_withheld(cluster: &Cluster, pool: &PoolRecord) -> bool {
     })
 }
 
+/// The names under which machines mount the pool's shares.
+pub(crate) fn share_names(pool: &PoolRecord) -> Vec<String> {
+    let name = |mount: ResourceFile| match mount.source {
+        ResourceSource::Mount { share } => Some(share),
+        _ => None,
+    };
+    configured_mounts(&pool.spec.others).into_iter().filter_map(name).collect()
+}
+
 fn configured_mounts(pool_properties: &ExtraProperties) -> Vec<ResourceFile> {
     let mounts: Vec<Value> = pool_properties.get("mountConfiguration").unwrap_or_default();
     let mount = |mount: &Value| {

@@ -27,6 +27,7 @@ pub mod responses;
 mod route_access;
 mod routes;
 pub mod schema;
+pub(crate) mod upload_headers;
 
 pub use crate::node_files::host_requests as files;
 pub use route_access::{GuardedRoutes, RouteAccess, SignedJson, is_revoked};

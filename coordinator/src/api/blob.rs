@@ -40,7 +40,7 @@ mod search;
 mod service_properties;
 pub mod structured_body;
 mod tag_expression;
-mod tier_and_tags;
+pub(crate) mod tier_and_tags;
 mod unsupported_headers;
 pub(crate) mod xml;
 

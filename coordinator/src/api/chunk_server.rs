@@ -16,6 +16,7 @@ pub(crate) use reusable_stream::serve_reusable_stream;
 use self::access::AuthorizedTarget;
 use crate::api::blob::BlobApi;
 use crate::api::blob::operation::BlobOperation;
+use crate::api::blob::tier_and_tags::{TierAndTags, tags_from_header};
 use crate::engine::Engine;
 use lote_core::state::blobs::{BlobAction, BlobListEntry, Headers};
 use lote_core::state::{CommandOutcome, Precondition, RefusalCode, blobs};
@@ -30,6 +31,7 @@ use lote_shared::protocol_io::data::{
 };
 use lote_types::model::Producer;
 use lote_types::model::result_stamp::ResultStamp;
+use lote_types::protocol::content_transfer::TAGS_HEADER;
 use lote_types::protocol::snapshot_results::{ResultKind, ResultMetadata};
 use std::net::IpAddr;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
@@ -371,12 +373,13 @@ impl<'a> ChunkServer<'a> {
         url: &str,
         manifest: Manifest,
         headers: BlobHeaders,
-        metadata: Vec<(String, String)>,
+        mut metadata: Vec<(String, String)>,
         producer: Option<Producer>,
     ) -> Result<DataResponse, Error> {
         let AuthorizedTarget { account, container, blob, only_if_new } =
             access::authorize(self.api, url, BlobOperation::PutBlob, self.caller.address).await?;
         let headers = validate_headers(headers)?;
+        let tags = take_tags(&mut metadata)?;
         check_metadata(&metadata)?;
         self.make_durable(manifest).await?;
 
@@ -387,7 +390,10 @@ impl<'a> ChunkServer<'a> {
                 ..Precondition::default()
             },
         };
-        let metadata = own_results::seal(metadata, &blob, &manifest);
+        let mut metadata = own_results::seal(metadata, &blob, &manifest);
+        if let Some(tags) = tags {
+            metadata = tags.join(metadata);
+        }
         let action = BlobAction::Put {
             container,
             blob,
@@ -467,6 +473,17 @@ fn validate_headers(headers: BlobHeaders) -> Result<Headers, Error> {
         cache_control: headers.cache_control,
         content_md5: headers.content_md5,
     })
+}
+
+/// Takes the blob's tags out of a commit's metadata.
+fn take_tags(metadata: &mut Vec<(String, String)>) -> Result<Option<TierAndTags>, Error> {
+    let Some(index) = metadata.iter().position(|(name, _)| name == TAGS_HEADER) else {
+        return Ok(None);
+    };
+
+    let (_, text) = metadata.remove(index);
+    let tags = tags_from_header(&text).map_err(|error| Error::Invalid(error.detail))?;
+    Ok(Some(TierAndTags { tags, ..TierAndTags::default() }))
 }
 
 fn check_metadata(metadata: &[(String, String)]) -> Result<(), Error> {

@@ -33,7 +33,9 @@ use serde_json::{Value, json};
 pub fn service(config: &mut web::ServiceConfig) {
     config
         .route("/metadata/endpoints", web::get().to(endpoint_discovery::get))
+        .route("/metadata/endpoints", web::head().to(endpoint_discovery::get))
         .route("/tenants", web::get().to(endpoint_discovery::tenants))
+        .route("/tenants", web::head().to(endpoint_discovery::tenants))
         .route("/subscriptions", web::to(handle))
         .route("/subscriptions/{rest:.*}", web::to(handle));
 }
@@ -154,6 +156,10 @@ async fn handle(
 ) -> HttpResponse {
     let mut payload = payload.into_inner();
     match dispatch(&request, &mut payload, &api).await {
+        // Clients ask with HEAD whether a resource exists, and accept only 204 for yes.
+        Ok(reply) if request.method() == Method::HEAD && reply.status == 200 => {
+            HttpResponse::NoContent().finish()
+        }
         Ok(reply) => {
             let status = StatusCode::from_u16(reply.status).unwrap_or(StatusCode::OK);
             let mut response = HttpResponse::build(status);
@@ -237,7 +243,8 @@ async fn dispatch(
         return Err(Error::new(Code::ResourceNotFound).because(reason));
     }
 
-    match (request.method().as_str(), &lower[..]) {
+    let method = if call.is_read() { "GET" } else { request.method().as_str() };
+    match (method, &lower[..]) {
         ("GET", []) => accounts::subscriptions(&call, &segments),
         // Accept the registration as a no-op: clients register providers before they use them.
         ("POST", ["register"]) => Ok(ManagementResponse::ok(accounts::provider(&call.scope))),

@@ -11,6 +11,8 @@ use std::path::{Path, PathBuf};
 pub const PROXY_VARIABLES: [&str; 2] = ["https_proxy", "HTTPS_PROXY"];
 pub const NO_PROXY_VARIABLES: [&str; 2] = ["no_proxy", "NO_PROXY"];
 pub const WGETRC_VARIABLE: &str = "WGETRC";
+/// Without this variable, the `fetch` and the `https` module of Node.js ignore the proxy.
+const NODE_PROXY_SWITCH: &str = "NODE_USE_ENV_PROXY";
 /// The Node.js SDK sends plain HTTP to `HTTPS_PROXY` too, unless the host is exempt.
 const LOOPBACK_HOSTS: &str = "localhost,127.0.0.1";
 
@@ -23,7 +25,8 @@ pub fn proxy_variables(url: &str, exempt_hosts: &str) -> Vec<(&'static str, Stri
 
     let proxy = PROXY_VARIABLES.map(|name| (name, url.to_owned()));
     let no_proxy = NO_PROXY_VARIABLES.map(|name| (name, exempt_hosts.clone()));
-    [proxy, no_proxy].concat()
+    let switch = (NODE_PROXY_SWITCH, "1".to_owned());
+    proxy.into_iter().chain(no_proxy).chain([switch]).collect()
 }
 
 /// Whether this value of `NO_PROXY` makes programs bypass the proxy for `host`.

@@ -4,10 +4,11 @@
 //! never repeats a request: the client does that on a new connection, which may lead to another
 //! coordinator.
 
+use crate::notes::Notes;
 use crate::other_hosts::tcp_connector;
-use crate::{BoxedError, secrets, with_causes};
+use crate::{BoxedError, rejected_tasks, secrets, with_causes};
 use http_body_util::{BodyExt, Either, Full, Limited};
-use hyper::body::{Bytes, Incoming};
+use hyper::body::{Body, Bytes, Incoming};
 use hyper::client::conn::http1::{self as client, SendRequest};
 use hyper::header::{CONNECTION, HOST, HeaderValue, PROXY_AUTHORIZATION};
 use hyper::server::conn::http1 as server;
@@ -15,7 +16,7 @@ use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
 use lote_api::credentials::pin;
-use lote_types::model::azure_names::NormalHost;
+use lote_types::model::azure_names::{MANAGEMENT_HOST, NormalHost, SUBSCRIPTION_HEADER};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -33,6 +34,8 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// power closes no connection, and the kernel would wait for many minutes.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(30);
 const SIGN_IN_FORM_BYTES_MAX: usize = 64 * 1024;
+/// The longest answer that is searched for rejected tasks. A hundred errors need far less.
+const TASK_RESULTS_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// Each item of a blob's metadata is a header, so hyper's default of 100 is too low.
 pub(crate) const HEADERS_MAX: usize = 256;
 
@@ -46,16 +49,25 @@ pub(crate) struct ClusterPort {
     tls: Option<TlsConnector>,
     /// The index of the coordinator that is tried first, modulo their number.
     preferred: Arc<AtomicUsize>,
+    /// The subscriptions that the program's settings name.
+    pub subscriptions: Vec<HeaderValue>,
+    notes: Arc<Notes>,
 }
 
 impl ClusterPort {
-    pub fn new(urls: &[String], authority: Option<[u8; 32]>) -> io::Result<ClusterPort> {
+    pub fn new(
+        urls: &[String],
+        authority: Option<[u8; 32]>,
+        notes: Arc<Notes>,
+    ) -> io::Result<ClusterPort> {
         let urls: Result<_, _> = urls.iter().map(|url| url.parse::<Uri>()).collect();
         let tls = authority.map(pin::client_config).transpose().map_err(io::Error::other)?;
         Ok(ClusterPort {
             urls: urls.map_err(io::Error::other)?,
             tls: tls.map(|config| Arc::new(config).into()),
             preferred: Arc::default(),
+            subscriptions: Vec::new(),
+            notes,
         })
     }
 
@@ -78,8 +90,13 @@ impl ClusterPort {
             match tokio::time::timeout(CONNECT_TIMEOUT, self.connect_to(url)).await {
                 Ok(Ok((sender, task))) => {
                     self.preferred.store(index, Ordering::Relaxed);
-                    let preferred = Arc::clone(&self.preferred);
-                    let forwarder = Forwarder { sender: Mutex::new(sender), index, preferred };
+                    let forwarder = Forwarder {
+                        sender: Mutex::new(sender),
+                        index,
+                        preferred: Arc::clone(&self.preferred),
+                        subscriptions: self.subscriptions.clone(),
+                        notes: Arc::clone(&self.notes),
+                    };
                     return Ok(CoordinatorConnection { forwarder: Arc::new(forwarder), task });
                 }
                 Ok(Err(error)) => failures.push(format!("{url}: {}", with_causes(&*error))),
@@ -162,6 +179,8 @@ struct Forwarder {
     /// The coordinator's index in its [`ClusterPort`].
     index: usize,
     preferred: Arc<AtomicUsize>,
+    subscriptions: Vec<HeaderValue>,
+    notes: Arc<Notes>,
 }
 
 impl Forwarder {
@@ -188,6 +207,13 @@ impl Forwarder {
 
         // The coordinator then writes its links with `https`, and accepts a SAS that demands HTTPS.
         head.headers.insert("x-forwarded-proto", HeaderValue::from_static("https"));
+        if host.as_str() == MANAGEMENT_HOST {
+            for id in &self.subscriptions {
+                head.headers.append(SUBSCRIPTION_HEADER, id.clone());
+            }
+        }
+        let job_with_new_tasks = rejected_tasks::job_of(&head);
+
         let mut sender = self.sender.lock().await;
         sender.ready().await.map_err(io::Error::other)?;
         let response = sender.send_request(Request::from_parts(head, body)).await;
@@ -199,7 +225,30 @@ impl Forwarder {
             self.prefer_next();
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
-        Ok(response.map(Either::Left))
+
+        match job_with_new_tasks {
+            Some(job) => self.note_rejected_tasks(&job, response).await,
+            None => Ok(response.map(Either::Left)),
+        }
+    }
+
+    /// Reads the answer to an `addtaskcollection` request, and returns it unchanged.
+    async fn note_rejected_tasks(
+        &self,
+        job: &str,
+        response: Response<Incoming>,
+    ) -> io::Result<Response<RelayedBody>> {
+        let length = response.body().size_hint().exact();
+        if length.is_none_or(|length| length > TASK_RESULTS_BYTES_MAX) {
+            return Ok(response.map(Either::Left));
+        }
+
+        let (head, body) = response.into_parts();
+        let body = body.collect().await.map_err(io::Error::other)?.to_bytes();
+        for rejection in rejected_tasks::find(job, head.status, &body) {
+            self.notes.show_once(&rejection.cause, &rejection.text);
+        }
+        Ok(Response::from_parts(head, Either::Right(Full::new(body))))
     }
 
     fn prefer_next(&self) {

@@ -13,7 +13,9 @@ mod admission;
 mod authority;
 pub mod client_settings;
 mod coordinators;
+mod notes;
 mod other_hosts;
+mod rejected_tasks;
 mod secrets;
 
 pub use admission::Admission;
@@ -30,8 +32,7 @@ use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::client::proxy::matcher::Matcher;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use lote_types::model::azure_names::{AzureRoute, NormalHost};
-use parking_lot::Mutex;
-use std::collections::BTreeSet;
+use notes::Notes;
 use std::convert::Infallible;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -41,7 +42,6 @@ use tokio::net::{TcpListener, TcpStream};
 
 /// The pause after a failed `accept`, which usually means that no file descriptor is free.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-const NOTES_MAX: usize = 1_000;
 
 type BoxedError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -55,8 +55,7 @@ pub struct AzureProxy {
     blob_port: ClusterPort,
     /// The proxy that this process's own variables name, through which other hosts are reached.
     earlier_proxy: Matcher,
-    show_note: fn(&str),
-    shown_notes: Mutex<BTreeSet<String>>,
+    notes: Arc<Notes>,
 }
 
 /// The far end of a tunnel.
@@ -73,18 +72,26 @@ impl AzureProxy {
         show_note: fn(&str),
     ) -> io::Result<AzureProxy> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
+        let notes = Arc::new(Notes::new(show_note));
         Ok(AzureProxy {
             address: listener.local_addr()?,
             listener,
             admission,
             authority: ProxyAuthority::generate(&route.account).map_err(io::Error::other)?,
             account: route.account.clone(),
-            batch_port: ClusterPort::new(&route.batch_urls, route.authority)?,
-            blob_port: ClusterPort::new(&route.blob_urls, route.authority)?,
+            batch_port: ClusterPort::new(&route.batch_urls, route.authority, notes.clone())?,
+            blob_port: ClusterPort::new(&route.blob_urls, route.authority, notes.clone())?,
             earlier_proxy: Matcher::from_env(),
-            show_note,
-            shown_notes: Mutex::default(),
+            notes,
         })
+    }
+
+    /// Has the cluster list a subscription with this id. Fails unless the id is plain text.
+    pub fn add_subscription(&mut self, id: &str) -> io::Result<()> {
+        let value = HeaderValue::from_str(id).map_err(io::Error::other)?;
+        value.to_str().map_err(io::Error::other)?;
+        self.batch_port.subscriptions.push(value);
+        Ok(())
     }
 
     /// The value for `HTTPS_PROXY`, with the password if the proxy has one.
@@ -277,10 +284,7 @@ impl AzureProxy {
     }
 
     fn note(&self, text: &str) {
-        let mut shown = self.shown_notes.lock();
-        if shown.len() < NOTES_MAX && shown.insert(text.to_owned()) {
-            (self.show_note)(text);
-        }
+        self.notes.show_once(text, text);
     }
 }
 

@@ -37,7 +37,8 @@ pub fn link_share(root: &Path, share: &str, path: &Path) -> Result<(), FailureIn
     };
 
     let table = MountTable::read().map_err(failed)?;
-    let entry = table.find(share).ok_or_else(|| failed(not_mounted_message(share)))?;
+    let not_mounted = || failed(format!("{}, then reboot the node", not_mounted_message(share)));
+    let entry = table.find(share).ok_or_else(not_mounted)?;
 
     let link = link_path(root, path);
     let create_link = || {
@@ -109,13 +110,18 @@ fn is_foreign_container(share: &str, account: &str) -> bool {
     share.strip_prefix(BLOB_PREFIX).is_some_and(|path| path.split('/').next() != Some(account))
 }
 
+/// Says what to do if this machine has not mounted the share.
+pub fn check_mounted(share: &str) -> Result<(), String> {
+    MountTable::read()?.find(share).map(drop).ok_or_else(|| not_mounted_message(share))
+}
+
 fn not_mounted_message(share: &str) -> String {
     let how = if share.starts_with(BLOB_PREFIX) {
         format!(" with `rclone mount --devname {share}` (see `lote docs node-systems`)")
     } else {
         String::new()
     };
-    format!("this machine has not mounted `{share}`; mount it there{how}, then reboot the node")
+    format!("this machine has not mounted `{share}`; mount it there{how}")
 }
 
 fn node_error(code: &str, message: String) -> NodeError {

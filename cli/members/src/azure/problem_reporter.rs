@@ -2,14 +2,15 @@
 //! tasks have failed. It writes only to standard error, and never changes the exit code.
 
 use anyhow::anyhow;
-use lote_api::inspect_pool_and_node::{PoolDetails, PoolShortfall};
+use lote_api::inspect_pool_and_node::{FormulaRun, PoolDetails, PoolShortfall};
 use lote_api::job_filter::{QueueFilter, TaskDetail};
 use lote_api::job_views::JobView;
 use lote_client::batch_types::{BatchPool, WithJson};
 use lote_client::common_options::plain_sentence;
 use lote_client::{Client, encode_segment};
+use lote_jobs::local_time;
 use lote_terminal::note;
-use lote_types::model::PoolState;
+use lote_types::model::{PoolState, Timestamp};
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
@@ -42,13 +43,16 @@ impl<'a> ProblemReporter<'a> {
         loop {
             sleep(POLL_INTERVAL).await;
             for pool in self.fetch_pools().await {
-                let path = format!("/lote/inspect/pools/{}", encode_segment(&pool.id));
-                if let Ok(details) = self.client.fetch::<PoolDetails>(&path).await {
+                if let Some(details) = self.fetch_details(&pool.id).await {
                     self.show_once(&pool.id, find_problems(&details));
                 }
                 self.show_once(&pool.id, find_gpu_problem(&pool));
             }
         }
+    }
+
+    async fn fetch_details(&self, pool: &str) -> Option<PoolDetails> {
+        self.client.fetch(&format!("/lote/inspect/pools/{}", encode_segment(pool))).await.ok()
     }
 
     fn show_once(&mut self, pool: &str, problems: impl IntoIterator<Item = PoolProblem>) {
@@ -76,11 +80,8 @@ impl<'a> ProblemReporter<'a> {
             }
         };
 
-        // A program that only submits its tasks has ended before the first poll.
-        for pool in timeout(LAST_CHECK_TIMEOUT, self.fetch_pools()).await.unwrap_or_default() {
-            if jobs.iter().any(|job| job.pool.eq_ignore_ascii_case(&pool.id)) {
-                self.show_once(&pool.id, find_gpu_problem(&pool));
-            }
+        if timeout(LAST_CHECK_TIMEOUT, self.check_pools_of(&jobs)).await.is_err() {
+            note!("could not check the pools of the program's jobs: the cluster does not answer");
         }
 
         jobs.retain(|job| job.failed > 0);
@@ -89,6 +90,23 @@ impl<'a> ProblemReporter<'a> {
         }
         if jobs.len() > JOBS_SHOWN_MAX {
             note!("in all, {} jobs have failed tasks; `lote job list` shows them", jobs.len());
+        }
+    }
+
+    /// A program that only submits its tasks has ended before the first poll.
+    async fn check_pools_of(&mut self, jobs: &[JobView]) {
+        for pool in self.fetch_pools().await {
+            if !jobs.iter().any(|job| job.pool.eq_ignore_ascii_case(&pool.id)) {
+                continue;
+            }
+
+            if let Some(details) = self.fetch_details(&pool.id).await
+                && has_waiting_tasks(&details)
+            {
+                self.show_once(&pool.id, find_problems(&details));
+                self.show_once(&pool.id, find_untried_formula(&details));
+            }
+            self.show_once(&pool.id, find_gpu_problem(&pool));
         }
     }
 
@@ -137,6 +155,7 @@ fn find_problems(pool: &PoolDetails) -> Vec<PoolProblem> {
         reasons.push(format!("its autoscale formula failed: {error}"));
     }
     reasons.extend(pool.share_warning().map(str::to_owned));
+    reasons.extend(find_missing_shares(pool));
 
     let of_pool = reasons.into_iter().map(|text| PoolProblem { cause: text.clone(), text });
     let of_nodes = pool.nodes.iter().filter_map(|node| {
@@ -144,5 +163,54 @@ fn find_problems(pool: &PoolDetails) -> Vec<PoolProblem> {
         let text = format!("{}: {failure}", node.node);
         Some(PoolProblem { cause: failure.replace(&node.node, ""), text })
     });
-    of_pool.chain(of_nodes).collect()
+    of_pool.chain(find_formula_wait(pool)).chain(of_nodes).collect()
+}
+
+fn has_waiting_tasks(pool: &PoolDetails) -> bool {
+    pool.tasks_ready.is_some_and(|count| count > 0)
+}
+
+/// A node checks its shares only when it starts, which a formula may put off for many minutes. The
+/// cluster does not know the workers' mounts, but this machine is usually the only worker.
+fn find_missing_shares(pool: &PoolDetails) -> Vec<String> {
+    let has_node_checked = pool.nodes.iter().any(|node| node.takes_tasks || node.failure.is_some());
+    if has_node_checked || !has_waiting_tasks(pool) {
+        return Vec::new();
+    }
+
+    let reasons = pool.shares.iter().filter_map(|share| lote_worker::check_mounted(share).err());
+    reasons
+        .map(|reason| {
+            format!("its nodes can start only on a machine with its shares, and {reason}")
+        })
+        .collect()
+}
+
+/// The formula of a pool whose tasks wait until that formula asks for a node.
+fn awaited_formula(pool: &PoolDetails) -> Option<&FormulaRun> {
+    let is_waiting = pool.target == 0 && pool.nodes.is_empty() && has_waiting_tasks(pool);
+    pool.scaled_by_formula.as_ref().filter(|_| is_waiting)
+}
+
+/// For a program that has ended within the few seconds before a formula first runs.
+fn find_untried_formula(pool: &PoolDetails) -> Option<PoolProblem> {
+    const TEXT: &str = "it has no nodes, and its autoscale formula is about to run for the first \
+                        time; if that gives none, its tasks wait for the next run, which is 15 \
+                        minutes later by default";
+
+    let is_untried = awaited_formula(pool)?.last_run.is_none();
+    is_untried.then(|| PoolProblem { cause: TEXT.to_owned(), text: TEXT.to_owned() })
+}
+
+fn find_formula_wait(pool: &PoolDetails) -> Option<PoolProblem> {
+    const CAUSE: &str = "its tasks are waiting, because it has no nodes";
+
+    let formula = awaited_formula(pool).filter(|formula| formula.last_run.is_some())?;
+    let next_run = local_time::format_local(Timestamp::parse(formula.next_run.as_ref()?)?);
+    let text = format!(
+        "{CAUSE}, and its autoscale formula does not run again until {next_run}, as on Azure; for \
+         a shorter wait, make the formula keep one node, or lower autoScaleEvaluationInterval to \
+         as little as 5 minutes"
+    );
+    Some(PoolProblem { cause: CAUSE.to_owned(), text })
 }

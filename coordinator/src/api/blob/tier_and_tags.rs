@@ -16,6 +16,7 @@ use lote_core::state::blobs::{BlobAction, Metadata};
 use lote_core::state::{ClusterVersion, CommandOutcome, Precondition};
 use lote_types::model::Timestamp;
 use lote_types::model::result_stamp::STAMP_METADATA;
+use lote_types::protocol::content_transfer::TAGS_HEADER;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use std::collections::BTreeSet;
 
@@ -48,9 +49,9 @@ impl TierAndTags {
     /// Reads the tier and the tags that an upload or a copy sets. A tier that block blobs cannot
     /// have is ignored, as in earlier releases.
     pub fn from_request(call: &BlobCall) -> Result<TierAndTags, Error> {
-        let tags = match call.header("x-ms-tags") {
+        let tags = match call.header(TAGS_HEADER) {
             None => Tags::new(),
-            Some(text) => validate_tags(parse_tags(text), Code::InvalidHeaderValue)?,
+            Some(text) => tags_from_header(text)?,
         };
         let tier = call.header("x-ms-access-tier").and_then(parse_tier).map(str::to_owned);
         Ok(TierAndTags { tier, tier_changed: None, tags })
@@ -101,6 +102,11 @@ impl TierAndTags {
 
 fn parse_tier(tier: &str) -> Option<&'static str> {
     TIERS.into_iter().find(|known| known.eq_ignore_ascii_case(tier))
+}
+
+/// Parses and checks the value of `x-ms-tags`.
+pub fn tags_from_header(text: &str) -> Result<Tags, Error> {
+    validate_tags(parse_tags(text), Code::InvalidHeaderValue)
 }
 
 /// Parses `x-ms-tags`. The SDKs for .NET and Go send a space as `+`.

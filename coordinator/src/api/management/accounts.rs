@@ -10,7 +10,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use lote_core::scheduling::Catalogue;
 use lote_core::state::{Cluster, POOLS_MAX};
-use lote_types::model::azure_names::batch_host;
+use lote_types::model::azure_names::{SUBSCRIPTION_HEADER, batch_host};
 use serde_json::{Value, json};
 
 /// A placeholder, because clients require a location.
@@ -19,7 +19,7 @@ pub const LOCATION: &str = "local";
 const PLACEHOLDER_ID: &str = "00000000-0000-0000-0000-000000000000";
 const ACCOUNT_TYPE: &str = "Microsoft.Batch/batchAccounts";
 
-/// Lists the single placeholder subscription, or returns the subscription that the path names.
+/// Lists the subscriptions, or returns the one that the path names.
 pub fn subscriptions(
     context: &ManagementCall<'_>,
     path: &[String],
@@ -36,7 +36,9 @@ pub fn subscriptions(
 
     match path {
         [_] => {
-            Ok(ManagementResponse::ok(json!({ "value": [render_subscription(PLACEHOLDER_ID)] })))
+            let listed: Vec<Value> =
+                listed_subscriptions(context).into_iter().map(render_subscription).collect();
+            Ok(ManagementResponse::ok(json!({ "value": listed })))
         }
         [_, id] => Ok(ManagementResponse::ok(render_subscription(id))),
         [_, subscription, resources] if resources.eq_ignore_ascii_case("resources") => {
@@ -64,6 +66,21 @@ pub fn subscriptions(
         }
         _ => Err(unsupported(Code::InvalidUri, context.request)),
     }
+}
+
+/// The subscriptions in the program's settings, and then the placeholder. `az` accepts only listed
+/// ones, and makes the first its default.
+fn listed_subscriptions<'a>(context: &ManagementCall<'a>) -> Vec<&'a str> {
+    let headers = context.request.headers().get_all(SUBSCRIPTION_HEADER);
+    let named = headers.filter_map(|value| value.to_str().ok());
+
+    let mut ids: Vec<&str> = Vec::new();
+    for id in named.chain([PLACEHOLDER_ID]) {
+        if !ids.iter().any(|listed| listed.eq_ignore_ascii_case(id)) {
+            ids.push(id);
+        }
+    }
+    ids
 }
 
 /// Lists the caller's Batch account. PowerShell finds an account's resource group in this way.

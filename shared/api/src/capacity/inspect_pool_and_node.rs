@@ -31,6 +31,9 @@ pub struct PoolDetails {
     /// Whether a worker keeps the pool's shares from its containers or from a node's own system.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub lacks_shares: bool,
+    /// The shares that a machine has to mount before it can start a node of the pool.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub shares: Vec<String>,
     pub scaled_by_formula: Option<FormulaRun>,
     pub tasks_ready: Option<usize>,
     /// Only the leader has the pool's actors.

@@ -11,6 +11,9 @@ pub const MANAGEMENT_HOST: &str = "management.azure.com";
 /// The domain that follows `ACCOUNT.blob.` in the host name of a storage account.
 pub const STORAGE_SUFFIX: &str = "core.windows.net";
 
+/// The header in which the proxy names each subscription that its program's settings have.
+pub const SUBSCRIPTION_HEADER: &str = "x-lote-subscription";
+
 /// The domains of the services of Azure's public cloud.
 const AZURE_DOMAINS: [&str; 11] = [
     "applicationinsights.io",

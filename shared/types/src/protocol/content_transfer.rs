@@ -140,6 +140,11 @@ pub struct ResolvedBlob {
     pub content_md5: Option<[u8; 16]>,
 }
 
+/// The header with a blob's tags. [`BlobHeaders`] cannot grow, so a commit carries the tags among
+/// its metadata, under this name, which no real metadata can have. Coordinators before version 17
+/// refuse such a commit.
+pub const TAGS_HEADER: &str = "x-ms-tags";
+
 /// Headers to store with a blob.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BlobHeaders {

@@ -13,6 +13,7 @@ use lote_shared::network::{PeerId, PeerStream, Protocol};
 use lote_shared::protocol_io::data::{BlobHeaders, DataRequest, SMALL_FILE_BYTES_MAX};
 use lote_types::content::Md5Hasher;
 use lote_types::model::Producer;
+use lote_types::protocol::content_transfer::TAGS_HEADER;
 use lote_types::protocol::swarm::SWARM_BYTES_MIN;
 use rustix::io::{ReadWriteFlags, preadv2};
 use std::fs::File;
@@ -288,6 +289,8 @@ fn blob_headers(headers: &[(String, String)]) -> Result<(BlobHeaders, Metadata),
         let name = name.to_ascii_lowercase();
         Some((name.strip_prefix("x-ms-meta-")?.to_owned(), value.clone()))
     });
+    let tags = headers.iter().find(|(name, _)| name.eq_ignore_ascii_case(TAGS_HEADER));
+    let tags = tags.map(|(_, value)| (TAGS_HEADER.to_owned(), value.clone()));
 
     let blob = BlobHeaders {
         content_type: find("content-type"),
@@ -297,7 +300,7 @@ fn blob_headers(headers: &[(String, String)]) -> Result<(BlobHeaders, Metadata),
         cache_control: find("cache-control"),
         content_md5: find("content-md5").map(parse_md5).transpose()?,
     };
-    Ok((blob, metadata.collect()))
+    Ok((blob, metadata.chain(tags).collect()))
 }
 
 #[cfg(test)]

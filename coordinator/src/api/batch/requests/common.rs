@@ -5,29 +5,18 @@ use super::task::command_line;
 use super::{ValidatedObject, checks};
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::identity_reference;
+use crate::api::batch::upload_headers::HeaderUse;
+use crate::api::blob::tier_and_tags::tags_from_header;
 use lote_types::model::{
     ApplicationId, AutoUserScope, ContainerDestination, ElevationLevel, EnvironmentSetting,
     InvalidName, MetadataItem, OutputFile, PackageReference, PackageVersion, ResourceFile,
     ResourceSource, Span, UploadCondition, UserIdentity,
 };
+use lote_types::protocol::content_transfer::TAGS_HEADER;
 use lote_types::spec::StartTask;
 
 /// Maximum size of a start task as JSON, in characters (`pools-and-nodes.md` §2.2).
 const START_TASK_CHARACTERS_MAX: usize = 32_768;
-/// Headers that an upload may set (`files-and-storage.md` §5).
-const UPLOAD_HEADERS: [&str; 10] = [
-    "x-ms-blob-content-type",
-    "x-ms-blob-content-encoding",
-    "x-ms-blob-content-language",
-    "x-ms-blob-content-disposition",
-    "x-ms-blob-cache-control",
-    "content-type",
-    "content-encoding",
-    "content-language",
-    "cache-control",
-    "x-ms-access-tier",
-];
-const METADATA_HEADER_PREFIX: &str = "x-ms-meta-";
 
 /// Parses the required property `property` as a name, such as a pool, job or task id.
 pub fn required_name<T>(
@@ -210,14 +199,8 @@ fn output_file(mut file: ValidatedObject) -> Result<OutputFile, Error> {
         let name = header.text("name").unwrap_or_default();
         let value = header.text("value").unwrap_or_default();
 
-        let lower = name.to_ascii_lowercase();
-        let is_metadata =
-            lower.strip_prefix(METADATA_HEADER_PREFIX).is_some_and(|name| !name.is_empty());
-        if !is_metadata && !UPLOAD_HEADERS.contains(&lower.as_str()) {
-            let reason = format!(
-                "an upload may only set {} and {METADATA_HEADER_PREFIX}…",
-                UPLOAD_HEADERS.join(", ")
-            );
+        if HeaderUse::of(&name, &value) == HeaderUse::Refused {
+            let reason = "Lote cannot honour this header when it uploads an output file";
             return Err(Error::property(&header.path("name"), &name, reason));
         }
 
@@ -227,6 +210,12 @@ fn output_file(mut file: ValidatedObject) -> Result<OutputFile, Error> {
                 &value,
                 "it contains a control character",
             ));
+        }
+
+        if name.eq_ignore_ascii_case(TAGS_HEADER)
+            && let Err(error) = tags_from_header(&value)
+        {
+            return Err(Error::property(&header.path("value"), &value, error.detail));
         }
 
         headers.push((name, value));

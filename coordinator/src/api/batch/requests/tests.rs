@@ -528,10 +528,18 @@ fn tasks_are_refused_by_code_and_member() {
         ),
         (
             output(
-                json!({"containerUrl": "u", "uploadHeaders": [{"name": "x-evil", "value": ""}]}),
+                json!({"containerUrl": "u", "uploadHeaders": [{"name": "If-Match", "value": ""}]}),
             ),
             Code::InvalidPropertyValue,
             "outputFiles[0].destination.container.uploadHeaders[0].name",
+        ),
+        (
+            output(json!({
+                "containerUrl": "u",
+                "uploadHeaders": [{"name": "x-ms-tags", "value": "a=1&a=2"}],
+            })),
+            Code::InvalidPropertyValue,
+            "outputFiles[0].destination.container.uploadHeaders[0].value",
         ),
         (json!({"userIdentity": {}}), Code::InvalidPropertyValue, "userIdentity"),
         (

@@ -616,6 +616,7 @@ fn describe_pool(cluster: &Cluster, pool: &PoolRecord) -> PoolDetails {
         required_system: pool.spec.required_system(),
         lacks_image: cluster.unoffered_system(pool).is_some(),
         lacks_shares: pool_mounts::are_withheld(cluster, pool),
+        shares: pool_mounts::share_names(pool),
         scaled_by_formula: formula_run(cluster, pool.key),
         tasks_ready: ready,
         group: None,
