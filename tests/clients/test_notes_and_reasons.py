@@ -124,3 +124,35 @@ def test_unusual_surroundings_and_arguments(ann):
 
     for option in ("--table", "--needs", "--pool", "--hold"):
         assert "\x1b[5m" not in in_terminal(ann, f"lote submit {option} '\x1b[5m' true || true"), option
+
+
+def test_failures_explain_themselves(ann):
+    said = ann("lote submit --id check --wait --shell 'echo collected; echo assert 1 == 2; exit 1'", 1)
+    assert "assert 1 == 2" in said, said
+    assert "has no failure group 2; `lote job failures check` describes its groups: 1" in ann(
+        "lote retry check --group 2", 1
+    )
+
+    ann("lote submit --id mute --wait --retries 1 false", 1)
+    assert "(no message found)" in in_terminal(ann, "lote job failures mute")
+    assert len(re.findall(r"machine of attempt [12]: \S", ann("lote inspect task mute 1"))) == 2
+
+    advice = "--retries does not cover that, but `lote retry"
+    assert advice in ann("lote submit --id hung --wait --retries 2 --time-limit 1s sleep 600", 1)
+    assert advice in ann("lote job failures hung") and advice in in_terminal(ann, "lote show hung")
+    assert advice in ann("lote run --retries 2 --time-limit 1s sleep 600", 143)
+
+
+def test_a_wrapped_command_is_shown(ann):
+    ann("lote slurm sbatch --hold -J wrapped --wrap 'echo a b'")
+    assert re.search(r"(?m)^command +echo a b\s*$", in_terminal(ann, "lote show wrapped"))
+
+
+def test_values_that_are_read_in_an_unexpected_way_get_a_warning(ann):
+    said = ann("""echo 'SCRATCH=$HOME/tmp' >settings; lote run --env-file settings printenv SCRATCH""")
+    assert said.count("does not expand $HOME in the value of SCRATCH") == 1 and "$HOME/tmp" in said, said
+
+    submit = "lote submit --hold --begin 2099-01-31T22:00"
+    warning = "is read as UTC, which is 2099-01-31 23:00 +01:00 here"
+    assert ann(f"TZ=CET-1 {submit} true").count(warning) == 1
+    assert "warning" not in ann(f"TZ=UTC {submit} true; TZ=CET-1 {submit}Z true; TZ=CET-1 {submit}+01:00 true")

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import re
+import shlex
 import urllib.error
 import urllib.request
 import zipfile
@@ -176,8 +178,9 @@ def test_containers_belong_to_people(shared):
         urllib.request.urlopen(link, timeout=30)
 
     # Sharing lets others read, and changes nothing about whose it is.
-    shares = {"x-ms-meta-lote_share": "true"}
-    assert anna.store("PUT", "/hers?restype=container&comp=metadata", **shares).status == 200
+    advice = re.search(r"with this command: lote (.*')", ben("storage", "ls", "hers")[2])
+    code, _, complaint = anna(*shlex.split(advice[1]))
+    assert code == 0, complaint
     assert ben.store("GET", "/hers/file").body == b"secret"
     with promise(RIGHTS_ARE_KEPT):
         assert ben.store("PUT", "/hers/file", b"mine", **block).status == 403

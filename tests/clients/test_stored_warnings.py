@@ -76,3 +76,10 @@ def test_the_console_does_not_copy_a_job_without_its_project(user):
     (user.folder / "model").mkdir()
     user("submit --id model@@ --hold --with model --store out --store-in lote:out@@ touch out")
     assert "folders from your machine (--with)" in visit(user.person)(f"/new/job?like=model{user.id}")
+
+
+def test_a_resume_notices_another_project_with_the_same_id(user):
+    user.upload("in@@", {"a": "text"})
+    job = "submit --id index@@ --resume --wait --each lote:in@@/ --store out --store-in lote:{}@@ touch out"
+    assert "another --id" not in user(job.format("first")) + user(job.format("first"))
+    assert "last stored its results in lote:first@@/, not in lote:second@@/" in user(job.format("second"))

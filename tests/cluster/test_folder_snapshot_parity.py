@@ -236,7 +236,7 @@ SCENARIOS = {
         "submit a --hold --array 1-3 -- sh -c 'echo {} >>rows'; submit b --after ${PREFIX}a -- cp rows seen; finish a; "
         "lote job wait ${PREFIX}b",
         "rows seen",
-        ASIDE,
+        "conflict: several tasks wrote to the same files",
         "cmp rows seen",
     ),
     "equal-lines": Scenario(array("echo same >>rows"), "rows", "same content to rows"),

@@ -7,7 +7,9 @@ use lote_api::job_filter::{QueueFilter, TaskDetail};
 use lote_api::job_views::JobStatus;
 use lote_api::schedule::{ScheduleSubmission, ScheduleTimes};
 use lote_client::batch_types::{BatchJob, BatchSchedule, WithJson, add_members};
-use lote_client::common_options::{ClientOptions, choose_wording, client, print_json_value};
+use lote_client::common_options::{
+    ClientOptions, choose_wording, client, print_json_value, stdout_is_terminal,
+};
 use lote_client::{Client, encode_segment};
 use lote_jobs::submit::{self, SubmitArguments};
 use lote_jobs::{local_time, sent_files};
@@ -278,9 +280,13 @@ async fn fetch_job_statuses(client: &Client, ids: &[String]) -> BTreeMap<String,
     statuses
 }
 
+fn is_failure(status: &JobStatus) -> bool {
+    matches!(status, JobStatus::Failed | JobStatus::TimedOut)
+}
+
 fn report_failures(statuses: &BTreeMap<String, JobStatus>) {
     for (job, status) in statuses {
-        if matches!(status, JobStatus::Failed | JobStatus::TimedOut) {
+        if is_failure(status) {
             note!("{job} has failed; `lote show {job}` shows the reason");
         }
     }
@@ -353,5 +359,8 @@ async fn show_schedule(
     }
 
     report_failures(&statuses);
+    if !stdout_is_terminal() && statuses.values().any(is_failure) {
+        note!("the state `completed` means only that a job has ended, not that it has succeeded");
+    }
     Ok(())
 }

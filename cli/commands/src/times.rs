@@ -74,7 +74,7 @@ impl FromStr for FutureTime {
     type Err = String;
 
     fn from_str(text: &str) -> Result<FutureTime, String> {
-        local_time::parse_future(text).map(FutureTime)
+        local_time::parse_future_option(text).map(FutureTime)
     }
 }
 

@@ -2,6 +2,7 @@
 
 use chrono::{DateTime, Local, NaiveTime};
 use lote_shared::clock;
+use lote_terminal::note;
 use lote_types::model::Timestamp;
 use lote_types::parse::timestamp;
 
@@ -17,6 +18,30 @@ pub fn parse_future(text: &str) -> Result<Timestamp, String> {
             format!("{reason}; you can also give a local time of day, such as 22:00")
         })
     })
+}
+
+/// Parses an option's value like [`parse_future`]. A date without a zone is in UTC, although a
+/// time of day alone is local, so this warns where the two differ.
+pub fn parse_future_option(text: &str) -> Result<Timestamp, String> {
+    let at = parse_future(text)?;
+    let is_utc_here = to_local(at).is_none_or(|local| local.offset().local_minus_utc() == 0);
+    if !is_utc_here && is_date_without_zone(text) {
+        note!(
+            "warning: `{text}` has no time zone, so it is read as UTC, which is {} here; end the \
+             time with your offset for local time, or with Z for UTC",
+            format_local(at)
+        );
+    }
+    Ok(at)
+}
+
+fn is_date_without_zone(text: &str) -> bool {
+    let text = text.trim();
+    let has_date = Timestamp::parse(text).is_some();
+    let time = text.split_once(['T', 't', ' ']).map_or("", |(_, time)| time);
+    has_date
+        && !text.ends_with('Z')
+        && time.chars().all(|c| c.is_ascii_digit() || ":.,".contains(c))
 }
 
 fn next_time_of_day(text: &str, now: Timestamp) -> Option<Timestamp> {
@@ -45,4 +70,19 @@ pub fn has_clock_change(at: Timestamp) -> bool {
 
 fn to_local(at: Timestamp) -> Option<DateTime<Local>> {
     DateTime::from_timestamp_millis(at.0.try_into().ok()?).map(DateTime::from)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_date_without_a_zone_is_recognised() {
+        for text in ["2027-01-31", "2027-01-31T22:00", "2027-01-31 22:00:30.5"] {
+            assert!(is_date_without_zone(text), "{text}");
+        }
+        for text in ["22:00", "8h", "2027-01-31T22:00Z", "2027-01-31T22:00-05:00", "2027-01-31Z"] {
+            assert!(!is_date_without_zone(text), "{text}");
+        }
+    }
 }

@@ -377,10 +377,8 @@ pub async fn keep_schedule_in_place(
     match choose_without_snapshot(hosts) {
         FolderPlacement::WhereShared => restrict_to_sharing_hosts(&folder, hosts, REASON, job)?,
         FolderPlacement::InCopies => note!(
-            "{} is not shared: there is another folder on {} with the same path, so jobs that run \
-             there will not see your local files",
-            display_path(&folder),
-            host_names(hosts, lacks_folder)
+            "{}; to send your files with each job, use `--folder .`",
+            describe_other_folders(&folder, hosts)
         ),
         FolderPlacement::InPlace | FolderPlacement::Snapshot => {
             job.process.same_folder = identify_shared_folder(&folder, hosts)
@@ -393,14 +391,18 @@ pub async fn keep_schedule_in_place(
 fn warn_of_copies(folder: &str, probe: &FolderProbeResults) {
     let advice = match check_snapshot(folder, probe) {
         Ok(()) => "`--bring always` or LOTE_BRING=always sends a copy of your folder".to_owned(),
-        Err(error) => format!("your folder cannot be copied: {error:#}"),
+        Err(error) => format!("Lote cannot send a copy of it, because {error:#}"),
     };
-    note!(
-        "{} is not shared: there is another folder on {} with the same path, so tasks that run \
-         there will not see your local files; {advice}",
+    note!("{}. {advice}", describe_other_folders(folder, &probe.hosts));
+}
+
+fn describe_other_folders(folder: &str, hosts: &[HostProbeResult]) -> String {
+    format!(
+        "tasks that run on {machines} will not see your files, because the folder {} is not \
+         shared: there is another folder on {machines} with the same path",
         display_path(folder),
-        host_names(&probe.hosts, lacks_folder)
-    );
+        machines = host_names(hosts, lacks_folder)
+    )
 }
 
 /// Keeps the job off the hosts that lack the folder. `reason` says why the folder does not come

@@ -144,7 +144,7 @@ pub struct SubmitArguments {
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
     slots: u16,
     /// How many times to retry a task that exits with a non-zero code; -1 retries until it
-    /// succeeds.
+    /// succeeds. A task that reaches its --time-limit is not retried.
     #[arg(long, default_value_t = 0, allow_negative_numbers = true)]
     #[arg(value_parser = clap::value_parser!(i32).range(-1..))]
     retries: i32,

@@ -87,8 +87,11 @@ impl ResourceRef<'_> {
             ResourceRef::Schedule(_) => {
                 "to share its jobs by setting `jobSpecification.share` on the schedule.".to_owned()
             }
-            ResourceRef::Container(_) | ResourceRef::Application(_) | ResourceRef::Cluster => {
-                format!("to share it by setting the container metadata `{SHARE_CONTAINER}: true`.")
+            ResourceRef::Container(name) => {
+                format!("to share it with this command: {}", share_command(name))
+            }
+            ResourceRef::Application(_) | ResourceRef::Cluster => {
+                "to share its container, as `lote docs security` describes.".to_owned()
             }
         }
     }
@@ -96,6 +99,16 @@ impl ResourceRef<'_> {
 
 /// The metadata key that a container's owner sets to share the container.
 pub const SHARE_CONTAINER: &str = "lote_share";
+
+/// A command that sets [`SHARE_CONTAINER`]. curl reads the token from its input, because other
+/// users can see its arguments.
+fn share_command(container: &str) -> String {
+    format!(
+        "lote azure -- sh -c 'echo \"Authorization: Bearer $IDENTITY_HEADER\" | curl -fsS -X PUT \
+         -H @- -H \"x-ms-meta-{SHARE_CONTAINER}: true\" \
+         \"$AZURE_STORAGE_BLOB_ENDPOINT/{container}?restype=container&comp=metadata\"'"
+    )
+}
 
 /// Returns the message for a refused request: it names the resource's owner and says how to get
 /// access.

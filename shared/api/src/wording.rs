@@ -45,6 +45,7 @@ pub fn failure_with_cause<'a>(code: &'a str, cause: Option<EndCause>, message: &
         (Some(EndCause::Other), _) => "ended",
         (None, "TaskOverMemory") => "out of memory",
         (None, "FailureExitCode") => "error",
+        (None, "FileUploadMiscError") => "results not stored",
         (None, other) => other,
     }
 }

@@ -342,7 +342,10 @@ impl<D: DestinationFolder> Deliverer<'_, D> {
         let saved_at = self.folder.keep_aside(&entry.path, (entry, change.offset))?;
         match remark {
             Some(remark) => self.report.note_remark(remark, &saved_at),
-            None => self.report.note(DifferenceKind::Conflicts, &saved_at),
+            None => {
+                self.report.note(DifferenceKind::Conflicts, &saved_at);
+                self.report.conflicts_between_tasks += u64::from(change.untouched.is_some());
+            }
         }
         Ok(())
     }

@@ -104,7 +104,7 @@ pub(crate) async fn fetch_all_for(
             ResourceSource::AutoStorage { container, .. } => {
                 let message = format!(
                     "the storage container `{container}` does not exist, or the job's owner may \
-                     not read it; to share it, set `lote_share: true` in its metadata"
+                     not read it; `lote docs security` has the command that shares a container"
                 );
                 return Err(FailureInfo::user("ResourceContainerAccessDenied", message));
             }

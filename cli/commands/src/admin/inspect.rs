@@ -8,7 +8,7 @@ use lote_api::inspect_pool_and_node::{ActorGroup, NodeDetails, NodeSummary, Pool
 use lote_api::job_files::JobFiles;
 use lote_api::job_overview::{self, JobOverview};
 use lote_api::job_views::JobStatus;
-use lote_api::jobs::JobSummary;
+use lote_api::jobs::{FailureSummary, JobSummary};
 use lote_api::resource_usage::{JobUse, MachineUse, SEES_NO_GPU_NOTE, WAITS_FOR_STORAGE_NOTE};
 use lote_api::task_table::TaskStatus;
 use lote_api::wording;
@@ -156,7 +156,8 @@ async fn print_job(client: &Client, id: &str, output: OutputFormat) -> anyhow::R
 
     let mut job = JobDetails::deserialize(&response)?;
     let active_in_run = add_retries(client, id, &mut job).await?;
-    let failure_table = fetch_failure_table(client, &job, overview.is_some()).await?;
+    let failure_rows = fetch_failure_rows(client, &job).await?;
+    let failure_table = render_failure_table(&job, &failure_rows, overview.is_some());
     for message in job.waiting.iter().map(|group| &group.because).chain(&job.turn) {
         labels::look_up_mentioned(client, message).await;
     }
@@ -190,6 +191,7 @@ async fn print_job(client: &Client, id: &str, output: OutputFormat) -> anyhow::R
     let file_lines = stored_files::describe(&files, id).into_iter();
     print_outside_pipe(file_lines.chain(history_lines));
     print_outside_pipe(failure_table.map(|table| format!("\n{table}")));
+    failures::print_explanations(id, &failure_rows);
     Ok(())
 }
 
@@ -204,23 +206,30 @@ fn print_outside_pipe(lines: impl IntoIterator<Item = String>) {
     }
 }
 
-/// The table that says why tasks have failed. A terminal needs none for a job of one task, because
-/// the overview has its exit code and its last error.
-async fn fetch_failure_table(
+async fn fetch_failure_rows(
     client: &Client,
     job: &JobDetails,
-    has_overview: bool,
-) -> anyhow::Result<Option<String>> {
-    let tasks: u64 = task_counts(job).iter().map(|(_, count)| count).sum();
-    if job.counts.failed == 0 || (tasks == 1 && has_overview && stdout_is_terminal()) {
-        return Ok(None);
+) -> anyhow::Result<Vec<FailureSummary>> {
+    if job.counts.failed == 0 {
+        return Ok(Vec::new());
     }
 
     // Cancelled tasks never join a group, so only a job that has failed by itself is worth a wait.
     let status = job.with_retries.as_ref().and_then(|summary| summary.standing.as_ref());
     let is_patient = status.is_some_and(|status| *status == JobStatus::Failed);
-    let rows = failures::fetch_rows(client, &job.job, is_patient).await?;
-    Ok((!rows.is_empty()).then(|| failures::render_table(&rows)))
+    failures::fetch_rows(client, &job.job, is_patient).await
+}
+
+/// The table that says why tasks have failed. A terminal needs none for a job of one task, because
+/// the overview has its exit code and its last error.
+fn render_failure_table(
+    job: &JobDetails,
+    rows: &[FailureSummary],
+    has_overview: bool,
+) -> Option<String> {
+    let tasks: u64 = task_counts(job).iter().map(|(_, count)| count).sum();
+    let is_in_overview = tasks == 1 && has_overview && stdout_is_terminal();
+    (!rows.is_empty() && !is_in_overview).then(|| failures::render_table(rows))
 }
 
 /// The properties of a task that only the Batch API has.
@@ -253,8 +262,9 @@ async fn print_task(
     if let Some(reason) = &task_details.waits_because {
         labels::look_up_mentioned(client, reason).await;
     }
-    let transfers: Vec<String> =
-        task_details.attempts.iter().filter_map(describe_transfers).collect();
+    let attempts = &task_details.attempts;
+    let mut notes: Vec<String> = attempts.iter().filter_map(describe_machine).collect();
+    notes.extend(attempts.iter().filter_map(describe_transfers));
     let text = render_task(task_details, &command, &machines);
 
     response["command"] = command.command_line.into();
@@ -262,9 +272,13 @@ async fn print_task(
     response["use"] = usage;
     print_result(output, &response, &text)?;
     if matches!(output, OutputFormat::Text) {
-        print_outside_pipe(transfers);
+        print_outside_pipe(notes);
     }
     Ok(())
+}
+
+fn describe_machine(attempt: &AttemptDetails) -> Option<String> {
+    Some(format!("machine of attempt {}: {}", attempt.attempt, one_line(attempt.machine.as_ref()?)))
 }
 
 fn describe_transfers(attempt: &AttemptDetails) -> Option<String> {

@@ -11,7 +11,7 @@ use lote_api::status::shared_mark;
 use lote_api::storage::StorageStatus;
 use lote_api::storage_room::excess_bytes_without;
 use lote_client::Client;
-use lote_client::common_options::{ClientOptions, client};
+use lote_client::common_options::{ClientOptions, client, stdout_is_terminal};
 use lote_client::find_members::{
     DRAIN_POLL_INTERVAL, find, members, prefer_workers, request_maintenance, role_and_state,
 };
@@ -66,6 +66,11 @@ pub enum JoinTokenCommand {
 #[derive(Debug, clap::Subcommand)]
 pub enum HostCommand {
     /// List coordinators and workers with their state.
+    ///
+    /// ROOM FOR NODES is what the nodes of pools with a fixed size have not reserved; a new node
+    /// must fit into it. FREE FOR TASKS is what tasks can still get with --cores, --memory or
+    /// --gpus. LIMITS says how a task is kept within its memory: by the `kernel`, or by the worker,
+    /// which measures it twice a second (`polled`, or `meter` in a pipe).
     List {
         #[command(flatten)]
         common: ClientOptions,
@@ -262,6 +267,9 @@ async fn list_hosts(common: &ClientOptions) -> anyhow::Result<()> {
 
     let MemberListing { members, remotes } = MemberListing::deserialize(&member_list)?;
     let mut text = render_member_list(&members);
+    if stdout_is_terminal() && !members.is_empty() {
+        text += "\n\n`lote host list --help` explains the columns.";
+    }
     if !remotes.is_empty() {
         text += &format!("\n\n{}", super::status::render_remotes(&remotes));
     }

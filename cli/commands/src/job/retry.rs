@@ -4,7 +4,7 @@
 
 use super::set::NewResourceOptions;
 use crate::piped;
-use anyhow::ensure;
+use anyhow::{bail, ensure};
 use lote_api::retry::{RetryRequest, RetryResponse, RetrySelection};
 use lote_client::common_options::{ClientOptions, client, print_json_value};
 use lote_client::jobs::retry::{plan, run};
@@ -25,6 +25,7 @@ pub use crate::released_paths::job_retry::*;
 
 /// Maximum number of tasks in `--tasks`.
 const SELECTED_TASKS_MAX: u64 = 10_000;
+const GROUPS_SHOWN_MAX: usize = 10;
 
 #[derive(Debug, clap::Args)]
 pub struct RetryArguments {
@@ -76,6 +77,12 @@ pub async fn main(arguments: &RetryArguments) -> anyhow::Result<ExitCode> {
     };
 
     let plan = plan(&client, &request).await?;
+    if let Some(group) = arguments.group
+        && plan.tasks == 0
+    {
+        let advice = list_groups(&client, name).await?;
+        bail!("job {label} has no failure group {group}; {advice}");
+    }
     if plan.tasks == 0 {
         output::print_result(
             output,
@@ -135,6 +142,19 @@ pub async fn main(arguments: &RetryArguments) -> anyhow::Result<ExitCode> {
         OutputFormat::Text => say!("{}", piped::retry_started(labels::label(&job), tasks, hint)),
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Says which failure groups the job has.
+async fn list_groups(client: &Client, job: &str) -> anyhow::Result<String> {
+    let groups = follow::failures::fetch_groups_so_far(client, job).await?;
+    if groups.is_empty() {
+        return Ok(format!("it has no groups now, and `lote show {job}` shows its state"));
+    }
+
+    let largest = groups.iter().take(GROUPS_SHOWN_MAX);
+    let numbers: Vec<String> = largest.map(|group| group.group.to_string()).collect();
+    let more = if groups.len() > numbers.len() { ", …" } else { "" };
+    Ok(format!("`lote job failures {job}` describes its groups: {}{more}", numbers.join(", ")))
 }
 
 /// Retries a job that `--resume` has extended, one submission at a time, because each submission

@@ -4,12 +4,15 @@ use crate::piped;
 use lote_api::jobs::{FailedTasks, FailureGroupList, FailureSummary};
 use lote_client::api_error::UNKNOWN_ROUTE_CODES;
 use lote_client::batch_types::BatchTask;
-use lote_client::common_options::{ClientOptions, client, plain_failure_with_cause};
+use lote_client::common_options::{
+    ClientOptions, client, plain_failure_with_cause, stdout_is_terminal,
+};
 use lote_client::jobs::latest_runs::LatestRuns;
 use lote_client::jobs::{details, python_calls, reference};
 use lote_client::{Client, encode_segment, error_code, error_status};
 use lote_terminal::output::{self, one_line, or_dash, table};
-use lote_terminal::{outln, say};
+use lote_terminal::{note, outln, say};
+use lote_types::model::{EndCause, FailureInfo};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
@@ -22,6 +25,8 @@ pub use crate::released_paths::follow_failures::*;
 const LISTED_TASKS_MAX: usize = 200;
 /// Maximum number of groups whose task names are fetched.
 const NAMED_GROUPS_MAX: usize = 20;
+/// Higher numbers belong to the groups of a job's later runs.
+const FIRST_RUN_GROUP_MAX: u32 = 1_000;
 /// Poll interval for a task's last output, which arrives shortly after the task's end.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const POLLS_MAX: u32 = 20;
@@ -161,12 +166,71 @@ fn row(group: &FailureSummary) -> Vec<String> {
         } else {
             plain_failure_with_cause(&group.code, group.end_cause, &group.said)
         },
-        one_line(&group.said),
+        last_output(group),
     ]
+}
+
+/// A task that has printed nothing gets Azure's sentence about its exit code, which only a pipe
+/// keeps.
+fn last_output(group: &FailureSummary) -> String {
+    let is_silent =
+        group.exit_code.is_some_and(|code| group.said == FailureInfo::exit_code(code).message);
+    if is_silent && stdout_is_terminal() {
+        return "(no message found)".to_owned();
+    }
+    one_line(&group.said)
 }
 
 pub fn render_table(groups: &[FailureSummary]) -> String {
     table(&HEADINGS, &groups.iter().map(row).collect::<Vec<_>>())
+}
+
+/// Explains the failures that the command itself has not reported.
+pub fn print_explanations(job: &str, rows: &[FailureSummary]) {
+    for text in explain(job, rows) {
+        note!("{text}");
+    }
+}
+
+fn explain(job: &str, rows: &[FailureSummary]) -> Vec<String> {
+    let tasks_with = |has_cause: fn(&FailureSummary) -> bool| match rows
+        .iter()
+        .filter(|row| has_cause(row))
+        .map(|row| row.count)
+        .sum::<u64>()
+    {
+        0 => None,
+        1 => Some("1 task".to_owned()),
+        count => Some(format!("{count} tasks")),
+    };
+
+    let mut sentences = Vec::new();
+    if let Some(tasks) = tasks_with(has_reached_time_limit) {
+        sentences.push(format!("{tasks} reached the time limit; {}", time_limit_advice(job)));
+    }
+    if let Some(tasks) = tasks_with(lacks_only_results) {
+        sentences.push(format!(
+            "the command of {tasks} succeeded, but its results could not be stored; \
+             check that the command creates the files that --store names"
+        ));
+    }
+    sentences
+}
+
+fn has_reached_time_limit(row: &FailureSummary) -> bool {
+    let cause = row.end_cause.or_else(|| EndCause::from_failure(&row.code, &row.said));
+    cause == Some(EndCause::TimeLimit)
+}
+
+fn lacks_only_results(row: &FailureSummary) -> bool {
+    row.exit_code == Some(0) && row.code == "FileUploadMiscError"
+}
+
+pub(crate) fn time_limit_advice(job: &str) -> String {
+    format!(
+        "--retries does not cover that, but `lote retry {job} --time-limit TIME` tries again with \
+         another limit"
+    )
 }
 
 /// Names the machine on which all tasks of a group failed, if their pool has others.
@@ -218,6 +282,12 @@ pub async fn show(common: &ClientOptions, job: &str) -> anyhow::Result<()> {
     let text = if rows.is_empty() { piped::no_failures().to_owned() } else { render_table(&rows) };
     let answer = json!({ "groups": groups, "failed": task_count(&rows) });
     output::print_result(common.output, &answer, &text)?;
+    if common.output == output::OutputFormat::Text {
+        print_explanations(job, &rows);
+        if groups.iter().any(|row| row.group > FIRST_RUN_GROUP_MAX) {
+            note!("each retry or resume of a job numbers its groups from 1001, 2001 and so on");
+        }
+    }
     if !groups.is_empty() && common.output == output::OutputFormat::Text {
         for line in rows.iter().filter_map(describe_machine) {
             outln!("{line}");
@@ -262,5 +332,30 @@ mod tests {
             "tasks": ["1"],
         });
         assert_eq!(row(&read(never))[2..4], ["1", "-"]);
+    }
+
+    #[test]
+    fn failures_without_an_error_of_the_command_are_explained() {
+        let failed = |count, exit_code, code: &str, end_cause| FailureSummary {
+            count,
+            exit_code: Some(exit_code),
+            code: code.to_owned(),
+            end_cause,
+            ..FailureSummary::default()
+        };
+        let others = [
+            failed(1, 1, "FailureExitCode", None),
+            failed(1, 143, "TaskEnded", Some(EndCause::Cancelled)),
+        ];
+        assert_eq!(explain("j", &others), Vec::<String>::new());
+
+        let rows = [
+            failed(2, 143, "TaskEnded", Some(EndCause::TimeLimit)),
+            failed(1, 137, "TaskEnded", Some(EndCause::TimeLimit)),
+            failed(1, 0, "FileUploadMiscError", None),
+        ];
+        let sentences = explain("j", &rows);
+        assert!(sentences[0].starts_with("3 tasks reached the time limit; --retries does not"));
+        assert!(sentences[1].starts_with("the command of 1 task succeeded, but its results"));
     }
 }

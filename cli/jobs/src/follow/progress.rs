@@ -157,6 +157,7 @@ async fn wait_and_report(
             if !rows.is_empty() {
                 outln!("{}", failures::render_table(&rows));
             }
+            failures::print_explanations(job, &rows);
             for line in groups.iter().filter_map(failures::describe_machine) {
                 note!("{line}");
             }

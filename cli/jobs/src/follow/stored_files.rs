@@ -118,8 +118,9 @@ fn summarize(results: &StoredResults) -> String {
         results.folder
     );
 
-    for (count, kind) in [(results.older_files, "older"), (results.foreign_files, "from elsewhere")]
-    {
+    let older = "older (left by earlier runs, for tasks that have since changed, failed or been \
+                 removed)";
+    for (count, kind) in [(results.older_files, older), (results.foreign_files, "from elsewhere")] {
         match count {
             0 => {}
             1 => line += &format!("; 1 other file there is {kind}"),

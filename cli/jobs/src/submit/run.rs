@@ -10,10 +10,12 @@ use crate::sent_files::collect;
 use anyhow::{bail, ensure};
 use lote_api::job_filter::{QueueFilter, TaskDetail};
 use lote_client::Client;
+use lote_client::batch_types::{self, BatchTask};
 use lote_client::common_options::client;
 use lote_client::interrupts::Interrupts;
 use lote_shared::clock;
 use lote_terminal::{Output, note};
+use lote_types::model::EndCause;
 use serde_json::Value;
 use std::fmt;
 use std::ops::ControlFlow;
@@ -68,12 +70,21 @@ pub async fn main(mut arguments: SubmitArguments) -> anyhow::Result<ExitCode> {
     collect::collect_files(&client, job, &arguments.collect, Path::new("."), Some(started_at))
         .await?;
     let exit_code = task_exit_code(&task);
+    if arguments.retries != 0 && has_reached_time_limit(&task)? {
+        note!("the task reached its time limit; {}", follow::failures::time_limit_advice(job));
+    }
     let has_failed = !exit_code.as_ref().is_ok_and(|code| *code == ExitCode::SUCCESS);
     let has_outdated_results =
         !arguments.store.is_empty() && follow::stored_files::report(&client, job, has_failed).await;
     follow::usage_summary::print(&client, job).await;
     follow::full_disk::explain(&client, job, &task).await;
     if has_outdated_results && !has_failed { Ok(ExitCode::FAILURE) } else { exit_code }
+}
+
+fn has_reached_time_limit(task: &Value) -> anyhow::Result<bool> {
+    let info = batch_types::read::<BatchTask>(task)?.execution_info;
+    let message = info.failure_message().unwrap_or_default();
+    Ok(EndCause::from_failure(info.failure_code(), message) == Some(EndCause::TimeLimit))
 }
 
 /// Creates the job, and prints its task's output until the task ends. Returns the task, or the exit

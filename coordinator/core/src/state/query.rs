@@ -150,6 +150,13 @@ impl Cluster {
         self.departed_nodes.get(&key)
     }
 
+    /// Finds a removed node by its id.
+    pub fn departed_node_key(&self, pool: &PoolId, id: &str) -> Option<NodeKey> {
+        let found =
+            self.departed_nodes.iter().rfind(|(_, node)| node.id == id && node.pool == *pool);
+        found.map(|(key, _)| *key)
+    }
+
     /// The host of a node, also of a removed node whose host has been forgotten.
     pub fn host_of_node(&self, key: NodeKey) -> Option<&HostRecord> {
         let host =

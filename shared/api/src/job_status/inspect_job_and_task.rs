@@ -92,6 +92,8 @@ pub struct TaskDetails {
 pub struct AttemptDetails {
     pub attempt: u32,
     pub node: String,
+    /// The name of the node's machine, unless the cluster has forgotten it.
+    pub machine: Option<String>,
     pub started: Option<String>,
     pub ended: Option<String>,
     pub outcome: String,

@@ -8,7 +8,7 @@ mod tests;
 pub use named_files::{DifferenceKind, NamedFiles};
 
 use crate::model::Timestamp;
-use crate::spec::stored_as_text;
+use crate::spec::{is_default, stored_as_text};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -24,6 +24,9 @@ pub struct Delivery {
     /// Files that changed both in the task and in the user's folder, with the path where the task's
     /// versions were saved.
     pub conflicts: FileTally,
+    /// How many of `conflicts` are with a version that Lote has copied back from another task.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub conflicts_between_tasks: u64,
     /// New files in the home folder, with the path where they were saved.
     pub from_home: FileTally,
     /// Files that a task deleted, and that stay because they had changed in the folder.
@@ -245,6 +248,8 @@ impl Delivery {
             sum.add(*count, path);
         }
 
+        self.conflicts_between_tasks =
+            self.conflicts_between_tasks.saturating_add(other.conflicts_between_tasks);
         self.remarks.add(&other.remarks);
         self.names.add(&other.names);
         self.unsynced.add(&other.unsynced);
@@ -278,10 +283,7 @@ impl Delivery {
     pub fn differences(&self) -> Vec<String> {
         let mut sentences = Vec::new();
         if let Some(files) = self.names.list(DifferenceKind::Conflicts, &self.conflicts) {
-            sentences.push(format!(
-                "conflict: some files were changed both by the job and in your folder, and your \
-                 versions were kept; for the job's versions see {files}"
-            ));
+            sentences.push(self.conflict_sentence(&files));
         }
 
         if let Some(files) = self.names.list(DifferenceKind::Kept, &self.kept) {
@@ -315,6 +317,21 @@ impl Delivery {
             }
         }
         sentences
+    }
+
+    /// Lote cannot tell the user's changes from those of a task that ran in the folder itself.
+    fn conflict_sentence(&self, files: &str) -> String {
+        if self.conflicts_between_tasks >= self.conflicts.0 {
+            return format!(
+                "conflict: several tasks wrote to the same files, and the versions that came back \
+                 first were kept; give each task its own file names, or for the other versions see \
+                 {files}"
+            );
+        }
+        format!(
+            "conflict: some files were changed both by a task and by another task or program, so \
+             the folder keeps the versions that it had; for the task's versions see {files}"
+        )
     }
 
     /// Whether a file is not where its writer left it.

@@ -5,7 +5,7 @@
 //! number.
 
 use anyhow::anyhow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 #[doc(hidden)]
 pub use crate::released_paths::submit_env_file::*;
@@ -33,8 +33,8 @@ pub fn parse(
             anyhow!("line {line}: {reason}")
         };
 
-        let (pair, after) = parse_entry(rest).map_err(line_error)?;
-        if let Some((name, value)) = pair {
+        let (entry, after) = parse_entry(rest).map_err(line_error)?;
+        if let Some(Entry { name, value, .. }) = entry {
             let resolve = |name: &str| variables.get(name).cloned().or_else(|| lookup(name));
             let value = expand(&value, resolve, bytes_left).ok_or_else(|| {
                 line_error(format!(
@@ -51,14 +51,50 @@ pub fn parse(
     Ok(variables)
 }
 
+/// Finds each `$NAME` that a shell would expand, but [`parse`] keeps as text. Returns those names,
+/// each with the first variable that has it. The search ends where `parse` fails.
+pub(crate) fn find_unexpanded(text: &str, is_set: impl Fn(&str) -> bool) -> BTreeMap<String, &str> {
+    let mut unexpanded = BTreeMap::new();
+    let mut earlier_names = BTreeSet::new();
+    let mut rest = text.trim_start();
+
+    while let Ok((entry, after)) = parse_entry(rest) {
+        rest = after.trim_start();
+        let Some(entry) = entry else { continue };
+
+        for name in names_after_dollar(&entry.value) {
+            let is_known = earlier_names.contains(name) || is_set(name);
+            if is_known && !entry.has_single_quotes && !name.starts_with(NODE_VARIABLE_PREFIX) {
+                unexpanded.entry(name.to_owned()).or_insert(entry.name);
+            }
+        }
+        earlier_names.insert(entry.name);
+    }
+    unexpanded
+}
+
+/// The names that follow a `$` without a backslash.
+fn names_after_dollar(value: &str) -> impl Iterator<Item = &str> {
+    let dollars = value.match_indices('$').filter(|(at, _)| !value[..*at].ends_with('\\'));
+    dollars
+        .filter_map(|(at, _)| {
+            value[at + 1..].split(|c: char| !c.is_ascii_alphanumeric() && c != '_').next()
+        })
+        .filter(|name| !name.is_empty())
+}
+
 fn is_blank(c: char) -> bool {
     c.is_whitespace() && c != '\n'
 }
 
-type NameAndValue<'a> = (&'a str, String);
+struct Entry<'a> {
+    name: &'a str,
+    value: String,
+    has_single_quotes: bool,
+}
 
 /// Parses the first entry. Returns its variable (`None` for a comment) and the remaining text.
-fn parse_entry(text: &str) -> Result<(Option<NameAndValue<'_>>, &str), String> {
+fn parse_entry(text: &str) -> Result<(Option<Entry<'_>>, &str), String> {
     let exported = text.strip_prefix("export").filter(|rest| rest.starts_with(is_blank));
     let text = exported.map_or(text, |rest| rest.trim_start_matches(is_blank));
     let line = text.split('\n').next().unwrap_or_default();
@@ -75,6 +111,7 @@ fn parse_entry(text: &str) -> Result<(Option<NameAndValue<'_>>, &str), String> {
     let name = name.strip_prefix('\'').and_then(|name| name.strip_suffix('\'')).unwrap_or(name);
 
     let value = rest.trim_start_matches(is_blank);
+    let has_single_quotes = value.starts_with('\'');
     let (value, rest) = match value.chars().next() {
         Some('#') if value.len() < rest.len() => (String::new(), value),
         Some(quote @ ('"' | '\'')) => parse_quoted(value, quote)
@@ -88,7 +125,7 @@ fn parse_entry(text: &str) -> Result<(Option<NameAndValue<'_>>, &str), String> {
     let rest = rest.trim_start_matches(is_blank);
     let trailing = rest.split('\n').next().unwrap_or_default();
     if trailing.is_empty() || trailing.starts_with('#') {
-        Ok((Some((name, value)), &rest[trailing.len()..]))
+        Ok((Some(Entry { name, value, has_single_quotes }), &rest[trailing.len()..]))
     } else {
         Err(format!("unexpected `{trailing}` after the closing quote of {name}"))
     }
@@ -213,6 +250,22 @@ mod tests {
             value("A=${AZ_BATCH_TASK_DIR}/x${AZ_BATCH_A:-}"),
             "${AZ_BATCH_TASK_DIR}/x${AZ_BATCH_A:-}"
         );
+    }
+
+    #[test]
+    fn a_name_that_a_shell_would_expand_is_found() {
+        for (text, expected) in [
+            ("# $HOME\nexport TMPDIR=$HOME/tmp", "HOME in TMPDIR"),
+            ("A=1\nB=\"$A:$HOME\"\nC=$A", "A in B, HOME in B"),
+            ("A=${HOME} $HOMES p4$$w0rd $ \\$HOME $B\nB='$HOME'", ""),
+            ("A=$AZ_BATCH_TASK_DIR", ""),
+            ("", ""),
+        ] {
+            let found = find_unexpanded(text, |name| ["HOME", "AZ_BATCH_TASK_DIR"].contains(&name));
+            let found: Vec<String> =
+                found.iter().map(|(name, variable)| format!("{name} in {variable}")).collect();
+            assert_eq!(found.join(", "), expected, "{text:?}");
+        }
     }
 
     #[test]

@@ -54,7 +54,7 @@ pub struct StartArguments {
     pub hold: bool,
     /// Start no earlier than this: 22:00 (local time), 2027-01-31T22:00 (UTC),
     /// 2027-01-31T22:00+01:00, or 8h from now
-    #[arg(long, value_name = "TIME", value_parser = crate::local_time::parse_future)]
+    #[arg(long, value_name = "TIME", value_parser = crate::local_time::parse_future_option)]
     pub begin: Option<Timestamp>,
 }
 

@@ -72,7 +72,7 @@ async fn create_first_pool(client: &Client, may_grow: bool) -> anyhow::Result<Va
     // read or write it.
     let folder_note = if tasks_run_as_caller(client).await? {
         local_pool::mark_as_here(&mut body);
-        "commands run in the folder from which you submit them"
+        "commands run in the folder from which you submit them, except in jobs with `lote:` paths"
     } else {
         "files that are named on the command line are sent with the job"
     };

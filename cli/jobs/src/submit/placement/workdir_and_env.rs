@@ -29,7 +29,8 @@ pub struct PlaceArguments {
     /// from your environment
     #[arg(long = "env", value_name = "NAME[=VALUE]")]
     variables: Vec<String>,
-    /// Set environment variables from a file of NAME=VALUE lines, such as a `.env` file
+    /// Set environment variables from a file of NAME=VALUE lines, such as a `.env` file. `${NAME}`
+    /// in a value is expanded, but `$NAME` is not
     #[arg(long, value_name = "FILE")]
     env_file: Option<PathBuf>,
     /// Copy all your environment variables, except those that give access to the cluster
@@ -236,10 +237,18 @@ impl PlaceArguments {
         }
 
         if let Some(file) = &self.env_file {
-            let parsed =
-                env_file::parse(&text_encoding::read(file)?, |name| std::env::var(name).ok());
+            let text = text_encoding::read(file)?;
+            let parsed = env_file::parse(&text, |name| std::env::var(name).ok());
             for (name, value) in parsed.with_context(|| format!("--env-file {}", file.display()))? {
                 environment.insert(checked_name(&name)?, value);
+            }
+
+            let is_set = |name: &str| std::env::var_os(name).is_some();
+            for (name, variable) in env_file::find_unexpanded(&text, is_set) {
+                note!(
+                    "warning: --env-file does not expand ${name} in the value of {variable}; write \
+                     ${{{name}}} to expand it, or put the value in single quotes to keep it as text"
+                );
             }
         }
 

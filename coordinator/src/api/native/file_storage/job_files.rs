@@ -210,7 +210,8 @@ fn judge_results(
     }
     if job.tasks > stored.values {
         files.notes.push(format!(
-            "the job's counts include tasks of earlier submissions; the last submission has {}",
+            "the job's counts include tasks of earlier submissions; the last submission has {} \
+             of its own. The others had inputs or values that it lacks, and are not run again",
             stored.values
         ));
     }

@@ -145,6 +145,9 @@ pub(in crate::api::native) fn list_attempts(
         );
     }
     attempts.dedup_by_key(|details| details.attempt);
+    for details in &mut attempts {
+        details.machine = engine.read(|cluster| past_machine(cluster, task, &details.node));
+    }
     attempts.extend(latest);
 
     for details in &mut attempts {
@@ -173,6 +176,15 @@ pub(in crate::api::native) fn list_attempts(
     }
 
     Ok(attempts)
+}
+
+/// The machine of a past attempt, whose row has only the name of its node.
+fn past_machine(cluster: &Cluster, task: &TaskRecord, node: &str) -> Option<String> {
+    let pool = &cluster.job(task.job)?.spec.pool;
+    let current =
+        cluster.pool_by_id(task.account, pool).and_then(|pool| cluster.node_by_id(pool.key, node));
+    let key = current.map(|node| node.key).or_else(|| cluster.departed_node_key(pool, node))?;
+    Some(cluster.host_of_node(key)?.name.clone())
 }
 
 /// Adds the additional properties of an attempt's result, such as `signal`.
@@ -460,6 +472,7 @@ pub(in crate::api::native) fn latest_attempt(
     Some(AttemptDetails {
         attempt: task.attempt.0,
         node: node_name(cluster, node),
+        machine: cluster.host_of_node(node).map(|host| host.name.clone()),
         started: task.started.filter(|_| has_started).map(|at| at.to_string()),
         ended: task.ended.filter(|_| has_started).map(|at| at.to_string()),
         outcome: outcome.to_owned(),

@@ -24,6 +24,8 @@ pub use crate::released_paths::api_native_overview::*;
 
 /// Maximum length of a command, in characters.
 const COMMAND_CHARS_MAX: usize = 2_000;
+/// What Slurm shows as the command of a job without a script file, as with `sbatch --wrap`.
+const NO_SCRIPT_FILE: &str = "(null)";
 /// A run's start is taken from this many of its first tasks, so that a large job costs no more than
 /// a small one.
 const FIRST_TASKS_MAX: usize = 16;
@@ -114,7 +116,21 @@ fn command_text(spec: &TaskSpec) -> String {
         .filter(|text| !text.is_empty())
         .unwrap_or(&spec.command_line);
 
-    cut_command(full_command)
+    match full_command.strip_prefix(NO_SCRIPT_FILE) {
+        None => cut_command(full_command),
+        Some("") => {
+            cut_command(&script_commands(spec).unwrap_or_else(|| spec.command_line.clone()))
+        }
+        Some(_) => cut_command(&spec.command_line),
+    }
+}
+
+/// The task's script without its comments, which leaves the command of `sbatch --wrap`.
+fn script_commands(spec: &TaskSpec) -> Option<String> {
+    let lines = spec.process.as_ref()?.text.as_ref()?.lines().map(str::trim);
+    let commands: Vec<&str> =
+        lines.filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
+    (!commands.is_empty()).then(|| commands.join("\n"))
 }
 
 fn template_text(template: &str) -> String {

@@ -36,6 +36,18 @@ fn only_a_file_that_is_not_where_its_writer_left_it_is_a_conflict() {
 }
 
 #[test]
+fn a_conflict_is_ascribed_to_the_tasks_only_if_they_wrote_both_versions() {
+    let with_folder = sum_of(DifferenceKind::Conflicts, &["a"]);
+    let between_tasks = Delivery { conflicts_between_tasks: 1, ..with_folder.clone() };
+
+    let mut sum = between_tasks.clone();
+    sum.add(&between_tasks);
+    assert!(sum.differences()[0].starts_with("conflict: several tasks wrote to the same files"));
+    sum.add(&with_folder);
+    assert!(sum.differences()[0].contains("by another task or program"));
+}
+
+#[test]
 fn a_sentence_names_up_to_three_files() {
     for (kind, paths, expected) in [
         (EDITED, &["README", "plot.py", "README", "plot.py"][..], "README, plot.py changed"),

@@ -26,6 +26,7 @@ use lote_api::stored_jobs::state::Verdict;
 use lote_api::submission::{Submission, SubmissionTasks};
 use lote_api::task_table::TaskRow;
 use lote_core::state::{Cluster, ClusterVersion, JobRecord};
+use lote_types::model::JobId;
 use lote_types::spec::DependencyEvent;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -142,6 +143,9 @@ fn decide(
         plan_resume(reader, &request, stage, verdict, &mut plan)?;
     }
     compare_with_earlier_recipe(reader, &draft, &mut plan);
+    if request.resumes {
+        plan.notes.extend(describe_other_folder(reader, &stage.recipe));
+    }
 
     let prunes = request.prunes;
     let reports_later = request.waits && !request.submission.dry_run;
@@ -274,6 +278,24 @@ fn compare_with_earlier_recipe(
     }
 }
 
+/// Notices that the resumed job has stored its results elsewhere, as it has if another project
+/// uses the same id.
+fn describe_other_folder(reader: &StageReader<'_>, recipe: &Recipe) -> Option<String> {
+    let id = &recipe.job.id;
+    let earlier_folder = reader.storage.engine.read(|cluster| {
+        let job = cluster.job_by_id(reader.caller.account, &JobId::new(id).ok()?)?;
+        let last_part = retries::parts(cluster, job.key).next_back()?;
+        let folder = last_part.spec.stored.as_ref()?.results.clone()?;
+        reader.caller.may_read(cluster, last_part.id.as_str()).then_some(folder)
+    })?;
+
+    let folder = recipe.job.results.as_ref().filter(|folder| **folder != earlier_folder)?;
+    Some(format!(
+        "the job `{id}` already exists, and last stored its results in {earlier_folder}, not in \
+         {folder}; if that was another project, give this job another --id"
+    ))
+}
+
 /// Says which part of the tasks' commands has changed since the last submission.
 fn describe_change(old: &Recipe, new: &Recipe) -> Option<String> {
     let names: BTreeSet<&String> = old.sent_files.keys().chain(new.sent_files.keys()).collect();
@@ -288,7 +310,9 @@ fn describe_change(old: &Recipe, new: &Recipe) -> Option<String> {
     } else if old.job.patterns != new.job.patterns {
         "--store".to_owned()
     } else if old.job.project != new.job.project {
-        "the project (--with), or which environment is active".to_owned()
+        "a file in the folders of --with, or the active virtualenv or conda environment; list \
+         files that do not affect the results in .loteignore"
+            .to_owned()
     } else if old.job.digest != new.job.digest {
         "a variable, or a program on your machine that the command names".to_owned()
     } else {
