@@ -1,5 +1,5 @@
 //! A network in memory, for the simulator: the same handles, admission and streams as over libp2p,
-//! over links that the simulator can delay or cut ([`LinkConditions`]).
+//! over links that the simulator can delay, throttle or cut ([`LinkConditions`]).
 //!
 //! Links behave like TCP: data arrive in order, though possibly late or never. A silent connection
 //! times out, and a connection to a killed process breaks at once. The network is deterministic on
@@ -17,6 +17,7 @@ use libp2p::PeerId;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io;
+use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, DuplexStream};
@@ -44,6 +45,10 @@ pub trait LinkConditions: Send + Sync + 'static {
     fn is_open(&self, from: PeerId, to: PeerId) -> bool;
     /// The link's current latency.
     fn delay(&self, from: PeerId, to: PeerId) -> Duration;
+    /// The link's current bandwidth, which all its streams share; `None` if it has no limit.
+    fn bytes_per_second(&self, _from: PeerId, _to: PeerId) -> Option<NonZeroU32> {
+        None
+    }
 }
 
 /// All machines and the connections between them; clones share their state.
@@ -57,6 +62,8 @@ struct MemoryNetworkInner {
     hosts: Mutex<BTreeMap<PeerId, MemoryHost>>,
     /// The cancellation token of each connection, keyed by the two peer ids, the smaller id first.
     connections: Mutex<BTreeMap<(PeerId, PeerId), CancellationToken>>,
+    /// When each direction of a throttled link has sent all that is queued on it.
+    busy_until: Mutex<BTreeMap<(PeerId, PeerId), Instant>>,
 }
 
 #[derive(Clone)]
@@ -89,6 +96,7 @@ impl MemoryNetwork {
             silence_timeout,
             hosts: Mutex::default(),
             connections: Mutex::default(),
+            busy_until: Mutex::default(),
         };
         MemoryNetwork(Arc::new(inner))
     }
@@ -261,6 +269,21 @@ impl MemoryNetwork {
         cancel.run_until_cancelled(futures::future::join(forward, back)).await;
     }
 
+    /// Waits until the link has sent what other streams have queued, and then `bytes` more.
+    async fn transmit(&self, from: PeerId, to: PeerId, bytes: usize) {
+        let Some(rate) = self.0.conditions.bytes_per_second(from, to) else { return };
+        let duration = Duration::from_secs(bytes as u64) / rate.get();
+
+        let now = Instant::now();
+        let sent_at = {
+            let mut busy_until = self.0.busy_until.lock();
+            let free_at = busy_until.entry((from, to)).or_insert(now);
+            *free_at = now.max(*free_at) + duration;
+            *free_at
+        };
+        tokio::time::sleep_until(sent_at).await;
+    }
+
     async fn relay_one_way(
         &self,
         from: PeerId,
@@ -276,7 +299,7 @@ impl MemoryNetwork {
                 piece.reserve(BUFFER_BYTES);
                 match source.read_buf(&mut piece).await {
                     Ok(0) | Err(_) => return,
-                    Ok(_) => {}
+                    Ok(bytes) => self.transmit(from, to, bytes).await,
                 }
                 let arrival_time = Instant::now() + conditions.delay(from, to);
                 if sender.send((arrival_time, piece.split().freeze())).await.is_err() {
