@@ -17,7 +17,7 @@ use super::driver::{self, RaftDriver};
 use super::openraft_types::{MemberId, RaftTypes, TypeConfig};
 use super::peers::forward::{FORWARDED_MAX, ForwardedRequest, HasLost};
 use super::peers::serve;
-use super::peers::transport::{PeerLinks, RaftTransport};
+use super::peers::transport::{HEARTBEAT_INTERVAL_MS, PeerLinks, RaftTransport};
 use super::replica::{Replica, halt};
 use super::{Error, ReplicationConfig, StartMode, failover, stale_disk};
 use crate::engine::DriverRequest;
@@ -36,7 +36,7 @@ const FLUSH_INTERVAL: Duration = Duration::from_millis(500);
 fn raft_config(config: &ReplicationConfig) -> Result<openraft::Config, Error> {
     let settings = openraft::Config {
         cluster_name: "lote".to_owned(),
-        heartbeat_interval: 250,
+        heartbeat_interval: HEARTBEAT_INTERVAL_MS,
         election_timeout_min: 1_000,
         election_timeout_max: 2_000,
         install_snapshot_timeout: 60_000,

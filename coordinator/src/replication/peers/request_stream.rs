@@ -73,10 +73,31 @@ where
     /// Sends a request and waits for the answer without a timeout. The caller sets the limit, and
     /// may drop the future at any time.
     pub async fn call(&self, request: Q) -> Result<A, LinkError> {
-        let (answer, response) = oneshot::channel();
-        let unanswered = || LinkError { peer: self.peer, reason: self.failure.lock().clone() };
-        self.calls.send(LinkCall { request, answer }).await.map_err(|_| unanswered())?;
-        response.await.map_err(|_| unanswered())
+        self.send(request).await.wait().await
+    }
+
+    /// Queues a request. If the future is dropped, nothing is sent.
+    pub async fn send(&self, request: Q) -> PendingAnswer<A> {
+        let (answer, receiver) = oneshot::channel();
+        // If the link has ended, the call is dropped, which the receiver reports.
+        let _ = self.calls.send(LinkCall { request, answer }).await;
+        PendingAnswer { peer: self.peer, receiver, failure: self.failure.clone() }
+    }
+}
+
+/// The answer to a queued request. Dropping it withdraws the request, unless that is on its way.
+#[derive(Debug)]
+pub struct PendingAnswer<A> {
+    peer: PeerId,
+    receiver: oneshot::Receiver<A>,
+    failure: Arc<Mutex<String>>,
+}
+
+impl<A> PendingAnswer<A> {
+    /// Waits without a timeout. It may be called again until it has returned once.
+    pub async fn wait(&mut self) -> Result<A, LinkError> {
+        let answer = (&mut self.receiver).await;
+        answer.map_err(|_| LinkError { peer: self.peer, reason: self.failure.lock().clone() })
     }
 }
 

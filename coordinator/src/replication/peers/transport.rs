@@ -2,11 +2,19 @@
 //!
 //! Links and streams run on the `lote-raft` runtime, which never blocks on a disk; the libp2p swarm
 //! has its own tasks. The network gets the members' addresses from Raft's membership.
+//!
+//! openraft assumes a fast link in two ways, which this module makes up for:
+//!
+//! * It abandons an append after one heartbeat interval, and asks for the same entries again. The
+//!   connection then waits for the answer to the first request ([`AppendInFlight`]).
+//! * It sends no heartbeat while entries or a snapshot are on their way, so the follower would
+//!   stand for election and unseat the leader. The connection sends them instead.
 
+use super::append_limit::AppendLimit;
 use super::forward::{EngineRequest, EngineResponse};
-use super::request_stream::{LinkError, PeerLink};
+use super::request_stream::{LinkError, PeerLink, PendingAnswer};
 use super::snapshot_transfer;
-use super::wire::{RaftRequest, RaftResponse};
+use super::wire::{EncodedAppend, RaftRequest, RaftResponse};
 use crate::replication::data_dir::blocking_thread::BlockingMode;
 use crate::replication::data_dir::log::EntryId;
 use crate::replication::openraft_types::{self, MemberId, RaftMember, RaftTypes};
@@ -20,13 +28,17 @@ use openraft::network::{Backoff, RPCOption, RPCTypes, RaftNetwork, RaftNetworkFa
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
 };
-use openraft::{AnyError, OptionalSend, Snapshot, Vote};
+use openraft::{AnyError, LogId, OptionalSend, Snapshot, Vote};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 use std::future::Future;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::Instant;
+
+pub const HEARTBEAT_INTERVAL_MS: u64 = 250;
 
 /// The pauses between attempts to reach a member. They are far below the election timeout, because
 /// the member gets no heartbeat during a pause.
@@ -47,6 +59,8 @@ pub struct PeerLinks {
     /// Fallback addresses to try for any member.
     fallback_addresses: Vec<Multiaddr>,
     raft: Mutex<BTreeMap<PeerId, RaftLink>>,
+    /// Log entries have a stream of their own, so that heartbeats and votes can overtake them.
+    entries: Mutex<BTreeMap<PeerId, RaftLink>>,
     engine: Mutex<BTreeMap<PeerId, EngineLink>>,
     /// Members that were unreachable at the last request.
     unreachable: Mutex<BTreeSet<PeerId>>,
@@ -65,6 +79,7 @@ impl PeerLinks {
             blocking,
             fallback_addresses,
             raft: Mutex::default(),
+            entries: Mutex::default(),
             engine: Mutex::default(),
             unreachable: Mutex::default(),
             memory: ConfirmedPositions::default(),
@@ -78,6 +93,21 @@ impl PeerLinks {
     pub fn raft(&self, peer: PeerId) -> RaftLink {
         let start = || PeerLink::start(self.network.clone(), peer, Protocol::Raft);
         self.raft.lock().entry(peer).or_insert_with(start).clone()
+    }
+
+    fn entries(&self, peer: PeerId) -> RaftLink {
+        let start = || PeerLink::start(self.network.clone(), peer, Protocol::Raft);
+        self.entries.lock().entry(peer).or_insert_with(start).clone()
+    }
+
+    /// Sends heartbeats to a follower until the future is dropped. The answers do not matter,
+    /// because the transfer that they accompany gets one too.
+    async fn send_heartbeats(&self, peer: PeerId, vote: Vote<MemberId>) -> Infallible {
+        let link = self.raft(peer);
+        loop {
+            let _unanswered = link.send(RaftRequest::heartbeat(vote)).await;
+            tokio::time::sleep(Duration::from_millis(HEARTBEAT_INTERVAL_MS)).await;
+        }
     }
 
     pub fn engine(&self, peer: PeerId) -> EngineLink {
@@ -115,6 +145,7 @@ impl PeerLinks {
         }
 
         self.raft.lock().retain(|peer, _| peers.contains(peer));
+        self.entries.lock().retain(|peer, _| peers.contains(peer));
         self.engine.lock().retain(|peer, _| peers.contains(peer));
         self.unreachable.lock().retain(|peer| peers.contains(peer));
     }
@@ -158,13 +189,48 @@ pub struct RaftConnection {
     route: Option<(Arc<PeerLinks>, PeerId)>,
     target: MemberId,
     me: MemberId,
+    in_flight: Option<AppendInFlight>,
+    append_limit: AppendLimit,
+}
+
+/// Entries that were sent and not answered yet. The answer is valid however late it comes: it only
+/// reports what the follower's log held. Reads and leases confirm the leader with empty appends,
+/// which never take an earlier request's answer.
+#[derive(Debug)]
+struct AppendInFlight {
+    vote: Vote<MemberId>,
+    previous: Option<LogId<MemberId>>,
+    last: Option<LogId<MemberId>>,
+    bytes: usize,
+    sent_at: Instant,
+    answer: PendingAnswer<RaftResponse>,
+}
+
+impl AppendInFlight {
+    /// Whether `request` begins with the same entries.
+    fn is_repeated_by<C: RaftTypes>(&self, request: &AppendEntriesRequest<C>) -> bool {
+        self.vote == request.vote
+            && self.previous == request.prev_log_id
+            && self.last <= last_log_id(request)
+    }
+}
+
+/// The request's last entry; without entries, the one that it follows.
+fn last_log_id<C: RaftTypes>(request: &AppendEntriesRequest<C>) -> Option<LogId<MemberId>> {
+    request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id)
 }
 
 impl<C: RaftTypes> RaftNetworkFactory<C> for RaftTransport {
     type Network = RaftConnection;
 
     async fn new_client(&mut self, target: MemberId, member: &RaftMember) -> RaftConnection {
-        RaftConnection { route: self.links.clone().zip(parse_peer_id(member)), target, me: self.me }
+        RaftConnection {
+            route: self.links.clone().zip(parse_peer_id(member)),
+            target,
+            me: self.me,
+            in_flight: None,
+            append_limit: AppendLimit::default(),
+        }
     }
 }
 
@@ -194,21 +260,76 @@ impl RaftConnection {
     ) -> Result<RaftResponse, RpcError> {
         let (links, peer) = self.route().map_err(RPCError::Unreachable)?;
         let link = links.raft(peer);
-        let result = tokio::time::timeout(option.hard_ttl(), link.call(request)).await;
-        if let Ok(response) = &result {
-            links.log_reachability(peer, self.target, response.as_ref().err());
-        }
-
-        match result {
-            // Report the member as unreachable, because openraft retries any other failure without
-            // a pause.
-            Ok(Ok(RaftResponse::Refused(reason))) => {
-                let reason = format!("member {} refused the request: {reason}", self.target);
-                Err(RPCError::Unreachable(Unreachable::new(&AnyError::error(reason))))
-            }
-            Ok(Ok(answer)) => Ok(answer),
-            Ok(Err(unanswered)) => Err(RPCError::Unreachable(Unreachable::new(&unanswered))),
+        match tokio::time::timeout(option.hard_ttl(), link.call(request)).await {
+            Ok(answer) => self.check_answer(answer).map_err(RPCError::Unreachable),
             Err(_) => Err(RPCError::Timeout(self.timeout(action, option.hard_ttl()))),
+        }
+    }
+
+    /// Sends the first entries of `request`, unless they are on their way already. Returns the
+    /// answer, and the last entry that it covers. openraft drops this future at its timeout.
+    async fn send_entries<C: RaftTypes>(
+        &mut self,
+        request: AppendEntriesRequest<C>,
+    ) -> Result<(RaftResponse, Option<LogId<MemberId>>), RpcError> {
+        let (links, peer) = self.route().map_err(RPCError::Unreachable)?;
+        let links = Arc::clone(links);
+        let vote = request.vote;
+
+        let earlier = self.in_flight.take().filter(|append| append.is_repeated_by(&request));
+        let is_overdue = earlier.is_some();
+        let append = match earlier {
+            Some(append) => append,
+            None => {
+                let previous = request.prev_log_id;
+                let EncodedAppend { message, last, bytes } =
+                    self.encode(request).map_err(RPCError::Network)?;
+                let answer = links.entries(peer).send(message).await;
+                AppendInFlight { vote, previous, last, bytes, sent_at: Instant::now(), answer }
+            }
+        };
+
+        let append = self.in_flight.insert(append);
+        let answer = tokio::select! {
+            biased;
+            answer = append.answer.wait() => answer,
+            never = links.send_heartbeats(peer, vote), if is_overdue => match never {},
+        };
+
+        match &answer {
+            Ok(_) => self.append_limit.on_answer(append.bytes, append.sent_at.elapsed()),
+            // The member may return on a slower link.
+            Err(_) => self.append_limit = AppendLimit::default(),
+        }
+        let last = append.last;
+        self.in_flight = None;
+        Ok((self.check_answer(answer).map_err(RPCError::Unreachable)?, last))
+    }
+
+    fn encode<C: RaftTypes>(
+        &self,
+        request: AppendEntriesRequest<C>,
+    ) -> Result<EncodedAppend, NetworkError> {
+        RaftRequest::append(request, self.append_limit.bytes())
+            .map_err(|error| NetworkError::new(&AnyError::error(error)))
+    }
+
+    /// Reports a member that refuses a request as unreachable too, because openraft retries any
+    /// other failure without a pause.
+    fn check_answer(
+        &self,
+        answer: Result<RaftResponse, LinkError>,
+    ) -> Result<RaftResponse, Unreachable> {
+        let (links, peer) = self.route()?;
+        links.log_reachability(peer, self.target, answer.as_ref().err());
+
+        match answer {
+            Ok(RaftResponse::Refused(reason)) => {
+                let reason = format!("member {} refused the request: {reason}", self.target);
+                Err(Unreachable::new(&AnyError::error(reason)))
+            }
+            Ok(answer) => Ok(answer),
+            Err(unanswered) => Err(Unreachable::new(&unanswered)),
         }
     }
 
@@ -250,23 +371,24 @@ impl<C: RaftTypes> RaftNetwork<C> for RaftConnection {
     ) -> Result<AppendEntriesResponse<MemberId>, RpcError> {
         let vote = (request.vote.leader_id.term, request.vote.leader_id.node_id);
         let before = request.prev_log_id.as_ref().map(openraft_types::to_entry_id);
-        let last = request
-            .entries
-            .last()
-            .map(|entry| openraft_types::to_entry_id(&entry.log_id))
-            .or(before);
+        let last_requested = last_log_id(&request);
 
-        let (message, last_sent) = RaftRequest::append(request)
-            .map_err(|error| RPCError::Network(NetworkError::new(&AnyError::error(error))))?;
+        let (answer, last_sent) = if request.entries.is_empty() {
+            let append = self.encode(request).map_err(RPCError::Network)?;
+            (self.call(append.message, RPCTypes::AppendEntries, &option).await?, append.last)
+        } else {
+            self.send_entries(request).await?
+        };
 
-        match self.call(message, RPCTypes::AppendEntries, &option).await? {
+        match answer {
             RaftResponse::Appended => {
-                let confirmed = last_sent.as_ref().map(openraft_types::to_entry_id).or(last);
+                let confirmed = last_sent.as_ref().map(openraft_types::to_entry_id);
                 self.record_confirmed(DurablePosition::new(vote, confirmed));
-                Ok(match last_sent {
-                    None => AppendEntriesResponse::Success,
-                    some => AppendEntriesResponse::PartialSuccess(some),
-                })
+                if last_sent == last_requested {
+                    Ok(AppendEntriesResponse::Success)
+                } else {
+                    Ok(AppendEntriesResponse::PartialSuccess(last_sent))
+                }
             }
             // Hide this conflict from openraft, which assumes that no member loses acknowledged
             // entries and would stop.
@@ -328,6 +450,7 @@ impl<C: RaftTypes> RaftNetwork<C> for RaftConnection {
             biased;
             closed = cancel => return Err(StreamingError::Closed(closed)),
             sent = sending => sent,
+            never = links.send_heartbeats(peer, vote) => match never {},
         };
 
         match sent {

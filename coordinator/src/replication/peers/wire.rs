@@ -13,8 +13,8 @@ use openraft::{LogId, Vote};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// Approximate limit on the bytes of entries in one request: a link of 100 Mbit/s carries them
-/// within a heartbeat. One entry may be larger, and is far below the limit of a frame.
+/// Approximate limit on the bytes of entries in one request, on the fastest link. One entry may be
+/// larger, and is far below the limit of a frame.
 pub const APPEND_BYTES_MAX: usize = 1024 * 1024;
 /// Maximum number of entries in one request.
 const APPEND_ENTRIES_MAX: usize = 4_096;
@@ -169,6 +169,16 @@ pub enum RaftResponse {
     },
 }
 
+/// The part of openraft's request that fits in one message.
+#[derive(Debug)]
+pub struct EncodedAppend {
+    pub message: RaftRequest,
+    /// The last entry that a follower is known to have once it has accepted the message.
+    pub last: Option<LogId<MemberId>>,
+    /// The size of the entries.
+    pub bytes: usize,
+}
+
 /// Why a message cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -192,23 +202,23 @@ impl RaftRequest {
         }
     }
 
-    /// Encodes as many of the request's entries as fit. If some are left out, also returns the last
-    /// one that fits.
+    /// Encodes as many of the request's entries as fit in `bytes_max`, and at least the first.
     pub fn append<C: RaftTypes>(
         request: AppendEntriesRequest<C>,
-    ) -> Result<(RaftRequest, Option<LogId<MemberId>>), codec::Error> {
+        bytes_max: usize,
+    ) -> Result<EncodedAppend, codec::Error> {
         let mut entries = Vec::with_capacity(request.entries.len());
         let mut bytes = 0;
-        let mut last_included = None;
+        let mut last = request.prev_log_id;
         for entry in &request.entries {
             let log::LogEntry { body, .. } = openraft_types::to_log_entry::<C>(entry)?;
-            bytes += body.len();
-            if !entries.is_empty()
-                && (bytes > APPEND_BYTES_MAX || entries.len() >= APPEND_ENTRIES_MAX)
-            {
-                last_included = entries.last().map(|last: &WireEntry| last.id.into());
+            let fits = bytes + body.len() <= bytes_max && entries.len() < APPEND_ENTRIES_MAX;
+            if !fits && !entries.is_empty() {
                 break;
             }
+
+            bytes += body.len();
+            last = Some(entry.log_id);
             entries.push(WireEntry { id: entry.log_id.into(), body: WireBytes(body) });
         }
 
@@ -218,7 +228,12 @@ impl RaftRequest {
             committed: request.leader_commit.map(WireId::from),
             entries,
         };
-        Ok((message, last_included))
+        Ok(EncodedAppend { message, last, bytes })
+    }
+
+    /// An append that only tells a follower that its leader is alive. It matches every log.
+    pub fn heartbeat(vote: Vote<MemberId>) -> RaftRequest {
+        RaftRequest::Append { vote: vote.into(), prev: None, committed: None, entries: Vec::new() }
     }
 
     pub fn vote(request: &VoteRequest<MemberId>) -> RaftRequest {
@@ -352,11 +367,10 @@ mod tests {
         for (sizes, sent) in cases {
             let entries: Vec<_> =
                 (10..).zip(&sizes).map(|(index, size)| entry(index, *size)).collect();
-            let (question, cut) = RaftRequest::append(request(entries.clone())).unwrap();
-            assert_eq!(question.sender(), 1);
-            let expected_cut = (sent < sizes.len()).then(|| entries[sent - 1].log_id);
-            assert_eq!(cut, expected_cut, "{sizes:?}");
-            let bytes = codec::encode(1, &question).unwrap();
+            let append = RaftRequest::append(request(entries.clone()), APPEND_BYTES_MAX).unwrap();
+            assert_eq!(append.message.sender(), 1);
+            assert_eq!(append.last.unwrap().index, 9 + sent as u64, "{sizes:?}");
+            let bytes = codec::encode(1, &append.message).unwrap();
             let question = codec::decode(1, &bytes, 16 * 1024 * 1024).unwrap();
             let arrived = taken(question).unwrap();
             assert_eq!(arrived.entries, entries[..sent]);
@@ -426,8 +440,8 @@ mod tests {
         for entries in
             [vec![entry(11, 1)], vec![entry(10, 1), entry(12, 1)], vec![entry(10, 1), entry(10, 1)]]
         {
-            let (question, _) = RaftRequest::append(request(entries)).unwrap();
-            assert!(matches!(taken(question), Err(Error::Order(_))));
+            let append = RaftRequest::append(request(entries), APPEND_BYTES_MAX).unwrap();
+            assert!(matches!(taken(append.message), Err(Error::Order(_))));
         }
         let vote = WireVote { term: 1, member: 1, committed: true };
         let malformed =
