@@ -9,7 +9,7 @@
 //! ```
 //! The drawing shows one of three or more members, as `member_thread::run_member` runs it.
 //! [`cluster`] injects the faults: crashes, freezes, partitions, slow and full disks, wrong clocks
-//! and replaced members.
+//! and replaced members. Afterwards, a member may have to catch up over a [`slow_link`].
 //!
 //! Everything runs on one tokio thread with a paused clock ([`runtime`]), so a simulated hour takes
 //! only as long as its events, and a seed always gives the same run. The simulator's other tier
@@ -25,6 +25,7 @@ mod member;
 mod network_conditions;
 pub mod planted_bugs;
 mod runtime;
+mod slow_link;
 mod world;
 
 pub use planted_bugs::Bug;
@@ -185,17 +186,25 @@ async fn simulate(seed: u64, options: RaftOptions, data_dir: &std::path::Path) -
     }
 
     clients.should_stop.store(true, Ordering::Relaxed);
-    let settling = async {
-        for task in client_tasks {
-            // Ignore the error: a client that panicked has already printed its message.
-            let _ = task.await;
+    if world.is_clean() {
+        let settling = async {
+            for task in client_tasks {
+                // Ignore the error: a client that panicked has already printed its message.
+                let _ = task.await;
+            }
+            cluster.wait_until_caught_up().await;
+        };
+        if tokio::time::timeout(SETTLE_TIMEOUT, settling).await.is_err() {
+            world.report_violation("everything_finishes", cluster.describe_status());
         }
-        while !cluster.is_caught_up() {
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-    };
-    if world.is_clean() && tokio::time::timeout(SETTLE_TIMEOUT, settling).await.is_err() {
-        world.report_violation("everything_finishes", cluster.describe_status());
+    }
+
+    // A planted bug is to be found by the faults.
+    if world.is_clean()
+        && options.bug.is_none()
+        && let Some(backlog) = slow_link::Backlog::for_seed(seed)
+    {
+        slow_link::check_catching_up(&mut cluster, &clients, backlog).await;
     }
 
     if world.is_clean() {

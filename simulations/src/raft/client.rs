@@ -14,7 +14,7 @@ use lote_core::state::cluster_version::NEWEST;
 use lote_core::state::{
     Action, Command, CommandOutcome, IdempotencyKey, Precondition, RefusalCode, Reply, keys,
 };
-use lote_types::model::{AccountId, JobId, PoolId, Span};
+use lote_types::model::{AccountId, JobId, MetadataItem, PoolId, Span};
 use lote_types::spec::{JobPatch, JobSpec, PoolSpec};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -146,6 +146,16 @@ impl RaftClients {
             Action::PoolAdd { spec: Box::new(pool_spec()) },
         )
         .await;
+    }
+
+    /// Adds a job that takes about `bytes` in the log and in a snapshot.
+    pub async fn add_padded_job(&self, rng: &mut RandomStream, number: u64, bytes: usize) {
+        let id = JobId::new(&format!("padded-{number}")).expect("a valid name");
+        // Random digits cannot be compressed away.
+        let digits = (0..bytes / 16).map(|_| format!("{:016x}", rng.number()));
+        let padding = MetadataItem { name: "padding".to_owned(), value: digits.collect() };
+        let spec = JobSpec { metadata: vec![padding], ..JobSpec::new(id, pool_id()) };
+        self.request_until_applied(rng, ACCOUNT, Action::JobAdd { spec: Box::new(spec) }).await;
     }
 
     pub async fn run_writer(&self, writer: u64) {

@@ -84,13 +84,13 @@ impl RaftCluster {
         number
     }
 
-    fn start(&mut self, number: MemberId) {
+    pub fn start(&mut self, number: MemberId) {
         let Some(host) = self.hosts.get_mut(&number) else { return };
         host.start();
         self.reachable.lock().extend(host.running.clone().map(|running| (number, running)));
     }
 
-    fn crash(&mut self, number: MemberId, loses_power: bool) {
+    pub fn crash(&mut self, number: MemberId, loses_power: bool) {
         self.reachable.lock().remove(&number);
         if let Some(host) = self.hosts.get_mut(&number) {
             host.crash(loses_power);
@@ -109,6 +109,16 @@ impl RaftCluster {
 
     fn is_leader(&self, number: MemberId) -> bool {
         self.status(number).is_some_and(|status| status.role == RaftRole::Leader)
+    }
+
+    /// A member that is not the leader.
+    pub fn follower(&self) -> Option<MemberId> {
+        self.hosts.keys().copied().find(|number| !self.is_leader(*number))
+    }
+
+    /// The highest term of any running member.
+    pub fn term(&self) -> Option<u64> {
+        self.hosts.keys().filter_map(|number| Some(self.status(*number)?.term)).max()
     }
 
     fn status(&self, number: MemberId) -> Option<ReplicaStatus> {
@@ -280,11 +290,17 @@ impl RaftCluster {
     }
 
     /// Whether every member has applied the newest entry that any member has applied.
-    pub fn is_caught_up(&self) -> bool {
+    fn is_caught_up(&self) -> bool {
         let last = self.site.world.last_applied();
         self.hosts.keys().all(|number| {
             self.status(*number).is_some_and(|status| status.applied.unwrap_or(0) >= last)
         })
+    }
+
+    pub async fn wait_until_caught_up(&self) {
+        while !self.is_caught_up() {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
     }
 
     /// Describes the Raft status of every member.

@@ -33,6 +33,8 @@ use tokio::time::Instant;
 
 /// The first moment of every run, in milliseconds since 1970.
 const START_TIME_MS: i64 = 1_700_000_000_000;
+/// The number of entries between two snapshots.
+pub const SNAPSHOT_ENTRIES: u64 = 80;
 const FLUSH_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The state that all members share.
@@ -138,7 +140,7 @@ impl MemberMachine {
         });
 
         let config = ReplicationConfig {
-            snapshot_entries: Some(80),
+            snapshot_entries: Some(SNAPSHOT_ENTRIES),
             keep_entries: 10,
             segment_bytes: 60_000,
             ..ReplicationConfig::new(environment.data_dir.join(self.number.to_string()))

@@ -1,4 +1,5 @@
-//! Network conditions between the members: delays, packet loss, one-way cuts, and frozen machines.
+//! Network conditions between the members: delays, packet loss, low bandwidth, one-way cuts, and
+//! frozen machines.
 
 use crate::world::{Random, RandomStream, peer};
 use lote_coordinator::replication::MemberId;
@@ -6,6 +7,7 @@ use lote_shared::network::PeerId;
 use lote_shared::network::in_memory_network::LinkConditions;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,6 +24,8 @@ struct NetworkConditionsState {
     /// Directions in which nothing gets through.
     cut: BTreeSet<(PeerId, PeerId)>,
     frozen: BTreeSet<PeerId>,
+    /// The machine whose links are slow, and their bytes per second in each direction.
+    throttled: Option<(PeerId, NonZeroU32)>,
     lost_per_million: u32,
     slow_ms: u64,
 }
@@ -33,6 +37,7 @@ impl NetworkConditions {
             delays: BTreeMap::new(),
             cut: BTreeSet::new(),
             frozen: BTreeSet::new(),
+            throttled: None,
             lost_per_million: 0,
             slow_ms: 0,
         };
@@ -51,6 +56,10 @@ impl NetworkConditions {
         self.0.lock().frozen.remove(&peer(member));
     }
 
+    pub fn throttle(&self, member: MemberId, bytes_per_second: NonZeroU32) {
+        self.0.lock().throttled = Some((peer(member), bytes_per_second));
+    }
+
     /// Sets the packet loss rate and the maximum extra delay.
     pub fn degrade(&self, lost_per_million: u32, slow_ms: u64) {
         let mut inner = self.0.lock();
@@ -60,7 +69,9 @@ impl NetworkConditions {
     /// Restores all links to normal.
     pub fn clear(&self) {
         self.degrade(0, 0);
-        self.0.lock().cut.clear();
+        let mut inner = self.0.lock();
+        inner.cut.clear();
+        inner.throttled = None;
     }
 }
 
@@ -70,6 +81,11 @@ impl LinkConditions for NetworkConditions {
         !inner.cut.contains(&(from, to))
             && !inner.frozen.contains(&from)
             && !inner.frozen.contains(&to)
+    }
+
+    fn bytes_per_second(&self, from: PeerId, to: PeerId) -> Option<NonZeroU32> {
+        let (throttled, rate) = self.0.lock().throttled?;
+        (throttled == from || throttled == to).then_some(rate)
     }
 
     fn delay(&self, from: PeerId, to: PeerId) -> Duration {
