@@ -46,15 +46,10 @@ pub(super) fn run(keeper: &Arc<Keeper>) {
     loop {
         let mut state = keeper.lock();
         let now_ms = super::sys::boottime_ms();
-        if has_lost_directory(keeper, &state.table) {
-            state.table.shutdown.get_or_insert(UNATTENDED_SHUTDOWN);
-        }
-
         begin_endings(&mut state, now_ms);
         for exit in state.table.release_held_exits(now_ms) {
             keeper.record_exit(&mut state, &exit);
         }
-        keeper.retry_unrecorded(&mut state);
         keeper.replace_stuck_spawners(&mut state, now_ms);
 
         let dying: BTreeMap<String, bool> = state
@@ -111,12 +106,23 @@ pub(super) fn run(keeper: &Arc<Keeper>) {
     }
 }
 
+/// Shuts the keeper down when its directory is gone. This has a thread of its own, because looking
+/// at the directory may block.
+pub(super) fn watch_directory(keeper: &Arc<Keeper>) {
+    while !has_lost_directory(keeper) {
+        std::thread::sleep(Duration::from_millis(POLL_INTERVAL_MAX_MS));
+    }
+
+    keeper.lock().table.shutdown.get_or_insert(UNATTENDED_SHUTDOWN);
+    keeper.wake_warden.notify_one();
+}
+
 /// Whether the keeper should end because of its directory. A disk that fails or is unmounted may
 /// come back, so it ends no tasks while a worker looks after them.
-fn has_lost_directory(keeper: &Keeper, table: &AttemptTable) -> bool {
+fn has_lost_directory(keeper: &Keeper) -> bool {
     let Ok(found) = std::fs::metadata(keeper.directory.join("lock")) else {
         let is_deleted = keeper.lock_file.metadata().is_ok_and(|held| held.nlink() == 0);
-        return is_deleted || !table.is_connected;
+        return is_deleted || !keeper.lock().table.is_connected;
     };
 
     // A disk that returns as another device has lost its unsynced data, as in a power cut. Under a
@@ -217,6 +223,9 @@ fn send_due_signals(
 }
 
 fn exit_keeper(keeper: &Arc<Keeper>, mut state: MutexGuard<'_, KeeperState>) {
+    // No task is left, so no deadline can be missed.
+    keeper.wait_until_recorded(&mut state);
+
     state.table.outbox.push_back(KeeperEvent::Bye);
     keeper.wake_writer.notify_all();
     MutexGuard::unlocked(&mut state, || std::thread::sleep(EXIT_DELAY));

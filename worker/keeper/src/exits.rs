@@ -1,18 +1,14 @@
-//! Reaps the keeper's children, and keeps the exits of attempts on disk until the worker
-//! acknowledges them.
+//! Reaps the keeper's children, and keeps the exits of attempts until the worker acknowledges them.
 
 use super::attempt_table::{AttemptEnding, ChildExit, Reaped};
 use super::spawn::ProcessHandles;
 use super::wire::{AttemptExit, ExitCause};
-use super::{Keeper, KeeperState, log_line, process_tree, sys};
+use super::{Keeper, KeeperState, process_tree, sys};
 use rustix::io::Errno;
 use rustix::process::{WaitId, WaitIdOptions, waitid};
 
 /// The grace period for processes that remain after an attempt's main process has exited.
 pub const LEFTOVER_GRACE_MS: u64 = 5_000;
-/// The exit journal is compacted once it reaches this size and has doubled since the last
-/// compaction.
-const COMPACTION_THRESHOLD_BYTES: u64 = 64 * 1024;
 /// `__WNOTHREAD`: wait only for children of the calling thread.
 const WAIT_NO_THREAD: u32 = 0x2000_0000;
 
@@ -116,35 +112,9 @@ impl Keeper {
     }
 
     pub(super) fn record_exit(&self, state: &mut KeeperState, exit: &AttemptExit) {
-        // Report the exit even if a full disk prevents recording it. The exit is lost only if both
-        // keeper and worker die before the disk has space again.
-        if let Err(error) = state.exit_journal.append(std::slice::from_ref(exit)) {
-            if state.unrecorded.is_empty() {
-                log_line(&format!(
-                    "could not record the exit status of `{}` (will retry): {error}",
-                    exit.key
-                ));
-            }
-            state.unrecorded.insert(exit.key.clone());
-        }
+        state.records.add_exit(&exit.key);
+        self.request_recording(state);
         self.wake_writer.notify_all();
-    }
-
-    /// Retries writing the unacknowledged exits that could not be recorded earlier.
-    pub(super) fn retry_unrecorded(&self, state: &mut KeeperState) {
-        if state.unrecorded.is_empty() {
-            return;
-        }
-
-        let pending = state.unrecorded.iter().filter_map(|key| state.table.exited.get(key));
-        let exits: Vec<AttemptExit> = pending.map(|(exit, _)| exit.clone()).collect();
-        if state.exit_journal.append(&exits).is_ok() {
-            log_line(&format!(
-                "recorded the exit statuses of {} tasks, which could not be written earlier",
-                exits.len()
-            ));
-            state.unrecorded.clear();
-        }
     }
 
     pub(super) fn forget_exit(&self, state: &mut KeeperState, key: &str) {
@@ -152,27 +122,7 @@ impl Keeper {
         state.table.awaited.remove(key);
         state.table.main_exits.remove(key);
         state.terminals.remove(key);
-        state.unrecorded.remove(key);
-
-        if state.exit_journal.length() > COMPACTION_THRESHOLD_BYTES.max(2 * state.compacted_bytes) {
-            self.compact_journal(state);
-        }
-    }
-
-    /// Rewrites the journal with only the unacknowledged exits. There are always some while tasks
-    /// upload their output.
-    fn compact_journal(&self, state: &mut KeeperState) {
-        let pending: Vec<AttemptExit> =
-            state.table.exited.values().map(|(exit, _)| exit.clone()).collect();
-        state.unrecorded.clear();
-        if let Err(error) = state.exit_journal.replace(&pending) {
-            log_line(&format!(
-                "could not record the exit statuses of {} tasks (will retry): {error}",
-                pending.len()
-            ));
-            state.unrecorded = pending.into_iter().map(|exit| exit.key).collect();
-        }
-        state.compacted_bytes = state.exit_journal.length();
+        state.records.remove_exit(key);
     }
 }
 

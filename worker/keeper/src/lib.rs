@@ -6,8 +6,12 @@
 //!  (may die, be paused,   reader │ writer     ├─ State ─┤
 //!   be upgraded)                              │ 1 lock  ├─ reaper = main thread:
 //!                                             │         │    wait(), exits, orphans
+//!                                             │         ├─ recorder: the files on disk
 //!                                             └─────────┴─ warden: deadline, endings, idle exit
 //! ```
+//!
+//! **While tasks run, neither the warden nor a thread that holds the lock touches a disk.** A disk
+//! may hang, and the deadline and its renewals must not wait for it.
 //!
 //! * **Owns** every process of every attempt of its host, their exits (a `Journal` on disk) and the
 //!   deadline of the host's lease. At the deadline that the worker last sent, all attempts that may
@@ -32,10 +36,12 @@ mod exits;
 mod isolation;
 pub mod journal;
 mod launch;
+mod log;
 mod monitoring;
 mod pid_records;
 pub mod process;
 mod protocol;
+mod recorder;
 mod released_paths;
 pub mod remove_tree;
 mod shutdown;
@@ -57,38 +63,27 @@ pub use startup::{Error, run};
 
 use attempt_table::AttemptTable;
 use cgroups::Cgroups;
-use journal::Journal;
+use log::log_line;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use pid_records::PidRecords;
 use process::ProcessSpec;
+use recorder::PendingRecords;
 use spawn::ProcessHandles;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
-use std::io::{self, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use wire::AttemptExit;
 
 #[doc(hidden)]
 pub use crate::released_paths::root::*;
 
-/// Writes a line to `keeper.log`. Avoids `eprintln!`, which panics on a full disk: a keeper that
-/// lost a thread to such a panic would hold ended attempts for ever.
-fn log_line(line: &str) {
-    let _ = writeln!(io::stderr(), "lote keeper: {line}");
-}
-
 /// Everything the threads share.
 struct KeeperState {
     table: AttemptTable,
-    exit_journal: Journal<AttemptExit>,
-    /// The size of `exit_journal` after the last compaction.
-    compacted_bytes: u64,
-    /// The keys of unacknowledged exits that are not in `exit_journal` because the write failed.
-    unrecorded: BTreeSet<String>,
+    records: PendingRecords,
     pid_records: PidRecords,
     spawn_queue: VecDeque<(Box<ProcessSpec>, ProcessHandles)>,
     spawners: spawner_threads::SpawnerPool,
@@ -121,6 +116,9 @@ struct Keeper {
     wake_reaper: Condvar,
     wake_memory_watch: Condvar,
     wake_core_mover: Condvar,
+    wake_recorder: Condvar,
+    /// Notified whenever the recorder has tried to write a batch.
+    batch_recorded: Condvar,
 }
 
 /// The control group of the keeper's own process, if there is one.

@@ -68,41 +68,56 @@ pub fn read(path: &Path) -> Vec<MainProcessId> {
         .collect()
 }
 
-#[derive(Debug)]
+/// New contents for lines of the file, by their numbers.
+pub type ChangedLines = BTreeMap<u64, MainProcessId>;
+
+/// Assigns the file's lines to processes, in memory.
+#[derive(Debug, Default)]
 pub struct PidRecords {
-    file: File,
-    header_bytes: u64,
     /// The line of the file that records each living process, by process id.
     lines: BTreeMap<u32, u64>,
     free: Vec<u64>,
+    changed: ChangedLines,
 }
 
 impl PidRecords {
-    /// Creates an empty file, replacing the file of any earlier keeper.
-    pub fn create(path: &Path) -> io::Result<PidRecords> {
-        let file = File::create(path)?;
-        let header = boot_id_line();
-        // Ignore a full disk: the next keeper can work without this file.
-        let _ = file.write_all_at(header.as_bytes(), 0);
-        Ok(PidRecords {
-            file,
-            header_bytes: header.len() as u64,
-            lines: BTreeMap::new(),
-            free: Vec::new(),
-        })
-    }
-
     pub fn add(&mut self, main: MainProcessId) {
         let line = self.free.pop().unwrap_or(self.lines.len() as u64);
         self.free.extend(self.lines.insert(main.pid, line));
-        let _ = self
-            .file
-            .write_all_at(main.to_line().as_bytes(), self.header_bytes + line * LINE_BYTES);
+        self.changed.insert(line, main);
     }
 
     /// Frees the line of a process that has ended, if it has a line.
     pub fn remove(&mut self, pid: u32) {
         self.free.extend(self.lines.remove(&pid));
+    }
+
+    pub fn take_changes(&mut self) -> ChangedLines {
+        std::mem::take(&mut self.changed)
+    }
+}
+
+/// The file. A failed write is ignored, because the next keeper can work without it.
+#[derive(Debug)]
+pub struct PidFile {
+    file: File,
+    header_bytes: u64,
+}
+
+impl PidFile {
+    /// Creates an empty file, replacing the file of any earlier keeper.
+    pub fn create(path: &Path) -> io::Result<PidFile> {
+        let file = File::create(path)?;
+        let header = boot_id_line();
+        let _ = file.write_all_at(header.as_bytes(), 0);
+        Ok(PidFile { file, header_bytes: header.len() as u64 })
+    }
+
+    pub fn write(&self, changes: &ChangedLines) {
+        for (line, main) in changes {
+            let offset = self.header_bytes + line * LINE_BYTES;
+            let _ = self.file.write_all_at(main.to_line().as_bytes(), offset);
+        }
     }
 }
 
@@ -116,18 +131,21 @@ mod tests {
         let path = folder.path().join("mains");
         assert_eq!(read(&path), []);
         let main = |process, from_ms| MainProcessId { pid: process, from_ms, to_ms: from_ms + 3 };
-        let mut mains = PidRecords::create(&path).unwrap();
+        let file = PidFile::create(&path).unwrap();
+        let mut mains = PidRecords::default();
         (1..=3).for_each(|process| mains.add(main(process, 1_000)));
+        file.write(&mains.take_changes());
         mains.remove(2);
         mains.remove(77);
         mains.add(main(u32::MAX, 99_999_999_999_999));
         mains.add(main(5, 2_000));
+        file.write(&mains.take_changes());
         let found: Vec<u32> = read(&path).iter().map(|main| main.pid).collect();
         assert_eq!(found, [1, u32::MAX, 3, 5]);
         let text = std::fs::read_to_string(&path).unwrap();
         std::fs::write(&path, text.replacen(boot_id_line().trim(), "another boot", 1)).unwrap();
         assert_eq!(read(&path), []);
-        drop(PidRecords::create(&path).unwrap());
+        drop(PidFile::create(&path).unwrap());
         assert_eq!(read(&path), []);
     }
 

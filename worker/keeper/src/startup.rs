@@ -4,18 +4,19 @@
 use super::attempt_table::AttemptTable;
 use super::cgroups::Cgroups;
 use super::journal::Journal;
-use super::pid_records::{self, PidRecords};
+use super::pid_records::{self, PidFile, PidRecords};
+use super::recorder::{PendingRecords, Recorder};
 use super::sockets::listen;
 use super::wire::AttemptExit;
 use super::{
     BOOT_VARIABLE, ENDS_WITH_VARIABLE, Keeper, KeeperState, SOCKET, core_pinning, deadlines,
-    exec_in_task, measure_usage, memory_watch, priorities, private_tmp, process_tree, sample_usage,
-    shutdown, spawner_threads, sys, terminals,
+    exec_in_task, log, measure_usage, memory_watch, priorities, private_tmp, process_tree,
+    sample_usage, shutdown, spawner_threads, sys, terminals,
 };
 use parking_lot::{Condvar, Mutex};
 use rustix::fs::{FlockOperation, flock};
 use rustix::process::{Pid, Signal};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -55,8 +56,9 @@ pub fn run(directory: &Path) -> Result<(), Error> {
     let lock_file = lock_directory(directory)?;
     set_up_own_process()?;
 
-    let keeper = Arc::new(open_keeper(directory, lock_file)?);
-    start_threads(&keeper)?;
+    let (keeper, recorder) = open_keeper(directory, lock_file)?;
+    let keeper = Arc::new(keeper);
+    start_threads(&keeper, recorder)?;
     keeper.run_reaper();
 
     keeper.close_cgroups();
@@ -112,10 +114,10 @@ fn end_with_parent() -> io::Result<()> {
 }
 
 /// Kills the processes that an earlier keeper has left, and reads its exits.
-fn recover_state(directory: &Path, id: &str) -> Result<KeeperState, Error> {
+fn recover_state(directory: &Path, id: &str) -> Result<(KeeperState, Recorder), Error> {
     let pid_records_path = directory.join("mains");
     process_tree::kill_leftovers(&format!("{id}/"), &pid_records::read(&pid_records_path));
-    let pid_records = PidRecords::create(&pid_records_path)
+    let pid_file = PidFile::create(&pid_records_path)
         .map_err(context("could not create the record of the tasks' main processes"))?;
 
     let (exit_journal, exits) = Journal::<AttemptExit>::open(&directory.join("exits"))
@@ -128,29 +130,28 @@ fn recover_state(directory: &Path, id: &str) -> Result<KeeperState, Error> {
         table.exited.insert(exit.key.clone(), (exit, Vec::new()));
     }
 
-    Ok(KeeperState {
+    let state = KeeperState {
         table,
-        exit_journal,
-        compacted_bytes: 0,
-        unrecorded: BTreeSet::new(),
-        pid_records,
+        records: PendingRecords::default(),
+        pid_records: PidRecords::default(),
         spawn_queue: VecDeque::new(),
         spawners: spawner_threads::SpawnerPool::default(),
         terminals: BTreeMap::new(),
         stream: None,
         is_finished: false,
         shared_cores: Vec::new(),
-    })
+    };
+    Ok((state, Recorder::new(exit_journal, pid_file)))
 }
 
-fn open_keeper(directory: &Path, lock_file: File) -> Result<Keeper, Error> {
+fn open_keeper(directory: &Path, lock_file: File) -> Result<(Keeper, Recorder), Error> {
     let id = read_or_create_id(directory).map_err(context("could not read the keeper's id"))?;
     let lock = lock_file.metadata().map_err(context("could not read the keeper's lock file"))?;
-    let state = recover_state(directory, &id)?;
+    let (state, recorder) = recover_state(directory, &id)?;
     let cgroups = Cgroups::open(&id, &directory.join("groups"));
     private_tmp::remove_leftovers(directory);
 
-    Ok(Keeper {
+    let keeper = Keeper {
         directory: directory.to_owned(),
         lock_file,
         lock_identity: (lock.dev(), lock.ino()),
@@ -173,10 +174,13 @@ fn open_keeper(directory: &Path, lock_file: File) -> Result<Keeper, Error> {
         wake_reaper: Condvar::new(),
         wake_memory_watch: Condvar::new(),
         wake_core_mover: Condvar::new(),
-    })
+        wake_recorder: Condvar::new(),
+        batch_recorded: Condvar::new(),
+    };
+    Ok((keeper, recorder))
 }
 
-fn start_threads(keeper: &Arc<Keeper>) -> Result<(), Error> {
+fn start_threads(keeper: &Arc<Keeper>, recorder: Recorder) -> Result<(), Error> {
     let listen = |name| {
         listen(&keeper.directory, name).map_err(context("could not listen on the keeper's socket"))
     };
@@ -186,12 +190,16 @@ fn start_threads(keeper: &Arc<Keeper>) -> Result<(), Error> {
     let sample_listener = listen(sample_usage::SOCKET)?;
     let guest_listener = listen(exec_in_task::SOCKET)?;
 
+    log::start_thread().map_err(context("could not start a thread"))?;
+    start_thread(keeper, "recorder", move |keeper| recorder.run(keeper))?;
+
     let spawners = thread::available_parallelism().map_or(1, usize::from).min(4);
     keeper
         .add_spawners(&mut keeper.lock(), spawners)
         .map_err(context("could not start a thread"))?;
     start_thread(keeper, "setups", spawner_threads::watch_setups)?;
     start_thread(keeper, "warden", deadlines::run)?;
+    start_thread(keeper, "directory", deadlines::watch_directory)?;
     start_thread(keeper, "meter", memory_watch::run)?;
     start_thread(keeper, "mover", core_pinning::run_core_mover)?;
     start_thread(keeper, "signals", shutdown::watch_signals)?;

@@ -43,6 +43,18 @@ pub fn spawn(
     marker: &str,
     input: &File,
 ) -> Result<u32, SpawnFailure> {
+    spawn_after(|| Ok(()), spec, handles, marker, input)
+}
+
+/// Like [`spawn`], but lets `last_check` prevent the start. It runs after the files have been
+/// opened, which may take long.
+pub(crate) fn spawn_after(
+    last_check: impl FnOnce() -> Result<(), SpawnFailure>,
+    spec: &ProcessSpec,
+    handles: &ProcessHandles,
+    marker: &str,
+    input: &File,
+) -> Result<u32, SpawnFailure> {
     let stdout = create_output(spec, &spec.stdout)
         .map_err(launch_failure("stdout.txt cannot be created"))?;
     let stderr = create_output(spec, &spec.stderr)
@@ -78,6 +90,7 @@ pub fn spawn(
         namespaces: handles.namespaces.as_deref(),
         control_group: handles.control_group.as_ref().map(AsFd::as_fd),
     };
+    last_check()?;
     with_affinity(&spec.cores, || sys::spawn(&call))
         .map_err(|error| exec_failure(spec, &program, &error))
 }

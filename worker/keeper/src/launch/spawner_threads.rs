@@ -10,6 +10,7 @@ use super::spawn::{ProcessHandles, SpawnFailure, launch_failure};
 use crate::mounts::Namespaces;
 use crate::pid_records::MainProcessId;
 use crate::process::ProcessSpec;
+use crate::wire::{ExitCause, LEASE_OVER, SpawnError};
 use crate::{Keeper, KeeperState, log_line, priorities, private_tmp, spawn, sys, vfork_choice};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -202,7 +203,9 @@ impl Keeper {
         }
         drop(state);
 
-        let started = spawn::spawn(&spec, &handles, &self.marker(&spec.key), &self.dev_null);
+        let marker = self.marker(&spec.key);
+        let check_lease = || self.check_lease(&spec.key);
+        let started = spawn::spawn_after(check_lease, &spec, &handles, &marker, &self.dev_null);
         drop(handles);
         if let Ok(pid) = started {
             priorities::lower_session_priority(pid);
@@ -215,6 +218,17 @@ impl Keeper {
             let start = starts.swap_remove(index);
             self.register(&mut state, start, started);
         }
+    }
+
+    /// Fails if the deadline has ended the attempt while its start waited for a disk. Its task may
+    /// be running on another machine by now.
+    fn check_lease(&self, key: &str) -> Result<(), SpawnFailure> {
+        let state = self.lock();
+        let ending = state.table.entries.get(key).and_then(|entry| entry.ending.as_ref());
+        if ending.is_some_and(|ending| ending.cause == ExitCause::Deadline) {
+            return Err((SpawnError::Refused, LEASE_OVER.to_owned()));
+        }
+        Ok(())
     }
 
     fn register(
@@ -245,6 +259,7 @@ impl Keeper {
             return self.on_main_exit(state, key, has_orphans, main.to_ms);
         }
         state.pid_records.add(main);
+        self.request_recording(state);
 
         // Requests for the attempt may have arrived while its process was starting.
         let Some(entry) = state.table.entries.get(key) else { return };

@@ -10,7 +10,6 @@
 //! over their limit, each on its own thread. The longer a measurement takes, the less often it is
 //! repeated.
 
-use crate::attempt_table::AttemptEntry;
 use crate::wire::ExitCause;
 use crate::{Keeper, KeeperState, deadlines, priorities, process_tree, sys};
 use lote_types::spec::slurm::steps::OverMemory;
@@ -124,7 +123,7 @@ impl Keeper {
     /// Ends the attempt if the kernel has killed a process for exceeding the attempt's memory
     /// limit. Returns whether the kernel enforces that limit.
     pub(crate) fn check_kernel_oom(&self, state: &mut KeeperState, key: &str) -> bool {
-        let Some(entry) = state.table.entries.get_mut(key) else { return false };
+        let Some(entry) = state.table.entries.get(key) else { return false };
         let Some(limit_mib) = entry.memory_mib else { return false };
         let Some(is_over) = self.cgroups.as_ref().and_then(|groups| groups.is_over_memory(key))
         else {
@@ -132,7 +131,7 @@ impl Keeper {
         };
 
         if is_over && entry.ending.as_ref().is_none_or(|ending| ending.cause == ExitCause::Itself) {
-            record_excess(entry, OverMemory { used_mib: limit_mib, limit_mib });
+            self.record_excess(state, key, OverMemory { used_mib: limit_mib, limit_mib });
             self.end_over_memory(state);
         }
         true
@@ -150,17 +149,18 @@ impl Keeper {
             self.wake_warden.notify_one();
         }
     }
-}
 
-fn record_excess(entry: &mut AttemptEntry, excess: OverMemory) {
-    let OverMemory { used_mib, limit_mib } = excess;
-    entry
-        .over_memory
-        .get_or_insert((sys::boottime_ms(), ExitCause::Memory { used_mib, limit_mib }));
-    // `create_new` avoids following a symlink that the task made. Ignore errors: `srun` then merely
-    // cannot report the reason.
-    if let Some(Ok(mark)) = entry.memory_mark.take().map(std::fs::File::create_new) {
-        let _ = serde_json::to_writer(mark, &excess);
+    fn record_excess(&self, state: &mut KeeperState, key: &str, excess: OverMemory) {
+        let Some(entry) = state.table.entries.get_mut(key) else { return };
+        let OverMemory { used_mib, limit_mib } = excess;
+        entry
+            .over_memory
+            .get_or_insert((sys::boottime_ms(), ExitCause::Memory { used_mib, limit_mib }));
+
+        if let Some(path) = entry.memory_mark.take() {
+            state.records.add_memory_mark(path, excess);
+            self.request_recording(state);
+        }
     }
 }
 
@@ -185,11 +185,15 @@ fn spawn_pss_measurement(
         if used_mib > limit_mib {
             let largest = processes.iter().max_by_key(|(id, _)| resident_and_swap_kib(*id));
             let mut state = keeper.lock();
-            if let Some(entry) = state.table.entries.get_mut(&key) {
-                record_excess(entry, OverMemory { used_mib, limit_mib });
-                if let Some((id, process)) = largest.filter(|_| entry.memory_grace_ms > 0) {
-                    process_tree::signal(*id, process, rustix::process::Signal::KILL);
-                }
+            keeper.record_excess(&mut state, &key, OverMemory { used_mib, limit_mib });
+            // `srun` looks for the mark when it sees its process killed.
+            keeper.wait_briefly_until_recorded(&mut state);
+
+            let entry = state.table.entries.get(&key);
+            if entry.is_some_and(|entry| entry.memory_grace_ms > 0)
+                && let Some((id, process)) = largest
+            {
+                process_tree::signal(*id, process, rustix::process::Signal::KILL);
             }
             keeper.end_over_memory(&mut state);
         }

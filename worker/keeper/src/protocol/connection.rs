@@ -93,7 +93,10 @@ impl Keeper {
                 }
 
                 let count = state.table.outbox.len().min(EVENTS_PER_FRAME_MAX);
-                state.table.outbox.drain(..count).collect()
+                let batch = state.table.outbox.drain(..count).collect();
+                // The next keeper should know every exit that the worker has heard of.
+                self.wait_briefly_until_recorded(&mut state);
+                batch
             };
 
             if let Err(error) = wire::write_frame(&mut stream, &batch) {
