@@ -63,6 +63,50 @@ def test_a_backup_that_does_not_fit_is_refused_and_reported(members, small_disk,
     members.ok(*backup)
 
 
+@pytest.fixture
+def subvolume(members, small_disk):
+    """An overlay. Like a subvolume of btrfs, it has a device number of its own, and uses the space of the disk."""
+    layers = {"lowerdir": members.home / "lower", "upperdir": small_disk / "upper", "workdir": small_disk / "work"}
+    folder = members.home / "subvolume"
+    for path in [folder, *layers.values()]:
+        path.mkdir()
+    options = ",".join(f"{name}={path}" for name, path in layers.items())
+    subprocess.run(["mount", "-t", "overlay", "-o", options, "overlay", folder], check=True)
+    assert folder.stat().st_dev != small_disk.stat().st_dev
+    yield folder
+    subprocess.run(["umount", "--lazy", folder], check=True)
+
+
+def test_a_refused_backup_in_a_subvolume_removes_only_what_it_wrote(members, small_disk, subvolume, monkeypatch):
+    found(members, monkeypatch)
+    backup = subvolume / "backup"
+
+    def store(name: str, mib: int) -> None:
+        (members.home / name).write_bytes(os.urandom(mib * MIB))
+        members.ok("storage", "cp", name, f"lote:box/{name}")
+
+    def chunks() -> set[str]:
+        return {path.name for path in backup.glob("content/chunks/*/*")}
+
+    # This is what a backup leaves if it is interrupted just before its end.
+    store("early", 1)
+    members.ok("backup", str(backup))
+    (backup / "backup.json").rename(backup / "unfinished")
+    earlier = chunks()
+
+    store("late", 40)
+    for free_mib, reason in [(45, "needs another 40.0 MiB"), (10, "needs more space than")]:
+        resize(small_disk, free_mib)
+        code, said = members.run("backup", str(backup))
+        assert code == 1 and reason in said, said
+        assert earlier and chunks() == earlier
+        assert not (backup / "state.snapshot").exists()
+
+    resize(small_disk, free_mib=2000)
+    members.ok("backup", str(backup))
+    assert chunks() > earlier
+
+
 def test_a_scheduled_backup_is_late_after_two_periods(members, monkeypatch):
     found(members, monkeypatch)
     members.ok("backup", "--every", "1d", "monday")

@@ -15,7 +15,7 @@ mod room;
 pub(crate) mod rotation;
 mod schedule;
 
-use crate::locked_data_dir::{LockedDataDir, has_only};
+use crate::locked_data_dir::{LockedDataDir, has_only, remove_if_exists};
 use crate::saved_membership::{self, SavedCoordinator};
 use anyhow::{Context, anyhow, bail, ensure};
 use content::{copy_content, fetch_content};
@@ -28,7 +28,7 @@ use lote_coordinator::hold_after_restore;
 use lote_coordinator::replication::recover::{read_snapshot, restore as restore_state};
 use lote_core::state::{Cluster, ClusterVersion};
 use lote_keeper::remove_tree::remove_tree;
-use lote_shared::chunks::ChunkStore;
+use lote_shared::chunks::{ChunkId, ChunkStore};
 use lote_shared::clock;
 use lote_terminal::output::OutputFormat;
 use lote_terminal::{errln, note, outln};
@@ -36,7 +36,7 @@ use lote_types::parse::duration::Seconds;
 use room::BackupRoom;
 use schedule::Schedule;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::num::NonZeroUsize;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
@@ -305,28 +305,72 @@ async fn create_backup(
 ) -> anyhow::Result<BackupInfo> {
     prepare_destination(folder)?;
     lote_client::data_dir::write_gitignore(folder)?;
-
     let client = Client::from_env_file(&arguments.data_dir.join("lote.env"))?;
-    let snapshot = folder.join(SNAPSHOT_FILE);
-    client
-        .get_to_file("/lote/backup/snapshot", &snapshot)
-        .await
-        .context("could not download the cluster's state")?;
-    let (index, state_hash, cluster) = read_snapshot(&snapshot)?;
 
     create_private_dir(&folder.join(CONTENT_DIR))?;
-    let mut store = ChunkStore::open(&folder.join(CONTENT_DIR))?;
-    let room = BackupRoom::of(folder, &arguments.data_dir)?;
-    if let Some(room) = &room {
-        // Uploads and tasks may take the room while the backup runs, so each chunk asks again.
-        store = store.with_disk_reservation(Arc::new(room.clone()));
+    let store = ChunkStore::open(&folder.join(CONTENT_DIR))?;
+    let Some(room) = BackupRoom::of(folder, &arguments.data_dir)? else {
+        return fill_backup(arguments, &client, folder, previous, &store, None).await;
+    };
+
+    // Uploads and tasks may take the room while the backup runs, so each chunk asks again.
+    let store = store.with_disk_reservation(Arc::new(room.clone()));
+    let earlier_chunks = list_chunks(&store)?;
+    let result = fill_backup(arguments, &client, folder, previous, &store, Some(&room)).await;
+
+    if result.as_ref().is_err_and(room::is_refusal)
+        && let Err(error) = remove_new_files(folder, &store, &earlier_chunks)
+    {
+        note!("warning: the unfinished backup still takes up space: {error:#}");
     }
+    result
+}
+
+fn list_chunks(store: &ChunkStore) -> anyhow::Result<BTreeSet<ChunkId>> {
+    let mut ids = BTreeSet::new();
+    store.for_each(|id, _| _ = ids.insert(id))?;
+    Ok(ids)
+}
+
+/// Gives back the space that this run has taken. The chunks of an earlier, interrupted run stay, so
+/// that the backup can still resume.
+fn remove_new_files(
+    folder: &Path,
+    store: &ChunkStore,
+    earlier_chunks: &BTreeSet<ChunkId>,
+) -> anyhow::Result<()> {
+    remove_if_exists(&folder.join(SNAPSHOT_FILE))?;
+    for id in list_chunks(store)?.difference(earlier_chunks) {
+        remove_if_exists(&store.path(*id))?;
+    }
+    Ok(())
+}
+
+/// Writes a backup's files into the prepared `folder`, and its chunks into `store`.
+async fn fill_backup(
+    arguments: &BackupArguments,
+    client: &Client,
+    folder: &Path,
+    previous: Option<&Path>,
+    store: &ChunkStore,
+    room: Option<&BackupRoom>,
+) -> anyhow::Result<BackupInfo> {
+    let snapshot = folder.join(SNAPSHOT_FILE);
+    let download = async {
+        let downloaded = client.get_to_file("/lote/backup/snapshot", &snapshot).await;
+        downloaded.context("could not download the cluster's state")
+    };
+    match room {
+        Some(room) => room.guard(download).await?,
+        None => download.await?,
+    }
+    let (index, state_hash, cluster) = read_snapshot(&snapshot)?;
 
     let mut manifests = Vec::new();
     cluster.blobs().for_each_manifest(|manifest| manifests.push(*manifest));
     let previous = previous.and_then(open_previous_content);
-    let chunks = fetch_content(&client, &store, previous.as_ref(), room, &manifests).await?;
-    let lost_files = lost_files::missing_from(&store, &cluster)?;
+    let chunks = fetch_content(client, store, previous.as_ref(), room, &manifests).await?;
+    let lost_files = lost_files::missing_from(store, &cluster)?;
 
     let mut files = BTreeMap::from([(SNAPSHOT_FILE.to_owned(), hash_file(&snapshot)?)]);
     for name in CLUSTER_FILES.into_iter().filter(|name| arguments.data_dir.join(name).exists()) {
@@ -361,7 +405,7 @@ async fn create_backup(
     fs::remove_file(&unfinished)
         .with_context(|| format!("could not remove {}", unfinished.display()))?;
     if info.is_complete() {
-        record_in_cluster(&client).await;
+        record_in_cluster(client).await;
     }
     Ok(info)
 }
@@ -601,7 +645,14 @@ mod tests {
         fs::create_dir(&folder).unwrap();
         fs::create_dir(disk.path().join("lost+found")).unwrap();
         std::os::unix::fs::symlink(disk.path(), folder.join("chunks")).unwrap();
+        for probed in [data_dir.path(), &folder, disk.path()] {
+            fs::write(probed.join(".disk-probe"), "").unwrap();
+        }
         assert!(!has_data());
+
+        fs::write(disk.path().join(".mine"), "").unwrap();
+        assert!(has_data() && prepare_coordinator_dir(&folder).is_err());
+        fs::remove_file(disk.path().join(".mine")).unwrap();
 
         ChunkStore::open(disk.path()).unwrap();
         assert!(has_data());

@@ -28,7 +28,7 @@ pub(super) async fn fetch_content(
     client: &Client,
     store: &ChunkStore,
     previous: Option<&ChunkStore>,
-    room: Option<BackupRoom>,
+    room: Option<&BackupRoom>,
     manifests: &[Manifest],
 ) -> anyhow::Result<u64> {
     let mut needed = BTreeMap::new();
