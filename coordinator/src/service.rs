@@ -251,10 +251,11 @@ impl Coordinator {
     pub async fn stopped(&self) -> String {
         tokio::select! {
             reason = self.replica.stopped() => reason,
-            what = self.background.ended() => {
+            // Several tasks end because the replica does, before it has finished stopping.
+            what = self.background.ended() => self.replica.status().stopped.unwrap_or_else(|| {
                 format!("the background task for {what} has stopped unexpectedly; see the log for \
                          the cause. No data has been lost; start the coordinator again")
-            }
+            }),
         }
     }
 

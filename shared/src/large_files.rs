@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 #[doc(hidden)]
 pub use crate::released_paths::large_files::*;
 
+/// A message about a full disk names no smaller file, because removing it would not help.
+pub const NOTABLE_BYTES: u64 = 4 << 20;
 /// The maximum number of directory entries to examine.
 const ENTRIES_MAX: usize = 1_000_000;
 const BLOCK_BYTES: u64 = 512;

@@ -170,7 +170,11 @@ def check_exit(lab: DiskLab) -> None:
     process = lab.cluster.coordinators["c1"].process
     lab.upload("c1", "needs-only-the-log", size=0)
     eventually("the coordinator to exit", lambda: not process.is_running())
-    assert "lote.env" not in process.log_tail().splitlines()[-1]
+    last_words = process.log_tail().splitlines()[-1]
+    assert "repair the disk" in last_words and "lote.env" not in last_words
+
+    restart = lab.run("c1", "coordinator", f"--data-dir={lab.cluster.coordinators['c1'].data_dir}")
+    assert "repair the disk" in restart.stderr and "--data-dir" not in restart.stderr
 
 
 def check_status(lab: DiskLab, row: Row, fault: Fault) -> None:
@@ -181,6 +185,7 @@ def check_status(lab: DiskLab, row: Row, fault: Fault) -> None:
         text = eventually(row.problem, lambda: dict(reversed(lab.problems(row.observer))).get(row.problem))
         tell(f"{row.scope} {row.disk}, {fault.value}: after {time.monotonic() - started:.0f} s, {text}")
         assert row.scope != "one" or row.members[0] in text
+        assert ("lote keeper" in text) == (row.disk == "worker" and STATES[fault] in ("failed", "read_only"))
 
     def is_safe() -> bool:
         return lab.run(row.observer, "status", "--wait", "--time-limit=2s").returncode == 0

@@ -28,9 +28,11 @@ use base64::Engine as _;
 use lote_client::data_dir::{ACCOUNT_FILE, CA_FILE, EmbeddedAccount, state_home, write_gitignore};
 use lote_client::env_file::{ENV_FILE, STOPPED_ENV_FILE, format_env, read_env};
 use lote_client::private_file::{sync_directory, write_private, write_with_mode};
+use lote_shared::disk_monitor;
 use lote_worker::users::permissions::allow_traversal;
 use rand::RngCore;
 use rustix::fs::{FlockOperation, flock};
+use rustix::io::Errno;
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -41,10 +43,16 @@ const ACCOUNT_NAME: &str = "lote";
 const KEY_BYTES: usize = 64;
 /// Marker file in a folder that `lote restore` has not finished.
 const RESTORE_MARKER_FILE: &str = "restore-unfinished";
-/// What a folder without data may contain: the files of a start that found no cluster there, and
-/// the folder that a new file system has.
-const DATALESS_ENTRIES: [&str; 5] =
-    ["lock", "format-version", ".gitignore", guessed_address::HISTORY_FILE, "lost+found"];
+/// What a folder without data may contain: the files of a start that found no cluster there, the
+/// disk monitor's file, and the folder that a new file system has.
+const DATALESS_ENTRIES: [&str; 6] = [
+    "lock",
+    "format-version",
+    ".gitignore",
+    guessed_address::HISTORY_FILE,
+    disk_monitor::MARKER_FILE,
+    "lost+found",
+];
 
 /// The default data folder of a worker. The path includes the machine's name, because machines may
 /// share home folders. Root uses `/var/lib`, because the users that tasks run as cannot enter
@@ -106,11 +114,9 @@ impl LockedDataDir {
 
     fn lock(path: &Path) -> anyhow::Result<LockedDataDir> {
         create_traversable(path).map_err(|error| {
-            anyhow!(
-                "cannot create the data folder {}: {error}; choose a writable location with \
-                 --data-dir",
-                path.display()
-            )
+            let remedy =
+                disk_remedy(path, &error).unwrap_or("choose a writable location with --data-dir");
+            anyhow!("cannot create the data folder {}: {error}; {remedy}", path.display())
         })?;
 
         let path = fs::canonicalize(path)
@@ -124,10 +130,8 @@ impl LockedDataDir {
             .mode(0o600)
             .open(&lock_path)
             .map_err(|error| {
-                anyhow!(
-                    "the data folder {} is not writable: {error}; choose another with --data-dir",
-                    path.display()
-                )
+                let remedy = disk_remedy(&path, &error).unwrap_or("choose another with --data-dir");
+                anyhow!("the data folder {} is not writable: {error}; {remedy}", path.display())
             })?;
 
         if flock(&lock, FlockOperation::NonBlockingLockExclusive).is_err() {
@@ -210,6 +214,17 @@ impl LockedDataDir {
     }
 }
 
+/// The advice for a data folder that cannot be written because of its disk. Another folder would
+/// not help, because it lacks the data. A read-only place that Lote never used is a bad choice.
+fn disk_remedy(data_dir: &Path, error: &std::io::Error) -> Option<&'static str> {
+    let is_broken = match Errno::from_io_error(error)? {
+        Errno::IO => true,
+        Errno::ROFS => data_dir.join("lock").exists(),
+        _ => false,
+    };
+    is_broken.then_some("check `dmesg`, repair the disk, mount it again, and repeat this command")
+}
+
 /// Whether a restore has begun to fill the folder, and has not finished.
 pub(crate) fn is_half_restored(path: &Path) -> bool {
     path.join(RESTORE_MARKER_FILE).exists()
@@ -240,9 +255,13 @@ fn has_only_empty_storage(coordinator_dir: &Path) -> bool {
         && has_only(&coordinator_dir.join("chunks"), &["lost+found"])
 }
 
-/// Whether the folder can be read, and has no entries besides these.
+/// Whether the folder can be read, and has no entries besides these. The disk monitor's file does
+/// not count: it holds no data, and `rm -rf FOLDER/*` leaves it behind.
 pub(crate) fn has_only(folder: &Path, names: &[&str]) -> bool {
-    let is_named = |entry: fs::DirEntry| names.iter().any(|name| entry.file_name() == *name);
+    let is_named = |entry: fs::DirEntry| {
+        let found = entry.file_name();
+        found == disk_monitor::MARKER_FILE || names.iter().any(|name| found == *name)
+    };
     fs::read_dir(folder).is_ok_and(|mut entries| entries.all(|entry| entry.is_ok_and(is_named)))
 }
 

@@ -24,8 +24,8 @@ pub trait Disks: Debug + Send + Sync + 'static {
     fn open_store(&self, path: &Path) -> Result<Arc<dyn RowStore>, sled_store::Error>;
     /// Returns the free and total bytes of the disk that holds `folder`.
     fn measure(&self, folder: &Path) -> io::Result<(u64, u64)>;
-    /// Finds the largest file near a member's folder, apart from the cluster's own data. Blocks
-    /// during the search.
+    /// Finds the largest file near a member's folder, apart from the cluster's own data, unless
+    /// that file is small. Blocks during the search.
     fn largest(&self, _folder: &Path) -> Option<String> {
         None
     }
@@ -68,7 +68,8 @@ impl Disks for MachineDisks {
         let parent = folder.parent().unwrap_or(folder);
         // Skip the log and the chunks, because operators must not delete them by hand.
         let is_cluster_data = |path: &Path| path == folder || ChunkStore::is_at(path);
-        large_files::largest_except(parent, 1, &is_cluster_data).first().map(ToString::to_string)
+        let largest = large_files::largest_except(parent, 1, &is_cluster_data).pop()?;
+        (largest.bytes >= large_files::NOTABLE_BYTES).then(|| largest.to_string())
     }
 }
 
@@ -76,4 +77,26 @@ impl Disks for MachineDisks {
 pub fn measure(folder: &Path) -> io::Result<(u64, u64)> {
     let space = MeasuredSpace::measure_blocking(folder)?;
     Ok((space.free_bytes, space.total_bytes))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::fs;
+
+    #[test]
+    fn only_a_large_file_of_others_is_named() {
+        let data_dir = tempfile::tempdir().unwrap();
+        let folder = data_dir.path().join("coordinator");
+        let largest = || MachineDisks { store_cache_bytes: 0 }.largest(&folder);
+        let large = vec![7; 5 << 20];
+
+        fs::create_dir(&folder).unwrap();
+        fs::write(folder.join("log"), &large).unwrap();
+        fs::write(data_dir.path().join("server.json"), "a key").unwrap();
+        assert_eq!(largest(), None);
+
+        fs::write(data_dir.path().join("core"), &large).unwrap();
+        assert!(largest().is_some_and(|file| file.contains("/core`")));
+    }
 }

@@ -40,6 +40,7 @@ use disk::LogFile;
 use index::{EntrySource, LogIndex, RecordLocation};
 use parking_lot::Mutex;
 use record::LogRecord;
+use rustix::io::Errno;
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
@@ -89,9 +90,16 @@ impl Error {
     }
 }
 
+const BROKEN_DISK_REMEDY: &str = "check `dmesg`, repair the disk of the data folder, mount it \
+                                  again, and start the coordinator";
+
 fn io_error(file: &str, operation: &'static str, error: io::Error) -> Error {
     let full = matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
-    Error::Io { file: file.to_owned(), what: operation, why: error.to_string(), full }
+    let why = match Errno::from_io_error(&error) {
+        Some(Errno::IO | Errno::ROFS) => format!("{error}; {BROKEN_DISK_REMEDY}"),
+        _ => error.to_string(),
+    };
+    Error::Io { file: file.to_owned(), what: operation, why, full }
 }
 
 #[derive(Debug, Clone)]

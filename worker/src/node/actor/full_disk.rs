@@ -5,14 +5,12 @@ use crate::context::HostContext;
 use crate::disk::space::DiskStatus;
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use lote_keeper::remove_tree::remove_tree;
-use lote_shared::large_files;
+use lote_shared::large_files::{self, NOTABLE_BYTES};
 use lote_types::model::FullWorkerDisk;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A smaller file is not named, and a smaller change of the free space starts no new search.
-const NOTABLE_BYTES: u64 = 4 << 20;
 /// How soon a low disk is checked again.
 const RECHECK_DELAY: Duration = Duration::from_secs(1);
 

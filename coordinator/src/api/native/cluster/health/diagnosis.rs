@@ -9,7 +9,7 @@ use lote_types::format::{age, size};
 use lote_types::model::FullWorkerDisk;
 use lote_types::parse::shell::quote_for_terminal;
 use lote_types::protocol::coordinator_health::{CoordinatorCondition, CopiesHealth};
-use lote_types::protocol::disk_health::DiskFault;
+use lote_types::protocol::disk_health::{DiskFault, DiskState};
 use std::path::Path;
 use std::time::Duration;
 
@@ -289,7 +289,11 @@ impl Diagnosis<'_> {
 
     fn check_worker_disks(&mut self) {
         for (name, fault) in &self.inputs.worker_disk_faults {
-            let details = self.inputs.fault_details(fault);
+            let mut details = self.inputs.fault_details(fault);
+            if self.inputs.is_operator && fault.state != DiskState::Stalled {
+                details += "; before `umount`, stop the worker and then its process `lote keeper`";
+            }
+
             let text =
                 format!("the disk of worker {name} {}, so it takes no tasks{details}", fault.state);
             self.report(ProblemKind::DiskFault, false, text);
