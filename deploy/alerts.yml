@@ -9,7 +9,16 @@ groups:
           severity: critical
         annotations:
           summary: Parts of stored files are on no coordinator
-          description: "`lote storage status` shows more. Start every coordinator that is down."
+          description: "`lote storage status` names the files."
+
+      - alert: LoteFilesUnreachable
+        expr: max(lote_unreachable_chunks) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: Parts of stored files are on no coordinator that answers
+          description: "`lote status` names the silent coordinators. Start them, or repair their disks."
 
       - alert: LoteNoMajority
         # The second half is for coordinators that run, but cannot reach each other.
@@ -29,7 +38,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: A disk of a worker or a coordinator has failed, hangs or is read-only
+          summary: A disk of a worker or a coordinator has failed, hangs, is read-only or damages files
           description: "`lote status` names the machine, the folder and the remedy."
 
       - alert: LoteCoordinatorDiskFault
@@ -41,8 +50,26 @@ groups:
           summary: "The {{ $labels.disk }} disk of {{ $labels.instance }} is in the state {{ $labels.state }}"
           description: Repair the disk or its file server, and mount it again. Stop no other coordinator until then.
 
+      - alert: LoteChunksDamaged
+        expr: lote_damaged_chunks > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has found {{ $value }} damaged chunks within a day"
+          description: Run `lote storage verify`, and check the disk of the folder `coordinator/chunks`.
+
+      - alert: LoteCoordinatorBehind
+        expr: max(lote_problems_by_kind{kind="behind"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: A coordinator does not catch up with the others
+          description: "`lote status` names it. Check its network and its disk, and stop no other coordinator until then."
+
       - alert: LoteProblem
-        expr: max by (kind) (lote_problems_by_kind{kind!~"lost_files|disk_fault"}) > 0
+        expr: max by (kind) (lote_problems_by_kind{kind!~"lost_files|disk_fault|behind"}) > 0
         for: 10m
         labels:
           severity: warning

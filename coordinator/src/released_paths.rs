@@ -325,6 +325,20 @@ pub mod api_native_events {
     pub use crate::api::native::events::TaskEventBuffer as TaskEvents;
 }
 
+pub mod chunks_copies_status {
+    use lote_types::protocol::coordinator_health::CopiesHealth;
+
+    pub fn combine(reports: impl IntoIterator<Item = CopiesHealth>, keepers: u64) -> CopiesHealth {
+        let mut all = CopiesHealth { keepers, ..CopiesHealth::default() };
+        for report in reports.into_iter().filter(|one| one.keepers == keepers && keepers != 0) {
+            all.are_whole |= report.are_whole;
+            all.missing = all.missing.max(report.missing);
+            all.lost = all.lost.max(report.lost);
+        }
+        CopiesHealth { are_whole: all.are_whole && all.missing + all.lost == 0, ..all }
+    }
+}
+
 pub mod api_native_health {
     pub use crate::api::native::health::{
         ProblemKind as Kind, cached_problems as known, render as shown, unready_reason as obstacle,

@@ -10,7 +10,7 @@ mod verdict;
 
 pub use self::probe::{MARKER_FILE, MeasuredSpace};
 
-use self::probe::DiskProbe;
+use self::probe::{DiskProbe, RequiredFile};
 use self::verdict::{DiskVerdict, TICK};
 use lote_types::protocol::disk_health::{DiskFault, DiskState};
 use parking_lot::Mutex;
@@ -39,6 +39,7 @@ struct WatchedDisk {
     folder: PathBuf,
     verdict: watch::Sender<DiskVerdict>,
     space: Mutex<Option<MeasuredSpace>>,
+    required_file: Mutex<Option<Arc<RequiredFile>>>,
     is_idle: AtomicBool,
     /// Whether the owner has written since the last probe began.
     was_written: AtomicBool,
@@ -53,6 +54,7 @@ impl DiskMonitor {
             folder: folder.to_owned(),
             verdict: watch::Sender::default(),
             space: Mutex::default(),
+            required_file: Mutex::default(),
             is_idle: AtomicBool::new(false),
             was_written: AtomicBool::new(false),
         });
@@ -83,6 +85,17 @@ impl DiskMonitor {
             folder: self.disk.folder.display().to_string(),
             cause: verdict.cause.clone(),
         })
+    }
+
+    /// How often the disk has become unreadable.
+    pub(crate) fn outages(&self) -> u64 {
+        self.disk.verdict.borrow().outages
+    }
+
+    /// From now on the disk counts as failed while this file is missing, with `complaint` as the
+    /// cause.
+    pub fn require_file(&self, path: PathBuf, complaint: String) {
+        *self.disk.required_file.lock() = Some(Arc::new(RequiredFile { path, complaint }));
     }
 
     /// The latest measurement, unless it failed. It is up to a second old, or older if the disk
@@ -157,7 +170,7 @@ impl WatchedDisk {
             self.was_written.store(false, Ordering::Relaxed);
 
             self.update(DiskVerdict::on_probe_started);
-            let mut result = probe.check_folder();
+            let mut result = probe.check_folder().and_then(|()| self.check_required_file());
             if should_write && result.is_ok() {
                 result = probe.write_and_read();
             }
@@ -165,6 +178,12 @@ impl WatchedDisk {
 
             thread::sleep(PROBE_PAUSE_MIN);
         }
+    }
+
+    fn check_required_file(&self) -> io::Result<()> {
+        // The lock is not held while the disk may hang.
+        let required_file = self.required_file.lock().clone();
+        required_file.map_or(Ok(()), |file| file.check())
     }
 
     fn may_skip_write(&self) -> bool {

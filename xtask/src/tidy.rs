@@ -33,6 +33,7 @@ const CORES: [&str; 9] = [
     "coordinator/core/src/state",
     "coordinator/core/src/scheduling",
     "coordinator/core/src/autoscale",
+    "coordinator/src/chunks/census",
     "worker/src/attempt/state_machine",
     "worker/src/attempt/step_machine",
     "worker/src/node/state_machine",

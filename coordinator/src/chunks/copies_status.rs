@@ -1,16 +1,22 @@
-//! Tracks whether all files have enough copies, according to this coordinator's repair passes.
+//! Keeps what this coordinator knows about the copies of files: its census, the epoch of its store,
+//! and the report that it gives to the other coordinators.
 //!
-//! No record says which coordinator holds a chunk. So after the set of coordinators that store
-//! chunks changes, the copies are unknown until a new pass of repair has ended. Once a pass has
-//! found all copies, that result holds until the next change, because a write is acknowledged only
-//! with its copies. The result is therefore stored in a small file next to the chunks, and survives
-//! a restart.
+//! When a pass has found all copies, a small file next to the chunks says so. That file is no
+//! evidence, because it survives the loss of chunks. It only keeps an ordinary restart from raising
+//! an alarm until the next count has ended.
 
+use super::census::{Census, RecentDamage, StoreEpoch};
+use crate::clock;
+use lote_shared::chunks::ChunkStore;
 use lote_types::protocol::coordinator_health::CopiesHealth;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
+use tokio::sync::Notify;
+
+#[doc(hidden)]
+pub use crate::released_paths::chunks_copies_status::*;
 
 /// The findings of the current repair pass so far.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -24,8 +30,8 @@ pub struct RepairCounts {
     pub unclear: u64,
 }
 
-/// Updates the status with the findings of a running or ended pass.
-fn updated_status(
+/// Updates the report with the findings of a running or ended pass.
+fn updated_report(
     before: CopiesHealth,
     holders_hash: u64,
     counts: RepairCounts,
@@ -41,7 +47,8 @@ fn updated_status(
         (0, true) if unclear == 0 => {
             CopiesHealth { keepers: holders_hash, are_whole: true, missing: 0, lost: 0 }
         }
-        (0, _) => before,
+        (0, true) => CopiesHealth { missing: 0, lost: 0, ..before },
+        (0, false) => before,
         (_, true) => CopiesHealth { keepers: holders_hash, are_whole: false, missing, lost },
         // The pass is still running and may find more.
         (_, false) => CopiesHealth {
@@ -53,31 +60,25 @@ fn updated_status(
     }
 }
 
-/// Combines the repair findings of all coordinators. `holders_hash` identifies the current set of
-/// coordinators that store chunks.
-pub fn combine(reports: impl IntoIterator<Item = CopiesHealth>, holders_hash: u64) -> CopiesHealth {
-    let current =
-        reports.into_iter().filter(|reports| reports.keepers == holders_hash && holders_hash != 0);
-    let all = current.fold(
-        CopiesHealth { keepers: holders_hash, ..CopiesHealth::default() },
-        |all, report| CopiesHealth {
-            keepers: holders_hash,
-            are_whole: all.are_whole || report.are_whole,
-            missing: all.missing.max(report.missing),
-            lost: all.lost.max(report.lost),
-        },
-    );
-    CopiesHealth { are_whole: all.are_whole && all.missing + all.lost == 0, ..all }
-}
-
-/// Whether all chunks have enough copies, according to this coordinator's repair passes. Clones
-/// share the status.
+/// This coordinator's knowledge about the copies of files. Clones share it.
 #[derive(Debug, Clone)]
 pub struct CopiesStatus {
     copies: Arc<Mutex<CopiesHealth>>,
+    evidence: Arc<OwnEvidence>,
     /// The status file. After a repair pass has found all copies, the file holds a hash of the set
     /// of coordinators that stored chunks then.
     status_file: Arc<Path>,
+}
+
+#[derive(Debug)]
+struct OwnEvidence {
+    /// A random number that tells this process from earlier ones.
+    process: u64,
+    census: Mutex<Census>,
+    /// Empty while the coordinator starts.
+    store: OnceLock<ChunkStore>,
+    damage: Mutex<RecentDamage>,
+    ticket_issued: Notify,
 }
 
 impl CopiesStatus {
@@ -91,18 +92,60 @@ impl CopiesStatus {
             are_whole: true,
             ..CopiesHealth::default()
         });
-        CopiesStatus { copies: Arc::new(Mutex::new(copies)), status_file: status_file.into() }
+
+        let process = rand::random();
+        let evidence = OwnEvidence {
+            process,
+            census: Mutex::new(Census::new(process)),
+            store: OnceLock::new(),
+            damage: Mutex::default(),
+            ticket_issued: Notify::new(),
+        };
+        CopiesStatus {
+            copies: Arc::new(Mutex::new(copies)),
+            evidence: Arc::new(evidence),
+            status_file: status_file.into(),
+        }
     }
 
+    /// The report for the other coordinators.
     pub fn get(&self) -> CopiesHealth {
         *self.copies.lock()
+    }
+
+    pub(crate) fn census(&self) -> MutexGuard<'_, Census> {
+        self.evidence.census.lock()
+    }
+
+    /// Lets repair begin the count that a ticket names without delay.
+    pub(crate) fn ticket_issued(&self) -> &Notify {
+        &self.evidence.ticket_issued
+    }
+
+    pub(super) fn watch_store(&self, store: &ChunkStore) {
+        self.evidence.store.get_or_init(|| store.local());
+    }
+
+    /// `None` while this coordinator's chunks cannot be read.
+    pub(crate) fn own_epoch(&self) -> Option<StoreEpoch> {
+        let store = self.evidence.store.get()?;
+        let faults = store.chunk_faults() + store.disk_outages();
+        store.check_readable().ok()?;
+        Some(StoreEpoch { process: self.evidence.process, faults })
+    }
+
+    /// How many chunks this process has found damaged or unreadable within the last day. A fault
+    /// is dated by the first call after it.
+    pub(crate) fn recent_damage(&self) -> u64 {
+        let total = self.evidence.store.get().map_or(0, ChunkStore::chunk_faults);
+        self.evidence.damage.lock().update(total, clock::wall().0)
     }
 
     /// Records the findings of a pass so far. Blocks, and must not be called concurrently.
     pub fn record(&self, holders_hash: u64, counts: RepairCounts, has_ended: bool) {
         // Health reports take the lock, so it is not held while the disk may hang.
         let before = self.get();
-        let copies = updated_status(before, holders_hash, counts, has_ended);
+        let copies = updated_report(before, holders_hash, counts, has_ended);
         *self.copies.lock() = copies;
         if (before.keepers, before.are_whole) == (copies.keepers, copies.are_whole) {
             return;
@@ -149,9 +192,9 @@ mod tests {
             (other, found(0, 0, 0), true, WHOLE),
             (other, found(0, 0, 1), true, unknown),
             (other, found(2, 0, 0), false, CopiesHealth { missing: 2, ..unknown }),
-            // An unresponsive coordinator leaves the status unchanged.
+            // An unresponsive coordinator neither makes the files whole, nor takes that back.
             (WHOLE, found(0, 0, 9), true, WHOLE),
-            (some, found(0, 0, 9), true, some),
+            (some, found(0, 0, 9), true, unknown),
             (some, found(0, 0, 0), false, some),
             (some, found(3, 0, 0), false, some),
             (some, found(3, 0, 2), true, CopiesHealth { missing: 3, lost: 0, ..some }),
@@ -159,25 +202,10 @@ mod tests {
             (WHOLE, found(1, 0, 0), false, CopiesHealth { missing: 1, ..unknown }),
         ] {
             assert_eq!(
-                updated_status(before, 7, counts, has_ended),
+                updated_report(before, 7, counts, has_ended),
                 expected,
                 "{before:?} {counts:?} {has_ended}"
             );
-        }
-    }
-
-    #[test]
-    fn one_coordinator_that_knows_is_enough_and_one_that_misses_something_too() {
-        let unknown = CopiesHealth { keepers: 7, ..CopiesHealth::default() };
-        let some = CopiesHealth { missing: 5, ..unknown };
-        let older = CopiesHealth { keepers: 6, missing: 9, ..CopiesHealth::default() };
-        for (known, expected) in [
-            (vec![], unknown),
-            (vec![CopiesHealth { keepers: 6, ..WHOLE }, unknown], unknown),
-            (vec![older, WHOLE, unknown], WHOLE),
-            (vec![WHOLE, some], some),
-        ] {
-            assert_eq!(combine(known.clone(), 7), expected, "{known:?}");
         }
     }
 

@@ -3,6 +3,7 @@
 //!
 //! One empty file is in the folder, and a second one beside the folder says that the first exists.
 
+use lote_shared::disk_monitor::DiskMonitor;
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -29,6 +30,23 @@ pub(crate) fn check(chunks_dir: &Path) -> io::Result<()> {
         chunks_dir.display(),
         reminder.display()
     )))
+}
+
+/// Makes the disk count as failed if the folder loses its marker while the coordinator runs.
+pub(crate) fn watch(chunks_dir: &Path, monitor: &DiskMonitor) {
+    let marker = marker(chunks_dir);
+    // `write` has already reported why there is none.
+    if !marker.exists() {
+        return;
+    }
+
+    let complaint = format!(
+        "the folder no longer holds the stored files. If they are lost, stop the coordinator, \
+         delete `{}`, and start it again: Lote then copies the files back from the other \
+         coordinators, if there are any",
+        reminder(chunks_dir).display()
+    );
+    monitor.require_file(marker, complaint);
 }
 
 /// Marks the folder. A coordinator has to start even on a full disk, so a failure is only logged.

@@ -115,8 +115,8 @@ impl LossReport {
 #[derive(Debug, Default)]
 pub(crate) struct KnownLosses {
     report: Mutex<Arc<LossReport>>,
-    /// Notified when lost content has been stored again, which outdates the report.
-    pub rewritten: Notify,
+    /// Notified when lost content has been stored again, or a read may have met a new loss.
+    pub outdated: Notify,
 }
 
 impl KnownLosses {
@@ -131,7 +131,7 @@ impl KnownLosses {
     pub fn note_write(&self, contents: &[Manifest]) {
         let report = self.get();
         if !contents.iter().all(|content| report.is_intact(content)) {
-            self.rewritten.notify_one();
+            self.outdated.notify_one();
         }
     }
 }

@@ -3,7 +3,7 @@
 //!
 //! * [`gc_pass`] removes unreferenced chunks ([`super::gc`] decides).
 //! * [`repair_pass`] finds chunks with too few copies ([`super::repair`] decides), and
-//!   [`copy_chunks`] fetches them.
+//!   [`copy_chunks`] fetches them. Each such pass is also a count, which [`counting`] prepares.
 //! * [`verify_pass`] reads all chunks now and then. It sets damaged chunks aside, and repair
 //!   replaces them.
 //! * [`rpc`] has the requests between coordinators.
@@ -14,13 +14,16 @@
 //! references in the state.
 
 mod copy_chunks;
+mod counting;
 mod gc_pass;
 mod repair_pass;
 pub mod rpc;
 mod silent_holders;
 mod verify_pass;
 
-use self::silent_holders::{SilenceFilter, UnconfirmedCopies};
+pub(crate) use self::counting::PeerEpochs;
+
+use self::silent_holders::SilenceFilter;
 use super::copies_status::CopiesStatus;
 use super::gc::Pace;
 use super::lost_files::LossReport;
@@ -30,7 +33,6 @@ use crate::clock;
 use lote_shared::chunks::ChunkStore;
 use lote_shared::chunks::store::AddedChunks;
 use lote_shared::network::{Network, PeerId};
-use lote_types::protocol::coordinator_health::CopiesHealth;
 use lote_types::protocol::storage::{
     CoordinatorStorageStatus, MaintenanceKind, ScanProgress, StorageRequest, StorageSpace,
 };
@@ -124,7 +126,6 @@ struct MaintenanceInner {
     status: Mutex<CoordinatorStorageStatus>,
     /// The additions to the store that the totals in `status` include. Locked after `status`.
     counted_additions: Mutex<AddedChunks>,
-    unconfirmed: Mutex<UnconfirmedCopies>,
     free_requested: Notify,
     repair_requested: Notify,
     verify_requested: Notify,
@@ -166,6 +167,7 @@ impl ChunkMaintenance {
         copies: CopiesStatus,
         settings: MaintenanceSettings,
     ) -> ChunkMaintenance {
+        copies.watch_store(&storage.chunks);
         let status = Mutex::new(CoordinatorStorageStatus {
             damaged: storage.chunks.damaged_count(),
             verification: ScanProgress {
@@ -183,7 +185,6 @@ impl ChunkMaintenance {
             settings,
             status,
             counted_additions: Mutex::default(),
-            unconfirmed: Mutex::default(),
             free_requested: Notify::new(),
             repair_requested: Notify::new(),
             verify_requested: Notify::new(),
@@ -198,17 +199,14 @@ impl ChunkMaintenance {
     /// Starts the passes, which run until [`ChunkMaintenance::stop`]. Must be called on the runtime
     /// that runs the network.
     pub fn start(&self) {
-        self.start_watching(BTreeSet::new);
+        self.start_watching(PeerEpochs::new);
     }
 
-    /// Like [`ChunkMaintenance::start`]. A lasting change of `silent_peers` starts a repair pass,
-    /// and with it the wait after which their copies are replaced.
-    pub(crate) fn start_watching(
-        &self,
-        silent_peers: impl Fn() -> BTreeSet<PeerId> + Send + 'static,
-    ) {
+    /// Like [`ChunkMaintenance::start`]. A new epoch starts a repair pass. So does a lasting
+    /// silence, and with it the wait after which the silent coordinator's copies are replaced.
+    pub(crate) fn start_watching(&self, peer_epochs: impl Fn() -> PeerEpochs + Send + 'static) {
         tokio::spawn(self.clone().gc_loop());
-        tokio::spawn(self.clone().repair_loop(silent_peers));
+        tokio::spawn(self.clone().repair_loop(peer_epochs));
         tokio::spawn(self.clone().verify_loop());
         tokio::spawn(self.clone().damage_loop());
     }
@@ -219,7 +217,7 @@ impl ChunkMaintenance {
         [&self.inner.free_requested, &self.inner.repair_requested, &self.inner.verify_requested]
             .into_iter()
             .for_each(Notify::notify_one);
-        self.inner.storage.losses.rewritten.notify_one();
+        self.inner.storage.losses.outdated.notify_one();
     }
 
     /// Starts a pass at once, or right after the running pass.
@@ -309,23 +307,6 @@ impl ChunkMaintenance {
         })
     }
 
-    /// Corrects `copies` for the coordinators whose chunks are out of reach.
-    pub(crate) fn reachable_copies(
-        &self,
-        copies: CopiesHealth,
-        silent_peers: BTreeSet<PeerId>,
-    ) -> CopiesHealth {
-        let silent = self.with_own_silence(silent_peers);
-        self.inner.unconfirmed.lock().discount(copies, &silent)
-    }
-
-    fn with_own_silence(&self, mut silent: BTreeSet<PeerId>) -> BTreeSet<PeerId> {
-        if self.inner.storage.chunks.check_readable().is_err() {
-            silent.insert(self.inner.network.peer());
-        }
-        silent
-    }
-
     fn is_stopping(&self) -> bool {
         self.inner.stopping.load(Ordering::Relaxed)
     }
@@ -364,7 +345,7 @@ impl ChunkMaintenance {
         }
     }
 
-    async fn repair_loop(self, silent_peers: impl Fn() -> BTreeSet<PeerId>) {
+    async fn repair_loop(self, peer_epochs: impl Fn() -> PeerEpochs) {
         let mut silences = SilenceFilter::default();
         let mut previous_silent = BTreeSet::new();
         let mut unreachable_since = super::repair::UnreachableSince::default();
@@ -375,20 +356,26 @@ impl ChunkMaintenance {
         let mut passes_without_progress = 0;
 
         loop {
-            let is_requested =
-                tokio::time::timeout(POLL_INTERVAL, self.inner.repair_requested.notified())
-                    .await
-                    .is_ok();
+            let is_requested = tokio::select! {
+                () = self.inner.repair_requested.notified() => true,
+                () = self.inner.copies.ticket_issued().notified() => false,
+                () = tokio::time::sleep(POLL_INTERVAL) => false,
+            };
             if self.is_stopping() {
                 return;
             }
 
             waited += POLL_INTERVAL;
             let peers = (self.inner.peers)();
-            let silent =
-                silences.lasting(self.with_own_silence(silent_peers()), clock::monotonic_ms());
-            let has_changed = previous_peers.as_ref() != Some(&peers) || previous_silent != silent;
-            if !is_requested && waited < pause && !has_changed {
+            let epochs = peer_epochs();
+            let (basis, silent) = self.observe_stores(peers.keepers, epochs);
+            let silent = silences.lasting(silent, clock::monotonic_ms());
+            let has_changed = previous_peers.as_ref() != Some(&peers)
+                || previous_silent != silent
+                || self.is_count_due(&basis).await;
+            if has_changed {
+                passes_without_progress = 0;
+            } else if !is_requested && waited < pause {
                 continue;
             }
 
@@ -406,7 +393,7 @@ impl ChunkMaintenance {
             let departures = &self.inner.leaving;
             let may_leave = |peer: &PeerId| departures.needed(*peer) == Some(0);
             let leaving = peers.leaving.clone();
-            let own_leaves = peers.own_leaves;
+            self.begin_count(basis).await;
             let started_at = clock::monotonic();
             let mut copy_time = Duration::ZERO;
 
@@ -415,7 +402,7 @@ impl ChunkMaintenance {
 
             let every = self.inner.settings.every;
             let copies = self.inner.copies.get();
-            let is_done = succeeded && (copies.are_whole || own_leaves);
+            let is_done = succeeded && copies.are_whole;
             if !is_done && copies.missing > 0 && [0, u64::MAX].contains(&missing) {
                 // A chunk's hash decides who copies it, and the others may not know of the loss.
                 let this = self.clone();
@@ -453,23 +440,28 @@ impl ChunkMaintenance {
 
             let pass = verify_pass::pass(&self, is_requested);
             self.run_pass(|status| &mut status.verification, pass).await;
+            if is_requested {
+                // Verification reads the chunks that exist. Only repair finds those that are gone.
+                self.begin(MaintenanceKind::Repair);
+            }
             pause = every;
         }
     }
 
-    /// Starts repair when a chunk has gone bad or has recovered, or a lost file was uploaded again.
+    /// Starts repair when a chunk has gone bad or has recovered, or the list of losses is outdated.
     /// All coordinators take part, because the chunk's hash decides which of them makes the copy.
     async fn damage_loop(self) {
         let storage = &self.inner.storage;
         loop {
             tokio::select! {
                 () = storage.chunks.quarantined() => {}
-                () = storage.losses.rewritten.notified() => {}
+                () = storage.losses.outdated.notified() => {}
             }
             if self.is_stopping() {
                 return;
             }
 
+            self.inner.copies.recent_damage();
             let count = |store: &ChunkStore| store.check_readable().map(|()| store.damaged_count());
             if let Ok(damaged) = storage.chunks.run_blocking(count).await {
                 self.inner.status.lock().damaged = damaged;

@@ -18,7 +18,8 @@ pub enum Error {
     /// A blob's chunk list cannot be read, so the blob's chunks are unknown.
     #[error(
         "cannot read the chunk list of blob `{blob}` in container `{container}` of account \
-         `{account}` ({source}); no space is freed until you delete the blob or upload it again"
+         `{account}` ({source}); no space is freed while the list is unreadable \
+         (see `lote storage status`)"
     )]
     List { account: String, container: Arc<str>, blob: Arc<str>, source: chunks::Error },
 }

@@ -9,7 +9,7 @@ use crate::engine::{Engine, Unavailable};
 use crate::replication::UploadSpaceCheck;
 use lote_core::state::Reply;
 use lote_core::state::blobs::{BlobAction, COPIES_DEFAULT};
-use lote_shared::chunks::{self, ChunkStore, Manifest};
+use lote_shared::chunks::{self, ChunkId, ChunkStore, Manifest};
 use lote_types::model::{AccountId, Producer, Timestamp};
 use std::sync::Arc;
 
@@ -161,8 +161,20 @@ impl FileStorage {
         let may_return =
             self.replicas.as_ref()?.has_failing_peer() && !self.losses.get().chunks.contains(&id);
         may_return.then(|| {
-            "the coordinators that store this file are unavailable (see `lote status`)".to_owned()
+            "this file is unreachable, because coordinators that may store it are unavailable; \
+             `lote status` names them"
+                .to_owned()
         })
+    }
+
+    /// Whether a chunk that a read could not get is lost. Only a count can tell, so this starts one
+    /// if none has found the loss yet.
+    pub(crate) fn confirm_loss(&self, id: ChunkId) -> bool {
+        let is_lost = self.losses.get().chunks.contains(&id);
+        if !is_lost {
+            self.losses.outdated.notify_one();
+        }
+        is_lost
     }
 
     /// Whether every chunk of the content has as many copies now as the account asks for.

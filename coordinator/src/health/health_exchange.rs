@@ -2,6 +2,7 @@
 //! cluster.
 
 use crate::auth::CLOCK_SKEW_MAX_MS;
+use crate::chunks::census::StoreEpoch;
 use crate::chunks::copies_status::CopiesStatus;
 use crate::clock;
 use crate::own_disks::OwnDisks;
@@ -12,6 +13,7 @@ use lote_shared::network::{IncomingStreams, Network, OpenError, PeerId, Protocol
 use lote_types::protocol::coordinator_health::CoordinatorCondition;
 use lote_types::protocol::disk_health::CoordinatorDiskFaults;
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,6 +24,26 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// small error in the clients' clocks.
 pub fn refuses_clients(clock_off_ms: i64) -> bool {
     clock_off_ms.unsigned_abs() > CLOCK_SKEW_MAX_MS - CLOCK_OFF_MS
+}
+
+/// The third frame of `Protocol::Condition`. Builds before version 17 do not send it. Its format
+/// must not change.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct StoreReport {
+    /// `None` while the coordinator's chunks cannot be read.
+    pub epoch: Option<StoreEpoch>,
+    /// The index of the last log entry that the coordinator has applied.
+    pub applied: u64,
+    /// The number of chunks that were found damaged or unreadable within the last day.
+    pub recent_damage: u64,
+}
+
+/// The frames that another coordinator has sent.
+#[derive(Debug, Default)]
+pub(crate) struct HealthReport {
+    pub condition: CoordinatorCondition,
+    pub disk_faults: CoordinatorDiskFaults,
+    pub store: Option<StoreReport>,
 }
 
 /// Checks this coordinator's own health. Cheap to clone.
@@ -60,6 +82,18 @@ impl OwnHealth {
 
     pub(crate) fn disk_faults(&self) -> CoordinatorDiskFaults {
         self.disks.as_ref().map(OwnDisks::faults).unwrap_or_default()
+    }
+
+    pub(crate) fn copies(&self) -> &CopiesStatus {
+        &self.copies
+    }
+
+    fn store_report(&self) -> StoreReport {
+        StoreReport {
+            epoch: self.copies.own_epoch(),
+            applied: self.replica.status().applied.unwrap_or(0),
+            recent_damage: self.copies.recent_damage(),
+        }
     }
 
     pub(crate) fn request_log_probe(&self) {
@@ -109,7 +143,8 @@ pub async fn serve(mut incoming: IncomingStreams, health: OwnHealth) {
             let respond = async {
                 let send = async {
                     stream.send(&health.condition()).await?;
-                    stream.send(&health.disk_faults()).await
+                    stream.send(&health.disk_faults()).await?;
+                    stream.send(&health.store_report()).await
                 };
                 if let Err(error) = send.await {
                     tracing::debug!(
@@ -128,21 +163,19 @@ pub async fn serve(mut incoming: IncomingStreams, health: OwnHealth) {
 /// Asks another coordinator for its health; `None` if it does not answer. A build without health
 /// reports counts as healthy.
 pub async fn fetch(network: &Network, peer: PeerId) -> Option<CoordinatorCondition> {
-    fetch_with_disks(network, peer).await.map(|(condition, _)| condition)
+    fetch_report(network, peer).await.map(|report| report.condition)
 }
 
-pub(crate) async fn fetch_with_disks(
-    network: &Network,
-    peer: PeerId,
-) -> Option<(CoordinatorCondition, CoordinatorDiskFaults)> {
+pub(crate) async fn fetch_report(network: &Network, peer: PeerId) -> Option<HealthReport> {
     match network.open(peer, Protocol::Condition).await {
         Ok(mut stream) => {
             let condition = stream.receive().await.ok()??;
-            // An older build ends the stream here.
+            // An older build ends the stream before one of these frames.
             let disk_faults = stream.receive().await.ok()?.unwrap_or_default();
-            Some((condition, disk_faults))
+            let store = stream.receive().await.ok()?;
+            Some(HealthReport { condition, disk_faults, store })
         }
-        Err(OpenError::NotServed) => Some(Default::default()),
+        Err(OpenError::NotServed) => Some(HealthReport::default()),
         Err(error) => {
             tracing::debug!(%peer, %error, "could not ask another coordinator for its health");
             None

@@ -7,22 +7,27 @@
 //! version, so that the state machine can check it. The rules are in
 //! [`lote_core::state::cluster_version`].
 
+use crate::chunks::census::{StoreEpoch, VoterProgress};
+use crate::chunks::maintenance::PeerEpochs;
 use crate::engine::Engine;
+use crate::health_exchange::HealthReport;
 use crate::leadership::Leadership;
+use crate::replication::Replica;
 use crate::{clock, health_exchange, replication};
 use futures::future::join_all;
 use lote_core::state::cluster_version::{SupportedVersions, UpgradePlan, plan_upgrade};
 use lote_core::state::{Action, ClusterVersion, cluster_version, keys};
-use lote_shared::network::{IncomingStreams, Network, PeerId, Protocol};
+use lote_shared::network::{ConnectionEvent, IncomingStreams, Network, PeerId, Protocol};
 use lote_types::protocol::build_report::BuildReport;
 use lote_types::protocol::coordinator_health::CoordinatorCondition;
 use lote_types::protocol::disk_health::CoordinatorDiskFaults;
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::broadcast::error::TryRecvError;
+use tokio::sync::{broadcast, watch};
 
 #[doc(hidden)]
 pub use crate::released_paths::versions::*;
@@ -51,13 +56,59 @@ pub(crate) struct PeerPoll {
     /// `None` if the coordinator did not answer.
     pub build: Option<CoordinatorBuild>,
     pub disk_faults: CoordinatorDiskFaults,
+    /// `None` if the coordinator did not answer, or cannot read its chunks.
+    pub epoch: Option<StoreEpoch>,
+    /// `None` if the coordinator did not answer, or is too old to tell.
+    pub progress: Option<VoterProgress>,
+    pub recent_damage: u64,
 }
 
 impl PeerPoll {
-    fn can_serve_chunks(&self) -> bool {
-        let fault = self.disk_faults.storage.as_ref();
-        self.build.is_some() && fault.is_none_or(|fault| fault.state.is_readable())
+    /// `own_applied` is this coordinator's position in the log before it asked.
+    fn new(
+        previous: Option<&PeerPoll>,
+        asked_at: Duration,
+        own_applied: u64,
+        answer: Option<(CoordinatorBuild, HealthReport)>,
+    ) -> PeerPoll {
+        let (build, report) = answer.unzip();
+        let HealthReport { disk_faults, store, .. } = report.unwrap_or_default();
+
+        let is_readable = build.is_some()
+            && disk_faults.storage.as_ref().is_none_or(|fault| fault.state.is_readable());
+        let epoch = match store {
+            Some(store) => store.epoch,
+            None if is_readable => {
+                let earlier = previous.and_then(PeerPoll::assumed_epoch);
+                Some(earlier.unwrap_or_else(new_assumed_epoch))
+            }
+            None => None,
+        };
+
+        let progress = store.map(|store| {
+            let earlier = previous.and_then(|previous| previous.progress);
+            let asked_ms = asked_at.as_millis() as u64;
+            VoterProgress::after_report(earlier, store.applied, own_applied, asked_ms)
+        });
+        let recent_damage = store.map_or(0, |store| store.recent_damage);
+        PeerPoll { asked_at, build, disk_faults, epoch, progress, recent_damage }
     }
+
+    /// A build before version 17 tells no epoch, so it is given one that lasts for as long as it
+    /// stays connected and can read its disk.
+    fn assumed_epoch(&self) -> Option<StoreEpoch> {
+        self.epoch.filter(|_| self.progress.is_none())
+    }
+
+    fn end_assumed_epoch(&mut self) {
+        if self.assumed_epoch().is_some() {
+            self.epoch = Some(new_assumed_epoch());
+        }
+    }
+}
+
+fn new_assumed_epoch() -> StoreEpoch {
+    StoreEpoch { process: rand::random(), faults: 0 }
 }
 
 /// The latest answers of the coordinators.
@@ -66,6 +117,9 @@ pub struct VersionTracker {
     engine: Engine,
     network: Network,
     own_peer: String,
+    /// Tells how far this coordinator has applied the log, to compare the others with.
+    replica: Weak<Replica>,
+    connections: Arc<Mutex<broadcast::Receiver<ConnectionEvent>>>,
     /// The latest poll of each coordinator, by peer id.
     polls: Arc<Mutex<BTreeMap<String, PeerPoll>>>,
     /// When the last round of [`VersionTracker::refresh`] began.
@@ -75,13 +129,20 @@ pub struct VersionTracker {
 impl VersionTracker {
     pub fn new(engine: Engine, network: Network) -> VersionTracker {
         let own_peer = network.peer().to_string();
+        let connections = Arc::new(Mutex::new(network.connections()));
         VersionTracker {
             engine,
             network,
             own_peer,
+            replica: Weak::new(),
+            connections,
             polls: Arc::default(),
             refreshed: Arc::default(),
         }
+    }
+
+    pub(crate) fn with_replica(self, replica: &Arc<Replica>) -> VersionTracker {
+        VersionTracker { replica: Arc::downgrade(replica), ..self }
     }
 
     /// The coordinators' builds by peer id, including the local one. Omits coordinators that did
@@ -104,11 +165,13 @@ impl VersionTracker {
         self.polls.lock().clone()
     }
 
-    /// The other coordinators that do not answer, or whose storage has failed or stalled.
-    pub(crate) fn silent_holders(&self) -> BTreeSet<PeerId> {
+    pub(crate) fn own_peer(&self) -> &str {
+        &self.own_peer
+    }
+
+    pub(crate) fn store_epochs(&self) -> PeerEpochs {
         let polls = self.polls.lock();
-        let silent = polls.iter().filter(|(_, poll)| !poll.can_serve_chunks());
-        silent.filter_map(|(peer, _)| peer.parse().ok()).collect()
+        polls.iter().filter_map(|(peer, poll)| Some((peer.parse().ok()?, poll.epoch))).collect()
     }
 
     /// The upgrade plan that follows from the builds known here.
@@ -169,18 +232,40 @@ impl VersionTracker {
         });
         self.polls.lock().retain(|peer, _| peers.contains(peer));
 
+        let own_applied = self.replica.upgrade().and_then(|replica| replica.status().applied);
         let requests = peers.into_iter().filter(|peer| should_poll(peer)).map(|peer| async move {
             let asked_at = clock::monotonic();
-            let (build, disk_faults) = fetch_build(&self.network, &peer).await.unzip();
-            let disk_faults = disk_faults.unwrap_or_default();
+            let answer = fetch_build(&self.network, &peer).await;
 
             let mut polls = self.polls.lock();
+            self.note_lost_connections(&mut polls);
             // Two rounds may overlap; keep the answer to the later request.
-            if polls.get(&peer).is_none_or(|newest| newest.asked_at <= asked_at) {
-                polls.insert(peer, PeerPoll { asked_at, build, disk_faults });
+            let previous = polls.get(&peer);
+            if previous.is_none_or(|newest| newest.asked_at <= asked_at) {
+                let poll = PeerPoll::new(previous, asked_at, own_applied.unwrap_or(0), answer);
+                polls.insert(peer, poll);
             }
         });
         join_all(requests).await;
+    }
+
+    /// A coordinator can restart between two polls, and an older build does not say so.
+    fn note_lost_connections(&self, polls: &mut BTreeMap<String, PeerPoll>) {
+        let mut connections = self.connections.lock();
+        loop {
+            match connections.try_recv() {
+                Ok(ConnectionEvent::Connected(_)) => {}
+                Ok(ConnectionEvent::Disconnected(peer)) => {
+                    if let Some(poll) = polls.get_mut(&peer.to_string()) {
+                        poll.end_assumed_epoch();
+                    }
+                }
+                Err(TryRecvError::Lagged(_)) => {
+                    polls.values_mut().for_each(PeerPoll::end_assumed_epoch);
+                }
+                Err(TryRecvError::Empty | TryRecvError::Closed) => return,
+            }
+        }
     }
 
     /// Proposes raising the version if all coordinators are ready for it.
@@ -228,10 +313,7 @@ pub async fn is_responsive(network: &Network, peer: &str) -> bool {
 }
 
 /// Asks another coordinator for its build and health; `None` if it does not answer.
-async fn fetch_build(
-    network: &Network,
-    peer: &str,
-) -> Option<(CoordinatorBuild, CoordinatorDiskFaults)> {
+async fn fetch_build(network: &Network, peer: &str) -> Option<(CoordinatorBuild, HealthReport)> {
     let id: PeerId = peer.parse().ok()?;
     let build = async {
         match network.open(id, Protocol::Build).await {
@@ -261,10 +343,11 @@ async fn fetch_build(
     };
 
     let response =
-        async { Some((build.await?, health_exchange::fetch_with_disks(network, id).await?)) };
-    let ((software, supported), (condition, disk_faults)) =
+        async { Some((build.await?, health_exchange::fetch_report(network, id).await?)) };
+    let ((software, supported), report) =
         tokio::time::timeout(RESPONSE_TIMEOUT, response).await.ok().flatten()?;
-    Some((CoordinatorBuild { software, supported, condition }, disk_faults))
+    let condition = report.condition.clone();
+    Some((CoordinatorBuild { software, supported, condition }, report))
 }
 
 /// Answers other coordinators' requests for this coordinator's build.

@@ -206,9 +206,9 @@ impl HealthChecks {
 
 /// Tells the other coordinators which build runs here, and returns the tracker of their builds.
 fn serve_build(context: &StartContext) -> Result<VersionTracker, Error> {
-    let StartContext { network, engine, background, .. } = context;
+    let StartContext { network, engine, replica, background, .. } = context;
 
-    let tracker = VersionTracker::new(engine.clone(), network.clone());
+    let tracker = VersionTracker::new(engine.clone(), network.clone()).with_replica(replica);
     let serving = version_upgrade::serve(network.accept(Protocol::Build)?);
     background.spawn("reporting the build to other coordinators", serving);
     Ok(tracker)

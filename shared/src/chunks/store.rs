@@ -79,6 +79,8 @@ pub(super) struct ChunkStoreInner {
     /// Notified when a chunk is found to be damaged or unreadable, or has recovered.
     faults_changed: Notify,
     unreadable: Mutex<BTreeSet<ChunkId>>,
+    /// How often a chunk has been found damaged or unreadable.
+    chunk_faults: AtomicU64,
     added: Mutex<AddedChunks>,
     pub(super) borrowed: BorrowedChunks,
 }
@@ -163,6 +165,7 @@ impl ChunkStore {
             refused: Notify::new(),
             faults_changed: Notify::new(),
             unreadable: Mutex::default(),
+            chunk_faults: AtomicU64::new(0),
             added: Mutex::default(),
             borrowed: BorrowedChunks::default(),
         };

@@ -55,6 +55,20 @@ impl FolderIdentity {
     }
 }
 
+/// A file of the folder's owner. If it vanishes, the owner's other files have probably gone too.
+#[derive(Debug)]
+pub(super) struct RequiredFile {
+    pub path: PathBuf,
+    /// The cause to report while the file is missing.
+    pub complaint: String,
+}
+
+impl RequiredFile {
+    pub fn check(&self) -> io::Result<()> {
+        if self.path.try_exists()? { Ok(()) } else { Err(io::Error::other(self.complaint.clone())) }
+    }
+}
+
 /// Tests one folder. It keeps no file open, so that the disk can be unmounted.
 pub(super) struct DiskProbe {
     folder: PathBuf,

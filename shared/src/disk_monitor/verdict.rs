@@ -18,6 +18,8 @@ pub(super) struct DiskVerdict {
     /// Why the state is not good.
     pub cause: String,
     pub probes_finished: u64,
+    /// How often the disk has become unreadable.
+    pub outages: u64,
     /// For how long the pending probe has waited since the disk last completed a sync.
     pending_ticks: Option<u32>,
     consecutive_good_probes: u32,
@@ -69,6 +71,7 @@ impl DiskVerdict {
     }
 
     fn degrade(&mut self, state: DiskState, cause: String) {
+        self.outages += u64::from(self.state.is_readable() && !state.is_readable());
         self.state = state;
         self.cause = cause;
         self.consecutive_good_probes = 0;

@@ -6,7 +6,8 @@ use lote_api::jobs::JobSummary;
 use lote_api::remotes::RemoteStatus;
 use lote_api::states::MemberState;
 use lote_api::status::{
-    ClusterStatus, CoordinatorReport, HostStatusReport, MemberReport, PATH, PoolReport,
+    ClusterStatus, CoordinatorReport, HostStatusReport, MemberReport, NEW_TICKET, PATH, PoolReport,
+    TICKET_PARAMETER,
 };
 use lote_client::Client;
 use lote_client::common_options::stdout_is_terminal;
@@ -24,7 +25,9 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// `--wait` doubles its pause between these limits, because a small cluster is counted at once.
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(100);
+const POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Args)]
 pub struct StatusArguments {
@@ -57,7 +60,7 @@ pub fn main(arguments: StatusArguments) -> anyhow::Result<ExitCode> {
         if wait {
             wait_until_safe(&data_dir, time_limit).await
         } else {
-            fetch_status(&data_dir).await
+            fetch_status(&data_dir, PATH).await
         }
     })?;
     let FetchedStatus { client, mut json, status } = match status {
@@ -78,6 +81,9 @@ pub fn main(arguments: StatusArguments) -> anyhow::Result<ExitCode> {
         OutputFormat::Text if check => outln!("{}", status.health.line()),
         OutputFormat::Text if wait => {
             warn_of_refused_uploads(&status);
+            for warning in status.health.wait.iter().flat_map(|wait| &wait.warnings) {
+                note!("warning: {}", one_line(warning));
+            }
             outln!("the next coordinator can be stopped or replaced");
         }
         OutputFormat::Text => print_status(&client, &status),
@@ -104,12 +110,21 @@ async fn wait_until_safe(data_dir: &Path, limit: Option<Seconds>) -> anyhow::Res
 
     let mut last_reason = String::new();
     let waiting = async {
+        let mut ticket = NEW_TICKET.to_owned();
+        let mut pause = POLL_INTERVAL_MIN;
         loop {
-            let waits_for = match fetch_status(data_dir).await {
-                Ok(fetched) => match maintenance_blocker(&fetched.status)? {
-                    None => return Ok(fetched),
-                    Some(blocker) => blocker,
-                },
+            // A coordinator without tickets ignores the parameter.
+            let path = format!("{PATH}?{TICKET_PARAMETER}={ticket}");
+            let waits_for = match fetch_status(data_dir, &path).await {
+                Ok(fetched) => {
+                    let Some(blocker) = maintenance_blocker(&fetched.status)? else {
+                        return Ok(fetched);
+                    };
+                    if let Some(wait) = fetched.status.health.wait {
+                        ticket = wait.ticket;
+                    }
+                    blocker
+                }
                 // Keep waiting after an error, because this coordinator may be the one that is
                 // being replaced.
                 Err(error) => format!("{error:#}"),
@@ -119,7 +134,8 @@ async fn wait_until_safe(data_dir: &Path, limit: Option<Seconds>) -> anyhow::Res
                 note!("waiting: {waits_for}");
                 last_reason = waits_for;
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            tokio::time::sleep(pause).await;
+            pause = POLL_INTERVAL_MAX.min(2 * pause);
         }
     };
 
@@ -154,9 +170,9 @@ struct FetchedStatus {
     status: ClusterStatus,
 }
 
-async fn fetch_status(data_dir: &Path) -> anyhow::Result<FetchedStatus> {
+async fn fetch_status(data_dir: &Path, path: &str) -> anyhow::Result<FetchedStatus> {
     let client = Client::for_own_coordinator(data_dir)?;
-    let json = client.get(PATH).await.context("could not query the coordinator")?;
+    let json = client.get(path).await.context("could not query the coordinator")?;
     let status =
         ClusterStatus::deserialize(&json).context("could not read the coordinator's answer")?;
 

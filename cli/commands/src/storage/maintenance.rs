@@ -65,19 +65,19 @@ pub async fn show_status(options: &ClientOptions) -> anyhow::Result<()> {
 }
 
 /// Starts the work on all coordinators, and waits for its end. The exit code says whether chunks
-/// are lost, or could not be verified.
+/// are lost or unreachable, or could not be verified or repaired.
 pub async fn run(options: &ClientOptions, operation: StorageOperation) -> anyhow::Result<ExitCode> {
     let client = client(options)?;
     let (before, mut response) = perform(&client, operation).await?;
 
     let mut unverified = Vec::new();
     if operation == StorageOperation::Verify {
-        let verified = StorageStatus::deserialize(&response)?;
-        unverified = unverified_coordinators(&verified);
-        // Only repair finds out whether a bad chunk has another copy, or a lost one has returned.
-        if verified.damaged > 0 || verified.lost > 0 || !unverified.is_empty() {
-            (_, response) = perform(&client, StorageOperation::Repair).await?;
-        }
+        unverified = unverified_coordinators(&StorageStatus::deserialize(&response)?);
+        // Only repair finds the chunks that are gone, and other copies of the bad ones.
+        (_, response) = perform(&client, StorageOperation::Repair).await?;
+    }
+    if operation != StorageOperation::Free {
+        response = repeat_repair(&client, response).await?;
     }
 
     let status = StorageStatus::deserialize(&response)?;
@@ -94,8 +94,47 @@ pub async fn run(options: &ClientOptions, operation: StorageOperation) -> anyhow
              folder `coordinator/chunks`, and verify again before you delete any lost file"
         );
     }
-    let is_sound = status.lost == 0 && unverified.is_empty();
+    let failure = repair_failure(&status).filter(|_| operation != StorageOperation::Free);
+    if let Some(failure) = failure {
+        note!("{failure}");
+    }
+
+    let is_sound =
+        status.lost + status.unreachable == 0 && unverified.is_empty() && failure.is_none();
     Ok(if is_sound { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Repairs again for as long as that helps. Each coordinator counts while the others still copy, so
+/// only the next pass sees their copies. Takes and returns the answer after a repair.
+async fn repeat_repair(client: &Client, mut response: Value) -> anyhow::Result<Value> {
+    let mut previous_short = None;
+    loop {
+        let status = StorageStatus::deserialize(&response)?;
+        let has_progressed = previous_short.is_none_or(|short| status.under_replicated < short);
+        if repair_failure(&status).is_none() || !has_progressed {
+            return Ok(response);
+        }
+
+        previous_short = Some(status.under_replicated);
+        (_, response) = perform(client, StorageOperation::Repair).await?;
+    }
+}
+
+/// What a repair has left undone. Copies that wait for a silent coordinator are no failure.
+fn repair_failure(status: &StorageStatus) -> Option<&'static str> {
+    let do_all_answer = status.silent_coordinators.is_empty()
+        && status.coordinators.iter().all(|coordinator| coordinator.storage.is_some());
+
+    if status.has_count_failed {
+        Some("could not count all copies of the stored files; see `lote status`, and try again")
+    } else if status.under_replicated > 0 && do_all_answer {
+        Some(
+            "could not make all missing copies, although every coordinator answers; see `lote \
+             status` for full or faulty disks",
+        )
+    } else {
+        None
+    }
 }
 
 /// The names of the coordinators whose last verification has failed.
@@ -167,8 +206,7 @@ async fn wait_until_finished(
 
 fn render_status(status: &StorageStatus) -> String {
     let ratio = or_dash(status.deduplication_ratio.map(|ratio| format!("{ratio:.2}")));
-    // The figures are known only after a full scan of the chunks since the last change of
-    // coordinators.
+    // The figures are known only after a count since the last restart, fault or change.
     let is_unknown =
         status.are_whole == Some(false) && status.under_replicated == 0 && status.lost == 0;
     let caveat = if is_unknown { "; not all chunks have been checked yet" } else { "" };
@@ -210,6 +248,7 @@ fn render_status(status: &StorageStatus) -> String {
     if stdout_is_terminal() {
         lines.extend(describe_space(status));
     }
+    lines.extend(describe_unreachable_chunks(status));
     lines.extend(describe_lost_files(status));
     lines.join("\n")
 }
@@ -236,6 +275,17 @@ fn describe_space(status: &StorageStatus) -> Vec<String> {
 
     lines.extend(status.warnings.iter().map(|warning| format!("warning: {warning}")));
     lines
+}
+
+fn describe_unreachable_chunks(status: &StorageStatus) -> Option<String> {
+    (status.unreachable > 0).then(|| {
+        format!(
+            "\n{} chunks are unreachable without coordinator {}; start what is down, and repair \
+             faulty disks",
+            status.unreachable,
+            one_line(&status.silent_coordinators.join(", "))
+        )
+    })
 }
 
 fn describe_lost_files(status: &StorageStatus) -> Vec<String> {

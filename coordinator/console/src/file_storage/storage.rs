@@ -345,6 +345,7 @@ fn render_rows(
 fn render_copies(request: &PageRequest, status: &StorageStatus) -> Markup {
     let problems: Vec<String> = [
         (status.under_replicated, "with too few copies"),
+        (status.unreachable, "unreachable"),
         (status.lost, "lost"),
         (status.damaged, "damaged"),
     ]

@@ -16,7 +16,7 @@ use futures::{StreamExt, TryStreamExt};
 use lote_core::state::blobs::{BlobAction, Headers, Metadata};
 use lote_core::state::reply::RecordVersion;
 use lote_core::state::{CommandOutcome, Precondition, PreconditionFailure, RefusalCode};
-use lote_shared::chunks::{Manifest, read};
+use lote_shared::chunks::{self, Manifest, read};
 use lote_types::model::AccountId;
 use std::ops::Range;
 
@@ -173,13 +173,13 @@ pub async fn get(call: &BlobCall<'_>) -> Result<HttpResponse, Error> {
     let stream = read::stream(call.api.storage.chunks.clone(), content, bytes.clone());
     let mut stream = Box::pin(stream.peekable());
     if let Some(Err(error)) = stream.as_mut().peek().await
-        && let Some(reason) = call.api.storage.outage_reason(error)
+        && let Some(refusal) = explain_failed_read(call, error)
     {
-        return Err(Error::new(Code::ServerBusy).because(reason));
+        return Err(refusal);
     }
 
-    // A damaged or missing chunk aborts the connection, because the content length has already been
-    // sent.
+    // A later chunk that is damaged or missing aborts the connection, because the content length
+    // has already been sent. A client that resumes at that chunk gets the reason.
     let stream = stream.inspect_err(
         |error| tracing::error!(%error, "could not read a blob, so its download was aborted"),
     );
@@ -208,6 +208,21 @@ pub async fn get(call: &BlobCall<'_>) -> Result<HttpResponse, Error> {
         respond::set_header(headers, "content-range", &content_range(&bytes, size));
     }
     Ok(response)
+}
+
+fn explain_failed_read(call: &BlobCall<'_>, error: &chunks::Error) -> Option<Error> {
+    let storage = &call.api.storage;
+    if let Some(reason) = storage.outage_reason(error) {
+        return Some(Error::new(Code::ServerBusy).because(reason));
+    }
+
+    if storage.confirm_loss(error.lacking_chunk()?) {
+        return Some(Error::new(Code::BlobLost).because("Upload it again, or delete it."));
+    }
+
+    let reason = "A part of this file is damaged or missing, and no coordinator has supplied a \
+        copy. `lote storage verify` finds out whether the file is lost.";
+    Some(Error::new(Code::InternalError).because(reason))
 }
 
 fn content_range(bytes: &Range<u64>, size: u64) -> String {

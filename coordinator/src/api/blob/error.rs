@@ -62,6 +62,7 @@ codes! {
     AuthorizationSourceIPMismatch 403
         "This request is not authorized to perform this operation using this source IP.",
     BlobAlreadyExists 409 "The specified blob already exists.",
+    BlobLost 410 "The file is lost: a part of it is damaged or missing on every coordinator.",
     BlobNotFound 404 "The specified blob does not exist.",
     BlockCountExceedsLimit 409
         "The committed block count cannot exceed the maximum limit of 50,000 blocks.",

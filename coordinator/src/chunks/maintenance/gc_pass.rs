@@ -12,7 +12,6 @@ use futures::future::join_all;
 use lote_shared::chunks::ChunkId;
 use lote_shared::chunks::store::AddedChunks;
 use lote_types::model::Mib;
-use lote_types::protocol::storage::{StorageRequest, StorageResponse};
 use std::ops::RangeInclusive;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -26,9 +25,6 @@ const REMOVAL_PAUSE: Duration = Duration::from_millis(5);
 const COOLDOWN_MIN: Duration = Duration::from_secs(5);
 /// How often a pausing pass checks for shutdown.
 const SHUTDOWN_POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// A coordinator counts as silent if it does not report the age of its open writes within this
-/// time.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The totals of one pass.
 #[derive(Debug, Default, Clone, Copy)]
@@ -142,11 +138,7 @@ fn explain_leftovers(
 /// answer may have sent chunks here, so it is assumed to have a write as old as the grace period.
 async fn find_blockers(maintenance: &ChunkMaintenance) -> GcBlockers {
     let peers = (maintenance.inner.peers)().all();
-    let query = |peer| {
-        let request =
-            rpc::request_once(&maintenance.inner.network, peer, &StorageRequest::OldestHold);
-        tokio::time::timeout(RESPONSE_TIMEOUT, request)
-    };
+    let query = |peer| rpc::request_oldest_hold(&maintenance.inner.network, peer);
     let answers = join_all(peers.into_iter().map(query)).await;
 
     let local_age = maintenance.inner.storage.chunks.oldest_hold();
@@ -156,8 +148,8 @@ async fn find_blockers(maintenance: &ChunkMaintenance) -> GcBlockers {
     };
     for answer in answers {
         let age = match answer {
-            Ok(Ok(StorageResponse::OldestHold(age))) => age,
-            _ => {
+            Ok(age) => age,
+            Err(_) => {
                 blockers.silent += 1;
                 Some(maintenance.inner.settings.grace.as_millis() as u64)
             }

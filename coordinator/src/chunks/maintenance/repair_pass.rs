@@ -1,6 +1,7 @@
-//! One pass of repair. It finds the holders of every referenced chunk, and the chunks that depend
-//! on leaving coordinators.
+//! One pass of repair. It counts the holders of every referenced chunk, and finds the chunks that
+//! depend on leaving coordinators. A leaving coordinator counts too, but makes no copies.
 
+use super::super::census::Findings;
 use super::super::copies_status::RepairCounts;
 use super::super::lost_files::LossReport;
 use super::super::peer_coordinators::PeerCoordinators;
@@ -9,7 +10,6 @@ use super::super::repair::{
     ChunkPresence, RepairVerdict, UnreachableSince, decide_with_room, is_needed,
 };
 use super::rpc::{self, PeerConnection};
-use super::silent_holders::UnconfirmedCopies;
 use super::{ChunkMaintenance, ClockReading, copy_chunks, verify_pass};
 use crate::clock;
 use lote_shared::chunks::{self, ChunkId};
@@ -43,10 +43,6 @@ pub(super) async fn pass(
     copy_time: &mut Duration,
 ) -> Result<(), String> {
     verify_pass::retry_unreadable(maintenance).await?;
-    if coordinators.own_leaves {
-        // Skip repair: this coordinator is leaving, so copies made here would not count.
-        return Ok(());
-    }
 
     // Bring the local state up to date first: a stale state would refer to chunks that were
     // collected long ago.
@@ -80,9 +76,9 @@ struct RepairPass<'a> {
     coordinators: PeerCoordinators,
     /// Why the rest of the pass would be useless, once that is so.
     interruption: Rc<OnceCell<String>>,
-    /// The coordinators that should hold chunks, this one first.
+    /// The coordinators that should hold chunks. This one is the first, unless it is leaving.
     peers: Vec<PeerId>,
-    /// The leaving coordinators, and how many chunks depend on each.
+    /// The other leaving coordinators, and how many chunks depend on each.
     leaving: BTreeMap<PeerId, u64>,
     /// Coordinators that failed to answer, and are skipped for the rest of this pass.
     unresponsive: BTreeSet<PeerId>,
@@ -99,8 +95,18 @@ struct RepairPass<'a> {
     lost: BTreeSet<ChunkId>,
     sample: ReferenceSample,
     references: u64,
-    counts: RepairCounts,
+    findings: Findings,
     error: Option<String>,
+}
+
+/// A chunk of which this coordinator is to make a copy.
+struct AssignedCopy {
+    id: ChunkId,
+    confirmed_copies: usize,
+    wanted_copies: usize,
+    /// Whether no other coordinator has to make a copy too.
+    is_last: bool,
+    leaving_presence: Vec<ChunkPresence>,
 }
 
 /// Files whose lists of chunks cannot be read.
@@ -143,16 +149,14 @@ impl<'a> RepairPass<'a> {
         copy_time: &'a mut Duration,
     ) -> RepairPass<'a> {
         unreachable_since.keep(&coordinators.all());
-        let local_peer = maintenance.inner.network.peer();
+        let staying_here = (!coordinators.own_leaves).then(|| maintenance.inner.network.peer());
         RepairPass {
             maintenance,
             runtime,
             unreachable_since,
             copy_time,
             interruption: Rc::default(),
-            peers: std::iter::once(local_peer)
-                .chain(coordinators.staying.iter().copied())
-                .collect(),
+            peers: staying_here.into_iter().chain(coordinators.staying.iter().copied()).collect(),
             leaving: coordinators.leaving.iter().map(|peer| (*peer, 0)).collect(),
             coordinators,
             unresponsive: BTreeSet::new(),
@@ -163,15 +167,19 @@ impl<'a> RepairPass<'a> {
             lost: BTreeSet::new(),
             sample: ReferenceSample::default(),
             references: 0,
-            counts: RepairCounts::default(),
+            findings: Findings::default(),
             error: None,
         }
     }
 
     fn run(mut self) -> Result<(), String> {
-        self.publish_counts(false);
+        self.publish_counts(0, false);
         let mut unreadable = self.walk(RepairPass::add_reference)?;
         self.process_batch();
+
+        // The second walk counts only the suspects, even if it can read more lists.
+        self.findings.unread_lists = unreadable.unclear + unreadable.missing_lists.len() as u64;
+        let first_unreadable = unreadable.messages.first().cloned();
         if !self.suspects.is_empty() || !unreadable.messages.is_empty() {
             unreadable = self.recheck_suspects()?;
         }
@@ -194,14 +202,11 @@ impl<'a> RepairPass<'a> {
         }
         self.check_not_interrupted()?;
 
-        self.counts.lost += unreadable.unusable;
-        self.counts.unclear += unreadable.unclear;
-        if let Some(chunk) = self
-            .lost
-            .first()
-            .filter(|_| self.counts.lost > self.maintenance.inner.copies.get().lost)
+        self.findings.lost += unreadable.unusable;
+        let lost = self.findings.lost;
+        if let Some(chunk) = self.lost.first()
+            && lost > self.maintenance.inner.copies.get().lost
         {
-            let lost = self.counts.lost;
             tracing::error!(
                 %chunk,
                 lost,
@@ -210,16 +215,17 @@ impl<'a> RepairPass<'a> {
         }
 
         self.publish_lost_files()?;
-        self.publish_counts(true);
-        self.maintenance.inner.leaving.set(self.leaving);
-        *self.maintenance.inner.unconfirmed.lock() =
-            UnconfirmedCopies { silent_holders: self.unresponsive, chunks: self.counts.unclear };
+        self.maintenance.inner.copies.census().end_count(self.findings.clone());
+        self.publish_counts(0, true);
+        if !self.coordinators.own_leaves {
+            self.maintenance.inner.leaving.set(self.leaving);
+        }
 
         let mut status = self.maintenance.inner.status.lock();
         status.references = self.references;
         (status.sampled, status.sampled_distinct) = self.sample.counts();
-        (status.under_replicated, status.lost) = (self.counts.missing, self.counts.lost);
-        match unreadable.messages.into_iter().next().or(self.error) {
+        (status.under_replicated, status.lost) = (self.findings.missing, lost);
+        match unreadable.messages.into_iter().next().or(first_unreadable).or(self.error) {
             Some(error) => Err(error),
             None => Ok(()),
         }
@@ -227,7 +233,7 @@ impl<'a> RepairPass<'a> {
 
     fn publish_lost_files(&mut self) -> Result<(), String> {
         let storage = &self.maintenance.inner.storage;
-        if self.counts.lost == 0 {
+        if self.findings.lost == 0 {
             storage.losses.set(LossReport::default());
             return Ok(());
         }
@@ -317,10 +323,18 @@ impl<'a> RepairPass<'a> {
         !self.maintenance.is_stopping() && self.interruption.get().is_none()
     }
 
-    fn publish_counts(&self, has_ended: bool) {
+    /// `assigned_copies` is the number of missing copies that are not in the findings yet.
+    fn publish_counts(&self, assigned_copies: u64, has_ended: bool) {
+        let Findings { missing, unconfirmed, unreachable, lost, unread_lists, .. } = self.findings;
+        let counts = RepairCounts {
+            missing: missing + assigned_copies,
+            lost,
+            unclear: unconfirmed + unreachable + unread_lists,
+        };
+
         let holders_hash = self.coordinators.keepers;
         if holders_hash != 0 {
-            self.maintenance.inner.copies.record(holders_hash, self.counts, has_ended);
+            self.maintenance.inner.copies.record(holders_hash, counts, has_ended);
         }
     }
 
@@ -328,8 +342,7 @@ impl<'a> RepairPass<'a> {
     /// answer.
     fn may_exist_anywhere(&mut self, lists: &[ChunkId]) -> bool {
         let store = self.maintenance.inner.storage.chunks.local();
-        let peers: Vec<PeerId> =
-            self.peers.iter().skip(1).chain(self.leaving.keys()).copied().collect();
+        let peers = self.coordinators.all();
         let mut may_have = |peer, ids: &[ChunkId]| {
             let presence = self.query_presence(peer, ids);
             presence.is_some_and(|presence| {
@@ -371,12 +384,17 @@ impl<'a> RepairPass<'a> {
             }
         };
 
+        let local_peer = self.maintenance.inner.network.peer();
+        let presence_here: Vec<ChunkPresence> =
+            held_here.into_iter().map(presence_from_bool).collect();
+        self.findings.answering.insert(local_peer);
+
         let mut peers = Vec::new();
         let mut answers = Vec::new();
         let mut full = Vec::new();
         for peer in self.peers.clone() {
-            let presence: Option<Vec<ChunkPresence>> = if peer == self.peers[0] {
-                Some(held_here.iter().copied().map(presence_from_bool).collect())
+            let presence: Option<Vec<ChunkPresence>> = if peer == local_peer {
+                Some(presence_here.clone())
             } else {
                 self.query_presence(peer, &ids)
             };
@@ -391,10 +409,14 @@ impl<'a> RepairPass<'a> {
         }
 
         let leaving: Vec<PeerId> = self.leaving.keys().copied().collect();
-        let leaving: Vec<(PeerId, Vec<ChunkPresence>)> = leaving
+        let mut leaving: Vec<(PeerId, Vec<ChunkPresence>)> = leaving
             .into_iter()
             .filter_map(|peer| Some((peer, self.query_presence(peer, &ids)?)))
             .collect();
+        let is_any_gone = peers.len() + leaving.len() < self.peers.len() + self.leaving.len();
+        if self.coordinators.own_leaves {
+            leaving.push((local_peer, presence_here));
+        }
 
         let peer_ids: Vec<&[u8]> = peers.iter().map(Vec::as_slice).collect();
         let mut to_copy = Vec::new();
@@ -406,64 +428,71 @@ impl<'a> RepairPass<'a> {
             let verdict =
                 decide_with_room(*id, *copies, &peer_ids, &presence, &leaving_presence, &full);
 
+            let confirmed_copies =
+                presence.iter().filter(|presence| **presence == ChunkPresence::Holds).count();
+            let wanted_copies = self.peers.len().min(usize::from(*copies));
             match &verdict {
-                RepairVerdict::Enough => {
-                    let holding = presence
-                        .iter()
-                        .filter(|presence| **presence == ChunkPresence::Holds)
-                        .count();
-                    self.counts.unclear +=
-                        u64::from(holding < peer_ids.len().min(usize::from(*copies)));
-                }
-                RepairVerdict::Unknown => self.counts.unclear += 1,
+                RepairVerdict::Enough => self.findings.add_present(confirmed_copies, wanted_copies),
+                RepairVerdict::Unknown => self.findings.add_unreachable(),
+                // A coordinator that counts as gone may still return with the chunk.
+                RepairVerdict::Lost if is_any_gone => self.findings.add_unreachable(),
                 RepairVerdict::Lost
                     if self.is_second_check || self.suspects.len() >= SUSPECTS_MAX =>
                 {
-                    self.counts.lost += 1;
+                    self.findings.lost += 1;
                     if self.lost.len() < LOST_CHUNKS_MAX {
                         self.lost.insert(*id);
                     }
                 }
                 RepairVerdict::Lost => _ = self.suspects.insert(*id),
-                RepairVerdict::Copy(copiers) => {
-                    self.counts.missing += 1;
-                    if copiers.contains(&0) {
-                        to_copy.push((*id, copiers.len() == 1, leaving_presence));
-                        continue;
-                    }
+                RepairVerdict::Copy(copiers)
+                    if copiers.contains(&0) && !self.coordinators.own_leaves =>
+                {
+                    to_copy.push(AssignedCopy {
+                        id: *id,
+                        confirmed_copies,
+                        wanted_copies,
+                        is_last: copiers.len() == 1,
+                        leaving_presence,
+                    });
+                    continue;
                 }
+                RepairVerdict::Copy(_) => self.findings.add_missing(confirmed_copies),
             }
             self.record_needed_peers(&leaving, &verdict, &leaving_presence);
         }
 
-        if self.counts.missing > 0 {
-            self.publish_counts(false);
+        if self.findings.missing > 0 || !to_copy.is_empty() {
+            self.publish_counts(to_copy.len() as u64, false);
         }
-
-        for group in to_copy.chunks(COPY_BATCH_MAX) {
-            if !self.should_continue() {
-                return;
-            }
-
-            let ids: Vec<ChunkId> = group.iter().map(|(id, ..)| *id).collect();
-            let succeeded = self.copy(&ids);
-            for (id, is_last, leaving_presence) in group {
-                if succeeded.contains(id) && *is_last {
-                    // This was the chunk's last missing copy.
-                    self.counts.missing -= 1;
-                } else {
-                    self.record_needed_peers(
-                        &leaving,
-                        &RepairVerdict::Copy(Vec::new()),
-                        leaving_presence,
-                    );
-                }
-            }
-        }
+        self.make_copies(&to_copy, &leaving);
 
         let mut status = self.maintenance.inner.status.lock();
         status.repair.done = self.references;
         status.repair.total = status.references.max(self.references);
+    }
+
+    /// Makes the copies, and adds their chunks to the findings.
+    fn make_copies(&mut self, assigned: &[AssignedCopy], leaving: &[(PeerId, Vec<ChunkPresence>)]) {
+        for group in assigned.chunks(COPY_BATCH_MAX) {
+            if !self.should_continue() {
+                return;
+            }
+
+            let ids: Vec<ChunkId> = group.iter().map(|copy| copy.id).collect();
+            let succeeded = self.copy(&ids);
+            for copy in group {
+                let is_made = succeeded.contains(&copy.id);
+                let confirmed_copies = copy.confirmed_copies + usize::from(is_made);
+                if is_made && copy.is_last {
+                    self.findings.add_present(confirmed_copies, copy.wanted_copies);
+                } else {
+                    self.findings.add_missing(confirmed_copies);
+                    let verdict = RepairVerdict::Copy(Vec::new());
+                    self.record_needed_peers(leaving, &verdict, &copy.leaving_presence);
+                }
+            }
+        }
     }
 
     /// A coordinator that does not tell, such as an older build, counts as having room.
@@ -520,6 +549,7 @@ impl<'a> RepairPass<'a> {
         match self.runtime.block_on(self.send_request(peer, &request)) {
             Ok(held) if held.len() == ids.len() => {
                 self.unreachable_since.answered(peer);
+                self.findings.answering.insert(peer);
                 Some(held.into_iter().map(presence_from_bool).collect())
             }
             Ok(_) => self.record_no_answer(peer, ids, "its response was invalid"),
@@ -530,6 +560,7 @@ impl<'a> RepairPass<'a> {
                     "coordinator {peer} cannot take part in the repair yet, because it is still \
                      starting or needs an upgrade"
                 ));
+                self.findings.silent.insert(peer);
                 Some(vec![ChunkPresence::Silent; ids.len()])
             }
             Err(error) => self.record_no_answer(peer, ids, &error.to_string()),
@@ -542,6 +573,7 @@ impl<'a> RepairPass<'a> {
         ids: &[ChunkId],
         reason: &str,
     ) -> Option<Vec<ChunkPresence>> {
+        self.findings.silent.insert(peer);
         if self.unresponsive.insert(peer) {
             self.error =
                 Some(format!("coordinator {peer} did not report which chunks it stores: {reason}"));

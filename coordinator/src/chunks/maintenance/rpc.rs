@@ -8,6 +8,9 @@ use std::time::Duration;
 /// Idle timeout for both sides of a stream. The limit allows for a busy disk.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
+/// A coordinator counts as silent if it does not report the age of its open writes within this
+/// time.
+const OLDEST_HOLD_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// An open request stream to another coordinator.
 pub struct PeerConnection {
@@ -73,6 +76,19 @@ pub(crate) async fn request_space(network: &Network, peer: PeerId) -> Option<Sto
     match request_once(network, peer, &StorageRequest::Space).await {
         Ok(StorageResponse::Space(space)) => Some(space),
         _ => None,
+    }
+}
+
+/// Asks a coordinator for the age of its oldest open write in ms; `None` if no write is open.
+pub(super) async fn request_oldest_hold(
+    network: &Network,
+    peer: PeerId,
+) -> Result<Option<u64>, Error> {
+    let request = StorageRequest::OldestHold;
+    let asking = tokio::time::timeout(OLDEST_HOLD_TIMEOUT, request_once(network, peer, &request));
+    match asking.await.map_err(|_| Error::Late)?? {
+        StorageResponse::OldestHold(age_ms) => Ok(age_ms),
+        other => Err(Error::Broken(format!("unexpected response: {other:?}"))),
     }
 }
 

@@ -26,6 +26,7 @@ pub(super) fn open_chunk_store(
     let folder = context.config.chunks_dir();
     let store = ChunkStore::open(&folder)?;
     folder_marker::write(&folder);
+    folder_marker::watch(&folder, &health.disks.storage);
 
     let upload_space = Arc::clone(&health.upload_space);
     Ok(store.with_disk_reservation(upload_space).with_disk_monitor(health.disks.storage.clone()))
@@ -78,7 +79,7 @@ impl StorageServices {
             config.storage,
         );
         let versions = versions.clone();
-        maintenance.start_watching(move || versions.silent_holders());
+        maintenance.start_watching(move || versions.store_epochs());
         let serving = rpc::serve(network.accept(Protocol::Storage)?, maintenance.clone());
         background.spawn("reporting stored chunks to other coordinators", serving);
 

@@ -13,6 +13,10 @@ use std::collections::BTreeMap;
 pub use crate::released_paths::status::*;
 
 pub const PATH: &str = "/lote/status";
+/// With this query parameter, an operator asks whether maintenance is safe now, which needs a new
+/// count of the copies. The value is [`NEW_TICKET`] at first, and then [`WaitProgress::ticket`].
+pub const TICKET_PARAMETER: &str = "ticket";
+pub const NEW_TICKET: &str = "new";
 /// `/readyz` sends this header if a fault of the coordinator's own machine keeps it from serving.
 /// The value is `diskFull`, `diskFault`, `clockWrong` or [`STORAGE_FAULT_CODE`].
 pub const LOCAL_FAULT_HEADER: &str = "lote-local-fault";
@@ -65,6 +69,18 @@ pub struct ClusterHealth {
     /// The problems that block the next maintenance step; `None` from a build that does not know
     /// them.
     pub waits_for: Option<Vec<String>>,
+    /// The answer to [`TICKET_PARAMETER`], if the coordinator has issued a ticket.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub wait: Option<WaitProgress>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct WaitProgress {
+    /// Identifies the question in the next request.
+    pub ticket: String,
+    /// Sentences about what the coordinator could not check.
+    pub warnings: Vec<String>,
 }
 
 impl ClusterHealth {

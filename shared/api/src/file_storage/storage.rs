@@ -30,6 +30,19 @@ pub struct StorageStatus {
     pub room_bytes: Option<u64>,
     /// Sentences about storage that will soon be full.
     pub warnings: Vec<String>,
+    /// The chunks of which only silent coordinators may have a copy. They are not lost.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub unreachable: u64,
+    /// The names of the coordinators that do not answer, or cannot read their storage disks.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub silent_coordinators: Vec<String>,
+    /// Whether the coordinator that answers has tried to count all copies, and could not.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_count_failed: bool,
+}
+
+fn is_zero(number: &u64) -> bool {
+    *number == 0
 }
 
 /// With this value of the parameter `include`, List Blobs and Get Block List omit lost content. A

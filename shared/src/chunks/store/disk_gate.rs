@@ -75,6 +75,10 @@ impl DiskGate {
         }
     }
 
+    pub fn outages(&self) -> u64 {
+        self.0.as_ref().map_or(0, |disk| disk.monitor.outages())
+    }
+
     pub fn check_readable(&self) -> Result<(), Error> {
         match self.0.as_ref().map(|disk| disk.monitor.state()) {
             Some(state) if !state.is_readable() => Err(unavailable(state)),

@@ -10,6 +10,7 @@ use rustix::io::Errno;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
 
 /// Further unreadable chunks are not remembered, and so still count as stored.
 const UNREADABLE_MAX: usize = 1 << 20;
@@ -105,6 +106,7 @@ impl ChunkStore {
         let mut unreadable = self.inner.unreadable.lock();
         let is_new = unreadable.len() < UNREADABLE_MAX && unreadable.insert(id);
         if is_new {
+            self.inner.chunk_faults.fetch_add(1, Ordering::Relaxed);
             self.inner.faults_changed.notify_one();
         }
         is_new
@@ -143,6 +145,7 @@ impl ChunkStore {
             return;
         }
 
+        self.inner.chunk_faults.fetch_add(1, Ordering::Relaxed);
         self.forget_unreadable(id);
         self.inner.faults_changed.notify_one();
     }
@@ -170,6 +173,16 @@ impl ChunkStore {
     /// the last call counts too.
     pub async fn quarantined(&self) {
         self.inner.faults_changed.notified().await;
+    }
+
+    /// How often a chunk has been found damaged or unreadable since the store was opened.
+    pub fn chunk_faults(&self) -> u64 {
+        self.inner.chunk_faults.load(Ordering::Relaxed)
+    }
+
+    /// How often the whole disk has become unreadable.
+    pub fn disk_outages(&self) -> u64 {
+        self.gate.outages()
     }
 
     /// Counts the chunks in `damaged/`.

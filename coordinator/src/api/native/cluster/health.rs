@@ -1,25 +1,25 @@
 //! Cluster health: the current problems, the effect of losing one more coordinator, and whether the
 //! next maintenance step is safe.
 //!
-//! The pure function [`find_problems`] finds the problems. `lote status`, `/metrics`, `/readyz` and
-//! the console all rely on this module.
+//! The pure function [`diagnose`] finds the problems. `lote status`, `/metrics`, `/readyz` and the
+//! console all rely on this module.
 
+pub(in crate::api::native) mod copy_evidence;
 mod diagnosis;
 mod held_jobs;
 
-use self::diagnosis::find_problems;
+use self::diagnosis::diagnose;
 use super::status::{StatusSources, StatusViewer};
-use crate::chunks::copies_status;
-use crate::chunks::peer_coordinators::holders_hash;
+use crate::chunks::census::{Evidence, SpareLosses, Ticket, Verdict, Voter, VoterProgress, judge};
 use crate::health_exchange::refuses_clients;
 use crate::replaced_coordinators::OldCoordinator;
 use crate::replication::{CLOCK_OFF_MS, ClockStep, MemberId, MemberStatus};
 use crate::version_upgrade::PeerPoll;
-use lote_api::status::ClusterHealth;
+use lote_api::status::{ClusterHealth, WaitProgress};
 use lote_core::state::blobs::COPIES_DEFAULT;
 use lote_core::state::{BackupFault, BlockedWorker, Cluster, HostRecord, HostState, PoolRecord};
 use lote_types::model::{FullWorkerDisk, NodeError, Timestamp};
-use lote_types::protocol::coordinator_health::{CoordinatorCondition, CopiesHealth};
+use lote_types::protocol::coordinator_health::CoordinatorCondition;
 use lote_types::protocol::disk_health::{CoordinatorDiskFaults, DiskFault};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -118,6 +118,37 @@ pub struct Problem {
     pub is_risky: bool,
 }
 
+/// All that is said about the health of the cluster.
+#[derive(Debug, Default)]
+pub(super) struct Assessment {
+    pub problems: Vec<Problem>,
+    /// What maintenance has to wait for, although it is no problem.
+    pub delays: Vec<String>,
+    /// Sentences that qualify a status without problems.
+    pub notes: Vec<String>,
+    pub wait: Option<WaitProgress>,
+    pub unreachable_chunks: u64,
+}
+
+impl Assessment {
+    fn is_safe(&self) -> bool {
+        self.delays.is_empty() && self.problems.iter().all(|problem| !problem.is_risky)
+    }
+
+    pub fn health(&self) -> ClusterHealth {
+        let mut health = render(&self.problems);
+        health.waits_for.get_or_insert_default().extend(self.delays.iter().cloned());
+        ClusterHealth { wait: self.wait.clone(), ..health }
+    }
+}
+
+/// An operator's question whether maintenance is safe now.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct SafetyQuestion {
+    /// The ticket from the answer to the previous request.
+    pub ticket: Option<Ticket>,
+}
+
 /// The health-related facts about one coordinator.
 #[derive(Debug, Clone, Default)]
 struct CoordinatorHealth {
@@ -128,6 +159,10 @@ struct CoordinatorHealth {
     /// The coordinator's self-reported condition; `None` if it does not answer.
     condition: Option<CoordinatorCondition>,
     disk_faults: CoordinatorDiskFaults,
+    /// `None` for this coordinator, and for one that does not tell.
+    progress: Option<VoterProgress>,
+    /// The number of its chunks that were found damaged or unreadable within the last day.
+    recent_damage: u64,
     /// When the report was requested, by the monotonic clock; `None` for this coordinator.
     asked_at: Option<Duration>,
 }
@@ -139,6 +174,14 @@ impl CoordinatorHealth {
             && self.disk_faults.log.is_none()
     }
 
+    fn is_stalled(&self) -> bool {
+        self.progress.is_some_and(|progress| progress.is_stalled)
+    }
+
+    fn can_vote(&self) -> bool {
+        self.is_operational() && !self.is_stalled()
+    }
+
     fn accepts_uploads(&self) -> bool {
         self.is_staying
             && self.is_operational()
@@ -146,7 +189,7 @@ impl CoordinatorHealth {
     }
 }
 
-/// The input of [`find_problems`].
+/// The input of [`diagnose`].
 #[derive(Debug, Clone, Default)]
 struct HealthInputs {
     coordinators: Vec<CoordinatorHealth>,
@@ -160,8 +203,9 @@ struct HealthInputs {
     /// A step of this coordinator's clock, unless the majority has found that clock wrong.
     clock_step: Option<ClockStep>,
     unconfirmed_steps_ms: u64,
-    /// Replication status of files, combined from all coordinators.
-    copies: CopiesHealth,
+    copies: Evidence,
+    /// The ticket of the operator who waits for this answer.
+    ticket: Option<Ticket>,
     /// Number of coordinators that should store each file: the highest among the accounts that the
     /// viewer may see.
     copies_wanted: u8,
@@ -203,14 +247,31 @@ struct HealthInputs {
     is_operator: bool,
 }
 
-/// How many more voters can fail before the quorum is lost; `None` if it is lost already.
-fn spare_voters(coordinators: &[CoordinatorHealth]) -> Option<usize> {
-    let voters = || coordinators.iter().filter(|coordinator| coordinator.is_voter);
-    voters().filter(|voter| voter.is_operational()).count().checked_sub(voters().count() / 2 + 1)
+fn verdict(
+    copies: &Evidence,
+    coordinators: &[CoordinatorHealth],
+    ticket: Option<Ticket>,
+) -> Verdict {
+    let voters = coordinators.iter().filter(|coordinator| coordinator.is_voter);
+    let voters = voters.map(|voter| Voter {
+        name: voter.name.clone(),
+        can_vote: voter.can_vote(),
+        progress: voter.progress,
+    });
+    judge(copies, &voters.collect::<Vec<Voter>>(), ticket)
 }
 
 /// The current problems, limited to the details that `viewer` may see.
 pub async fn problems(sources: &StatusSources, viewer: StatusViewer) -> Vec<Problem> {
+    assess(sources, viewer, None).await.problems
+}
+
+/// Only a `question` starts a count of the copies.
+pub(super) async fn assess(
+    sources: &StatusSources,
+    viewer: StatusViewer,
+    question: Option<SafetyQuestion>,
+) -> Assessment {
     // Refresh first, so that a call right after a loss or a replacement does not report stale
     // health.
     let ((), is_current) = tokio::join!(sources.versions.refresh(), is_current(sources));
@@ -219,16 +280,42 @@ pub async fn problems(sources: &StatusSources, viewer: StatusViewer) -> Vec<Prob
         sources.own.request_log_probe();
     }
 
+    let mut inputs = gather_inputs(sources, viewer);
     // A coordinator that cannot write its log always falls behind, which is no second problem.
-    let is_current = is_current
+    inputs.is_current = is_current
         || sources.own.condition().full.is_some()
         || sources.own.disk_faults().log.is_some();
-    find_problems(&HealthInputs { is_current, ..gather_inputs(sources, viewer) })
+
+    // Without the latest state the committed index is unknown, and a problem blocks maintenance.
+    if is_current && !inputs.is_sole_holder() {
+        inputs.ticket = question.map(|question| issue_ticket(sources, &inputs.copies, question));
+    }
+
+    let assessment = diagnose(&inputs);
+    if inputs.ticket.is_some() && assessment.is_safe() {
+        sources.own.copies().census().consume_ticket();
+    }
+    assessment
+}
+
+/// Call this only after the local state has been confirmed as current.
+fn issue_ticket(sources: &StatusSources, evidence: &Evidence, question: SafetyQuestion) -> Ticket {
+    let committed_index = sources.replica.status().applied.unwrap_or(0);
+    let now_ms = crate::clock::monotonic_ms();
+    let copies = sources.own.copies();
+
+    let mut census = copies.census();
+    census.observe(&copy_evidence::present_basis(evidence), now_ms);
+    let ticket = census.ticket(question.ticket, committed_index, now_ms);
+    if Some(ticket) != question.ticket {
+        copies.ticket_issued().notify_one();
+    }
+    ticket
 }
 
 /// Like [`problems`], but from cached reports only, for console pages that are rendered repeatedly.
 pub fn cached_problems(sources: &StatusSources, viewer: StatusViewer) -> Vec<Problem> {
-    find_problems(&gather_inputs(sources, viewer))
+    diagnose(&gather_inputs(sources, viewer)).problems
 }
 
 async fn is_current(sources: &StatusSources) -> bool {
@@ -279,7 +366,9 @@ pub fn unready_reason(sources: &StatusSources) -> Option<String> {
     };
     // A coordinator with a full disk answers but cannot write. Raft itself detects a majority that
     // does not answer.
-    let is_stuck = coordinators.iter().any(is_full) && spare_voters(&coordinators).is_none();
+    let is_stuck = coordinators.iter().any(is_full)
+        && verdict(&Evidence::default(), &coordinators, None).spare_losses
+            == SpareLosses::NoMajority;
     is_stuck.then(|| {
         "the cluster cannot save changes, because the coordinators that still have free disk space \
          are not a majority"
@@ -295,12 +384,9 @@ pub(in crate::api::native) fn should_divert_uploads(sources: &StatusSources) -> 
 
 fn gather_inputs(sources: &StatusSources, viewer: StatusViewer) -> HealthInputs {
     let reports = CoordinatorReports::now(sources);
+    let copies = copy_evidence::gather(&sources.engine, &sources.versions, sources.own.copies());
     sources.engine.read(|cluster| {
         let coordinators = reports.coordinators(cluster);
-        let reported_copies = coordinators
-            .iter()
-            .filter_map(|coordinator| Some(coordinator.condition.as_ref()?.copies));
-        let copies = copies_status::combine(reported_copies, holders_hash(cluster));
         let now = crate::clock::wall();
         let is_clock_wrong = reports.own.clock_off_ms.unsigned_abs() > CLOCK_OFF_MS;
 
@@ -334,6 +420,7 @@ fn gather_inputs(sources: &StatusSources, viewer: StatusViewer) -> HealthInputs 
             unconfirmed_steps_ms: cluster.unconfirmed_steps_ms(),
             ahead_ms: if is_clock_wrong { 0 } else { cluster.clock().since_ms(now) },
             copies,
+            ticket: None,
             copies_wanted: accounts()
                 .map(|(id, _)| blobs.copies(id))
                 .max()
@@ -474,6 +561,7 @@ struct CoordinatorReports {
     own_id: MemberId,
     own: CoordinatorCondition,
     own_disk_faults: CoordinatorDiskFaults,
+    own_recent_damage: u64,
     peers: BTreeMap<String, PeerPoll>,
     raft: BTreeMap<MemberId, MemberStatus>,
 }
@@ -484,6 +572,7 @@ impl CoordinatorReports {
             own_id: sources.replica.status().member,
             own: sources.own.condition(),
             own_disk_faults: sources.own.disk_faults(),
+            own_recent_damage: sources.own.copies().recent_damage(),
             peers: sources.versions.polls(),
             raft: sources.replica.members(),
         }
@@ -495,9 +584,12 @@ impl CoordinatorReports {
         if member_id == self.own_id {
             health.condition = Some(self.own.clone());
             health.disk_faults = self.own_disk_faults.clone();
+            health.recent_damage = self.own_recent_damage;
         } else if let Some(poll) = self.peers.get(peer) {
             health.condition = poll.build.as_ref().map(|build| build.condition.clone());
             health.disk_faults = poll.disk_faults.clone();
+            health.progress = poll.progress;
+            health.recent_damage = poll.recent_damage;
             health.asked_at = Some(poll.asked_at);
         }
         health
@@ -550,268 +642,9 @@ pub fn render(problems: &[Problem]) -> ClusterHealth {
         problems: texts(false),
         kinds: problems.iter().map(|problem| problem.kind.label().to_owned()).collect(),
         waits_for: Some(texts(true)),
+        wait: None,
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use lote_types::protocol::coordinator_health::FullDisk;
-    use lote_types::protocol::disk_health::DiskState;
-
-    const WHOLE: CopiesHealth = CopiesHealth { keepers: 7, are_whole: true, missing: 0, lost: 0 };
-
-    fn cluster(names: &str) -> HealthInputs {
-        let coordinators = names.chars().map(|name| CoordinatorHealth {
-            name: name.to_string(),
-            is_voter: true,
-            is_staying: true,
-            condition: Some(CoordinatorCondition::default()),
-            ..CoordinatorHealth::default()
-        });
-        let coordinators = coordinators.collect();
-        HealthInputs {
-            coordinators,
-            is_current: true,
-            copies: WHOLE,
-            copies_wanted: 2,
-            ..HealthInputs::default()
-        }
-    }
-
-    fn texts(inputs: &HealthInputs) -> String {
-        find_problems(inputs).into_iter().map(|problem| problem.text).collect::<Vec<_>>().join("; ")
-    }
-
-    fn condition(inputs: &mut HealthInputs, at: usize) -> &mut CoordinatorCondition {
-        inputs.coordinators[at].condition.as_mut().unwrap()
-    }
-
-    #[test]
-    fn what_one_more_loss_would_cost_is_said() {
-        let without = |names: &str, silent: &[usize]| {
-            let mut inputs = cluster(names);
-            silent.iter().for_each(|at| inputs.coordinators[*at].condition = None);
-            texts(&inputs)
-        };
-        assert_eq!(without("abc", &[]), "");
-        assert_eq!(
-            without("abc", &[1]),
-            "coordinator b does not answer, and one more loss stops the cluster"
-        );
-        assert_eq!(
-            without("abcde", &[1]),
-            "coordinator b does not answer, and the cluster can survive the loss of 1 more of its \
-             coordinators"
-        );
-        assert_eq!(
-            without("abc", &[1, 2]),
-            "coordinator b, c do not answer, and the remaining coordinators are not a majority"
-        );
-        assert_eq!(without("a", &[]), "", "one that is alone is well");
-    }
-
-    #[test]
-    fn one_voter_beside_others_is_no_safety() {
-        let mut inputs = cluster("ab");
-        inputs.coordinators[1].is_voter = false;
-        let [problem] = &find_problems(&inputs)[..] else { panic!("{:?}", find_problems(&inputs)) };
-        assert_eq!(
-            problem.text,
-            "only 1 of 2 coordinators can vote, and one more loss stops the cluster; a cluster \
-             needs three coordinators to survive the loss of one"
-        );
-        assert!(problem.is_risky);
-        // A fourth coordinator is a learner, which is normal.
-        let mut inputs = cluster("abcd");
-        inputs.coordinators[3].is_voter = false;
-        assert_eq!(texts(&inputs), "");
-        // A coordinator that is being replaced votes until its replacement becomes a voter.
-        inputs.coordinators[2] = CoordinatorHealth {
-            name: "c".to_owned(),
-            is_voter: true,
-            ..CoordinatorHealth::default()
-        };
-        assert_eq!(
-            texts(&inputs),
-            "coordinator c does not answer, and one more loss stops the cluster"
-        );
-    }
-
-    #[test]
-    fn a_full_disk_of_any_coordinator_counts_as_a_loss_and_only_the_operator_sees_its_path() {
-        let mut inputs = cluster("abc");
-        let largest = Some("`/data/b/workers/0/out.bin` (9 MiB)".to_owned());
-        condition(&mut inputs, 1).full =
-            Some(FullDisk { folder: "/data/b".to_owned(), free_mib: 3, largest });
-        let said = "the disk of coordinator b is full, and one more loss stops the cluster";
-        assert_eq!(texts(&inputs), said);
-        inputs.is_operator = true;
-        let told = texts(&inputs);
-        assert!(
-            told.starts_with(said) && told.contains("out.bin") && told.contains("3 MiB are free"),
-            "{told}"
-        );
-        inputs.coordinators[2].condition = None;
-        assert!(texts(&inputs).contains(
-            "c does not answer, and the remaining coordinators are not a majority; the disk of \
-             coordinator b"
-        ));
-
-        let mut alone = cluster("a");
-        condition(&mut alone, 0).full =
-            Some(FullDisk { folder: String::new(), free_mib: 0, largest: None });
-        assert_eq!(
-            texts(&alone),
-            "the disk of the coordinator is full, and nothing can be written"
-        );
-    }
-
-    #[test]
-    fn only_the_operator_learns_which_file_keeps_a_worker_closed() {
-        let with = |file: Option<&str>, is_operator| {
-            let disk = FullWorkerDisk {
-                data_dir: "/data/my worker".to_owned(),
-                largest_file: file.map(str::to_owned),
-                largest_bytes: 9 << 20,
-            };
-            let full_disk_workers = vec![("w".to_owned(), Some(disk))];
-            texts(&HealthInputs { full_disk_workers, is_operator, ..cluster("a") })
-        };
-
-        let of_task = Some("/data/my worker/nodes/$1");
-        for (file, command) in [
-            (of_task, "`lote disk remove --data-dir '/data/my worker' '/data/my worker/nodes/$1'`"),
-            (Some("/home/ann/slurm-1.out"), "`rm /home/ann/slurm-1.out`"),
-            (None, "`lote disk show --data-dir '/data/my worker'`"),
-        ] {
-            assert!(with(file, true).contains(command), "{}", with(file, true));
-            assert!(!with(file, false).contains('/'), "{}", with(file, false));
-        }
-    }
-
-    #[test]
-    fn full_storage_blocks_maintenance_only_if_uploads_fit_nowhere() {
-        for (names, is_risky) in [("abc", false), ("a", true)] {
-            let mut inputs = cluster(names);
-            condition(&mut inputs, 0).refuses_content = true;
-            assert_eq!(find_problems(&inputs)[0].is_risky, is_risky, "{names}");
-        }
-    }
-
-    #[test]
-    fn uploads_are_diverted_only_after_enough_newer_reports_of_room() {
-        let mut inputs = cluster("abc");
-        let at = Duration::from_secs;
-        inputs.coordinators[1].asked_at = Some(at(10));
-        inputs.coordinators[2].asked_at = Some(at(12));
-        assert!(inputs.have_others_had_room_since(at(9)));
-        assert!(!inputs.have_others_had_room_since(at(11)));
-
-        condition(&mut inputs, 2).refuses_content = true;
-        assert!(!inputs.have_others_had_room_since(at(9)));
-        assert!(!cluster("a").have_others_had_room_since(at(0)));
-    }
-
-    #[test]
-    fn only_the_operator_sees_the_folder_of_a_faulty_disk() {
-        let mut inputs = cluster("abc");
-        condition(&mut inputs, 1).refuses_content = true;
-        inputs.coordinators[1].disk_faults.storage = Some(DiskFault {
-            state: DiskState::ReadOnly,
-            folder: "/nas/b".to_owned(),
-            cause: String::new(),
-        });
-        assert_eq!(
-            texts(&inputs),
-            "the storage disk of coordinator b is read-only, so it accepts no uploads"
-        );
-
-        inputs.is_operator = true;
-        assert!(texts(&inputs).contains("/nas/b"));
-    }
-
-    #[test]
-    fn clocks_and_uploads_of_all_coordinators_are_judged() {
-        let mut inputs = cluster("abc");
-        condition(&mut inputs, 2).clock_off_ms = -60_000;
-        let problems = find_problems(&inputs);
-        assert_eq!(problems[0].text, "the clock of coordinator c is 60 s behind");
-        assert!(!problems[0].is_risky, "it serves clients, and the others lead");
-        condition(&mut inputs, 2).clock_off_ms = 20 * 60_000;
-        let problems = find_problems(&inputs);
-        assert_eq!(
-            problems[0].text,
-            "the clock of coordinator c is 1200 s ahead, so that coordinator refuses clients"
-        );
-        assert!(problems[0].is_risky);
-
-        let mut inputs = cluster("abc");
-        condition(&mut inputs, 0).refuses_content = true;
-        assert_eq!(
-            texts(&inputs),
-            "uploads to coordinator a are refused: there is too little free disk space"
-        );
-        condition(&mut inputs, 1).refuses_content = true;
-        assert_eq!(
-            texts(&inputs),
-            "uploads are refused: each file must be stored on 2 coordinators, but only 1 of 3 are \
-             reachable and have free space"
-        );
-        inputs.copies_wanted = 1;
-        assert!(texts(&inputs).starts_with("uploads to coordinator a, coordinator b are refused"));
-    }
-
-    #[test]
-    fn files_without_their_copies_and_unchecked_files_are_no_safety() {
-        let with = |copies: CopiesHealth| find_problems(&HealthInputs { copies, ..cluster("abc") });
-        let unknown = CopiesHealth { are_whole: false, ..WHOLE };
-        for (copies, kind) in [
-            (unknown, ProblemKind::MissingCopies),
-            (CopiesHealth { missing: 4, ..unknown }, ProblemKind::MissingCopies),
-            (CopiesHealth { lost: 4, ..unknown }, ProblemKind::LostFiles),
-        ] {
-            let [problem] = &with(copies)[..] else { panic!("{copies:?}: {:?}", with(copies)) };
-            assert_eq!((problem.kind, problem.is_risky), (kind, true), "{copies:?}");
-        }
-        assert_eq!(with(WHOLE), []);
-        assert_eq!(
-            texts(&HealthInputs { copies: unknown, ..cluster("a") }),
-            "",
-            "there can be no copies"
-        );
-    }
-
-    #[test]
-    fn one_copy_of_each_file_is_no_safety() {
-        let with = |names: &str| {
-            find_problems(&HealthInputs {
-                single_copy_accounts: vec!["lab".to_owned()],
-                ..cluster(names)
-            })
-        };
-        let [problem] = &with("abc")[..] else { panic!("{:?}", with("abc")) };
-        assert_eq!((problem.kind, problem.is_risky), (ProblemKind::SingleCopy, true));
-        assert!(problem.text.starts_with("account lab keeps one copy"), "{}", problem.text);
-        assert_eq!(with("a"), [], "there can be no copies");
-    }
-
-    #[test]
-    fn what_is_wrong_with_workers_does_not_hold_up_maintenance() {
-        let lost = vec!["w".to_owned()];
-        let unusable = vec![("own".to_owned(), 1)];
-        let first_lost = Some("w".to_owned());
-        let inputs = HealthInputs {
-            lost_workers: lost,
-            first_lost,
-            unusable_nodes: unusable,
-            unusable_elsewhere: 2,
-            ..cluster("abc")
-        };
-        let problems = find_problems(&inputs);
-        assert_eq!(problems.len(), 3);
-        assert!(problems.iter().all(|problem| !problem.is_risky));
-        assert_eq!(problems[2].text, "2 of the nodes in other accounts' pools cannot be used");
-        assert_eq!(render(&problems).waits_for, Some(Vec::new()));
-    }
-}
+mod tests;

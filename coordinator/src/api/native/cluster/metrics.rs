@@ -80,6 +80,8 @@ pub struct PrometheusMetrics {
     disk_states: Family<DiskLabels, Gauge>,
     worker_disks: Family<HostLabels, Gauge>,
     storage_spare: Gauge,
+    unreachable_chunks: Gauge,
+    damaged_chunks: Gauge,
     log_entries_behind: Gauge,
 }
 
@@ -146,6 +148,16 @@ impl Default for PrometheusMetrics {
                 "storage_spare_bytes",
                 "How much more this coordinator can store before it refuses uploads",
             ),
+            unreachable_chunks: register(
+                &mut registry,
+                "unreachable_chunks",
+                "Chunks of files of which only silent coordinators may have a copy",
+            ),
+            damaged_chunks: register(
+                &mut registry,
+                "damaged_chunks",
+                "Chunks that this coordinator has found damaged or unreadable within a day",
+            ),
             log_entries_behind: register(
                 &mut registry,
                 "log_entries_behind",
@@ -178,7 +190,11 @@ impl PrometheusMetrics {
 
     /// Updates the gauges that describe the cluster.
     pub(in crate::api::native) async fn update_gauges(&self, sources: &StatusSources) {
-        let problems = health::problems(sources, status::StatusViewer::default()).await;
+        let assessment = health::assess(sources, status::StatusViewer::default(), None).await;
+        self.unreachable_chunks.set(gauge_value(assessment.unreachable_chunks));
+        self.damaged_chunks.set(gauge_value(sources.own.copies().recent_damage()));
+
+        let problems = assessment.problems;
         self.problems.set(gauge_value(problems.len()));
         for kind in ProblemKind::ALL {
             let count = problems.iter().filter(|problem| problem.kind == kind).count();

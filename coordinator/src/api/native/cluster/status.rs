@@ -5,8 +5,10 @@ use crate::actors::input_locator::InputLocator;
 use crate::actors::{LeaderActors, PoolActorStatus};
 use crate::api::batch::{BatchCaller, GuardedRoutes, RouteAccess};
 use crate::api::native::chunk_status::{self, CoordinatorStores};
-use crate::api::native::{health, jobs, upgrade};
+use crate::api::native::health::{self, Assessment, SafetyQuestion};
+use crate::api::native::{jobs, resource_usage, upgrade};
 use crate::auth::rights::{Principal, Right};
+use crate::chunks::census::Ticket;
 use crate::clock;
 use crate::engine::Engine;
 use crate::health_exchange::OwnHealth;
@@ -18,7 +20,7 @@ use actix_web::{HttpResponse, web};
 use lote_api::jobs::JobSummary;
 use lote_api::members::{Drain, LoadSummary};
 use lote_api::states::MemberState;
-use lote_api::status::{self as view, ClusterStatus, PATH};
+use lote_api::status::{self as view, ClusterStatus, PATH, TICKET_PARAMETER};
 use lote_core::leader::HostSessionStatus;
 use lote_core::scheduling::{Forecast, NodeTotals};
 use lote_core::state::{Cluster, HostRecord, HostState, JobRecord, MemberRecord, cluster_version};
@@ -68,12 +70,18 @@ async fn get(
     caller: BatchCaller,
     sources: web::Data<StatusSources>,
     stores: web::Data<CoordinatorStores>,
+    query: web::Query<BTreeMap<String, String>>,
 ) -> HttpResponse {
     let is_operator = sources.engine.read(|cluster| caller.who(cluster)) == Principal::Operator;
-    let mut body = build_status(&sources, caller.account, is_operator).await;
-    body.notes = sources
-        .engine
-        .read(|cluster| crate::api::native::resource_usage::status_notes(cluster, &caller));
+    let viewer = StatusViewer { account: Some(caller.account), is_operator };
+    // A count is costly, so only operators start one.
+    let shown_ticket = query.get(TICKET_PARAMETER).filter(|_| is_operator);
+    let question = shown_ticket.map(|text| SafetyQuestion { ticket: Ticket::parse(text) });
+    let assessment = health::assess(&sources, viewer, question).await;
+
+    let mut body = describe_cluster(&sources, caller.account, is_operator, assessment).await;
+    let usage_notes = sources.engine.read(|cluster| resource_usage::status_notes(cluster, &caller));
+    body.notes.extend(usage_notes);
     if is_operator {
         body.notes.extend(chunk_status::warnings(&stores, caller.account).await);
     }
@@ -86,8 +94,17 @@ pub async fn build_status(
     account: AccountId,
     is_operator: bool,
 ) -> ClusterStatus {
-    let problems =
-        health::problems(sources, StatusViewer { account: Some(account), is_operator }).await;
+    let viewer = StatusViewer { account: Some(account), is_operator };
+    let assessment = health::assess(sources, viewer, None).await;
+    describe_cluster(sources, account, is_operator, assessment).await
+}
+
+async fn describe_cluster(
+    sources: &StatusSources,
+    account: AccountId,
+    is_operator: bool,
+    assessment: Assessment,
+) -> ClusterStatus {
     let groups = sources.tree.inspect().await;
     let replica = sources.replica.status();
     let sessions = sources.tree.hosts().await;
@@ -108,7 +125,7 @@ pub async fn build_status(
     let clocks = sources.replica.clocks();
 
     ClusterStatus {
-        health: health::render(&problems),
+        health: assessment.health(),
         software: cluster_version::software().to_owned(),
         version: Some(upgrade::version_view(&sources.engine, &sources.versions)),
         // Cluster time advances only with commands, so no job of an idle cluster would become
@@ -159,7 +176,7 @@ pub async fn build_status(
         remotes,
         pools,
         jobs,
-        notes: Vec::new(),
+        notes: assessment.notes,
         last_backup: sources.engine.read(Cluster::last_backup).map(|at| at.to_string()),
     }
 }

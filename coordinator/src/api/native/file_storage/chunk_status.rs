@@ -3,11 +3,13 @@
 //! many coordinators store the account's content. Signed like a Batch request.
 
 use crate::api::batch::{self, BatchCaller, GuardedRoutes, RouteAccess};
+use crate::api::native::health::copy_evidence;
 use crate::api::native::members::{AdminContext, propose_account_change};
 use crate::chunks::capacity::StorageCapacity;
-use crate::chunks::copies_status::{self, CopiesStatus};
+use crate::chunks::census::{Doubt, judge};
+use crate::chunks::copies_status::CopiesStatus;
 use crate::chunks::maintenance::{ChunkMaintenance, rpc};
-use crate::chunks::peer_coordinators::{PeerCoordinatorsFn, holders_hash};
+use crate::chunks::peer_coordinators::PeerCoordinatorsFn;
 use crate::engine::Engine;
 use crate::version_upgrade::VersionTracker;
 use actix_web::http::Method;
@@ -214,6 +216,7 @@ pub async fn storage_status(stores: &CoordinatorStores, account: AccountId) -> S
         peers.iter().map(|peer| send_request(&stores.network, *peer, StorageRequest::Status)),
     )
     .await;
+    let has_count_failed = stores.upkeep.has_count_failed();
     let mut statuses = vec![(own_peer, Some(stores.upkeep.status()))];
     statuses.extend(peers.iter().zip(responses).map(|(peer, response)| match response {
         Some(StorageResponse::Status(status)) => (*peer, Some(*status)),
@@ -222,14 +225,12 @@ pub async fn storage_status(stores: &CoordinatorStores, account: AccountId) -> S
 
     // Refresh first: findings from before a change of coordinators are stale.
     stores.versions.refresh().await;
-    let reported = stores.versions.builds().into_values().map(|reported| reported.condition.copies);
-    let (files, bytes, copies, copy_status) = stores.engine.read(|cluster| {
+    let evidence = copy_evidence::gather(&stores.engine, &stores.versions, &stores.known);
+    let verdict = judge(&evidence, &[], None);
+    let (files, bytes, copies) = stores.engine.read(|cluster| {
         let (files, bytes) = count_files(cluster.blobs());
-        let copy_status =
-            copies_status::combine(reported.chain([stores.known.get()]), holders_hash(cluster));
-        (files, bytes, cluster.blobs().copies(account), copy_status)
+        (files, bytes, cluster.blobs().copies(account))
     });
-    let copy_status = stores.upkeep.reachable_copies(copy_status, stores.versions.silent_holders());
 
     let name = |peer: &PeerId| {
         let peer = peer.to_string();
@@ -260,10 +261,12 @@ pub async fn storage_status(stores: &CoordinatorStores, account: AccountId) -> S
         bytes: sum(|status| status.bytes),
         unreferenced_chunks: sum(|status| status.unreferenced),
         unreferenced_bytes: sum(|status| status.unreferenced_bytes),
-        // Whether all copies exist, as far as is known now; true only if all chunks were checked.
-        are_whole: Some(copy_status.are_whole),
-        under_replicated: copy_status.missing,
-        lost: copy_status.lost,
+        are_whole: Some(verdict.are_whole()),
+        under_replicated: verdict.short,
+        lost: verdict.lost,
+        unreachable: verdict.unreachable,
+        has_count_failed: has_count_failed || verdict.doubt == Some(Doubt::Incomplete),
+        silent_coordinators: verdict.silent_holders,
         lost_files: losses.files.clone(),
         lost_file_count: losses.file_count,
         room_bytes: capacity.as_ref().map(StorageCapacity::room_bytes),

@@ -1,33 +1,43 @@
 //! The rules that turn the facts about a cluster into a list of problems. Pure.
 
-use super::{CoordinatorHealth, HealthInputs, Problem, ProblemKind, spare_voters};
+use super::{Assessment, CoordinatorHealth, HealthInputs, Problem, ProblemKind, verdict};
+use crate::chunks::census::{Doubt, STALLED_AFTER_MS, SpareLosses, Verdict};
 use crate::health_exchange::refuses_clients;
 use crate::replaced_coordinators::STOP_COMMAND;
 use crate::replication::CLOCK_OFF_MS;
+use lote_api::status::WaitProgress;
 use lote_core::state::BackupFault;
 use lote_types::format::{age, size};
 use lote_types::model::FullWorkerDisk;
 use lote_types::parse::shell::quote_for_terminal;
-use lote_types::protocol::coordinator_health::{CoordinatorCondition, CopiesHealth};
+use lote_types::protocol::coordinator_health::CoordinatorCondition;
 use lote_types::protocol::disk_health::{DiskFault, DiskState};
 use std::path::Path;
 use std::time::Duration;
 
 /// Do not report a cluster time that is ahead by less than this: it corrects itself within minutes.
 const AHEAD_MAX_MS: u64 = 60_000;
+/// A disk with this many damaged chunks in a day is failing. Fewer can be chance.
+const FAILING_DISK_CHUNKS: u64 = 10;
 
-/// Lists the problems, each with one sentence. Empty if the cluster is healthy.
-pub(super) fn find_problems(inputs: &HealthInputs) -> Vec<Problem> {
-    let mut diagnosis = Diagnosis { inputs, problems: Vec::new() };
+/// Lists the problems, each with one sentence, and what else maintenance has to wait for.
+pub(super) fn diagnose(inputs: &HealthInputs) -> Assessment {
+    let verdict = verdict(&inputs.copies, &inputs.coordinators, inputs.ticket);
+    let assessment =
+        Assessment { unreachable_chunks: verdict.unreachable, ..Assessment::default() };
+    let mut diagnosis = Diagnosis { inputs, verdict, assessment };
 
     diagnosis.check_replaced_coordinators();
     diagnosis.check_coordinators();
     diagnosis.check_coordinator_disks();
     diagnosis.check_quorum();
+    diagnosis.check_voter_progress();
     diagnosis.check_clocks();
     diagnosis.check_cluster_time();
     diagnosis.check_uploads();
     diagnosis.check_copies();
+    diagnosis.check_count();
+    diagnosis.check_single_copies();
     diagnosis.check_backups();
     diagnosis.check_worker_disks();
     diagnosis.check_lost_workers();
@@ -36,18 +46,52 @@ pub(super) fn find_problems(inputs: &HealthInputs) -> Vec<Problem> {
     diagnosis.check_remotes();
     diagnosis.check_nodes();
 
-    diagnosis.problems
+    let mut assessment = diagnosis.assessment;
+    if !assessment.problems.is_empty() {
+        assessment.notes.clear();
+    }
+    assessment.wait = inputs.ticket.map(|ticket| WaitProgress {
+        ticket: ticket.to_string(),
+        warnings: inputs.unknown_lag_warnings(),
+    });
+    assessment
 }
 
 /// Collects problems in the order in which they are shown.
 struct Diagnosis<'a> {
     inputs: &'a HealthInputs,
-    problems: Vec<Problem>,
+    verdict: Verdict,
+    assessment: Assessment,
 }
 
 impl Diagnosis<'_> {
     fn report(&mut self, kind: ProblemKind, is_risky: bool, text: String) {
-        self.problems.push(Problem { kind, text, is_risky });
+        self.assessment.problems.push(Problem { kind, text, is_risky });
+    }
+
+    fn has_majority(&self) -> bool {
+        self.verdict.spare_losses != SpareLosses::NoMajority
+    }
+
+    /// Says how many more losses the cluster survives, as the end of a sentence.
+    fn outlook(&self) -> String {
+        let text = match self.verdict.spare_losses {
+            SpareLosses::NoMajority if self.inputs.coordinators.len() == 1 => {
+                "nothing can be written"
+            }
+            SpareLosses::NoMajority => "the remaining coordinators are not a majority",
+            SpareLosses::NoSpareVote => "one more loss stops the cluster",
+            SpareLosses::UnknownCopies => {
+                "it is not known yet whether all files would survive one more loss"
+            }
+            SpareLosses::NoSpareCopy => "one more loss could make files unreachable",
+            SpareLosses::AtLeast(spare) => {
+                return format!(
+                    "the cluster can survive the loss of {spare} more of its coordinators"
+                );
+            }
+        };
+        text.to_owned()
     }
 
     fn check_replaced_coordinators(&mut self) {
@@ -63,7 +107,7 @@ impl Diagnosis<'_> {
     /// Reports the coordinators that do not answer or have a full disk.
     fn check_coordinators(&mut self) {
         let inputs = self.inputs;
-        let consequence = inputs.quorum_outlook();
+        let consequence = self.outlook();
 
         let silent =
             inputs.coordinators.iter().filter(|coordinator| coordinator.condition.is_none());
@@ -98,7 +142,7 @@ impl Diagnosis<'_> {
                 let text = format!(
                     "the disk of {name} {}, and {}{}",
                     fault.state,
-                    inputs.quorum_outlook(),
+                    self.outlook(),
                     inputs.fault_details(fault)
                 );
                 self.report(ProblemKind::DiskFault, true, text);
@@ -116,6 +160,13 @@ impl Diagnosis<'_> {
                     inputs.fault_details(fault)
                 );
                 self.report(ProblemKind::DiskFault, true, text);
+            } else if coordinator.recent_damage >= FAILING_DISK_CHUNKS {
+                let text = format!(
+                    "the storage disk of {name} had {} damaged or unreadable chunks within a day; \
+                     check that disk, and replace it if it is failing",
+                    coordinator.recent_damage
+                );
+                self.report(ProblemKind::DiskFault, false, text);
             }
         }
     }
@@ -123,13 +174,12 @@ impl Diagnosis<'_> {
     /// Reports too few voters, and a local state that is behind although a majority works.
     fn check_quorum(&mut self) {
         let inputs = self.inputs;
-        let spare = spare_voters(&inputs.coordinators);
+        let has_no_spare_vote = self.verdict.spare_losses == SpareLosses::NoSpareVote;
         let staying = inputs.staying_count();
-        let consequence = inputs.quorum_outlook();
+        let consequence = self.outlook();
 
         let voters = inputs.coordinators.iter().filter(|coordinator| coordinator.is_voter);
-        if spare == Some(0) && staying > 1 && voters.clone().all(CoordinatorHealth::is_operational)
-        {
+        if has_no_spare_vote && staying > 1 && voters.clone().all(CoordinatorHealth::can_vote) {
             let text = format!(
                 "only {} of {staying} coordinators can vote, and {consequence}; a cluster needs \
                  three coordinators to survive the loss of one",
@@ -138,10 +188,33 @@ impl Diagnosis<'_> {
             self.report(ProblemKind::FewVoters, true, text);
         }
 
-        if !inputs.is_current && spare.is_some() {
+        if !inputs.is_current && self.has_majority() {
             let text = "this coordinator does not have the latest state: it is catching up, or \
                         there is no leader";
             self.report(ProblemKind::Behind, true, text.to_owned());
+        }
+    }
+
+    fn check_voter_progress(&mut self) {
+        let inputs = self.inputs;
+
+        // A voter that cannot write its log always falls behind, which is no second problem.
+        let stalled = inputs.coordinators.iter().filter(|coordinator| {
+            coordinator.is_voter && coordinator.is_operational() && coordinator.is_stalled()
+        });
+        for coordinator in stalled {
+            let text = format!(
+                "coordinator {} is behind and has made no progress for {} s, and {}; check its \
+                 network and its disk",
+                coordinator.name,
+                STALLED_AFTER_MS / 1_000,
+                self.outlook()
+            );
+            self.report(ProblemKind::Behind, true, text);
+        }
+
+        for name in &self.verdict.lagging_voters {
+            self.assessment.delays.push(format!("coordinator {name} has not caught up yet"));
         }
     }
 
@@ -203,7 +276,7 @@ impl Diagnosis<'_> {
         let inputs = self.inputs;
 
         // Without a majority all writes fail, so refused uploads are not a separate problem.
-        if spare_voters(&inputs.coordinators).is_none() {
+        if !self.has_majority() {
             return;
         }
 
@@ -234,10 +307,9 @@ impl Diagnosis<'_> {
     }
 
     fn check_copies(&mut self) {
-        let inputs = self.inputs;
-        let staying = inputs.staying_count();
+        let Verdict { missing, unreachable, may_be_unreachable, lost, .. } = self.verdict;
+        let silent = self.verdict.silent_holders.join(", ");
 
-        let CopiesHealth { are_whole, missing, lost, .. } = inputs.copies;
         if lost > 0 {
             let text = format!(
                 "{lost} chunks of files are missing from every coordinator (see `lote storage \
@@ -245,17 +317,57 @@ impl Diagnosis<'_> {
             );
             self.report(ProblemKind::LostFiles, true, text);
         }
+        if unreachable > 0 {
+            let text = format!(
+                "{unreachable} chunks of files are unreachable without coordinator {silent}"
+            );
+            self.report(ProblemKind::MissingCopies, true, text);
+        } else if may_be_unreachable && self.has_majority() && !self.inputs.is_sole_holder() {
+            let text = format!("some files may be unreachable without coordinator {silent}");
+            self.report(ProblemKind::MissingCopies, true, text);
+        }
         if missing > 0 {
             let text = format!(
                 "{missing} chunks of files have too few copies; Lote is making more, but files \
                  could be lost if another coordinator fails first"
             );
             self.report(ProblemKind::MissingCopies, true, text);
-        } else if !are_whole && lost == 0 && staying > 1 {
-            let text = "the copies of files are being checked after a change to the required \
-                        number of copies, the set of coordinators or the cluster version";
-            self.report(ProblemKind::MissingCopies, true, text.to_owned());
         }
+    }
+
+    /// Keeps maintenance waiting while no count shows that all copies exist.
+    fn check_count(&mut self) {
+        let Some(doubt) = self.verdict.doubt else { return };
+        let has_bad_news = self.verdict.missing + self.verdict.unreachable + self.verdict.lost > 0;
+        if has_bad_news || self.inputs.is_sole_holder() {
+            return;
+        }
+
+        let text = match doubt {
+            Doubt::Uncounted => "the copies of files are being counted".to_owned(),
+            Doubt::SilentHolders => format!(
+                "the copies of files on coordinator {} cannot be counted",
+                self.verdict.silent_holders.join(", ")
+            ),
+            Doubt::Incomplete => "not all copies of files could be counted (see `lote storage \
+                                  status`); Lote will try again"
+                .to_owned(),
+            Doubt::OldWrites => "the copies of files will be counted once the uploads from before \
+                                 the last restart, fault or change of coordinators have ended"
+                .to_owned(),
+        };
+
+        if self.verdict.was_whole {
+            self.assessment.notes.push(text.clone());
+            self.assessment.delays.push(text);
+        } else {
+            self.report(ProblemKind::MissingCopies, true, text);
+        }
+    }
+
+    fn check_single_copies(&mut self) {
+        let inputs = self.inputs;
+        let staying = inputs.staying_count();
 
         for account in inputs.single_copy_accounts.iter().filter(|_| staying > 1) {
             let text = format!(
@@ -461,16 +573,22 @@ impl HealthInputs {
         self.coordinators.iter().filter(|coordinator| coordinator.is_staying).count()
     }
 
-    /// Says how many more losses the cluster survives, as the end of a sentence.
-    fn quorum_outlook(&self) -> String {
-        match spare_voters(&self.coordinators) {
-            None if self.coordinators.len() == 1 => "nothing can be written".to_owned(),
-            None => "the remaining coordinators are not a majority".to_owned(),
-            Some(0) => "one more loss stops the cluster".to_owned(),
-            Some(spare) => {
-                format!("the cluster can survive the loss of {spare} more of its coordinators")
-            }
-        }
+    /// Whether there can be no second copy, so that maintenance waits for no count.
+    pub(super) fn is_sole_holder(&self) -> bool {
+        self.copies.holders.len() <= 1
+    }
+
+    fn unknown_lag_warnings(&self) -> Vec<String> {
+        let older = self.conditions().filter(|(coordinator, _)| {
+            coordinator.is_voter && coordinator.asked_at.is_some() && coordinator.progress.is_none()
+        });
+        let warnings = older.map(|(coordinator, _)| {
+            format!(
+                "coordinator {} runs an older build, which does not report its progress",
+                coordinator.name
+            )
+        });
+        warnings.collect()
     }
 
     fn display_name(&self, coordinator: &CoordinatorHealth) -> String {
