@@ -1,6 +1,6 @@
-//! Finds the tasks that a resume keeps, although they had another share of the work than a fresh run
-//! would give them. No fingerprint covers Slurm's array variables, so the recipe records what each
-//! task was told. A task for which nothing is recorded is trusted. Pure.
+//! Finds the tasks that a resume keeps, although they had another share of the work than a fresh
+//! run would give them. No fingerprint covers Slurm's array variables, so the recipe records what
+//! each task was told. A task for which nothing is recorded is trusted. Pure.
 
 use super::problem::{Cause, StageProblem};
 use super::report::first_and_count;

@@ -20,9 +20,12 @@ const REUSE_TIME_MIN: Duration = Duration::from_secs(2);
 const REUSE_TIME_FACTOR: u32 = 20;
 const CACHED_JOBS_MAX: usize = 1_000;
 
-/// The warnings for each job and visitor, with the monotonic time at which they expire.
+/// The rendered warnings, after the monotonic time at which they expire.
+type CachedWarnings = (Duration, Markup);
+
+/// The warnings for each job and visitor.
 #[derive(Default)]
-pub struct WarningCache(Mutex<BTreeMap<(JobKey, Option<Owner>), (Duration, Markup)>>);
+pub struct WarningCache(Mutex<BTreeMap<(JobKey, Option<Owner>), CachedWarnings>>);
 
 /// Returns `None` unless the job is a stored job.
 pub async fn render(request: &PageRequest, job: JobKey, id: &str) -> Option<Markup> {

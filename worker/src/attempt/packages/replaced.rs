@@ -2,8 +2,8 @@
 //!
 //! A node reuses an installed package by its name and version, although that version may have been
 //! added again with other files. So each installation records the digest of its zip. If that is not
-//! the digest in the stamp, the task gets a second folder. The first one stays as it is, for running
-//! and ordinary tasks. A folder without a record is trusted.
+//! the digest in the stamp, the task gets a second folder. The first one stays as it is, for
+//! running and ordinary tasks. A folder without a record is trusted.
 
 use crate::attempt::assigned_attempt::AssignedAttempt;
 use lote_types::model::result_stamp::Digest;
@@ -12,7 +12,7 @@ use lote_types::model::{
 };
 use lote_types::spec::{StartTask, TaskSpec};
 use std::fs::{self, File};
-use std::io::{self, Read};
+use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -35,7 +35,7 @@ pub(super) fn record(package: &Path, zip: Option<Digest>) -> io::Result<()> {
     }
 
     let Some(zip) = zip else { return Ok(()) };
-    io::Write::write_all(&mut File::create_new(path)?, zip.to_string().as_bytes())
+    File::create_new(path)?.write_all(zip.to_string().as_bytes())
 }
 
 /// Whether a package is installed, and is known to come from another zip.
@@ -101,7 +101,7 @@ pub(crate) fn has_other_files(root: &Path, work: &AssignedAttempt) -> bool {
     !find_replaced(root, &work.launch.spec).is_empty()
 }
 
-/// Points a task to second folders for the packages that have been replaced since their installation.
+/// Points a task to second folders for the packages that were replaced after their installation.
 pub(crate) fn redirect(
     root: &Path,
     start_task: Option<&StartTask>,

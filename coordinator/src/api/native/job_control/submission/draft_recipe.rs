@@ -34,8 +34,8 @@ pub(super) fn build(reader: &StageReader<'_>, request: &PlanRequest) -> Result<D
         recipes::load(storage, reader.chunks, &StageId { job, folder: submitted.results.clone() })
             .map(|saved| saved.filter(|saved| saved.recipe.owner == storage.person));
 
-    let is_recorded = |digest: &Digest| matches!(&earlier, Ok(Some(earlier)) if earlier.recipe.job.digest == *digest);
-    let kept_digest = request.local.form_digest.filter(is_recorded);
+    let recorded = earlier.iter().flatten().next().map(|saved| saved.recipe.job.digest);
+    let kept_digest = request.local.form_digest.filter(|digest| recorded == Some(*digest));
     let mut recipe = from_submission(reader, request, kept_digest.unwrap_or(submitted.digest))?;
     let results = storage.results(&recipe.job);
 
