@@ -216,7 +216,9 @@ fn explain_failed_read(call: &BlobCall<'_>, error: &chunks::Error) -> Option<Err
         return Some(Error::new(Code::ServerBusy).because(reason));
     }
 
-    if storage.confirm_loss(error.lacking_chunk()?) {
+    let chunk = error.lacking_chunk()?;
+    tracing::error!(%error, "could not read a blob, so its download was refused");
+    if storage.confirm_loss(chunk) {
         return Some(Error::new(Code::BlobLost).because("Upload it again, or delete it."));
     }
 

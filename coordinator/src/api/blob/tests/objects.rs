@@ -458,7 +458,9 @@ async fn a_damaged_chunk_is_never_served() {
     let mut stored = std::fs::read(&path).unwrap();
     stored[50] ^= 1;
     std::fs::write(&path, stored).unwrap();
-    assert_eq!(rig.get("/acct/cont/b").await.body, b"", "the connection breaks off");
+    let refusal = rig.get("/acct/cont/b").await;
+    assert_eq!(refusal.outcome(), (500, "InternalError"));
+    assert!(refusal.text().contains("damaged or missing"), "{}", refusal.text());
     rig.put("/acct/cont/b", &[], &data).await;
     assert_eq!(rig.get("/acct/cont/b").await.body, data);
 }
