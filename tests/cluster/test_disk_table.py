@@ -170,8 +170,8 @@ def check_exit(lab: DiskLab) -> None:
     process = lab.cluster.coordinators["c1"].process
     lab.upload("c1", "needs-only-the-log", size=0)
     eventually("the coordinator to exit", lambda: not process.is_running())
-    last_words = process.log_tail().splitlines()[-1]
-    assert "repair the disk" in last_words and "lote.env" not in last_words
+    error = [line for line in process.log_tail().splitlines() if line.startswith("lote: ")][-1]
+    assert "repair the disk" in error and "lote.env" not in error
 
     restart = lab.run("c1", "coordinator", f"--data-dir={lab.cluster.coordinators['c1'].data_dir}")
     assert "repair the disk" in restart.stderr and "--data-dir" not in restart.stderr
