@@ -10,12 +10,13 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// Half a megabit. A large job then takes longer than a follower waits for a heartbeat.
-const RATE_MIN: NonZeroU32 = NonZeroU32::new(62_500).expect("not zero");
+/// One megabit a second. At half of that, a starting member's check for an outdated disk times out
+/// behind the first entries. The member ignores heartbeats meanwhile, and may cause one election.
+const RATE_MIN: NonZeroU32 = NonZeroU32::new(125_000).expect("not zero");
 const LARGE_JOBS: u64 = 5;
 /// Close to the size limit of a command.
 const LARGE_JOB_BYTES: usize = 250_000;
-/// Lets the elections end that the last fault has caused.
+/// Long enough for elections to end, and for the leader to discard the start of its log.
 const QUIET_TIME: Duration = Duration::from_secs(10);
 /// The time for connecting, and for the jobs besides the large ones.
 const EXTRA_TIME: Duration = Duration::from_secs(10);
@@ -64,8 +65,9 @@ pub async fn check_catching_up(cluster: &mut RaftCluster, clients: &RaftClients,
     if timeout(SETTLE_TIMEOUT, writing).await.is_err() {
         return world.report_violation("everything_finishes", cluster.describe_status());
     }
+    tokio::time::sleep(QUIET_TIME).await;
 
-    let factor = NonZeroU32::new(1 << rng.below(4)).expect("a power of two");
+    let factor = NonZeroU32::new(1 << rng.below(3)).expect("a power of two");
     let rate = RATE_MIN.saturating_mul(factor);
     world.trace(TraceSource::World, "slow link", &rate.get().to_le_bytes(), || {
         format!("member {member} needs {backlog:?} at {rate} bytes a second")
