@@ -179,7 +179,8 @@ impl<'a> ExtraFiles<'a> {
     /// The source's files that the cluster now has, with their checksums if it knows them.
     async fn fetch_copies(&self) -> anyhow::Result<BTreeMap<&'a str, Option<BlobFingerprint>>> {
         let RemotePath { container, name: prefix } = self.destination;
-        let stored = self.client.intact_blobs_from(container, prefix).await?.unwrap_or_default();
+        // Lost content has just been uploaded again, but counts as lost until the next repair.
+        let stored = self.client.blobs_from(container, prefix).await?.unwrap_or_default();
 
         let with_checksum = |name: &'a String| {
             let (_, checksum) = stored.get(&format!("{prefix}{name}"))?;
