@@ -26,7 +26,7 @@ const DEBUG_LEFTOVERS: [&str; 4] = [
 ];
 
 /// The pure cores (`ARCHITECTURE.md`): they make decisions and have no side effects.
-const CORES: [&str; 9] = [
+const CORES: [&str; 10] = [
     "cli/members/src/remote/slurm/backoff",
     "cli/members/src/remote/slurm/scaling",
     "coordinator/core/src/leader",
