@@ -126,7 +126,7 @@ def test_unusual_surroundings_and_arguments(ann):
         assert "\x1b[5m" not in in_terminal(ann, f"lote submit {option} '\x1b[5m' true || true"), option
 
 
-def test_failures_explain_themselves(ann):
+def test_failures_explain_themselves(ann, gate):
     said = ann("lote submit --id check --wait --shell 'echo collected; echo assert 1 == 2; exit 1'", 1)
     assert "assert 1 == 2" in said, said
     assert "has no failure group 2; `lote job failures check` describes its groups: 1" in ann(
@@ -138,9 +138,9 @@ def test_failures_explain_themselves(ann):
     assert len(re.findall(r"machine of attempt [12]: \S", ann("lote inspect task mute 1"))) == 2
 
     advice = "--retries does not cover that, but `lote retry"
-    assert advice in ann("lote submit --id hung --wait --retries 2 --time-limit 1s sleep 600", 1)
+    assert advice in ann(f"lote submit --id hung --wait --retries 2 --time-limit 1s {gate.wait}", 1)
     assert advice in ann("lote job failures hung") and advice in in_terminal(ann, "lote show hung")
-    assert advice in ann("lote run --retries 2 --time-limit 1s sleep 600", 143)
+    assert advice in ann(f"lote run --retries 2 --time-limit 1s {gate.wait}", 143)
 
 
 def test_a_wrapped_command_is_shown(ann):

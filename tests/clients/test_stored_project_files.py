@@ -41,15 +41,14 @@ def project(members):
     return project
 
 
-def test_a_file_that_a_task_only_opens_is_neither_served_nor_stored(project):
+def test_a_file_that_a_task_only_opens_is_neither_served_nor_stored(project, gate):
     with closing(sqlite3.connect(project.path / "people.db")) as database:
         database.execute("create table people(name)")
     project("mkdir models; echo same | tee rewritten.db named.db >models/old")
-    gate = project.path.parent / "gate"
     script = (
         '/usr/bin/python3 -c \'import sqlite3; sqlite3.connect("people.db").execute("select * from people")\'; '
         "chmod -R g+w .; echo same >rewritten.db; touch models/new; echo opened; "
-        f"until test -e {gate}; do sleep 0.05; done"
+        f"{gate.wait}"
     )
     store = "--store '*.db' --store models --store version --store-in lote:out"
     project(f"lote submit -n --id query --share --with . {store} --shell {shlex.quote(script)}")
@@ -62,7 +61,7 @@ def test_a_file_that_a_task_only_opens_is_neither_served_nor_stored(project):
         assert served() == ["rewritten.db"]
         project("lote job cat query --file wd/people.db", 1)
 
-    gate.touch()
+    gate.open()
     project("lote job wait query; lote storage cp lote:out ../out")
     stored = project("cd ../out; find . -type f | sort").split()
     assert stored == ["./models/new", "./rewritten.db", "./version"]

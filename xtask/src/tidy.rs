@@ -205,7 +205,8 @@ fn check_pure_cores(files: &[SourceFile]) -> Vec<String> {
     for file in rust_files(files).filter(in_core) {
         for (line, text) in production_lines(file) {
             let text = text.split("//").next().unwrap_or_default();
-            let text = text.replace(".awaited", "");
+            // These are names of fields and methods.
+            let text = text.replace(".awaited", "").replace(".await_", "");
             for name in IMPURE_NAMES.iter().filter(|name| text.contains(**name)) {
                 complaints.push(format!("{}:{line}: a core mentions `{name}`", file.path));
             }
