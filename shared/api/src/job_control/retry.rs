@@ -29,8 +29,8 @@ pub struct RetryRequest {
     pub id: Option<String>,
     /// Files that have changed since the first run.
     pub files: Option<NewFiles>,
-    /// Whether a local program of a stored job has changed since the submission. The retry's results
-    /// are then not current.
+    /// Whether a local program of a stored job has changed since the submission. The retry's
+    /// results are then not current.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_changed_programs: bool,
     /// A new snapshot of the folder, for a job that runs in a snapshot.

@@ -1,5 +1,5 @@
-//! What only the submitter's machine knows about a stored job, beyond its digest. None of it is part
-//! of a fingerprint. The recipe keeps it, so that Lote can warn about changes that stamps miss.
+//! What only the submitter's machine knows about a stored job, beyond its digest. No fingerprint
+//! covers it. The recipe keeps it, so that Lote can warn about changes that stamps miss.
 
 use lote_types::model::result_stamp::Digest;
 use serde::{Deserialize, Serialize};
