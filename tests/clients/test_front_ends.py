@@ -1,4 +1,4 @@
-"""The command and the console submit a stored job alike, and each resumes what the other has submitted."""
+"""The command and the console submit a stored job in the same way, and each resumes the other's jobs."""
 
 from __future__ import annotations
 

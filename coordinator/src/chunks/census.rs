@@ -312,11 +312,11 @@ mod tests {
 
     #[test]
     fn the_next_question_inherits_only_a_recent_unused_ticket_of_the_same_epochs() {
-        let next_count = |meanwhile: fn(&mut Census), asked_ms| {
+        let next_count = |in_between: fn(&mut Census), asked_ms| {
             let mut census = Census::new(1);
             census.ticket(None, 40, 0);
             census.begin_count(CountBasis::default(), false);
-            meanwhile(&mut census);
+            in_between(&mut census);
 
             let ticket = census.ticket(None, 90, asked_ms);
             assert_eq!(ticket.index, 90);

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 /// One megabit a second. At half of that, a starting member's check for an outdated disk times out
-/// behind the first entries. The member ignores heartbeats meanwhile, and may cause one election.
+/// behind the first entries. Until then the member ignores heartbeats, and may cause one election.
 const RATE_MIN: NonZeroU32 = NonZeroU32::new(125_000).expect("not zero");
 const LARGE_JOBS: u64 = 5;
 /// Close to the size limit of a command.

@@ -1,7 +1,7 @@
 //! The warnings of `lote show` about a stored job, on the job's page and above its results.
 //!
-//! Judging a job reads all its inputs and results. So a page that is loaded has them judged anew,
-//! but its live updates reuse that answer for a while.
+//! Judging a job reads all its inputs and results. So the job is judged each time its page is
+//! loaded, but the page's live updates reuse that answer for a while.
 
 use crate::PageRequest;
 use crate::format::{error_text, sentence, warning};

@@ -1,4 +1,4 @@
-//! The steps that submit a stored job, for the command and the console alike.
+//! The steps that submit a stored job, for both the command and the console.
 //!
 //! ```text
 //!   PlannedJob::new ─► the front end shows the plan ─► PlannedJob::submit

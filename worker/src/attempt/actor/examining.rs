@@ -24,7 +24,7 @@ impl AttemptActor {
         let diagnosis = crate::spans::spawn_blocking(move || diagnose::examine(&sources));
         let diagnosis = tokio::time::timeout(DIAGNOSIS_TIMEOUT, diagnosis);
         ctx.spawn(diagnosis.into_actor(self).map(move |result, actor, ctx| {
-            // The report of an attempt that has ended meanwhile must not get these findings.
+            // If the attempt has ended by now, its report must not get these findings.
             if actor.is_done {
                 return;
             }
