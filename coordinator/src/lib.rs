@@ -44,6 +44,7 @@ pub mod tunnels;
 pub use self::health::health_exchange;
 use self::health::{own_disks, status_command, worker_disks};
 pub use self::membership::{discovery, join, members, replaced_coordinators, version_upgrade};
+pub use self::stored_jobs::pipeline;
 
 #[doc(hidden)]
 pub use crate::released_paths::root::*;

@@ -30,7 +30,7 @@ use self::file_storage::{applications, delete_files, package_contents, results, 
 use self::job_control::{job_resources, retry, schedules, task_selection};
 use self::job_status::{
     job, job_charts, job_failures, job_labels, job_overview, job_tabs, jobs, search, specs,
-    stored_job_warnings, wait_reasons,
+    stored_job_cache, stored_job_warnings, wait_reasons,
 };
 use self::task_details::{
     job_tasks, last_lines, retried_tasks, stuck_tasks, task, task_attempts, task_charts,
@@ -84,7 +84,8 @@ struct Console {
     last_lines: Arc<last_lines::LastLineCache>,
     past_usage: Arc<usage::PastUsageCache>,
     package_contents: Arc<package_contents::ContentsCache>,
-    stored_job_warnings: Arc<stored_job_warnings::WarningCache>,
+    stored_job_warnings: Arc<stored_job_cache::StoredJobCache>,
+    pipelines: Arc<stored_job_cache::StoredJobCache>,
 }
 
 /// Starts the console, and returns what registers its pages. Pass this function to
@@ -105,6 +106,7 @@ pub fn routes(sources: ConsoleSources) -> Arc<ConfigureRoutes> {
         past_usage: Arc::default(),
         package_contents: Arc::default(),
         stored_job_warnings: Arc::default(),
+        pipelines: Arc::default(),
     };
     Arc::new(move |config| register(config, console.clone()))
 }

@@ -126,6 +126,16 @@ impl EarlierStages {
     }
 }
 
+/// The stages that a stage builds on directly.
+pub(super) fn direct_stages(reader: &StageReader<'_>, stage: &Stage) -> Vec<StageId> {
+    links_of(reader, stage).into_iter().map(|link| link.stage).collect()
+}
+
+/// What a later stage would be told about this stage itself.
+pub(super) fn own_problems(reader: &StageReader<'_>, stage: &Stage) -> Vec<StageProblem> {
+    EarlierStages::default().add_stage(reader, stage, false)
+}
+
 fn links_of(reader: &StageReader<'_>, stage: &Stage) -> Vec<StageLink> {
     let mut stages = stage.recipe.after.clone();
     let mut unchecked_jobs = Vec::new();

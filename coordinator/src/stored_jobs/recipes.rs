@@ -93,6 +93,15 @@ pub(crate) fn stage_of(
     })
 }
 
+/// The stages of the account that have a recipe, whoever may read them.
+pub(super) fn list(storage: &StorageReader<'_>, limit: usize) -> Vec<StageId> {
+    storage.engine.read(|cluster| {
+        let Some(container) = container(cluster) else { return Vec::new() };
+        let blobs = container.blobs_from(format!("{}/", storage.account.0), "").take(limit);
+        blobs.filter_map(|(name, _)| parse_blob_name(name)).map(|(_, stage)| stage).collect()
+    })
+}
+
 /// Reads a recipe without checking its owner. This call blocks.
 pub(crate) fn load(
     storage: &StorageReader<'_>,

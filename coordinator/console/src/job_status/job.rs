@@ -1,10 +1,10 @@
 //! The page of one job: task counts, failure reasons, and a filtered task table with the selected
 //! task's log beside it.
 
-use super::job_labels;
 use super::job_overview::{self, OnlyTask};
 use super::jobs::{blocked_reason, estimate_time_left, is_over, job_wording, render_status};
 use super::wait_reasons::PageForecast;
+use super::{job_labels, pipeline_graph};
 use crate::format::{self, DisplayState, count, timestamp};
 use crate::forms::copy_job;
 use crate::job_tasks::TaskFilter;
@@ -22,8 +22,10 @@ use lote_coordinator::api::native::job_names;
 use lote_coordinator::api::native::job_overview::display_name;
 use lote_coordinator::auth::rights::Right;
 use lote_core::state::{Cluster, JobRecord};
-use lote_types::model::{JobId, JobState};
+use lote_types::model::{JobId, JobKey, JobState};
+use lote_types::spec::JobSpec;
 use maud::{Markup, html};
+use std::sync::Arc;
 
 /// The data from which the sections of the job page are rendered.
 struct JobPageContext<'a> {
@@ -42,9 +44,9 @@ pub async fn page(request: &PageRequest, address: &PageUrl, id: &str) -> Option<
     let id = JobId::new(id).ok()?;
     let now = (request.console.api.clock)();
     let engine = &request.console.api.engine;
-    let (name, key, has_dependencies) = engine.read(|cluster| {
+    let (name, key, spec) = engine.read(|cluster| {
         let job = cluster.job_by_id(request.visitor.caller.account, &id)?;
-        Some((job.id.to_string(), job.key, job.spec.uses_task_dependencies))
+        Some((job.id.to_string(), job.key, Arc::clone(&job.spec)))
     })?;
 
     job_charts::refresh_strips(&request.console, &[key]).await;
@@ -90,9 +92,8 @@ pub async fn page(request: &PageRequest, address: &PageUrl, id: &str) -> Option<
         return Some(HtmlPage::new(job_labels::title(request, id.as_str()), sections));
     }
 
-    if ["", "results"].contains(&address.get("view")) {
-        let warnings = stored_job_warnings::render(request, key, &name).await;
-        sections.extend(warnings.map(|warnings| ("warnings", warnings)));
+    if spec.stored.is_some() && ["", "results"].contains(&address.get("view")) {
+        sections.push(("warnings", stored_job_warnings::render(request, key, &name).await));
     }
 
     match address.get("view") {
@@ -113,23 +114,27 @@ pub async fn page(request: &PageRequest, address: &PageUrl, id: &str) -> Option<
                 (job_charts::render_times(request, key, now).await)
             },
         )),
-        "graph" => sections.push((
-            "graph",
-            html! {
-                h2 { "Dependencies" }
-                @if has_dependencies {
-                    (job_charts::render_graph(&request.console, key).await)
-                } @else {
-                    p { "No task of this job depends on another." }
-                }
-            },
-        )),
+        "graph" => sections.push(("graph", graphs(request, key, &spec).await)),
         "events" => sections.push(("events", job_tabs::events(request, &id))),
         "settings" => sections.push(("settings", job_tabs::settings(request, &id).await)),
         _ => return None,
     }
 
     Some(HtmlPage::new(job_labels::title(request, &name), sections))
+}
+
+/// Renders a stored job's pipeline, and the dependencies between the job's own tasks.
+async fn graphs(request: &PageRequest, job: JobKey, spec: &JobSpec) -> Markup {
+    html! {
+        @if spec.stored.is_some() { (pipeline_graph::render(request, job).await) }
+        @if spec.uses_task_dependencies {
+            h2 { "Dependencies" }
+            (job_charts::render_graph(&request.console, job).await)
+        } @else if spec.stored.is_none() {
+            h2 { "Dependencies" }
+            p { "No task of this job depends on another." }
+        }
+    }
 }
 
 impl JobPageContext<'_> {
@@ -256,7 +261,8 @@ impl JobPageContext<'_> {
             nav.tabs aria-label="Views of the job" {
                 (tab("", if self.is_single { "Overview" } else { "Tasks" }))
                 (tab("results", "Results"))
-                @if !self.is_single { (tab("times", "Times")) (tab("graph", "Graph")) }
+                @if !self.is_single { (tab("times", "Times")) }
+                @if !self.is_single || job.spec.stored.is_some() { (tab("graph", "Graph")) }
                 (tab("events", "Events")) (tab("settings", "Settings"))
             }
         }

@@ -4,10 +4,11 @@
 use super::TaskScan;
 use crate::Console;
 use crate::format::{DisplayState, count};
+use crate::job_status::graph_layout::assign_cells;
 use lote_core::state::{Cluster, TaskRecord};
 use lote_types::model::{JobKey, TaskDependencyRules, TaskId};
 use maud::{Markup, html};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Maximum number of tasks that are drawn individually. In larger jobs, tasks with similar names
@@ -108,55 +109,13 @@ fn assign_positions(boxes: &BTreeMap<String, GraphBox>) -> BTreeMap<&str, (usize
     let indexes: BTreeMap<&str, usize> =
         boxes.keys().enumerate().map(|(index, name)| (name.as_str(), index)).collect();
 
-    // For each box: the number of its dependencies, and the boxes that depend on it.
-    let mut pending_counts = vec![0_usize; boxes.len()];
-    let mut dependents = vec![Vec::new(); boxes.len()];
-    for (index, graph_box) in boxes.values().enumerate() {
-        for dependency in graph_box
-            .depends_on
-            .iter()
-            .filter_map(|name| indexes.get(name.as_str()))
-            .filter(|dependency| **dependency != index)
-        {
-            pending_counts[index] += 1;
-            dependents[*dependency].push(index);
-        }
-    }
+    let indexes_of = |graph_box: &GraphBox| -> Vec<usize> {
+        graph_box.depends_on.iter().filter_map(|name| indexes.get(name.as_str())).copied().collect()
+    };
+    let dependencies: Vec<Vec<usize>> = boxes.values().map(indexes_of).collect();
 
-    let mut columns: Vec<usize> = vec![0; boxes.len()];
-    let mut is_placed = vec![false; boxes.len()];
-    let mut ready: VecDeque<usize> =
-        (0..boxes.len()).filter(|index| pending_counts[*index] == 0).collect();
-    let mut candidates = 0..boxes.len();
-    loop {
-        while let Some(index) = ready.pop_front() {
-            if std::mem::replace(&mut is_placed[index], true) {
-                continue;
-            }
-            for dependent in std::mem::take(&mut dependents[index]) {
-                pending_counts[dependent] -= 1;
-                if !is_placed[dependent] {
-                    columns[dependent] = columns[dependent].max(columns[index] + 1);
-                }
-                if pending_counts[dependent] == 0 {
-                    ready.push_back(dependent);
-                }
-            }
-        }
-
-        // If no box is ready, the remaining boxes are blocked by a cycle. Break the cycle at the
-        // first unplaced box.
-        let Some(first) = candidates.find(|index| !is_placed[*index]) else { break };
-        ready.push_back(first);
-    }
-
-    let mut positions = BTreeMap::new();
-    let mut rows = vec![0; boxes.len()];
-    for (name, column) in boxes.keys().zip(columns) {
-        positions.insert(name.as_str(), (column, rows[column]));
-        rows[column] += 1;
-    }
-    positions
+    let cells = assign_cells(&dependencies).into_iter().map(|cell| (cell.column, cell.row));
+    boxes.keys().map(String::as_str).zip(cells).collect()
 }
 
 pub async fn draw(console: &Console, job: JobKey) -> Markup {

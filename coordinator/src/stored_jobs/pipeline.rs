@@ -1,0 +1,293 @@
+//! Finds the pipeline of a stored job, for the console's graph: its later stages, and all stages
+//! that it or they build on. `earlier_stages.rs` decides which stages are linked, and what is
+//! wrong with each.
+
+use super::problem::{Cause, StageProblem};
+use super::stage::{Stage, StageReader, Unchecked, read_stages};
+use super::{collisions, earlier_stages, recipes};
+use crate::api::batch::errors::Error;
+use crate::api::batch::{BatchApi, BatchCaller};
+use crate::api::retries;
+use crate::chunks::storage::FileStorage;
+use lote_api::stored_jobs::recipe::StageId;
+use lote_core::state::{Cluster, JobRecord, JobTaskCounts};
+use lote_types::model::{JobKey, JobState};
+use lote_types::spec::stored_job::{InputPath, StoredJob};
+
+/// The number of stages that a pipeline lists at most.
+const STAGES_MAX: usize = 30;
+/// Judging a stage reads all its files, so the stages that are not listed are bounded too.
+const JUDGED_STAGES_MAX: usize = 100;
+/// The number of an account's recipes that are searched for later stages.
+const SEARCHED_RECIPES_MAX: usize = 10_000;
+
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Pipeline {
+    /// The stage that was asked for comes first.
+    pub stages: Vec<PipelineStage>,
+    /// Whether the search stopped at one of its limits.
+    pub is_truncated: bool,
+}
+
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct PipelineStage {
+    /// The job's id in the stamps of its results.
+    pub name: String,
+    /// The folder of its results, as users type it.
+    pub folder: Option<String>,
+    /// `None` if the job has been deleted.
+    pub job: Option<StageJob>,
+    /// `None` if the stage cannot be judged.
+    pub tasks: Option<StageTasks>,
+    /// Why its results differ from what its inputs would give today, or why that is unknown.
+    pub problems: Vec<String>,
+    /// The positions of the stages that it builds on directly.
+    pub earlier: Vec<usize>,
+    /// Whether it builds on a stage that the caller may not read, or that is not listed.
+    pub has_unlisted_earlier_stage: bool,
+}
+
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct StageJob {
+    pub id: String,
+    pub has_ended: bool,
+    pub counts: JobTaskCounts,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+#[non_exhaustive]
+pub struct StageTasks {
+    /// The tasks of the last submission, including those that did not have to run.
+    pub selected: u64,
+    /// The tasks that a resume would run.
+    pub due: u64,
+}
+
+/// Finds the pipeline of a job. It has no stages unless the job is a stored job that the caller may
+/// read.
+pub async fn find(
+    api: &BatchApi,
+    files: &FileStorage,
+    caller: &BatchCaller,
+    job: JobKey,
+) -> Result<Pipeline, Error> {
+    let work = move |reader: &StageReader<'_>| {
+        let stage = reader.storage.engine.read(|cluster| {
+            let first_run = cluster.job(job)?.first_run();
+            latest_submission(cluster, first_run).map(StageId::of)
+        });
+        Ok(stage.map(|stage| PipelineSearch::new(reader).run(&stage)).unwrap_or_default())
+    };
+    read_stages(&api.engine, files, caller, work).await
+}
+
+/// A stage that the caller may read.
+struct JudgedStage {
+    summary: PipelineStage,
+    earlier: Vec<StageId>,
+}
+
+/// All its methods block.
+struct PipelineSearch<'a> {
+    reader: &'a StageReader<'a>,
+    /// `None` stands for a stage that the caller may not read.
+    judged: Vec<(StageId, Option<JudgedStage>)>,
+    /// The stages of the pipeline, in the order in which they were found.
+    listed: Vec<StageId>,
+    is_truncated: bool,
+}
+
+impl<'a> PipelineSearch<'a> {
+    fn new(reader: &'a StageReader<'a>) -> PipelineSearch<'a> {
+        PipelineSearch { reader, judged: Vec::new(), listed: Vec::new(), is_truncated: false }
+    }
+
+    /// The stage's own earlier stages are listed first, so that a limit hardly ever hides why it is
+    /// not current.
+    fn run(mut self, stage: &StageId) -> Pipeline {
+        if self.list(stage) {
+            self.list_earlier_stages();
+            self.list_later_stages(stage);
+            self.list_earlier_stages();
+        }
+        self.into_pipeline()
+    }
+
+    fn list_earlier_stages(&mut self) {
+        let mut position = 0;
+        while let Some(stage) = self.listed.get(position).cloned() {
+            let earlier = self.judge(&stage).map(|judged| judged.earlier.clone());
+            for earlier in earlier.unwrap_or_default() {
+                self.list(&earlier);
+            }
+            position += 1;
+        }
+    }
+
+    fn list_later_stages(&mut self, first: &StageId) {
+        let storage = &self.reader.storage;
+        let candidates = recipes::list(storage, SEARCHED_RECIPES_MAX);
+        self.is_truncated |= candidates.len() == SEARCHED_RECIPES_MAX;
+
+        let mut followed = vec![first.clone()];
+        let mut position = 0;
+        while let Some(stage) = followed.get(position).cloned() {
+            for candidate in &candidates {
+                let is_later = !followed.contains(candidate)
+                    && may_build_on(self.reader, candidate, &stage)
+                    && self.judge(candidate).is_some_and(|later| later.earlier.contains(&stage));
+                if is_later && self.list(candidate) {
+                    followed.push(candidate.clone());
+                }
+            }
+            position += 1;
+        }
+    }
+
+    /// Returns whether the stage is in the list afterwards.
+    fn list(&mut self, stage: &StageId) -> bool {
+        if self.listed.contains(stage) {
+            return true;
+        }
+        if self.judge(stage).is_none() {
+            return false;
+        }
+        if self.listed.len() == STAGES_MAX {
+            self.is_truncated = true;
+            return false;
+        }
+
+        self.listed.push(stage.clone());
+        true
+    }
+
+    /// Judges each stage once. Returns `None` if the caller may not read it, or at the limit.
+    fn judge(&mut self, stage: &StageId) -> Option<&JudgedStage> {
+        if let Some(position) = self.judged.iter().position(|(id, _)| id == stage) {
+            return self.judged[position].1.as_ref();
+        }
+        if self.judged.len() == JUDGED_STAGES_MAX {
+            self.is_truncated = true;
+            return None;
+        }
+
+        let judged = match self.reader.load(stage) {
+            Ok(loaded) => Some(judge_loaded(self.reader, &loaded)),
+            Err(reason) => describe_unchecked(self.reader, stage, reason),
+        };
+        self.judged.push((stage.clone(), judged));
+        self.judged.last().and_then(|(_, judged)| judged.as_ref())
+    }
+
+    fn into_pipeline(self) -> Pipeline {
+        let PipelineSearch { mut judged, listed, is_truncated, reader: _ } = self;
+        let position_of = |stage: &StageId| listed.iter().position(|listed| listed == stage);
+
+        let mut stages = Vec::with_capacity(listed.len());
+        for stage in &listed {
+            let entry = judged.iter_mut().find(|(id, _)| id == stage);
+            let Some(JudgedStage { mut summary, earlier }) = entry.and_then(|(_, own)| own.take())
+            else {
+                unreachable!("a stage is listed only after it has been judged");
+            };
+
+            let others = earlier.iter().filter(|earlier| *earlier != stage);
+            for position in others.map(position_of) {
+                summary.earlier.extend(position);
+                summary.has_unlisted_earlier_stage |= position.is_none();
+            }
+            stages.push(summary);
+        }
+        Pipeline { stages, is_truncated }
+    }
+}
+
+fn judge_loaded(reader: &StageReader<'_>, stage: &Stage) -> JudgedStage {
+    let storage = &reader.storage;
+    let job = storage.engine.read(|cluster| {
+        let job = recipes::find_job_of(cluster, storage.account, &stage.recipe)?;
+        describe_job(cluster, reader.caller, job)
+    });
+
+    let verdict = stage.verdict();
+    let tasks = StageTasks {
+        selected: stage.recipe.selected().count() as u64,
+        due: (verdict.due.len() + verdict.new_inputs.len()) as u64,
+    };
+    let mut problems = earlier_stages::own_problems(reader, stage);
+    problems.extend(collisions::problem(storage, &stage.recipe));
+
+    let summary = PipelineStage {
+        job,
+        tasks: Some(tasks),
+        problems: problems.iter().map(ToString::to_string).collect(),
+        ..named(&StageId::of(&stage.recipe.job))
+    };
+    JudgedStage { summary, earlier: earlier_stages::direct_stages(reader, stage) }
+}
+
+/// Without its recipe, only a stage's job can tell who may read it.
+fn describe_unchecked(
+    reader: &StageReader<'_>,
+    stage: &StageId,
+    reason: Unchecked,
+) -> Option<JudgedStage> {
+    if matches!(reason, Unchecked::Forbidden) {
+        return None;
+    }
+    let job = reader.storage.engine.read(|cluster| {
+        let job = recipes::find_job(cluster, reader.storage.account, &stage.job)?;
+        describe_job(cluster, reader.caller, job)
+    })?;
+
+    let problem = StageProblem::new(&stage.job, Cause::Unchecked(reason));
+    let summary =
+        PipelineStage { job: Some(job), problems: vec![problem.to_string()], ..named(stage) };
+    Some(JudgedStage { summary, earlier: Vec::new() })
+}
+
+fn named(stage: &StageId) -> PipelineStage {
+    let folder = stage.folder.as_ref().map(ToString::to_string);
+    PipelineStage { name: stage.job.clone(), folder, ..PipelineStage::default() }
+}
+
+/// Returns `None` if the caller may not read the job.
+fn describe_job(cluster: &Cluster, caller: &BatchCaller, job: &JobRecord) -> Option<StageJob> {
+    may_read(cluster, caller, job).then(|| StageJob {
+        id: job.id.to_string(),
+        has_ended: cluster.current_run(job).state == JobState::Completed,
+        counts: cluster.latest_counts(job),
+    })
+}
+
+fn may_read(cluster: &Cluster, caller: &BatchCaller, job: &JobRecord) -> bool {
+    cluster.runs(job.key).all(|run| caller.may_read(cluster, run.id.as_str()))
+}
+
+/// Tells from the job of `later` whether it is worth loading its recipe. So a later stage is found
+/// only while its job exists.
+fn may_build_on(reader: &StageReader<'_>, later: &StageId, earlier: &StageId) -> bool {
+    reader.storage.engine.read(|cluster| {
+        let Some(job) = recipes::find_job(cluster, reader.storage.account, &later.job) else {
+            return false;
+        };
+        let Some(stored) = latest_submission(cluster, job.key) else { return false };
+
+        let container = earlier.folder.as_ref().map(|folder| folder.container.as_str());
+        let mut inputs = stored.each.iter().chain(&stored.inputs);
+        let reads_container =
+            inputs.any(|input| Some(InputPath::parse(input).container) == container);
+        let mut awaited = retries::parts(cluster, job.key).flat_map(JobRecord::past_dependencies);
+
+        (reads_container || awaited.any(|id| id.eq_ignore_ascii_case(&earlier.job)))
+            && stored.results == later.folder
+            && may_read(cluster, reader.caller, job)
+    })
+}
+
+fn latest_submission(cluster: &Cluster, first_run: JobKey) -> Option<&StoredJob> {
+    retries::parts(cluster, first_run).next_back()?.spec.stored.as_deref()
+}
