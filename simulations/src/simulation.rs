@@ -662,6 +662,7 @@ impl Packet {
                     LeaderMessage::Clean { .. } => "clean",
                     LeaderMessage::Members { .. } => "members",
                     LeaderMessage::AgeTime(_) => "age-time",
+                    LeaderMessage::Hints(_) => "hints",
                     LeaderMessage::Trust(_) => "trust",
                     LeaderMessage::RebootMachine(_) => "reboot-machine",
                     LeaderMessage::Forget { .. } => "forget",

@@ -323,6 +323,7 @@ impl FakeSession<'_> {
             | LeaderMessage::Limits { .. }
             | LeaderMessage::Clean { .. }
             | LeaderMessage::AgeTime(_)
+            | LeaderMessage::Hints(_)
             | LeaderMessage::Trust(_)
             | LeaderMessage::RebootMachine(_)
             | LeaderMessage::Reboot { .. }

@@ -6,6 +6,7 @@
 //! * [`codec`]: bincode with a format byte, a schema version and a size limit. The only entry point
 //!   to bincode.
 //! * [`host`]: the messages of a host's session with the leader.
+//! * [`input_hints`]: the inputs that a host should fetch before their tasks are assigned.
 //! * [`members`]: the member list that members exchange.
 //! * [`local_sign_in`]: a worker's requests on behalf of the users of its machine.
 //! * [`session`]: numbering, acknowledgement and resend of those messages; a pure state machine.
@@ -24,6 +25,7 @@ pub mod disk_health;
 pub mod files;
 pub mod folder;
 pub mod host;
+pub mod input_hints;
 pub mod local_sign_in;
 pub mod log_ends;
 pub mod members;

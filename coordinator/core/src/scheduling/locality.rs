@@ -28,6 +28,10 @@ pub trait ContentHolders {
     fn is_empty(&self) -> bool;
     /// Returns some of the hosts that hold part of a file, as peer id and number of bytes held.
     fn of(&self, content: ChunkId) -> Vec<(String, u64)>;
+    /// Whether the link of the host with this peer id has recently delayed a download.
+    fn is_slow(&self, _peer: &str) -> bool {
+        false
+    }
 }
 
 /// The large input files of each task.

@@ -5,6 +5,7 @@
 //! compare their lists of nodes and attempts. Where possible, messages carry totals rather than
 //! deltas: a [`HostMessage::Ask`] says how much work a node wants to hold in total.
 
+use super::input_hints::InputHints;
 use super::members::Member;
 use super::session::SessionResume;
 use crate::model::node_system::NodeSystem;
@@ -180,7 +181,7 @@ pub enum AttemptRole {
 /// The version of the messages in this file. It goes up by one with each new message or field,
 /// which is only sent to a peer of at least that version. Hosts report their version in the label
 /// [`PROTOCOL_LABEL`], leaders in [`Welcome::protocol`].
-pub const PROTOCOL: u32 = 16;
+pub const PROTOCOL: u32 = 17;
 /// Name of the host label that holds the host's [`PROTOCOL`] version. Hosts of older releases do
 /// not have it.
 pub const PROTOCOL_LABEL: &str = "lote.protocol";
@@ -256,6 +257,9 @@ pub enum LeaderMessage {
     /// The time by which task directories expire. It lags behind cluster time after a jump of the
     /// clock. Since [`AGE_TIME_PROTOCOL`].
     AgeTime(Timestamp),
+    /// Fetch the inputs of the tasks that a node will probably run next. Since
+    /// [`HINTS_PROTOCOL`](super::input_hints::HINTS_PROTOCOL).
+    Hints(InputHints),
 }
 
 impl LeaderMessage {
@@ -277,6 +281,7 @@ impl LeaderMessage {
             LeaderMessage::Grant(_)
             | LeaderMessage::Members { .. }
             | LeaderMessage::AgeTime(_)
+            | LeaderMessage::Hints(_)
             | LeaderMessage::Trust(_)
             | LeaderMessage::RebootMachine(_) => None,
         }

@@ -42,6 +42,7 @@ impl NodeMachine {
             // The host handles the messages that are not for a node.
             LeaderMessage::Members { .. }
             | LeaderMessage::AgeTime(_)
+            | LeaderMessage::Hints(_)
             | LeaderMessage::Trust(_)
             | LeaderMessage::RebootMachine(_) => Vec::new(),
         }
