@@ -136,7 +136,7 @@ impl Services {
             NodeFileOperation::Signal { attempt, directory, signal, to } => {
                 let key = key(request.node, AttemptName::Task(attempt));
                 let sent = tokio::task::spawn_blocking(move || {
-                    task_signals::send(&node, (key, &directory), signal, to)
+                    task_signals::send(&node, key, &directory, signal, to)
                 });
                 Ok((
                     NodeFileResponse::Signalled(

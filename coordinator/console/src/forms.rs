@@ -29,6 +29,7 @@ use lote_coordinator::audit;
 use lote_types::model::result_stamp::Digest;
 use maud::{Markup, html};
 use std::fmt::Display;
+use std::ops::RangeInclusive;
 use std::str::FromStr;
 
 /// The button that creates an object despite warnings. Its value identifies them.
@@ -88,12 +89,13 @@ impl FormValues {
     }
 
     /// Parses an integer within these bounds. Returns `default` if the field is empty or invalid.
-    pub fn number(&mut self, name: &'static str, (min, max): (i64, i64), default: i64) -> i64 {
+    pub fn number(&mut self, name: &'static str, bounds: RangeInclusive<i64>, default: i64) -> i64 {
         match self.get(name) {
             "" => default,
             text => match text.parse() {
-                Ok(number) if (min..=max).contains(&number) => number,
+                Ok(number) if bounds.contains(&number) => number,
                 _ => {
+                    let (min, max) = bounds.into_inner();
                     let message = format!("`{text}` is not a whole number from {min} to {max}");
                     self.add_error(name, message);
                     default

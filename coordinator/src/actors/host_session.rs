@@ -136,7 +136,7 @@ pub async fn serve(context: SessionContext, peer: String, mut stream: PeerStream
         let greeting = tokio::time::timeout(HELLO_TIMEOUT, greet(&mut stream)).await;
         let (number, session, hello) = greeting.map_err(|_| Error::Silent)??;
         span = tracing::error_span!(target: "lote_span", "session", worker = hello.name);
-        let run = welcome_and_run(&context, &peer, (number, session), hello, stream);
+        let run = welcome_and_run(&context, &peer, number, session, hello, stream);
         run.instrument(span.clone()).await
     };
 
@@ -221,7 +221,8 @@ async fn run_handshake(
 async fn welcome_and_run(
     context: &SessionContext,
     peer: &str,
-    (number, session): (u64, Session<()>),
+    number: u64,
+    session: Session<()>,
     hello: Hello,
     mut stream: PeerStream,
 ) -> Result<(), Error> {
@@ -301,10 +302,9 @@ async fn welcome_and_run(
             context,
             &handle,
             session,
-            (stream, &codec),
-            messages,
-            ended,
-            frame_counter,
+            stream,
+            &codec,
+            SessionChannels { messages, ended, frame_counter },
         ) => outcome,
         // These two never return.
         () = keep_host_informed(&context.engine, &hello.capacity, &handle) => Err(Error::Ended),
@@ -356,20 +356,26 @@ enum WriterControl {
     Acknowledged(u64),
 }
 
+/// The session's ends of the channels that its [`SessionHandle`] uses.
+struct SessionChannels {
+    messages: mpsc::Receiver<LeaderMessage>,
+    ended: watch::Receiver<bool>,
+    frame_counter: watch::Sender<u64>,
+}
+
 async fn exchange_frames(
     context: &SessionContext,
     handle: &SessionHandle,
     session: Session<()>,
-    (stream, codec): (PeerStream, &SessionCodec),
-    messages: mpsc::Receiver<LeaderMessage>,
-    mut ended: watch::Receiver<bool>,
-    frame_counter: watch::Sender<u64>,
+    stream: PeerStream,
+    codec: &SessionCodec,
+    SessionChannels { messages, mut ended, frame_counter }: SessionChannels,
 ) -> Result<(), Error> {
     let (mut send, mut receive) = stream.split();
     let (control, controls) = mpsc::channel(64);
     let Session { outbox, inbox, .. } = session;
 
-    let reader = read_frames(context, handle, inbox, (&mut receive, codec), control, frame_counter);
+    let reader = read_frames(context, handle, inbox, &mut receive, codec, control, frame_counter);
     let writer = write_frames(&mut send, codec, outbox, messages, controls, &handle.probe);
     tokio::select! {
         outcome = reader => outcome,
@@ -422,7 +428,8 @@ async fn read_frames(
     context: &SessionContext,
     handle: &SessionHandle,
     mut inbox: MessageInbox,
-    (receive, codec): (&mut ReceiveHalf, &SessionCodec),
+    receive: &mut ReceiveHalf,
+    codec: &SessionCodec,
     control: mpsc::Sender<WriterControl>,
     frame_counter: watch::Sender<u64>,
 ) -> Result<(), Error> {

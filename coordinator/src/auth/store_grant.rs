@@ -36,7 +36,8 @@ pub fn store_query(
 /// Returns the right that `url` proves, if [`store_query`] made its signature for `owner` with one
 /// of the account's keys, and it has not expired. Any other URL is used as it is.
 pub fn recognize(
-    (account, keys): (&str, &[Vec<u8>]),
+    account: &str,
+    keys: &[Vec<u8>],
     url: &str,
     owner: Option<&Owner>,
     now: Timestamp,
@@ -71,7 +72,7 @@ mod tests {
         let url = |key: &[u8]| {
             format!("https://h/lote/box?{}", store_query(("lote", key), "box", Some(&ann), now))
         };
-        let granted = |url: &str, owner, now| recognize(("lote", &keys), url, owner, now);
+        let granted = |url: &str, owner, now| recognize("lote", &keys, url, owner, now);
 
         let good = url(b"old");
         assert_eq!(granted(&good, Some(&ann), now).unwrap().container, "box");

@@ -156,7 +156,8 @@ impl Keeper {
     fn signal_tree(
         &self,
         owners: &[process_tree::ProcessOwner],
-        (key, only_pid): (&str, Option<u32>),
+        key: &str,
+        only_pid: Option<u32>,
         signal: i32,
     ) {
         let Some(signal) = rustix::process::Signal::from_named_raw(signal) else { return };

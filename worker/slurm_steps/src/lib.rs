@@ -63,7 +63,8 @@ pub fn run(
         || format!("could not record the job's steps in {}", job.directory.display());
     let entry = LedgerEntry::acquire(
         &job.directory,
-        (&shape, &job.nodes),
+        &shape,
+        &job.nodes,
         request.demand.overlaps,
         request.patience,
     );

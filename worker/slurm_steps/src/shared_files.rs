@@ -34,7 +34,8 @@ impl LedgerEntry {
     /// `timeout` runs out.
     pub fn acquire(
         task_directory: &Path,
-        (shape, nodes): (&StepShape, &[JobNode]),
+        shape: &StepShape,
+        nodes: &[JobNode],
         overlaps: bool,
         timeout: Option<Duration>,
     ) -> io::Result<Option<LedgerEntry>> {
@@ -145,7 +146,7 @@ mod tests {
         let nodes = [JobNode { cores: 2, ..JobNode::default() }];
         let shape = StepDemand::default().shape(&nodes).unwrap();
         let take = |overlaps| {
-            LedgerEntry::acquire(folder.path(), (&shape, &nodes), overlaps, Some(Duration::ZERO))
+            LedgerEntry::acquire(folder.path(), &shape, &nodes, overlaps, Some(Duration::ZERO))
                 .unwrap()
         };
         let _first = take(false).unwrap();

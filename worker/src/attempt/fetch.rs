@@ -80,15 +80,8 @@ pub(crate) async fn fetch_all_for(
             ResourceSource::ContainerUrl { url, prefix } => (url, prefix),
             ResourceSource::Package { application, version, url } => {
                 let folder = node_root.join(&path);
-                packages::install_for(
-                    access,
-                    source,
-                    &folder,
-                    (application, version),
-                    url,
-                    retries,
-                )
-                .await?;
+                packages::install_for(access, source, &folder, application, version, url, retries)
+                    .await?;
                 continue;
             }
             ResourceSource::Mount { share } => {

@@ -72,7 +72,8 @@ pub async fn install(
     url: &str,
     retries: Retries,
 ) -> Result<(), FailureInfo> {
-    install_for(PackageAccess::AsInZip, source, root, package, url, retries).await
+    let (application, version) = package;
+    install_for(PackageAccess::AsInZip, source, root, application, version, url, retries).await
 }
 
 /// Like [`install`], for any users.
@@ -80,7 +81,8 @@ pub(crate) async fn install_for(
     access: PackageAccess,
     source: &dyn DownloadSource,
     root: &Path,
-    (application, version): (&ApplicationId, &PackageVersion),
+    application: &ApplicationId,
+    version: &PackageVersion,
     url: &str,
     retries: Retries,
 ) -> Result<(), FailureInfo> {

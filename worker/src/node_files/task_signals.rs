@@ -15,7 +15,8 @@ const ENTRIES_MAX: usize = 100_000;
 /// Blocking.
 pub fn send(
     node: &ServedNode,
-    (key, directory): (String, &str),
+    key: String,
+    directory: &str,
     signal: u8,
     target: SignalTarget,
 ) -> Result<bool, Error> {

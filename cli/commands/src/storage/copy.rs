@@ -240,7 +240,7 @@ async fn prepare_destination(
         names.extend(existing.keys().map(String::as_str));
     }
     if !options.dry_run {
-        names::warn_about_new(client, (container, prefix), names).await?;
+        names::warn_about_new(client, container, prefix, names).await?;
     }
     Ok(existing)
 }
@@ -452,7 +452,7 @@ async fn copy_remote(
     let destination = &RemotePath { container: to.container.clone(), name: prefix };
     let names = targets.iter().map(String::as_str).collect();
     let existing = prepare_destination(client, destination, &names, options).await?;
-    let unchanged = unchanged_results(client, (source, &blobs), (destination, &existing)).await?;
+    let unchanged = unchanged_results(client, source, &blobs, destination, &existing).await?;
 
     let mut missing = Vec::new();
     let mut copies = Vec::new();
@@ -481,8 +481,10 @@ async fn copy_remote(
 /// a file from its job. Other targets are always replaced, so that they get the source's properties.
 async fn unchanged_results(
     client: &Client,
-    (source, sources): (&RemotePath, &RemoteFiles),
-    (destination, intact_targets): (&RemotePath, &RemoteFiles),
+    source: &RemotePath,
+    sources: &RemoteFiles,
+    destination: &RemotePath,
+    intact_targets: &RemoteFiles,
 ) -> anyhow::Result<BTreeSet<String>> {
     if intact_targets.is_empty() || source == destination {
         return Ok(BTreeSet::new());

@@ -27,7 +27,8 @@ pub(super) fn find_clash<'a>(names: &BTreeSet<&'a str>) -> Option<&'a str> {
 /// Warns about the names that a destination has after a copy. They begin with `prefix`.
 pub(super) async fn warn_about_new<'a>(
     client: &Client,
-    (container, prefix): (&str, &'a str),
+    container: &str,
+    prefix: &'a str,
     mut names: BTreeSet<&'a str>,
 ) -> anyhow::Result<()> {
     if prefix.starts_with('/') || prefix.contains("//") {

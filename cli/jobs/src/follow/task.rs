@@ -82,7 +82,7 @@ async fn wait_for_state(
             return Ok(current.json);
         }
 
-        reporter.report_reason(client, (job, task), &current).await?;
+        reporter.report_reason(client, job, task, &current).await?;
         events.wait(POLL_INTERVAL).await;
     }
 }
@@ -193,7 +193,7 @@ pub async fn stream_output(
             streams.iter_mut().for_each(|stream| stream.written = 0);
         }
 
-        reporter.report_reason(client, (job, task), &current).await?;
+        reporter.report_reason(client, job, task, &current).await?;
 
         let mut read_error = None;
         // A waiting task may still have the files of its previous attempt, so they are not read.
@@ -261,7 +261,8 @@ impl WaitReporter {
     async fn report_reason(
         &mut self,
         client: &Client,
-        (job, task): (&str, &str),
+        job: &str,
+        task: &str,
         current: &BatchTask,
     ) -> anyhow::Result<()> {
         if let Some(silence) = self.silence_watch.poll(client, job).await {

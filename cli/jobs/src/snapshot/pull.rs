@@ -125,7 +125,7 @@ pub async fn main(
             .as_ref()
             .with_context(|| format!("job `{job}` has no snapshot"))?;
         let (folder, target) = run.destination(to.as_deref())?;
-        (stored_snapshot::restore(&client, snapshot, restore, (folder, target)).await?, None)
+        (stored_snapshot::restore(&client, snapshot, restore, folder, target).await?, None)
     };
 
     let lines: Vec<String> = [totals.summary(), totals.differences()]

@@ -78,7 +78,8 @@ pub async fn restore(
     client: &Client,
     snapshot: &Snapshot,
     paths: &[PathBuf],
-    (folder, target): (&Path, DeliveryTarget),
+    folder: &Path,
+    target: DeliveryTarget,
 ) -> anyhow::Result<Delivery> {
     let snapshot_index =
         fetch_index(client, snapshot).await?.context("the job's snapshot is no longer stored")?;

@@ -7,7 +7,7 @@ use crate::job_rows::JobRow;
 use crate::job_states::SlurmState;
 use crate::selection::JobSelection;
 use crate::squeue::{ValueStyle, features, tres, uid};
-use crate::step_rows::{self, JobStep};
+use crate::step_rows::{self, CpuTime, JobStep};
 use crate::{json, times, user_names};
 use anyhow::Context;
 use lote_api::job_filter::TaskDetail;
@@ -271,12 +271,7 @@ fn new_table(invocation: &SlurmInvocation) -> anyhow::Result<AccountingTable> {
 }
 
 /// Formats the columns that are computed in the same way for jobs and steps.
-fn shared_cell(
-    row: &JobRow,
-    name: &str,
-    (elapsed, cpus): (u64, u32),
-    (cpu_ms, kernel_ms): (u64, u64),
-) -> String {
+fn shared_cell(row: &JobRow, name: &str, elapsed: u64, cpus: u32, cpu_time: CpuTime) -> String {
     match name {
         "Account" => row.job.slurm_options.account.clone().unwrap_or_default(),
         "AllocCPUS" | "NCPUS" | "ReqCPUS" => cpus.to_string(),
@@ -286,9 +281,9 @@ fn shared_cell(
         "Elapsed" => times::long(elapsed),
         "ElapsedRaw" => elapsed.to_string(),
         "Suspended" => times::long(0),
-        "SystemCPU" => times::precise(kernel_ms),
-        "TotalCPU" => times::precise(cpu_ms),
-        "UserCPU" => times::precise(cpu_ms.saturating_sub(kernel_ms)),
+        "SystemCPU" => times::precise(cpu_time.kernel_ms),
+        "TotalCPU" => times::precise(cpu_time.total_ms),
+        "UserCPU" => times::precise(cpu_time.user_ms()),
         _ => String::new(),
     }
 }
@@ -345,14 +340,14 @@ fn job_cell(row: &JobRow, steps: &[JobStep], name: &str, style: &ValueStyle) -> 
         "StdIn" | "StdOut" | "StdErr" => {
             crate::squeue::field_value(row, &name.to_lowercase(), style)
         }
-        _ => shared_cell(row, name, (row.elapsed(), row.cpus()), step_rows::cpu_ms(row, steps)),
+        _ => shared_cell(row, name, row.elapsed(), row.cpus(), step_rows::cpu_time(row, steps)),
     }
 }
 
 fn step_cell(row: &JobRow, step: &JobStep, name: &str, style: &ValueStyle) -> String {
     let record = &step.record;
     let peak = step.peak_kib.map(|kib| style.units.format_measured(kib));
-    let cpu = |tasks: u32| times::long(step.cpu_ms.0 / u64::from(tasks.max(1)) / 1_000);
+    let cpu = |tasks: u32| times::long(step.cpu_time.total_ms / u64::from(tasks.max(1)) / 1_000);
     // Only the largest process is measured, so omit memory from the mean and the sum of several
     // tasks.
     let usage = |cpu: Option<String>, has_memory: bool| {
@@ -387,7 +382,7 @@ fn step_cell(row: &JobRow, step: &JobStep, name: &str, style: &ValueStyle) -> St
         "TRESUsageInAve" => usage(Some(cpu(record.tasks)), is_single_task),
         "TRESUsageInMax" => usage(is_single_task.then(|| cpu(1)), true),
         "TRESUsageInTot" => usage(Some(cpu(1)), is_single_task),
-        _ => shared_cell(row, name, (step.elapsed(row.now), record.cpus), step.cpu_ms),
+        _ => shared_cell(row, name, step.elapsed(row.now), record.cpus, step.cpu_time),
     }
 }
 

@@ -25,9 +25,29 @@ pub struct JobStep {
     pub state: SlurmState,
     pub exit: StepExit,
     pub ended: Option<u64>,
-    /// Total and system CPU time.
-    pub cpu_ms: (u64, u64),
+    pub cpu_time: CpuTime,
     pub peak_kib: Option<u64>,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub struct CpuTime {
+    pub total_ms: u64,
+    /// The part of the total that was spent in the kernel.
+    pub kernel_ms: u64,
+}
+
+impl CpuTime {
+    pub fn user_ms(self) -> u64 {
+        self.total_ms.saturating_sub(self.kernel_ms)
+    }
+
+    /// The time that the job's processes took on its first machine.
+    fn on_first_machine(row: &JobRow) -> CpuTime {
+        CpuTime {
+            total_ms: row.task.cpu_ms.unwrap_or(0),
+            kernel_ms: row.task.kernel_ms.unwrap_or(0),
+        }
+    }
 }
 
 impl JobStep {
@@ -59,7 +79,7 @@ impl JobStep {
             },
             exit: row.script_exit(),
             ended: task.ended,
-            cpu_ms: (task.cpu_ms.unwrap_or(0), task.kernel_ms.unwrap_or(0)),
+            cpu_time: CpuTime::on_first_machine(row),
             peak_kib: task.peak_mib.map(|mib| mib * 1_024),
         })
     }
@@ -81,7 +101,10 @@ impl JobStep {
             state,
             exit: end.exit,
             ended: record.end.map(|end| end.at).or(row.task.ended),
-            cpu_ms: (end.user_ms.saturating_add(end.kernel_ms), end.kernel_ms),
+            cpu_time: CpuTime {
+                total_ms: end.user_ms.saturating_add(end.kernel_ms),
+                kernel_ms: end.kernel_ms,
+            },
             peak_kib: record.end.map(|end| end.peak_kib),
             record,
         }
@@ -117,12 +140,12 @@ impl JobStep {
     }
 }
 
-/// The job's total and system CPU time on all machines.
-pub fn cpu_ms(row: &JobRow, steps: &[JobStep]) -> (u64, u64) {
+/// The job's CPU time on all machines.
+pub fn cpu_time(row: &JobRow, steps: &[JobStep]) -> CpuTime {
     let remote = steps.iter().filter_map(|step| step.record.end).map(|end| end.elsewhere_ms);
-    let local = (row.task.cpu_ms.unwrap_or(0), row.task.kernel_ms.unwrap_or(0));
-    remote.fold(local, |(total, kernel), extra| {
-        (total.saturating_add(extra.0), kernel.saturating_add(extra.1))
+    remote.fold(CpuTime::on_first_machine(row), |sum, (total_ms, kernel_ms)| CpuTime {
+        total_ms: sum.total_ms.saturating_add(total_ms),
+        kernel_ms: sum.kernel_ms.saturating_add(kernel_ms),
     })
 }
 

@@ -251,12 +251,10 @@ impl<'a> ResultFinder<'a> {
         limit: usize,
     ) -> Result<TaskResults, Error> {
         let run = self.run_id(run)?;
-        let listed = match task_files::list(self.request, (run, task), WORKING_DIR, limit).await {
+        let listed = match task_files::list(self.request, run, task, WORKING_DIR, limit).await {
             // The list is also empty if the task's whole folder is gone, so check for that.
             Ok((files, _)) if files.is_empty() => {
-                task_files::list(self.request, (run, task), "", 1)
-                    .await
-                    .map(|_| (Vec::new(), false))
+                task_files::list(self.request, run, task, "", 1).await.map(|_| (Vec::new(), false))
             }
             listed => listed,
         };

@@ -182,7 +182,7 @@ fn render_blobs(request: &PageRequest, address: &PageUrl, container: &str) -> Ma
         page.ok().map(|page| {
             html! {
                 @if page.items.is_empty() { p { "Nothing here." } }
-                @else { (render_rows(request, address, (container, prefix), &page.items)) }
+                @else { (render_rows(request, address, container, prefix, &page.items)) }
                 (next_page_link(address, page.next.as_ref()))
             }
         })
@@ -284,7 +284,8 @@ fn render_upload_form(request: &PageRequest, container: &str, prefix: &str) -> M
 fn render_rows(
     request: &PageRequest,
     address: &PageUrl,
-    (container, prefix): (&str, &str),
+    container: &str,
+    prefix: &str,
     items: &[BlobListEntry<'_>],
 ) -> Markup {
     let delete_link = |name: &str| {

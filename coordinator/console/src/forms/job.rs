@@ -165,7 +165,7 @@ pub fn parse(values: &mut FormValues) -> JobFormData {
     let patterns =
         values.get("store").split(',').map(str::trim).filter(|pattern| !pattern.is_empty());
     job.stores = (patterns.map(str::to_owned).collect(), values.get("store_in").to_owned());
-    job.max_parallel = u32::try_from(values.number("max_parallel", (1, i32::MAX.into()), 0))
+    job.max_parallel = u32::try_from(values.number("max_parallel", 1..=i32::MAX.into(), 0))
         .ok()
         .filter(|max| *max > 0);
 
@@ -177,8 +177,8 @@ pub fn parse(values: &mut FormValues) -> JobFormData {
 }
 
 fn parse_resources(values: &mut FormValues) -> TaskResources {
-    let cores = values.number("cores", (1, 65_536), 0);
-    let gpus = values.number("gpus", (1, 65_536), 0);
+    let cores = values.number("cores", 1..=65_536, 0);
+    let gpus = values.number("gpus", 1..=65_536, 0);
     let memory: Option<MemorySize> = values.parse("memory");
     let needs = values.get("needs").split(',').map(str::trim).filter(|limit| !limit.is_empty());
 
@@ -215,9 +215,9 @@ pub fn parse_common_fields(values: &mut FormValues) -> JobFormData {
     JobFormData {
         pool: values.require("pool", "Enter a pool; it does not have to exist yet"),
         words: words.unwrap_or_default(),
-        priority: i16::try_from(values.number("priority", (-1_000, 1_000), 0)).unwrap_or(0),
-        slots: u16::try_from(values.number("slots", (1, u16::MAX.into()), 1)).unwrap_or(1),
-        retries: i32::try_from(values.number("retries", (-1, i32::MAX.into()), 0)).unwrap_or(0),
+        priority: i16::try_from(values.number("priority", -1_000..=1_000, 0)).unwrap_or(0),
+        slots: u16::try_from(values.number("slots", 1..=u16::MAX.into(), 1)).unwrap_or(1),
+        retries: i32::try_from(values.number("retries", -1..=i32::MAX.into(), 0)).unwrap_or(0),
         limit_s: limit.map(|Seconds(seconds)| seconds),
         variables,
         packages: packages::parse(values),

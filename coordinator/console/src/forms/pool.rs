@@ -12,9 +12,10 @@ use lote_core::scheduling::GIVES_WAY_METADATA;
 use lote_types::parse::shell;
 use maud::{Markup, html};
 use serde_json::json;
+use std::ops::RangeInclusive;
 
-const CORES_RANGE: (i64, i64) = (1, 65_536);
-const NODES_RANGE: (i64, i64) = (0, i32::MAX as i64);
+const CORES_RANGE: RangeInclusive<i64> = 1..=65_536;
+const NODES_RANGE: RangeInclusive<i64> = 0..=i32::MAX as i64;
 
 pub fn initial_values() -> FormValues {
     let mut values = FormValues::default();

@@ -106,7 +106,7 @@ fn list_matching(
         TaskFilter::State(_) | TaskFilter::All => {
             let (from, before) =
                 parse_pair(after).map(|(task, before)| (TaskKey(task), before)).unwrap_or_default();
-            list_in_creation_order(cluster, job, (from, before), limit, is_match)
+            list_in_creation_order(cluster, job, from, before, limit, is_match)
         }
     }
 }
@@ -116,7 +116,8 @@ fn list_matching(
 fn list_in_creation_order(
     cluster: &Cluster,
     job: JobKey,
-    (from, before): (TaskKey, usize),
+    from: TaskKey,
+    before: usize,
     limit: usize,
     is_match: impl Fn(&&TaskRecord) -> bool,
 ) -> ListSlice<TaskKey> {

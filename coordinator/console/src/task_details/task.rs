@@ -62,7 +62,7 @@ pub async fn page(
     let details =
         task_details(&request.console.status, &request.visitor.caller, job, task).await.ok()??;
     let spec = request.perform(Operation::TaskGet, &[job, task], &Value::Null).await.ok()?;
-    let files = task_files::list(request, (job, task), "", FILES_MAX).await;
+    let files = task_files::list(request, job, task, "", FILES_MAX).await;
     let is_running = details.state == TaskState::Running;
     let (key, kind, state_label) = request.console.api.engine.read(|cluster| {
         let job = cluster.job_by_id(account, &JobId::new(job).ok()?)?;
@@ -85,12 +85,7 @@ pub async fn page(
     let mut sections = vec![
         (
             "head",
-            render_head(
-                (request, redaction),
-                (job, task),
-                &details,
-                &state(kind.name(), state_label),
-            ),
+            render_head(request, redaction, job, task, &details, &state(kind.name(), state_label)),
         ),
         ("use", render_usage(request, (job, task)).await),
         ("charts", task_charts::render(request, picked.or(attempts.current())).await),
@@ -105,7 +100,7 @@ pub async fn page(
                 }
             },
         ),
-        ("files", render_files(address, (job, task), &files)),
+        ("files", render_files(address, job, task, &files)),
         ("made", render_settings(redaction, &spec)),
     ];
 
@@ -123,8 +118,10 @@ pub async fn page(
 }
 
 fn render_head(
-    (request, redaction): (&PageRequest, SpecRedaction),
-    (job, task): (&str, &str),
+    request: &PageRequest,
+    redaction: SpecRedaction,
+    job: &str,
+    task: &str,
     details: &TaskDetails,
     status: &Markup,
 ) -> Markup {
@@ -219,7 +216,8 @@ pub async fn render_usage(request: &PageRequest, task: (&str, &str)) -> Markup {
 
 fn render_files(
     address: &PageUrl,
-    (job, task): (&str, &str),
+    job: &str,
+    task: &str,
     files: &Result<(Vec<TaskFileEntry>, bool), Error>,
 ) -> Markup {
     let selected = address.get("file");

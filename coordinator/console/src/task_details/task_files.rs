@@ -81,7 +81,8 @@ pub struct TaskFileEntry {
 /// exist.
 pub async fn list(
     request: &PageRequest,
-    (job, task): (&str, &str),
+    job: &str,
+    task: &str,
     prefix: &str,
     limit: usize,
 ) -> Result<(Vec<TaskFileEntry>, bool), Error> {
@@ -136,7 +137,10 @@ pub async fn serve_task_file(
         return preview::serve(&request, &ResultLocation::Task { job, task }, &file, false).await;
     }
 
-    let operations = (Operation::TaskFileProperties, Operation::TaskFileGet);
+    let operations = FileOperations {
+        get_properties: Operation::TaskFileProperties,
+        get_content: Operation::TaskFileGet,
+    };
     respond(&request, operations, &[&job, &task, &file], &file_query).await
 }
 
@@ -146,7 +150,10 @@ pub async fn serve_node_file(
     file_query: web::Query<FileContentQuery>,
 ) -> HttpResponse {
     let (pool, node, file) = path.into_inner();
-    let operations = (Operation::NodeFileProperties, Operation::NodeFileGet);
+    let operations = FileOperations {
+        get_properties: Operation::NodeFileProperties,
+        get_content: Operation::NodeFileGet,
+    };
     respond(&request, operations, &[&pool, &node, &file], &file_query).await
 }
 
@@ -161,9 +168,15 @@ pub async fn serve_folder_file(
         .await
 }
 
+/// The operations that read a file, which differ for tasks and for nodes.
+struct FileOperations {
+    get_properties: Operation,
+    get_content: Operation,
+}
+
 async fn respond(
     request: &PageRequest,
-    operations: (Operation, Operation),
+    operations: FileOperations,
     names: &[&str],
     file_query: &FileContentQuery,
 ) -> HttpResponse {
@@ -213,7 +226,7 @@ pub fn respond_with_error(error: &Error, file_query: &FileContentQuery) -> HttpR
 
 async fn read(
     request: &PageRequest,
-    (get_properties, get_content): (Operation, Operation),
+    FileOperations { get_properties, get_content }: FileOperations,
     names: &[&str],
     file_query: &FileContentQuery,
 ) -> Result<HttpResponse, Error> {

@@ -599,7 +599,8 @@ impl Dispatcher {
 
     fn record_assignment(
         &mut self,
-        (task, job): (TaskKey, JobKey),
+        task: TaskKey,
+        job: JobKey,
         node: NodeKey,
         slots: u16,
         priority: i16,

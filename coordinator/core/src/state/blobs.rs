@@ -34,7 +34,7 @@ mod records;
 mod referenced_content;
 mod remove_expired;
 
-pub use listing::{BlobListEntry, BlobListPage};
+pub use listing::{BlobListEntry, BlobListPage, BlobSearchRange};
 pub use records::{
     AccessPolicy, BlobContainer, BlobExtra, BlobRecord, BlockSet, CompletedCopy, Headers, Metadata,
     StagedBlock,

@@ -39,10 +39,12 @@ use super::people::Person;
 use super::people::known_people::PersonRecord;
 use super::people::recent_usage::FairShareRules;
 use super::people::usage_ledger::TaskRunTimes;
+use super::pools::ResizeRequest;
 use super::pools::resources::ResourceAccounting;
 use super::records::{ChoreRecord, HostRecord, SubtaskRecord, TaskPlace, TaskRecord};
 use super::remotes::Remotes;
 use super::reply::{RecordVersion, Refusal, RefusalCode};
+use super::tasks::RequestedConstraints;
 use super::tasks::task_events::TaskLifecycleEvent;
 use super::tasks::task_records::TaskRecords;
 use super::write_batch::WriteBatch;
@@ -344,8 +346,13 @@ impl Cluster {
                 self.patch_pool(context, pool, condition, patch)
             }
             Action::PoolResize { pool, condition, dedicated, low_priority, timeout, option } => {
-                let targets = (*dedicated, *low_priority);
-                self.resize_pool(context, pool, condition, targets, *timeout, *option)
+                let resize = ResizeRequest {
+                    dedicated: *dedicated,
+                    low_priority: *low_priority,
+                    timeout: *timeout,
+                    option: *option,
+                };
+                self.resize_pool(context, pool, condition, resize)
             }
             Action::PoolStopResize { pool, condition } => {
                 self.stop_resize(context, pool, condition)
@@ -421,8 +428,12 @@ impl Cluster {
                 retention,
                 max_retry_count,
             } => {
-                let limits = (*max_wall_clock, *retention, *max_retry_count);
-                self.put_task(context, job, task, condition, limits)
+                let constraints = RequestedConstraints {
+                    max_wall_clock: *max_wall_clock,
+                    retention: *retention,
+                    retries: *max_retry_count,
+                };
+                self.put_task(context, job, task, condition, constraints)
             }
             Action::TaskTerminate { job, task, condition } => {
                 self.terminate_task(context, job, task, condition)

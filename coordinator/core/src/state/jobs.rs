@@ -300,11 +300,7 @@ impl Cluster {
         account.jobs.insert(record.id.clone(), record.key);
         account.update_queued_counts(&job.owner, QueuedCounts::default(), job.queued());
         account.update_jobs_by_end(record.key, record.state);
-        account.search_index.update(
-            (record, &job.owner),
-            None,
-            Some(search_index::end_time(record)),
-        );
+        account.search_index.update(record, &job.owner, None, Some(search_index::end_time(record)));
 
         self.deadlines.extend(deadlines(&job).into_iter().flatten());
         if let Some(schedule) = self.schedule_of(record.account, &record.id)
@@ -355,7 +351,8 @@ impl Cluster {
             && let Some(account) = self.accounts.get_mut(&record.account)
         {
             account.search_index.update(
-                (record, &job.owner),
+                record,
+                &job.owner,
                 Some(previous_end),
                 Some(search_index::end_time(record)),
             );
@@ -740,7 +737,8 @@ impl Cluster {
                 jobs.remove(&key);
             }
             account.search_index.update(
-                (record, &job.owner),
+                record,
+                &job.owner,
                 Some(search_index::end_time(record)),
                 None,
             );

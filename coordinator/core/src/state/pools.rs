@@ -44,6 +44,14 @@ fn new_identity_opens_containers(spec: &PoolSpec, version: ClusterVersion) -> bo
     version >= ClusterVersion::V14 && spec.has_identity() && !spec.lists_containers()
 }
 
+/// What a resize asks for. A target that is `None` stays as it is.
+pub(super) struct ResizeRequest {
+    pub dedicated: Option<u32>,
+    pub low_priority: Option<u32>,
+    pub timeout: Span,
+    pub option: DeallocationOption,
+}
+
 impl Cluster {
     pub(super) fn add_pool(&mut self, context: &mut ApplyContext, spec: &PoolSpec) -> Reply {
         self.insert_pool(context, context.account, spec.clone())
@@ -186,16 +194,14 @@ impl Cluster {
         context: &mut ApplyContext,
         id: &PoolId,
         condition: &Precondition,
-        (dedicated, low_priority): (Option<u32>, Option<u32>),
-        timeout: Span,
-        option: DeallocationOption,
+        resize: ResizeRequest,
     ) -> Reply {
         if self.pool_to_change(context, id, condition)?.scaling.is_enabled() {
             return Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState)
                 .because(StoredMessage::PoolAutoscales.text(context.version)));
         }
 
-        self.begin_resize(context, id, condition, (dedicated, low_priority), timeout, option)
+        self.begin_resize(context, id, condition, resize)
     }
 
     fn begin_resize(
@@ -203,9 +209,7 @@ impl Cluster {
         context: &mut ApplyContext,
         id: &PoolId,
         condition: &Precondition,
-        (dedicated, low_priority): (Option<u32>, Option<u32>),
-        timeout: Span,
-        option: DeallocationOption,
+        ResizeRequest { dedicated, low_priority, timeout, option }: ResizeRequest,
     ) -> Reply {
         let version = self.peek_version(context);
         let pool = self.pool_to_change(context, id, condition)?;
@@ -263,9 +267,14 @@ impl Cluster {
             )
         });
         let (dedicated, low_priority) = targets.unwrap_or_default();
-        let targets = (Some(dedicated), Some(low_priority));
+        let resize = ResizeRequest {
+            dedicated: Some(dedicated),
+            low_priority: Some(low_priority),
+            timeout,
+            option,
+        };
 
-        let reply = self.begin_resize(context, id, condition, targets, timeout, option)?;
+        let reply = self.begin_resize(context, id, condition, resize)?;
         for node in leaving.into_keys() {
             self.revoke_node(context, node, option)?;
         }

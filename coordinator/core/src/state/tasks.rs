@@ -34,6 +34,13 @@ pub const TASKS_PER_ADD_MAX: usize = 100;
 /// The prefix before the node id in an `affinityId`.
 const AFFINITY_PREFIX: &str = "TVM:";
 
+/// A task's new constraints. Without `retries`, the task gets its job's number of retries.
+pub(super) struct RequestedConstraints {
+    pub max_wall_clock: Span,
+    pub retention: Span,
+    pub retries: Option<i32>,
+}
+
 impl Cluster {
     pub(super) fn add_tasks(
         &mut self,
@@ -169,7 +176,7 @@ impl Cluster {
         job: &JobId,
         task: &TaskId,
         condition: &Precondition,
-        (max_wall_clock, retention, retries): (Span, Span, Option<i32>),
+        RequestedConstraints { max_wall_clock, retention, retries }: RequestedConstraints,
     ) -> Reply {
         let task = self.task_to_change(context, job, task, condition)?;
         if matches!(task.place, TaskPlace::Completed { .. }) {
@@ -267,7 +274,7 @@ impl Cluster {
         let took_ms = TaskTimes::for_task(task).took_ms;
         self.record_past_time(context, key, took_ms);
         self.record_failed_attempt(context, key);
-        self.remove_from_failure_group(context, (context.account, job, key));
+        self.remove_from_failure_group(context, context.account, job, key);
         self.uncount_failure(context, key);
 
         let version = self.next_version(context);
@@ -392,7 +399,7 @@ impl Cluster {
         self.forget_usage(context, task.account, key, task.attempt.0);
         self.forget_container(context, task.account, key);
         self.forget_raised_memory(context, task.account, key);
-        self.remove_from_failure_group(context, (task.account, task.job, key));
+        self.remove_from_failure_group(context, task.account, task.job, key);
 
         let node_to_recheck = match task.place {
             TaskPlace::Preparing { node, .. } | TaskPlace::Coordinating { node, .. } => Some(node),

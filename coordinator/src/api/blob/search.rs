@@ -12,7 +12,7 @@ use crate::engine::ReadBudget;
 use actix_web::HttpResponse;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use lote_core::state::blobs::{BlobContainer, BlobRecord};
+use lote_core::state::blobs::{BlobContainer, BlobRecord, BlobSearchRange};
 
 /// A matching blob, with the tags that the search refers to.
 pub struct TaggedBlob {
@@ -30,8 +30,6 @@ pub async fn run(call: &BlobCall<'_>) -> Result<HttpResponse, Error> {
 
     let query = list_query(call)?;
     let (_, marker, max) = page_parameters(&query)?;
-    // Split the marker at its first slash: container names never contain a slash.
-    let start = marker.split_once('/').unwrap_or_default();
     let only_container = Some(call.container.as_str()).filter(|name| !name.is_empty());
 
     let is_visible = |container: &BlobContainer| {
@@ -51,14 +49,13 @@ pub async fn run(call: &BlobCall<'_>) -> Result<HttpResponse, Error> {
         // A long expression is slow for each blob, so a time limit ends the page. Clients then
         // request the next page.
         let mut budget = ReadBudget::begin();
-        let page = blobs.search(
-            call.account.id,
+        let range = BlobSearchRange {
+            account: call.account.id,
             only_container,
-            start,
-            (max, || budget.is_over()),
-            is_visible,
-            is_match,
-        );
+            start: &marker,
+            limit: max,
+        };
+        let page = blobs.search(range, || budget.is_over(), is_visible, is_match);
 
         let found = page.items.into_iter().map(|(container, name, blob)| TaggedBlob {
             container: container.name.to_string(),

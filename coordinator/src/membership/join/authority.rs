@@ -14,6 +14,7 @@ use rcgen::{
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use serde::{Deserialize, Serialize};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -91,27 +92,24 @@ impl ServerCertificate {
     }
 }
 
-fn parameters(
-    (from, until): (Timestamp, Timestamp),
-    names: &[String],
-) -> Result<CertificateParams, Error> {
+fn parameters(validity: &Range<Timestamp>, names: &[String]) -> Result<CertificateParams, Error> {
     let mut params = CertificateParams::new(names.to_vec())?;
     let epoch = date_time_ymd(1970, 1, 1);
-    params.not_before = epoch + Duration::from_millis(from.0);
-    params.not_after = epoch + Duration::from_millis(until.0);
+    params.not_before = epoch + Duration::from_millis(validity.start.0);
+    params.not_after = epoch + Duration::from_millis(validity.end.0);
     Ok(params)
 }
 
 /// Returns a validity period of `days` days that starts shortly before `now`.
-fn validity_period(now: Timestamp, days: u64) -> (Timestamp, Timestamp) {
+fn validity_period(now: Timestamp, days: u64) -> Range<Timestamp> {
     let from = Timestamp(now.0.saturating_sub(BACKDATE_DAYS * DAY_MS));
-    (from, from.plus_ms(days * DAY_MS))
+    from..from.plus_ms(days * DAY_MS)
 }
 
 /// The parameters of the authority's certificate, which also name the issuer of server
 /// certificates.
 fn authority_parameters(now: Timestamp) -> Result<CertificateParams, Error> {
-    let mut params = parameters(validity_period(now, AUTHORITY_DAYS), &[])?;
+    let mut params = parameters(&validity_period(now, AUTHORITY_DAYS), &[])?;
     params.distinguished_name.push(DnType::CommonName, CLUSTER_AUTHORITY_NAME);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
@@ -162,8 +160,8 @@ impl Authority {
         names.sort();
         names.dedup();
 
-        let (from, until) = validity_period(now, days);
-        let mut params = parameters((from, until), &names)?;
+        let validity = validity_period(now, days);
+        let mut params = parameters(&validity, &names)?;
         params.distinguished_name.push(DnType::CommonName, "Lote coordinator");
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -175,8 +173,8 @@ impl Authority {
             certificate,
             key: key.serialize_pem(),
             names,
-            until,
-            from: Some(from),
+            until: validity.end,
+            from: Some(validity.start),
             authority,
         })
     }

@@ -61,7 +61,8 @@ impl ConflictFolder {
     pub fn save(
         &self,
         root: &RootFolder,
-        (suffix, name): (&str, &[u8]),
+        suffix: &str,
+        name: &[u8],
         mut write: impl FnMut(&[u8]) -> io::Result<()>,
     ) -> io::Result<Vec<u8>> {
         let [usual, own] = top_folders();

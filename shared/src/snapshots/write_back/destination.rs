@@ -96,8 +96,7 @@ impl<'a, R: Read + Seek> DiskFolder<'a, R> {
         match &item.0.content {
             Some(EntryContent::File { .. }) => {
                 let old_file = old.as_ref().filter(|old| old.is_file());
-                let needs_publishing =
-                    self.write_draft(&draft, (folder, name), item, mode, old_file);
+                let needs_publishing = self.write_draft(&draft, folder, name, item, mode, old_file);
                 if !matches!(needs_publishing, Ok(true)) {
                     draft.discard();
                     return needs_publishing.map(drop);
@@ -115,7 +114,8 @@ impl<'a, R: Read + Seek> DiskFolder<'a, R> {
     fn write_draft(
         &mut self,
         draft: &DraftFile,
-        (folder, name): (&File, &[u8]),
+        folder: &File,
+        name: &[u8],
         item: EntryWithOffset,
         mode: ModeChange,
         old: Option<&Metadata>,
@@ -264,7 +264,7 @@ impl<R: Read + Seek> DestinationFolder for DiskFolder<'_, R> {
         name: &[u8],
         item @ (entry, _): EntryWithOffset,
     ) -> io::Result<Vec<u8>> {
-        self.conflict_folder.save(self.root, ("", name), |path| {
+        self.conflict_folder.save(self.root, "", name, |path| {
             match self.root.inspect(path, &self.writers)?.0 {
                 PathState::Nothing => {
                     self.write_entry(path, item, ModeChange::Set(entry.mode), None)
@@ -288,7 +288,7 @@ impl<R: Read + Seek> DestinationFolder for DiskFolder<'_, R> {
         let inode = self.inspected.get(path).map(Metadata::ino);
 
         let mut is_linked = true;
-        let saved_at = self.conflict_folder.save(self.root, (OLDER_SUFFIX, path), |saved_at| {
+        let saved_at = self.conflict_folder.save(self.root, OLDER_SUFFIX, path, |saved_at| {
             let parent = self.root.open_folder(split(saved_at).0)?;
             match fs::linkat(&folder, name, &parent, name, AtFlags::empty()) {
                 Err(Errno::EXIST)

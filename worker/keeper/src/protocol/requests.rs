@@ -37,7 +37,8 @@ impl Keeper {
                     let only_pid = if signal < 0 { entry.main_pid() } else { None };
                     self.signal_tree(
                         &deadlines::process_owners(&state.table),
-                        (&key, only_pid),
+                        &key,
+                        only_pid,
                         signal.saturating_abs(),
                     );
                 }

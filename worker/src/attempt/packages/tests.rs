@@ -204,7 +204,7 @@ async fn other_users_cannot_write_a_new_or_an_old_package() {
         let root = node.path().join("root");
         let program = root.join("applications/a/1/run");
         let access = PackageAccess::new(users, None);
-        install_for(access, &source, &root, (&names.0, &names.1), "u", RETRIES).await.unwrap();
+        install_for(access, &source, &root, &names.0, &names.1, "u", RETRIES).await.unwrap();
         write_protection::repair_node(&root, TaskUsers::Worker).unwrap();
         assert_eq!(mode_of(&program), installed_mode);
 

@@ -67,7 +67,7 @@ fn report_lines(row: &JobRow, steps: &[JobStep]) -> Vec<String> {
     };
 
     let percent = |part: u64, whole: u64| 100.0 * part as f64 / whole.max(1) as f64;
-    let cpu_ms = step_rows::cpu_ms(row, steps).0;
+    let cpu_ms = step_rows::cpu_time(row, steps).total_ms;
     let core_ms = ended.saturating_sub(started) * u64::from(row.cpus());
     lines.extend([
         format!("CPU Utilized: {}", times::long(cpu_ms / 1_000)),

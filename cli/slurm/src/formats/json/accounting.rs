@@ -4,7 +4,7 @@ use super::jobs::{ArrayPosition, expanded_streams, field, memory_per_node};
 use super::{exit_code, merge, number, optional, plain_time, time, time_limit};
 use crate::hostlist;
 use crate::job_rows::JobRow;
-use crate::step_rows::{self, JobStep};
+use crate::step_rows::{self, CpuTime, JobStep};
 use lote_jobs::submit::slurm::rare_options::PRIORITY_BASE;
 use serde_json::{Value, json};
 
@@ -33,7 +33,7 @@ pub fn job(row: &JobRow, steps: &[JobStep], shown: &[&JobStep]) -> Value {
         "restart_cnt": row.task.requeues,
         "exit_code": exit_code(row.exit()),
         "derived_exit_code": exit_code(step_rows::worst_exit(steps)),
-        "time": merge([times, durations(row.elapsed(), step_rows::cpu_ms(row, steps))]),
+        "time": merge([times, durations(row.elapsed(), step_rows::cpu_time(row, steps))]),
         "steps": shown.iter().map(|shown_step| step(row, shown_step)).collect::<Value>(),
     });
     merge([identity(row), progress, resources(row), expanded_streams(row)])
@@ -109,7 +109,7 @@ fn step(row: &JobRow, step: &JobStep) -> Value {
 
     // Slurm calls the measured use `requested`, and counts it in milliseconds and bytes. Only the
     // largest process is measured.
-    let cpu = (CPU, step.cpu_ms.0);
+    let cpu = (CPU, step.cpu_time.total_ms);
     let peak = (MEMORY, step.peak_kib.unwrap_or(0).saturating_mul(1_024));
     let measured = if record.tasks == 1 {
         ["max", "min", "average", "total"]
@@ -117,7 +117,7 @@ fn step(row: &JobRow, step: &JobStep) -> Value {
             .map(|name| (name, tres(&[cpu, peak])))
             .collect()
     } else {
-        let mean_cpu = (CPU, step.cpu_ms.0 / u64::from(record.tasks.max(1)));
+        let mean_cpu = (CPU, step.cpu_time.total_ms / u64::from(record.tasks.max(1)));
         json!({
             "max": tres(&[peak]),
             "min": [],
@@ -136,7 +136,7 @@ fn step(row: &JobRow, step: &JobStep) -> Value {
             "list": hostlist::expand(&record.hosts),
         },
         "tasks": { "count": record.tasks },
-        "time": merge([times, durations(step.elapsed(row.now), step.cpu_ms)]),
+        "time": merge([times, durations(step.elapsed(row.now), step.cpu_time)]),
         "tres": { "allocated": allocated, "requested": measured },
     })
 }
@@ -156,13 +156,13 @@ fn tres(amounts: &[(TresKind, u64)]) -> Value {
         .collect()
 }
 
-fn durations(elapsed_s: u64, (cpu_ms, kernel_ms): (u64, u64)) -> Value {
+fn durations(elapsed_s: u64, cpu_time: CpuTime) -> Value {
     let exact = |ms: u64| json!({ "seconds": ms / 1_000, "microseconds": ms % 1_000 * 1_000 });
     json!({
         "elapsed": elapsed_s,
         "suspended": 0,
-        "total": exact(cpu_ms),
-        "system": exact(kernel_ms),
-        "user": exact(cpu_ms.saturating_sub(kernel_ms)),
+        "total": exact(cpu_time.total_ms),
+        "system": exact(cpu_time.kernel_ms),
+        "user": exact(cpu_time.user_ms()),
     })
 }

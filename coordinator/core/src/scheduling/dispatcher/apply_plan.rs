@@ -102,7 +102,7 @@ impl Dispatcher {
         for PlannedStart { job, task, nodes, ranks, slots, priority, .. } in starts {
             match nodes[..] {
                 [node] if cluster.instances(task).is_none() => {
-                    self.record_assignment((task, job), node, slots, priority);
+                    self.record_assignment(task, job, node, slots, priority);
                     assignments.entry(node).or_default().push(task);
                 }
                 _ => self.propose_gang(task, nodes, ranks, decisions),

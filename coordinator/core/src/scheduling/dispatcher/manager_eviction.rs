@@ -51,8 +51,7 @@ impl Dispatcher {
 
         let mut used_nodes = Vec::new();
         for (job, (manager, needs)) in managers {
-            let Some(eviction) = self.find_eviction(now, cluster, view, (job, manager, needs))
-            else {
+            let Some(eviction) = self.find_eviction(now, cluster, view, job, manager, needs) else {
                 continue;
             };
             if used_nodes.contains(&eviction.node) {
@@ -77,7 +76,9 @@ impl Dispatcher {
         now: Timestamp,
         cluster: &Cluster,
         view: &ReadyPool,
-        (job, manager, needs): (JobKey, TaskKey, NodeRequirements),
+        job: JobKey,
+        manager: TaskKey,
+        needs: NodeRequirements,
     ) -> Option<Eviction> {
         let mut candidates = Vec::new();
         for key in self.requested_slots.keys().copied() {

@@ -234,7 +234,7 @@ impl<'a> DispatchRound<'a, '_> {
         cursor.advance(slots);
         let slots =
             self.dispatcher.spare_slots.get(&node).map_or(slots, |spare| needs.slots(spare.slots));
-        self.dispatcher.record_assignment((task, entry.job), node, slots, entry.priority());
+        self.dispatcher.record_assignment(task, entry.job, node, slots, entry.priority());
         self.assignments.entry(node).or_default().push(task);
         self.charge(entry.job, slots, 1);
         TurnOutcome::Started { slots: slots.into() }

@@ -149,12 +149,12 @@ impl Dispatcher {
                 continue;
             };
             // The jobs behind this one in the order must not pass it.
-            if !self.may_prefetch(cluster, view, (task, job), node) {
+            if !self.may_prefetch(cluster, view, task, job, node) {
                 return;
             }
 
             open_slots.next();
-            self.record_assignment((task, job), node, 1, i16::MAX);
+            self.record_assignment(task, job, node, 1, i16::MAX);
             assignments.entry(node).or_default().push(task);
             self.prefetched
                 .entry(node)
@@ -200,7 +200,9 @@ impl Dispatcher {
                 && self.prefetched.get(&node).is_none_or(|prefetched| {
                     !prefetched.is_recalled && !prefetched.overtakes_any(waiting)
                 })
-                && first_tasks.iter().all(|first| self.may_prefetch(cluster, view, *first, node));
+                && first_tasks
+                    .iter()
+                    .all(|&(task, job)| self.may_prefetch(cluster, view, task, job, node));
             accepts_all.then_some(count as usize)
         };
 
@@ -230,7 +232,8 @@ impl Dispatcher {
         &self,
         cluster: &Cluster,
         view: &ReadyPool,
-        (task, job): (TaskKey, JobKey),
+        task: TaskKey,
+        job: JobKey,
         node: NodeKey,
     ) -> bool {
         let owner_jobs = self

@@ -191,7 +191,8 @@ impl<'a> ResourcePlanner<'a> {
         waiter: OrderEntry,
         task: &WaitingTask<'a>,
         site: SiteIndex,
-        (holder, footprint): (&TaskRecord, Footprint),
+        holder: &TaskRecord,
+        footprint: Footprint,
     ) -> Option<Candidate> {
         let claim = task.claim(self.machines.node(site));
         let victim =
@@ -246,7 +247,7 @@ impl<'a> ResourcePlanner<'a> {
             }
 
             used = used.plus(footprint);
-            candidates.extend(self.preemption_candidate(entry, task, site, (holder, footprint)));
+            candidates.extend(self.preemption_candidate(entry, task, site, holder, footprint));
         }
 
         let capacity = self.machines.capacity(site);

@@ -189,7 +189,7 @@ impl Cluster {
             context.node_rows.insert(node_key);
         }
 
-        self.apply_verdict(context, (key, node_key), started_at, end, verdict);
+        self.apply_verdict(context, key, node_key, started_at, end, verdict);
         if let Some(memory_mib) = raised_memory_mib {
             self.raise_memory(context, key, memory_mib);
         }
@@ -235,13 +235,14 @@ impl Cluster {
             *failure = original.map(|failure| failure.with("SubtaskId", number.to_string()));
         }
 
-        self.apply_verdict(context, (key, primary), None, end, verdict);
+        self.apply_verdict(context, key, primary, None, end, verdict);
     }
 
     fn apply_verdict(
         &mut self,
         context: &mut ApplyContext,
-        (key, node_key): (TaskKey, NodeKey),
+        key: TaskKey,
+        node_key: NodeKey,
         started_at: Option<Timestamp>,
         end: &AttemptEnd,
         verdict: AttemptVerdict,

@@ -93,14 +93,17 @@ impl Cluster {
         node: NodeKey,
         kind: ChoreKind,
     ) {
-        self.launch_chore_attempt(context, (job, node, kind), (0, None));
+        self.launch_chore_attempt(context, job, node, kind, 0, None);
     }
 
     fn launch_chore_attempt(
         &mut self,
         context: &mut ApplyContext,
-        (job, node, kind): (JobKey, NodeKey, ChoreKind),
-        (retry_count, last_retry): (u32, Option<Timestamp>),
+        job: JobKey,
+        node: NodeKey,
+        kind: ChoreKind,
+        retry_count: u32,
+        last_retry: Option<Timestamp>,
     ) {
         let existing_key =
             self.jobs.get(&job).and_then(|job| job.chores.get(&(kind, node))).copied();
@@ -330,9 +333,8 @@ impl Cluster {
         };
         let Some(chore) = self.chores.get(&key).filter(is_due) else { return };
 
-        let identity = (chore.job, chore.node, chore.kind);
-        let retries = (chore.retry_count, chore.last_retry);
-        self.launch_chore_attempt(context, identity, retries);
+        let ChoreRecord { job, node, kind, retry_count, last_retry, .. } = *chore;
+        self.launch_chore_attempt(context, job, node, kind, retry_count, last_retry);
     }
 
     fn complete_chore(

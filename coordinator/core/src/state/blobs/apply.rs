@@ -16,6 +16,13 @@ use lote_types::content::Manifest;
 use lote_types::model::{AccountId, Timestamp};
 use std::collections::BTreeMap;
 
+/// A blob of an account, as commands name it.
+#[derive(Clone, Copy)]
+struct BlobPath<'a> {
+    container: &'a str,
+    name: &'a str,
+}
+
 /// The destination of row writes: the account, and the batch of the current log entry.
 pub(super) struct BlobRowWriter<'a> {
     pub account: AccountId,
@@ -91,7 +98,7 @@ impl AccountBlobs {
         match action {
             BlobAction::Holding { .. } => Err(RefusalCode::InternalError.into()),
             BlobAction::Lease { container, blob: Some(blob), condition, change } => {
-                self.lease_blob(now, (container, blob), condition, *change, rows)
+                self.lease_blob(now, BlobPath { container, name: blob }, condition, *change, rows)
             }
             BlobAction::Lease { container, blob: None, condition, change } => {
                 self.lease_container(now, container, condition, *change, rows)
@@ -170,9 +177,14 @@ impl AccountBlobs {
                 rows.put_account_row(SERVICE_ROW, &self.service_properties);
                 Ok(CommandOutcome::Done)
             }
-            BlobAction::Append { container, blob, condition, base, content } => {
-                self.append_block(now, (container, blob), condition, *base, content, rows)
-            }
+            BlobAction::Append { container, blob, condition, base, content } => self.append_block(
+                now,
+                BlobPath { container, name: blob },
+                condition,
+                *base,
+                content,
+                rows,
+            ),
         }
     }
 
@@ -214,7 +226,7 @@ impl AccountBlobs {
     fn lease_blob(
         &mut self,
         now: Timestamp,
-        (container, name): (&str, &str),
+        BlobPath { container, name }: BlobPath<'_>,
         condition: &Precondition,
         change: LeaseChange,
         rows: &mut BlobRowWriter,
@@ -462,7 +474,7 @@ impl AccountBlobs {
     fn append_block(
         &mut self,
         now: Timestamp,
-        (container, name): (&str, &str),
+        BlobPath { container, name }: BlobPath<'_>,
         condition: &Precondition,
         base: u64,
         content: &Manifest,

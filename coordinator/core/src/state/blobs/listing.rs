@@ -48,6 +48,17 @@ impl BlobContainer {
     }
 }
 
+/// Where one page of a search looks for blobs.
+#[derive(Debug, Clone, Copy)]
+pub struct BlobSearchRange<'a> {
+    pub account: AccountId,
+    pub only_container: Option<&'a str>,
+    /// The previous page's `next`, which is `CONTAINER/NAME`. Empty for the first page.
+    pub start: &'a str,
+    /// The most blobs that the page may have.
+    pub limit: usize,
+}
+
 impl BlobCatalog {
     /// All containers with this prefix, hidden ones too.
     pub fn containers_with<'a>(
@@ -90,19 +101,18 @@ impl BlobCatalog {
         page
     }
 
-    /// Finds matching blobs in one container, or in all containers that `is_visible` accepts,
-    /// starting at a container and blob name. The page ends after `limit` blobs, or when
-    /// `should_stop` (called before each blob) returns true. The next page starts at
-    /// `CONTAINER/NAME`.
+    /// Finds matching blobs in the containers that `is_visible` accepts. The page ends early when
+    /// `should_stop`, which is called before each blob, returns true.
     pub fn search(
         &self,
-        account: AccountId,
-        only_container: Option<&str>,
-        (start_container, start_blob): (&str, &str),
-        (limit, mut should_stop): (usize, impl FnMut() -> bool),
+        range: BlobSearchRange<'_>,
+        mut should_stop: impl FnMut() -> bool,
         is_visible: impl Fn(&BlobContainer) -> bool,
         matches: impl Fn(&BlobContainer, &BlobRecord) -> bool,
     ) -> BlobListPage<(&BlobContainer, &str, &BlobRecord)> {
+        let BlobSearchRange { account, only_container, start, limit } = range;
+        // A container's name never has a slash.
+        let (start_container, start_blob) = start.split_once('/').unwrap_or_default();
         let mut page = BlobListPage { items: Vec::new(), next: None };
         let Some(account_blobs) = self.accounts.get(&account) else { return page };
 

@@ -312,15 +312,17 @@ fn blobs_are_searched_in_pages() {
         };
         let is_seen = |container: &BlobContainer| &*container.name != "e";
         let is_wanted = |container: &BlobContainer, _: &BlobRecord| &*container.name != "d";
-        let page = rig.blobs.search(ACCOUNT, only, from, (max, is_over), is_seen, is_wanted);
+        let range =
+            BlobSearchRange { account: ACCOUNT, only_container: only, start: from, limit: max };
+        let page = rig.blobs.search(range, is_over, is_seen, is_wanted);
         let names =
             page.items.iter().map(|(container, name, _)| format!("{}/{name}", container.name));
         (names.collect::<Vec<_>>().join(" "), page.next)
     };
-    assert_eq!(search(None, ("", ""), (9, 9)), ("c/a c/b/1 f/a".to_owned(), None));
-    assert_eq!(search(None, ("", ""), (1, 9)), ("c/a".to_owned(), Some("c/b/1".to_owned())));
-    assert_eq!(search(None, ("c", "b/1"), (9, 2)), ("c/b/1".to_owned(), Some("f/a".to_owned())));
-    assert_eq!(search(Some("c"), ("", ""), (9, 9)), ("c/a c/b/1".to_owned(), None));
+    assert_eq!(search(None, "", (9, 9)), ("c/a c/b/1 f/a".to_owned(), None));
+    assert_eq!(search(None, "", (1, 9)), ("c/a".to_owned(), Some("c/b/1".to_owned())));
+    assert_eq!(search(None, "c/b/1", (9, 2)), ("c/b/1".to_owned(), Some("f/a".to_owned())));
+    assert_eq!(search(Some("c"), "", (9, 9)), ("c/a c/b/1".to_owned(), None));
 }
 
 fn any_action() -> impl Strategy<Value = BlobAction> {

@@ -330,7 +330,7 @@ fn check_quota_counts(cluster: &Cluster) -> Result<(), String> {
 
         let mut search_index = JobSearchIndex::default();
         for job in account.jobs.values().filter_map(|key| cluster.jobs.get(key)) {
-            search_index.update((&job.record, &job.owner), None, Some(end_time(&job.record)));
+            search_index.update(&job.record, &job.owner, None, Some(end_time(&job.record)));
         }
         ensure(account.search_index == search_index, || {
             format!("the groups of the jobs of account {id}")

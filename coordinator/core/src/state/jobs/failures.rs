@@ -86,7 +86,7 @@ impl FailureIndex {
     }
 
     /// Loads a task's group membership. The groups must be loaded first.
-    pub fn load_task(&mut self, task: TaskKey, (job, number): (JobKey, u32)) {
+    pub fn load_task(&mut self, task: TaskKey, job: JobKey, number: u32) {
         let job_failures = self.jobs.entry(job).or_default();
         job_failures.tasks.insert(task, number);
         if let Some((_, group_tasks)) = job_failures.groups.get_mut(&number) {
@@ -150,7 +150,7 @@ impl Cluster {
             code: failure.code.clone(),
             line: printable(line, LINE_MAX),
         };
-        self.add_to_failure_group(context, (task.account, task.job, task.key), group);
+        self.add_to_failure_group(context, task.account, task.job, task.key, group);
     }
 
     /// The attempt of the multi-node task that has failed for the same reason as this subtask.
@@ -185,7 +185,9 @@ impl Cluster {
     fn add_to_failure_group(
         &mut self,
         context: &mut ApplyContext,
-        (account, job, task): (AccountId, JobKey, TaskKey),
+        account: AccountId,
+        job: JobKey,
+        task: TaskKey,
         group: FailureGroup,
     ) {
         let job_failures = self.failures.jobs.entry(job).or_default();
@@ -216,7 +218,9 @@ impl Cluster {
     pub(in crate::state) fn remove_from_failure_group(
         &mut self,
         context: &mut ApplyContext,
-        (account, job, task): (AccountId, JobKey, TaskKey),
+        account: AccountId,
+        job: JobKey,
+        task: TaskKey,
     ) {
         let Some(job_failures) = self.failures.jobs.get_mut(&job) else { return };
         let Some(number) = job_failures.tasks.remove(&task) else { return };

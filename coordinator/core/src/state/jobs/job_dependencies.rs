@@ -148,7 +148,7 @@ impl Cluster {
         check_awaited_count(awaited_ends.len(), 1, context.version)?;
         let after =
             self.resolve_dependencies(context, &dependencies_from_ends(awaited_ends), false, &[])?;
-        self.check_cycle((key, id), &after)?;
+        self.check_cycle(key, id, &after)?;
 
         if self.version() >= ClusterVersion::V11 {
             let mut start =
@@ -266,7 +266,8 @@ impl Cluster {
     /// Refuses dependencies by which a job would wait for itself, directly or through other jobs.
     pub(super) fn check_cycle(
         &self,
-        (key, id): (JobKey, &JobId),
+        key: JobKey,
+        id: &JobId,
         after: &[JobDependency],
     ) -> Result<(), Refusal> {
         let mut pending: Vec<JobKey> =

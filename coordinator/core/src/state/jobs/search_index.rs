@@ -50,7 +50,8 @@ impl JobSearchIndex {
     /// is `None` for a removed job.
     pub fn update(
         &mut self,
-        (record, owner): (&JobRecord, &Person),
+        record: &JobRecord,
+        owner: &Person,
         from: Option<EndTime>,
         to: Option<EndTime>,
     ) {
@@ -77,9 +78,9 @@ impl Cluster {
         let Some(account) = self.accounts.get_mut(&job.record.account) else { return };
 
         let end = Some(end_time(&job.record));
-        account.search_index.update((&job.record, &job.owner), end, None);
+        account.search_index.update(&job.record, &job.owner, end, None);
         job.record.spec_mut().display_name = Some(name.to_owned());
-        account.search_index.update((&job.record, &job.owner), None, end);
+        account.search_index.update(&job.record, &job.owner, None, end);
     }
 
     /// A job's display name, or its id if it has none.

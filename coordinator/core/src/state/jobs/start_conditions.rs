@@ -200,7 +200,7 @@ impl Cluster {
             StartChange::After { jobs, any } => {
                 start.after = self.resolve_dependencies(context, jobs, *any, &[])?;
                 start.after_any = *any;
-                self.check_cycle((key, id), &start.after)?;
+                self.check_cycle(key, id, &start.after)?;
             }
         }
 

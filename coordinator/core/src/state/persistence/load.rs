@@ -342,7 +342,10 @@ impl Cluster {
             StoreTable::TaskMemory => {
                 self.resource_accounting.load_raised_memory(row.task()?, row.decode()?)
             }
-            StoreTable::TaskFailure => self.failures.load_task(row.task()?, row.decode()?),
+            StoreTable::TaskFailure => {
+                let (job, group_number) = row.decode()?;
+                self.failures.load_task(row.task()?, job, group_number)
+            }
             StoreTable::TaskContainer => {
                 let record: ContainerRecord = row.decode()?;
                 self.containers.insert(record.task, record);

@@ -300,7 +300,7 @@ fn granted_store(
     let url = &submission.store.as_ref()?.url;
     let account = api.engine.read(|cluster| cluster.account(caller.account).cloned())?;
     let owner = caller.person.as_ref();
-    store_grant::recognize((&account.name, &account.keys), url, owner, (api.clock)())
+    store_grant::recognize(&account.name, &account.keys, url, owner, (api.clock)())
 }
 
 fn check_key(submission: &Submission) -> Result<(), Error> {

@@ -136,9 +136,9 @@ impl Snapshots {
         let folder = self.folder.clone();
         let disk_space = self.disk_space.clone();
         let position = position.clone();
-        let paths =
-            (folder.join(format!("{}{TEMPORARY_SUFFIX}", position.name())), self.path(&position));
-        move || SnapshotWriter::create(&folder, paths, &position, disk_space)
+        let temporary = folder.join(format!("{}{TEMPORARY_SUFFIX}", position.name()));
+        let path = self.path(&position);
+        move || SnapshotWriter::create(&folder, temporary, path, &position, disk_space)
     }
 
     fn path(&self, position: &Applied) -> PathBuf {

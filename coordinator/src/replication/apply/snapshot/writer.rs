@@ -30,7 +30,8 @@ pub struct SnapshotWriter {
 impl SnapshotWriter {
     pub(super) fn create(
         folder: &Path,
-        (temporary, path): (PathBuf, PathBuf),
+        temporary: PathBuf,
+        path: PathBuf,
         position: &Applied,
         disk_space: DiskSpaceCheck,
     ) -> Result<SnapshotWriter, Error> {

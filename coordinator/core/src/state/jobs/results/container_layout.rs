@@ -123,7 +123,8 @@ pub(super) fn delete_action(container: &str, blob: String) -> BlobAction {
 impl StoredResult {
     pub(super) fn new(
         container: &BlobContainer,
-        (name, blob): (&str, &BlobRecord),
+        name: &str,
+        blob: &BlobRecord,
     ) -> Option<StoredResult> {
         let job = job_from_blob_name(name)?;
         let name = name.strip_prefix(RESULT_PREFIX)?;
@@ -155,7 +156,7 @@ impl StoredResult {
 
     pub fn named(container: &BlobContainer, name: &str) -> Option<StoredResult> {
         let name = format!("{RESULT_PREFIX}{name}");
-        StoredResult::new(container, (&name, find_blob(container, &name)?))
+        StoredResult::new(container, &name, find_blob(container, &name)?)
     }
 
     /// Lists the results in `container` whose names sort after `after`.
@@ -175,7 +176,7 @@ impl StoredResult {
             format!("{RESULT_PREFIX}{name_prefix}"),
             &format!("{RESULT_PREFIX}{after}\0"),
         );
-        blobs.filter_map(|blob| StoredResult::new(container, blob))
+        blobs.filter_map(|(name, blob)| StoredResult::new(container, name, blob))
     }
 
     pub fn is_log(&self) -> bool {

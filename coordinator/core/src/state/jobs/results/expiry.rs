@@ -74,7 +74,7 @@ impl Cluster {
         let Some(job) = job_from_blob_name(name) else { return Vec::new() };
         let is_deleted = self.job(job).is_none();
 
-        let Some(result) = StoredResult::new(container, (name, blob)) else {
+        let Some(result) = StoredResult::new(container, name, blob) else {
             let has_no_result =
                 |name_prefix: String| container.blobs_from(name_prefix, "").next().is_none();
             let is_orphaned = match name.strip_prefix(WAITING_PREFIX) {
