@@ -3,5 +3,6 @@
 pub mod discovery;
 pub mod join;
 pub mod members;
+pub(crate) mod peer_monitor;
 pub mod replaced_coordinators;
 pub mod version_upgrade;

@@ -79,7 +79,7 @@ impl StorageServices {
             config.storage,
         );
         let versions = versions.clone();
-        maintenance.start_watching(move || versions.store_epochs());
+        maintenance.start_watching(move || versions.peers().store_epochs());
         let serving = rpc::serve(network.accept(Protocol::Storage)?, maintenance.clone());
         background.spawn("reporting stored chunks to other coordinators", serving);
 

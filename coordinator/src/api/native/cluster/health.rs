@@ -14,7 +14,7 @@ use crate::chunks::census::{Evidence, SpareLosses, Ticket, Verdict, Voter, Voter
 use crate::health_exchange::refuses_clients;
 use crate::replaced_coordinators::OldCoordinator;
 use crate::replication::{CLOCK_OFF_MS, ClockStep, MemberId, MemberStatus};
-use crate::version_upgrade::PeerPoll;
+use crate::membership::peer_monitor::PeerPoll;
 use lote_api::status::{ClusterHealth, WaitProgress};
 use lote_core::state::blobs::COPIES_DEFAULT;
 use lote_core::state::{BackupFault, BlockedWorker, Cluster, HostRecord, HostState, PoolRecord};
@@ -573,7 +573,7 @@ impl CoordinatorReports {
             own: sources.own.condition(),
             own_disk_faults: sources.own.disk_faults(),
             own_recent_damage: sources.own.copies().recent_damage(),
-            peers: sources.versions.polls(),
+            peers: sources.versions.peers().polls(),
             raft: sources.replica.members(),
         }
     }

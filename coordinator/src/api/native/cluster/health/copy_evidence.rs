@@ -11,10 +11,10 @@ use lote_core::state::{Cluster, MemberRecord};
 /// Uses the latest polls of the other coordinators, so refresh those first.
 pub(crate) fn gather(engine: &Engine, versions: &VersionTracker, own: &CopiesStatus) -> Evidence {
     let count = own.census().last_count().cloned();
-    let polls = versions.polls();
+    let polls = versions.peers().polls();
 
     let holder = |cluster: &Cluster, record: &MemberRecord| {
-        let (epoch, report) = if record.peer == versions.own_peer() {
+        let (epoch, report) = if record.peer == versions.peers().own_peer() {
             (own.own_epoch(), Some(own.get()))
         } else if let Some(poll) = polls.get(&record.peer) {
             (poll.epoch, poll.build.as_ref().map(|build| build.condition.copies))
