@@ -18,6 +18,7 @@ mod stored_snapshot;
 mod submission_notes;
 mod take_snapshot;
 pub mod upload;
+mod upload_report;
 mod warnings;
 
 use anyhow::{Context, anyhow, bail, ensure};
@@ -523,8 +524,8 @@ async fn upload_snapshot(
         return Ok(());
     }
 
-    let (snapshot, summary) = listing.upload(client, probe).await?;
-    let note = submission_notes::snapshot_note(&snapshot.folder.path, needs, probe, &summary);
+    let (snapshot, report) = listing.upload(client, probe).await?;
+    let note = submission_notes::snapshot_note(&snapshot.folder.path, needs, probe, &report);
     print_note(submission, &note);
 
     submission.snapshot = Some(Snapshot { sync: sync_patterns, ..snapshot });
@@ -557,7 +558,7 @@ pub async fn retake_for_retry(client: &Client, job: &str) -> anyhow::Result<Opti
         }
     }
 
-    let (snapshot, summary) = SnapshotListing::new(
+    let (snapshot, report) = SnapshotListing::new(
         Path::new(&previous.folder.path),
         &extra_folders,
         None,
@@ -567,7 +568,8 @@ pub async fn retake_for_retry(client: &Client, job: &str) -> anyhow::Result<Opti
     )?
     .upload(client, &probe)
     .await?;
-    note!("{} is copied again in its current state {summary}", display_path(&previous.folder.path));
+    let folder = display_path(&previous.folder.path);
+    note!("{}", report.note(&format!("{folder} is copied again in its current state")));
     Ok(Some(snapshot))
 }
 

@@ -152,7 +152,7 @@ impl ProjectListing {
             (Snapshot::default(), indexes.collect::<anyhow::Result<_>>()?)
         } else {
             let uploaded = listing.upload_trees(client, &probe).await?;
-            note!("{} is copied {}", display_path(&roots[0]), uploaded.summary);
+            note!("{}", uploaded.report.note(&format!("{} is copied", display_path(&roots[0]))));
             (uploaded.snapshot, uploaded.indexes)
         };
 

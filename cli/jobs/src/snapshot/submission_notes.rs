@@ -1,16 +1,17 @@
 //! Tells the submitter why a job takes a snapshot, and which results the snapshot lacks. Pure.
 
 use super::placement::{JobRequirements, lacks_folder};
+use super::upload_report::UploadReport;
 use super::{abbreviated_list, display_path, host_names};
 use lote_api::submitter_folder::{FolderProbeResults, UnseenJob};
 use lote_terminal::output::plain;
 
-/// The note about an uploaded snapshot. `summary` says what was sent, and may have several lines.
+/// The note about an uploaded snapshot.
 pub fn snapshot_note(
     folder: &str,
     needs: &JobRequirements,
     probe: &FolderProbeResults,
-    summary: &str,
+    report: &UploadReport,
 ) -> String {
     let folder = display_path(folder);
     let subject = if probe.hosts.iter().any(lacks_folder) {
@@ -27,7 +28,7 @@ pub fn snapshot_note(
         format!(" without the results of {}", labels(&probe.unseen))
     };
 
-    let mut note = format!("{subject} is copied{missing_results} {summary}");
+    let mut note = report.note(&format!("{subject} is copied{missing_results}"));
     if !probe.unseen.is_empty() {
         note.push_str("\nlote: those results are not in the folder yet; --after waits for them");
     }

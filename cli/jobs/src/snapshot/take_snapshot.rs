@@ -4,9 +4,9 @@
 use super::ignore_rules::{IGNORE_FILE, ProjectRules};
 use super::python_environments::{self, RequiredFolders};
 use super::scan::{FolderScan, ScanPurpose};
+use super::upload_report::{OtherFolder, OutwardLinks, UploadReport};
 use super::{abbreviated_list, base_python, display_path, home_dir, needed_libc, upload, warnings};
 use anyhow::{Context, ensure};
-use indicatif::DecimalBytes;
 use lote_api::submitter_folder::FolderProbeResults;
 use lote_client::Client;
 use lote_shared::c_library::libc_version;
@@ -29,8 +29,7 @@ pub struct UploadedSnapshot {
     pub snapshot: Snapshot,
     /// The index of each of its trees.
     pub indexes: Vec<TreeIndex>,
-    /// The end of a sentence that tells the user what was sent.
-    pub summary: String,
+    pub report: UploadReport,
 }
 
 impl SnapshotListing {
@@ -207,26 +206,21 @@ impl SnapshotListing {
         Ok(synced)
     }
 
-    /// Uploads the folders. Returns the snapshot, and the end of a sentence that tells the user
-    /// what was sent.
+    /// Uploads the folders. The report also names the links through which no result comes back.
     pub async fn upload(
         self,
         client: &Client,
         probe: &FolderProbeResults,
-    ) -> anyhow::Result<(Snapshot, String)> {
+    ) -> anyhow::Result<(Snapshot, UploadReport)> {
         let outward_links = self.outward_links(&self.scans[0]);
-        let UploadedSnapshot { snapshot, mut summary, .. } =
+        let UploadedSnapshot { snapshot, mut report, .. } =
             self.upload_trees(client, probe).await?;
 
-        if let Some((links, targets)) = outward_links {
-            let advice =
-                warnings::advice_for_outside_paths(Path::new(&snapshot.folder.path), &targets);
-            summary += &format!(
-                "\nlote: results that are written through these symbolic links will not be copied \
-                 back, because the links point outside the folder: {links}; {advice}"
-            );
-        }
-        Ok((snapshot, summary))
+        report.outward_links = outward_links.map(|(names, targets)| OutwardLinks {
+            names,
+            advice: warnings::advice_for_outside_paths(Path::new(&snapshot.folder.path), &targets),
+        });
+        Ok((snapshot, report))
     }
 
     pub async fn upload_trees(
@@ -238,15 +232,15 @@ impl SnapshotListing {
         let SnapshotListing { scans, required } = self;
         let container = probe.container.as_deref().context("the cluster is not upgraded yet")?;
 
-        let others = scans.iter().skip(1).filter_map(|scan| {
-            let remark = if scan.unused.is_empty() { "" } else { ", without its own packages" };
-            Some(format!(
-                "{} ({}{remark})",
-                display_path(&scan.root),
-                required.folders.get(&scan.root)?
-            ))
+        let other_folders = scans.iter().skip(1).filter_map(|scan| {
+            Some(OtherFolder {
+                path: scan.root.clone(),
+                reason: required.folders.get(&scan.root)?.to_string(),
+                lacks_own_packages: !scan.unused.is_empty(),
+            })
         });
-        let others = others.collect::<Vec<_>>().join(", ");
+        let mut report =
+            UploadReport { other_folders: other_folders.collect(), ..UploadReport::default() };
 
         let libc = libc_version()
             .filter(|_| required.has_virtualenv)
@@ -255,14 +249,13 @@ impl SnapshotListing {
         let mut trees = Vec::new();
         let mut indexes = Vec::new();
         let mut from_rounds = Vec::new();
-        let mut bytes = 0;
-        let mut new_bytes = 0;
         for scan in scans {
             let path = scan.root.display().to_string();
             let uploaded = upload::upload_tree(client, container, scan, None)
                 .await
                 .with_context(|| format!("could not send {}", display_path(&path)))?;
-            (bytes, new_bytes) = (bytes + uploaded.bytes, new_bytes + uploaded.new_bytes);
+            report.bytes += uploaded.bytes;
+            report.new_bytes += uploaded.new_bytes;
             if trees.is_empty() {
                 from_rounds = synced.entries_in(&uploaded.index);
             }
@@ -276,16 +269,6 @@ impl SnapshotListing {
                 "warning: the folder has too many synced files to track, so this job may see \
                  files that the jobs it waits for delete later"
             );
-        }
-
-        let new_bytes = match new_bytes {
-            0 => "nothing".to_owned(),
-            _ if new_bytes >= bytes => "all".to_owned(),
-            _ => DecimalBytes(new_bytes).to_string(),
-        };
-        let mut summary = format!("({}, {new_bytes} new)", DecimalBytes(bytes));
-        if !others.is_empty() {
-            summary += &format!("\nlote: also copied: {others}");
         }
 
         let snapshot = Snapshot {
@@ -303,6 +286,6 @@ impl SnapshotListing {
             from_rounds,
             ..Snapshot::default()
         };
-        Ok(UploadedSnapshot { snapshot, indexes, summary })
+        Ok(UploadedSnapshot { snapshot, indexes, report })
     }
 }
