@@ -645,6 +645,7 @@ impl Packet {
                     HostMessage::Condition(_) => "condition",
                     HostMessage::Survey(_) => "survey",
                     HostMessage::Leave => "leave",
+                    HostMessage::Storing { .. } => "storing",
                     HostMessage::HaveJobsEnded { .. } => "have-jobs-ended",
                 },
                 frame => frame_kind(frame),

@@ -105,6 +105,12 @@ pub fn translate(cluster: &Cluster, host: HostKey, message: HostMessage) -> Mess
             }
             (node, vec![Action::IdleReport { node, report }])
         }
+        HostMessage::Storing { .. } if cluster.version() < ClusterVersion::V17 => {
+            return MessageHandling::Nothing;
+        }
+        HostMessage::Storing { node, attempt, started } => {
+            (node, vec![Action::Storing { node, attempt, started }])
+        }
         HostMessage::NodeGone { node } => (node, vec![Action::NodeGone { node }]),
         HostMessage::Rebooted { node, asked } => (node, vec![Action::NodeRebooted { node, asked }]),
     };

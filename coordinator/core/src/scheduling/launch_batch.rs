@@ -187,6 +187,7 @@ fn add_prepared_members(assignment: &mut Assignment, prepared: Assignment) {
         reclaim_idle_s: _,
         owner_slots: _,
         logs_to_store: _,
+        may_free_slots: _,
     } = prepared;
 }
 
@@ -309,6 +310,7 @@ fn assignment(
         restarts,
         cause: cluster.restart_cause(task.key),
         logs_to_store: cluster.logs_to_store(task.job, node),
+        may_free_slots: cluster.may_free_slots(task, node),
         ..job_assignment(cluster, task.job, node)?
     }))
 }

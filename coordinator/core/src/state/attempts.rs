@@ -23,6 +23,7 @@
 //! | `prepare_release` | the rules that only preparations and releases have |
 //! | `gangs` | the rules that only multi-node tasks have |
 //! | `divisions` | whether a task may start in unequal parts on several nodes |
+//! | `storing` | when a task that only stores its results gives up its slots |
 //! | `idle_gpus` | when a task that leaves its GPUs idle is ended |
 //! | `gang_ends` | whether the exit of a multi-node task counts |
 //!
@@ -47,6 +48,7 @@ mod quick_failures;
 pub(super) mod rank_divisions;
 mod recall;
 pub(super) mod restarts;
+mod storing;
 #[cfg(test)]
 mod tests;
 
@@ -161,7 +163,11 @@ impl Cluster {
     pub fn latest_run(&self, key: TaskKey) -> Option<LatestRun> {
         let chore = || self.chores.get(&key).map(LatestRun::from);
         let subtask = || self.subtasks.get(&key).map(LatestRun::from);
-        self.tasks.get(key).map(LatestRun::from).or_else(chore).or_else(subtask)
+        let task = self.tasks.get(key).map(|task| {
+            let slots = if self.is_storing(key) { 0 } else { task.slots };
+            LatestRun { slots, ..LatestRun::from(task) }
+        });
+        task.or_else(chore).or_else(subtask)
     }
 
     /// The run of this attempt; `None` if a later attempt has replaced it, or its record is

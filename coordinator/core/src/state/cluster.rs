@@ -41,7 +41,7 @@ use super::people::recent_usage::FairShareRules;
 use super::people::usage_ledger::TaskRunTimes;
 use super::pools::ResizeRequest;
 use super::pools::resources::ResourceAccounting;
-use super::records::{ChoreRecord, HostRecord, SubtaskRecord, TaskPlace, TaskRecord};
+use super::records::{AwaitedEnd, ChoreRecord, HostRecord, SubtaskRecord, TaskPlace, TaskRecord};
 use super::remotes::Remotes;
 use super::reply::{RecordVersion, Refusal, RefusalCode};
 use super::tasks::RequestedConstraints;
@@ -50,8 +50,8 @@ use super::tasks::task_records::TaskRecords;
 use super::write_batch::WriteBatch;
 use super::{Command, Reply, keys};
 use lote_types::model::{
-    AccountId, AttemptRef, HostKey, IdleQuestion, JobKey, NodeKey, PoolId, PoolKey, ScheduleKey,
-    TaskKey, Timestamp,
+    AccountId, Attempt, AttemptRef, HostKey, IdleQuestion, JobKey, NodeKey, PoolId, PoolKey,
+    ScheduleKey, TaskKey, Timestamp,
 };
 use lote_types::protocol::host::{KillReason, TaskDirectory};
 use serde::{Deserialize, Serialize};
@@ -210,6 +210,8 @@ pub struct Cluster {
     /// The parts of each task whose latest attempt was divided among machines.
     pub(super) divisions: BTreeMap<TaskKey, BTreeMap<NodeKey, TaskPart>>,
     pub(super) idle_tasks: BTreeMap<TaskKey, IdleParts>,
+    /// The attempt of each task that has given up its slots, and only stores its results.
+    pub(super) storing: BTreeMap<TaskKey, Attempt>,
     /// When each job was free to start, if that was after its submission.
     pub(super) eligible_since: BTreeMap<JobKey, Timestamp>,
     /// The last job that was made before cluster version 12, once the cluster is at that version.
@@ -500,6 +502,9 @@ impl Cluster {
             Action::VersionRelease => self.release_version(context),
             Action::AssignParts { task, parts } => self.assign_parts(context, *task, parts),
             Action::IdleReport { node, report } => self.apply_idle_report(context, *node, report),
+            Action::Storing { node, attempt, started } => {
+                self.begin_storing(context, *node, *attempt, *started)
+            }
             Action::MakeRoom { job, attempts } => self.preempt_for_job(context, *job, attempts),
             Action::PoolRulesSet { pool, patch } => self.set_pool_rules(context, pool, patch),
             Action::HostDrainAt { peer, at, reason } => self.plan_drain(context, peer, *at, reason),
@@ -610,17 +615,21 @@ impl Cluster {
     ) {
         let Some(task) = self.tasks.get_mut(key) else { return };
 
-        let before = TaskIndexEntry::from_task(task);
+        let storing = self.storing.get(&key).copied();
+        let before = TaskIndexEntry::new(task, storing);
         let started = task.started;
         let previous_state = task.place;
 
         change(task);
         task.record_retry_start(started);
 
-        let after = TaskIndexEntry::from_task(task);
+        let after = TaskIndexEntry::new(task, storing);
         let run = TaskRunTimes::from_task(task, started);
         let account = task.account;
         let job = task.job;
+        // An attempt that was given up may still be resumed, and then takes no slots either.
+        let has_stored = storing.is_some_and(|attempt| attempt != task.attempt)
+            || (storing.is_some() && after.held.is_none() && task.ending != Some(AwaitedEnd::Lost));
         let became_ready = task.place == TaskPlace::Ready && previous_state != TaskPlace::Ready;
         let has_moved = (before.visible_state, before.held.is_some())
             != (after.visible_state, after.held.is_some());
@@ -651,6 +660,9 @@ impl Cluster {
         }
         if has_moved {
             self.forget_idle(context, account, key);
+        }
+        if has_stored {
+            self.forget_storing(context, account, key);
         }
         if self.gangs.contains_key(&key) {
             context.gangs.insert(key);

@@ -83,7 +83,8 @@ impl ClusterVersion {
     /// A faulty disk does not end a node's attempts.
     /// The tasks that one pattern of `--store` has failed share a failure group.
     pub const V16: ClusterVersion = ClusterVersion(16);
-    /// The version under development. It has no commands of its own yet.
+    /// The version under development. A task of a stored job gives up its slots while it stores its
+    /// results.
     pub const V17: ClusterVersion = ClusterVersion(17);
     /// The version of the simulated [next build](play_next_build). Tests recognise it by its
     /// behaviour: ETags go up by two, and it has one extra command.
@@ -319,6 +320,7 @@ impl Action {
                 .as_ref()
                 .map_or(OLDEST, |job| specs::job_since(job, JobUse::PatchSchedule)),
 
+            Action::Storing { .. } => ClusterVersion::V17,
             Action::PoolWoken { .. } | Action::CoreQuotaSet { .. } => ClusterVersion::V15,
             Action::ClockStep { .. } => ClusterVersion::V14,
             Action::BackupSchedule { .. }

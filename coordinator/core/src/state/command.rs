@@ -735,6 +735,13 @@ pub enum Action {
     CoreQuotaSet {
         cores: Option<u32>,
     },
+    /// An attempt has given up its slots and its part of the machine, and only stores its results.
+    /// `started` counts if its start has not been reported.
+    Storing {
+        node: NodeKey,
+        attempt: AttemptRef,
+        started: Timestamp,
+    },
     /// A dummy command of the future release that upgrade tests simulate
     /// (`cluster_version::play_next_build`). Must stay the last variant.
     #[cfg(debug_assertions)]

@@ -268,6 +268,7 @@ pub struct NodeLoad {
     pub assigned: u32,
     /// The slots that the `assigned` tasks need.
     pub assigned_slots: u32,
+    /// Includes the tasks that only store their results, although they take no slots.
     pub running: u32,
     pub running_slots: u32,
     /// Number of attempts that the cluster state records as ended, but whose end the node has not
@@ -566,6 +567,7 @@ impl NodeLoad {
         let (tasks, total_slots) = match phase {
             OccupancyPhase::Assigned => (&mut self.assigned, Some(&mut self.assigned_slots)),
             OccupancyPhase::Running => (&mut self.running, Some(&mut self.running_slots)),
+            OccupancyPhase::Storing => (&mut self.running, None),
             OccupancyPhase::Closing => (&mut self.closing, None),
         };
 

@@ -60,6 +60,7 @@ struct TaskSummary {
     version: RecordVersion,
     state_changed: Timestamp,
     slots: u16,
+    held_slots: u16,
     visible_state: VisibleTaskState,
     ready: bool,
     has_started: bool,
@@ -68,9 +69,9 @@ struct TaskSummary {
 }
 
 impl TaskSummary {
-    fn from_task(task: &TaskRecord) -> TaskSummary {
-        let TaskIndexEntry { visible_state, ready, has_started, held, retry_at, .. } =
-            TaskIndexEntry::from_task(task);
+    fn new(cluster: &Cluster, task: &TaskRecord) -> TaskSummary {
+        let entry = cluster.index_entry(task);
+        let TaskIndexEntry { visible_state, ready, has_started, held, retry_at, .. } = entry;
         TaskSummary {
             key: task.key,
             job: task.job,
@@ -82,6 +83,7 @@ impl TaskSummary {
             version: task.version,
             state_changed: task.state_changed,
             slots: task.slots,
+            held_slots: entry.held_slots(),
             visible_state,
             ready,
             has_started,
@@ -211,7 +213,7 @@ impl InvariantChecker {
                 check(before, cluster, old, task)
                     .map_err(|what| InvariantViolation { invariant, what })?;
             }
-            tasks.push(TaskSummary::from_task(task));
+            tasks.push(TaskSummary::new(cluster, task));
         }
 
         let observation = Observation { before, cluster, tasks, previous_tasks };

@@ -286,6 +286,20 @@ impl Cluster {
         Some(amounts.times(self.instances(task).unwrap_or(1).into()))
     }
 
+    /// Like [`Cluster::task_amounts`], but nothing for a task that only stores its results.
+    fn current_amounts(
+        &self,
+        task: TaskKey,
+        job: &IndexedJob,
+        node: NodeKey,
+        entry: &TaskIndexEntry,
+    ) -> Option<HeldAmounts> {
+        if entry.is_storing {
+            return Some(HeldAmounts::default());
+        }
+        self.task_amounts(task, job, node, entry.slots)
+    }
+
     /// Adds a task's resources to its owner's counters (`is_added`), or subtracts them. Called when
     /// the task's state on a node changes.
     pub(super) fn update_held_amounts(
@@ -295,9 +309,10 @@ impl Cluster {
         entry: Option<TaskIndexEntry>,
         is_added: bool,
     ) {
-        let Some(TaskIndexEntry { held: Some((node, hold)), slots, .. }) = entry else { return };
+        let Some(entry) = entry else { return };
+        let Some((node, hold)) = entry.held else { return };
         let Some(job) = self.jobs.get(&job) else { return };
-        let Some(amounts) = self.task_amounts(task, job, node, slots) else { return };
+        let Some(amounts) = self.current_amounts(task, job, node, &entry) else { return };
 
         let tracks_usage = self.version() >= ClusterVersion::V10;
         let rules = self.fair_share_rules;
@@ -405,10 +420,10 @@ impl Cluster {
 
         let held = self.nodes.values().flat_map(|node| node.held.iter());
         for task in held.filter_map(|task| self.tasks.get(task)) {
-            let entry = TaskIndexEntry::from_task(task);
+            let entry = self.index_entry(task);
             let Some((node, hold)) = entry.held else { continue };
             let Some(job) = self.jobs.get(&task.job) else { continue };
-            let Some(amounts) = self.task_amounts(task.key, job, node, entry.slots) else {
+            let Some(amounts) = self.current_amounts(task.key, job, node, &entry) else {
                 continue;
             };
             let limits = job.limits();
@@ -422,6 +437,7 @@ impl Cluster {
             }
         }
 
+        people.retain(|_, (held, ..)| !held.is_empty());
         people
     }
 

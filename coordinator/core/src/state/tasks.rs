@@ -16,7 +16,7 @@ use super::attempts::exit_conditions::FinalEnd;
 use super::cluster::{Cluster, StateEvent};
 use super::cluster_version::ClusterVersion;
 use super::command::{Precondition, TaskAdd};
-use super::index::{IndexedJob, TaskIndexEntry};
+use super::index::IndexedJob;
 use super::jobs::run_times::TaskTimes;
 use super::keys;
 use super::people::usage_ledger::TaskRunTimes;
@@ -129,7 +129,7 @@ impl Cluster {
         context.put(keys::task(account, key), &record);
         context.put_task_spec(account, key, &task.spec);
 
-        self.update_task_indexes(key, job_key, None, Some(TaskIndexEntry::from_task(&record)));
+        self.update_task_indexes(key, job_key, None, Some(self.index_entry(&record)));
         self.tasks.insert(key, record);
         self.update_superseded(context, job_key, &task.spec.id);
         context.jobs.insert(job_key);
@@ -350,13 +350,9 @@ impl Cluster {
         let Some(task) = self.tasks.remove(key) else { return };
         let held_by = task.held_by();
         self.on_manager_removed(context, &task);
-        self.record_task_usage(
-            context,
-            TaskRunTimes::from_task(&task, task.started),
-            &TaskIndexEntry::from_task(&task),
-            None,
-        );
-        self.update_task_indexes(key, task.job, Some(TaskIndexEntry::from_task(&task)), None);
+        let entry = self.index_entry(&task);
+        self.record_task_usage(context, TaskRunTimes::from_task(&task, task.started), &entry, None);
+        self.update_task_indexes(key, task.job, Some(entry), None);
 
         if let Some(node) = held_by {
             context.event(StateEvent::Kill {
@@ -385,6 +381,7 @@ impl Cluster {
         self.remove_task_ties(context, task.job, task.account, key, rows == StoredTaskRows::All);
         self.forget_gang(context, &task);
         self.forget_idle(context, task.account, key);
+        self.forget_storing(context, task.account, key);
 
         if rows != StoredTaskRows::None {
             context.delete(keys::task(task.account, key));

@@ -187,6 +187,8 @@ pub const PROTOCOL: u32 = 17;
 pub const PROTOCOL_LABEL: &str = "lote.protocol";
 /// The first protocol with [`LeaderMessage::AgeTime`].
 pub const AGE_TIME_PROTOCOL: u32 = 14;
+/// The first protocol with [`HostMessage::Storing`].
+pub const STORING_PROTOCOL: u32 = 17;
 
 /// A batch of tasks for one node. Data that the tasks share is included only once.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -381,6 +383,10 @@ pub enum HostMessage {
     /// return. The cluster forgets the worker, and requeues the attempts that it still holds. Since
     /// protocol 13.
     Leave,
+    /// The attempt's processes have ended, and it has given up its slots, cores, memory and GPUs
+    /// while it stores its results. Sent before the start of any attempt that takes them, and only
+    /// if the attempt's assignment allows it. Since [`STORING_PROTOCOL`].
+    Storing { node: NodeKey, attempt: AttemptRef, started: Timestamp },
 }
 
 impl HostMessage {

@@ -49,6 +49,7 @@ impl Action {
                 | Action::Evict { .. }
                 | Action::IdleReport { .. }
                 | Action::Report { .. }
+                | Action::Storing { .. }
                 | Action::RetryDue { .. }
                 | Action::Continue { .. }
                 | Action::ScheduleCheck { .. }

@@ -116,13 +116,16 @@ impl Cluster {
     fn still_fits(&self, key: TaskKey, node: NodeKey) -> bool {
         let Some(task) = self.tasks.get(key) else { return false };
         let Some(node) = self.nodes.get(node) else { return false };
+        let Some(job) = self.jobs.get(&task.job) else { return false };
 
-        self.jobs.get(&task.job).is_some_and(|job| {
-            job.record.state == JobState::Active
-                && job.below_parallel_limit(0)
-                && node.load.slots() + u32::from(task.slots) <= u32::from(node.record.slots)
+        let needs_no_room = self.is_storing(key) && job.limits().is_empty();
+        let has_room = || {
+            node.load.slots() + u32::from(task.slots) <= u32::from(node.record.slots)
                 && self.find_shortage(job, task, node, &TakenResources::default()).is_none()
                 && self.owner_exceeds_on_node(job, node, task.slots, 1).is_none()
-        })
+        };
+        job.record.state == JobState::Active
+            && job.below_parallel_limit(0)
+            && (needs_no_room || has_room())
     }
 }

@@ -45,7 +45,8 @@ impl Cluster {
     fn running_task_for(&self, node: NodeKey, attempt: AttemptRef) -> Option<&TaskRecord> {
         self.run_on(node, attempt)?;
         let key = self.subtask(attempt.task).map_or(attempt.task, |subtask| subtask.task);
-        self.task(key).filter(|task| matches!(task.place, TaskPlace::Running { .. }))
+        let task = self.task(key).filter(|_| !self.is_storing(key))?;
+        matches!(task.place, TaskPlace::Running { .. }).then_some(task)
     }
 
     /// Since when all parts of a task are idle, and when it may be ended; `None` if a part is busy

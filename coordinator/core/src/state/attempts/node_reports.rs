@@ -117,7 +117,11 @@ impl Cluster {
                 _,
                 None,
             ) => {
-                self.attempt_started(context, key, node, at, began);
+                // Ignore a start that would exceed the node's slots; the attempt's end is still
+                // accepted.
+                if self.has_slots_to_start(node, task.slots) {
+                    self.attempt_started(context, key, node, at, began);
+                }
             }
             (
                 TaskPlace::Assigned { at, .. } | TaskPlace::Preparing { at, launched: true, .. },
@@ -163,7 +167,13 @@ impl Cluster {
         self.emit_task_event(context, key, TaskEventKind::Start);
     }
 
-    fn attempt_started(
+    fn has_slots_to_start(&self, node: NodeKey, slots: u16) -> bool {
+        self.nodes.get(node).is_some_and(|node| {
+            node.load.running_slots.saturating_add(slots.into()) <= u32::from(node.record.slots)
+        })
+    }
+
+    pub(super) fn attempt_started(
         &mut self,
         context: &mut ApplyContext,
         key: TaskKey,
@@ -171,14 +181,6 @@ impl Cluster {
         assigned_at: Timestamp,
         started: Option<Timestamp>,
     ) {
-        let slots = self.tasks.get(key).map_or(0, |task| u32::from(task.slots));
-        let Some(node) = self.nodes.get(node_key) else { return };
-        if node.load.running_slots.saturating_add(slots) > u32::from(node.record.slots) {
-            // Ignore a start that would exceed the node's slots; the attempt's end is still
-            // accepted.
-            return;
-        }
-
         self.record_start(context, node_key, key);
         let now = context.now;
         let started = clamp(started.unwrap_or(now), assigned_at, now);

@@ -104,12 +104,14 @@ impl Cluster {
     }
 
     /// Returns the attempt as a preemption candidate if its task is running, is not being ended,
-    /// and is not a job manager task.
+    /// and is not a job manager task. A task that only stores its results has nothing to give.
     fn preemption_candidate(&self, attempt: AttemptRef) -> Option<Victim> {
         let task = self.tasks.get(attempt.task).filter(|task| task.attempt == attempt.attempt)?;
         let job = self.jobs.get(&task.job)?;
         let is_manager = job.manager.is_some_and(|manager| manager.task == task.key);
-        let is_running = matches!(task.place, TaskPlace::Running { .. }) && task.ending.is_none();
+        let is_running = matches!(task.place, TaskPlace::Running { .. })
+            && task.ending.is_none()
+            && !self.is_storing(task.key);
 
         let slots = task.slots;
         let priority = job.record.spec.priority;

@@ -5,13 +5,15 @@ use crate::state::cluster::Cluster;
 use crate::state::jobs::run_times::TaskTimes;
 use crate::state::records::{AwaitedEnd, JobTaskCounts, TaskPlace, TaskRecord};
 use crate::state::tasks::task_set::TaskBitSet;
-use lote_types::model::{JobKey, NodeKey, TaskKey, TaskResult, Timestamp};
+use lote_types::model::{Attempt, JobKey, NodeKey, TaskKey, TaskResult, Timestamp};
 
 /// The phase of an attempt that occupies a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::state) enum OccupancyPhase {
     Assigned,
     Running,
+    /// The attempt still counts as running, but only stores its results.
+    Storing,
     Closing,
 }
 
@@ -34,6 +36,9 @@ pub(in crate::state) struct TaskIndexEntry {
     /// Whether the task waits for other tasks.
     pub dependent: bool,
     pub held: Option<(NodeKey, OccupancyPhase)>,
+    /// Whether the attempt has given up its slots and its part of the machine. It does not take
+    /// them again when it is cancelled.
+    pub is_storing: bool,
     pub retry_at: Option<Timestamp>,
     /// When the task finally failed.
     pub failed_at: Option<Timestamp>,
@@ -41,7 +46,9 @@ pub(in crate::state) struct TaskIndexEntry {
 }
 
 impl TaskIndexEntry {
-    pub fn from_task(task: &TaskRecord) -> TaskIndexEntry {
+    /// `storing` is the task's attempt that has given up its slots, if any.
+    pub fn new(task: &TaskRecord, storing: Option<Attempt>) -> TaskIndexEntry {
+        let is_storing = storing == Some(task.attempt);
         let closing = task.ending == Some(AwaitedEnd::Closed);
         let mut entry = TaskIndexEntry {
             slots: task.slots,
@@ -50,6 +57,7 @@ impl TaskIndexEntry {
             has_started: task.started.is_some(),
             dependent: task.place == TaskPlace::Dependent,
             held: task.last_node.filter(|_| closing).map(|node| (node, OccupancyPhase::Closing)),
+            is_storing,
             retry_at: None,
             failed_at: None,
             times: TaskTimes::for_task(task),
@@ -69,7 +77,9 @@ impl TaskIndexEntry {
             }
             TaskPlace::Coordinating { node, .. } | TaskPlace::Running { node } => {
                 entry.visible_state = VisibleTaskState::Running;
-                entry.held = Some((node, OccupancyPhase::Running));
+                let phase =
+                    if is_storing { OccupancyPhase::Storing } else { OccupancyPhase::Running };
+                entry.held = Some((node, phase));
             }
             TaskPlace::Completed { result: TaskResult::Success } => {
                 entry.visible_state = VisibleTaskState::Succeeded
@@ -82,6 +92,11 @@ impl TaskIndexEntry {
 
         entry.has_started |= matches!(task.place, TaskPlace::Completed { .. });
         entry
+    }
+
+    /// The slots that the task takes while it is on a node.
+    pub fn held_slots(&self) -> u16 {
+        if self.is_storing { 0 } else { self.slots }
     }
 }
 
@@ -162,7 +177,7 @@ impl IndexedJob {
         }
 
         let Some((_, phase)) = entry.held else { return };
-        let slots = u64::from(entry.slots);
+        let slots = u64::from(entry.held_slots());
         if !stays_on_node {
             set_membership(&mut self.held, key, is_added);
         }
@@ -203,6 +218,10 @@ impl IndexedNode {
 }
 
 impl Cluster {
+    pub(in crate::state) fn index_entry(&self, task: &TaskRecord) -> TaskIndexEntry {
+        TaskIndexEntry::new(task, self.storing.get(&task.key).copied())
+    }
+
     /// Updates the indexes after a task changed from `before` to `after`; `None`: the task does not
     /// exist.
     pub(in crate::state) fn update_task_indexes(
@@ -219,11 +238,12 @@ impl Cluster {
         let node = |entry: Option<TaskIndexEntry>| entry?.held.map(|(node, _)| node);
         let stays_on_node = node(before).is_some() && node(before) == node(after);
         let held = |entry: Option<TaskIndexEntry>| entry?.held;
+        let is_storing = |entry: Option<TaskIndexEntry>| entry.is_some_and(|it| it.is_storing);
         if held(before) != held(after) {
             self.update_held_amounts(key, job, before, false);
             self.update_held_amounts(key, job, after, true);
         }
-        if !stays_on_node {
+        if !stays_on_node || is_storing(before) != is_storing(after) {
             self.update_task_claim(key, job, before, false);
             self.update_task_claim(key, job, after, true);
         }
@@ -262,7 +282,7 @@ impl Cluster {
             if let Some((node, phase)) = entry.held
                 && let Some(node) = self.nodes.get_mut(node)
             {
-                node.update_indexes(key, phase, entry.slots, is_added, stays_on_node);
+                node.update_indexes(key, phase, entry.held_slots(), is_added, stays_on_node);
             }
             if let Some(retry_at) = entry.retry_at {
                 if is_added {

@@ -128,7 +128,7 @@ fn count_held_task(
     job.held.push(task.key);
     held.insert(task.key);
 
-    let slots = u32::from(task.slots);
+    let slots = u32::from(task.held_slots);
     match phase {
         OccupancyPhase::Assigned => {
             load.assigned += 1;
@@ -138,12 +138,13 @@ fn count_held_task(
             load.running += 1;
             load.running_slots += slots;
         }
+        OccupancyPhase::Storing => load.running += 1,
         OccupancyPhase::Closing => load.closing += 1,
     }
 
     if phase != OccupancyPhase::Closing {
         job.live += 1;
-        job.used_slots += u64::from(task.slots);
+        job.used_slots += u64::from(slots);
     }
 }
 

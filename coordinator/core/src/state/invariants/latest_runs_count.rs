@@ -1,7 +1,7 @@
 //! Checks that the task counts of a job with retries include only the latest run of each task.
 
 use super::super::records::JobTaskCounts;
-use super::{Cluster, PreviousState, TaskIndexEntry, ensure};
+use super::{Cluster, PreviousState, ensure};
 use std::collections::BTreeMap;
 
 pub(super) fn check(_: &PreviousState, cluster: &Cluster) -> Result<(), String> {
@@ -9,7 +9,7 @@ pub(super) fn check(_: &PreviousState, cluster: &Cluster) -> Result<(), String> 
         let runs = cluster.all_jobs().filter(|run| run.first_run() == job.key);
         let tasks = runs.flat_map(|run| cluster.tasks_of(run.key, None));
         let latest: BTreeMap<_, _> =
-            tasks.map(|task| (task.id.clone(), TaskIndexEntry::from_task(task))).collect();
+            tasks.map(|task| (task.id.clone(), cluster.index_entry(task))).collect();
         let mut expected = JobTaskCounts::default();
         latest.values().for_each(|task| expected.adjust(task.visible_state, task.slots, true));
 

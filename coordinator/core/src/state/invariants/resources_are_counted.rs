@@ -1,7 +1,9 @@
 //! Checks that tasks hold the machine resources and named limits that their jobs request, that no
-//! machine is overcommitted, and that the failure groups match the failed tasks.
+//! machine is overcommitted, that only current attempts are storing, and that the failure groups
+//! match the failed tasks.
 
 use super::super::cluster::Cluster;
+use super::super::records::AwaitedEnd;
 use super::{PreviousState, ensure};
 
 pub(super) fn check(before: &PreviousState, cluster: &Cluster) -> Result<(), String> {
@@ -14,6 +16,15 @@ pub(super) fn check(before: &PreviousState, cluster: &Cluster) -> Result<(), Str
     ensure(actual_by_user == expected, || {
         format!("people have {actual_by_user:?}, by the tasks {expected:?}")
     })?;
+
+    // A mark that outlived its attempt would stay for ever, or let a command run uncounted.
+    for (key, attempt) in &cluster.storing {
+        let is_current = cluster.task(*key).is_some_and(|task| {
+            task.attempt == *attempt
+                && (task.held_by().is_some() || task.ending == Some(AwaitedEnd::Lost))
+        });
+        ensure(is_current, || format!("task {key} is marked as storing after its attempt"))?;
+    }
 
     // Check this only in tests that check after every command. Elsewhere a restarted worker may
     // report a smaller machine.

@@ -3,7 +3,8 @@
 //! check sums over the tasks instead of trusting the node's own count.
 //!
 //! Not a violation: a closed attempt whose processes are still being killed takes no slot in the
-//! record; the node itself keeps the slot occupied until they are gone.
+//! record; the node itself keeps the slot occupied until they are gone. A task that only stores its
+//! results takes no slot on either side.
 
 use super::super::attempts::assign::held_slots_max;
 use super::super::records::{SubtaskPlace, TaskPlace};
@@ -15,7 +16,7 @@ pub(super) fn check(&Observation { cluster, tasks, .. }: &Observation) -> Result
     let mut running: BTreeMap<NodeKey, u32> = BTreeMap::new();
     let mut held: BTreeMap<NodeKey, u32> = BTreeMap::new();
     for task in tasks {
-        let slots = u32::from(task.slots);
+        let slots = u32::from(task.held_slots);
         match task.place {
             TaskPlace::Running { node } => {
                 *running.entry(node).or_default() += slots;

@@ -5,7 +5,7 @@ use crate::state::apply_context::ApplyContext;
 use crate::state::attempts::exit_conditions::FinalEnd;
 use crate::state::cluster::Cluster;
 use crate::state::command::TaskAdd;
-use crate::state::index::{IndexedJob, ManagerTaskStatus, TaskIndexEntry};
+use crate::state::index::{IndexedJob, ManagerTaskStatus};
 use crate::state::records::{JobRecord, JobTaskCounts, TaskPlace, TaskRecord};
 use crate::state::reply::{Refusal, RefusalCode};
 use lote_types::model::{
@@ -139,7 +139,7 @@ impl Cluster {
         let mut counts = job.counts;
         let manager = self.jobs.get(&job.key).and_then(|job| job.manager);
         if let Some(task) = manager.and_then(|manager| self.tasks.get(manager.task)) {
-            let shown_state = TaskIndexEntry::from_task(task).visible_state;
+            let shown_state = self.index_entry(task).visible_state;
             counts.adjust(shown_state, task.slots, false);
             counts.adjust(shown_state, self.required_slots(task), true);
         }

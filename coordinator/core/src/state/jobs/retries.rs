@@ -286,9 +286,9 @@ impl Cluster {
             self.run_jobs(original).filter_map(|run| run.tasks.get(id)).collect();
         for key in &tasks {
             let Some(task) = self.tasks.get(*key) else { continue };
+            let entry = self.index_entry(task);
             let Some(job) = self.jobs.get_mut(&task.job) else { continue };
 
-            let entry = TaskIndexEntry::from_task(task);
             let superseded = &mut job.superseded;
             superseded.shift(*key, &entry, false);
             if tasks.last() == Some(key) {

@@ -84,7 +84,7 @@ impl Cluster {
 
     /// The resources that a task holds, if it borrows them.
     pub(super) fn borrowed_work(&self, key: TaskKey) -> Option<HeldAmounts> {
-        let task = self.tasks.get(key)?;
+        let task = self.tasks.get(key).filter(|_| !self.is_storing(key))?;
         let job = self.jobs.get(&task.job)?;
         let node = self.node(task.held_by()?).filter(|node| self.borrows(job, node.pool))?;
         self.task_amounts(key, job, node.key, task.slots)

@@ -35,6 +35,9 @@ impl Cluster {
             tasks.into_iter().filter_map(move |key| {
                 let task = self.tasks.get(key)?;
                 let job = self.jobs.get(&task.job)?;
+                if self.is_storing(key) {
+                    return Some((task, HeldAmounts::default()));
+                }
                 if let Some(part) = self.part_on(key, node.record.key) {
                     return Some((
                         task,

@@ -74,6 +74,7 @@ impl Cluster {
             gang_ends,
             divisions,
             idle_tasks,
+            storing,
             eligible_since,
             last_job_before_lending,
             subtasks,
@@ -134,6 +135,9 @@ impl Cluster {
 
         if !audit.is_empty() {
             writer.add(audit.parts());
+        }
+        if !storing.is_empty() {
+            writer.add(storing);
         }
         if let Some(job) = last_job_before_lending {
             writer.add((job, divisions, idle_tasks, eligible_since));

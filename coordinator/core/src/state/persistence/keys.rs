@@ -188,6 +188,10 @@ pub fn idle(account: AccountId, task: TaskKey) -> RowKey {
     key(account, StoreTable::Idle, &task.0.to_be_bytes())
 }
 
+pub(in crate::state) fn storing(account: AccountId, task: TaskKey) -> RowKey {
+    key(account, StoreTable::Storing, &task.0.to_be_bytes())
+}
+
 pub fn eligible(account: AccountId, job: JobKey) -> RowKey {
     key(account, StoreTable::Eligible, &job.0.to_be_bytes())
 }

@@ -337,6 +337,7 @@ impl Cluster {
             StoreTable::Subtask => tasks.subtasks.push(row.decode()?),
             StoreTable::Division => _ = self.divisions.insert(row.task()?, row.decode()?),
             StoreTable::Idle => _ = self.idle_tasks.insert(row.task()?, row.decode()?),
+            StoreTable::Storing => _ = self.storing.insert(row.task()?, row.decode()?),
             StoreTable::GangEnd => _ = self.gang_ends.insert(row.task()?, row.decode()?),
             StoreTable::Restarts => _ = self.restarts.insert(row.task()?, row.decode()?),
             StoreTable::TaskMemory => {
@@ -503,13 +504,7 @@ impl Cluster {
             let tasks = self.tasks.iter_from(first).take(TASK_BATCH_SIZE);
             let tasks: Vec<_> = tasks
                 .map(|task| {
-                    (
-                        task.key,
-                        task.job,
-                        task.id.clone(),
-                        task.created,
-                        TaskIndexEntry::from_task(task),
-                    )
+                    (task.key, task.job, task.id.clone(), task.created, self.index_entry(task))
                 })
                 .collect();
             next = tasks.last().map(|(key, ..)| key.next());

@@ -76,7 +76,7 @@ impl Cluster {
         let mut jobs: SmallVec<[(&IndexedJob, Resources); 4]> = SmallVec::from_slice(&[own]);
         let mut sum = Resources::default();
 
-        for key in node.held.iter() {
+        for key in node.held.iter().filter(|key| !self.is_storing(*key)) {
             if let Some((_, claim)) = jobs.iter().find(|(job, _)| job.held.contains(key)) {
                 sum = sum.plus(claim);
                 continue;
@@ -104,8 +104,9 @@ impl Cluster {
             .hosts_of_machine(host)
             .flat_map(|host| self.nodes_on_host(host));
         nodes.fold(Resources::default(), |sum, node| {
-            let mut claims: Vec<_> =
-                self.claims_on_node(node.key).map(|(_, claim)| claim.resources).collect();
+            let claims = self.claims_on_node(node.key);
+            let claims = claims.filter(|(task, _)| !self.is_storing(task.key));
+            let mut claims: Vec<_> = claims.map(|(_, claim)| claim.resources).collect();
             if self.is_per_machine_pool(node.pool)
                 && claims.iter().all(|claim| (claim.cores, claim.gpus) == (1, 0))
             {

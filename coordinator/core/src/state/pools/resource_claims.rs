@@ -2,8 +2,8 @@
 //! stored.
 //!
 //! A task claims resources on its own node. For a multi-node task the subtasks hold the claims,
-//! because they stay on the nodes longest. Jobs created before cluster version 11 keep the rules of
-//! older releases until they end.
+//! because they stay on the nodes longest. A task that only stores its results keeps just its named
+//! limits. Jobs created before cluster version 11 keep the rules of older releases until they end.
 
 use super::resources::{ResourceClaim, TakenResources};
 use crate::state::apply_context::ApplyContext;
@@ -113,7 +113,8 @@ impl Cluster {
             self.claimed_on(job, task, NodeRequirements::from_slots(entry.slots), node)?;
 
         let has_subtasks = self.gangs.contains_key(&task) && self.has_new_claims(job);
-        let resources = if has_subtasks { Resources::default() } else { resources };
+        let resources =
+            if has_subtasks || entry.is_storing { Resources::default() } else { resources };
         Some(ResourceClaim { host: node.record.host, resources, limits: job.limits().to_vec() })
     }
 
@@ -198,9 +199,7 @@ impl Cluster {
                 self.jobs.get(&task.job).is_some_and(|job| is_affected(self, job))
             };
             let held = node.held.iter().filter_map(|task| self.tasks.get(task)).filter(is_counted);
-            tasks.extend(
-                held.map(|task| (task.key, task.job, Some(TaskIndexEntry::from_task(task)))),
-            );
+            tasks.extend(held.map(|task| (task.key, task.job, Some(self.index_entry(task)))));
             subtasks.extend(node.subtasks.iter().filter_map(|key| self.subtasks.get(key)).cloned());
         }
 
@@ -255,7 +254,7 @@ impl Cluster {
         self.nodes.get(node).into_iter().flat_map(|node| {
             let tasks = node.held.iter().filter_map(|task| self.tasks.get(task));
             let tasks = tasks.filter_map(|task| {
-                Some((task, self.task_claim(task.key, task.job, &TaskIndexEntry::from_task(task))?))
+                Some((task, self.task_claim(task.key, task.job, &self.index_entry(task))?))
             });
 
             let subtasks = node.subtasks.iter().filter_map(|key| self.subtasks.get(key));

@@ -11,7 +11,7 @@ use crate::state::apply_context::{ApplyContext, RECORDS_MAX};
 use crate::state::cluster::{Cluster, LoadError};
 use crate::state::cluster_version::ClusterVersion;
 use crate::state::command::{CursorKey, SteppedRange, TaskArray};
-use crate::state::index::{ConstEmpty, IndexedJob, TaskIndexEntry};
+use crate::state::index::{ConstEmpty, IndexedJob};
 use crate::state::jobs::task_dependencies::canonical_number;
 use crate::state::keys;
 use crate::state::long_operations::{CursorOperation, CursorRecord};
@@ -494,7 +494,7 @@ impl Cluster {
                 job.record_manager(&task.id, key, task.created);
             }
 
-            self.update_task_indexes(key, job_key, None, Some(TaskIndexEntry::from_task(&task)));
+            self.update_task_indexes(key, job_key, None, Some(self.index_entry(&task)));
             let id = task.id.clone();
             self.tasks.insert(key, task);
             self.update_superseded(context, job_key, &id);

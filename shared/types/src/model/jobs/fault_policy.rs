@@ -222,6 +222,10 @@ pub struct Assignment {
     /// Accompanies [`StoreRules::Stamped`].
     #[serde(skip_serializing_if = "is_default")]
     pub stamped_inputs: Option<Box<StampedInputs>>,
+    /// Whether the attempt may give up its slots, cores, memory and GPUs while it stores its
+    /// results.
+    #[serde(skip_serializing_if = "is_default")]
+    pub may_free_slots: bool,
 }
 
 /// How a task's output files are found and named.

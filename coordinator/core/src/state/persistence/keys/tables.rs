@@ -133,6 +133,8 @@ pub enum StoreTable {
     RemovedKeys = 102,
     /// The Blob endpoints that coordinators have last given up.
     FormerBlobEndpoints = 103,
+    /// The attempts that have given up their slots, and only store their results.
+    Storing = 104,
     // This table and the next six hold rows in the format of older releases. They are written only
     // below cluster version 10 (`versions`).
     PoolCold = 4,
@@ -148,7 +150,7 @@ pub enum StoreTable {
 }
 
 impl StoreTable {
-    pub const ALL: [StoreTable; 81] = [
+    pub const ALL: [StoreTable; 82] = [
         StoreTable::Meta,
         StoreTable::Account,
         StoreTable::Host,
@@ -229,6 +231,7 @@ impl StoreTable {
         StoreTable::CoreQuota,
         StoreTable::RemovedKeys,
         StoreTable::FormerBlobEndpoints,
+        StoreTable::Storing,
         StoreTable::Applied,
     ];
 

@@ -1,0 +1,99 @@
+//! Tasks that give up their slots while they store their results, so that the next command can
+//! already run (`task-execution.md` §10).
+//!
+//! The leader only permits this; the worker decides, and reports it before it starts another
+//! attempt in those slots. The task stays `Running`, so fencing, retries, dependencies, drains and
+//! `maxParallelTasks` treat it as before. But it holds no slots, cores, memory or GPUs, and its
+//! owner is no longer charged for them.
+
+use crate::state::apply_context::ApplyContext;
+use crate::state::cluster::Cluster;
+use crate::state::cluster_version::ClusterVersion;
+use crate::state::keys;
+use crate::state::people::usage_ledger::TaskRunTimes;
+use crate::state::records::{AwaitedEnd, TaskPlace, TaskRecord};
+use crate::state::reply::{CommandOutcome, Reply};
+use lote_types::model::{AccountId, AttemptRef, NodeKey, TaskKey, Timestamp};
+use lote_types::protocol::host::STORING_PROTOCOL;
+
+impl Cluster {
+    /// Whether the task's latest attempt has given up its slots, and only stores its results.
+    pub fn is_storing(&self, task: TaskKey) -> bool {
+        self.storing.contains_key(&task)
+    }
+
+    /// Whether the task's attempt on this node may give up its slots while it stores its results.
+    pub(crate) fn may_free_slots(&self, task: &TaskRecord, node: NodeKey) -> bool {
+        self.version() >= ClusterVersion::V17
+            && self.can_store_without_slots(task)
+            && self.node(node).is_some_and(|node| self.host_speaks(node.host, STORING_PROTOCOL))
+    }
+
+    /// Only a stored job's results are sure to be in the task's own folder. Azure's output files
+    /// may be in a shared one, where the next task would overwrite them.
+    fn can_store_without_slots(&self, task: &TaskRecord) -> bool {
+        let is_suitable_job = self.jobs.get(&task.job).is_some_and(|job| {
+            job.record.spec.stored.is_some() && !job.node_requirements(task).is_alone
+        });
+        is_suitable_job && !self.gangs.contains_key(&task.key)
+    }
+
+    pub(in crate::state) fn begin_storing(
+        &mut self,
+        context: &mut ApplyContext,
+        node: NodeKey,
+        attempt: AttemptRef,
+        started: Timestamp,
+    ) -> Reply {
+        let key = attempt.task;
+        let task = self.run_on(node, attempt).and_then(|_| self.tasks.get(key));
+        let Some(task) = task.filter(|task| self.can_store_without_slots(task)) else {
+            return Ok(CommandOutcome::Done);
+        };
+
+        match (task.place, task.ending) {
+            (TaskPlace::Running { .. }, _) => {}
+            // The report of the start is still on its way, or was lost with a leader. Other
+            // attempts may fill the node by now, but this one needs no slot.
+            (
+                TaskPlace::Assigned { at, .. } | TaskPlace::Preparing { at, launched: true, .. },
+                None | Some(AwaitedEnd::Recall),
+            ) => self.attempt_started(context, key, node, at, Some(started)),
+            _ => return Ok(CommandOutcome::Done),
+        }
+
+        self.free_slots(context, node, key);
+        Ok(CommandOutcome::Done)
+    }
+
+    fn free_slots(&mut self, context: &mut ApplyContext, node: NodeKey, key: TaskKey) {
+        let Some(task) = self.tasks.get(key).filter(|_| !self.is_storing(key)) else { return };
+        let TaskRecord { account, job, attempt, .. } = *task;
+        let run = TaskRunTimes::from_task(task, task.started);
+
+        let before = self.index_entry(task);
+        self.storing.insert(key, attempt);
+        context.put(keys::storing(account, key), &attempt);
+        let after = self.index_entry(task);
+
+        self.record_task_usage(context, run, &before, Some(&after));
+        self.update_task_indexes(key, job, Some(before), Some(after));
+        self.forget_idle(context, account, key);
+        // To the scheduler, the task has left its node.
+        self.mark_job_and_nodes(context, job, Some(node), None);
+    }
+
+    pub(in crate::state) fn forget_storing(
+        &mut self,
+        context: &mut ApplyContext,
+        account: AccountId,
+        task: TaskKey,
+    ) {
+        if self.storing.remove(&task).is_some() {
+            context.delete(keys::storing(account, task));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;
