@@ -115,6 +115,9 @@ impl LossReport {
 #[derive(Debug, Default)]
 pub(crate) struct KnownLosses {
     report: Mutex<Arc<LossReport>>,
+    /// The chunks that only coordinators may have which count as gone. They are not lost, but a
+    /// backup no longer waits for them.
+    pub long_unreachable: Mutex<BTreeSet<ChunkId>>,
     /// Notified when lost content has been stored again, or a read may have met a new loss.
     pub outdated: Notify,
 }

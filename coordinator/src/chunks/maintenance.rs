@@ -30,7 +30,7 @@ use super::lost_files::LossReport;
 use super::peer_coordinators::{LeavingCoordinators, PeerCoordinators, PeerCoordinatorsFn};
 use crate::chunks::storage::FileStorage;
 use crate::clock;
-use lote_shared::chunks::ChunkStore;
+use lote_shared::chunks::{ChunkId, ChunkStore};
 use lote_shared::chunks::store::AddedChunks;
 use lote_shared::network::{Network, PeerId};
 use lote_types::protocol::storage::{
@@ -283,6 +283,11 @@ impl ChunkMaintenance {
     /// What the last pass of repair has found on no coordinator.
     pub(crate) fn losses(&self) -> Arc<LossReport> {
         self.inner.storage.losses.get()
+    }
+
+    /// Whether only coordinators that count as gone may have this chunk.
+    pub(crate) fn is_long_unreachable(&self, id: ChunkId) -> bool {
+        self.inner.storage.losses.long_unreachable.lock().contains(&id)
     }
 
     /// The status of maintenance on this coordinator.

@@ -19,7 +19,7 @@ use crate::locked_data_dir::{LockedDataDir, has_only, remove_if_exists};
 use crate::saved_membership::{self, SavedCoordinator};
 use anyhow::{Context, anyhow, bail, ensure};
 use content::{copy_content, fetch_content};
-use lote_api::storage::LostFile;
+use lote_api::storage::{LostFile, StorageStatus};
 use lote_client::api_error::UNKNOWN_ROUTE_CODES;
 use lote_client::common_options::stdout_is_terminal;
 use lote_client::{Client, error_code};
@@ -122,6 +122,9 @@ struct BackupInfo {
     /// The stored files of which the backup lacks a chunk.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     lost_files: Vec<LostFile>,
+    /// Whether the cluster has confirmed that those files are lost, and not only unreachable.
+    #[serde(skip)]
+    is_loss_certain: bool,
 }
 
 impl BackupInfo {
@@ -134,11 +137,19 @@ impl BackupInfo {
         if self.is_complete() {
             return None;
         }
-        Some(format!(
-            "the backup is incomplete, because the cluster has lost these files: {}; upload them \
-             again, or delete them",
-            name_files(&self.lost_files)
-        ))
+
+        let files = name_files(&self.lost_files);
+        Some(if self.is_loss_certain {
+            format!(
+                "the backup is incomplete, because the cluster has lost these files: {files}; \
+                 upload them again, or delete them"
+            )
+        } else {
+            format!(
+                "the backup is incomplete, because these files are unreachable: {files}; start the \
+                 coordinators that are down (see `lote storage status`), and make another backup"
+            )
+        })
     }
 }
 
@@ -371,6 +382,7 @@ async fn fill_backup(
     let previous = previous.and_then(open_previous_content);
     let chunks = fetch_content(client, store, previous.as_ref(), room, &manifests).await?;
     let lost_files = lost_files::missing_from(store, &cluster)?;
+    let is_loss_certain = !lost_files.is_empty() && has_only_lost_chunks(client).await;
 
     let mut files = BTreeMap::from([(SNAPSHOT_FILE.to_owned(), hash_file(&snapshot)?)]);
     for name in CLUSTER_FILES.into_iter().filter(|name| arguments.data_dir.join(name).exists()) {
@@ -395,6 +407,7 @@ async fn fill_backup(
         chunks,
         files,
         lost_files,
+        is_loss_certain,
     };
     lote_client::private_file::write_private(
         &folder.join(INFO_FILE),
@@ -408,6 +421,13 @@ async fn fill_backup(
         record_in_cluster(client).await;
     }
     Ok(info)
+}
+
+/// Whether the cluster has lost chunks, and none that may return with a coordinator. Without an
+/// answer, no file may be called lost.
+async fn has_only_lost_chunks(client: &Client) -> bool {
+    let status = client.fetch::<StorageStatus>("/lote/storage").await;
+    status.is_ok_and(|status| status.lost > 0 && status.unreachable == 0)
 }
 
 /// Tells the cluster that it has a new backup. The backup is good even if the cluster cannot record

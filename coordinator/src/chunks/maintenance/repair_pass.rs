@@ -93,6 +93,7 @@ struct RepairPass<'a> {
     /// `suspects` for a second check.
     is_second_check: bool,
     lost: BTreeSet<ChunkId>,
+    long_unreachable: BTreeSet<ChunkId>,
     sample: ReferenceSample,
     references: u64,
     findings: Findings,
@@ -165,6 +166,7 @@ impl<'a> RepairPass<'a> {
             suspects: BTreeSet::new(),
             is_second_check: false,
             lost: BTreeSet::new(),
+            long_unreachable: BTreeSet::new(),
             sample: ReferenceSample::default(),
             references: 0,
             findings: Findings::default(),
@@ -233,6 +235,7 @@ impl<'a> RepairPass<'a> {
 
     fn publish_lost_files(&mut self) -> Result<(), String> {
         let storage = &self.maintenance.inner.storage;
+        *storage.losses.long_unreachable.lock() = std::mem::take(&mut self.long_unreachable);
         if self.findings.lost == 0 {
             storage.losses.set(LossReport::default());
             return Ok(());
@@ -435,7 +438,12 @@ impl<'a> RepairPass<'a> {
                 RepairVerdict::Enough => self.findings.add_present(confirmed_copies, wanted_copies),
                 RepairVerdict::Unknown => self.findings.add_unreachable(),
                 // A coordinator that counts as gone may still return with the chunk.
-                RepairVerdict::Lost if is_any_gone => self.findings.add_unreachable(),
+                RepairVerdict::Lost if is_any_gone => {
+                    self.findings.add_unreachable();
+                    if self.long_unreachable.len() < LOST_CHUNKS_MAX {
+                        self.long_unreachable.insert(*id);
+                    }
+                }
                 RepairVerdict::Lost
                     if self.is_second_check || self.suspects.len() >= SUSPECTS_MAX =>
                 {

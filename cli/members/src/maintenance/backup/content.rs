@@ -75,7 +75,7 @@ fn link_chunk(from: &ChunkStore, to: &ChunkStore, id: ChunkId) -> anyhow::Result
     Ok(())
 }
 
-/// Returns false if the cluster reports the chunk as lost.
+/// Returns false if the cluster reports the chunk as lost, or as unreachable for a long time.
 async fn fetch_chunk(client: &Client, store: &ChunkStore, id: ChunkId) -> anyhow::Result<bool> {
     let deadline = clock::monotonic() + FETCH_TIMEOUT;
     let bytes = loop {

@@ -191,6 +191,12 @@ fn unreadable_chunk_response(
             let reason = format!("the file chunk {id} is lost; see `lote storage status`");
             return HttpResponse::Gone().json(error_body(CHUNK_LOST_CODE, reason));
         }
+        if upkeep.is_long_unreachable(id) {
+            // Only this code lets a backup continue, and a backup of the other files is needed most
+            // while coordinators are down.
+            let reason = format!("the file chunk {id} is unreachable; see `lote storage status`");
+            return HttpResponse::Gone().json(error_body(CHUNK_LOST_CODE, reason));
+        }
         upkeep.begin(MaintenanceKind::Repair);
     }
     failure_response(format!("could not read the file chunk {id}: {error}"))
