@@ -16,6 +16,7 @@
 //!
 //! * `config`, `labels`, `startup`: the settings of a worker, and the steps that start it.
 //! * `generation`: builds one generation; `keeper_upgrade`: replaces an earlier release's keeper.
+//! * `link_thread`: runs the session and the keeper's socket, apart from the actors.
 //! * `inputs`: the channels that the loop listens to; `stopping`: ends all tasks at once.
 //! * `health_report`, `load`: report the machine's faults and its load to the leader.
 //! * `disk_report`: reports a fault of the disk to all coordinators.
@@ -30,6 +31,7 @@ mod image_check;
 mod input_channels;
 mod keeper_generation;
 mod keeper_upgrade;
+mod link_thread;
 pub(crate) mod load;
 mod reboot;
 pub(crate) mod startup;

@@ -4,12 +4,15 @@
 //!
 //! One task runs the session, and restarts with the host's actors. It makes no decisions about
 //! nodes: it forwards handshakes and messages to the host in order, through a bounded channel.
-//! Renewed lease deadlines go directly to the keeper.
+//! Renewed lease deadlines go directly to the keeper. The task waits neither for a disk nor, while
+//! it has a lease to keep, for the actors (`stand_in`).
 
 pub mod coordinators;
+mod host_view;
 pub mod leader_search;
 pub mod outbox;
 pub mod saved_ends;
+mod stand_in;
 mod unacknowledged_ends;
 
 use crate::machine::clock::HostClock;
@@ -17,8 +20,10 @@ use crate::session::coordinators::KnownCoordinators;
 use crate::session::leader_search::{LeaderSearch, NextDial};
 use crate::session::outbox::{Acknowledged, HostOutbox, LeaderBuild};
 use crate::session::saved_ends::EndStore;
+use crate::session::stand_in::{Introduction, StandIn};
 use crate::transfer::cluster_store::StorageEndpoints;
 use lote_keeper::sys::boottime_ms;
+use lote_shared::disk_monitor::DiskMonitor;
 use lote_shared::network::{
     Multiaddr, Network, OpenError, PeerId, PeerStream, PeerStreamError, Protocol, ReceiveHalf,
     SendHalf,
@@ -36,6 +41,7 @@ use serde::de::DeserializeOwned;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tracing::Instrument;
 
@@ -95,6 +101,8 @@ enum Error {
          older release"
     )]
     Unsendable,
+    #[error("the worker was blocked, probably by its disk, and has to catch up with the leader")]
+    HostWasBlocked,
     #[error("the worker has stopped")]
     HostGone,
 }
@@ -114,9 +122,40 @@ pub struct SessionTask {
     pub folders: Option<Arc<crate::snapshots::SnapshotStore>>,
 }
 
+/// What the session's task keeps from one session to the next.
+struct SessionContext {
+    stand_in: StandIn,
+    /// Runs the work that may wait for the disk.
+    host_runtime: Handle,
+}
+
+/// What the reading and the writing half of an open session share.
+struct OpenSession<'a> {
+    leader: PeerId,
+    lease_ms: u64,
+    /// Whether the leader uses the message format of the older releases.
+    is_released: bool,
+    /// Whether the session began with the host's own `Hello`. Otherwise the host gets no messages.
+    is_known_to_host: bool,
+    stand_in: &'a StandIn,
+    signals: WriterSignals,
+}
+
 impl SessionTask {
     /// Connects to the leader, and reconnects, until the worker shuts down.
     pub async fn run(self) {
+        let context =
+            SessionContext { stand_in: StandIn::default(), host_runtime: Handle::current() };
+        self.keep_connected(context).await
+    }
+
+    /// Like [`SessionTask::run`], for a host whose actors run on another runtime and use `disk`.
+    pub(crate) async fn run_beside(self, host_runtime: Handle, disk: DiskMonitor) {
+        let stand_in = StandIn { disk: Some(disk), ..StandIn::default() };
+        self.keep_connected(SessionContext { stand_in, host_runtime }).await
+    }
+
+    async fn keep_connected(self, context: SessionContext) {
         let mut search = LeaderSearch::default();
         // Since when no coordinator has accepted the host; `None` once the warning was logged.
         let mut no_session_since_ms = Some(boottime_ms());
@@ -135,7 +174,8 @@ impl SessionTask {
             let peer = dial.peer;
             let mut welcomed = false;
             let span = tracing::error_span!(target: "lote_span", "session", coordinator = %peer);
-            let error = match self.run_session(dial, &mut welcomed).instrument(span).await {
+            let session = self.run_session(&context, dial, &mut welcomed);
+            let error = match session.instrument(span).await {
                 Err(Error::HostGone) => return,
                 Err(error) => error,
                 Ok(()) => Error::Closed,
@@ -227,6 +267,7 @@ impl SessionTask {
 
     async fn run_session(
         &self,
+        SessionContext { stand_in, host_runtime }: &SessionContext,
         NextDial { peer, patience_ms: timeout_ms, .. }: NextDial<PeerId>,
         welcomed: &mut bool,
     ) -> Result<(), Error> {
@@ -236,7 +277,7 @@ impl SessionTask {
             // The coordinator is reachable now, but would not keep an idle stream.
             drop(stream);
             self.home.introduce(peer, self.coordinators.peers());
-            storing.await;
+            host_runtime.spawn(storing).await.map_err(|_| Error::HostGone)?;
             stream = self.open(peer).await?;
         }
 
@@ -249,13 +290,15 @@ impl SessionTask {
             Greeting::Elsewhere(redirect) => return Err(Error::NotLeader(redirect)),
         };
         let (restarted, acknowledged) = outgoing.on_answer(resume)?;
-        self.send_event(SessionEvent::Acknowledged(acknowledged)).await?;
+        self.acknowledge(stand_in, acknowledged).await?;
 
-        self.send_saved_ends(peer, timeout_ms).await?;
+        // This reads the disk, and would find nothing new a second time.
+        let is_first_hello = !stand_in.view.lock().has_hello();
+        if is_first_hello {
+            self.send_saved_ends(peer, timeout_ms).await?;
+        }
 
-        let (reply, hello) = oneshot::channel();
-        self.send_event(SessionEvent::NeedHello(reply)).await?;
-        let hello = hello.await.map_err(|_| Error::HostGone)?;
+        let Introduction { hello, late_answer } = self.introduce_host(stand_in).await?;
         let sent_ms = boottime_ms();
         self.lease.lock().asked(sent_ms);
         send.send(&hello).await?;
@@ -272,7 +315,7 @@ impl SessionTask {
             LeaderBuild::Current { protocol: welcome.protocol }
         });
 
-        self.coordinators.update_from_leader(peer, &std::mem::take(&mut welcome.members));
+        self.coordinators.update_without_waiting(peer, &std::mem::take(&mut welcome.members));
         self.home.set(peer, std::mem::take(&mut welcome.storage_endpoints));
         self.home.set_coordinators(self.coordinators.peers());
 
@@ -284,7 +327,10 @@ impl SessionTask {
             self.clock.set_age_time(welcome.now);
         }
         *welcomed = true;
-        self.send_event(SessionEvent::Welcome { welcome, restarted }).await?;
+        let is_known_to_host = late_answer.is_none();
+        if is_known_to_host {
+            self.send_event(SessionEvent::Welcome { welcome, restarted }).await?;
+        }
 
         let level = AtomicU64::new(outgoing.received());
         let signals = WriterSignals {
@@ -292,10 +338,24 @@ impl SessionTask {
             ack_wanted: Notify::new(),
             ping_wanted: Notify::new(),
         };
+        let session = OpenSession {
+            leader: peer,
+            lease_ms,
+            is_released,
+            is_known_to_host,
+            stand_in,
+            signals,
+        };
         tokio::select! {
-            result = self.read_loop(peer, &mut receive, &signals, lease_ms, is_released) => result,
-            result = self.write_loop(&mut send, &signals, lease_ms, is_released) => result,
+            result = self.read_loop(&session, &mut receive) => result,
+            result = self.write_loop(&session, &mut send) => result,
+            result = self.cover_for_host(stand_in, late_answer) => result,
         }
+    }
+
+    async fn acknowledge(&self, stand_in: &StandIn, ends: Acknowledged) -> Result<(), Error> {
+        stand_in.view.lock().on_acknowledged(&ends);
+        self.send_event(SessionEvent::Acknowledged(ends)).await
     }
 
     /// Tells the leader which attempts ended before this machine restarted. This must come before
@@ -332,12 +392,10 @@ impl SessionTask {
 
     async fn read_loop(
         &self,
-        peer: PeerId,
+        session: &OpenSession<'_>,
         receive: &mut ReceiveHalf,
-        signals: &WriterSignals,
-        lease_ms: u64,
-        is_released: bool,
     ) -> Result<(), Error> {
+        let &OpenSession { leader, lease_ms, is_released, stand_in, ref signals, .. } = session;
         loop {
             let timeout_ms = self.lease.lock().renewal_timeout_ms(boottime_ms(), lease_ms);
             let frame = tokio::time::timeout(
@@ -351,12 +409,13 @@ impl SessionTask {
                     let (is_new, level) = self.outgoing.on_message(number)?;
                     match message {
                         Some(LeaderMessage::Members { members, storage_endpoints }) => {
-                            self.coordinators.update_from_leader(peer, &members);
-                            self.home.set(peer, storage_endpoints);
+                            self.coordinators.update_without_waiting(leader, &members);
+                            self.home.set(leader, storage_endpoints);
                             self.home.set_coordinators(self.coordinators.peers());
                         }
                         Some(LeaderMessage::AgeTime(time)) => self.clock.set_age_time(time),
-                        Some(message) if is_new => {
+                        Some(message) if is_new && session.is_known_to_host => {
+                            stand_in.view.lock().on_forwarded(&message);
                             self.send_event(SessionEvent::Message(message)).await?
                         }
                         _ => {}
@@ -370,7 +429,7 @@ impl SessionTask {
                 SessionFrame::Ack { up_to } => {
                     let acknowledged = self.outgoing.on_ack(up_to)?;
                     if !acknowledged.is_empty() {
-                        self.send_event(SessionEvent::Acknowledged(acknowledged)).await?;
+                        self.acknowledge(stand_in, acknowledged).await?;
                     }
                 }
                 SessionFrame::Lease(lease) => self.renew_lease(&lease),
@@ -411,11 +470,10 @@ impl SessionTask {
 
     async fn write_loop(
         &self,
+        session: &OpenSession<'_>,
         send: &mut SendHalf,
-        signals: &WriterSignals,
-        lease_ms: u64,
-        is_released: bool,
     ) -> Result<(), Error> {
+        let &OpenSession { lease_ms, is_released, stand_in, ref signals, .. } = session;
         let mut pings =
             tokio::time::interval(Duration::from_millis(LeaseClock::ping_interval_ms(lease_ms)));
         pings.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -425,6 +483,9 @@ impl SessionTask {
             let frames = self.outgoing.take(FRAME_BATCH_MAX);
             if !frames.is_empty() {
                 for frame in frames {
+                    if let SessionFrame::Message { message, .. } = &frame {
+                        stand_in.view.lock().on_sent(message);
+                    }
                     if is_released {
                         send.send(&to_released(frame).ok_or(Error::Unsendable)?).await?
                     } else {

@@ -30,8 +30,8 @@ use super::lost_files::LossReport;
 use super::peer_coordinators::{LeavingCoordinators, PeerCoordinators, PeerCoordinatorsFn};
 use crate::chunks::storage::FileStorage;
 use crate::clock;
-use lote_shared::chunks::{ChunkId, ChunkStore};
 use lote_shared::chunks::store::AddedChunks;
+use lote_shared::chunks::{ChunkId, ChunkStore};
 use lote_shared::network::{Network, PeerId};
 use lote_types::protocol::storage::{
     CoordinatorStorageStatus, MaintenanceKind, ScanProgress, StorageRequest, StorageSpace,

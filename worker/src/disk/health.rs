@@ -2,6 +2,7 @@
 
 use super::space::DiskStatus;
 use lote_shared::disk_monitor::DiskMonitor;
+use lote_types::model::NodeError;
 use lote_types::protocol::disk_health::DiskState;
 
 #[derive(Debug, Clone)]
@@ -41,5 +42,14 @@ impl WorkerDisk {
             state if state.is_fault() => state,
             _ => self.monitor.probe_now().await,
         }
+    }
+}
+
+/// The error of a node whose disk has this fault. Every user may read it, so it names no path.
+pub(crate) fn node_error(fault: DiskState) -> NodeError {
+    NodeError {
+        code: NodeError::DISK_FAULT.into(),
+        message: format!("the node's disk {fault} (see `lote status`)"),
+        details: Vec::new(),
     }
 }

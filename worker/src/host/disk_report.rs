@@ -1,7 +1,7 @@
 //! Tells every coordinator about a fault of this worker's disk.
 //!
-//! The session cannot carry this report. It shares a thread with the actors, which a hung disk can
-//! block, for example in a node's journal.
+//! The session cannot carry this report: it reaches only the leader, and a worker whose disk hangs
+//! while it starts has none.
 
 use crate::session::coordinators::KnownCoordinators;
 use futures::future::join_all;

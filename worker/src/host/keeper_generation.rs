@@ -1,10 +1,11 @@
 //! Builds and runs one generation: everything that lives as long as one connection to the keeper.
 //!
 //! Each generation has its own actix system. Dropping the system ends the actors and the background
-//! tasks that are started here.
+//! tasks that are started here. The session and the keeper's socket end with the [`LinkThread`].
 
 use super::input_channels::HostInputs;
 use super::keeper_upgrade::{KeeperUpgrade, OldKeeper};
+use super::link_thread::LinkThread;
 use super::load::LoadReporter;
 use super::reboot::Rebooter;
 use super::stopping::stop_while_connecting;
@@ -31,9 +32,12 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
-const SESSION_EVENTS_MAX: usize = 256;
+/// The leader's messages wait here while a hung disk blocks the actors. The session receives no
+/// renewal of the lease while the queue is full.
+const SESSION_EVENTS_MAX: usize = 65_536;
 /// The pause after a search for disk space that has found nothing to remove.
 const RECLAIM_PAUSE: Duration = Duration::from_secs(1);
 
@@ -51,9 +55,14 @@ impl Supervisor {
         lease: Arc<Mutex<LeaseClock>>,
         keeper_upgrade: &mut KeeperUpgrade,
     ) -> GenerationEnd {
+        let links = match LinkThread::start() {
+            Ok(links) => links,
+            Err(error) => return GenerationEnd::Failed(crate::Error::Thread(error).to_string()),
+        };
+
         // The keeper, which knows the processes that have survived the previous generation.
         let ConnectedKeeper { connection: keeper, old_keeper } =
-            match self.connect_to_keeper(back_off, keeper_upgrade).await {
+            match self.connect_to_keeper(&links, back_off, keeper_upgrade).await {
                 Ok(connected) => connected,
                 Err(end) => return end,
             };
@@ -99,7 +108,7 @@ impl Supervisor {
         // The reports about this machine, and the session that carries them to the leader.
         self.start_reporters(&context);
         actix_rt::spawn(make_room_for_running_tasks(Arc::clone(&context)));
-        self.start_session(context, session_sender, lease);
+        self.start_session(&links, &context, session_sender, lease);
 
         match self.config.temporary.clone() {
             Some(handle) => host.run_temporary(handle, &mut self.control).await,
@@ -111,6 +120,7 @@ impl Supervisor {
     /// Returns the end of the generation if that fails, or if the worker is told to stop meanwhile.
     async fn connect_to_keeper(
         &mut self,
+        links: &LinkThread,
         back_off: Duration,
         keeper_upgrade: &mut KeeperUpgrade,
     ) -> Result<ConnectedKeeper, GenerationEnd> {
@@ -124,7 +134,7 @@ impl Supervisor {
             }
         }
 
-        let mut connecting = std::pin::pin!(keeper_upgrade.connect(&config));
+        let mut connecting = std::pin::pin!(keeper_upgrade.connect(links, &config));
         tokio::select! {
             connected = &mut connecting => match connected {
                 Ok((connection, old_keeper)) => Ok(ConnectedKeeper { connection, old_keeper }),
@@ -260,26 +270,29 @@ impl Supervisor {
     /// Starts the session with the leader. It passes each renewal of the lease on to the keeper.
     fn start_session(
         &self,
-        context: Arc<HostContext>,
+        links: &LinkThread,
+        context: &HostContext,
         events: mpsc::Sender<SessionEvent>,
         lease: Arc<Mutex<LeaseClock>>,
     ) {
         actix_rt::spawn(Arc::clone(&context.ends).keep_saving());
 
+        let keeper = context.keeper.clone();
         let session = SessionTask {
             network: self.network.clone(),
             coordinators: self.coordinators.clone(),
             outgoing: context.outgoing.clone(),
             clock: context.clock.clone(),
             on_lease: Box::new(move |at_ms, lease_ms| {
-                context.send_to_keeper(KeeperRequest::Deadline { at_ms, lease_ms });
+                // The host loop notices a lost connection.
+                let _ = keeper.send(KeeperRequest::Deadline { at_ms, lease_ms });
             }),
             events,
             lease,
             home: self.store.home(),
             folders: Some(Arc::clone(&self.folders)),
         };
-        actix_rt::spawn(session.run());
+        links.spawn(session.run_beside(Handle::current(), self.disk.monitor.clone()));
     }
 }
 

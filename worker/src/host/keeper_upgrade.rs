@@ -4,9 +4,10 @@
 //! reconnection: no start task runs again, and a task that was on its way to the host is sent
 //! again.
 
+use super::link_thread::LinkThread;
 use super::stopping::stop_keeper;
 use lote_keeper::client::{Error, KeeperConfig, KeeperConnection};
-use lote_keeper::{client, has_children};
+use lote_keeper::has_children;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -31,9 +32,10 @@ impl KeeperUpgrade {
     /// Connects to the host's keeper, and first replaces it if it is old and idle.
     pub async fn connect(
         &mut self,
+        links: &LinkThread,
         config: &KeeperConfig,
     ) -> Result<(KeeperConnection, Option<OldKeeper>), Error> {
-        let mut keeper = client::connect(config).await?;
+        let mut keeper = links.connect_to_keeper(config, None).await?;
         if self.has_tried || !keeper.features.is_old() {
             return Ok((keeper, None));
         }
@@ -51,7 +53,7 @@ impl KeeperUpgrade {
         );
         self.has_tried = true;
         stop_keeper(&keeper.link, &mut keeper.events, Duration::ZERO).await;
-        Ok((client::connect_with_boot(config, Some(keeper.boot)).await?, None))
+        Ok((links.connect_to_keeper(config, Some(keeper.boot)).await?, None))
     }
 }
 

@@ -59,6 +59,10 @@ struct MemberList {
     workers: Vec<ParsedMember>,
     /// The current content of the file.
     stored: Vec<Member>,
+    /// The content that the file should have.
+    wanted: Vec<Member>,
+    /// Whether a thread is bringing the file up to date.
+    is_saving: bool,
 }
 
 /// The list of coordinators that this host knows. Clones share the list.
@@ -90,7 +94,9 @@ impl KnownCoordinators {
             add_missing(coordinators.entry(*peer).or_default(), addresses);
         }
 
-        let state = MemberList { coordinators, workers: Vec::new(), stored };
+        let wanted = stored.clone();
+        let state =
+            MemberList { coordinators, workers: Vec::new(), stored, wanted, is_saving: false };
         let this = KnownCoordinators {
             directory: directory.to_owned(),
             network,
@@ -107,6 +113,25 @@ impl KnownCoordinators {
     /// Replaces the known members with the leader's list, on disk too. A list without the leader
     /// itself is incomplete, and only adds members.
     pub fn update_from_leader(&self, leader: PeerId, list: &[Member]) {
+        if self.update_in_memory(leader, list) {
+            self.save();
+        }
+    }
+
+    /// Like [`KnownCoordinators::update_from_leader`], but writes the file in the background.
+    pub(super) fn update_without_waiting(&self, leader: PeerId, list: &[Member]) {
+        if self.update_in_memory(leader, list) {
+            // The blocking pool could drop the work when the session's runtime shuts down.
+            let this = self.clone();
+            let saver = std::thread::Builder::new().name("lote-members".to_owned());
+            if let Err(error) = saver.spawn(move || this.save()) {
+                self.abandon_saving(&error);
+            }
+        }
+    }
+
+    /// Returns whether the caller has to call `save`.
+    fn update_in_memory(&self, leader: PeerId, list: &[Member]) -> bool {
         let (coordinators, workers): (Vec<ParsedMember>, Vec<ParsedMember>) = members::read(list)
             .into_iter()
             .partition(|member| member.role == PeerRole::Coordinator);
@@ -124,21 +149,36 @@ impl KnownCoordinators {
         state.workers = workers;
         self.update_allow_list(&state);
 
-        let updated = to_members(&state);
-        if state.stored != updated {
-            // If the disk hangs, the report of that fault still needs the list.
-            drop(state);
-            match write_file(&self.directory, &updated) {
-                Ok(()) => self.state.lock().stored = updated,
-                Err(error) => {
-                    tracing::warn!(
-                        %error,
-                        "could not save the list of coordinators; the previous list will be used \
-                         after a restart"
-                    )
-                }
+        state.wanted = to_members(&state);
+        let must_save = state.stored != state.wanted && !state.is_saving;
+        state.is_saving |= must_save;
+        must_save
+    }
+
+    /// Writes the file until it is up to date. Blocks, but not with the list locked.
+    fn save(&self) {
+        loop {
+            let mut state = self.state.lock();
+            if state.stored == state.wanted {
+                state.is_saving = false;
+                return;
             }
+            let wanted = state.wanted.clone();
+            drop(state);
+
+            if let Err(error) = write_file(&self.directory, &wanted) {
+                return self.abandon_saving(&error);
+            }
+            self.state.lock().stored = wanted;
         }
+    }
+
+    fn abandon_saving(&self, error: &io::Error) {
+        self.state.lock().is_saving = false;
+        tracing::warn!(
+            %error,
+            "could not save the list of coordinators; the previous list will be used after a restart"
+        );
     }
 
     /// Adds the coordinators that a non-leader has named. The host tries them, but does not store

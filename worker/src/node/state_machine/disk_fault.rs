@@ -2,6 +2,7 @@
 //! nothing.
 
 use super::{NodeEffect, NodeMachine};
+use crate::disk::health::node_error;
 use crate::machine::clock::HostTime;
 use lote_types::model::{AttemptOutcome, NodeError};
 use lote_types::protocol::disk_health::DiskState;
@@ -39,13 +40,8 @@ impl NodeMachine {
         }
     }
 
-    /// Every user may read this error, so it names no path.
     pub(super) fn disk_fault_error(&self) -> Option<NodeError> {
-        Some(NodeError {
-            code: NodeError::DISK_FAULT.into(),
-            message: format!("the node's disk {} (see `lote status`)", self.disk_fault?),
-            details: Vec::new(),
-        })
+        self.disk_fault.map(node_error)
     }
 
     /// The start task is repeated only on a disk that works.

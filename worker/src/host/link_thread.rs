@@ -1,0 +1,61 @@
+//! The thread of a generation's two links: the session with the leader, and the keeper's socket.
+//!
+//! Each renewal of the lease passes through both links, and the keeper ends tasks if it is late.
+//! The actors' thread may wait for a hung disk, so the links cannot run there. Nothing on this
+//! thread touches a disk once the keeper is connected.
+
+use lote_keeper::client::{self, KeeperConfig, KeeperConnection};
+use std::io;
+use std::thread::JoinHandle;
+use tokio::runtime::{Builder, Handle};
+use tokio_util::sync::CancellationToken;
+
+/// Dropping it closes both links.
+#[derive(Debug)]
+pub(super) struct LinkThread {
+    runtime: Handle,
+    stop: CancellationToken,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl LinkThread {
+    pub fn start() -> io::Result<LinkThread> {
+        let runtime = Builder::new_current_thread().enable_all().build()?;
+        let handle = runtime.handle().clone();
+        let stop = CancellationToken::new();
+
+        let stopped = stop.clone().cancelled_owned();
+        let thread =
+            std::thread::Builder::new().name("lote-links".to_owned()).spawn(move || {
+                runtime.block_on(stopped);
+                // A plain drop would wait for the runtime's blocking threads, and so for the disk.
+                runtime.shutdown_background();
+            })?;
+        Ok(LinkThread { runtime: handle, stop, thread: Some(thread) })
+    }
+
+    pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
+        self.runtime.spawn(work);
+    }
+
+    /// Connects to the keeper; see [`client::connect_with_boot`]. The socket stays on this thread.
+    pub async fn connect_to_keeper(
+        &self,
+        config: &KeeperConfig,
+        boot: Option<u64>,
+    ) -> Result<KeeperConnection, client::Error> {
+        let config = config.clone();
+        let connecting = async move { client::connect_with_boot(&config, boot).await };
+        self.runtime.spawn(connecting).await.map_err(io::Error::from)?
+    }
+}
+
+impl Drop for LinkThread {
+    fn drop(&mut self) {
+        self.stop.cancel();
+        // The next generation's links must not compete with these.
+        if let Some(thread) = self.thread.take() {
+            let _ = thread.join();
+        }
+    }
+}
