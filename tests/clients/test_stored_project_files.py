@@ -11,7 +11,7 @@ from contextlib import closing
 import pytest
 from harness.promises import RIGHTS_ARE_KEPT, promise
 from harness.separate_workers import Project
-from lote_cluster import wait_for
+from lote_cluster import binary, wait_for
 
 pytestmark = [pytest.mark.once, pytest.mark.skipif(os.geteuid() != 0, reason="mounts projects")]
 
@@ -82,6 +82,21 @@ def test_healthy_projects_get_no_warning(project):
             path.parent.mkdir(parents=True, exist_ok=True)
             path.write_text("[tool.uv.workspace]\n" if name == "uv-workspace" else "")
         assert "warning" not in project(f"cd ../{name}; {SUBMIT} --dry-run {job}"), name
+
+
+def test_a_folder_that_the_user_may_not_enter_is_named_and_its_stored_files_stay(project):
+    project("mkdir closed; echo 1 >closed/a; lote storage cp . lote:copy; chmod 0 closed")
+    # Without these capabilities, file permissions apply to root too.
+    lote = f"setpriv --bounding-set=-dac_override,-dac_read_search {binary()}"
+    warning = r"warning: \S*closed is not sent, because you do not have permission"
+
+    assert re.search(warning, project(f"{lote} storage cp --delete --yes . lote:copy"))
+    assert "closed/a" in project("lote storage ls lote:copy/closed/")
+
+    job = "-n --with . --id list --wait --store names --store-in lote:lists --shell 'ls >names'"
+    assert re.search(warning, project(f"{lote} submit {job}"))
+    project("lote storage cp lote:lists/names ../names")
+    assert project("cat ../names").split() == ["names", "version"]
 
 
 def test_the_advice_about_files_can_be_pasted(project):
