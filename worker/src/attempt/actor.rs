@@ -24,6 +24,7 @@ mod reserve_resources;
 mod shares;
 mod slurm;
 mod snapshot;
+mod storing;
 mod subject;
 mod subordinate_ids;
 mod system;
@@ -33,11 +34,12 @@ mod variables;
 mod watch_idle_gpus;
 mod watching;
 
+pub(crate) use self::storing::SlotsOffered;
 pub use self::subject::AttemptSubject;
 pub use self::watch_idle_gpus::ConfirmIdle;
 use super::diagnose;
 pub use super::keeper_keys::{AttemptName, key, parse_key};
-use super::state_machine::{AttemptEffect, AttemptEvent};
+use super::state_machine::{AttemptEffect, AttemptEvent, ProcessEnd};
 use super::step_machine::{AttemptStep, StepInput, StepMachine};
 use super::transfer_timer::{TransferPhase, TransferTimer};
 pub use super::versions::SavedAttempt;
@@ -47,6 +49,7 @@ use crate::disk::layout::TaskLayout;
 use crate::disk::runaway::WatchedTask;
 use crate::machine::ResourceReservation;
 use crate::machine::clock::HostTime;
+use crate::node_files::reclaim::OverlapGuard;
 use crate::node_files::usage_recorder::RecordingGuard;
 use crate::temporary::CountedProcess;
 use crate::users::TaskUser;
@@ -101,6 +104,8 @@ pub enum AttemptProgress {
 pub struct AttemptRecipients {
     done: Recipient<AttemptDone>,
     progress: Recipient<AttemptProgress>,
+    /// `None` if the parent takes no slots back before an attempt ends.
+    slots: Option<Recipient<SlotsOffered>>,
 }
 
 impl AttemptRecipients {
@@ -112,7 +117,12 @@ impl AttemptRecipients {
         AttemptRecipients {
             done: address.clone().recipient(),
             progress: address.clone().recipient(),
+            slots: None,
         }
+    }
+
+    pub(crate) fn offering_slots_to(self, recipient: Recipient<SlotsOffered>) -> AttemptRecipients {
+        AttemptRecipients { slots: Some(recipient), ..self }
     }
 }
 
@@ -163,6 +173,8 @@ pub struct AttemptActor {
     watched: Option<Arc<WatchedTask>>,
     /// Set once the attempt has begun to transfer files.
     transfers: Option<Arc<cluster_files::AttemptTransfers>>,
+    /// Set once the attempt has offered its slots.
+    overlap: Option<OverlapGuard>,
     transfer_timer: TransferTimer,
     /// Whether the task cannot enter its implied `HOME`. It is set while the directories are made.
     lacks_home: Arc<OnceLock<bool>>,
@@ -200,14 +212,34 @@ impl AttemptActor {
         started: HostTime,
         parent: AttemptRecipients,
     ) -> Option<AttemptActor> {
+        AttemptActor::adopt_with_end(host, node, subject, started, parent, None)
+    }
+
+    /// Like [`AttemptActor::adopt`], for a process that may have ended. The caller still has to
+    /// pass that `end` to the actor.
+    pub(crate) fn adopt_with_end(
+        host: Arc<HostContext>,
+        node: Arc<NodeContext>,
+        subject: AttemptSubject,
+        started: HostTime,
+        parent: AttemptRecipients,
+        end: Option<&ProcessEnd>,
+    ) -> Option<AttemptActor> {
         let settings = plan::attempt_settings(&host, &subject);
         let step_plan = plan::step_plan(&host, &node, &subject);
         let steps = StepMachine::adopt(settings, step_plan, started.ms, host.clock.now().ms);
 
+        // The previous worker may have given this attempt's cores and GPUs to another one, even
+        // if this worker has an epilog.
+        let may_have_released = subject.assignment().is_some_and(|task| task.may_free_slots)
+            && matches!(end, Some(ProcessEnd::Exited { survivors: 0, .. }));
+
         let mut actor = AttemptActor::build(host, node, subject, started, parent, steps)?;
-        actor.reserve_resources(|resources, holder, launch| {
-            resources.restore_reservation(holder, &launch.spec.environment)
-        });
+        if !may_have_released {
+            actor.reserve_resources(|resources, holder, launch| {
+                resources.restore_reservation(holder, &launch.spec.environment)
+            });
+        }
         actor.adopt_epilog();
         Some(actor)
     }
@@ -256,6 +288,7 @@ impl AttemptActor {
             counted_process: None,
             watched: None,
             transfers: None,
+            overlap: None,
             transfer_timer: TransferTimer::default(),
             lacks_home: Arc::default(),
             is_done: false,
@@ -316,6 +349,8 @@ impl AttemptActor {
                 let event = self.detect_container_failure(AttemptEvent::Process(end), "");
                 self.on_input(StepInput::Examined(event), ctx);
             }
+            AttemptStep::CheckOverlap => self.check_overlap(ctx),
+            AttemptStep::FreeSlots => self.free_slots(),
             AttemptStep::Diagnose(failure) => self.diagnose(failure, ctx),
             AttemptStep::FreeDirectory(event) => self.free_directory(event, ctx),
             AttemptStep::LogEvent(event) => logging::event(&event),

@@ -260,6 +260,19 @@ impl AttemptMachine {
         self.phase = AttemptPhase::Admitting;
     }
 
+    /// Gives the running upload twice its usual time, for a node that uploads for twice as many
+    /// attempts as it runs.
+    pub fn double_upload_limit(&mut self) {
+        if let AttemptPhase::Uploading { limit_ms, .. } = &mut self.phase {
+            *limit_ms = limit_ms.saturating_add(UPLOAD_LIMIT_MS);
+        }
+    }
+
+    /// Whether the attempt uploads its files, and none of its processes is left.
+    pub fn only_uploads(&self) -> bool {
+        matches!(self.phase, AttemptPhase::Uploading { survivors: 0, .. })
+    }
+
     pub fn wall_clock_ms(&self) -> Option<u64> {
         self.settings.wall_clock_ms
     }

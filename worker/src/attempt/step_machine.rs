@@ -9,6 +9,7 @@
 //! after Fetch        (VerifySentFiles), (MountSnapshot), (StartAzureProxy), WatchDisk, then Launch
 //! after Launch       WatchProcess
 //! after the process  (ReclaimFiles), StopDiskWatch, (CheckContainer or Diagnose)
+//! during an upload   (CheckOverlap, FreeSlots)
 //! after a failure    Diagnose, (FreeDirectory)
 //! ```
 //!
@@ -26,6 +27,9 @@ use lote_types::model::AttemptOutcome;
 use lote_types::protocol::host::KillReason;
 use std::mem::take;
 
+/// A shorter upload keeps its slots, because freeing them costs the cluster a command.
+const FREE_SLOTS_AFTER_MS: u64 = 100;
+
 /// The optional steps that an attempt needs.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct StepPlan {
@@ -39,6 +43,8 @@ pub struct StepPlan {
     pub starts_azure_proxy: bool,
     pub reclaims_files: bool,
     pub checks_container: bool,
+    /// Whether the attempt may give up its slots while it uploads.
+    pub frees_slots: bool,
 }
 
 /// What the driver has to do. A step that holds an event returns it in its answer.
@@ -75,6 +81,11 @@ pub enum AttemptStep {
     StopDiskWatch(ProcessEnd),
     /// Check that the container existed; answered by [`StepInput::Examined`].
     CheckContainer(ProcessEnd),
+    /// Check that another task may run while this one uploads; answered by
+    /// [`StepInput::OverlapChecked`].
+    CheckOverlap,
+    /// Release the attempt's cores, memory and GPUs, and offer its slots to the node.
+    FreeSlots,
     /// Look for the cause of this failure; answered by [`StepInput::Examined`].
     Diagnose(AttemptEvent),
     /// Delete the attempt's files; answered by [`StepInput::DirectoryFreed`].
@@ -105,6 +116,9 @@ pub enum StepInput {
     /// The event of the step, corrected by what was found.
     Examined(AttemptEvent),
     DirectoryFreed(AttemptEvent),
+    OverlapChecked {
+        is_safe: bool,
+    },
 }
 
 #[derive(Debug)]
@@ -126,6 +140,8 @@ pub struct StepMachine {
     is_start_deferred: bool,
     has_launched: bool,
     kill_reason: Option<KillReason>,
+    /// When [`AttemptStep::CheckOverlap`] is due.
+    overlap_check_ms: Option<u64>,
 }
 
 impl StepMachine {
@@ -148,6 +164,7 @@ impl StepMachine {
         let remaining = StepPlan {
             reclaims_files: plan.reclaims_files,
             checks_container: plan.checks_container,
+            frees_slots: plan.frees_slots,
             ..StepPlan::default()
         };
         StepMachine::new(attempt, StepPhase::Adopted, remaining)
@@ -161,6 +178,7 @@ impl StepMachine {
             is_start_deferred: plan.needs_admission || plan.starts_with_process,
             has_launched: false,
             kill_reason: None,
+            overlap_check_ms: None,
         }
     }
 
@@ -191,7 +209,9 @@ impl StepMachine {
     /// Returns when the next [`AttemptEvent::Tick`] is due.
     pub fn next_tick_ms(&self) -> Option<u64> {
         match self.phase {
-            StepPhase::Active => self.attempt.next_tick_ms(),
+            StepPhase::Active => {
+                self.attempt.next_tick_ms().into_iter().chain(self.overlap_check_ms).min()
+            }
             StepPhase::New(_) | StepPhase::Adopted | StepPhase::Finished => None,
         }
     }
@@ -225,6 +245,8 @@ impl StepMachine {
             StepInput::Examined(event) | StepInput::DirectoryFreed(event) => {
                 self.deliver(now_ms, event)
             }
+            StepInput::OverlapChecked { is_safe: true } => vec![AttemptStep::FreeSlots],
+            StepInput::OverlapChecked { is_safe: false } => Vec::new(),
         }
     }
 
@@ -261,6 +283,10 @@ impl StepMachine {
             AttemptEvent::Kill(reason) => {
                 self.kill_reason = Some(reason);
                 self.deliver(now_ms, event)
+            }
+            AttemptEvent::Tick if self.overlap_check_ms.is_some_and(|due_ms| due_ms <= now_ms) => {
+                self.overlap_check_ms = None;
+                vec![AttemptStep::CheckOverlap]
             }
             AttemptEvent::Fetched(Ok(())) => match self.take_next_preparation() {
                 Some(step) => vec![step],
@@ -322,6 +348,13 @@ impl StepMachine {
         let mut steps = vec![AttemptStep::LogEvent(event.clone())];
         let effects = self.attempt.on(now_ms, event);
         steps.extend(self.steps_for(effects));
+
+        // A process that has survived may still hold a GPU.
+        if self.attempt.only_uploads() && take(&mut self.plan.frees_slots) {
+            self.overlap_check_ms = Some(now_ms + FREE_SLOTS_AFTER_MS);
+            // This upload may share the link with that of the attempt before or after it.
+            self.attempt.double_upload_limit();
+        }
         steps
     }
 
@@ -354,7 +387,7 @@ mod tests {
     use super::AttemptStep::*;
     use super::StepInput::*;
     use super::*;
-    use lote_types::model::{FailureInfo, RestartCause};
+    use lote_types::model::{FailureInfo, RestartCause, UploadCondition};
 
     const PREPARED: StepInput = Event(AttemptEvent::Prepared(Ok(())));
     const FETCHED: StepInput = Event(AttemptEvent::Fetched(Ok(())));
@@ -367,6 +400,7 @@ mod tests {
         starts_azure_proxy: true,
         reclaims_files: true,
         checks_container: true,
+        frees_slots: true,
     };
 
     fn settings() -> AttemptSettings {
@@ -471,6 +505,45 @@ mod tests {
         assert!(!machine.defers_start());
         assert!(!machine.lacks_admission());
         check(machine, Event(AttemptEvent::Process(exit(0))), &[ReclaimFiles(exit(0))]);
+    }
+
+    /// An attempt whose upload has begun at 100 ms.
+    fn uploading(frees_slots: bool, survivors: u32) -> StepMachine {
+        let uploads = vec![UploadCondition::TaskSuccess];
+        let plan = StepPlan { frees_slots, ..StepPlan::default() };
+        let mut machine = StepMachine::adopt(AttemptSettings { uploads, ..settings() }, plan, 0, 0);
+        machine.on(0, GpusChecked(Ok(())));
+
+        let end = ProcessEnd::Exited { exit_code: 0, cause: ExitCause::Itself, survivors };
+        check(&mut machine, unblamed(end), &[Effect(AttemptEffect::Upload(vec![0]))]);
+        machine
+    }
+
+    #[test]
+    fn an_upload_that_lasts_frees_its_slots_if_that_is_safe_and_gets_twice_the_time() {
+        for (is_safe, expected) in [(true, vec![FreeSlots]), (false, Vec::new())] {
+            let machine = &mut uploading(true, 0);
+            assert_eq!(machine.next_tick_ms(), Some(200));
+            check(machine, Event(AttemptEvent::Tick), &[]);
+            assert_eq!(machine.on(200, Event(AttemptEvent::Tick)), [CheckOverlap]);
+            check(machine, OverlapChecked { is_safe }, &expected);
+            assert_eq!(machine.next_tick_ms(), Some(7_200_100));
+        }
+    }
+
+    #[test]
+    fn slots_are_kept_without_permission_or_if_a_process_has_survived() {
+        for machine in [uploading(false, 0), uploading(true, 1)] {
+            assert_eq!(machine.next_tick_ms(), Some(3_600_100));
+        }
+    }
+
+    #[test]
+    fn an_attempt_that_ends_during_the_check_frees_nothing_more() {
+        let machine = &mut uploading(true, 0);
+        machine.on(200, Event(AttemptEvent::Tick));
+        check(machine, Event(AttemptEvent::Uploaded(None)), &[finish_with_code(0)]);
+        check(machine, OverlapChecked { is_safe: true }, &[]);
     }
 
     #[test]

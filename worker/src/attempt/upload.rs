@@ -2,6 +2,7 @@
 //! their blobs, sends them, and records the results in the task's upload logs.
 
 pub(super) mod input_record;
+pub(super) mod private_results;
 pub(super) mod project_links;
 pub(super) mod store_rules;
 mod system_files;

@@ -72,7 +72,7 @@ const INODE_RESERVE_DIVISOR: u64 = 32;
 /// the full disk.
 const EXHAUSTED_DIVISOR: u64 = 16;
 /// The maximum number of a task's files to count.
-const COUNTED_FILES_MAX: u64 = 100_000;
+pub(crate) const COUNTED_FILES_MAX: u64 = 100_000;
 
 /// An amount of disk space, in bytes and inodes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -127,6 +127,16 @@ impl DiskStatus {
     pub fn is_exhausted(&self) -> bool {
         let threshold = |reserve: u64| reserve / EXHAUSTED_DIVISOR;
         self.free.bytes < threshold(self.kept.bytes) || self.free.files < threshold(self.kept.files)
+    }
+
+    /// Whether the space beyond the reserve holds twice `folder` for each of `task_count` tasks.
+    /// Only then may a node have the files of more tasks than it runs.
+    pub(crate) fn has_margin(&self, folder: DiskSpace, task_count: u32) -> bool {
+        let needed = |amount: u64| amount.saturating_mul(2 * u64::from(task_count));
+        let counts_inodes = self.kept.files > 0;
+        self.free.bytes >= self.kept.bytes.saturating_add(needed(folder.bytes))
+            && (!counts_inodes
+                || self.free.files >= self.kept.files.saturating_add(needed(folder.files)))
     }
 
     /// Decides from a task's disk usage whether the task or others filled the disk.
@@ -193,6 +203,18 @@ mod tests {
             )
         };
         assert!(!is_own(0, 0) && !is_own(999, 500) && !is_own(1_000, 499) && is_own(1_000, 500));
+    }
+
+    #[test]
+    fn the_margin_is_twice_the_folder_of_each_task_beyond_the_reserve() {
+        let space = |bytes, files| DiskSpace { bytes, files };
+        let disk = DiskStatus { free: space(700, 70), kept: space(100, 10) };
+        assert!(disk.has_margin(space(100, 10), 3));
+        assert!(!disk.has_margin(space(101, 10), 3));
+        assert!(!disk.has_margin(space(100, 11), 3));
+
+        let without_inodes = DiskStatus { free: space(700, 0), kept: space(100, 0) };
+        assert!(without_inodes.has_margin(space(100, 10), 3));
     }
 
     #[test]

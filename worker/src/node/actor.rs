@@ -18,7 +18,7 @@ use super::state_machine::{NodeEffect, NodeMachine};
 use super::system;
 use crate::attempt::actor::{
     AttemptActor, AttemptDone, AttemptInput, AttemptName, AttemptProgress, AttemptRecipients,
-    AttemptSubject, ConfirmIdle, invalid_id_outcome, key,
+    AttemptSubject, ConfirmIdle, SlotsOffered, invalid_id_outcome, key,
 };
 use crate::attempt::assigned_attempt::AssignedAttempt;
 use crate::attempt::container::podman;
@@ -315,7 +315,7 @@ impl NodeActor {
 
         let attempt = work.launch.attempt;
         self.packages.add(attempt, &work.launch.spec.resource_files);
-        let parent = AttemptRecipients::from_address(&ctx.address());
+        let parent = recipients(ctx);
         let host = Arc::clone(&self.host);
         let context = Arc::clone(&self.context);
         let now = self.host.clock.now();
@@ -352,7 +352,7 @@ impl NodeActor {
         self.begin_root_run();
 
         let subject = AttemptSubject::Start { task: Box::new(task), run };
-        let parent = AttemptRecipients::from_address(&ctx.address());
+        let parent = recipients(ctx);
         let host = Arc::clone(&self.host);
         let context = Arc::clone(&self.context);
         let actor = AttemptActor::new(host, context, subject, self.host.clock.now(), parent);
@@ -372,13 +372,18 @@ impl NodeActor {
 
     fn adopt(&mut self, adopted: Vec<Adopted>, ctx: &mut Context<Self>) {
         for Adopted { subject, started, end } in adopted {
-            let parent = AttemptRecipients::from_address(&ctx.address());
+            let parent = recipients(ctx);
             let host = Arc::clone(&self.host);
             let context = Arc::clone(&self.context);
-            let Some(actor) = AttemptActor::adopt(host, context, subject.clone(), started, parent)
-            else {
-                continue;
-            };
+            let actor = AttemptActor::adopt_with_end(
+                host,
+                context,
+                subject.clone(),
+                started,
+                parent,
+                end.as_ref(),
+            );
+            let Some(actor) = actor else { continue };
 
             let actor = actor.start();
             if let Some(end) = end {
@@ -600,6 +605,10 @@ impl NodeActor {
     }
 }
 
+fn recipients(ctx: &Context<NodeActor>) -> AttemptRecipients {
+    AttemptRecipients::from_address(&ctx.address()).offering_slots_to(ctx.address().recipient())
+}
+
 /// Stops packing task directories, because a restarted node would not know that packing is in
 /// progress.
 impl Drop for NodeActor {
@@ -713,6 +722,15 @@ impl Handler<AttemptProgress> for NodeActor {
                 self.step(ctx, |machine, now| machine.on_result(now, attempt, properties))
             }
         }
+    }
+}
+
+impl Handler<SlotsOffered> for NodeActor {
+    type Result = ();
+
+    fn handle(&mut self, SlotsOffered(attempt): SlotsOffered, ctx: &mut Self::Context) {
+        self.check_storage(ctx);
+        self.step(ctx, |machine, now| machine.on_slots_offered(now, attempt));
     }
 }
 

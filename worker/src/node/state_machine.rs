@@ -29,6 +29,7 @@ mod owner_slots;
 mod reboot;
 mod startup;
 mod stopping;
+mod storing;
 mod vanished_share;
 
 use crate::attempt::assigned_attempt::AssignedAttempt;
@@ -49,6 +50,7 @@ use owner_slots::{OwnerSlots, user_of};
 use startup::MissingPrerequisites;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
+use storing::StoringAttempts;
 
 /// A task that runs longer than this gets its own start report, in the next report message. Shorter
 /// tasks report start and end together.
@@ -78,9 +80,10 @@ const QUEUE_MAX: usize = 8_192;
 /// fill no further slot.
 const HELD_BACK_MAX: u32 = 1_024;
 
-/// An attempt that holds slots.
+/// An attempt that has left the queue, and has not ended.
 #[derive(Debug)]
 struct RunningAttempt {
+    /// The slots that it holds now.
     slots: u16,
     started: HostTime,
     retention_ms: Option<u64>,
@@ -124,11 +127,12 @@ pub struct NodeMachine {
     start_retry_ms: Option<u64>,
     queue: VecDeque<Arc<AssignedAttempt>>,
     owner_slots: OwnerSlots,
-    /// The running attempts: at most one per slot, plus job preparation and release tasks. For so
+    /// The running attempts: at most two per slot, plus job preparation and release tasks. For so
     /// few, a sorted list beats a tree.
     running: LiteMap<AttemptRef, RunningAttempt>,
     /// The slots that all running attempts hold together.
     slots_held: u32,
+    storing: StoringAttempts,
     /// Attempts whose start has not been reported, ordered by the earliest time to report it.
     starts_due: BTreeSet<(u64, AttemptRef)>,
     /// Recent attempts that were killed before they started; remembered so that a batch of tasks
@@ -214,6 +218,7 @@ impl NodeMachine {
             owner_slots: OwnerSlots::default(),
             running: LiteMap::new(),
             slots_held: 0,
+            storing: StoringAttempts::default(),
             starts_due: BTreeSet::new(),
             overtaken: VecDeque::new(),
             unacknowledged: BTreeMap::new(),
@@ -384,6 +389,10 @@ impl NodeMachine {
             }
         }
 
+        if restarted {
+            self.repeat_storing_reports(&mut effects);
+        }
+
         let coordinated =
             self.running.iter().filter(|(_, running)| running.coordinated && !running.fenced);
         let coordinated: Vec<AttemptRef> = coordinated.map(|(attempt, _)| *attempt).collect();
@@ -511,14 +520,15 @@ impl NodeMachine {
     ) -> Vec<NodeEffect> {
         let Some(running) = self.running.remove(&attempt) else { return Vec::new() };
         self.pending_details.results.remove(&attempt);
-        self.slots_held -= u32::from(running.slots);
+        self.take_slots_back(now, running.slots);
+        let was_storing = self.storing.remove(attempt);
         if !self.starts_due.remove(&(running.started.ms + SHORT_TASK_MS, attempt)) {
             self.starts_due.retain(|(_, due)| *due != attempt);
         }
 
         // Leave killed and lost attempts out of the estimate of task duration. Otherwise a host
         // with an expired lease, whose attempts end at once, would request hundreds of tasks.
-        if !outcome.is_cut_short() {
+        if !outcome.is_cut_short() && !was_storing {
             self.prefetch.observe(now.ms.saturating_sub(running.started.ms));
         }
 
@@ -661,6 +671,9 @@ impl NodeMachine {
     /// for more tasks.
     fn finish_step(&mut self, now: HostTime, mut effects: Vec<NodeEffect>) -> Vec<NodeEffect> {
         self.start_queued(now, &mut effects);
+        while self.free_offered_slots(now, &mut effects) {
+            self.start_queued(now, &mut effects);
+        }
         self.flush(now, &mut effects);
         self.send_due_details(now, &mut effects);
         self.report_retained(now, &mut effects);
@@ -786,8 +799,8 @@ impl NodeMachine {
                     self.slots_held + u32::from(next.launch.slots) > node_slots
                 });
             let busy = if is_full { self.running.len() } else { 0 };
-            let ages_ms =
-                self.running.values().map(|running| now.ms.saturating_sub(running.started.ms));
+            let computing = self.running.iter().filter(|(key, _)| !self.storing.has_freed(**key));
+            let ages_ms = computing.map(|(_, running)| now.ms.saturating_sub(running.started.ms));
 
             // Tasks that may not start must not keep the leader from sending those of other users.
             let held_back = if self.keeps_slot_for_other_user() { self.queue.len() } else { 0 };

@@ -28,6 +28,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::SystemTime;
+use tokio::sync::{OwnedRwLockReadGuard, RwLock};
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 
@@ -47,6 +48,9 @@ pub(crate) type ConfirmFn =
 /// Says how many bytes are still to be freed, by the disk's last measurement.
 type LackingBytesFn<'a> = &'a (dyn Fn() -> u64 + Sync);
 
+/// Held by an attempt that still uploads although another task may run in its slots.
+pub(crate) type OverlapGuard = OwnedRwLockReadGuard<()>;
+
 /// Frees space for all nodes of a host.
 pub(crate) struct Reclaimer {
     disk: WorkerDisk,
@@ -60,6 +64,9 @@ pub(crate) struct Reclaimer {
     turn: tokio::sync::Mutex<()>,
     /// The number of tasks that had been added when a pass last ran out of things to remove.
     exhausted_at: AtomicU64,
+    /// A download that lacks room takes this lock for writing, and so waits for all
+    /// [`OverlapGuard`]s.
+    overlaps: Arc<RwLock<()>>,
 }
 
 /// One walk over all that may be removed.
@@ -91,6 +98,7 @@ impl Reclaimer {
             tasks: Arc::default(),
             turn: tokio::sync::Mutex::default(),
             exhausted_at: AtomicU64::new(0),
+            overlaps: Arc::default(),
         }
     }
 
@@ -126,6 +134,24 @@ impl Reclaimer {
             self.lacking_bytes(essential_bytes)
         })
         .await
+    }
+
+    /// Like [`Reclaimer::make_room`]. If that is not enough, it waits for the attempts that have
+    /// given up their slots, because their files can go once they are stored.
+    pub async fn make_room_for_download(&self, bytes: u64) -> bool {
+        let has_removed = self.make_room(bytes).await;
+        let has_room = self.lacking_bytes(self.essential_free_bytes.saturating_add(bytes)) == 0;
+        if has_room || self.overlaps.try_write().is_ok() {
+            return has_removed;
+        }
+
+        drop(self.overlaps.write().await);
+        self.make_room(bytes).await || has_removed
+    }
+
+    /// Returns `None` while a download waits for room.
+    pub fn begin_overlap(&self) -> Option<OverlapGuard> {
+        Arc::clone(&self.overlaps).try_read_owned().ok()
     }
 
     fn lacking_bytes(&self, free_bytes: u64) -> u64 {

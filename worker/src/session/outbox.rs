@@ -10,7 +10,7 @@ use lote_types::model::{
     AttemptRef, BootReport, FAULTS_PROTOCOL, HOOKS_PROTOCOL, HookReport, NodeKey, REBOOT_PROTOCOL,
     SURVEY_PROTOCOL,
 };
-use lote_types::protocol::host::{HostMessage, SessionFrame};
+use lote_types::protocol::host::{HostMessage, STORING_PROTOCOL, SessionFrame};
 use lote_types::protocol::session::{
     AcceptOutcome, Error, ResumeOutcome, Session, SessionLimits, SessionResume,
 };
@@ -47,7 +47,7 @@ struct OutboxState {
     session: Session<HostMessage>,
     /// Messages that do not fit in the outbox, for example while there is no leader; none is
     /// dropped for lack of room. The queue stays bounded: it holds at most one `Ask` per node and
-    /// one start and one end per attempt, and the leader assigns no more attempts until it receives
+    /// three reports per attempt, and the leader assigns no more attempts until it receives
     /// these. When the leader changes, all but `NodeGone` are dropped, because the inventory
     /// repeats them.
     overflow: VecDeque<HostMessage>,
@@ -120,7 +120,13 @@ impl HostOutbox {
                 LeaderBuild::Current { protocol: SURVEY_PROTOCOL.. },
                 message @ HostMessage::Survey(_),
             ) => message,
-            (_, HostMessage::Boot(_) | HostMessage::Survey(_)) => return,
+            (
+                LeaderBuild::Current { protocol: STORING_PROTOCOL.. },
+                message @ HostMessage::Storing { .. },
+            ) => message,
+            (_, HostMessage::Boot(_) | HostMessage::Survey(_) | HostMessage::Storing { .. }) => {
+                return;
+            }
             (_, message) => message,
         };
 

@@ -51,7 +51,7 @@ impl SimulatedWorker {
         let attempt = work.launch.attempt;
         self.nodes.get_mut(node)?.state_machine.on_adopted(work, *started);
 
-        let plan = environment.step_plan(attempt);
+        let plan = environment.step_plan(&work.launch);
         let settings = attempt_settings(&work.launch, plan);
         let steps = StepMachine::adopt(settings, plan, started.ms, self.now(environment).ms);
         environment.world.counts.adopted += 1;
@@ -67,7 +67,7 @@ impl SimulatedWorker {
     ) {
         let attempt = work.launch.attempt;
         let started = self.now(environment);
-        let plan = environment.step_plan(attempt);
+        let plan = environment.step_plan(&work.launch);
         let steps = StepMachine::start(attempt_settings(&work.launch, plan), plan, started.ms);
 
         if steps.defers_start()
@@ -109,6 +109,12 @@ impl SimulatedWorker {
         let Some(running) = self.attempts.get(&attempt) else { return };
         let SimulatedAttemptContext { node, started, .. } = running.context;
         self.with_node(environment, node, |machine, now| machine.on_began(now, attempt, started));
+    }
+
+    pub(super) fn offer_slots(&mut self, environment: &mut WorkerEnvironment, attempt: AttemptRef) {
+        let Some(running) = self.attempts.get(&attempt) else { return };
+        let node = running.context.node;
+        self.with_node(environment, node, |machine, now| machine.on_slots_offered(now, attempt));
     }
 
     pub(super) fn watch_process(
@@ -159,7 +165,10 @@ impl SimulatedWorker {
                 }
             }
             AttemptEffect::CancelTransfer => self.cancel_fetch(environment, attempt),
-            AttemptEffect::Upload(files) => self.upload(environment, attempt, files),
+            AttemptEffect::Upload(files) => {
+                self.set_attempt_timer(environment, attempt);
+                self.upload(environment, attempt, files);
+            }
             // Simulated tasks receive no signals.
             AttemptEffect::Warn => {}
             AttemptEffect::Coordinated => {

@@ -6,11 +6,14 @@
 use super::step_machine::{AttemptStep, StepInput, StepMachine, StepPlan};
 use super::{SimulatedWorker, StartRun, WorkerEnvironment, WorkerTimer};
 use lote_types::model::AttemptRef;
+use lote_types::protocol::host::TaskLaunch;
 use lote_worker::attempt::state_machine::AttemptEvent;
 
 const STEP_MS_MAX: u64 = 200;
 /// One in this many tasks needs a given optional step.
 const TASKS_PER_OPTIONAL_STEP: u64 = 4;
+/// One in this many tasks has too little disk space to give up its slots.
+const CHECKS_PER_REFUSED_OVERLAP: u64 = 8;
 
 impl WorkerEnvironment<'_> {
     fn has_slow_steps(&self) -> bool {
@@ -18,11 +21,12 @@ impl WorkerEnvironment<'_> {
     }
 
     /// A worker that adopts the attempt gets the same plan.
-    pub(super) fn step_plan(&self, attempt: AttemptRef) -> StepPlan {
+    pub(super) fn step_plan(&self, launch: &TaskLaunch) -> StepPlan {
         if !self.has_slow_steps() {
             return StepPlan::default();
         }
 
+        let attempt = launch.attempt;
         let numbers = [attempt.task.0, u64::from(attempt.attempt.0)];
         let mut stream = self.world.random.short_stream("steps", &numbers);
         let mut is_needed = || stream.below(TASKS_PER_OPTIONAL_STEP) == 0;
@@ -35,6 +39,7 @@ impl WorkerEnvironment<'_> {
             starts_azure_proxy: is_needed(),
             reclaims_files: is_needed(),
             checks_container: is_needed(),
+            frees_slots: launch.spec.assignment.as_ref().is_some_and(|task| task.may_free_slots),
         }
     }
 }
@@ -110,6 +115,11 @@ impl SimulatedWorker {
                 let examined = StepInput::Examined(AttemptEvent::Process(end));
                 self.on_step_input(environment, attempt, examined);
             }
+            AttemptStep::CheckOverlap => {
+                let is_safe = environment.world.chance.below(CHECKS_PER_REFUSED_OVERLAP) > 0;
+                self.answer_later(environment, attempt, StepInput::OverlapChecked { is_safe });
+            }
+            AttemptStep::FreeSlots => self.offer_slots(environment, attempt),
             AttemptStep::Diagnose(failure) => {
                 self.answer_later(environment, attempt, StepInput::Examined(failure));
             }

@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Further files of an attempt are kept.
 const FILES_MAX: usize = 100_000;
@@ -24,6 +25,8 @@ const RECORDED_BYTES_MIN: u64 = 256 * 1024;
 /// The transfers of one attempt.
 pub(super) struct AttemptTransfers {
     reclaimer: Arc<Reclaimer>,
+    /// An upload must not wait for storing tasks, because it may be one of them.
+    is_uploading: AtomicBool,
     files: Mutex<Vec<(PathBuf, ClusterCopy)>>,
     /// Whom to tell, once, that the attempt waits for the cluster's storage.
     waiting_report: Mutex<Option<(Recipient<AttemptProgress>, AttemptRef)>>,
@@ -31,7 +34,11 @@ pub(super) struct AttemptTransfers {
 
 impl TransferObserver for AttemptTransfers {
     fn make_room(&self, bytes: u64) -> BoxFuture<'_, bool> {
-        Box::pin(self.reclaimer.make_room(bytes))
+        if self.is_uploading.load(Ordering::Relaxed) {
+            Box::pin(self.reclaimer.make_room(bytes))
+        } else {
+            Box::pin(self.reclaimer.make_room_for_download(bytes))
+        }
     }
 
     fn on_transferred(&self, path: PathBuf, copy: ClusterCopy) {
@@ -59,10 +66,12 @@ impl AttemptActor {
             };
             Arc::new(AttemptTransfers {
                 reclaimer: Arc::clone(&self.host.reclaimer),
+                is_uploading: AtomicBool::new(false),
                 files: Mutex::default(),
                 waiting_report: Mutex::new(waiting_report),
             })
         });
+        transfers.is_uploading.store(self.steps.has_launched(), Ordering::Relaxed);
         self.host.store.observed_by(Arc::<AttemptTransfers>::clone(transfers))
     }
 

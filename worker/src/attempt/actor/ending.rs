@@ -194,6 +194,7 @@ impl AttemptActor {
         // Release the reserved resources before the leader learns of the end and assigns them to
         // another attempt.
         self.reservation = None;
+        drop(self.overlap.take());
 
         let attempt_ms = self.host.clock.now().ms.saturating_sub(self.started.ms);
         if let Some(times) = self.transfer_timer.report(attempt_ms) {

@@ -26,7 +26,13 @@ pub(super) fn step_plan(
         starts_azure_proxy: subject.proxy_route().is_some(),
         reclaims_files: reclaims_files_at_end(node, subject),
         checks_container: subject.container().is_some(),
+        frees_slots: may_free_slots(host, subject),
     }
+}
+
+/// An epilog cleans up after its task, so it must not find the next one on the same cores or GPUs.
+fn may_free_slots(host: &HostContext, subject: &AttemptSubject) -> bool {
+    subject.assignment().is_some_and(|task| task.may_free_slots) && !host.hooks.has_epilog()
 }
 
 pub(super) fn attempt_settings(host: &HostContext, subject: &AttemptSubject) -> AttemptSettings {

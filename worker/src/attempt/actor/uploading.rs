@@ -13,19 +13,7 @@ impl AttemptActor {
     pub(super) fn upload_files(&mut self, indices: &[usize], ctx: &mut Context<Self>) {
         let store = self.store();
         let files = self.output_files(indices);
-        let names_variables = files.iter().any(|file| file.pattern.contains('$'));
-        let context = UploadContext {
-            node_root: self.node.layout.root.clone(),
-            directories: self.directories.clone(),
-            environment: if names_variables { self.environment() } else { Default::default() },
-            producer: self.producer(),
-            reader: self.reader(),
-            folder: self
-                .process()
-                .and_then(|process| process.folder.clone())
-                .map(|folder| self.written_path(folder).into()),
-            groups: self.supplementary_groups(),
-        };
+        let context = self.upload_context(&files);
 
         let retries = self.upload_retries();
         let rules = self.subject.store_rules().clone();
@@ -46,6 +34,22 @@ impl AttemptActor {
             Ok(failure.or(mounted.map_err(|join_error| join_error.to_string())?.err()))
         };
         self.transfer = Some(self.spawn_step(work, AttemptEvent::Uploaded, ctx));
+    }
+
+    pub(super) fn upload_context(&self, files: &[OutputFile]) -> UploadContext {
+        let names_variables = files.iter().any(|file| file.pattern.contains('$'));
+        UploadContext {
+            node_root: self.node.layout.root.clone(),
+            directories: self.directories.clone(),
+            environment: if names_variables { self.environment() } else { Default::default() },
+            producer: self.producer(),
+            reader: self.reader(),
+            folder: self
+                .process()
+                .and_then(|process| process.folder.clone())
+                .map(|folder| self.written_path(folder).into()),
+            groups: self.supplementary_groups(),
+        }
     }
 
     pub(super) fn upload_retries(&self) -> Retries {

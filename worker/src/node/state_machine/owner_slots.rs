@@ -44,7 +44,8 @@ impl NodeMachine {
     /// Drops old numbers once the node's attempts fit its slots. A new leader recalls nothing from
     /// such a node, so a task that is held back would keep waiting beside an empty slot.
     pub(super) fn expire_owner_slots(&mut self, now: HostTime) {
-        let attempt_count = self.queue.len() + self.running.len() + self.unacknowledged.len();
+        let computing_count = self.running.len() - self.storing.freed_count();
+        let attempt_count = self.queue.len() + computing_count + self.unacknowledged.len();
         if attempt_count <= usize::from(self.grant.slots) {
             self.owner_slots.0.retain(|stated| now.ms < stated.received_ms + NUMBER_VALID_MS);
         }

@@ -4,6 +4,7 @@
 mod directories;
 mod disk_fault;
 mod owner_slots;
+mod storing;
 
 use super::*;
 use lote_types::model::{
@@ -86,6 +87,9 @@ fn words(effects: &[NodeEffect]) -> Vec<String> {
             NodeEffect::Tell(HostMessage::Node { phase, .. }) => format!("{phase:?}"),
             NodeEffect::Tell(HostMessage::Recalled { attempts, .. }) => {
                 format!("recalled {:?}", attempts.iter().map(|a| a.task.0).collect::<Vec<_>>())
+            }
+            NodeEffect::Tell(HostMessage::Storing { attempt, .. }) => {
+                format!("storing {}", attempt.task)
             }
             NodeEffect::Tell(HostMessage::NodeGone { .. }) => "node gone".into(),
             NodeEffect::Tell(HostMessage::Rebooted { asked, .. }) => format!("rebooted {asked:?}"),

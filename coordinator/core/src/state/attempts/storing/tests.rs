@@ -2,6 +2,7 @@
 
 use crate::state::invariants::InvariantChecker;
 use crate::state::people::usage_ledger::Day;
+use crate::state::pools::per_machine_pools::SLOTS_MAX;
 use crate::state::testing::*;
 use crate::state::{Action, ClusterVersion, TaskPlace};
 use lote_types::model::*;

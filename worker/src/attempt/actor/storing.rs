@@ -1,0 +1,82 @@
+//! Gives up an attempt's cores, memory, GPUs and slots while it uploads its results, if the next
+//! task can neither change those results nor run out of disk space beside them.
+
+use super::{AttemptActor, AttemptName, AttemptSubject};
+use crate::attempt::step_machine::StepInput;
+use crate::attempt::upload::private_results::are_private;
+use crate::disk::space::{COUNTED_FILES_MAX, DiskSpace, disk_usage};
+use actix::{ActorFutureExt, AsyncContext, Context, Message, WrapFuture};
+use lote_types::model::{AttemptRef, Resources};
+use std::sync::Arc;
+
+/// Tells the node that an attempt needs its slots no more, although it has not ended.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub(crate) struct SlotsOffered(pub AttemptRef);
+
+impl AttemptActor {
+    pub(super) fn check_overlap(&mut self, ctx: &mut Context<Self>) {
+        let AttemptSubject::Task(work) = &self.subject else { return };
+        let launch = &work.launch;
+        let by_slots = self.node.grant.slots / launch.slots.max(1);
+        let task_count = fitting_count(&launch.grant.resources, &self.host.machine.has(), by_slots);
+
+        let files = launch.spec.output_files.clone();
+        let context = self.upload_context(&files);
+        let rules = self.subject.store_rules().clone();
+        let measure_folder = move || -> Option<DiskSpace> {
+            // The upload reports a result that cannot be read.
+            if !are_private(&files, &context, &rules).unwrap_or(false) {
+                return None;
+            }
+            let folder = disk_usage(&context.directories.directory);
+            (folder.files < COUNTED_FILES_MAX).then_some(folder)
+        };
+
+        let host = Arc::clone(&self.host);
+        let check = async move {
+            let Ok(Some(folder)) = crate::spans::spawn_blocking(measure_folder).await else {
+                return false;
+            };
+            host.disk.measure().await;
+            let disk = host.disk.status(host.reserved_disk_bytes);
+            disk.is_some_and(|disk| disk.has_margin(folder, task_count))
+        };
+        ctx.spawn(check.into_actor(self).map(|is_safe, actor, ctx| {
+            actor.on_input(StepInput::OverlapChecked { is_safe }, ctx);
+        }));
+    }
+
+    pub(super) fn free_slots(&mut self) {
+        let (AttemptName::Task(attempt), Some(node)) = (self.name, &self.parent.slots) else {
+            return;
+        };
+        let Some(overlap) = self.host.reclaimer.begin_overlap() else { return };
+
+        self.overlap = Some(overlap);
+        self.idling = None;
+        // Release the resources before the node starts the attempt that takes them.
+        self.reservation = None;
+        #[expect(clippy::disallowed_methods, reason = "one for each attempt")]
+        node.do_send(SlotsOffered(attempt));
+    }
+}
+
+/// How many tasks with these needs a node runs at a time, if its slots allow `by_slots`.
+fn fitting_count(needs: &Resources, machine: &Resources, by_slots: u16) -> u32 {
+    let fits = |count: &u16| needs.times(usize::from(*count)).fit_in(machine);
+    (1..=by_slots).take_while(fits).last().unwrap_or(1).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_scarcest_resource_decides_how_many_tasks_need_a_margin() {
+        let machine = Resources { cores: 64, memory_mib: 1_000, gpus: 2 };
+        let count =
+            |cores, gpus| fitting_count(&Resources { cores, memory_mib: 0, gpus }, &machine, 64);
+        assert_eq!([count(0, 0), count(16, 0), count(1, 1), count(128, 0)], [64, 4, 2, 1]);
+    }
+}

@@ -1,0 +1,60 @@
+//! Decides whether a task's results are out of the next task's reach, so that the next task may run
+//! while they are uploaded.
+
+use super::{UploadContext, find_all};
+use lote_types::model::{OutputFile, StoreRules};
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+/// Whether every result is a regular file with one name, beneath the task's directory. A link could
+/// lead to a scratch file that the next task overwrites. Blocks.
+pub(crate) fn are_private(
+    files: &[OutputFile],
+    context: &UploadContext,
+    rules: &StoreRules,
+) -> io::Result<bool> {
+    let task_dir = context.directories.directory.canonicalize()?;
+    let matches = find_all(files, context, rules)?;
+    for result in matches.iter().flat_map(|found| &found.items) {
+        if !is_private(&result.file, &task_dir)? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+fn is_private(path: &Path, task_dir: &Path) -> io::Result<bool> {
+    let real_path = path.canonicalize()?;
+    let metadata = real_path.metadata()?;
+    Ok(real_path.starts_with(task_dir) && metadata.is_file() && metadata.nlink() == 1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::fs;
+    use std::os::unix::fs::symlink;
+
+    #[test]
+    fn a_result_that_can_be_reached_from_outside_is_not_private() {
+        let folder = tempfile::tempdir().unwrap();
+        let root = folder.path().canonicalize().unwrap();
+        let task = root.join("task");
+        fs::create_dir(&task).unwrap();
+        for file in ["task/own", "scratch", "other"] {
+            fs::write(root.join(file), "result").unwrap();
+        }
+        symlink("own", task.join("link-inside")).unwrap();
+        symlink("../scratch", task.join("link-outside")).unwrap();
+        symlink("..", task.join("up")).unwrap();
+        fs::hard_link(root.join("other"), task.join("second-name")).unwrap();
+
+        for name in ["own", "link-inside"] {
+            assert!(is_private(&task.join(name), &task).unwrap(), "{name}");
+        }
+        for name in ["link-outside", "up/scratch", "second-name"] {
+            assert!(!is_private(&task.join(name), &task).unwrap(), "{name}");
+        }
+    }
+}

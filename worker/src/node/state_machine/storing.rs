@@ -1,0 +1,103 @@
+//! Takes the slots of attempts that only store their results, so that the next commands run during
+//! those uploads.
+//!
+//! A node has at most as many such attempts as it had running ones, so a slow link still holds back
+//! new tasks. The leader hears of the freed slots before it hears of any start in them, because it
+//! ignores a start beyond the node's slots.
+
+use super::{NodeEffect, NodeMachine, RunningAttempt};
+use crate::machine::clock::HostTime;
+use lote_types::model::{AttemptRef, NodeKey};
+use lote_types::protocol::host::HostMessage;
+use std::collections::{BTreeMap, VecDeque};
+
+/// While an attempt has stored for this long, the link is too slow to gain from further ones.
+const STORING_AGE_MAX_MS: u64 = 600_000;
+
+#[derive(Debug, Default)]
+pub(super) struct StoringAttempts {
+    /// The attempts that have offered their slots and still hold them, the oldest offer first.
+    offered: VecDeque<AttemptRef>,
+    /// The attempts whose slots were freed, each with the time of that.
+    freed: BTreeMap<AttemptRef, u64>,
+}
+
+impl StoringAttempts {
+    pub fn has_freed(&self, attempt: AttemptRef) -> bool {
+        self.freed.contains_key(&attempt)
+    }
+
+    pub fn freed_count(&self) -> usize {
+        self.freed.len()
+    }
+
+    /// Forgets an attempt that has ended, and returns whether its slots had been freed.
+    pub fn remove(&mut self, attempt: AttemptRef) -> bool {
+        self.offered.retain(|offered| *offered != attempt);
+        self.freed.remove(&attempt).is_some()
+    }
+}
+
+impl NodeMachine {
+    /// Handles an attempt that has no process left, and needs no slots for its upload.
+    pub fn on_slots_offered(&mut self, now: HostTime, attempt: AttemptRef) -> Vec<NodeEffect> {
+        let holds_slots = self.running.get(&attempt).is_some_and(|running| running.slots > 0);
+        if holds_slots && !self.storing.offered.contains(&attempt) {
+            self.storing.offered.push_back(attempt);
+        }
+        self.finish_step(now, Vec::new())
+    }
+
+    /// Frees the slots of the oldest offer, and returns whether that was allowed.
+    pub(super) fn free_offered_slots(
+        &mut self,
+        now: HostTime,
+        effects: &mut Vec<NodeEffect>,
+    ) -> bool {
+        if self.storing.offered.is_empty() || !self.may_store_another(now) {
+            return false;
+        }
+        let Some(attempt) = self.storing.offered.pop_front() else { return false };
+        let Some(running) = self.running.get_mut(&attempt) else { return false };
+
+        let slots = std::mem::take(&mut running.slots);
+        effects.extend(storing_report(self.grant.node, attempt, running));
+        self.prefetch.observe(now.ms.saturating_sub(running.started.ms));
+        self.storing.freed.insert(attempt, now.ms);
+        self.take_slots_back(now, slots);
+        true
+    }
+
+    fn may_store_another(&self, now: HostTime) -> bool {
+        let holder_count = self.running.values().filter(|running| running.slots > 0).count();
+        let is_recent = |since_ms: &u64| now.ms.saturating_sub(*since_ms) < STORING_AGE_MAX_MS;
+        self.storing.freed.len() < holder_count && self.storing.freed.values().all(is_recent)
+    }
+
+    pub(super) fn take_slots_back(&mut self, now: HostTime, slots: u16) {
+        // A restarted worker counts the slots of storing attempts again. If the leader did so too,
+        // it has ignored the starts of the others.
+        if self.slots_held > u32::from(self.grant.slots) {
+            let reported = self.running.iter().filter(|(_, running)| running.start_reported);
+            self.starts_due.extend(reported.map(|(attempt, _)| (now.ms, *attempt)));
+        }
+        self.slots_held -= u32::from(slots);
+    }
+
+    /// Tells the leader of a new session which attempts hold no slots.
+    pub(super) fn repeat_storing_reports(&self, effects: &mut Vec<NodeEffect>) {
+        for attempt in self.storing.freed.keys() {
+            let Some(running) = self.running.get(attempt) else { continue };
+            effects.extend(storing_report(self.grant.node, *attempt, running));
+        }
+    }
+}
+
+fn storing_report(
+    node: NodeKey,
+    attempt: AttemptRef,
+    running: &RunningAttempt,
+) -> Option<NodeEffect> {
+    let message = HostMessage::Storing { node, attempt, started: running.started.time };
+    (!running.fenced).then_some(NodeEffect::Tell(message))
+}

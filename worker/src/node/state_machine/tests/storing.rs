@@ -1,0 +1,97 @@
+//! Tests that a node runs the next tasks while earlier ones store their results.
+
+use super::*;
+
+/// A node that was sent `count` tasks of one slot.
+fn with_tasks(slots: u16, count: u64) -> Bench {
+    let mut bench = Bench::ready(slots);
+    let job = SharedJobData { job_id: "j".into(), environment: vec![] };
+    let tasks = (1..=count).map(|task| launch(task, 1)).collect();
+    bench.machine.on_chunk(bench.now(), TaskChunk { node: NODE, jobs: vec![job], tasks });
+    bench
+}
+
+impl Bench {
+    /// Like `check`, without the requests for tasks and the journal.
+    #[track_caller]
+    fn check_attempts(
+        &mut self,
+        at: u64,
+        step: impl FnOnce(&mut NodeMachine, HostTime) -> Vec<NodeEffect>,
+        expected: &[&str],
+    ) {
+        self.ms = 1_000 + at;
+        let now = self.now();
+        let mut words = words(&step(&mut self.machine, now));
+        words.retain(|word| !word.starts_with("ask") && !word.starts_with("remember"));
+        assert_eq!(words, expected, "at {at} ms");
+    }
+
+    #[track_caller]
+    fn offers(&mut self, at: u64, task: u64, expected: &[&str]) {
+        self.check_attempts(at, |m, now| m.on_slots_offered(now, attempt(task)), expected);
+    }
+
+    #[track_caller]
+    fn has_stored(&mut self, at: u64, task: u64, expected: &[&str]) {
+        let end = |m: &mut NodeMachine, now| m.on_attempt_ended(now, attempt(task), exited(0), 0);
+        self.check_attempts(at, end, expected);
+    }
+}
+
+#[test]
+fn a_node_stores_for_at_most_as_many_tasks_as_it_runs() {
+    let mut bench = with_tasks(1, 4);
+    bench.check_attempts(300, NodeMachine::on_time, &["report 1+"]);
+    bench.offers(500, 1, &["storing 1", "start 2"]);
+    bench.offers(501, 1, &[]);
+    bench.offers(1_000, 2, &[]);
+    bench.has_stored(1_500, 1, &["storing 2", "start 3", "report 1=0 2+"]);
+
+    // The end of an attempt without slots frees none.
+    bench.has_stored(1_600, 2, &["report 2=0 3+"]);
+    bench.has_stored(1_700, 3, &["start 4", "report 3=0"]);
+}
+
+#[test]
+fn an_offer_waits_until_enough_tasks_run_again() {
+    let mut bench = with_tasks(2, 2);
+    bench.offers(500, 1, &["storing 1"]);
+    bench.offers(501, 2, &[]);
+    bench.chunk(510, vec![launch(3, 1)], &["start 3", "storing 2"]);
+}
+
+#[test]
+fn no_slots_are_freed_while_an_upload_is_ten_minutes_old() {
+    let mut bench = with_tasks(2, 4);
+    bench.check_attempts(300, NodeMachine::on_time, &["report 1+ 2+"]);
+    bench.offers(500, 1, &["storing 1", "start 3"]);
+    bench.offers(600_500, 2, &[]);
+    bench.has_stored(600_600, 1, &["storing 2", "start 4", "report 1=0 3+"]);
+}
+
+#[test]
+fn a_new_leader_hears_of_freed_slots_before_the_starts_in_them() {
+    let mut bench = with_tasks(1, 2);
+    bench.offers(500, 1, &["storing 1", "start 2"]);
+    bench.check_attempts(900, NodeMachine::on_time, &["report 1+ 2+"]);
+
+    let keep = [attempt(1), attempt(2)].into();
+    bench.check_attempts(1_000, |m, now| m.on_session(now, &keep, true), &["storing 1", "Ready"]);
+    bench.check_attempts(1_200, NodeMachine::on_time, &["report 1+ 2+"]);
+}
+
+#[test]
+fn a_restarted_worker_starts_nothing_in_a_slot_that_two_attempts_had() {
+    let mut bench = Bench::ready(1);
+    let job = Arc::new(SharedJobData { job_id: "j".into(), environment: vec![] });
+    for task in [1, 2] {
+        let work = AssignedAttempt { job: Arc::clone(&job), launch: launch(task, 1) };
+        bench.machine.on_adopted(&work, bench.now());
+    }
+    bench.chunk(10, vec![launch(3, 1)], &[]);
+
+    bench.offers(100, 1, &["storing 1"]);
+    bench.check_attempts(300, NodeMachine::on_time, &["report 1+ 2+"]);
+    bench.has_stored(400, 2, &["start 3", "report 2=0"]);
+}
