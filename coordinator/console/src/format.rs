@@ -144,6 +144,9 @@ pub enum DisplayState {
     Cancelled,
 }
 
+/// Replaces "running" for a task that has given up its slots to store its results.
+pub(crate) const STORING_LABEL: &str = "storing";
+
 impl DisplayState {
     /// The states that have a counter of their own.
     pub const ALL: [DisplayState; 4] =

@@ -463,6 +463,7 @@ fn render_task(
     let optional = [
         ("name", command.display_name.as_deref()),
         ("command", command.command_line.as_deref()),
+        ("storing", task.is_storing.then_some("the command has ended, and its slots are free")),
         (
             if is_waiting { piped::wait_reason_label() } else { "reason for not running" },
             waits_because.as_deref(),

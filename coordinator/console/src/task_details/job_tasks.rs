@@ -426,7 +426,11 @@ struct TaskTable<'a> {
 
 impl TaskTable<'_> {
     fn result(&self, task: &TaskRecord) -> Markup {
-        state(DisplayState::from_task(task).name(), &outcome(task, is_over(self.job)))
+        let kind = DisplayState::from_task(task);
+        if self.cluster.only_stores(task) {
+            return state(kind.name(), format::STORING_LABEL);
+        }
+        state(kind.name(), &outcome(task, is_over(self.job)))
     }
 
     fn took(&self, task: &TaskRecord) -> Option<String> {

@@ -67,7 +67,9 @@ pub async fn page(
     let (key, kind, state_label) = request.console.api.engine.read(|cluster| {
         let job = cluster.job_by_id(account, &JobId::new(job).ok()?)?;
         let kind = DisplayState::from_task(cluster.task_by_id(job.key, &TaskId::new(task).ok()?)?);
-        Some((job.key, kind, kind.label(is_over(job))))
+        let label =
+            if details.is_storing { format::STORING_LABEL } else { kind.label(is_over(job)) };
+        Some((job.key, kind, label))
     })?;
     let redaction = SpecRedaction::for_job(request, key);
 

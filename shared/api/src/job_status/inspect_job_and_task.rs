@@ -68,6 +68,9 @@ pub struct TaskDetails {
     pub state: Reported<TaskState>,
     #[serde(deserialize_with = "deserialize_if_known")]
     pub standing: Option<TaskStatus>,
+    /// Whether the task still counts as running, but has given up its slots to store its results.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_storing: bool,
     pub waits_because: Option<String>,
     pub waits_for_ever: Option<String>,
     pub required_slots: u16,

@@ -22,6 +22,11 @@ impl Cluster {
         self.storing.contains_key(&task)
     }
 
+    /// Whether the task is shown as storing. One that was cancelled or given up since is not.
+    pub fn only_stores(&self, task: &TaskRecord) -> bool {
+        matches!(task.place, TaskPlace::Running { .. }) && self.is_storing(task.key)
+    }
+
     /// Whether the task's attempt on this node may give up its slots while it stores its results.
     pub(crate) fn may_free_slots(&self, task: &TaskRecord, node: NodeKey) -> bool {
         self.version() >= ClusterVersion::V17

@@ -319,6 +319,7 @@ fn describe_task(
             .explain_task(task.key)
             .map(|reason| describe_job_wait(cluster, caller, remotes, job, &reason)),
         waits_for_ever: cluster.never_starts(task.key).map(|never| never.to_string()),
+        is_storing: cluster.only_stores(task),
         required_slots: task.slots,
         created: task.created.to_string(),
         state_changed: task.state_changed.to_string(),
