@@ -117,6 +117,8 @@ bugs! { Sabotage:
     ExceedQuota in "workflow",
     /// A worker does not probe its disk after a task has failed.
     SkipDiskProbe in "workflow",
+    /// A task of a stored job gives up its slots while its command still runs.
+    FreeSlotsTooEarly in "workflow",
 }
 
 /// An assignment of the first waiting task that fits on a node of the pool.

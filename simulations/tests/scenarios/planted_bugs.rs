@@ -106,6 +106,7 @@ found! {
     a_pool_that_no_job_wakes: WakeNoPool in 1..=10 by "jobs_wake_their_pool";
     a_core_beyond_the_quota: ExceedQuota in 1..=100 by "nodes_fit_the_quota";
     a_failure_without_a_probe: SkipDiskProbe in 1..=100 by "disks_fail_no_task";
+    slots_that_are_freed_too_early: FreeSlotsTooEarly in 1..=30 by "one_live_attempt_per_task";
     a_task_put_back_and_forgotten: ForgetPreempted in 1..=20
         by "everything_finishes" | "no_acknowledged_write_lost";
 }

@@ -12,7 +12,7 @@ const README_COMMANDS: &str = "AccountAdd ApplicationChange Assign Blob(Containe
     VersionRaise";
 /// The commands of longer runs, larger jobs, retries, cancellations and deletions.
 const FURTHER_COMMANDS: &str = "Blob(ContainerDelete Blob(Sweep Continue Facts HostLoad JobDelete \
-    JobPatch JobTerminate PoolWoken TaskReactivate TasksAdd";
+    JobPatch JobTerminate PoolWoken Storing TaskReactivate TasksAdd";
 
 fn scenario() -> Scenario {
     Scenario::named("workflow").expect("it is built in")

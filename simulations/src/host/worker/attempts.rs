@@ -125,6 +125,15 @@ impl SimulatedWorker {
         self.set_attempt_timer(environment, attempt);
         self.wait_for_coordination(environment, attempt);
         self.watch_idleness(environment, attempt);
+
+        let may_free_slots = |running: &WorkerAttempt| {
+            environment.step_plan(&running.context.work.launch).frees_slots
+        };
+        if environment.world.has_bug(Sabotage::FreeSlotsTooEarly)
+            && self.attempts.get(&attempt).is_some_and(|running| may_free_slots(running))
+        {
+            self.offer_slots(environment, attempt);
+        }
     }
 
     fn set_attempt_timer(&mut self, environment: &mut WorkerEnvironment, attempt: AttemptRef) {

@@ -1,5 +1,5 @@
 //! Tasks that give up their slots while they store their results, so that the next command can
-//! already run (`task-execution.md` §10).
+//! already run (`task-execution.md` §7).
 //!
 //! The leader only permits this; the worker decides, and reports it before it starts another
 //! attempt in those slots. The task stays `Running`, so fencing, retries, dependencies, drains and
