@@ -10,6 +10,7 @@ pub mod upload;
 use super::chunk_lists::ChunkListNode;
 use super::file_trailer::{self, Seal};
 use super::hash_tree::{CHUNK, ChunkId, UNIT};
+use super::in_flight::TransferGuard;
 use super::manifest::Manifest;
 use super::store::ChunkWriteGroup;
 use super::{ChunkSpan, ChunkStore, read};
@@ -291,6 +292,11 @@ pub trait ChunkFetcher {
 
     /// Announces the file positions of the chunks that will be requested next.
     fn expect(&mut self, _pieces: &[ChunkSpan]) {}
+
+    /// The transfer to tell which chunks will arrive, if peers may be waiting for them.
+    fn transfer(&self) -> Option<&TransferGuard> {
+        None
+    }
 }
 
 /// Fetches all chunks of a file in order, in one batch per list node.
@@ -314,12 +320,21 @@ pub async fn fetch_range(
     }
 
     let Some((top, depth)) = manifest.list() else {
+        if let Some(transfer) = fetcher.transfer() {
+            transfer.expect_only([manifest.root]);
+        }
         return if manifest.length == 0 { Ok(()) } else { fetcher.get(&[manifest.root]).await };
     };
+
+    // Another range may follow a part of the file, and a peer may ask for it early.
+    let is_whole_file = range == (0..manifest.length);
 
     let mut nodes = vec![(top, depth, manifest.length)];
     let mut start = 0;
     while let Some((id, depth, length)) = nodes.pop() {
+        if let Some(transfer) = fetcher.transfer() {
+            transfer.expect_any();
+        }
         fetcher.get(&[id]).await?;
         let node = read_node(store.clone(), id, depth, length).await?;
 
@@ -332,6 +347,11 @@ pub async fn fetch_range(
             let pieces: Vec<ChunkSpan> = pieces.filter(|piece| piece.overlaps(&range)).collect();
             fetcher.expect(&pieces);
             let ids: Vec<ChunkId> = pieces.iter().map(|piece| piece.id).collect();
+            if is_whole_file && let Some(transfer) = fetcher.transfer() {
+                // A peer asks for the next list node while the last chunk is still being stored.
+                let later_nodes = nodes.iter().map(|(node, ..)| *node);
+                transfer.expect_only(ids.iter().copied().chain(later_nodes));
+            }
             fetcher.get(&ids).await?;
         } else {
             nodes.extend(

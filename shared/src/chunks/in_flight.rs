@@ -6,6 +6,9 @@
 //! bytes. A chunk is abandoned if it proves wrong or no download needs it any more; forwarding it
 //! then fails.
 //!
+//! Each download lists the chunks that it will fetch as soon as it knows them, so that a peer is not
+//! kept waiting for a chunk that will never come.
+//!
 //! The latest chunks stay in memory after they are stored, so that a peer or file writer just
 //! behind need not read and verify them again.
 
@@ -14,7 +17,7 @@ use super::hash_tree::ChunkId;
 use super::wire_unit::WireUnit;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -75,8 +78,9 @@ struct InFlightState {
     chunks: BTreeMap<ChunkId, Arc<PartialChunk>>,
     /// The latest chunks, which are already in the store.
     finished: VecDeque<(ChunkId, Arc<PartialChunk>)>,
-    /// The number of running transfers, each of which may still deliver any chunk.
-    transfers: usize,
+    /// The chunks that each running transfer may deliver; `None` while it does not know them.
+    transfers: BTreeMap<u64, Option<BTreeSet<ChunkId>>>,
+    next_transfer: u64,
 }
 
 /// All chunks in transit. Clones share their state.
@@ -88,31 +92,57 @@ pub struct InFlightChunks {
 
 /// While this guard exists, missing chunks may still arrive.
 #[derive(Debug)]
-pub struct TransferGuard(InFlightChunks);
+pub struct TransferGuard {
+    in_flight: InFlightChunks,
+    number: u64,
+}
+
+impl TransferGuard {
+    /// Declares that the transfer delivers no other chunks than these.
+    pub fn expect_only(&self, ids: impl IntoIterator<Item = ChunkId>) {
+        let ids = ids.into_iter().collect();
+        self.in_flight.state.lock().transfers.insert(self.number, Some(ids));
+        self.in_flight.notify();
+    }
+
+    /// Declares that the transfer may deliver any chunk, as it does at its start.
+    pub fn expect_any(&self) {
+        self.in_flight.state.lock().transfers.insert(self.number, None);
+    }
+}
 
 impl Drop for TransferGuard {
     fn drop(&mut self) {
-        let mut state = self.0.state.lock();
-        state.transfers -= 1;
-        if state.transfers == 0 {
+        let mut state = self.in_flight.state.lock();
+        state.transfers.remove(&self.number);
+        if state.transfers.is_empty() {
             std::mem::take(&mut state.chunks).values().for_each(|chunk| chunk.abandon());
             state.finished.clear();
         }
 
         drop(state);
-        self.0.notify();
+        self.in_flight.notify();
     }
 }
 
 impl InFlightChunks {
     pub fn transfer(&self) -> TransferGuard {
-        self.state.lock().transfers += 1;
-        TransferGuard(self.clone())
+        let mut state = self.state.lock();
+        let number = state.next_transfer;
+        state.next_transfer += 1;
+        state.transfers.insert(number, None);
+        TransferGuard { in_flight: self.clone(), number }
     }
 
-    /// Whether missing chunks may still arrive.
+    /// Whether a transfer is running.
     pub fn is_expecting(&self) -> bool {
-        self.state.lock().transfers > 0
+        !self.state.lock().transfers.is_empty()
+    }
+
+    /// Whether a running transfer lists this chunk, or does not know its chunks yet.
+    pub(super) fn may_arrive(&self, id: ChunkId) -> bool {
+        let state = self.state.lock();
+        state.transfers.values().any(|listed| listed.as_ref().is_none_or(|ids| ids.contains(&id)))
     }
 
     /// Returns the received part of a chunk that is in transit or has just arrived.
@@ -154,7 +184,7 @@ impl InFlightChunks {
     pub fn end(&self, id: ChunkId) {
         let mut state = self.state.lock();
         if let Some(chunk) = state.chunks.remove(&id)
-            && state.transfers > 0
+            && !state.transfers.is_empty()
         {
             state.finished.push_back((id, chunk));
             if state.finished.len() > FINISHED_MAX {
@@ -178,7 +208,8 @@ impl InFlightChunks {
         self.notify();
     }
 
-    /// Notifies the receiver when a chunk begins or ends, and when a transfer ends.
+    /// Notifies the receiver when a chunk begins or ends, and when a transfer lists its chunks or
+    /// ends.
     pub fn watch(&self) -> watch::Receiver<u64> {
         self.changed.subscribe()
     }
@@ -256,6 +287,29 @@ mod tests {
         drop(two);
         assert!(arriving.get(id).is_none() && !arriving.is_expecting());
         assert_eq!(*chunk.watch().borrow(), None);
+    }
+
+    #[test]
+    fn a_chunk_may_arrive_only_if_a_transfer_lists_it_or_has_no_list() {
+        let [listed, other] = [1, 2].map(|byte| ChunkId([byte; 32]));
+        let arriving = InFlightChunks::default();
+        assert!(!arriving.may_arrive(listed));
+
+        let transfer = arriving.transfer();
+        assert!(arriving.may_arrive(other));
+
+        let changes = arriving.watch();
+        transfer.expect_only([listed]);
+        assert!(arriving.may_arrive(listed) && !arriving.may_arrive(other));
+        assert!(changes.has_changed().unwrap(), "a waiting request is answered at once");
+
+        let second = arriving.transfer();
+        assert!(arriving.may_arrive(other));
+        drop(second);
+        assert!(!arriving.may_arrive(other));
+
+        transfer.expect_any();
+        assert!(arriving.may_arrive(other));
     }
 
     #[test]

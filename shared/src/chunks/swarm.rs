@@ -17,10 +17,12 @@ use lote_types::protocol::swarm::{KEEP_ALIVE, KEEP_ALIVE_INTERVAL, SwarmRequest,
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::SyncSender;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 
 #[doc(hidden)]
 pub use crate::released_paths::chunks_swarm::*;
@@ -71,12 +73,27 @@ pub struct ChunkPuller<S> {
     units: UnitReader,
     /// See [`ChunkPuller::reporting_to`].
     stored_chunks: Option<SyncSender<ChunkId>>,
+    /// See [`ChunkPuller::counting_into`].
+    received_bytes: Arc<AtomicU64>,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> ChunkPuller<S> {
     pub fn new(stream: S, target: Option<Arc<TargetFile>>) -> ChunkPuller<S> {
-        let units = UnitReader::default();
-        ChunkPuller { stream, target, pending_write: None, units, stored_chunks: None }
+        ChunkPuller {
+            stream,
+            target,
+            pending_write: None,
+            units: UnitReader::default(),
+            stored_chunks: None,
+            received_bytes: Arc::default(),
+        }
+    }
+
+    /// Adds the length of each verified unit to a counter. On a slow link, whole chunks are too
+    /// rare to measure the speed.
+    #[must_use]
+    pub fn counting_into(self, received_bytes: Arc<AtomicU64>) -> ChunkPuller<S> {
+        ChunkPuller { received_bytes, ..self }
     }
 
     /// Sends the id of each chunk to a queue once the chunk is in the store, unless the queue is
@@ -91,6 +108,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ChunkPuller<S> {
         let _ = self.stream.write_all(&codec::END_MARK).await;
         let _ = self.stream.flush().await;
         self.stream
+    }
+
+    /// Leaves the source after a cancelled [`ChunkPuller::pull`], and waits until the received
+    /// chunks are in the store.
+    pub async fn abandon(mut self) -> Result<(), Error> {
+        self.finish_write().await
     }
 
     /// Pulls the missing chunks into the cache, in order, and calls `on_chunk` with the length of
@@ -110,10 +133,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ChunkPuller<S> {
 
     /// Waits until the received chunks are in the store.
     async fn finish_write(&mut self) -> Result<(), Error> {
-        match self.pending_write.take() {
-            Some(write) => write.await.unwrap_or(Err(super::Error::Stopped.into())),
-            None => Ok(()),
-        }
+        // The handle stays in place during the wait, which may be cancelled.
+        let Some(write) = &mut self.pending_write else { return Ok(()) };
+        let written = write.await;
+        self.pending_write = None;
+        written.unwrap_or(Err(super::Error::Stopped.into()))
     }
 
     async fn pull_all(
@@ -177,6 +201,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ChunkPuller<S> {
             };
 
             rate_limit.take(unit.wire_length()).await;
+            self.received_bytes.fetch_add(unit.bytes.len() as u64, Ordering::Relaxed);
             chunk.get_or_insert_with(|| in_flight.begin(id, &seal)).push_unit(index, unit);
         }
 
@@ -301,9 +326,12 @@ impl PullServer<'_> {
         stream: &mut S,
         id: ChunkId,
     ) -> Result<(), DataStreamError> {
-        let mut waited = Duration::ZERO;
+        let asked_at = Instant::now();
+        let mut next_keep_alive = asked_at + KEEP_ALIVE_INTERVAL;
         let mut changes = self.in_flight.watch();
         loop {
+            // Check this first, because the chunk may be stored and its transfer end at any time.
+            let may_arrive = self.in_flight.may_arrive(id);
             if let Some(chunk) = self.in_flight.get(id) {
                 return self.forward_chunk(stream, &chunk).await;
             }
@@ -328,13 +356,15 @@ impl PullServer<'_> {
                 return Ok(());
             }
 
-            if !self.in_flight.is_expecting() || waited >= CHUNK_WAIT_TIMEOUT {
+            if !may_arrive || asked_at.elapsed() >= CHUNK_WAIT_TIMEOUT {
                 return data::send(stream, &SwarmResponse::Missing).await;
             }
 
-            if tokio::time::timeout(KEEP_ALIVE_INTERVAL, changes.changed()).await.is_err() {
-                waited += KEEP_ALIVE_INTERVAL;
+            // The chunks of other downloads end this wait too, and must not delay the keep-alive.
+            let _ = tokio::time::timeout_at(next_keep_alive, changes.changed()).await;
+            if Instant::now() >= next_keep_alive {
                 send_keep_alive(stream).await?;
+                next_keep_alive = Instant::now() + KEEP_ALIVE_INTERVAL;
             }
         }
     }

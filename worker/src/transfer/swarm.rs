@@ -3,16 +3,19 @@
 //!
 //! All tasks of the host that need a file share one download. The download keeps a stream to the
 //! coordinator that this host has its session with, and pulls from the first source named there. It
-//! switches to the next source if that one times out, disconnects, stalls or sends wrong bytes.
-//! Chunks already received are kept. Chunks that the host's chunk folder has are not pulled, and
-//! pulled ones are added to it.
+//! switches to the next source if that one times out, disconnects, stalls or sends wrong bytes, or
+//! if the coordinator names a faster one. Chunks already received are kept. Chunks that the host's
+//! chunk folder has are not pulled, and pulled ones are added to it.
 
+mod planner;
+
+use self::planner::Planner;
 use crate::transfer::chunk_folder::ChunkFolder;
 use crate::transfer::cluster_store::convert_error;
 use crate::transfer::content_part::{ContentPart, LocalChunks};
 use crate::transfer::{Error, cache};
 use lote_shared::chunks::fetch::{self, ChunkFetcher, fetch_file};
-use lote_shared::chunks::in_flight::InFlightChunks;
+use lote_shared::chunks::in_flight::{InFlightChunks, TransferGuard};
 use lote_shared::chunks::read_from_task_files::TargetFile;
 use lote_shared::chunks::swarm::{ChunkPuller, PullServer, SourceFailure};
 use lote_shared::chunks::{ChunkId, ChunkLayout, ChunkSpan, ChunkStore, Manifest};
@@ -23,14 +26,14 @@ use lote_shared::network::{
 };
 use lote_shared::protocol_io::data::{self, DataStreamError};
 use lote_types::protocol::swarm::{
-    ADDRESSES_MAX, SOURCES_MAX, SWARM_BYTES_MIN, SourceFault, SwarmRequest, SwarmResponse,
+    ADDRESSES_MAX, SWARM_BYTES_MIN, SourceFault, SwarmRequest, SwarmResponse,
     SwarmSource,
 };
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
-use tokio::sync::{OwnedMutexGuard, Semaphore, SemaphorePermit, watch};
+use tokio::sync::{OwnedMutexGuard, Semaphore, SemaphorePermit};
 
 /// The limit on concurrent downloads, each with a chunk or two in memory. Large files and bundles
 /// count separately, so that small files do not wait for large ones.
@@ -41,8 +44,6 @@ const PULLS_MAX: usize = 32;
 const SOURCE_IDLE_TIMEOUT: Duration = Duration::from_millis(800);
 /// The timeout for connecting to a source.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
-/// The number of bytes between two progress reports.
-const PROGRESS_INTERVAL_BYTES: u64 = 4 * 1024 * 1024;
 /// The maximum number of source failures in one download.
 const FAILURES_MAX: usize = 64;
 /// How long the coordinator has to name sources.
@@ -170,6 +171,7 @@ impl HostSwarm {
                 return part.fetch(&self.local.cache, content, download).await;
             };
 
+            download.transfer.expect_only(ids.iter().copied());
             download.pull(ids).await?;
             let cache = self.local.cache.clone();
             let content = *content;
@@ -309,6 +311,7 @@ pub struct DownloadPermit<'a> {
 }
 
 /// A file or a bundle, as the leader's plan knows it.
+#[derive(Clone, Copy)]
 struct WantedContent {
     content: ChunkId,
     length: u64,
@@ -344,7 +347,10 @@ impl DownloadPermit<'_> {
 
     /// As [`DownloadPermit::fetch`], for the contents of a bundle.
     pub async fn fetch_bundle(self, coordinator: PeerId, bundle: &Bundle) -> Result<bool, Error> {
-        let fetch_chunks = async |download: &mut SwarmDownload| download.get(&bundle.chunks).await;
+        let fetch_chunks = async |download: &mut SwarmDownload| {
+            download.transfer.expect_only(bundle.chunks.iter().copied());
+            download.get(&bundle.chunks).await
+        };
         let wanted = WantedContent { content: bundle.id, length: bundle.length };
         self.download(coordinator, None, wanted, fetch_chunks).await
     }
@@ -353,7 +359,7 @@ impl DownloadPermit<'_> {
         &self,
         coordinator: PeerId,
         holder: Option<HoldingCoordinator<'_>>,
-        WantedContent { content, length }: WantedContent,
+        wanted: WantedContent,
         fetch_chunks: impl AsyncFnOnce(&mut SwarmDownload) -> Result<(), fetch::Error>,
     ) -> Result<bool, Error> {
         let swarm = self.swarm;
@@ -372,13 +378,12 @@ impl DownloadPermit<'_> {
             }
         };
 
-        let stream = IdleTimeoutStream::new(stream, RESPONSE_TIMEOUT.max(swarm.idle_timeout));
-        let transfer = swarm.in_flight.transfer();
         let mut download = SwarmDownload {
             swarm,
             coordinator,
             holder,
-            planner: Planner { stream: Some(stream), reported_bytes: 0 },
+            planner: Planner::new(stream, wanted, RESPONSE_TIMEOUT.max(swarm.idle_timeout)),
+            transfer: swarm.in_flight.transfer(),
             sources: VecDeque::new(),
             current: None,
             target: None,
@@ -387,17 +392,13 @@ impl DownloadPermit<'_> {
             is_partial: false,
         };
 
-        let addresses = swarm.reachable_addresses();
-        download
-            .request_sources(&SwarmRequest::Want { content, length, have: 0, addresses })
-            .await?;
+        download.sources = download.planner.first_sources(swarm.reachable_addresses()).await?;
         fetch_chunks(&mut download).await.map_err(convert_error)?;
-        drop(transfer);
 
         let DownloadedBytes { from_workers, from_coordinator } = download.downloaded;
         tracing::debug!(
             target: DOWNLOAD_LOG_TARGET,
-            %content,
+            content = %wanted.content,
             from_workers,
             from_coordinator,
             "downloaded a file"
@@ -413,6 +414,7 @@ struct SwarmDownload<'a> {
     coordinator: PeerId,
     holder: Option<HoldingCoordinator<'a>>,
     planner: Planner,
+    transfer: TransferGuard,
     /// The sources that have not been tried yet, best first.
     sources: VecDeque<SwarmSource>,
     current: Option<(SwarmSource, ChunkPuller<IdleTimeoutStream>)>,
@@ -423,69 +425,14 @@ struct SwarmDownload<'a> {
     is_partial: bool,
 }
 
-/// A download's conversation with the coordinator.
-struct Planner {
-    /// `None` once it breaks; the download then uses only the sources that it already knows.
-    stream: Option<IdleTimeoutStream>,
-    /// The progress last reported.
-    reported_bytes: u64,
-}
-
-impl Planner {
-    /// Reports that the host has `have` bytes, if enough has arrived since the last report.
-    async fn report_progress(&mut self, have: u64) {
-        let Some(stream) = &mut self.stream else { return };
-        if have < self.reported_bytes + PROGRESS_INTERVAL_BYTES {
-            return;
-        }
-
-        self.reported_bytes = have;
-        let sending = async {
-            data::send(stream, &SwarmRequest::Progress { have }).await?;
-            Ok::<_, DataStreamError>(stream.flush().await?)
-        };
-        if let Err(error) = sending.await {
-            tracing::info!(
-                %error,
-                "lost the connection to the coordinator that chooses the sources for this download"
-            );
-            self.stream = None;
-        }
-    }
+/// How a pull from one source ends.
+enum PullEnd {
+    Pulled(Result<(), SourceFailure>),
+    /// The coordinator has named other sources.
+    Moved(VecDeque<SwarmSource>),
 }
 
 impl SwarmDownload<'_> {
-    /// Asks the coordinator which peers to download from.
-    async fn request_sources(&mut self, request: &SwarmRequest) -> Result<(), Error> {
-        let lost = || {
-            Error::Broken(
-                "lost the connection to the coordinator that chooses the sources for this download"
-                    .into(),
-            )
-        };
-        let planner = self.planner.stream.as_mut().ok_or_else(lost)?;
-        let exchange = async {
-            data::send(planner, request).await?;
-            planner.flush().await?;
-            data::receive::<SwarmResponse>(planner).await
-        };
-
-        let error = match exchange.await {
-            Ok(Some(SwarmResponse::Sources(sources))) => {
-                self.sources = sources.into_iter().take(SOURCES_MAX).collect();
-                return Ok(());
-            }
-            Ok(_) => {
-                Error::Broken("the coordinator did not list any sources for the download".into())
-            }
-            Err(error) => Error::Broken(format!(
-                "could not get the list of download sources from a coordinator: {error}"
-            )),
-        };
-        self.planner.stream = None;
-        Err(error)
-    }
-
     /// Pulls these chunks, trying the sources in turn.
     async fn pull(&mut self, ids: &[ChunkId]) -> Result<(), fetch::Error> {
         loop {
@@ -499,32 +446,27 @@ impl SwarmDownload<'_> {
             }
             let Some((source, puller)) = &mut self.current else { continue };
 
-            let swarm = self.swarm;
-            let have = self.downloaded.from_workers + self.downloaded.from_coordinator;
+            let HostSwarm { local, in_flight, rates, .. } = self.swarm;
             let received_bytes = match source {
                 SwarmSource::Host { .. } => &mut self.downloaded.from_workers,
                 SwarmSource::Coordinator => &mut self.downloaded.from_coordinator,
             };
+            let mut on_chunk = |bytes: u64| *received_bytes += bytes;
+            let pulling = puller.pull(&local.cache, in_flight, &rates.download, ids, &mut on_chunk);
 
             // Report during the pull, because each pause would idle the link for a round trip.
-            let (progress, mut progress_made) = watch::channel(have);
-            let pulling = async move {
-                let mut on_chunk = |bytes: u64| {
-                    *received_bytes += bytes;
-                    progress.send_modify(|have| *have += bytes);
-                };
-                let HostSwarm { local, in_flight, rates, .. } = swarm;
-                puller.pull(&local.cache, in_flight, &rates.download, ids, &mut on_chunk).await
+            let end = tokio::select! {
+                pulled = pulling => PullEnd::Pulled(pulled),
+                sources = self.planner.report_until_moved() => PullEnd::Moved(sources),
             };
-            let planner = &mut self.planner;
-            let reporting = async move {
-                while progress_made.changed().await.is_ok() {
-                    let have = *progress_made.borrow_and_update();
-                    planner.report_progress(have).await;
+            let pulled = match end {
+                PullEnd::Pulled(pulled) => pulled,
+                PullEnd::Moved(sources) => {
+                    self.change_sources(sources).await?;
+                    continue;
                 }
             };
 
-            let (pulled, ()) = tokio::join!(pulling, reporting);
             let why = match pulled {
                 Ok(()) => return Ok(()),
                 // The local disk failed, so another source would not help.
@@ -541,6 +483,15 @@ impl SwarmDownload<'_> {
             let fault = classify_failure(&why);
             self.current = None;
             self.report_failure(source, fault).await?;
+        }
+    }
+
+    async fn change_sources(&mut self, sources: VecDeque<SwarmSource>) -> Result<(), fetch::Error> {
+        tracing::debug!(source = ?sources.front(), "a coordinator named another source for a file");
+        self.sources = sources;
+        match self.current.take() {
+            Some((_, puller)) => puller.abandon().await,
+            None => Ok(()),
         }
     }
 
@@ -561,11 +512,12 @@ impl SwarmDownload<'_> {
         if let Some(holder) = self.holder.take_if(|_| source.is_none()) {
             (holder.on_failure)(holder.peer);
         }
-        if let Err(error) = self.request_sources(&SwarmRequest::Failed { source, why }).await {
-            tracing::info!(
+        match self.planner.ask(&SwarmRequest::Failed { source, why }).await {
+            Ok(sources) => self.sources = sources,
+            Err(error) => tracing::info!(
                 %error,
                 "could not get new download sources for a file; keeping the current ones"
-            );
+            ),
         }
         Ok(())
     }
@@ -600,7 +552,8 @@ impl SwarmDownload<'_> {
                     let stream = IdleTimeoutStream::new(stream, idle_timeout);
                     let additions = self.swarm.local.folder.as_ref().map(ChunkFolder::additions);
                     let puller = ChunkPuller::new(stream, self.target.clone())
-                        .reporting_to(additions.cloned());
+                        .reporting_to(additions.cloned())
+                        .counting_into(self.planner.received_bytes());
                     self.current = Some((source, puller));
                     return Ok(true);
                 }
@@ -617,23 +570,25 @@ impl SwarmDownload<'_> {
         Ok(false)
     }
 
-    async fn finish(mut self) {
-        if let Some((_, puller)) = self.current.take() {
+    async fn finish(self) {
+        drop(self.transfer);
+        if let Some((_, puller)) = self.current {
             puller.end().await.into_inner().close().await;
         }
 
         // The coordinator names no host as a source that has ended the conversation without `Done`.
-        let Some(mut planner) = self.planner.stream else { return };
-        if self.is_partial || data::send(&mut planner, &SwarmRequest::Done).await.is_ok() {
-            let _ = planner.flush().await;
-            planner.into_inner().close().await;
-        }
+        let last_request = (!self.is_partial).then_some(SwarmRequest::Done);
+        self.planner.end(last_request).await;
     }
 }
 
 impl ChunkFetcher for SwarmDownload<'_> {
     fn expect(&mut self, pieces: &[ChunkSpan]) {
         self.target.iter().for_each(|target| target.expect(pieces));
+    }
+
+    fn transfer(&self) -> Option<&TransferGuard> {
+        Some(&self.transfer)
     }
 
     async fn get(&mut self, ids: &[ChunkId]) -> Result<(), fetch::Error> {
