@@ -7,7 +7,7 @@
 //! Each remote has a plan of its own, because its workers can reach only each other and the
 //! coordinator. So a file crosses a remote's connection once.
 
-use super::swarm_plan::{DistributionPlan, HOSTS_MAX, PullSource};
+use super::swarm_plan::{DistributionPlan, HOSTS_MAX, PullSource, SlowLink};
 use crate::clock;
 use crate::engine::Engine;
 use lote_core::scheduling::locality::ContentHolders;
@@ -65,6 +65,16 @@ pub struct SwarmService {
 #[derive(Debug, Clone, Default)]
 pub struct Holdings(Arc<Mutex<SwarmState>>);
 
+impl Holdings {
+    /// The hosts whose links recently held up others, by peer id.
+    pub(crate) fn slow_links(&self) -> BTreeMap<String, SlowLink> {
+        let now_ms = clock::monotonic_ms();
+        let state = self.0.lock();
+        let links = state.plans.values().flat_map(|plan| plan.slow_links(now_ms));
+        links.map(|(host, link)| (host.to_string(), link)).collect()
+    }
+}
+
 impl ContentHolders for Holdings {
     fn is_empty(&self) -> bool {
         self.0.lock().plans.values().all(DistributionPlan::is_empty)
@@ -72,6 +82,12 @@ impl ContentHolders for Holdings {
 
     fn of(&self, content: ChunkId) -> Vec<(String, u64)> {
         self.0.lock().plans.values().flat_map(|plan| plan.of(content)).collect()
+    }
+
+    fn is_slow(&self, peer: &str) -> bool {
+        let now_ms = clock::monotonic_ms();
+        let Ok(host) = peer.parse::<PeerId>() else { return false };
+        self.0.lock().plans.values().any(|plan| plan.is_host_slow(now_ms, host))
     }
 }
 
@@ -206,8 +222,13 @@ impl SwarmService {
                 SwarmRequest::Progress { have } => {
                     self.with_plan(host, |plan, _| plan.progress(content, peer, have))
                 }
+                SwarmRequest::Want { content: repeated, have, .. } if repeated == content => {
+                    let sources = self
+                        .with_plan(host, |plan, now_ms| plan.report(now_ms, content, peer, have));
+                    self.send_sources(stream, &sources).await?;
+                }
                 SwarmRequest::Done => {
-                    self.with_plan(host, |plan, _| plan.done(content, peer));
+                    self.with_plan(host, |plan, now_ms| plan.done_at(now_ms, content, peer));
                     *is_done = true;
                 }
                 SwarmRequest::Failed { source, why } => {

@@ -15,25 +15,36 @@
 //! data comes first; the coordinator comes last, unless no host is free. So a host that loses its
 //! source gets that source's parent, and the chain closes.
 //!
+//! A host whose link holds up a chain is found by a trial (`slow_hosts`). Its children move to other
+//! sources. It then joins chains at their end, and serves faster hosts only if the coordinator fails.
+//!
 //! The plan is bounded, and lives only in the leader's memory. Hosts report their progress again to
 //! a new leader.
 
+mod complete_copies;
+mod slow_hosts;
+
+pub(crate) use self::slow_hosts::SlowLink;
+
+use self::complete_copies::CompleteCopies;
+use self::slow_hosts::{Checkpoint, Direction, SlowMark, Trial};
 use lote_core::scheduling::locality::ContentHolders;
 use lote_core::scheduling::locality_rank::HOLDERS_MAX;
 use lote_shared::chunks::ChunkId;
 use lote_shared::network::PeerId;
 use lote_types::protocol::swarm::SourceFault;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Maximum number of files (distinct contents) in the plan. The least recently requested file is
-/// evicted first.
-pub const CONTENTS_MAX: usize = 4_096;
+/// Maximum number of files (distinct contents) whose holders the plan remembers, and of files that
+/// are being downloaded.
+pub const CONTENTS_MAX: usize = 100_000;
 /// Maximum number of hosts tracked per file. Further hosts pull from the coordinator.
 pub const HOSTS_MAX: usize = 4_096;
 /// The number of fallback sources that a host gets besides its first source.
 const FALLBACK_SOURCES: usize = 2;
-/// A host that sent wrong bytes is not used as a source for this long.
-const BAN_DURATION_MS: u64 = 10 * 60 * 1_000;
+/// How long the plan remembers that a host sent wrong bytes, is slow, or gained nothing by a trial.
+const MARK_DURATION_MS: u64 = 10 * 60 * 1_000;
 
 /// The peer from which a host pulls.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,47 +53,68 @@ pub enum PullSource {
     Coordinator,
 }
 
+/// One host's download of a content.
 #[derive(Debug)]
-struct ContentHolder {
+struct Download {
     /// Order of arrival.
     number: u64,
     bytes_held: u64,
-    /// The host's source; `None` if the host is not pulling.
-    parent: Option<PullSource>,
+    parent: PullSource,
     /// Sources from which this host failed to pull.
-    failed: BTreeSet<PeerId>,
-    /// Whether the host may serve as a source. False once the host was reported to be dead or to
-    /// lack the content.
+    failed: BTreeSet<PullSource>,
+    /// Whether the host may serve as a source. False once it was reported to lack the content.
     is_usable: bool,
+    /// Whether the host has asked if it should change its source, which older workers never do.
+    can_move: bool,
+    /// The start of the running measurement of its speed.
+    measurement: Option<Checkpoint>,
 }
 
-#[derive(Debug)]
-struct TrackedContent {
+/// The running downloads of one content.
+#[derive(Debug, Default)]
+struct Chain {
     length: u64,
-    requested_ms: u64,
-    holders: BTreeMap<PeerId, ContentHolder>,
+    downloads: BTreeMap<PeerId, Download>,
+    trial: Option<Trial>,
+    failed_trials: Vec<Direction>,
 }
 
-/// Tracks, for each file being distributed, which host pulls from which source.
+/// A possible source. The order of the fields is that of the rules, and the least is the best.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct RankedSource {
+    is_too_slow: bool,
+    children: u32,
+    bytes_held: Reverse<u64>,
+    number: u64,
+    source: PullSource,
+}
+
+/// Tracks which hosts have which files, and which host pulls from which source.
 #[derive(Debug, Default)]
 pub struct DistributionPlan {
-    contents: BTreeMap<ChunkId, TrackedContent>,
+    chains: BTreeMap<ChunkId, Chain>,
+    copies: CompleteCopies,
     /// When the ban ends, for each host that sent wrong bytes.
     banned: BTreeMap<PeerId, u64>,
+    slow: BTreeMap<PeerId, SlowMark>,
+    /// When each host that gained nothing by a trial may make the next one.
+    failed_probers: BTreeMap<PeerId, u64>,
     next_number: u64,
 }
 
 impl ContentHolders for DistributionPlan {
     fn is_empty(&self) -> bool {
-        self.contents.is_empty()
+        self.chains.is_empty() && self.copies.is_empty()
     }
 
     fn of(&self, content: ChunkId) -> Vec<(String, u64)> {
-        let holders = self.contents.get(&content).into_iter().flat_map(|content| &content.holders);
-        let holders = holders
-            .filter(|(_, holder)| holder.is_usable && holder.bytes_held > 0)
-            .take(HOLDERS_MAX);
-        holders.map(|(peer, holder)| (peer.to_string(), holder.bytes_held)).collect()
+        let downloads = self.chains.get(&content).into_iter().flat_map(|chain| &chain.downloads);
+        let partial = downloads
+            .filter(|(_, download)| download.is_usable && download.bytes_held > 0)
+            .map(|(peer, download)| (*peer, download.bytes_held));
+
+        let holders = self.copies.holders(content).chain(partial).take(HOLDERS_MAX);
+        holders.map(|(peer, bytes)| (peer.to_string(), bytes)).collect()
     }
 }
 
@@ -97,45 +129,51 @@ impl DistributionPlan {
         host: PeerId,
         have: u64,
     ) -> Vec<PullSource> {
-        if !self.contents.contains_key(&content) && self.contents.len() >= CONTENTS_MAX {
-            let oldest =
-                self.contents.iter().min_by_key(|(id, content)| (content.requested_ms, **id));
-            if let Some(oldest) = oldest.map(|(id, _)| *id) {
-                self.contents.remove(&oldest);
-            }
-        }
-
-        let number = self.next_number;
-        self.next_number += 1;
-        let create = || TrackedContent { length, requested_ms: now_ms, holders: BTreeMap::new() };
-        let tracked = self.contents.entry(content).or_insert_with(create);
-        tracked.requested_ms = now_ms;
-        if tracked.holders.len() >= HOSTS_MAX && !tracked.holders.contains_key(&host) {
+        // The new report replaces the old one, because the host may have lost its cache.
+        self.copies.remove(content, host);
+        if !self.chains.contains_key(&content) && self.chains.len() >= CONTENTS_MAX {
             return vec![PullSource::Coordinator];
         }
 
-        let have = have.min(tracked.length);
-        let create = || ContentHolder {
-            number,
-            bytes_held: have,
-            parent: None,
-            failed: BTreeSet::new(),
-            is_usable: true,
-        };
-        let holder = tracked.holders.entry(host).or_insert_with(create);
-        // The new report replaces the old one, because the host may have lost its cache.
-        (holder.bytes_held, holder.is_usable) = (have, true);
+        let chain =
+            self.chains.entry(content).or_insert_with(|| Chain { length, ..Chain::default() });
+        if chain.downloads.len() >= HOSTS_MAX && !chain.downloads.contains_key(&host) {
+            return vec![PullSource::Coordinator];
+        }
+        chain.cancel_trial(host);
+
+        let number = self.next_number;
+        self.next_number += 1;
+        let download = chain.downloads.entry(host).or_insert_with(|| Download::new(number));
+        download.bytes_held = have.min(chain.length);
+        download.is_usable = true;
 
         self.assign(now_ms, content, host)
     }
 
     /// Records how much of a content a host has received.
     pub fn progress(&mut self, content: ChunkId, host: PeerId, have: u64) {
-        if let Some(tracked) = self.contents.get_mut(&content)
-            && let Some(holder) = tracked.holders.get_mut(&host)
+        if let Some(chain) = self.chains.get_mut(&content)
+            && let Some(download) = chain.downloads.get_mut(&host)
         {
-            holder.bytes_held = have.min(tracked.length);
+            download.bytes_held = have.min(chain.length);
         }
+    }
+
+    /// As [`DistributionPlan::progress`], for a host that can change its source. Returns the sources
+    /// to change to, or none if it keeps its source.
+    pub(crate) fn report(
+        &mut self,
+        now_ms: u64,
+        content: ChunkId,
+        host: PeerId,
+        have: u64,
+    ) -> Vec<PullSource> {
+        self.progress(content, host, have);
+        if let Some(download) = self.download_mut(content, host) {
+            download.can_move = true;
+        }
+        self.review(now_ms, content, host)
     }
 
     /// Records that a host failed to pull from a source, and returns the sources to use instead.
@@ -147,27 +185,31 @@ impl DistributionPlan {
         source: PullSource,
         fault: SourceFault,
     ) -> Vec<PullSource> {
-        if let (PullSource::Host(source), Some(tracked)) = (source, self.contents.get_mut(&content))
-        {
-            if let Some(holder) = tracked.holders.get_mut(&host) {
-                if holder.failed.len() >= HOSTS_MAX {
-                    holder.failed.clear();
+        let Some(chain) = self.chains.get_mut(&content) else {
+            return vec![PullSource::Coordinator];
+        };
+        chain.cancel_trial(host);
+        if let Some(download) = chain.downloads.get_mut(&host) {
+            if download.failed.len() >= HOSTS_MAX {
+                download.failed.clear();
+            }
+            download.failed.insert(source);
+        }
+
+        match (source, fault) {
+            (PullSource::Host(source), SourceFault::Missing) => {
+                self.copies.remove(content, source);
+                if let Some(accused) = chain.downloads.get_mut(&source) {
+                    accused.is_usable = false;
                 }
-                holder.failed.insert(source);
             }
-
-            if let Some(accused) =
-                tracked.holders.get_mut(&source).filter(|_| fault == SourceFault::Missing)
-            {
-                accused.is_usable = false;
-            }
-
-            if fault == SourceFault::Lying {
+            (PullSource::Host(source), SourceFault::Lying) => {
                 self.banned.retain(|_, until_ms| *until_ms > now_ms);
                 if self.banned.len() < HOSTS_MAX {
-                    self.banned.insert(source, now_ms + BAN_DURATION_MS);
+                    self.banned.insert(source, now_ms + MARK_DURATION_MS);
                 }
             }
+            _ => {}
         }
 
         self.assign(now_ms, content, host)
@@ -175,116 +217,184 @@ impl DistributionPlan {
 
     /// Records that a host has the whole content.
     pub fn done(&mut self, content: ChunkId, host: PeerId) {
-        if let Some(tracked) = self.contents.get_mut(&content)
-            && let Some(holder) = tracked.holders.get_mut(&host)
-        {
-            (holder.bytes_held, holder.parent) = (tracked.length, None);
-            holder.failed.clear();
+        if let Some(length) = self.end_download(content, host) {
+            self.copies.add(content, length, host);
         }
+    }
+
+    /// As [`DistributionPlan::done`]. The time tells the speed of a host that was making a trial.
+    pub(crate) fn done_at(&mut self, now_ms: u64, content: ChunkId, host: PeerId) {
+        self.finish_probe(now_ms, content, host);
+        self.done(content, host);
     }
 
     /// Records that a host gave up pulling this content.
     pub fn gave_up(&mut self, content: ChunkId, host: PeerId) {
-        let Some(tracked) = self.contents.get_mut(&content) else { return };
-        tracked.holders.remove(&host);
-        if tracked.holders.is_empty() {
-            self.contents.remove(&content);
+        if let Some(chain) = self.chains.get_mut(&content) {
+            chain.cancel_trial(host);
         }
+        self.end_download(content, host);
+        self.copies.remove(content, host);
     }
 
     /// Records that a host cannot be reached any more.
     pub fn gone(&mut self, host: PeerId) {
-        self.contents.retain(|_, content| {
-            content.holders.remove(&host);
-            !content.holders.is_empty()
+        self.copies.remove_host(host);
+        self.chains.retain(|_, chain| {
+            chain.cancel_trial(host);
+            chain.downloads.remove(&host);
+            !chain.downloads.is_empty()
         });
     }
 
     /// Bytes of a content that a host holds.
     pub fn held(&self, content: ChunkId, host: PeerId) -> u64 {
-        let holder = self.contents.get(&content).and_then(|content| content.holders.get(&host));
-        holder.filter(|holder| holder.is_usable).map_or(0, |holder| holder.bytes_held)
+        match self.chains.get(&content).and_then(|chain| chain.downloads.get(&host)) {
+            Some(download) if download.is_usable => download.bytes_held,
+            _ => self.copies.held(content, host).unwrap_or(0),
+        }
     }
 
     /// Whether the host recently sent wrong bytes. A banned host is no source, and pulls from the
     /// coordinator only if no host can serve it.
     pub fn is_banned(&self, now_ms: u64, host: PeerId) -> bool {
-        is_banned(&self.banned, now_ms, host)
+        self.banned.get(&host).is_some_and(|until_ms| *until_ms > now_ms)
     }
 
+    /// The hosts whose links recently held up others.
+    pub(crate) fn slow_links(&self, now_ms: u64) -> impl Iterator<Item = (PeerId, SlowLink)> {
+        let current = self.slow.iter().filter(move |(_, mark)| mark.until_ms > now_ms);
+        current.map(|(host, mark)| (*host, mark.link))
+    }
+
+    pub(crate) fn is_host_slow(&self, now_ms: u64, host: PeerId) -> bool {
+        self.slow.get(&host).is_some_and(|mark| mark.until_ms > now_ms)
+    }
+
+    fn download_mut(&mut self, content: ChunkId, host: PeerId) -> Option<&mut Download> {
+        self.chains.get_mut(&content)?.downloads.get_mut(&host)
+    }
+
+    /// Returns the content's length if the host was downloading it.
+    fn end_download(&mut self, content: ChunkId, host: PeerId) -> Option<u64> {
+        let chain = self.chains.get_mut(&content)?;
+        chain.downloads.remove(&host)?;
+
+        let length = chain.length;
+        if chain.downloads.is_empty() {
+            self.chains.remove(&content);
+        }
+        Some(length)
+    }
+
+    fn may_serve(&self, now_ms: u64, source: PeerId, download: &Download) -> bool {
+        !download.failed.contains(&PullSource::Host(source)) && !self.is_banned(now_ms, source)
+    }
+
+    /// Chooses a host's sources, and records the first as its parent.
     fn assign(&mut self, now_ms: u64, content: ChunkId, host: PeerId) -> Vec<PullSource> {
-        let Some(tracked) = self.contents.get_mut(&content) else {
-            return vec![PullSource::Coordinator];
-        };
-        let Some(requester) = tracked.holders.get_mut(&host) else {
-            return vec![PullSource::Coordinator];
-        };
-        requester.parent = None;
-
-        let mut children: BTreeMap<PullSource, u32> = BTreeMap::new();
-        for parent in tracked.holders.values().filter_map(|holder| holder.parent) {
-            *children.entry(parent).or_default() += 1;
-        }
-        let children = |source: PullSource| children.get(&source).copied().unwrap_or(0);
-
-        let is_banned = |peer: PeerId| is_banned(&self.banned, now_ms, peer);
-        let Some(requester) = tracked.holders.get(&host) else {
-            return vec![PullSource::Coordinator];
-        };
-        let usable = tracked.holders.iter().filter(|(peer, holder)| {
-            let is_source = holder.is_usable && (holder.parent.is_some() || holder.bytes_held > 0);
-            **peer != host && is_source && !requester.failed.contains(peer) && !is_banned(**peer)
-        });
-        let is_complete = |holder: &ContentHolder| holder.bytes_held >= tracked.length;
-        let dependents = tracked.dependents(host);
-        let independent =
-            usable.filter(|(peer, holder)| is_complete(holder) || !dependents.contains(peer));
-
-        let mut ranked: Vec<_> = independent
-            .map(|(peer, holder)| {
-                let source = PullSource::Host(*peer);
-                (children(source), std::cmp::Reverse(holder.bytes_held), holder.number, source)
-            })
-            .collect();
-        ranked.sort_unstable();
-
-        let coordinator_children = children(PullSource::Coordinator);
-        // Prefer a host as the source, unless that host is busier than the coordinator. A banned
-        // host pulls from another host whenever possible, so that it ends up at the end of the
-        // chain and delays no other host.
-        let is_served_last = is_banned(host);
-        let first_is_host = ranked
-            .first()
-            .is_some_and(|(children, ..)| is_served_last || *children <= coordinator_children);
-        let mut sources: Vec<PullSource> =
-            ranked.iter().map(|(_, _, _, source)| *source).take(1 + FALLBACK_SOURCES).collect();
-        if first_is_host {
-            sources.push(PullSource::Coordinator)
-        } else {
-            sources.insert(0, PullSource::Coordinator)
-        }
-
-        if let Some(requester) = tracked.holders.get_mut(&host) {
-            requester.parent = sources.first().copied();
-        }
+        let mut sources = self.choose_sources(now_ms, content, host).unwrap_or_default();
         if sources.last() != Some(&PullSource::Coordinator) {
             sources.push(PullSource::Coordinator);
         }
 
+        if let Some(download) = self.download_mut(content, host) {
+            download.change_parent(sources[0]);
+        }
         sources
+    }
+
+    fn choose_sources(
+        &self,
+        now_ms: u64,
+        content: ChunkId,
+        host: PeerId,
+    ) -> Option<Vec<PullSource>> {
+        let chain = self.chains.get(&content)?;
+        let download = chain.downloads.get(&host)?;
+        let is_slow = self.is_host_slow(now_ms, host);
+        let avoids_slow_hosts = !is_slow && !download.failed.contains(&PullSource::Coordinator);
+
+        // A slow child takes little from its source, so only other slow hosts make way for it.
+        let children = chain.count_children(|child| {
+            child != host && (is_slow || !self.is_host_slow(now_ms, child))
+        });
+        let children_of = |source: PullSource| children.get(&source).copied().unwrap_or(0);
+        let rank = |peer: PeerId, bytes_held: u64, number: u64| RankedSource {
+            is_too_slow: avoids_slow_hosts && self.is_host_slow(now_ms, peer),
+            children: children_of(PullSource::Host(peer)),
+            bytes_held: Reverse(bytes_held),
+            number,
+            source: PullSource::Host(peer),
+        };
+
+        let mut ranked = Vec::new();
+        for (number, (peer, length)) in (0..).zip(self.copies.holders(content)) {
+            if self.may_serve(now_ms, peer, download) {
+                ranked.push(rank(peer, length, number));
+            }
+        }
+        let dependents = chain.dependents(host);
+        for (peer, other) in &chain.downloads {
+            let is_candidate = other.is_usable && !dependents.contains(peer);
+            if is_candidate && self.may_serve(now_ms, *peer, download) {
+                ranked.push(rank(*peer, other.bytes_held, other.number));
+            }
+        }
+        ranked.sort_unstable();
+
+        // Prefer a host as the source, unless that host is busier than the coordinator. A banned or
+        // slow host pulls from another host whenever possible, so that it ends up at the end of the
+        // chain and delays no other host.
+        let is_served_last = is_slow || self.is_banned(now_ms, host);
+        let is_host_first = ranked.first().is_some_and(|best| {
+            let is_less_busy = best.children <= children_of(PullSource::Coordinator);
+            !best.is_too_slow && (is_served_last || is_less_busy)
+        });
+
+        let hosts = ranked.iter().map(|ranked| ranked.source).take(1 + FALLBACK_SOURCES);
+        let coordinator = (!is_host_first).then_some(PullSource::Coordinator);
+        Some(coordinator.into_iter().chain(hosts).collect())
     }
 }
 
-fn is_banned(banned: &BTreeMap<PeerId, u64>, now_ms: u64, host: PeerId) -> bool {
-    banned.get(&host).is_some_and(|until_ms| *until_ms > now_ms)
+impl Download {
+    fn new(number: u64) -> Download {
+        Download {
+            number,
+            bytes_held: 0,
+            parent: PullSource::Coordinator,
+            failed: BTreeSet::new(),
+            is_usable: true,
+            can_move: false,
+            measurement: None,
+        }
+    }
+
+    fn change_parent(&mut self, parent: PullSource) {
+        self.parent = parent;
+        self.measurement = None;
+    }
 }
 
-impl TrackedContent {
-    /// Finds the hosts whose chain of sources leads to `ancestor`, or to no source. Each host is
-    /// visited once, because chains of a thousand hosts are common.
+impl Chain {
+    /// Counts, for each source, the hosts that pull from it and that `is_counted` accepts.
+    fn count_children(&self, is_counted: impl Fn(PeerId) -> bool) -> BTreeMap<PullSource, u32> {
+        let pulls = self.downloads.iter().map(|(host, download)| (*host, download.parent));
+        let reserved = self.trial.map(|trial| (trial.prober, trial.former_parent));
+
+        let mut children = BTreeMap::new();
+        for (_, parent) in pulls.chain(reserved).filter(|(child, _)| is_counted(*child)) {
+            *children.entry(parent).or_default() += 1;
+        }
+        children
+    }
+
+    /// Finds `ancestor` and the hosts whose chain of sources leads to it, or runs in a circle. Each
+    /// host is visited once, because chains of a thousand hosts are common.
     fn dependents(&self, ancestor: PeerId) -> BTreeSet<PeerId> {
         let mut depends = BTreeMap::from([(ancestor, true)]);
-        for host in self.holders.keys() {
+        for host in self.downloads.keys() {
             let mut path = Vec::new();
             let mut current = *host;
             let depends_on_ancestor = loop {
@@ -295,7 +405,7 @@ impl TrackedContent {
                 // Mark the host in advance, so that the walk ends if it runs into a cycle.
                 depends.insert(current, true);
                 path.push(current);
-                match self.holders.get(&current).and_then(|holder| holder.parent) {
+                match self.downloads.get(&current).map(|download| download.parent) {
                     Some(PullSource::Host(parent)) => current = parent,
                     Some(PullSource::Coordinator) | None => break false,
                 }
@@ -307,5 +417,7 @@ impl TrackedContent {
     }
 }
 
+#[cfg(test)]
+mod slow_host_tests;
 #[cfg(test)]
 mod tests;

@@ -4,6 +4,8 @@
 use crate::auth::CLOCK_SKEW_MAX_MS;
 use crate::chunks::census::StoreEpoch;
 use crate::chunks::copies_status::CopiesStatus;
+use crate::chunks::swarm::Holdings;
+use crate::chunks::swarm_plan::SlowLink;
 use crate::clock;
 use crate::own_disks::OwnDisks;
 use crate::replaced_coordinators::ReplacedCoordinators;
@@ -14,11 +16,14 @@ use lote_types::protocol::coordinator_health::CoordinatorCondition;
 use lote_types::protocol::disk_health::CoordinatorDiskFaults;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// The time limit for serving one health request.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The maximum number of slow workers that a coordinator reports.
+const SLOW_LINKS_MAX: usize = 16;
 
 /// Whether this clock offset makes the coordinator reject clients' requests. The check allows for a
 /// small error in the clients' clocks.
@@ -44,6 +49,8 @@ pub(crate) struct HealthReport {
     pub condition: CoordinatorCondition,
     pub disk_faults: CoordinatorDiskFaults,
     pub store: Option<StoreReport>,
+    /// The workers that the coordinator has found slow, by peer id.
+    pub slow_links: BTreeMap<String, SlowLink>,
 }
 
 /// Checks this coordinator's own health. Cheap to clone.
@@ -54,6 +61,7 @@ pub struct OwnHealth {
     copies: CopiesStatus,
     replaced: ReplacedCoordinators,
     worker_disks: WorkerDiskFaults,
+    holdings: Holdings,
     disks: Option<OwnDisks>,
     /// When the current refusal of uploads was first noticed, by the monotonic clock.
     refusing_since: Arc<Mutex<Option<Duration>>>,
@@ -71,6 +79,7 @@ impl OwnHealth {
             copies,
             replaced: ReplacedCoordinators::default(),
             worker_disks: WorkerDiskFaults::default(),
+            holdings: Holdings::default(),
             disks: None,
             refusing_since: Arc::default(),
         }
@@ -123,6 +132,16 @@ impl OwnHealth {
         &self.worker_disks
     }
 
+    /// What workers have told this coordinator about their large files.
+    pub(crate) fn holdings(&self) -> &Holdings {
+        &self.holdings
+    }
+
+    /// The workers that this coordinator has found slow, by peer id.
+    pub(crate) fn slow_links(&self) -> BTreeMap<String, SlowLink> {
+        self.holdings.slow_links().into_iter().take(SLOW_LINKS_MAX).collect()
+    }
+
     pub fn condition(&self) -> CoordinatorCondition {
         let status = self.replica.status();
         let clock_off_ms = self.replica.clocks().off_ms.get(&status.member).copied().unwrap_or(0);
@@ -144,7 +163,8 @@ pub async fn serve(mut incoming: IncomingStreams, health: OwnHealth) {
                 let send = async {
                     stream.send(&health.condition()).await?;
                     stream.send(&health.disk_faults()).await?;
-                    stream.send(&health.store_report()).await
+                    stream.send(&health.store_report()).await?;
+                    stream.send(&health.slow_links()).await
                 };
                 if let Err(error) = send.await {
                     tracing::debug!(
@@ -173,7 +193,8 @@ pub(crate) async fn fetch_report(network: &Network, peer: PeerId) -> Option<Heal
             // An older build ends the stream before one of these frames.
             let disk_faults = stream.receive().await.ok()?.unwrap_or_default();
             let store = stream.receive().await.ok()?;
-            Some(HealthReport { condition, disk_faults, store })
+            let slow_links = stream.receive().await.ok()?.unwrap_or_default();
+            Some(HealthReport { condition, disk_faults, store, slow_links })
         }
         Err(OpenError::NotServed) => Some(HealthReport::default()),
         Err(error) => {

@@ -5,6 +5,7 @@
 use super::version_upgrade::{CoordinatorBuild, build_exchange};
 use crate::chunks::census::{StoreEpoch, VoterProgress};
 use crate::chunks::maintenance::PeerEpochs;
+use crate::chunks::swarm_plan::SlowLink;
 use crate::clock;
 use crate::engine::Engine;
 use crate::health_exchange::{self, HealthReport};
@@ -146,6 +147,8 @@ pub(crate) struct PeerPoll {
     /// `None` if the coordinator did not answer, or is too old to tell.
     pub progress: Option<VoterProgress>,
     pub recent_damage: u64,
+    /// The workers that the coordinator has found slow, by peer id.
+    pub slow_links: BTreeMap<String, SlowLink>,
 }
 
 impl PeerPoll {
@@ -157,7 +160,7 @@ impl PeerPoll {
         answer: Option<(CoordinatorBuild, HealthReport)>,
     ) -> PeerPoll {
         let (build, report) = answer.unzip();
-        let HealthReport { disk_faults, store, .. } = report.unwrap_or_default();
+        let HealthReport { disk_faults, store, slow_links, .. } = report.unwrap_or_default();
 
         let is_readable = build.is_some()
             && disk_faults.storage.as_ref().is_none_or(|fault| fault.state.is_readable());
@@ -176,7 +179,7 @@ impl PeerPoll {
             VoterProgress::after_report(earlier, store.applied, own_applied, asked_ms)
         });
         let recent_damage = store.map_or(0, |store| store.recent_damage);
-        PeerPoll { asked_at, build, disk_faults, epoch, progress, recent_damage }
+        PeerPoll { asked_at, build, disk_faults, epoch, progress, recent_damage, slow_links }
     }
 
     /// A build before version 17 tells no epoch, so it is given one that lasts for as long as it

@@ -82,7 +82,7 @@ impl Coordinator {
         let member_publisher = membership::publish(&context, own_member, discovery.publisher);
 
         // The leader's actors, and the sessions through which they reach the workers.
-        let scheduler = Scheduler::start(&context);
+        let scheduler = Scheduler::start(&context, health.own.holdings().clone());
         keep_cluster_version(&context, &versions);
         keep_cluster_time(&context);
         scheduler.serve_sessions(&context)?;

@@ -26,8 +26,7 @@ use lote_shared::network::{
 };
 use lote_shared::protocol_io::data::{self, DataStreamError};
 use lote_types::protocol::swarm::{
-    ADDRESSES_MAX, SWARM_BYTES_MIN, SourceFault, SwarmRequest, SwarmResponse,
-    SwarmSource,
+    ADDRESSES_MAX, SWARM_BYTES_MIN, SourceFault, SwarmRequest, SwarmResponse, SwarmSource,
 };
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;

@@ -53,7 +53,7 @@ fn latecomers_take_who_holds_it_and_liars_are_asked_by_nobody() {
     assert_eq!(instead, [PullSource::Coordinator]);
     let other = plan.want(3, CONTENT, LENGTH, peers[2], 0);
     assert!(!other.contains(&PullSource::Host(peers[0])), "{other:?}");
-    let later = plan.want(3 + BAN_DURATION_MS, CONTENT, LENGTH, peers[3], 0);
+    let later = plan.want(3 + MARK_DURATION_MS, CONTENT, LENGTH, peers[3], 0);
     assert!(later.contains(&PullSource::Host(peers[0])), "{later:?}");
 }
 
@@ -69,21 +69,33 @@ fn whoever_lies_pulls_from_the_end_of_the_chain() {
     let liars = plan.failed(2, CONTENT, peers[0], PullSource::Coordinator, SourceFault::Missing);
     assert_eq!(liars[0], PullSource::Host(peers[3]), "{liars:?}");
     assert_eq!(liars.last(), Some(&PullSource::Coordinator));
-    assert!(!plan.is_banned(1 + BAN_DURATION_MS, peers[0]));
+    assert!(!plan.is_banned(1 + MARK_DURATION_MS, peers[0]));
 }
 
 #[test]
-fn everything_is_bounded() {
+fn a_large_stage_finds_its_first_file_and_a_lost_copy_is_forgotten() {
     let mut plan = DistributionPlan::default();
-    let peers = peers(1);
-    for number in 0..CONTENTS_MAX as u64 + 10 {
+    let peers = peers(3);
+    let content = |number: u64| {
         let mut id = [0; 32];
         id[..8].copy_from_slice(&number.to_le_bytes());
-        plan.want(number, ChunkId(id), LENGTH, peers[0], 0);
+        ChunkId(id)
+    };
+    for number in 0..10_000 {
+        plan.want(number, content(number), LENGTH, peers[0], LENGTH);
+        plan.done(content(number), peers[0]);
     }
-    assert_eq!(plan.contents.len(), CONTENTS_MAX);
-    plan.gone(peers[0]);
-    assert!(plan.contents.is_empty());
+    assert!(plan.chains.is_empty());
+
+    let holder = PullSource::Host(peers[0]);
+    assert_eq!(plan.of(content(0)), [(peers[0].to_string(), LENGTH)]);
+    assert_eq!(plan.want(0, content(0), LENGTH, peers[1], 0)[0], holder);
+
+    plan.failed(0, content(0), peers[1], holder, SourceFault::Missing);
+    assert!(!plan.want(0, content(0), LENGTH, peers[2], 0).contains(&holder));
+
+    peers.iter().for_each(|peer| plan.gone(*peer));
+    assert!(plan.is_empty());
 }
 
 /// Simulates a distribution in which each host arrives, and may die, in its given round. A host

@@ -24,11 +24,10 @@ pub(super) struct Scheduler {
 
 impl Scheduler {
     /// Runs the actors whenever this coordinator leads.
-    pub(super) fn start(context: &StartContext) -> Scheduler {
+    pub(super) fn start(context: &StartContext, holdings: Holdings) -> Scheduler {
         let StartContext { config, endpoints, engine, members, leadership, .. } = context;
 
         let message_builder = config.message_builder(endpoints);
-        let holdings = Holdings::default();
         let inputs = InputLocator::new(engine.clone(), message_builder.clone(), holdings.clone());
 
         let dependencies = LeaderDependencies {

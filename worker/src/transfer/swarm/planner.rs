@@ -111,7 +111,8 @@ impl Planner {
         let ending = async move {
             let Some(mut stream) = self.take_stream().await else { return };
             if let Some(request) = last_request {
-                let _ = tokio::time::timeout(self.response_timeout, send(&mut stream, &request)).await;
+                let _ =
+                    tokio::time::timeout(self.response_timeout, send(&mut stream, &request)).await;
             }
             stream.close().await;
         };
