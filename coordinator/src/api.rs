@@ -4,6 +4,7 @@ pub mod batch;
 pub mod blob;
 pub mod chunk_server;
 pub mod console_tokens;
+pub mod error;
 pub mod management;
 pub mod native;
 pub mod odata;

@@ -1,11 +1,11 @@
 //! Lists and cancels jobs by a filter, which the coordinator applies.
 
-use super::{Client, error_code};
-use anyhow::{Context, anyhow};
-use lote_api::job_filter::{
-    CANCEL_PATH, CancelRequest, CancelResponse, JOBS_PATH, JobQuery, QueueFilter,
-};
+use crate::{Client, known_code};
+use anyhow::anyhow;
+use lote_api::errors::Code;
+use lote_api::job_filter::{CancelRequest, CancelResponse, JobQuery, QueueFilter};
 use lote_api::job_views::JobList;
+use lote_api::routes;
 
 /// How many times to poll for starting tasks. A worker reports a start up to 250 ms late, and the
 /// machines of a multi-node task must first connect to each other.
@@ -44,12 +44,11 @@ impl Client {
             let text =
                 serde_json::to_string(&query)?.replace('%', "\\u0025").replace('&', "\\u0026");
             let page = self
-                .get_bytes(&format!("{JOBS_PATH}?query={text}"))
+                .call(routes::LIST_JOBS.request().query("query", &text))
                 .await
                 .map_err(explain_older_coordinator)?;
 
-            query.after = list
-                .add(serde_json::from_slice(&page).context("could not parse the list of jobs")?);
+            query.after = list.add(page.read_large()?);
             if query.after.is_none() {
                 return Ok(list);
             }
@@ -65,14 +64,8 @@ impl Client {
         let is_repeatable = !request.filter.numbers.is_empty() && request.filter.ids.is_empty();
 
         loop {
-            let body = serde_json::to_value(&request)?;
-            let response = if is_repeatable {
-                self.post_repeatable(CANCEL_PATH, &body).await
-            } else {
-                self.post(CANCEL_PATH, &body).await
-            };
-            let mut response: CancelResponse =
-                serde_json::from_slice(&response.map_err(explain_older_coordinator)?)?;
+            let cancel = routes::CANCEL_JOBS.body(&request)?.repeatable_if(is_repeatable);
+            let mut response = self.ask(cancel).await.map_err(explain_older_coordinator)?;
 
             totals.cancelled += response.cancelled;
             totals.refused += response.refused;
@@ -88,8 +81,8 @@ impl Client {
 }
 
 pub(crate) fn explain_older_coordinator(error: anyhow::Error) -> anyhow::Error {
-    match error_code(&error) {
-        "InvalidUri" => {
+    match known_code(&error) {
+        Some(Code::InvalidUri) => {
             anyhow!("the coordinator is older than this command; upgrade the coordinator")
         }
         _ => error,

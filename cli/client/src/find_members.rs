@@ -1,17 +1,16 @@
 //! Finds a cluster's members by their names, and drains and reboots workers.
 
-use crate::api_error::UNKNOWN_ROUTE_CODES;
 use crate::common_options::{ClientOptions, client};
-use crate::{Client, error_code};
-use anyhow::{Context, bail};
-use lote_api::hosts::{HostDetails, RebootRequest, reboot_path};
-use lote_api::members::{MachineSummary, MaintenanceRequest, MemberDetails, MemberListing};
+use crate::{Client, is_unknown_route};
+use anyhow::bail;
+use lote_api::hosts::{HostDetails, RebootRequest};
+use lote_api::members::{MachineSummary, MaintenanceRequest, MemberDetails};
+use lote_api::routes;
 use lote_api::states::MemberState;
-use lote_api::status::{ClusterStatus, HostStatusReport, PATH};
+use lote_api::status::HostStatusReport;
 use lote_terminal::output::one_line;
 use lote_types::model::{MemberName, MemberRole};
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::time::Duration;
 
 #[doc(hidden)]
@@ -23,10 +22,7 @@ pub const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(300);
 const JOIN_POLLS_MAX: u32 = 30;
 
 pub async fn members(client: &Client) -> anyhow::Result<Vec<MemberDetails>> {
-    let response = client.get("/lote/members").await?;
-    Ok(MemberListing::deserialize(&response)
-        .context("could not parse the coordinator's list of members")?
-        .members)
+    Ok(client.ask(routes::LIST_MEMBERS).await?.members)
 }
 
 /// Drains a host of the default cluster for this reason; `None` resumes it.
@@ -48,8 +44,8 @@ pub async fn request_maintenance(
     let verb = if body.begins { "drain" } else { "resume" };
     let peer = find_worker(&client, common, verb, host).await?;
 
-    let response = client.post(&format!("/lote/members/{peer}/maintenance"), &json!(body)).await?;
-    Ok((client, peer, serde_json::from_slice(&response)?))
+    let response = client.call(routes::SET_MAINTENANCE.at([&peer]).body(&body)?).await?;
+    Ok((client, peer, response.json()?))
 }
 
 /// Asks for the reboot of a worker's machine. Returns the worker's peer id, and its details from
@@ -61,14 +57,14 @@ pub async fn reboot(
     reason: Option<String>,
 ) -> anyhow::Result<(String, HostDetails)> {
     let peer = find_worker(client, common, "reboot", host).await?;
-    match client.post(&reboot_path(&peer), &json!(RebootRequest { reason })).await {
-        Err(error) if UNKNOWN_ROUTE_CODES.contains(&error_code(&error)) => {
+    match client.ask(routes::REBOOT_MEMBER.at([&peer]).body(&RebootRequest { reason })?).await {
+        Err(error) if is_unknown_route(&error) => {
             bail!(
                 "the coordinator is older than this `lote` and cannot reboot machines; upgrade the \
                  coordinator"
             )
         }
-        response => Ok((peer, serde_json::from_slice(&response?)?)),
+        response => Ok((peer, response?)),
     }
 }
 
@@ -180,7 +176,7 @@ impl ClientOptions {
 
 /// Fetches the workers of a cluster.
 pub async fn hosts(client: &Client) -> anyhow::Result<Vec<HostStatusReport>> {
-    Ok(ClusterStatus::deserialize(&client.get(PATH).await?)?.hosts)
+    Ok(client.ask(routes::STATUS).await?.hosts)
 }
 
 /// Fetches the workers on the cluster's own machines, without those of remotes.

@@ -10,17 +10,16 @@ pub mod start_conditions;
 
 use crate::common_options::plain_sentence;
 use crate::{Client, encode_segment};
-use lote_api::change_resources::{self, ChangedNeeds, NeedsChange};
+use lote_api::change_resources::{ChangedNeeds, NeedsChange};
 use lote_api::inspect_job_and_task::JobDetails;
+use lote_api::routes;
 use serde_json::Value;
 
 #[doc(hidden)]
 pub use crate::released_paths::jobs::*;
 
 pub async fn details(client: &Client, job: &str) -> anyhow::Result<JobDetails> {
-    Ok(serde_json::from_value(
-        client.get(&format!("/lote/inspect/jobs/{}", encode_segment(job))).await?,
-    )?)
+    client.ask(routes::INSPECT_JOB.at([job])).await
 }
 
 /// Returns a job's first task as the Batch API shows it, or `null` if the job has no task.
@@ -43,11 +42,6 @@ pub async fn change_resources(
     job: &str,
     change: &NeedsChange,
 ) -> anyhow::Result<ChangedNeeds> {
-    let response = client
-        .post_repeatable(
-            &change_resources::path(&encode_segment(job)),
-            &serde_json::to_value(change)?,
-        )
-        .await;
-    Ok(serde_json::from_slice(&response.map_err(crate::filtered_jobs::explain_older_coordinator)?)?)
+    let response = client.ask(routes::CHANGE_NEEDS.at([job]).body(change)?).await;
+    response.map_err(crate::filtered_jobs::explain_older_coordinator)
 }

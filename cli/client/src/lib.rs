@@ -11,6 +11,7 @@
 pub mod async_runtime;
 pub mod batch_types;
 mod blobs;
+mod call;
 pub mod common_options;
 mod connection;
 mod filtered_jobs;
@@ -39,10 +40,13 @@ pub use self::reporting::{api_error, applied_changes, error_report, hints};
 use api_error::{ApiError, ErrorBody};
 pub use blobs::files::{FileChanged, FileTransfers};
 pub use blobs::{BlobFingerprint, ListedBlob};
+pub use call::Answer;
 use coordinator_failover::{
     COORDINATOR_TIMEOUT, CoordinatorSelector, CoordinatorTimeout, ResendPolicy,
 };
 use lote_api::credentials::sign;
+use lote_api::errors::Code;
+pub use lote_api::routes::encode_segment;
 use lote_terminal::note;
 use retry_policy::RetryPolicy;
 use serde::Deserialize;
@@ -58,7 +62,7 @@ use lote_api::accounts::ACCOUNT_HEADER;
 use lote_api::command_codes::CommandCode;
 use lote_shared::sign_in::CoordinatorUrls;
 use lote_types::model::azure_names::AzureRoute;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::{Method, RequestBuilder, Response};
 use serde_json::Value;
 use sign_in::RenewingPass;
@@ -159,13 +163,14 @@ impl Client {
             ClientCredentials::Key(key.context("the access key is not valid base64")?);
         let ca_file = env.get("LOTE_CA_FILE").map(Path::new);
         let authority = ca_file.map(tls::file_fingerprint).transpose()?;
-        Client::new(authority, coordinators, (account, credentials), env_path)
+        Client::new(authority, coordinators, account, credentials, env_path)
     }
 
     fn new(
         authority: Option<[u8; 32]>,
         endpoints: Vec<CoordinatorUrls>,
-        (account, credentials): (String, ClientCredentials),
+        account: String,
+        credentials: ClientCredentials,
         env_path: Option<&Path>,
     ) -> anyhow::Result<Client> {
         let first = endpoints
@@ -261,7 +266,8 @@ impl Client {
         Client::new(
             authority,
             coordinators,
-            (pass.account, ClientCredentials::Pass(Arc::new(renewing_pass))),
+            pass.account,
+            ClientCredentials::Pass(Arc::new(renewing_pass)),
             None,
         )
     }
@@ -391,7 +397,7 @@ impl Client {
                 .await
             {
                 // The connection broke after the last byte, so the download is complete.
-                Err(error) if start > initial_offset && error_code(&error) == "InvalidRange" => {
+                Err(error) if start > initial_offset && has_code(&error, Code::InvalidRange) => {
                     return Ok(());
                 }
                 response => response?,
@@ -471,12 +477,7 @@ impl Client {
         resend: ResendPolicy,
     ) -> anyhow::Result<Vec<u8>> {
         let response = self.batch_request(Method::POST, path, Some(body), resend).await;
-        response.map_err(|mut error| {
-            if let Some(refused) = error.downcast_mut::<ApiError>() {
-                id.clone_into(&mut refused.new_resource_id);
-            }
-            error
-        })
+        response.map_err(|error| name_new_resource(error, id))
     }
 
     /// Like [`Client::post`], for an idempotent request: a duplicate changes nothing, however late
@@ -585,7 +586,7 @@ impl Client {
         let token = self.holder().map(RenewingPass::token);
         let result = call().await;
         if let (Some(renewing_pass), Some(token)) = (self.holder(), token)
-            && result.as_ref().is_err_and(|error| error_code(error) == "AuthenticationFailed")
+            && result.as_ref().is_err_and(|error| has_code(error, Code::AuthenticationFailed))
         {
             renewing_pass.replace(&token)?;
             return call().await;
@@ -704,10 +705,12 @@ async fn with_response_timeout<T>(
     timeout(RESPONSE_TIMEOUT, work).await.map_err(timed_out)?
 }
 
-/// Percent-encodes a name as one path segment.
-pub fn encode_segment(name: &str) -> String {
-    const PLAIN: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
-    utf8_percent_encode(name, PLAIN).to_string()
+/// Lets a refusal name the resource that the request tried to create.
+fn name_new_resource(mut error: anyhow::Error, id: &str) -> anyhow::Error {
+    if let Some(refused) = error.downcast_mut::<ApiError>() {
+        id.clone_into(&mut refused.new_resource_id);
+    }
+    error
 }
 
 /// Percent-encodes a name as a path, keeping its slashes.
@@ -768,6 +771,24 @@ pub fn error_status(error: &anyhow::Error) -> Option<u16> {
 /// The cluster's error code; empty if the error is not a refusal.
 pub fn error_code(error: &anyhow::Error) -> &str {
     error.downcast_ref::<ApiError>().map_or("", |refused| refused.code.as_str())
+}
+
+/// The cluster's error code, if the error is a refusal whose code this build knows.
+pub fn known_code(error: &anyhow::Error) -> Option<Code> {
+    Code::from_name(error_code(error))
+}
+
+pub fn has_code(error: &anyhow::Error, code: Code) -> bool {
+    known_code(error) == Some(code)
+}
+
+pub fn has_any_code(error: &anyhow::Error, codes: &[Code]) -> bool {
+    known_code(error).is_some_and(|code| codes.contains(&code))
+}
+
+/// Whether the coordinator lacks the route, because it is older than this build.
+pub fn is_unknown_route(error: &anyhow::Error) -> bool {
+    api_error::UNKNOWN_ROUTE_CODES.contains(&error_code(error))
 }
 
 /// The ways in which a request can go unanswered.

@@ -4,10 +4,15 @@ mod pack_folder;
 
 use crate::piped;
 use anyhow::{Context, ensure};
-use lote_api::applications::{ApplicationList, ApplicationSummary, PackageSummary};
+use lote_api::applications::{
+    ActivationRequest, ApplicationList, ApplicationSettingsRequest, ApplicationSummary,
+    PackageSummary,
+};
+use lote_api::errors::Code;
+use lote_api::routes;
 use lote_client::batch_types::{BatchPool, PackageName};
 use lote_client::common_options::{ClientOptions, client};
-use lote_client::{Client, error_code, error_status};
+use lote_client::{Client, error_status, has_code};
 use lote_terminal::note;
 use lote_terminal::output::{one_line, print_result, table};
 use lote_types::model::application::{APPLICATIONS_CONTAINER, blob_name};
@@ -111,26 +116,27 @@ pub fn main(command: AppCommand) -> anyhow::Result<ExitCode> {
                 print_result(common.output, &json!({ "deleted": package.to_string() }), &text)?;
             }
             AppCommand::List { common } => {
-                let response = client(&common)?.get("/lote/applications").await?;
-                let text = render_table(&ApplicationList::deserialize(&response)?);
-                print_result(common.output, &response, &text)?;
+                let response = client(&common)?.call(routes::LIST_APPLICATIONS).await?;
+                let text = render_table(&response.read()?);
+                print_result(common.output, &response.json()?, &text)?;
             }
             AppCommand::Set { name, default_version, allow_updates, display_name, common } => {
-                let body = json!({
-                    "defaultVersion": default_version.as_ref().map(PackageVersion::to_string),
-                    "allowUpdates": allow_updates,
-                    "displayName": display_name,
-                });
+                let body = ApplicationSettingsRequest {
+                    default_version: default_version.as_ref().map(PackageVersion::to_string),
+                    allow_updates,
+                    display_name,
+                };
                 let client = client(&common)?;
-                let changed = client.post(&format!("/lote/applications/{name}"), &body).await;
+                let changed =
+                    client.call(routes::SET_APPLICATION.at([name.as_str()]).body(&body)?).await;
                 explain_missing_version(&client, &name, default_version.as_ref(), changed).await?;
 
                 let text = piped::application_updated(&name);
                 print_result(common.output, &json!({ "changed": name.to_string() }), &text)?;
             }
             AppCommand::Delete { name, common } => {
-                match client(&common)?.delete(&format!("/lote/applications/{name}")).await {
-                    Err(error) if error_code(&error) == "OperationInvalidForCurrentState" => {
+                match client(&common)?.call(routes::REMOVE_APPLICATION.at([name.as_str()])).await {
+                    Err(error) if has_code(&error, Code::OperationInvalidForCurrentState) => {
                         let hint = format!("use `lote app package delete {name} VERSION` for each");
                         return Err(error.context(hint));
                     }
@@ -155,9 +161,9 @@ async fn explain_missing_version<T>(
     result: anyhow::Result<T>,
 ) -> anyhow::Result<T> {
     if let (Err(error), Some(version)) = (&result, version)
-        && error_code(error) == "ApplicationNotFound"
+        && has_code(error, Code::ApplicationNotFound)
     {
-        let list: ApplicationList = client.fetch("/lote/applications").await?;
+        let list = client.ask(routes::LIST_APPLICATIONS).await?;
         ensure!(
             list.applications.iter().all(|application| application.id != name.as_str()),
             "`{name}` has no version `{version}`; `lote app list` shows its versions"
@@ -187,7 +193,7 @@ async fn add_package(
     source: &Path,
     is_default: bool,
 ) -> anyhow::Result<()> {
-    let list: ApplicationList = client.fetch("/lote/applications").await?;
+    let list = client.ask(routes::LIST_APPLICATIONS).await?;
     let replaced = find_application(&list, name)
         .filter(|application| find_package(application, version).is_some());
     let container = list.container.as_deref().unwrap_or(APPLICATIONS_CONTAINER);
@@ -203,8 +209,8 @@ async fn add_package(
         client.put_blob_file(container, &blob, zip, length).await?;
     }
 
-    let path = format!("/lote/applications/{name}/versions/{version}");
-    if let Err(error) = client.post(&path, &json!({ "isDefault": is_default })).await {
+    let activation = routes::ACTIVATE_PACKAGE.at([name.as_str(), version.as_str()]);
+    if let Err(error) = client.call(activation.body(&ActivationRequest { is_default })?).await {
         // After any other failure, the package may be in use.
         let is_refused = error_status(&error).is_some_and(|status| status < 500);
         if is_refused
@@ -230,11 +236,11 @@ async fn delete_package(
     name: &ApplicationId,
     version: &PackageVersion,
 ) -> anyhow::Result<()> {
-    let list: ApplicationList = client.fetch("/lote/applications").await?;
+    let list = client.ask(routes::LIST_APPLICATIONS).await?;
     let pools: Vec<BatchPool> = client.fetch_list("/pools", usize::MAX).await?;
     let application = find_application(&list, name);
 
-    let deleted = client.delete(&format!("/lote/applications/{name}/versions/{version}")).await;
+    let deleted = client.call(routes::DELETE_PACKAGE.at([name.as_str(), version.as_str()])).await;
     explain_missing_version(client, name, Some(version), deleted).await?;
 
     let default = application.and_then(|application| application.default_version.as_ref());

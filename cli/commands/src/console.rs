@@ -1,7 +1,8 @@
 //! `lote console`: signs a browser in to the cluster's web console.
 
 use anyhow::Context;
-use lote_api::accounts::ConsoleLink;
+use lote_api::accounts::SignInRequest;
+use lote_api::routes;
 use lote_client::common_options::{ClientOptions, client};
 use lote_terminal::output::{one_line, print_result};
 use serde_json::json;
@@ -30,9 +31,8 @@ pub struct ConsoleArguments {
 pub fn main(arguments: &ConsoleArguments) -> anyhow::Result<ExitCode> {
     lote_client::async_runtime::block_on(async {
         let client = client(&arguments.common)?;
-        let response =
-            client.post("/lote/console", &json!({ "readOnly": arguments.read_only })).await?;
-        let response: ConsoleLink = serde_json::from_slice(&response)?;
+        let request = SignInRequest { read_only: arguments.read_only };
+        let response = client.ask(routes::CREATE_CONSOLE_LINK.body(&request)?).await?;
         let link = one_line(&response.link);
         print_result(arguments.common.output, &json!(response), &link)?;
 

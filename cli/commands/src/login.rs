@@ -2,8 +2,9 @@
 
 use crate::piped;
 use anyhow::{Context, bail, ensure};
-use lote_api::accounts::CallerIdentity;
+use lote_api::accounts::{CallerIdentity, LoginRequest};
 use lote_api::people::EndedLogins;
+use lote_api::routes;
 use lote_client::common_options::{ClientOptions, client};
 use lote_client::selected_account;
 use lote_client::sign_in::{self, PassSource};
@@ -121,7 +122,7 @@ fn login_from_stdin(common: &ClientOptions) -> anyhow::Result<ExitCode> {
     let (renewing_pass, interfaces) = sign_in::use_login(pass.clone())?;
     let client = Client::from_pass(renewing_pass, interfaces)?;
     // Check that the cluster accepts the login before saving it.
-    lote_client::async_runtime::block_on(async move { client.get("/lote/whoami").await })??;
+    lote_client::async_runtime::block_on(async move { client.call(routes::WHOAMI).await })??;
     let file = sign_in::save_login(&pass)?;
 
     let report =
@@ -180,13 +181,14 @@ async fn issue_login_as_operator(
         )
     })?;
 
-    let request = json!({
-        "person": person,
-        "user": user.uid,
-        "account": selected_account::take_variable(),
-        "seconds": seconds,
-    });
-    Ok(serde_json::from_slice(&client(common)?.post("/lote/logins", &request).await?)?)
+    let request = LoginRequest {
+        person: person.to_owned(),
+        user: user.uid,
+        account: selected_account::take_variable(),
+        seconds,
+    };
+    let pass = client(common)?.ask(routes::CREATE_LOGIN.body(&request)?).await?;
+    Ok(serde_json::from_value(pass)?)
 }
 
 pub fn logout(arguments: &LogoutArguments) -> anyhow::Result<ExitCode> {
@@ -213,7 +215,7 @@ pub fn logout(arguments: &LogoutArguments) -> anyhow::Result<ExitCode> {
 pub fn whoami(arguments: &WhoamiArguments) -> anyhow::Result<ExitCode> {
     let common = &arguments.common;
     let client = client(common)?;
-    let mut report = lote_client::async_runtime::block_on(client.get("/lote/whoami"))??;
+    let mut report = lote_client::async_runtime::block_on(client.call(routes::WHOAMI))??.json()?;
     let caller = CallerIdentity::deserialize(&report)?;
 
     let endpoint = client.batch_endpoint.clone();

@@ -10,12 +10,13 @@ use crate::piped;
 use anyhow::{Context, bail, ensure};
 use indicatif::{ProgressBar, ProgressStyle};
 use lote_api::azure_pool::{self, MACHINE_SYSTEM, NAMED_SYSTEM, vm_configuration};
+use lote_api::errors::Code;
 use lote_api::inspect_pool_and_node::{PoolDetails, PoolShortfall};
-use lote_api::wording;
+use lote_api::{routes, wording};
 use lote_client::batch_types::{self, BatchFailure, BatchNode, BatchPool, WithJson, add_members};
 use lote_client::common_options::{ClientOptions, choose_wording, client};
 use lote_client::{
-    Client, data_dir, encode_segment, error_code, error_status, hints, personal_queue,
+    Client, data_dir, encode_segment, error_status, has_code, hints, personal_queue,
 };
 use lote_jobs::local_pool::{HERE_METADATA_KEY, local_cores, pool_definition};
 use lote_terminal::output::{self, OutputFormat, one_line, or_dash, print_result};
@@ -226,7 +227,7 @@ pub fn main(command: PoolCommand) -> anyhow::Result<ExitCode> {
             }
             PoolCommand::Delete { pool, common } => {
                 match client(&common)?.delete(&format!("/pools/{}", encode_segment(&pool))).await {
-                    Err(error) if error_code(&error) == "PoolBeingDeleted" => {}
+                    Err(error) if has_code(&error, Code::PoolBeingDeleted) => {}
                     deleted => drop(deleted?),
                 }
 
@@ -251,7 +252,7 @@ pub fn main(command: PoolCommand) -> anyhow::Result<ExitCode> {
 async fn resize(client: &Client, pool: &str, body: &Value) -> anyhow::Result<()> {
     for _ in 0..RESIZE_TRIES_MAX {
         match client.post(&format!("/pools/{}/resize", encode_segment(pool)), body).await {
-            Err(error) if error_code(&error) == "PoolBeingResized" => {}
+            Err(error) if has_code(&error, Code::PoolBeingResized) => {}
             resized => return resized.map(drop),
         }
         // Ignore a failure, because the earlier resize may just have ended.
@@ -461,7 +462,7 @@ async fn fetch_pool(client: &Client, pool: &str) -> anyhow::Result<WithJson<Batc
 }
 
 async fn fetch_details(client: &Client, pool: &str) -> anyhow::Result<PoolDetails> {
-    client.fetch(&format!("/lote/inspect/pools/{}", encode_segment(pool))).await
+    client.ask(routes::INSPECT_POOL.at([pool])).await
 }
 
 /// Fails if a queue's only machine has no room for the pool's missing nodes, and no other pool is

@@ -16,6 +16,8 @@ mod partial_file;
 pub use arguments::StorageArguments;
 
 use arguments::CopyOptions;
+use lote_api::routes;
+use lote_api::storage::SetCopiesRequest;
 use lote_client::common_options::{ClientOptions, client};
 use lote_types::model::file::COPIES_MAX;
 use lote_types::parse::duration::Seconds;
@@ -142,7 +144,8 @@ async fn run(command: &StorageCommand, copy_options: CopyOptions) -> anyhow::Res
         }
         StorageCommand::Status { common } => maintenance::show_status(common).await?,
         StorageCommand::Copies { common, copies } => {
-            client(common)?.post("/lote/storage/copies", &json!({ "copies": copies })).await?;
+            let request = SetCopiesRequest { copies: *copies };
+            client(common)?.call(routes::SET_COPIES.body(&request)?).await?;
             maintenance::show_status(common).await?;
         }
         StorageCommand::Verify { common } => {

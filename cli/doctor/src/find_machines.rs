@@ -2,8 +2,9 @@
 
 use crate::DoctorArguments;
 use anyhow::ensure;
-use lote_api::members::{self, MemberListing};
+use lote_api::members;
 use lote_api::partitions::{self, Partitions};
+use lote_api::routes;
 use lote_api::states::MemberState;
 use lote_api::status::{self, ClusterHealth, ClusterStatus};
 use lote_client::Client;
@@ -64,7 +65,7 @@ pub async fn find(
         );
     }
 
-    let ClusterStatus { software, health, mut hosts, .. } = client.fetch(status::PATH).await?;
+    let ClusterStatus { software, health, mut hosts, .. } = client.ask(routes::STATUS).await?;
     for name in &arguments.host {
         ensure!(
             hosts.iter().any(|host| host.name == *name),
@@ -89,7 +90,7 @@ pub async fn find(
     let misses_workers = health.kinds.iter().any(|kind| kind == "lost_worker");
     let mut problems = health.kinds.iter().zip(&health.problems);
     let backup_problem = problems.find(|(kind, _)| *kind == "backup").map(|(_, text)| text);
-    let listed: MemberListing<members::MachineSummary> = client.fetch("/lote/machines").await?;
+    let listed = client.ask(routes::LIST_MACHINES).await?;
 
     let describe = |host: status::HostStatusReport| {
         let matching =
@@ -114,7 +115,7 @@ pub async fn find(
 
 /// A new `lote up` gets its pool here, as it would with its first job.
 async fn fetch_pools(client: &Client, data_dir: &Path) -> anyhow::Result<Partitions> {
-    let mut partitions: Partitions = client.fetch(partitions::PATH).await?;
+    let mut partitions = client.ask(routes::PARTITIONS).await?;
     if !partitions.partitions.is_empty() {
         return Ok(partitions);
     }
@@ -122,7 +123,7 @@ async fn fetch_pools(client: &Client, data_dir: &Path) -> anyhow::Result<Partiti
     default_pool::find_or_create(client, data_dir).await?;
     for _ in 0..NEW_POOL_POLLS_MAX {
         tokio::time::sleep(POLL_INTERVAL).await;
-        partitions = client.fetch(partitions::PATH).await?;
+        partitions = client.ask(routes::PARTITIONS).await?;
         if partitions.hosts().iter().any(|(host, _)| host.usable > 0) {
             break;
         }

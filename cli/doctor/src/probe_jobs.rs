@@ -7,12 +7,14 @@
 use crate::find_machines::PoolPlacement;
 use crate::probe_programs::{self, Probe};
 use crate::report::CheckOutcome;
+use lote_api::errors::Code;
 use lote_api::inspect_job_and_task::TaskDetails;
-use lote_api::running_tasks::{SignalRequest, signal_path};
+use lote_api::routes;
+use lote_api::running_tasks::SignalRequest;
 use lote_api::submission::Submission;
 use lote_client::batch_types::{BatchTask, TaskExecution};
 use lote_client::run_as_submitter::VouchedSubmitter;
-use lote_client::{Client, api_error, error_code, is_transient, outage_retry};
+use lote_client::{Client, api_error, has_code, is_transient, outage_retry};
 use lote_jobs::submit::send;
 use lote_terminal::note;
 use lote_types::model::{
@@ -20,7 +22,6 @@ use lote_types::model::{
 };
 use lote_types::spec::JobSpec;
 use serde::de::DeserializeOwned;
-use serde_json::json;
 use std::cell::Cell;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -233,9 +234,9 @@ impl ProbeRunner {
         send::send_request(&self.client, self.person(job.identity), &job.submission).await?;
 
         let submitted = Instant::now();
-        let path = format!("/lote/inspect/tasks/{}/{TASK_ID}", job.submission.id);
+        let request = routes::INSPECT_TASK.at([&job.submission.id, TASK_ID]);
         let inspect =
-            async || outage_retry::with_retries(|| self.client.fetch::<TaskDetails>(&path)).await;
+            async || outage_retry::with_retries(|| self.client.ask(request.clone())).await;
         self.poll(async || {
             let task = inspect().await?;
             if task.attempts_given == 0 && submitted.elapsed() > PLACEMENT_TIMEOUT {
@@ -289,9 +290,12 @@ impl ProbeRunner {
     }
 
     pub async fn signal(&self, job: &ProbeJob, signal: u8) -> Result<(), ProbeError> {
-        let path = signal_path(&job.submission.id, TASK_ID);
-        let body = json!(SignalRequest { signal, to: SignalTarget::Main });
-        self.with_deadline(self.client.post(&path, &body)).await??;
+        let body = SignalRequest { signal, to: SignalTarget::Main };
+        let request = routes::SIGNAL_TASK
+            .at([&job.submission.id, TASK_ID])
+            .body(&body)
+            .map_err(anyhow::Error::new)?;
+        self.with_deadline(self.client.call(request)).await??;
         Ok(())
     }
 
@@ -304,7 +308,7 @@ impl ProbeRunner {
                 sleep(FIRST_POLL_INTERVAL).await;
                 response = self.client.get_bytes(&path).await;
             }
-            response.is_err_and(|error| error_code(&error) == "JobNotFound")
+            response.is_err_and(|error| has_code(&error, Code::JobNotFound))
         };
 
         if timeout(DELETE_TIMEOUT, deletion).await != Ok(true) {

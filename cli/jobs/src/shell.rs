@@ -10,13 +10,15 @@ use crate::follow::task::task_exit_code;
 use actix_http::ws::Message;
 use anyhow::bail;
 use futures::SinkExt;
+use lote_api::errors::Code;
+use lote_api::routes;
 use lote_api::running_tasks::StreamStart;
 use lote_client::batch_types::BatchTask;
 use lote_client::interrupts::Interrupts;
 use lote_client::websocket::{
     WebSocketMessage, WebSocketReceiver, WebSocketSender, wait_with_keep_alive,
 };
-use lote_client::{Client, encode_segment, error_code};
+use lote_client::{Client, encode_segment, has_code};
 use lote_shared::tty::{LocalTerminal, RawMode};
 use lote_terminal::{Output, note};
 use lote_types::model::TaskState;
@@ -152,11 +154,12 @@ async fn relay_with_reconnect(
     let mut lost_at: Option<Instant> = None;
     loop {
         let LocalTerminal { rows, columns, .. } = LocalTerminal::look()?;
-        let after = offset.map(|offset| format!("&after={offset}")).unwrap_or_default();
-        let path = format!(
-            "/lote/jobs/{}/tasks/{SHELL_TASK_ID}/terminal?rows={rows}&columns={columns}{after}",
-            encode_segment(job)
-        );
+        let path = routes::TASK_TERMINAL
+            .at([job, SHELL_TASK_ID])
+            .query("rows", &rows)
+            .query("columns", &columns)
+            .optional_query("after", offset)
+            .path();
 
         match client.socket(&path).await {
             Ok((sender, receiver)) => {
@@ -209,7 +212,7 @@ async fn relay_with_reconnect(
 }
 
 fn is_retryable(error: &anyhow::Error) -> bool {
-    lote_client::is_transient(error) || error_code(error) == "OperationInvalidForCurrentState"
+    lote_client::is_transient(error) || has_code(error, Code::OperationInvalidForCurrentState)
 }
 
 /// Prints and counts the output, and triggers acknowledgements. Returns `true` if the command

@@ -11,7 +11,7 @@ pub use earlier_variables::restore_earlier_variables;
 use crate::child_command;
 use crate::stop_signals::StopSignals;
 use anyhow::{Context, ensure};
-use lote_api::status::{self, ClusterStatus};
+use lote_api::routes;
 use lote_azure_proxy::{Admission, AzureProxy};
 use lote_client::{Client, data_dir};
 use lote_core::state::ClusterVersion;
@@ -86,7 +86,7 @@ fn add_subscriptions(proxy: &mut AzureProxy) {
 
 /// Refuses an older cluster, whose tasks would send their files to Azure.
 async fn check_cluster_version(client: &Client) -> anyhow::Result<()> {
-    let status: ClusterStatus = client.fetch(status::PATH).await?;
+    let status = client.ask(routes::STATUS).await?;
     let needed = ClusterVersion::V14;
     ensure!(
         status.version.is_some_and(|version| version.current.cluster >= needed.0),

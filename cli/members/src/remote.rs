@@ -40,7 +40,8 @@ mod workers;
 use self::control::{Order, Outcome};
 use self::local_folder::LocalFolder;
 use anyhow::bail;
-use lote_api::remotes::{self, RemoteList};
+use lote_api::remotes::RemoteList;
+use lote_api::routes;
 use lote_client::Client;
 use lote_client::async_runtime::block_on_current_thread;
 use lote_client::common_options::{ClientOptions, client};
@@ -99,8 +100,7 @@ fn list(common: &ClientOptions) -> anyhow::Result<()> {
 }
 
 fn fetch_list(client: &Client) -> anyhow::Result<RemoteList> {
-    let list = client.fetch(remotes::PATH);
-    block_on_current_thread(list)?
+    block_on_current_thread(client.ask(routes::LIST_REMOTES))?
 }
 
 /// Reconnects the saved remotes of a queue that has just started, as far as ssh needs no input.

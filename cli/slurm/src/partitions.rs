@@ -1,7 +1,8 @@
 //! Fetches the partitions, and finds the requests that they can never meet. Pure, except for one
 //! request.
 
-use lote_api::partitions::{PATH, PartitionHost, Partitions, PersonLimits};
+use lote_api::partitions::{PartitionHost, Partitions, PersonLimits};
+use lote_api::routes;
 use lote_client::Client;
 use lote_types::model::{HostChoice, Ranks, Resources, TaskResources, is_gpu_type};
 
@@ -50,8 +51,7 @@ pub fn borrows(partitions: &Partitions, pool: Option<&str>, demand: &TaskResourc
 }
 
 pub async fn fetch(client: &Client) -> anyhow::Result<Partitions> {
-    let response = client.get(PATH).await?;
-    Ok(serde_json::from_value(response)?)
+    client.ask(routes::PARTITIONS).await
 }
 
 /// Why a partition can never give a job `nodes` nodes with this demand on each. An empty partition

@@ -38,21 +38,22 @@ use self::task_details::{
 };
 
 use actix_web::error::InternalError;
-use actix_web::http::Method;
 use actix_web::http::header::{self, HeaderMap, HeaderValue};
 use actix_web::{FromRequest, HttpRequest, HttpResponse, HttpResponseBuilder, dev, web};
 use futures::future::LocalBoxFuture;
 use job_charts::{DrawingCache, StripCache};
 use layout::HtmlPage;
 use live_updates::LiveUpdates;
+use lote_api::routes;
 use lote_coordinator::api::batch::access::{self, AccessProperties};
 use lote_coordinator::api::batch::errors::{Code, Error};
 use lote_coordinator::api::batch::http_response::{BatchResponse, BatchResponseBody};
 use lote_coordinator::api::batch::operations::Operation;
 use lote_coordinator::api::batch::request_context::Query;
-use lote_coordinator::api::batch::{self, BatchApi, BatchCaller, GuardedRoutes, RouteAccess};
+use lote_coordinator::api::batch::{self, BatchApi, BatchCaller, RouteAccess};
 use lote_coordinator::api::blob::BlobApi;
 use lote_coordinator::api::console_tokens::ROOT;
+use lote_coordinator::api::native::TableRoutes;
 use lote_coordinator::api::native::status::StatusSources;
 use lote_coordinator::auth::blob::is_closed_to;
 use lote_coordinator::auth::rights::{ResourceRef, Right};
@@ -114,7 +115,7 @@ pub fn routes(sources: ConsoleSources) -> Arc<ConfigureRoutes> {
 fn register(config: &mut web::ServiceConfig, console: Console) {
     config
         .app_data(web::Data::new(console))
-        .page(RouteAccess::May(Right::Add), Method::POST, "/lote/console", sign_in::create_link)
+        .serve(routes::CREATE_CONSOLE_LINK, RouteAccess::May(Right::Add), sign_in::create_link)
         .configure(manual_pages::service)
         .route("/lote/ui/in", web::get().to(sign_in::handle_sign_in))
         .route("/lote/ui/out", web::post().to(sign_in::handle_sign_out))

@@ -11,12 +11,11 @@ use super::{CATCH_ALL_ROUTE, Console, ROOT, layout, with_security_headers};
 use actix_web::cookie::{Cookie, SameSite, time};
 use actix_web::http::header;
 use actix_web::{HttpRequest, HttpResponse, web};
-use lote_api::accounts::ConsoleLink;
+use lote_api::accounts::{ConsoleLink, SignInRequest};
 use lote_coordinator::api::batch::errors::{Code, Error};
 use lote_coordinator::api::batch::{self, BatchApi, BatchCaller};
 use lote_coordinator::api::console_tokens::{issue, link, revoke};
 use lote_coordinator::api::is_secure;
-use lote_coordinator::api::native::refuse;
 use lote_coordinator::auth::bearer::{Bearer, TokenAudience};
 use lote_coordinator::auth::percent_decode;
 use lote_core::state::access_tokens::Rights;
@@ -28,14 +27,6 @@ const SESSION_LIFETIME_MS: u64 = 12 * 60 * MINUTE_MS;
 /// How long a read-only session stays signed in. Such sessions are meant for wall displays.
 const READ_ONLY_LIFETIME_DAYS: u64 = 90;
 const READ_ONLY_LIFETIME_MS: u64 = READ_ONLY_LIFETIME_DAYS * 24 * 60 * MINUTE_MS;
-
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub(super) struct SignInRequest {
-    /// Whether the client requests a read-only session.
-    #[serde(default)]
-    read_only: bool,
-}
 
 /// Returns the rights of a link created by this caller. A person's console session has that
 /// person's rights.
@@ -57,19 +48,13 @@ fn link_rights(caller: &BatchCaller, read_only: bool) -> Result<Rights, Error> {
 pub(super) async fn create_link(
     caller: BatchCaller,
     request: HttpRequest,
-    batch::SignedJson(body): batch::SignedJson<SignInRequest>,
     console: web::Data<Console>,
-) -> HttpResponse {
-    let rights = match link_rights(&caller, body.read_only) {
-        Ok(rights) => rights,
-        Err(error) => return refuse(&error),
-    };
+    batch::SignedJson(body): batch::SignedJson<SignInRequest>,
+) -> Result<ConsoleLink, Error> {
+    let rights = link_rights(&caller, body.read_only)?;
 
-    match link(&console.api, caller.account, rights, MINUTE_MS).await {
-        Ok(path) => HttpResponse::Ok()
-            .json(ConsoleLink { link: format!("{}{path}", batch::base_url(&request)) }),
-        Err(error) => refuse(&error),
-    }
+    let path = link(&console.api, caller.account, rights, MINUTE_MS).await?;
+    Ok(ConsoleLink { link: format!("{}{path}", batch::base_url(&request)) })
 }
 
 /// Exchanges a link's code for the cookie's token, and invalidates the link.

@@ -30,6 +30,7 @@ pub mod schema;
 pub(crate) mod upload_headers;
 
 pub use crate::node_files::host_requests as files;
+pub(in crate::api) use route_access::register_guarded;
 pub use route_access::{GuardedRoutes, RouteAccess, SignedJson, is_revoked};
 
 use super::is_secure;

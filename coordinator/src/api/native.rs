@@ -6,6 +6,7 @@ mod cluster;
 mod file_storage;
 mod job_control;
 mod job_status;
+mod table_routes;
 mod task_details;
 
 pub use self::access::{account_keys, audit, azure_sign_in, logins, people_admin};
@@ -30,8 +31,10 @@ pub use self::job_status::{
 pub use self::task_details::{resource_usage, signals, task_history, task_table, tunnels};
 
 pub use metrics::PrometheusMetrics;
+pub use table_routes::TableRoutes;
+pub(super) use table_routes::{CustomAnswer, ReadsBody};
 
-use super::batch::errors::Error;
+use super::error::Error;
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
 use serde_json::json;

@@ -24,6 +24,11 @@ macro_rules! codes {
                 match self { $(Code::$code => stringify!($code),)* }
             }
 
+            /// The code with this name on the wire.
+            pub fn from_name(name: &str) -> Option<Code> {
+                Code::ALL.iter().copied().find(|code| code.as_str() == name)
+            }
+
             /// HTTP status.
             pub fn status(self) -> u16 {
                 match self { $(Code::$code => $status,)* }

@@ -1,5 +1,5 @@
-//! What coordinators and their clients agree on: the requests and answers of Lote's own routes,
-//! error codes and credentials.
+//! What coordinators and their clients agree on: Lote's own [`routes`] with their requests and
+//! answers, error codes and credentials.
 
 mod access;
 mod capacity;
@@ -10,6 +10,7 @@ mod file_storage;
 mod job_control;
 mod job_status;
 mod released_paths;
+pub mod routes;
 pub mod states;
 pub mod stored_jobs;
 mod task_details;

@@ -4,6 +4,7 @@
 use crate::sign_in::PassSource;
 use crate::{Client, error_status, find_members, is_transient, local_worker};
 use anyhow::{Context, bail, ensure};
+use lote_api::routes::{RouteRequest, Vouchable};
 use lote_api::states::MemberState;
 use lote_api::status::HostStatusReport;
 use lote_shared::sign_in::SOCKET_SUFFIX;
@@ -192,6 +193,15 @@ pub async fn vouched_body(
         Some(person) => person.vouched(serde_json::to_string(request)?).await,
         None => Ok(serde_json::to_value(request)?),
     }
+}
+
+/// Gives a request its body, as [`vouched_body`] builds it.
+pub async fn vouched_request<B: serde::Serialize, A>(
+    request: RouteRequest<Vouchable<B>, A>,
+    person: Option<&VouchedSubmitter>,
+    body: &B,
+) -> anyhow::Result<RouteRequest<(), A>> {
+    Ok(request.encoded_body(vouched_body(person, body).await?.to_string().into_bytes()))
 }
 
 #[cfg(test)]

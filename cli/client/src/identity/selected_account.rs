@@ -5,7 +5,7 @@
 
 use crate::{Client, sign_in};
 use anyhow::ensure;
-use lote_api::accounts::CallerIdentity;
+use lote_api::routes;
 use lote_terminal::note;
 use std::path::Path;
 use std::sync::OnceLock;
@@ -21,7 +21,7 @@ pub async fn select(data_dir: &Path, account: String) -> anyhow::Result<()> {
 
     // An older coordinator ignores the selection. A newer one confirms it only when the cluster's
     // version rules out older ones.
-    let caller: CallerIdentity = Client::from_data_dir(data_dir)?.fetch("/lote/whoami").await?;
+    let caller = Client::from_data_dir(data_dir)?.ask(routes::WHOAMI).await?;
     ensure!(
         caller.has_selected_account,
         "--account needs cluster version 15; upgrade the coordinators first"

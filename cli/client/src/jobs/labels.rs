@@ -2,12 +2,12 @@
 //!
 //! This module looks the labels up, and [`Output`] applies them to the messages that it prints.
 
-use crate::api_error::UNKNOWN_ROUTE_CODES;
 use crate::common_options::stdout_is_terminal;
-use crate::{Client, error_code, error_status};
+use crate::{Client, error_status, is_unknown_route};
 use lote_api::job_mentions;
-use lote_api::job_names::{JobMatches, PATH};
+use lote_api::job_names::JobMatches;
 use lote_api::jobs::JobSummary;
+use lote_api::routes::{self, RouteRequest};
 use lote_terminal::Output;
 use lote_terminal::output::one_line;
 use lote_types::model::JobLabel;
@@ -41,20 +41,18 @@ pub fn remember_retry(retry: &str, job: &str) {
 /// Asks which jobs a word may stand for. There are none if the coordinator is too old to know, or
 /// if the caller may not list jobs, as with a task's token.
 pub(super) async fn fetch_matches(client: &Client, word: &str) -> anyhow::Result<JobMatches> {
-    read_matches(client.get(&matches_path(word)).await)
+    read_matches(client.ask(matches_request(word)).await)
 }
 
-pub(super) fn matches_path(word: &str) -> String {
-    format!("{PATH}?word={}", word.replace('&', "%26"))
+pub(super) fn matches_request(word: &str) -> RouteRequest<(), JobMatches> {
+    routes::MATCH_JOB_NAME.request().query("word", &word)
 }
 
-pub(super) fn read_matches(
-    response: anyhow::Result<serde_json::Value>,
-) -> anyhow::Result<JobMatches> {
+pub(super) fn read_matches(response: anyhow::Result<JobMatches>) -> anyhow::Result<JobMatches> {
     let matches = match response {
-        Err(error) if UNKNOWN_ROUTE_CODES.contains(&error_code(&error)) => JobMatches::default(),
+        Err(error) if is_unknown_route(&error) => JobMatches::default(),
         Err(error) if error_status(&error) == Some(403) => JobMatches::default(),
-        response => serde_json::from_value(response?)?,
+        response => response?,
     };
 
     matches.by_id.iter().chain(&matches.by_name).for_each(remember);

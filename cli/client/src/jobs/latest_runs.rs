@@ -2,10 +2,11 @@
 //! look up where a task ran last.
 
 use crate::batch_types::{BatchTask, ResourceId, WithJson};
-use crate::{Client, encode_segment, error_code};
-use anyhow::Context;
+use crate::{Client, encode_segment, has_any_code};
+use lote_api::errors::Code;
 use lote_api::retry::JobRuns;
-use lote_api::task_table::{TaskPage, TaskRow};
+use lote_api::routes;
+use lote_api::task_table::TaskRow;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
@@ -15,25 +16,22 @@ pub use crate::released_paths::jobs_runs::*;
 /// Fetches a job's runs. An older coordinator or an unknown job yields no retries; the caller's
 /// next request reports a missing job.
 pub async fn fetch(client: &Client, job: &str) -> anyhow::Result<JobRuns> {
-    match client.get(&format!("/lote/jobs/{}/runs", encode_segment(job))).await {
-        Err(error) if ["InvalidUri", "JobNotFound"].contains(&error_code(&error)) => {
+    match client.ask(routes::JOB_RUNS.at([job])).await {
+        Err(error) if has_any_code(&error, &[Code::InvalidUri, Code::JobNotFound]) => {
             Ok(JobRuns::default())
         }
-        response => serde_json::from_value(response?).context("could not read the job's retries"),
+        response => response,
     }
 }
 
 /// Lists the latest run of each of a job's tasks, ordered by task number.
 pub async fn fetch_task_rows(client: &Client, job: &str) -> anyhow::Result<Vec<TaskRow>> {
     let mut rows = Vec::new();
-    let mut query = Some(String::new());
-    while let Some(page_query) = query {
-        let response =
-            client.get(&format!("/lote/jobs/{}/table{page_query}", encode_segment(job))).await?;
-        let page: TaskPage =
-            serde_json::from_value(response).context("could not read the job's tasks")?;
+    let mut next = Some(routes::TASK_TABLE.at([job]));
+    while let Some(request) = next {
+        let page = client.ask(request).await?;
         rows.extend(page.tasks);
-        query = page.next.map(|after| format!("?after={after}"));
+        next = page.next.map(|after| routes::TASK_TABLE.at([job]).query("after", &after));
     }
 
     rows.sort_by(|one, other| compare_task_ids(&one.id, &other.id));
@@ -51,7 +49,7 @@ pub async fn find_latest_run(client: &Client, job: &str, task: &str) -> anyhow::
             ))
             .await
         {
-            Err(error) if ["TaskNotFound", "JobNotFound"].contains(&error_code(&error)) => {}
+            Err(error) if has_any_code(&error, &[Code::TaskNotFound, Code::JobNotFound]) => {}
             found => return found.map(|_| retry),
         }
     }

@@ -9,12 +9,13 @@ use super::labels::{self, OPTIONAL_LOOKUP_TIMEOUT};
 use crate::batch_types::BatchJob;
 use crate::common_options::stdout_is_terminal;
 use crate::error_report::cluster_error;
-use crate::{Client, encode_segment, error_code};
+use crate::{Client, encode_segment, has_code};
 use anyhow::bail;
 use lote_api::errors::Code;
 use lote_api::job_filter::{QueueFilter, TaskDetail};
 use lote_api::job_names::JobMatches;
-use lote_api::jobs::{JobSummary, NewestJobs};
+use lote_api::jobs::JobSummary;
+use lote_api::routes;
 use lote_terminal::note;
 use lote_terminal::output::one_line;
 use lote_types::model::{JobId, JobLabel, NOTIFY_METADATA};
@@ -114,7 +115,7 @@ async fn find_by_name(client: &Client, word: &str) -> anyhow::Result<Option<Stri
         return Ok(None);
     }
 
-    let matches = labels::read_matches(client.get_patiently(&labels::matches_path(word)).await)?;
+    let matches = labels::read_matches(client.ask_patiently(labels::matches_request(word)).await)?;
     match matches.by_name.as_slice() {
         [] => Ok(matches.by_id.is_some().then(|| word.to_owned())),
         [job] => Ok(Some(job.job.clone())),
@@ -161,7 +162,7 @@ async fn guess_reference(client: &Client, argument: &str) -> Option<String> {
         return None;
     }
     match client.get(&format!("/jobs/{}?$select=id", encode_segment(argument))).await {
-        Err(error) if error_code(&error) == "JobNotFound" => find(client, argument).await.ok()?,
+        Err(error) if has_code(&error, Code::JobNotFound) => find(client, argument).await.ok()?,
         _ => None,
     }
 }
@@ -189,8 +190,8 @@ pub async fn find(client: &Client, reference: &str) -> anyhow::Result<Option<Str
 /// count.
 async fn find_own_latest(client: &Client) -> anyhow::Result<Option<String>> {
     for limit in LATEST_SEARCH_LIMITS {
-        let newest: NewestJobs =
-            client.fetch(&format!("/lote/inspect/jobs?mine=true&most={limit}")).await?;
+        let request = routes::NEWEST_JOBS.request().query("mine", &true).query("most", &limit);
+        let newest = client.ask(request).await?;
         for job in newest.jobs {
             let is_scheduled = JobId::new(&job.job).is_ok_and(|id| id.schedule().is_some());
             if !job.is_retry && !is_scheduled && !is_notification(client, &job.job).await? {

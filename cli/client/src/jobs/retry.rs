@@ -2,14 +2,16 @@
 
 use crate::run_as_submitter::VouchedSubmitter;
 use crate::sign_in::LoginEnded;
-use crate::{Client, api_error, encode_segment, error_code};
-use anyhow::{Context, anyhow};
+use crate::{Client, api_error, has_code, known_code};
+use anyhow::anyhow;
+use lote_api::errors::Code;
 use lote_api::retry::{RetryRequest, RetryResponse};
+use lote_api::routes;
 use lote_terminal::output;
 
 /// Error codes whose detail is a complete message.
-const CODES_WITH_FULL_DETAIL: [&str; 3] =
-    ["TaskNotFound", "TaskNotCompleted", "OperationInvalidForCurrentState"];
+const CODES_WITH_FULL_DETAIL: [Code; 3] =
+    [Code::TaskNotFound, Code::TaskNotCompleted, Code::OperationInvalidForCurrentState];
 
 /// Asks the cluster which tasks a retry would run.
 pub async fn plan(client: &Client, request: &RetryRequest) -> anyhow::Result<RetryResponse> {
@@ -41,7 +43,7 @@ pub async fn run(
 /// Whether the cluster refused the proof of identity. After `lote login`, the client takes that for
 /// the end of the login.
 fn is_identity_rejected(error: &anyhow::Error) -> bool {
-    error_code(error) == "AuthenticationFailed" || error.is::<LoginEnded>()
+    has_code(error, Code::AuthenticationFailed) || error.is::<LoginEnded>()
 }
 
 async fn post(
@@ -49,22 +51,21 @@ async fn post(
     person: Option<&VouchedSubmitter>,
     request: &RetryRequest,
 ) -> anyhow::Result<RetryResponse> {
-    let body = crate::run_as_submitter::vouched_body(person, request).await?;
-    let path = format!("/lote/jobs/{}/retry", encode_segment(&request.job));
-    let response = client.create(&path, &body, request.id.as_deref().unwrap_or_default()).await;
+    let retry =
+        routes::RETRY_JOB.at([&request.job]).creating(request.id.as_deref().unwrap_or_default());
+    let retry = crate::run_as_submitter::vouched_request(retry, person, request).await?;
 
-    let response = response.map_err(|error| match error_code(&error) {
-        "InvalidUri" | "UnsupportedHttpVerb" => anyhow!(
+    client.ask(retry).await.map_err(|error| match known_code(&error) {
+        Some(Code::InvalidUri | Code::UnsupportedHttpVerb) => anyhow!(
             "the coordinator is older than this `lote` and cannot retry the job; upgrade the \
              coordinator, or use a `lote` of the same version as the coordinator"
         ),
-        code if CODES_WITH_FULL_DETAIL.contains(&code)
-            && !api_error::error_detail(&error).is_empty() =>
+        Some(code)
+            if CODES_WITH_FULL_DETAIL.contains(&code)
+                && !api_error::error_detail(&error).is_empty() =>
         {
             anyhow!(output::plain(api_error::error_detail(&error)))
         }
         _ => error,
-    })?;
-
-    serde_json::from_slice(&response).context("could not parse the cluster's response")
+    })
 }

@@ -1,11 +1,12 @@
 //! Sends a signal to running tasks.
 
-use crate::{Client, encode_segment, error_code};
+use crate::{Client, has_code};
 use futures::{StreamExt, stream};
+use lote_api::errors::Code;
 use lote_api::job_views::{JobView, TaskView};
-use lote_api::running_tasks::{self, SignalResponse, signal_path};
+use lote_api::routes;
+use lote_api::running_tasks;
 use lote_types::model::signal_number;
-use serde_json::json;
 
 const CONCURRENT_REQUESTS_MAX: usize = 16;
 
@@ -23,15 +24,10 @@ pub async fn send<'a>(
     signal: running_tasks::SignalRequest,
 ) -> anyhow::Result<usize> {
     let signal_task = async |(job, task): (&JobView, &TaskView)| {
-        let path = signal_path(
-            &encode_segment(task.retry.as_ref().unwrap_or(&job.id)),
-            &encode_segment(&task.task),
-        );
-        match client.post(&path, &json!(signal)).await {
-            Err(error) if error_code(&error) == "TaskCompleted" => Ok(0),
-            response => {
-                Ok(usize::from(serde_json::from_slice::<SignalResponse>(&response?)?.is_sent))
-            }
+        let run = task.retry.as_ref().unwrap_or(&job.id);
+        match client.ask(routes::SIGNAL_TASK.at([run, &task.task]).body(&signal)?).await {
+            Err(error) if has_code(&error, Code::TaskCompleted) => Ok(0),
+            response => Ok(usize::from(response?.is_sent)),
         }
     };
 

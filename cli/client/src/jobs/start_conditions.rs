@@ -1,10 +1,11 @@
 //! Changes the start conditions of a job: its hold, its begin time and its dependencies.
 
 use super::labels;
-use crate::{Client, encode_segment, error_code, piped};
-use anyhow::{Context, bail};
+use crate::{Client, has_any_code, piped};
+use anyhow::bail;
+use lote_api::errors::Code;
+use lote_api::routes;
 use lote_types::spec::{DependencyTarget, StartChange, StartConditions};
-use serde_json::json;
 
 #[doc(hidden)]
 pub use crate::released_paths::jobs_start::*;
@@ -15,16 +16,14 @@ pub async fn change(
     job: &str,
     change: &StartChange,
 ) -> anyhow::Result<StartConditions> {
-    match client.post(&format!("/lote/jobs/{}/start", encode_segment(job)), &json!(change)).await {
-        Err(error) if ["InvalidUri", "UnsupportedHttpVerb"].contains(&error_code(&error)) => {
+    match client.ask(routes::CHANGE_START.at([job]).body(change)?).await {
+        Err(error) if has_any_code(&error, &[Code::InvalidUri, Code::UnsupportedHttpVerb]) => {
             bail!(
                 "the coordinator is older than this `lote`; to manage the job {job}, upgrade the \
                  coordinator, or use a `lote` of the same version as the coordinator"
             )
         }
-        response => {
-            serde_json::from_slice(&response?).context("could not read the job's start conditions")
-        }
+        response => response,
     }
 }
 

@@ -82,8 +82,7 @@ impl ErrorBody {
 
 /// Returns the part of an error message that follows the standard sentence of its code.
 fn detail<'a>(code: &str, message: &'a str) -> &'a str {
-    let known = Code::ALL.iter().find(|known| known.as_str() == code);
-    known
+    Code::from_name(code)
         .and_then(|known| message.strip_prefix(known.sentence()))
         .unwrap_or(message)
         .trim()

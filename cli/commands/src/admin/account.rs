@@ -3,19 +3,17 @@
 use crate::admin::account_token::{self, AccountTokenCommand};
 use crate::piped;
 use anyhow::{Context, ensure};
-use lote_api::accounts::{
-    AccountKeys, AccountList, AccountSummary, NewAccount, NewKey, RemovedKey,
-};
-use lote_client::Client;
+use lote_api::accounts::{AccountSummary, NewAccount};
+use lote_api::routes;
 use lote_client::common_options::{ClientOptions, client, stdout_is_terminal};
 use lote_client::data_dir::{self, CA_FILE, write_gitignore};
 use lote_client::env_file::{self, ClientEndpoints, ENV_FILE, format_env};
 use lote_client::private_file::write_private;
+use lote_client::{Answer, Client};
 use lote_terminal::note;
 use lote_terminal::output::{OutputFormat, one_line, or_dash, print_result, table};
 use lote_types::format;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -97,14 +95,6 @@ pub enum AccountKeyCommand {
     },
 }
 
-fn users_path(account: &str, user: &str) -> String {
-    format!(
-        "/lote/accounts/{}/users/{}",
-        lote_client::encode_segment(account),
-        lote_client::encode_segment(user)
-    )
-}
-
 pub fn main(command: AccountCommand) -> anyhow::Result<ExitCode> {
     lote_client::async_runtime::block_on(async move {
         let command = match command {
@@ -119,21 +109,21 @@ pub fn main(command: AccountCommand) -> anyhow::Result<ExitCode> {
                 return Ok(ExitCode::SUCCESS);
             }
             AccountCommand::Allow { name, user, common } => {
-                let response = client(&common)?.post(&users_path(&name, &user), &json!({})).await?;
+                let response =
+                    client(&common)?.call(routes::ADD_ACCOUNT_USER.at([&name, &user])).await?;
                 let text = piped::account_granted(user, name);
-                print_result(common.output, &serde_json::from_slice::<Value>(&response)?, &text)?;
+                print_result(common.output, &response.json()?, &text)?;
                 return Ok(ExitCode::SUCCESS);
             }
             AccountCommand::Disallow { name, user, common } => {
-                let response = client(&common)?.delete(&users_path(&name, &user)).await?;
+                let response =
+                    client(&common)?.call(routes::REMOVE_ACCOUNT_USER.at([&name, &user])).await?;
                 let text = piped::account_withdrawn(user, name);
-                print_result(common.output, &serde_json::from_slice::<Value>(&response)?, &text)?;
+                print_result(common.output, &response.json()?, &text)?;
                 return Ok(ExitCode::SUCCESS);
             }
             AccountCommand::Remove { name, common } => {
-                client(&common)?
-                    .delete(&format!("/lote/accounts/{}", lote_client::encode_segment(&name)))
-                    .await?;
+                client(&common)?.call(routes::REMOVE_ACCOUNT.at([&name])).await?;
                 let text = piped::account_removed(&name);
                 print_result(common.output, &json!({ "removed": name }), &text)?;
                 return Ok(ExitCode::SUCCESS);
@@ -142,8 +132,7 @@ pub fn main(command: AccountCommand) -> anyhow::Result<ExitCode> {
 
         match command {
             AccountKeyCommand::Add { common } => {
-                let response = client(&common)?.post("/lote/account/keys", &json!({})).await?;
-                let response: NewKey = serde_json::from_slice(&response)?;
+                let response = client(&common)?.ask(routes::ADD_KEY).await?;
                 print_result(common.output, &json!(response), &response.key)?;
                 if common.output == OutputFormat::Text {
                     note!(
@@ -154,18 +143,16 @@ pub fn main(command: AccountCommand) -> anyhow::Result<ExitCode> {
                 }
             }
             AccountKeyCommand::List { common } => {
-                let response = client(&common)?.get("/lote/account/keys").await?;
-                let rows = AccountKeys::deserialize(&response)?.keys.into_iter().map(|key| {
+                let response = client(&common)?.call(routes::LIST_KEYS).await?;
+                let rows = response.read()?.keys.into_iter().map(|key| {
                     let mark = if key.is_newest { "newest" } else { "" };
                     vec![key.id, mark.to_owned()]
                 });
                 let text = table(&["KEY", ""], &rows.collect::<Vec<_>>());
-                print_result(common.output, &response, &text)?;
+                print_result(common.output, &response.json()?, &text)?;
             }
             AccountKeyCommand::Remove { id, common } => {
-                let path = format!("/lote/account/keys/{}", lote_client::encode_segment(&id));
-                let response = client(&common)?.delete(&path).await?;
-                let response: RemovedKey = serde_json::from_slice(&response)?;
+                let response = client(&common)?.ask(routes::REMOVE_KEY.at([&id])).await?;
                 warn_of_unfinished_jobs(&response.unfinished_jobs);
                 warn_of_storing_jobs(&response.storing_jobs);
                 print_result(common.output, &json!(response), &piped::key_removed(id))?;
@@ -177,7 +164,7 @@ pub fn main(command: AccountCommand) -> anyhow::Result<ExitCode> {
 }
 
 async fn list(common: &ClientOptions) -> anyhow::Result<()> {
-    let list: AccountList = client(common)?.fetch("/lote/accounts").await?;
+    let list = client(common)?.ask(routes::LIST_ACCOUNTS).await?;
 
     // Piped text keeps its released columns.
     let shows_use = stdout_is_terminal();
@@ -258,13 +245,12 @@ async fn add(name: &str, folder: &Path, common: &ClientOptions) -> anyhow::Resul
         .with_context(|| format!("could not create {}", folder.display()))?;
     let folder = std::fs::canonicalize(folder)?;
 
-    let path = format!("/lote/accounts/{}", lote_client::encode_segment(name));
     let created = async {
         write_gitignore(&folder)?;
-        let created = client.post(&path, &json!({})).await?;
+        let created = client.call(routes::ADD_ACCOUNT.at([name])).await?;
         let written = write_settings(&client, &folder, name, &created, authority.as_deref());
         if written.is_err() {
-            client.delete(&path).await.context(
+            client.call(routes::REMOVE_ACCOUNT.at([name])).await.context(
                 "could not save the new account's key, and could not remove the account either",
             )?;
         }
@@ -289,11 +275,10 @@ fn write_settings(
     client: &Client,
     folder: &Path,
     name: &str,
-    response: &[u8],
+    response: &Answer<NewAccount>,
     authority: Option<&[u8]>,
 ) -> anyhow::Result<PathBuf> {
-    let NewAccount { key, .. } =
-        serde_json::from_slice(response).context("could not read the new account's key")?;
+    let NewAccount { key, .. } = response.read().context("could not read the new account's key")?;
     let account = data_dir::EmbeddedAccount { name: name.to_owned(), key };
 
     let ca_file = authority.map(|_| folder.join(CA_FILE));

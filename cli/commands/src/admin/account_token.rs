@@ -1,10 +1,10 @@
 //! `lote account token`: access tokens, which programs use instead of the account's key.
 
 use crate::piped;
-use lote_api::accounts::{AccessTokenRequest, AccessTokenSummary, AccessTokens, NewAccessToken};
+use lote_api::accounts::{AccessTokenRequest, AccessTokenSummary, AccessTokens};
+use lote_api::routes;
 use lote_api::states::RightsKind;
 use lote_client::common_options::{ClientOptions, client};
-use lote_client::encode_segment;
 use lote_client::jobs::reference;
 use lote_terminal::output::{self, one_line};
 use lote_types::parse::duration::Seconds;
@@ -66,12 +66,11 @@ pub async fn main(command: AccountTokenCommand) -> anyhow::Result<ExitCode> {
             let seconds = days.is_none().then_some(expires.0);
             let request = AccessTokenRequest { name, rights: rights.into(), job, days, seconds };
 
-            let response = client.post("/lote/access", &json!(request)).await?;
-            let issued: NewAccessToken = serde_json::from_slice(&response)?;
+            let issued = client.ask(routes::ISSUE_ACCESS_TOKEN.body(&request)?).await?;
             output::print_result(common.output, &json!(issued), &issued.token)?;
         }
         AccountTokenCommand::List { common } => {
-            let AccessTokens { tokens } = client(&common)?.fetch("/lote/access").await?;
+            let AccessTokens { tokens } = client(&common)?.ask(routes::LIST_ACCESS_TOKENS).await?;
             let row = |token: &AccessTokenSummary| {
                 let rights = match (&token.job, &token.person) {
                     (Some(job), _) => format!("job {job}"),
@@ -89,7 +88,7 @@ pub async fn main(command: AccountTokenCommand) -> anyhow::Result<ExitCode> {
             )?;
         }
         AccountTokenCommand::Revoke { name, common } => {
-            client(&common)?.delete(&format!("/lote/access/{}", encode_segment(&name))).await?;
+            client(&common)?.call(routes::REVOKE_ACCESS_TOKEN.at([&name])).await?;
             let text = piped::token_revoked(&name);
             output::print_result(common.output, &json!({ "revoked": name }), &text)?;
         }

@@ -1,6 +1,7 @@
 //! `lote events`: prints task events as they happen.
 
 use lote_api::events::{AuditEntries, AuditEntry, DiagnosticEvent, EventPage};
+use lote_api::routes;
 use lote_api::states::AgentKind;
 use lote_client::common_options::{
     ClientOptions, client, plain_failure_with_cause, plain_sentence,
@@ -93,12 +94,12 @@ pub fn main(mut arguments: EventsArguments) -> anyhow::Result<ExitCode> {
 
 /// Prints the audit log, oldest entry first.
 async fn print_audit_log(client: &Client, arguments: &EventsArguments) -> anyhow::Result<ExitCode> {
-    let mut path = format!("/lote/audit?most={}", arguments.tail.unwrap_or(AUDIT_ENTRIES_MAX));
-    if let Some(job) = &arguments.job {
-        path.push_str(&format!("&job={job}"));
-    }
+    let request = routes::AUDIT_LOG
+        .request()
+        .query("most", &arguments.tail.unwrap_or(AUDIT_ENTRIES_MAX))
+        .optional_query("job", arguments.job.as_deref());
 
-    let AuditEntries { entries, unreadable } = client.fetch(&path).await?;
+    let AuditEntries { entries, unreadable } = client.ask(request).await?;
     for entry in entries.iter().rev() {
         match arguments.common.output {
             OutputFormat::Json => outln!("{}", serde_json::to_value(entry)?),
@@ -168,14 +169,13 @@ async fn fetch_page(
     after: &mut Option<String>,
     wait_seconds: u64,
 ) -> anyhow::Result<Vec<Value>> {
-    let mut path = format!("/lote/events?wait={wait_seconds}");
-    for (name, value) in [("after", after.as_deref()), ("job", arguments.job.as_deref())] {
-        if let Some(value) = value {
-            path.push_str(&format!("&{name}={value}"));
-        }
-    }
+    let request = routes::EVENTS
+        .request()
+        .query("wait", &wait_seconds)
+        .optional_query("after", after.as_deref())
+        .optional_query("job", arguments.job.as_deref());
 
-    let page: EventPage<Value> = client.fetch(&path).await?;
+    let page: EventPage<Value> = serde_json::from_value(client.call(request).await?.json()?)?;
     if page.missed {
         note!(
             "some events are missing from this output, because the coordinator no longer has them"

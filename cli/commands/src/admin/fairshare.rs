@@ -2,12 +2,12 @@
 
 use crate::piped;
 use anyhow::{Context, ensure};
+use lote_api::routes;
 use lote_api::usage::{FairShare, FairShareChange, PersonShare};
 use lote_client::common_options::{ClientOptions, client};
 use lote_terminal::output::{self, TableColumn};
 use lote_types::parse::duration::Seconds;
 use serde::Deserialize;
-use serde_json::{Value, json};
 use std::process::ExitCode;
 
 const SECONDS_PER_HOUR: u64 = 3_600;
@@ -44,8 +44,7 @@ pub fn main(command: FairshareCommand) -> anyhow::Result<ExitCode> {
     lote_client::async_runtime::block_on(async move {
         match command {
             FairshareCommand::List { common } => {
-                let response = client(&common)?.get("/lote/turns").await?;
-                let FairShare { people, .. } = serde_json::from_value(response)?;
+                let FairShare { people, .. } = client(&common)?.ask(routes::FAIR_SHARE).await?;
 
                 let columns = [
                     TableColumn::Name(piped::user_heading()),
@@ -69,8 +68,8 @@ pub fn main(command: FairshareCommand) -> anyhow::Result<ExitCode> {
                     );
                 }
 
-                let response = client(&common)?.post("/lote/turns", &json!(change)).await?;
-                let rules: Value = serde_json::from_slice(&response)?;
+                let response = client(&common)?.call(routes::SET_FAIR_SHARE.body(&change)?).await?;
+                let rules = response.json()?;
                 let FairShare { half_life_hours, gpu_cores, .. } = FairShare::deserialize(&rules)?;
 
                 let text = piped::fairshare_weights(half_life_hours, gpu_cores);

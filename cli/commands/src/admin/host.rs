@@ -3,10 +3,10 @@
 use super::members::format_load;
 use crate::{piped, times};
 use anyhow::{Context, bail, ensure};
-use lote_api::hosts::{HostDetails, JobOnHost, RebootPhase, path};
-use lote_client::api_error::UNKNOWN_ROUTE_CODES;
+use lote_api::hosts::{HostDetails, JobOnHost, RebootPhase};
+use lote_api::routes;
 use lote_client::common_options::{ClientOptions, client};
-use lote_client::{Client, encode_segment, error_code, find_members, is_transient};
+use lote_client::{Client, find_members, is_transient, is_unknown_route};
 use lote_shared::clock;
 use lote_terminal::errln;
 use lote_terminal::output::{self, TableColumn, one_line, or_dash};
@@ -38,14 +38,14 @@ pub async fn show(common: &ClientOptions, host: &str) -> anyhow::Result<()> {
 }
 
 async fn fetch_details(client: &Client, host: &str) -> anyhow::Result<Value> {
-    match client.get(&path(&encode_segment(host))).await {
-        Err(error) if UNKNOWN_ROUTE_CODES.contains(&error_code(&error)) => {
+    match client.call(routes::SHOW_MACHINE.at([host])).await {
+        Err(error) if is_unknown_route(&error) => {
             bail!(
                 "the coordinator is older than this `lote`; upgrade the coordinator, or use `lote \
                  host list`"
             )
         }
-        response => response,
+        response => response?.json(),
     }
 }
 

@@ -6,17 +6,18 @@ use anyhow::Context;
 use lote_api::inspect_job_and_task::{AttemptDetails, JobDetails, TaskDetails};
 use lote_api::inspect_pool_and_node::{ActorGroup, NodeDetails, NodeSummary, PoolDetails};
 use lote_api::job_files::JobFiles;
-use lote_api::job_overview::{self, JobOverview};
+use lote_api::job_overview::JobOverview;
 use lote_api::job_views::JobStatus;
 use lote_api::jobs::{FailureSummary, JobSummary};
 use lote_api::resource_usage::{JobUse, MachineUse, SEES_NO_GPU_NOTE, WAITS_FOR_STORAGE_NOTE};
+use lote_api::routes::{self, RouteRequest};
 use lote_api::task_table::TaskStatus;
 use lote_api::wording;
 use lote_client::common_options::{
     ClientOptions, choose_wording, plain_sentence, stdout_is_terminal,
 };
 use lote_client::jobs::{details, labels, latest_runs, reference};
-use lote_client::{Client, api_error, encode_segment, error_code};
+use lote_client::{Client, encode_segment, is_unknown_route};
 use lote_jobs::follow::{failures, stored_files};
 use lote_terminal::output::{OutputFormat, one_line, or_dash, plain, print_result, table};
 use lote_terminal::{errln, note, outln, say};
@@ -107,12 +108,12 @@ async fn show(arguments: InspectArguments) -> anyhow::Result<()> {
                 .await
         }
         InspectSubject::Pool { pool } => {
-            let response = inspect(&client, &format!("pools/{pool}")).await?;
+            let response = inspect(&client, routes::INSPECT_POOL.at([pool])).await?;
             print_result(output, &response, &render_pool(&PoolDetails::deserialize(&response)?))
         }
         InspectSubject::Node { pool, node } => {
             let node = super::node::resolve_node_id(&client, pool, node).await?;
-            let response = inspect(&client, &format!("nodes/{pool}/{node}")).await?;
+            let response = inspect(&client, routes::INSPECT_NODE.at([pool, &node])).await?;
             let details = NodeDetails::deserialize(&response)?;
             for job in details.holds.iter().filter_map(|held| held.job.as_ref()) {
                 labels::look_up(&client, job).await;
@@ -123,23 +124,22 @@ async fn show(arguments: InspectArguments) -> anyhow::Result<()> {
 }
 
 /// Returns the raw answer, so that `--output json` keeps the fields of other builds.
-async fn inspect(client: &Client, subject: &str) -> anyhow::Result<Value> {
-    client.get(&format!("/lote/inspect/{subject}")).await.context("could not query the coordinator")
+async fn inspect<A>(client: &Client, request: RouteRequest<(), A>) -> anyhow::Result<Value> {
+    client.call(request).await.context("could not query the coordinator")?.json()
 }
 
 /// Usage is optional: the caller may not be allowed to read it, and older coordinators lack it.
-async fn fetch_usage(client: &Client, batch_path: &str) -> Value {
-    client.get(&format!("/lote{batch_path}/use")).await.unwrap_or_default()
+async fn fetch_usage<A>(client: &Client, request: RouteRequest<(), A>) -> Value {
+    inspect(client, request).await.unwrap_or_default()
 }
 
 async fn print_job(client: &Client, id: &str, output: OutputFormat) -> anyhow::Result<()> {
-    let mut response = inspect(client, &format!("jobs/{id}")).await?;
-    let usage = fetch_usage(client, &format!("/jobs/{}", encode_segment(id))).await;
-    let overview: Option<JobOverview> =
-        match client.fetch(&job_overview::path(&encode_segment(id))).await {
-            Err(error) if api_error::UNKNOWN_ROUTE_CODES.contains(&error_code(&error)) => None,
-            found => Some(found?),
-        };
+    let mut response = inspect(client, routes::INSPECT_JOB.at([id])).await?;
+    let usage = fetch_usage(client, routes::JOB_USAGE.at([id])).await;
+    let overview: Option<JobOverview> = match client.ask(routes::JOB_OVERVIEW.at([id])).await {
+        Err(error) if is_unknown_route(&error) => None,
+        found => Some(found?),
+    };
 
     let job_history = history::fetch_job_history(client, id).await?;
     let files = stored_files::fetch_with_stages(client, id).await?;
@@ -250,11 +250,11 @@ async fn print_task(
     // job's tasks.
     let run =
         latest_runs::find_latest_run(client, job, task).await.unwrap_or_else(|_| job.to_owned());
-    let mut response = inspect(client, &format!("tasks/{run}/{task}")).await?;
+    let mut response = inspect(client, routes::INSPECT_TASK.at([&run, task])).await?;
     let path = format!("/jobs/{}/tasks/{}", encode_segment(&run), encode_segment(task));
     let command: BatchTaskProperties =
         client.fetch(&format!("{path}?$select=commandLine,displayName")).await?;
-    let usage = fetch_usage(client, &path).await;
+    let usage = fetch_usage(client, routes::TASK_USAGE.at([&run, task])).await;
 
     let machines = Vec::<MachineUse>::deserialize(&usage).unwrap_or_default();
     let task_details = TaskDetails::deserialize(&response)?;

@@ -1,9 +1,10 @@
 //! `lote limit`: limits on resources that all jobs share, such as licences, and per-person quotas.
 
 use crate::piped;
+use lote_api::routes;
 use lote_api::usage::{LimitChange, LimitList, LimitUse, PersonalLimit};
 use lote_client::common_options::{ClientOptions, client};
-use lote_client::{encode_segment, selected_account};
+use lote_client::selected_account;
 use lote_terminal::output::{self, TableColumn, one_line, or_dash};
 use lote_types::model::Mib;
 use lote_types::model::task_resources::{MEMORY_LIMIT, STORAGE_QUOTA};
@@ -118,9 +119,7 @@ pub fn main(command: LimitCommand) -> anyhow::Result<ExitCode> {
                 let personal = each
                     .map(|each| each.number().map_or(PersonalLimit::All, PersonalLimit::Number));
                 let change = LimitChange { most, each: personal };
-                client(&common)?
-                    .post(&format!("/lote/limits/{}", encode_segment(&name)), &json!(change))
-                    .await?;
+                client(&common)?.call(routes::SET_LIMIT.at([&name]).body(&change)?).await?;
 
                 let mut report = json!({ "name": name });
                 if let Some(most) = most {
@@ -132,8 +131,7 @@ pub fn main(command: LimitCommand) -> anyhow::Result<ExitCode> {
                 output::print_result(common.output, &report, &describe_limit(&name, most, each))?;
             }
             LimitCommand::List { common } => {
-                let response = client(&common)?.get("/lote/limits").await?;
-                let LimitList { limits } = serde_json::from_value(response)?;
+                let LimitList { limits } = client(&common)?.ask(routes::LIST_LIMITS).await?;
 
                 let row = |limit: &LimitUse| {
                     let memory = limit
@@ -152,7 +150,7 @@ pub fn main(command: LimitCommand) -> anyhow::Result<ExitCode> {
                 output::print_list(common.output, "limits", &limits, &columns, row)?;
             }
             LimitCommand::Remove { name, common } => {
-                client(&common)?.delete(&format!("/lote/limits/{}", encode_segment(&name))).await?;
+                client(&common)?.call(routes::REMOVE_LIMIT.at([&name])).await?;
                 let text = match selected_account::name() {
                     Some(account) => format!("account {account} now has no core quota"),
                     None => piped::limit_removed(&name),

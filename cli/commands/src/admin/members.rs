@@ -2,13 +2,13 @@
 
 use crate::{piped, times};
 use lote_api::members::{
-    ANY_SIZE, ClusterTimeStatus, CreatedJoinToken, JoinTokenList, JoinTokenRequest, LeaseStatus,
-    LoadSummary, MachineSummary, MaintenanceRequest, MaintenanceResponse, MemberDetails,
-    MemberListing, MemberRemoval, TokenView,
+    ANY_SIZE, ClusterTimeStatus, JoinTokenList, JoinTokenRequest, LeaseStatus, LoadSummary,
+    MachineSummary, MaintenanceRequest, MaintenanceResponse, MemberDetails, MemberListing,
+    MemberRemoval, NewLease, TokenView, TrustRequest,
 };
+use lote_api::routes;
 use lote_api::states::MemberState;
 use lote_api::status::shared_mark;
-use lote_api::storage::StorageStatus;
 use lote_api::storage_room::excess_bytes_without;
 use lote_client::Client;
 use lote_client::common_options::{ClientOptions, client, stdout_is_terminal};
@@ -173,23 +173,21 @@ pub fn token(command: JoinTokenCommand) -> anyhow::Result<ExitCode> {
     lote_client::async_runtime::block_on(async move {
         match command {
             JoinTokenCommand::Create { role, uses, expires, trust, note, common } => {
-                let body = json!(JoinTokenRequest {
+                let body = JoinTokenRequest {
                     role,
                     uses,
                     expires_seconds: expires.0,
                     note,
-                    grants_trust: trust
-                });
-                let created: Value =
-                    serde_json::from_slice(&client(&common)?.post("/lote/tokens", &body).await?)?;
+                    grants_trust: trust,
+                };
+                let created = client(&common)?.call(routes::CREATE_JOIN_TOKEN.body(&body)?).await?;
 
                 // Print only the token, so that a script can capture it.
-                let token = CreatedJoinToken::deserialize(&created)?.token;
-                output::print_result(common.output, &created, &token)?;
+                output::print_result(common.output, &created.json()?, &created.read()?.token)?;
             }
             JoinTokenCommand::List { common } => {
-                let listing = client(&common)?.get("/lote/tokens").await?;
-                let JoinTokenList { tokens } = JoinTokenList::deserialize(&listing)?;
+                let listing = client(&common)?.call(routes::LIST_JOIN_TOKENS).await?;
+                let JoinTokenList { tokens } = listing.read()?;
 
                 let row = |token: TokenView| {
                     let uses_left = token.uses_left_text();
@@ -218,10 +216,10 @@ pub fn token(command: JoinTokenCommand) -> anyhow::Result<ExitCode> {
                 } else {
                     output::table(&columns, &rows)
                 };
-                output::print_result(common.output, &listing, &text)?;
+                output::print_result(common.output, &listing.json()?, &text)?;
             }
             JoinTokenCommand::Revoke { id, common } => {
-                client(&common)?.delete(&format!("/lote/tokens/{id}")).await?;
+                client(&common)?.call(routes::REVOKE_JOIN_TOKEN.at([&id.to_string()])).await?;
                 let answer = json!({ "revoked": id.to_string() });
                 output::print_result(common.output, &answer, &piped::token_revoked(id))?;
             }
@@ -259,10 +257,10 @@ pub fn host(command: HostCommand) -> anyhow::Result<ExitCode> {
 async fn list_hosts(common: &ClientOptions) -> anyhow::Result<()> {
     let client = client(common)?;
     // Only operators see addresses and ids.
-    let member_list = match client.get("/lote/members").await {
-        Ok(member_list) => member_list,
+    let member_list = match client.call(routes::LIST_MEMBERS).await {
+        Ok(member_list) => member_list.json()?,
         Err(error) if lote_client::is_transient(&error) => return Err(error),
-        Err(error) => client.get("/lote/machines").await.map_err(|_| error)?,
+        Err(error) => client.call(routes::LIST_MACHINES).await.map_err(|_| error)?.json()?,
     };
 
     let MemberListing { members, remotes } = MemberListing::deserialize(&member_list)?;
@@ -321,9 +319,8 @@ async fn remove(common: &ClientOptions, host: &str, force: bool) -> anyhow::Resu
         note!("warning: could not check whether the other coordinators have room: {error:#}");
     }
 
-    let query = if force { "?force=true" } else { "" };
-    let response = client.delete(&format!("/lote/members/{peer}{query}")).await?;
-    let mut response: Value = serde_json::from_slice(&response)?;
+    let request = routes::REMOVE_MEMBER.at([&peer]).optional_query("force", force.then_some(true));
+    let mut response = client.call(request).await?.json()?;
     let removal = MemberRemoval::deserialize(&response)?;
 
     if let (Some(token), OutputFormat::Text) = (&removal.revoked_token, common.output) {
@@ -360,7 +357,7 @@ async fn warn_if_files_cannot_fit(
         return Ok(());
     }
 
-    let status = StorageStatus::deserialize(&client.get("/lote/storage").await?)?;
+    let status = client.ask(routes::STORAGE_STATUS).await?;
     if let Some(excess_bytes @ 1..) = excess_bytes_without(&status, &leaving) {
         note!(
             "warning: about {} of the stored files will not fit on the other coordinators; keep \
@@ -388,9 +385,9 @@ fn describe_removal(host: &str, peer: &str, removal: &MemberRemoval) -> String {
 async fn show_or_set_clock(common: &ClientOptions, should_set: bool) -> anyhow::Result<()> {
     let client = client(common)?;
     let response = if should_set {
-        serde_json::from_slice(&client.post("/lote/clock", &json!({})).await?)?
+        client.call(routes::SET_CLOCK).await?.json()?
     } else {
-        client.get("/lote/clock").await?
+        client.call(routes::CLOCK).await?.json()?
     };
 
     let status = ClusterTimeStatus::deserialize(&response)?;
@@ -412,10 +409,10 @@ async fn show_or_set_clock(common: &ClientOptions, should_set: bool) -> anyhow::
 async fn show_or_set_lease(common: &ClientOptions, lease_ms: Option<u64>) -> anyhow::Result<()> {
     let client = client(common)?;
     let response = match lease_ms {
-        Some(lease_ms) => serde_json::from_slice(
-            &client.post("/lote/lease", &json!({ "leaseMs": lease_ms })).await?,
-        )?,
-        None => client.get("/lote/lease").await?,
+        Some(lease_ms) => {
+            client.call(routes::SET_LEASE.body(&NewLease { lease_ms })?).await?.json()?
+        }
+        None => client.call(routes::LEASE).await?.json()?,
     };
 
     let LeaseStatus { lease_ms, longest_ms } = LeaseStatus::deserialize(&response)?;
@@ -435,16 +432,15 @@ async fn set_trust(common: &ClientOptions, host: &str, is_trusted: bool) -> anyh
     let verb = if is_trusted { "trust" } else { "distrust" };
     let peer = find(&all_members, host, |peer| common.host_command(verb, peer))?;
 
-    let response = client
-        .post(&format!("/lote/members/{peer}/trust"), &json!({ "isTrusted": is_trusted }))
-        .await?;
+    let response =
+        client.call(routes::SET_TRUST.at([&peer]).body(&TrustRequest { is_trusted })?).await?;
 
     let text = if is_trusted {
         piped::host_trusted(host)
     } else {
         format!("users of {host} can no longer use the cluster without a key or a token")
     };
-    output::print_result(common.output, &serde_json::from_slice::<Value>(&response)?, &text)?;
+    output::print_result(common.output, &response.json()?, &text)?;
 
     let hosts = lote_client::find_members::hosts(&client).await?;
     let root_hosts = hosts.iter().filter(|host| matches!(host.user(), Some((0, _))));

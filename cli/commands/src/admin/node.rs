@@ -2,14 +2,16 @@
 
 use crate::admin::inspect;
 use crate::piped;
+use lote_api::errors::Code;
 use lote_api::inspect_pool_and_node::PoolDetails;
-use lote_api::wording;
+use lote_api::pools::{AllowReimageRequest, NodeChangeRequest, NodeTaskHandling};
+use lote_api::{routes, wording};
 use lote_client::batch_types::{BatchNode, ResourceId, WithJson};
 use lote_client::common_options::{ClientOptions, client, plain_sentence};
-use lote_client::{Client, encode_segment, error_code};
+use lote_client::{Client, encode_segment, has_code};
 use lote_terminal::output::{self, OutputFormat, TableColumn, one_line, or_dash, print_result};
 use lote_terminal::{Output, outln};
-use serde_json::{Value, json};
+use serde_json::json;
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
@@ -31,6 +33,14 @@ impl RunningTaskPolicy {
             RunningTaskPolicy::Requeue => "requeue",
             RunningTaskPolicy::Terminate => "terminate",
             RunningTaskPolicy::Taskcompletion => "taskcompletion",
+        }
+    }
+
+    fn handling(self) -> NodeTaskHandling {
+        match self {
+            RunningTaskPolicy::Requeue => NodeTaskHandling::Requeue,
+            RunningTaskPolicy::Terminate => NodeTaskHandling::Terminate,
+            RunningTaskPolicy::Taskcompletion => NodeTaskHandling::TaskCompletion,
         }
     }
 }
@@ -118,31 +128,34 @@ pub fn main(command: NodeCommand) -> anyhow::Result<ExitCode> {
                 );
                 client.get_after(&path, &mut 0, &mut Output::Stdout).await?;
             }
-            NodeCommand::Disable(arguments) => {
-                change_with_task_policy(&arguments, "disable", piped::node_disabled()).await?
+            NodeCommand::Disable(NodeActionArguments { target, tasks }) => {
+                let change = NodeChangeRequest::Disable { tasks: tasks.handling() };
+                change_node(&target, change, piped::node_disabled()).await?
             }
             NodeCommand::Enable(target) => {
-                change_node(&target, &json!({ "change": "enable" }), piped::node_enabled()).await?
+                change_node(&target, NodeChangeRequest::Enable, piped::node_enabled()).await?
             }
-            NodeCommand::Reboot(arguments) => {
-                change_with_task_policy(&arguments, "reboot", piped::node_rebooting()).await?
+            NodeCommand::Reboot(NodeActionArguments { target, tasks }) => {
+                let change = NodeChangeRequest::Reboot { tasks: tasks.handling() };
+                change_node(&target, change, piped::node_rebooting()).await?
             }
-            NodeCommand::Reimage(arguments) => {
-                change_with_task_policy(&arguments, "reimage", piped::node_reimaging()).await?
+            NodeCommand::Reimage(NodeActionArguments { target, tasks }) => {
+                let change = NodeChangeRequest::Reimage { tasks: tasks.handling() };
+                change_node(&target, change, piped::node_reimaging()).await?
             }
-            NodeCommand::Deallocate(arguments) => {
-                change_with_task_policy(&arguments, "deallocate", piped::node_deallocating())
-                    .await?
+            NodeCommand::Deallocate(NodeActionArguments { target, tasks }) => {
+                let change = NodeChangeRequest::Deallocate { tasks: tasks.handling() };
+                change_node(&target, change, piped::node_deallocating()).await?
             }
             NodeCommand::Start(target) => {
-                change_node(&target, &json!({ "change": "start" }), piped::node_starting()).await?
+                change_node(&target, NodeChangeRequest::Start, piped::node_starting()).await?
             }
             NodeCommand::AllowReimage { allow, common } => {
-                let body = json!({ "isAllowed": allow });
-                client(&common)?.post("/lote/nodes/reimage", &body).await?;
+                let body = AllowReimageRequest { is_allowed: allow };
+                client(&common)?.call(routes::ALLOW_REIMAGE.body(&body)?).await?;
                 let text =
                     if allow { "users may reimage nodes" } else { "users may not reimage nodes" };
-                print_result(common.output, &body, text)?;
+                print_result(common.output, &json!(body), text)?;
             }
         }
 
@@ -150,31 +163,20 @@ pub fn main(command: NodeCommand) -> anyhow::Result<ExitCode> {
     })?
 }
 
-async fn change_with_task_policy(
-    arguments: &NodeActionArguments,
-    action: &str,
+async fn change_node(
+    target: &NodeArguments,
+    change: NodeChangeRequest,
     outcome: &str,
 ) -> anyhow::Result<()> {
-    change_node(
-        &arguments.target,
-        &json!({ "change": action, "tasks": arguments.tasks.as_str() }),
-        outcome,
-    )
-    .await
-}
-
-async fn change_node(target: &NodeArguments, body: &Value, outcome: &str) -> anyhow::Result<()> {
     let client = client(&target.common)?;
     let node = resolve_node_id(&client, &target.pool, &target.node).await?;
-    let path = format!("/lote/nodes/{}/{}", encode_segment(&target.pool), encode_segment(&node));
-
-    match client.post(&path, body).await {
+    match client.call(routes::CHANGE_NODE.at([&target.pool, &node]).body(&change)?).await {
         // The node is already in the requested state.
-        Err(error) if error_code(&error) == "NodeAlreadyInTargetSchedulingState" => {}
+        Err(error) if has_code(&error, Code::NodeAlreadyInTargetSchedulingState) => {}
         changed => drop(changed?),
     }
 
-    print_result(target.common.output, body, &format!("{} {outcome}", target.node))
+    print_result(target.common.output, &json!(change), &format!("{} {outcome}", target.node))
 }
 
 /// Returns the id of a node, given that id or the short name that a terminal shows.
@@ -195,7 +197,7 @@ pub async fn fetch_machines(client: &Client, pool: &str) -> BTreeMap<String, Str
 }
 
 async fn fetch_pool_details(client: &Client, pool: &str) -> PoolDetails {
-    client.fetch(&format!("/lote/inspect/pools/{}", encode_segment(pool))).await.unwrap_or_default()
+    client.ask(routes::INSPECT_POOL.at([pool])).await.unwrap_or_default()
 }
 
 fn machines_by_node(details: &PoolDetails) -> BTreeMap<String, String> {

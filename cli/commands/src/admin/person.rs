@@ -1,9 +1,9 @@
 //! `lote person`: the people who use the cluster.
 
 use crate::piped;
-use lote_api::people::{PATH, PersonRemoval, PersonView};
+use lote_api::people::{PersonRemoval, PersonView};
+use lote_api::routes;
 use lote_client::common_options::{ClientOptions, client};
-use lote_client::encode_segment;
 use lote_terminal::note;
 use lote_terminal::output::{self, plain};
 use lote_types::format::size;
@@ -39,8 +39,7 @@ pub fn main(command: PersonCommand) -> anyhow::Result<ExitCode> {
     lote_client::async_runtime::block_on(async move {
         match command {
             PersonCommand::List { common } => {
-                let people: Vec<PersonView> =
-                    serde_json::from_value(client(&common)?.get(PATH).await?)?;
+                let people = client(&common)?.ask(routes::LIST_PEOPLE).await?;
                 output::print_result(
                     common.output,
                     &json!({ "people": people }),
@@ -48,10 +47,7 @@ pub fn main(command: PersonCommand) -> anyhow::Result<ExitCode> {
                 )?;
             }
             PersonCommand::Remove { user, common } => {
-                let response = client(&common)?
-                    .post(&format!("{PATH}/{}/remove", encode_segment(&user)), &json!({}))
-                    .await?;
-                let removal: PersonRemoval = serde_json::from_slice(&response)?;
+                let removal = client(&common)?.ask(routes::REMOVE_PERSON.at([&user])).await?;
 
                 let PersonRemoval { has_signed_in, logins, schedules, jobs, containers } = removal;
                 if !has_signed_in {
@@ -62,9 +58,7 @@ pub fn main(command: PersonCommand) -> anyhow::Result<ExitCode> {
                 output::print_result(common.output, &json!(removal), &text)?;
             }
             PersonCommand::Allow { user, common } => {
-                client(&common)?
-                    .post(&format!("{PATH}/{}/allow", encode_segment(&user)), &json!({}))
-                    .await?;
+                client(&common)?.call(routes::ALLOW_PERSON.at([&user])).await?;
                 output::print_result(
                     common.output,
                     &json!({ "allowed": user }),

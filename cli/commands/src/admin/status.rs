@@ -4,9 +4,10 @@ use crate::{job, piped};
 use anyhow::{Context, bail};
 use lote_api::jobs::JobSummary;
 use lote_api::remotes::RemoteStatus;
+use lote_api::routes;
 use lote_api::states::MemberState;
 use lote_api::status::{
-    ClusterStatus, CoordinatorReport, HostStatusReport, MemberReport, NEW_TICKET, PATH, PoolReport,
+    ClusterStatus, CoordinatorReport, HostStatusReport, MemberReport, NEW_TICKET, PoolReport,
     TICKET_PARAMETER,
 };
 use lote_client::Client;
@@ -60,7 +61,7 @@ pub fn main(arguments: StatusArguments) -> anyhow::Result<ExitCode> {
         if wait {
             wait_until_safe(&data_dir, time_limit).await
         } else {
-            fetch_status(&data_dir, PATH).await
+            fetch_status(&data_dir, None).await
         }
     })?;
     let FetchedStatus { client, mut json, status } = match status {
@@ -114,8 +115,8 @@ async fn wait_until_safe(data_dir: &Path, limit: Option<Seconds>) -> anyhow::Res
         let mut pause = POLL_INTERVAL_MIN;
         loop {
             // A coordinator without tickets ignores the parameter.
-            let path = format!("{PATH}?{TICKET_PARAMETER}={ticket}");
-            let waits_for = match fetch_status(data_dir, &path).await {
+            let fetched = fetch_status(data_dir, Some(&ticket)).await;
+            let waits_for = match fetched {
                 Ok(fetched) => {
                     let Some(blocker) = maintenance_blocker(&fetched.status)? else {
                         return Ok(fetched);
@@ -170,9 +171,10 @@ struct FetchedStatus {
     status: ClusterStatus,
 }
 
-async fn fetch_status(data_dir: &Path, path: &str) -> anyhow::Result<FetchedStatus> {
+async fn fetch_status(data_dir: &Path, ticket: Option<&str>) -> anyhow::Result<FetchedStatus> {
     let client = Client::for_own_coordinator(data_dir)?;
-    let json = client.get(path).await.context("could not query the coordinator")?;
+    let request = routes::STATUS.request().optional_query(TICKET_PARAMETER, ticket);
+    let json = client.call(request).await.context("could not query the coordinator")?.json()?;
     let status =
         ClusterStatus::deserialize(&json).context("could not read the coordinator's answer")?;
 

@@ -1,7 +1,8 @@
 //! `lote upgrade`: holds and releases the cluster version. While the version is held, a downgrade
 //! to the older build stays possible.
 
-use lote_api::status::{ClusterStatus, PATH};
+use lote_api::routes;
+use lote_api::status::ClusterStatus;
 use lote_api::upgrade::{BlockingCoordinator, UpgradeStatus};
 use lote_client::common_options::{ClientOptions, choose_wording, client};
 use lote_terminal::output::print_result;
@@ -32,18 +33,18 @@ pub enum UpgradeCommand {
 
 pub fn main(command: UpgradeCommand) -> anyhow::Result<ExitCode> {
     lote_client::async_runtime::block_on(async move {
-        let (common, action_path) = match &command {
+        let (common, change) = match &command {
             UpgradeCommand::Status { common } => (common, None),
-            UpgradeCommand::Hold { common } => (common, Some("/lote/upgrade/hold")),
-            UpgradeCommand::Release { common } => (common, Some("/lote/upgrade/release")),
+            UpgradeCommand::Hold { common } => (common, Some(routes::HOLD_UPGRADE)),
+            UpgradeCommand::Release { common } => (common, Some(routes::RELEASE_UPGRADE)),
         };
 
         let client = client(common)?;
-        if let Some(path) = action_path {
-            client.post(path, &json!({})).await?;
+        if let Some(change) = change {
+            client.call(change).await?;
         }
 
-        let status: ClusterStatus = client.fetch(PATH).await?;
+        let status = client.ask(routes::STATUS).await?;
         let text = format!("the cluster is at version {}", describe_version(&status));
         print_result(common.output, &json!(status.version), &text)?;
         Ok(ExitCode::SUCCESS)

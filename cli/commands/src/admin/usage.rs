@@ -3,6 +3,7 @@
 use crate::piped;
 use crate::times::Since;
 use anyhow::Context;
+use lote_api::routes;
 use lote_api::usage::{UsageGroup, UsageLine, UsageReport};
 use lote_client::common_options::{ClientOptions, client};
 use lote_terminal::output::{self, OutputFormat, TableColumn, one_line};
@@ -54,14 +55,14 @@ impl UsageGrouping {
 pub fn main(arguments: &UsageArguments) -> anyhow::Result<ExitCode> {
     let UsageArguments { by, since, csv, common } = arguments;
     let key_fields = by.key_fields();
-    let mut path = format!("/lote/usage?by={}", key_fields[0]);
-    if let Some(Since(at)) = since {
-        path.push_str(&format!("&since={at}"));
-    }
+    let request = routes::USAGE
+        .request()
+        .query("by", &key_fields[0])
+        .optional_query("since", since.as_ref().map(|Since(at)| at));
 
     let client = client(common)?;
     let UsageReport { usage: lines, left, .. } =
-        lote_client::async_runtime::block_on(client.fetch(&path))?
+        lote_client::async_runtime::block_on(client.ask(request))?
             .context("could not fetch the usage report")?;
 
     if *csv {

@@ -5,13 +5,15 @@ use crate::job::list::{CONCURRENT_REQUESTS_MAX, JobListFilter, fetch_newest};
 use crate::piped;
 use anyhow::{Context, bail};
 use futures::{StreamExt, stream};
+use lote_api::errors::Code;
 use lote_api::job_views::JobStatus;
-use lote_api::jobs::{JobSummary, LISTED_JOBS_MAX, RELEASE_RESTORED_PATH, ReleasedJobs};
+use lote_api::jobs::{JobSummary, LISTED_JOBS_MAX};
+use lote_api::routes;
 use lote_client::common_options::{ClientOptions, client};
 use lote_client::error_report::CodedMessage;
 use lote_client::jobs::latest_runs::{self, LatestRuns};
 use lote_client::jobs::{labels, reference, start_conditions};
-use lote_client::{Client, api_error, encode_segment, error_code, selected_account};
+use lote_client::{Client, api_error, encode_segment, has_any_code, known_code, selected_account};
 use lote_jobs::follow::stored_files;
 use lote_jobs::sent_files;
 use lote_jobs::snapshot::cancelled_files;
@@ -87,8 +89,10 @@ impl JobAction {
                         .await
                     {
                         Err(error)
-                            if ["JobCompleted", "JobBeingTerminated"]
-                                .contains(&error_code(&error)) => {}
+                            if has_any_code(
+                                &error,
+                                &[Code::JobCompleted, Code::JobBeingTerminated],
+                            ) => {}
                         result => outcome = result.map(|_| piped::job_cancelled())?,
                     }
                 }
@@ -230,9 +234,7 @@ pub async fn release(
     }
 
     let client = client(&common)?;
-    let response = client.post(RELEASE_RESTORED_PATH, &json!({})).await?;
-    let response: ReleasedJobs =
-        serde_json::from_slice(&response).context("could not read the list of released jobs")?;
+    let response = client.ask(routes::RELEASE_RESTORED).await?;
 
     let mut lines = Vec::new();
     for job in &response.released {
@@ -305,8 +307,8 @@ async fn apply_to_each(
             }
             Err(error) => {
                 exit_code = ExitCode::FAILURE;
-                match error_code(&error) {
-                    "JobNotFound" => note!("there is no job {job}"),
+                match known_code(&error) {
+                    Some(Code::JobNotFound) => note!("there is no job {job}"),
                     _ => note!("job {}: {}", labels::label(&job), api_error::format_error(&error)),
                 }
                 CodedMessage::from_error(&error).about_job(&job).report_as_error(output);
@@ -325,7 +327,7 @@ async fn apply_to_each(
 /// Whether a word after a job's id names one of its tasks rather than another job.
 async fn is_task(client: &Client, job: &str, argument: &str) -> anyhow::Result<bool> {
     let exists = |result: anyhow::Result<Value>| match result {
-        Err(error) if ["TaskNotFound", "JobNotFound"].contains(&error_code(&error)) => Ok(false),
+        Err(error) if has_any_code(&error, &[Code::TaskNotFound, Code::JobNotFound]) => Ok(false),
         exists => exists.map(|_| true),
     };
 
@@ -372,12 +374,12 @@ async fn cancel_tasks(
             continue;
         };
 
-        match error_code(&error) {
-            "TaskCompleted" => {
+        match known_code(&error) {
+            Some(Code::TaskCompleted) => {
                 ended.push(task);
                 note!("task {task} had already ended");
             }
-            "TaskNotFound" => {
+            Some(Code::TaskNotFound) => {
                 exit_code = ExitCode::FAILURE;
                 note!("job {} has no task {task}", labels::label(job));
                 CodedMessage::from_error(&error).about_job(job).report_as_error(output);

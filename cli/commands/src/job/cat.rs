@@ -5,11 +5,13 @@ mod tail;
 
 use super::history;
 use anyhow::{Context, bail};
-use lote_api::task_history::{self, TaskAttempt};
+use lote_api::errors::Code;
+use lote_api::routes;
+use lote_api::task_history::TaskAttempt;
 use lote_client::batch_types::{self, BatchTask, ResourceId};
 use lote_client::common_options::stdout_is_terminal;
 use lote_client::jobs::{latest_runs, reference};
-use lote_client::{Client, encode_segment, error_code};
+use lote_client::{Client, encode_segment, has_any_code, has_code};
 use lote_jobs::follow::task::{FollowedFile, ensure_can_run, stream_output};
 use lote_terminal::output::one_line;
 use lote_terminal::{Output, note};
@@ -22,7 +24,7 @@ use std::path::PathBuf;
 pub use crate::released_paths::job_cat::*;
 
 /// The codes of the errors for a task that has no files yet.
-const NO_FILES_CODES: [&str; 2] = ["TaskFilesUnavailable", "FileNotFound"];
+const NO_FILES_CODES: [Code; 2] = [Code::TaskFilesUnavailable, Code::FileNotFound];
 
 #[derive(Debug, Clone, clap::Args)]
 pub struct CatArguments {
@@ -192,9 +194,8 @@ impl TaskOutputSource<'_> {
 
         let mut total = 0;
         for name in self.file_names() {
-            let job = encode_segment(self.run);
             let path =
-                task_history::log_path(&job, &encode_segment(self.task), &number.to_string(), name);
+                routes::ATTEMPT_LOG.at([self.run, self.task, &number.to_string(), name]).path();
             let log = client.get_bytes(&path).await?;
 
             let log = self.arguments.tail.map_or(&log[..], |lines| tail::last_lines(&log, lines));
@@ -212,7 +213,7 @@ impl TaskOutputSource<'_> {
             let mut offset = start;
             match client.get_after(&self.file_path(name), &mut offset, out).await {
                 // Nothing follows the offset.
-                Err(error) if error_code(&error) == "InvalidRange" => {}
+                Err(error) if has_code(&error, Code::InvalidRange) => {}
                 copied => copied?,
             }
             total += offset - start;
@@ -250,7 +251,7 @@ impl TaskOutputSource<'_> {
             for (name, writer) in self.file_names().into_iter().zip(&mut writers) {
                 let start = match self.start_of(client, name).await {
                     // The task has not started, so all its output is new.
-                    Err(error) if NO_FILES_CODES.contains(&error_code(&error)) => 0,
+                    Err(error) if has_any_code(&error, &NO_FILES_CODES) => 0,
                     start => start?,
                 };
                 files.push(FollowedFile::new(self.file_path(name), writer).starting_at(start));
@@ -270,7 +271,7 @@ impl TaskOutputSource<'_> {
             report_redirection(task, &client.fetch(&self.task_path()).await?);
         }
 
-        if written.as_ref().is_err_and(|error| error_code(error) == "TaskFilesUnavailable")
+        if written.as_ref().is_err_and(|error| has_code(error, Code::TaskFilesUnavailable))
             && client
                 .fetch::<BatchTask>(&self.task_path())
                 .await
@@ -284,11 +285,11 @@ impl TaskOutputSource<'_> {
         }
 
         match written {
-            Err(error) if error_code(&error) == "TaskFilesCleanedup" => Err(error.context(
+            Err(error) if has_code(&error, Code::TaskFilesCleanedup) => Err(error.context(
                 "the task's output has expired (use `lote submit --keep-output` to keep output for \
                  longer)",
             )),
-            Err(error) if error_code(&error) == "FileNotFound" && arguments.file.is_none() => {
+            Err(error) if has_code(&error, Code::FileNotFound) && arguments.file.is_none() => {
                 let execution = client.fetch::<BatchTask>(&self.task_path()).await?.execution_info;
                 if let (Some(reason), None) = (execution.failure_message(), execution.exit_code) {
                     note!("task {task} failed before its command ran: {}", one_line(reason));

@@ -3,12 +3,13 @@
 
 use super::list::{self, JobListFilter, fetch_newest};
 use super::terminal_table;
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use clap::builder::NonEmptyStringValueParser;
-use lote_api::job_cleanup::{CleanRequest, CleanResponse, JOBS_MAX, PATH, SpareReason};
+use lote_api::job_cleanup::{CleanRequest, CleanResponse, JOBS_MAX, SpareReason};
 use lote_api::job_names::name_contains;
 use lote_api::job_views::JobStatus;
 use lote_api::jobs::{JobSummary, LISTED_JOBS_MAX};
+use lote_api::routes;
 use lote_client::Client;
 use lote_client::common_options::{ClientOptions, client};
 use lote_shared::clock;
@@ -138,11 +139,8 @@ async fn fetch_matching(
 async fn clean(client: &Client, jobs: &[u32], dry_run: bool) -> anyhow::Result<CleanResponse> {
     let mut total = CleanResponse::default();
     for chunk in jobs.chunks(JOBS_MAX) {
-        // A number is never reused, so a repeated request cannot hit another job.
-        let request = json!(CleanRequest { jobs: chunk.to_vec(), dry_run });
-        let response = client.post_repeatable(PATH, &request).await?;
-        let response: CleanResponse =
-            serde_json::from_slice(&response).context("could not read the cluster's answer")?;
+        let request = CleanRequest { jobs: chunk.to_vec(), dry_run };
+        let response = client.ask(routes::CLEAN_JOBS.body(&request)?).await?;
 
         total.deleted.extend(response.deleted);
         total.spared.extend(response.spared);

@@ -1,7 +1,8 @@
 //! Tells the user about a task's earlier attempts, and about the peaks and means of a job's usage.
 
-use lote_api::task_history::{self, JobHistory, TaskAttempt};
-use lote_client::{Client, api_error, encode_segment, error_code, error_status};
+use lote_api::routes;
+use lote_api::task_history::{JobHistory, TaskAttempt};
+use lote_client::{Client, error_status, is_unknown_route};
 use lote_terminal::output::one_line;
 
 /// The number of earlier attempts that are described besides the first.
@@ -14,9 +15,8 @@ pub async fn fetch_attempts(
     job: &str,
     task: &str,
 ) -> anyhow::Result<Option<Vec<TaskAttempt>>> {
-    let path = task_history::attempts_path(&encode_segment(job), &encode_segment(task));
-    match client.fetch(&path).await {
-        Err(error) if api_error::UNKNOWN_ROUTE_CODES.contains(&error_code(&error)) => Ok(None),
+    match client.ask(routes::TASK_ATTEMPTS.at([job, task])).await {
+        Err(error) if is_unknown_route(&error) => Ok(None),
         attempts => attempts.map(Some),
     }
 }
@@ -24,8 +24,8 @@ pub async fn fetch_attempts(
 /// Fetches a job's history; `None` if the caller may not read the job, or the coordinator is of an
 /// earlier release.
 pub async fn fetch_job_history(client: &Client, job: &str) -> anyhow::Result<Option<JobHistory>> {
-    match client.fetch(&task_history::job_path(&encode_segment(job))).await {
-        Err(error) if api_error::UNKNOWN_ROUTE_CODES.contains(&error_code(&error)) => Ok(None),
+    match client.ask(routes::JOB_HISTORY.at([job])).await {
+        Err(error) if is_unknown_route(&error) => Ok(None),
         Err(error) if error_status(&error) == Some(FORBIDDEN) => Ok(None),
         history => history.map(Some),
     }

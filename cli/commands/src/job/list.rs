@@ -4,14 +4,15 @@ use crate::times::{self, Since};
 use anyhow::{Context, ensure};
 use clap::builder::NonEmptyStringValueParser;
 use futures::{StreamExt, stream};
-use lote_api::inspect_job_and_task::JobDetails;
+use lote_api::errors::Code;
 use lote_api::job_views::JobStatus;
 use lote_api::jobs::{
     JobStatusInputs, JobSummary, LISTED_JOBS_MAX, NewestJobs, QueuePosition, ReportedTaskCounts,
 };
+use lote_api::routes;
 use lote_client::batch_types::{BatchJob, JobTaskCounts, ResourceId, WithJson, add_members};
 use lote_client::common_options::{ClientOptions, choose_wording, client, stdout_is_terminal};
-use lote_client::{Client, encode_segment, error_code};
+use lote_client::{Client, encode_segment, has_code};
 use lote_jobs::follow::progress::batch_counts;
 use lote_terminal::output::{self, OutputFormat, TableColumn, one_line, or_dash};
 use lote_terminal::{note, outln};
@@ -213,16 +214,16 @@ pub async fn fetch_newest(
     filter: &JobListFilter,
     limit: usize,
 ) -> anyhow::Result<(Vec<JobSummary>, u64)> {
-    let path = format!("/lote/inspect/jobs?most={limit}&{}", filter.query_string());
-    let response = match client.get(&path).await {
-        Err(error) if error_code(&error) == "InvalidUri" => {
+    let request =
+        routes::NEWEST_JOBS.request().query("most", &limit).query_text(&filter.query_string());
+    let response = match client.call(request).await {
+        Err(error) if has_code(&error, Code::InvalidUri) => {
             return fetch_newest_one_by_one(client, filter, limit).await;
         }
         response => response.context("could not list jobs")?,
     };
 
-    let NewestJobs { mut jobs, more, is_searched } =
-        NewestJobs::deserialize(&response).context("could not read the job list")?;
+    let NewestJobs { mut jobs, more, is_searched } = response.read()?;
     ensure!(is_searched || filter.search.is_none(), SEARCH_UNSUPPORTED);
 
     // A coordinator of an earlier build filters by state only.
@@ -257,11 +258,8 @@ async fn fetch_newest_one_by_one(
         let counts: JobTaskCounts =
             client.fetch(&format!("/jobs/{id}/taskcounts")).await.unwrap_or_default();
         let is_held = job.state == JobState::Disabled;
-        let details = if is_held {
-            client.fetch::<JobDetails>(&format!("/lote/inspect/jobs/{id}")).await.ok()
-        } else {
-            None
-        };
+        let details =
+            if is_held { client.ask(routes::INSPECT_JOB.at([&job.id])).await.ok() } else { None };
         summarize_job(job, counts.task_counts, &details.unwrap_or_default().awaits)
     });
 

@@ -2,12 +2,12 @@
 
 use crate::piped;
 use anyhow::{Context, bail};
-use lote_api::jobs::JobRetention;
+use lote_api::jobs::RetentionBody;
+use lote_api::routes;
 use lote_client::common_options::{ClientOptions, client};
 use lote_terminal::output::{self, one_line};
 use lote_types::format;
 use lote_types::parse::duration::Seconds;
-use serde::Deserialize;
 use serde_json::json;
 
 #[doc(hidden)]
@@ -53,11 +53,11 @@ pub async fn main(arguments: &RetentionArguments) -> anyhow::Result<()> {
     let client = client(common)?;
 
     let Some(keep) = keep else {
-        let response = client.get("/lote/retention").await?;
+        let response = client.call(routes::RETENTION).await?;
         return output::print_result(
             common.output,
-            &response,
-            &describe_retention(JobRetention::deserialize(&response)?.keep_ms),
+            &response.json()?,
+            &describe_retention(response.read()?.keep_ms),
         );
     };
 
@@ -66,8 +66,8 @@ pub async fn main(arguments: &RetentionArguments) -> anyhow::Result<()> {
         RetentionPeriod::For(ms) => Some(*ms),
     };
     if let Some(ms) = keep_ms.filter(|_| !yes) {
-        let response = client.get(&format!("/lote/retention?keepMs={ms}")).await?;
-        let expired = JobRetention::deserialize(response)?
+        let response = client.ask(routes::RETENTION.request().query("keepMs", &ms)).await?;
+        let expired = response
             .would_go
             .context("the coordinator did not report which jobs would be deleted")?;
         if expired.jobs != 0 {
@@ -83,9 +83,9 @@ pub async fn main(arguments: &RetentionArguments) -> anyhow::Result<()> {
         }
     }
 
-    let setting = json!({ "keepMs": keep_ms });
-    client.post("/lote/retention", &setting).await?;
-    output::print_result(common.output, &setting, &describe_retention(keep_ms))
+    let setting = RetentionBody { keep_ms };
+    client.call(routes::SET_RETENTION.body(&setting)?).await?;
+    output::print_result(common.output, &json!(setting), &describe_retention(keep_ms))
 }
 
 /// Formats a duration in the syntax of the command line.

@@ -3,14 +3,15 @@
 use crate::piped;
 use anyhow::{Context, ensure};
 use lote_api::change_resources::{GpuRequest, NeedsChange, TaskNeeds};
-use lote_api::pools::may_idle_path;
+use lote_api::errors::Code;
 use lote_api::retry::JobRuns;
+use lote_api::routes;
 use lote_api::submission::Submission;
 use lote_client::applied_changes::AppliedChanges;
 use lote_client::batch_types::{self, BatchJob, BatchTask, NameValue, add_members};
 use lote_client::common_options::{ClientOptions, client};
 use lote_client::jobs::{change_resources, first_task, labels, latest_runs, reference};
-use lote_client::{Client, encode_segment, error_code, personal_queue};
+use lote_client::{Client, encode_segment, has_code, personal_queue};
 use lote_shared::clock;
 use lote_terminal::{note, output};
 use lote_types::format;
@@ -174,8 +175,8 @@ pub async fn main(arguments: &JobSetArguments) -> anyhow::Result<()> {
         notes.extend(changed.warnings.into_iter().filter(|text| Some(text) != outdated.as_ref()));
     }
     if let Some(may_idle) = arguments.may_idle {
-        let path = may_idle_path(&encode_segment(&job));
-        applied.record("--may-idle", client.post(&path, &json!(may_idle)).await)?;
+        let request = routes::SET_MAY_IDLE.at([&job]).body(&may_idle)?;
+        applied.record("--may-idle", client.call(request).await)?;
     }
     for run in run_ids(&job, &runs) {
         let mut patch = arguments.patch();
@@ -308,7 +309,7 @@ async fn patch_run(
 ) -> anyhow::Result<()> {
     let path = format!("/jobs/{}", encode_segment(run));
     match client.patch(&path, patch).await {
-        Err(error) if error_code(&error) == "JobCompleted" && is_earlier_run(run, runs) => {
+        Err(error) if has_code(&error, Code::JobCompleted) && is_earlier_run(run, runs) => {
             let patch = arguments.patch_for_ended();
             if patch.is_null() { Ok(()) } else { client.patch(&path, &patch).await }
         }

@@ -4,7 +4,8 @@ use super::list::{self, JobListFilter, fetch_newest};
 use anyhow::{Context, anyhow, ensure};
 use lote_api::job_views::JobStatus;
 use lote_api::jobs::JobSummary;
-use lote_api::partitions::{self, PartitionHost, Partitions};
+use lote_api::partitions::PartitionHost;
+use lote_api::routes;
 use lote_api::states::MemberState;
 use lote_client::common_options::{ClientOptions, client, stdout_is_terminal};
 use lote_client::{Client, api_error};
@@ -107,8 +108,7 @@ async fn fetch_view(
     }
     jobs.retain(|job| !job.is_retry);
 
-    let partitions: Partitions =
-        client.fetch(partitions::PATH).await.context("could not list the machines")?;
+    let partitions = client.ask(routes::PARTITIONS).await.context("could not list the machines")?;
     let machines = partitions.hosts().into_iter().map(|(host, _)| host).collect();
     Ok(QueueView { machines, jobs, more })
 }

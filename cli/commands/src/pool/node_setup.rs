@@ -4,10 +4,11 @@
 use super::{fetch_details, fetch_pool};
 use anyhow::{Context, bail, ensure};
 use lote_api::applications::parse_reference;
+use lote_api::errors::Code;
 use lote_api::{azure_pool, wording};
 use lote_client::applied_changes::AppliedChanges;
 use lote_client::batch_types::add_members;
-use lote_client::{Client, encode_segment, error_code, text_encoding};
+use lote_client::{Client, encode_segment, known_code, text_encoding};
 use lote_terminal::note;
 use lote_types::model::pool::WHOLE_MACHINE;
 use lote_types::model::{AllocationState, NodeState};
@@ -178,8 +179,8 @@ fn formula_request(formula: &str) -> Value {
 async fn set_formula(client: &Client, pool: &str, formula: &str) -> anyhow::Result<()> {
     let path = format!("/pools/{}/enableautoscale", encode_segment(pool));
     let Err(error) = client.post(&path, &formula_request(formula)).await else { return Ok(()) };
-    match error_code(&error) {
-        "TooManyEnableAutoScaleRequests" => {
+    match known_code(&error) {
+        Some(Code::TooManyEnableAutoScaleRequests) => {
             bail!("--autoscale: a formula can change only once in 30 seconds; try again shortly")
         }
         _ => Err(error.context("--autoscale")),

@@ -2,10 +2,10 @@
 
 use super::node_setup::NodeSetupOptions;
 use crate::piped;
-use lote_api::pools::{PATH, PoolRulesView};
+use lote_api::pools::PoolRulesView;
+use lote_api::routes;
 use lote_client::applied_changes::AppliedChanges;
 use lote_client::common_options::{ClientOptions, client};
-use lote_client::encode_segment;
 use lote_terminal::output::print_result;
 use lote_types::format::duration;
 use lote_types::model::{IfCutOff, Mib, PoolRules};
@@ -151,15 +151,14 @@ pub async fn main(arguments: PoolSetArguments) -> anyhow::Result<()> {
 
     let keeps_rules = patch == PoolRulesPatch::default();
     let view: PoolRulesView = if keeps_rules {
-        let views: Vec<PoolRulesView> = client.fetch(PATH).await?;
+        let views = client.ask(routes::LIST_POOL_RULES).await?;
         let found = views.into_iter().find(|view| view.pool.eq_ignore_ascii_case(&arguments.pool));
         found.ok_or_else(|| {
             anyhow::anyhow!("there is no pool `{}`; `lote pool list` shows them", arguments.pool)
         })?
     } else {
-        let path = format!("{PATH}/{}/rules", encode_segment(&arguments.pool));
-        let response = client.post(&path, &serde_json::to_value(patch)?).await;
-        serde_json::from_slice(&applied.explain(response)?)?
+        let request = routes::SET_POOL_RULES.at([&arguments.pool]).body(&patch)?;
+        applied.explain(client.ask(request).await)?
     };
 
     let text = if keeps_rules && !arguments.setup.is_empty() {

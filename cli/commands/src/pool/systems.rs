@@ -2,8 +2,7 @@
 
 use anyhow::ensure;
 use lote_api::inspect_pool_and_node::PoolDetails;
-use lote_api::status::{self, ClusterStatus};
-use lote_api::wording;
+use lote_api::{routes, wording};
 use lote_client::Client;
 use lote_types::model::node_system::system_name;
 use std::collections::BTreeSet;
@@ -22,7 +21,7 @@ pub(super) fn parse_name(text: &str) -> Result<String, &'static str> {
 
 /// An older coordinator would ignore `--os`, and run the start task on the machine itself.
 pub(super) async fn check_cluster_version(client: &Client) -> anyhow::Result<()> {
-    let status: ClusterStatus = client.fetch(status::PATH).await?;
+    let status = client.ask(routes::STATUS).await?;
     ensure!(
         status.version.is_some_and(|version| version.current.cluster >= CLUSTER_VERSION_MIN),
         "--os needs cluster version {CLUSTER_VERSION_MIN}; `lote upgrade status` shows what \

@@ -6,7 +6,8 @@ use crate::piped;
 use anyhow::{bail, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use indicatif::BinaryBytes;
-use lote_api::storage::SignedLink;
+use lote_api::routes;
+use lote_api::storage::{LinkRequest, SignedLink};
 use lote_client::common_options::{print_json_value, stdout_is_terminal};
 use lote_client::error_report::CodedMessage;
 use lote_client::{Client, encode_path, error_status};
@@ -189,14 +190,17 @@ pub async fn link(client: &Client, location: &str, expires: Seconds) -> anyhow::
         "`{location}` is a container, but a link can only point to a single file"
     );
 
-    let body = json!({ "container": container, "blob": name, "expiresInSeconds": expires.0 });
-    let SignedLink { query } =
-        serde_json::from_slice(&client.post("/lote/storage/links", &body).await?)?;
+    let body = LinkRequest {
+        container: container.to_string(),
+        blob: name.to_string(),
+        expires_in_seconds: expires.0,
+    };
+    let SignedLink { query } = client.ask(routes::CREATE_LINK.body(&body)?).await?;
     Ok(format!("{}/{container}/{}?{query}", client.current().blob, encode_path(&name)))
 }
 
 pub async fn revoke(client: &Client, location: &str) -> anyhow::Result<String> {
     let RemotePath { container, .. } = parse_remote(location)?;
-    client.delete(&format!("/lote/storage/links/{container}")).await?;
+    client.call(routes::REVOKE_LINKS.at([&container])).await?;
     Ok(piped::links_revoked(container))
 }

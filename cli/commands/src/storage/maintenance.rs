@@ -1,8 +1,9 @@
 //! Shows, verifies, repairs and frees the chunks of all coordinators.
 
 use crate::piped;
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use indicatif::{BinaryBytes, ProgressBar, ProgressStyle};
+use lote_api::routes::{self, Route};
 use lote_api::storage::{ChunkStoreStatus, CoordinatorStorage, MaintenancePass, StorageStatus};
 use lote_client::Client;
 use lote_client::common_options::{ClientOptions, choose_wording, client, stdout_is_terminal};
@@ -13,7 +14,6 @@ use serde_json::{Value, json};
 use std::process::ExitCode;
 use std::time::Duration;
 
-const PATH: &str = "/lote/storage";
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 const POLL_FAILURES_MAX: u32 = 20;
 
@@ -25,11 +25,11 @@ pub enum StorageOperation {
 }
 
 impl StorageOperation {
-    fn route(self) -> &'static str {
+    fn route(self) -> Route<(), StorageStatus, 0> {
         match self {
-            StorageOperation::Verify => "verify",
-            StorageOperation::Repair => "repair",
-            StorageOperation::Free => "free",
+            StorageOperation::Verify => routes::VERIFY_STORAGE,
+            StorageOperation::Repair => routes::REPAIR_STORAGE,
+            StorageOperation::Free => routes::FREE_STORAGE,
         }
     }
 
@@ -60,8 +60,8 @@ impl StorageOperation {
 }
 
 pub async fn show_status(options: &ClientOptions) -> anyhow::Result<()> {
-    let response = client(options)?.get(PATH).await?;
-    print_result(options.output, &response, &render_status(&StorageStatus::deserialize(&response)?))
+    let response = client(options)?.call(routes::STORAGE_STATUS).await?;
+    print_result(options.output, &response.json()?, &render_status(&response.read()?))
 }
 
 /// Starts the work on all coordinators, and waits for its end. The exit code says whether chunks
@@ -150,9 +150,7 @@ async fn perform(
     client: &Client,
     operation: StorageOperation,
 ) -> anyhow::Result<(StorageStatus, Value)> {
-    let before = client.post(&format!("{PATH}/{}", operation.route()), &json!({})).await?;
-    let before =
-        serde_json::from_slice(&before).context("could not read the coordinator's response")?;
+    let before = client.ask(operation.route()).await?;
     let response = wait_until_finished(client, operation, &before).await?;
     Ok((before, response))
 }
@@ -178,8 +176,8 @@ async fn wait_until_finished(
     let mut failures = 0;
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let response = match client.get(PATH).await {
-            Ok(response) => response,
+        let response = match client.call(routes::STORAGE_STATUS).await {
+            Ok(response) => response.json()?,
             Err(error) => {
                 failures += 1;
                 ensure!(

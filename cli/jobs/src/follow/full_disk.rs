@@ -1,8 +1,8 @@
 //! Says that a task has failed because it filled its disk, which its output cannot show.
 
-use lote_api::job_overview::{self, JobOverview};
+use lote_api::routes;
+use lote_client::Client;
 use lote_client::batch_types::{self, BatchTask};
-use lote_client::{Client, encode_segment};
 use lote_terminal::note;
 use lote_terminal::output::one_line;
 use lote_types::model::FailureInfo;
@@ -19,12 +19,11 @@ pub(crate) async fn explain(client: &Client, job: &str, task: &Value) {
         return;
     }
 
-    let path = job_overview::path(&encode_segment(job));
     for delay_ms in POLL_DELAYS_MS {
         tokio::time::sleep(Duration::from_millis(delay_ms)).await;
 
         // The exit code reports the failure in any case, and older coordinators lack this route.
-        let Ok(overview) = client.fetch::<JobOverview>(&path).await else { return };
+        let Ok(overview) = client.ask(routes::JOB_OVERVIEW.at([job])).await else { return };
         if let Some(line) = overview.last_error {
             if line.starts_with(FailureInfo::FILLED_DISK) {
                 note!("{}", one_line(&line));

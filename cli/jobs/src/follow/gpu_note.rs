@@ -1,7 +1,8 @@
 //! Tells a user who watches a job that its task sees no GPU, because all of them are held.
 
-use lote_api::resource_usage::{JobUse, SEES_NO_GPU_NOTE};
-use lote_client::{Client, encode_segment};
+use lote_api::resource_usage::SEES_NO_GPU_NOTE;
+use lote_api::routes;
+use lote_client::Client;
 use lote_terminal::{Output, note};
 use std::pin::pin;
 use std::time::Duration;
@@ -41,8 +42,8 @@ pub async fn print_during<T>(client: &Client, job: &str, following: impl Future<
 /// Returns whether the note was printed. Errors are ignored, because the job's result does not
 /// depend on the note.
 async fn print_if_reported(client: &Client, job: &str) -> bool {
-    let path = format!("/lote/jobs/{}/use", encode_segment(job));
-    let sees_no_gpu = client.fetch::<JobUse>(&path).await.is_ok_and(|usage| usage.sees_no_gpu);
+    let usage = client.ask(routes::JOB_USAGE.at([job])).await;
+    let sees_no_gpu = usage.is_ok_and(|usage| usage.sees_no_gpu);
     if sees_no_gpu {
         note!("{SEES_NO_GPU_NOTE}");
     }

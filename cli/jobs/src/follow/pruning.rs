@@ -3,9 +3,8 @@
 use anyhow::Context;
 use futures::{StreamExt, stream};
 use lote_api::job_files::count_files;
-use lote_api::stored_jobs::pruning::{
-    ObsoleteFile, PRUNE_PATH, PrunePlan, PruneRequest, needs_confirmation,
-};
+use lote_api::routes;
+use lote_api::stored_jobs::pruning::{ObsoleteFile, PrunePlan, PruneRequest, needs_confirmation};
 use lote_client::Client;
 use lote_client::outage_retry::with_retries;
 use lote_terminal::output::one_line;
@@ -49,10 +48,10 @@ impl Pruning {
         &self,
         client: &Client,
     ) -> anyhow::Result<Option<(Vec<ObsoleteFile>, u64)>> {
-        let body = serde_json::to_value(&self.request)?;
-        let answer = with_retries(|| client.post_repeatable(PRUNE_PATH, &body)).await;
+        let request = routes::PLAN_PRUNING.body(&self.request)?;
+        let answer = with_retries(|| client.call(request.clone())).await;
 
-        match serde_json::from_slice(&answer.context("--prune")?)? {
+        match answer.context("--prune")?.read()? {
             PrunePlan::Delete { files, kept } => Ok(Some((files, kept))),
             PrunePlan::Refuse(obstacle) => {
                 note!("warning: --prune keeps the obsolete results, because {obstacle}");

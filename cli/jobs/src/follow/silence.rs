@@ -1,7 +1,8 @@
 //! Notices that a machine of a followed job has stopped responding.
 
-use lote_api::job_overview::{self, JobOverview, SilentMachine};
-use lote_client::{Client, encode_segment};
+use lote_api::job_overview::SilentMachine;
+use lote_api::routes;
+use lote_client::Client;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -25,8 +26,7 @@ impl SilenceWatch {
         }
         self.asked_at = Instant::now();
 
-        let path = job_overview::path(&encode_segment(job));
-        let overview: JobOverview = client.fetch(&path).await.ok()?;
+        let overview = client.ask(routes::JOB_OVERVIEW.at([job])).await.ok()?;
         let machine = overview.silent_machine.filter(|machine| machine.silent_ms >= INTERVAL_MS);
         if std::mem::replace(&mut self.was_silent, machine.is_some()) { None } else { machine }
     }

@@ -3,11 +3,13 @@
 use super::silence::SilenceWatch;
 use anyhow::{bail, ensure};
 use futures::future::LocalBoxFuture;
+use lote_api::errors::Code;
 use lote_api::events::EventPage;
 use lote_api::inspect_job_and_task::TaskDetails;
+use lote_api::routes;
 use lote_client::batch_types::{self, BatchJob, BatchNode, BatchTask, WithJson};
 use lote_client::jobs::waiting_reason;
-use lote_client::{Client, encode_segment, error_code, is_transient};
+use lote_client::{Client, encode_segment, error_code, has_any_code, has_code, is_transient};
 use lote_terminal::{Output, note};
 use lote_types::model::{JobState, NodeState, TaskState};
 use serde::de::IgnoredAny;
@@ -51,8 +53,7 @@ pub async fn ensure_can_run(client: &Client, job: &str, task: &str) -> anyhow::R
 /// Whether the process of a cancelled task may still be running. Coordinators of release 430dd06 do
 /// not report this.
 async fn may_still_run(client: &Client, job: &str, task: &str) -> bool {
-    let path = format!("/lote/inspect/tasks/{}/{}", encode_segment(job), encode_segment(task));
-    let details = client.fetch_patiently(&path).await;
+    let details = client.ask_patiently(routes::INSPECT_TASK.at([job, task])).await;
     matches!(details, Ok(TaskDetails { end_confirmed: Some(false), .. }))
 }
 
@@ -120,11 +121,11 @@ pub async fn print_output(client: &Client, job: &str, task: &str) -> anyhow::Res
 
     match read_error {
         // A task that never started has no files.
-        Some(error) if !["FileNotFound", "TaskFilesUnavailable"].contains(&error_code(&error)) => {
+        Some(error) if !has_any_code(&error, &[Code::FileNotFound, Code::TaskFilesUnavailable]) => {
             Err(error)
         }
         Some(error)
-            if error_code(&error) == "TaskFilesUnavailable"
+            if has_code(&error, Code::TaskFilesUnavailable)
                 && batch_types::read::<BatchTask>(&task)?.execution_info.exit_code.is_some() =>
         {
             note!("the end of the output may be missing: {error}");
@@ -155,7 +156,7 @@ impl FollowedFile<'_> {
     async fn copy_new_output(&mut self, client: &Client) -> anyhow::Result<()> {
         match client.get_after(&self.path, &mut self.written, &mut self.writer).await {
             // The file has not grown since the last read.
-            Err(error) if error_code(&error) == "InvalidRange" => Ok(()),
+            Err(error) if has_code(&error, Code::InvalidRange) => Ok(()),
             result => result,
         }
     }
@@ -227,8 +228,8 @@ pub async fn stream_output(
 /// Whether the files of a completed task may be readable in a moment: the coordinator was lost, or
 /// the node exists but did not answer.
 async fn may_become_readable(client: &Client, task: &BatchTask, error: &anyhow::Error) -> bool {
-    if error_code(error) != "TaskFilesUnavailable" {
-        return is_transient(error) && error_code(error) != "InternalError";
+    if !has_code(error, Code::TaskFilesUnavailable) {
+        return is_transient(error) && !has_code(error, Code::InternalError);
     }
 
     let Some(pool) = &task.node_info.pool_id else { return false };
@@ -304,9 +305,16 @@ impl<'a> TaskEventPoller<'a> {
         let client = self.client;
         let after = &self.cursor;
         let request = self.pending_request.get_or_insert_with(|| {
-            let after = after.as_ref().map_or_else(String::new, |after| format!("&after={after}"));
-            let path = format!("/lote/events?wait={LONG_POLL_TIMEOUT_S}&job={}{after}", self.job);
-            Box::pin(async move { client.fetch(&path).await })
+            let request = routes::EVENTS
+                .request()
+                .query("wait", &LONG_POLL_TIMEOUT_S)
+                .query("job", &self.job)
+                .optional_query("after", after.as_deref());
+            Box::pin(async move {
+                let page: EventPage<IgnoredAny> =
+                    serde_json::from_value(client.call(request).await?.json()?)?;
+                anyhow::Ok(page)
+            })
         });
 
         let Ok(events) = tokio::time::timeout(timeout, request).await else { return };

@@ -1,8 +1,9 @@
 //! The time left on the progress bar of a job.
 
-use lote_api::job_overview::{self, JobOverview};
+use lote_api::job_overview::JobOverview;
 use lote_api::jobs::{ReportedTaskCounts, estimate_left_ms};
-use lote_client::{Client, encode_segment};
+use lote_api::routes;
+use lote_client::Client;
 use lote_types::format;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
@@ -68,9 +69,9 @@ impl Countdown {
         let is_current = matches!(self.left, Some((TimeLeft::About(_), _))) && done == self.done;
         let is_due = self.last_fetch.is_none_or(|at| at.elapsed() >= REFRESH_INTERVAL);
         if is_due && !is_current {
-            let path = job_overview::path(&encode_segment(job));
             // After a failure the bar has no time left; the poll of the counts reports an outage.
-            let response = timeout(REFRESH_INTERVAL, client.fetch::<JobOverview>(&path)).await;
+            let response =
+                timeout(REFRESH_INTERVAL, client.ask(routes::JOB_OVERVIEW.at([job]))).await;
             let overview = response.ok().and_then(Result::ok);
             let left = overview.and_then(|overview| TimeLeft::from_overview(&overview, counts));
 

@@ -1,8 +1,9 @@
 //! The summary line after a job: the resources that it requested and used.
 
 use lote_api::resource_usage::JobUse;
+use lote_api::routes;
+use lote_client::Client;
 use lote_client::jobs::labels;
-use lote_client::{Client, encode_segment};
 use lote_terminal::{Output, note};
 use std::time::Duration;
 
@@ -21,11 +22,7 @@ pub async fn print(client: &Client, job: &str) {
     let mut usage = JobUse::default();
     for _ in 0..POLLS_MAX {
         // Ignore errors, because the job's result does not depend on its usage figures.
-        let response = client
-            .get(&format!("/lote/jobs/{}/use", encode_segment(job)))
-            .await
-            .unwrap_or_default();
-        usage = serde_json::from_value(response).unwrap_or_default();
+        usage = client.ask(routes::JOB_USAGE.at([job])).await.unwrap_or_default();
         if usage.awaited == 0 {
             break;
         }

@@ -6,11 +6,12 @@ use actix_http::ws::Message;
 use anyhow::Context;
 use bytes::{Bytes, BytesMut};
 use futures::{SinkExt, StreamExt};
+use lote_api::routes;
 use lote_client::jobs::reference;
 use lote_client::websocket::{
     WebSocketMessage, WebSocketReceiver, WebSocketSender, wait_with_keep_alive,
 };
-use lote_client::{Client, api_error, encode_segment};
+use lote_client::{Client, api_error};
 use lote_terminal::{Output, note, outln};
 use std::io;
 use std::net::Ipv4Addr;
@@ -78,8 +79,7 @@ pub async fn main(arguments: &ForwardArguments) -> anyhow::Result<()> {
     let ForwardArguments { job, ports: PortMapping { local, remote }, task, .. } = arguments;
     let client = Client::from_data_dir(&arguments.data_dir)?;
     let job = &reference::resolve_exact_or_name(&client, job).await?;
-    let path =
-        format!("/lote/jobs/{}/tasks/{}/ports/{remote}", encode_segment(job), encode_segment(task));
+    let path = routes::TASK_PORT.at([job, task, &remote.to_string()]).path();
 
     if arguments.stdio {
         let mut input = spawn_stdin_reader();

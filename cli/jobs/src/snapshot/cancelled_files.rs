@@ -5,8 +5,8 @@
 
 use super::abbreviated_list;
 use futures::{StreamExt, stream};
-use lote_api::submitter_folder::{FolderResults, results_path};
-use lote_client::{Client, api_error, encode_segment};
+use lote_api::routes;
+use lote_client::{Client, api_error};
 use lote_terminal::output::one_line;
 use lote_terminal::{Output, note};
 use lote_types::model::JobLabel;
@@ -75,8 +75,7 @@ async fn find_busy(client: &Client, jobs: Vec<String>) -> Vec<(String, JobLabel)
 /// Checks the job and its retries, each of which has results of its own.
 async fn label_if_busy(client: &Client, job: &str) -> anyhow::Result<Option<JobLabel>> {
     let fetch = async |run: &str| {
-        let path = format!("{}?after={AFTER_ALL_RESULTS}", results_path(&encode_segment(run)));
-        client.fetch::<FolderResults>(&path).await
+        client.ask(routes::LIST_RESULTS.at([run]).query("after", &AFTER_ALL_RESULTS)).await
     };
 
     let listing = fetch(job).await?;

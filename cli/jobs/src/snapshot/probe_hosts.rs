@@ -1,15 +1,14 @@
 //! Asks the cluster which hosts have the submitter's folder.
 
 use super::placement::{JobRequirements, is_silent};
-use anyhow::Context;
+use lote_api::routes::{self, RouteRequest};
 use lote_api::submission::Submission;
 use lote_api::submitter_folder::{
-    COURIER_ONLY_QUERY, FolderProbe, FolderProbeResults, PROBE_PATH, UNSEEN_JOBS_QUERY, UnseenJob,
+    COURIER_ONLY_QUERY, FolderProbe, FolderProbeResults, UNSEEN_JOBS_QUERY, UnseenJob,
     WAIT_FOR_ALL_QUERY,
 };
-use lote_client::api_error::UNKNOWN_ROUTE_CODES;
 use lote_client::run_as_submitter::{self, VouchedSubmitter};
-use lote_client::{Client, error_code, outage_retry};
+use lote_client::{Client, is_unknown_route, outage_retry};
 use lote_shared::machine_id;
 use lote_types::protocol::folder::marker_name;
 use std::fs::{self, File};
@@ -52,11 +51,9 @@ pub async fn probe(
 ) -> anyhow::Result<FolderProbeResults> {
     let (request, _marker) = prepare_probe(submission, folder);
 
-    let mut results = send_probe(client, person, PROBE_PATH, &request).await?;
+    let mut results = send_probe(client, person, &[], &request).await?;
     if requirements.depends_on_silent_hosts(&results) {
-        results =
-            send_probe(client, person, &format!("{PROBE_PATH}?{WAIT_FOR_ALL_QUERY}"), &request)
-                .await?;
+        results = send_probe(client, person, &[WAIT_FOR_ALL_QUERY], &request).await?;
     }
 
     // A lost host counts only if the job has to wait for it.
@@ -76,7 +73,7 @@ pub async fn probe_and_wait(
     folder: &str,
 ) -> anyhow::Result<FolderProbeResults> {
     let (request, _marker) = prepare_probe(submission, folder);
-    send_probe(client, person, &format!("{PROBE_PATH}?{WAIT_FOR_ALL_QUERY}"), &request).await
+    send_probe(client, person, &[WAIT_FOR_ALL_QUERY], &request).await
 }
 
 /// Finds the worker of this machine that will write the job's results, and asks no other host.
@@ -88,8 +85,7 @@ pub async fn find_courier(
 ) -> anyhow::Result<FolderProbeResults> {
     let (request, _marker) = prepare_probe(submission, folder);
     // The worker may be restarting, and without it no result comes back by itself.
-    let path = format!("{PROBE_PATH}?{COURIER_ONLY_QUERY}&{WAIT_FOR_ALL_QUERY}");
-    send_probe(client, person, &path, &request).await
+    send_probe(client, person, &[COURIER_ONLY_QUERY, WAIT_FOR_ALL_QUERY], &request).await
 }
 
 /// Puts a marker into the folder, and builds the request that looks for the marker.
@@ -129,9 +125,10 @@ pub async fn find_unseen_jobs(
     submission: &Submission,
     folder: &str,
 ) -> anyhow::Result<Vec<UnseenJob>> {
-    let path = format!("{PROBE_PATH}?{UNSEEN_JOBS_QUERY}");
     let mut unseen =
-        send_probe(client, None, &path, &describe_job(submission, folder)).await?.unseen;
+        send_probe(client, None, &[UNSEEN_JOBS_QUERY], &describe_job(submission, folder))
+            .await?
+            .unseen;
 
     // A job that is resumed sees its own earlier runs.
     unseen.retain(|job| !job.id.eq_ignore_ascii_case(&submission.id));
@@ -147,13 +144,8 @@ pub fn is_on_local_disk(folder: &str) -> bool {
 
 /// Returns what the coordinator knows about a pool's hosts without asking them.
 pub async fn query_coordinator(client: &Client, pool: &str) -> anyhow::Result<FolderProbeResults> {
-    send_probe(
-        client,
-        None,
-        PROBE_PATH,
-        &FolderProbe { pool: pool.to_owned(), ..FolderProbe::default() },
-    )
-    .await
+    send_probe(client, None, &[], &FolderProbe { pool: pool.to_owned(), ..FolderProbe::default() })
+        .await
 }
 
 /// Like [`query_coordinator`], for the hosts that a job may use.
@@ -161,23 +153,21 @@ pub async fn query_for_job(
     client: &Client,
     submission: &Submission,
 ) -> anyhow::Result<FolderProbeResults> {
-    send_probe(client, None, PROBE_PATH, &describe_job(submission, "")).await
+    send_probe(client, None, &[], &describe_job(submission, "")).await
 }
 
 /// An older coordinator lacks the route, which yields an empty answer.
 async fn send_probe(
     client: &Client,
     person: Option<&VouchedSubmitter>,
-    path: &str,
-    request: &FolderProbe,
+    options: &[&str],
+    probe: &FolderProbe,
 ) -> anyhow::Result<FolderProbeResults> {
-    let body = run_as_submitter::vouched_body(person, request).await?;
-    match outage_retry::with_retries(|| client.post_repeatable(path, &body)).await {
-        Err(error) if UNKNOWN_ROUTE_CODES.contains(&error_code(&error)) => {
-            Ok(FolderProbeResults::default())
-        }
-        response => {
-            serde_json::from_slice(&response?).context("could not parse the cluster's response")
-        }
+    let request =
+        options.iter().copied().fold(routes::PROBE_FOLDER.request(), RouteRequest::query_text);
+    let request = run_as_submitter::vouched_request(request, person, probe).await?;
+    match outage_retry::with_retries(|| client.call(request.clone())).await {
+        Err(error) if is_unknown_route(&error) => Ok(FolderProbeResults::default()),
+        response => response?.read(),
     }
 }

@@ -8,14 +8,13 @@ use super::{display_path, is_callers_folder, stored_snapshot};
 use crate::piped;
 use anyhow::{Context, ensure};
 use lote_api::command_codes::CommandCode;
-use lote_api::submitter_folder::{
-    FolderResults, FolderTaskResult, deleted_results_path, results_path,
-};
-use lote_client::api_error::UNKNOWN_ROUTE_CODES;
+use lote_api::errors::Code;
+use lote_api::routes::{self, ByteStream, Route};
+use lote_api::submitter_folder::{FolderResults, FolderTaskResult};
 use lote_client::common_options::{ClientOptions, client};
 use lote_client::error_report::{CodedMessage, command_error};
 use lote_client::jobs::{labels, latest_runs, reference};
-use lote_client::{Client, encode_segment, error_code, error_status};
+use lote_client::{Client, error_status, has_code, is_unknown_route};
 use lote_shared::clock;
 use lote_shared::snapshots::write_back::{LedgerCache, WriteBack};
 use lote_shared::sparse::SparseWriter;
@@ -55,10 +54,30 @@ pub struct PullArguments {
 /// The stored results of a job, or of one of its retries.
 struct RunResults {
     id: String,
-    /// The route that lists them.
-    path: String,
+    routes: &'static ResultRoutes,
     listing: FolderResults,
 }
+
+/// The routes to a run's results. Those of a deleted job have routes of their own.
+struct ResultRoutes {
+    list: Route<(), FolderResults, 1>,
+    discard: Route<(), (), 1>,
+    download: Route<(), ByteStream, 1>,
+    record_delivery: Route<Delivery, (), 1>,
+}
+
+const EXISTING_JOB: &ResultRoutes = &ResultRoutes {
+    list: routes::LIST_RESULTS,
+    discard: routes::DISCARD_RESULTS,
+    download: routes::DOWNLOAD_RESULT,
+    record_delivery: routes::RECORD_DELIVERY,
+};
+const DELETED_JOB: &ResultRoutes = &ResultRoutes {
+    list: routes::LIST_DELETED_RESULTS,
+    discard: routes::DISCARD_DELETED_RESULTS,
+    download: routes::DOWNLOAD_DELETED_RESULT,
+    record_delivery: routes::RECORD_DELETED_DELIVERY,
+};
 
 /// The runs of a job that had ended before a resume. The files that they brought back may have been
 /// deleted since, so the resume does not name them.
@@ -216,14 +235,18 @@ async fn pull_all_runs(
     }
 
     // Only now have the machines of every retry stored their files, or failed to.
-    Ok((totals, fetch_page(client, &run.path, "").await?.unsaved))
+    Ok((totals, fetch_page(client, run.routes, &run.id, "").await?.unsaved))
 }
 
-async fn fetch_page(client: &Client, path: &str, after: &str) -> anyhow::Result<FolderResults> {
+async fn fetch_page(
+    client: &Client,
+    routes: &ResultRoutes,
+    run: &str,
+    after: &str,
+) -> anyhow::Result<FolderResults> {
     let mut pause = FIRST_POLL_INTERVAL;
     loop {
-        let page: FolderResults =
-            serde_json::from_value(client.get_patiently(&format!("{path}?after={after}")).await?)?;
+        let page = client.ask_patiently(routes.list.at([run]).query("after", &after)).await?;
         if !page.is_busy {
             return Ok(page);
         }
@@ -235,18 +258,22 @@ async fn fetch_page(client: &Client, path: &str, after: &str) -> anyhow::Result<
 
 impl RunResults {
     /// Lists all results, in the order in which they were stored.
-    async fn list(client: &Client, id: &str, path: String) -> anyhow::Result<RunResults> {
-        let mut listing = fetch_page(client, &path, "").await?;
+    async fn list(
+        client: &Client,
+        id: &str,
+        routes: &'static ResultRoutes,
+    ) -> anyhow::Result<RunResults> {
+        let mut listing = fetch_page(client, routes, id, "").await?;
         while listing.has_more
             && let Some(last) = listing.results.last()
         {
-            let next = fetch_page(client, &path, &last.name).await?;
+            let next = fetch_page(client, routes, id, &last.name).await?;
             listing.has_more = next.has_more;
             listing.results.extend(next.results);
         }
 
         listing.results.sort_by_key(|result| result.serial);
-        Ok(RunResults { id: id.to_owned(), path, listing })
+        Ok(RunResults { id: id.to_owned(), routes, listing })
     }
 
     async fn list_including_deleted(
@@ -267,16 +294,13 @@ impl RunResults {
                     return Err(error);
                 };
                 let number = number.to_string();
-                return RunResults::list(client, &number, deleted_results_path(&number))
-                    .await
-                    .map_err(|_| error);
+                return RunResults::list(client, &number, DELETED_JOB).await.map_err(|_| error);
             }
         };
 
-        match RunResults::list(client, id, results_path(&encode_segment(id))).await {
-            Err(error) if error_code(&error) == "JobNotFound" => {
-                let deleted_results =
-                    RunResults::list(client, id, deleted_results_path(&encode_segment(id))).await;
+        match RunResults::list(client, id, EXISTING_JOB).await {
+            Err(error) if has_code(&error, Code::JobNotFound) => {
+                let deleted_results = RunResults::list(client, id, DELETED_JOB).await;
                 deleted_results
                     .map_err(|other| if is_hidden_or_missing(&other) { error } else { other })
             }
@@ -286,11 +310,12 @@ impl RunResults {
 
     /// The list is empty for another person's job, a deleted job, or an older coordinator.
     async fn list_if_visible(client: &Client, id: &str) -> anyhow::Result<RunResults> {
-        let path = results_path(&encode_segment(id));
-        match RunResults::list(client, id, path.clone()).await {
-            Err(error) if is_hidden_or_missing(&error) => {
-                Ok(RunResults { id: id.to_owned(), path, listing: FolderResults::default() })
-            }
+        match RunResults::list(client, id, EXISTING_JOB).await {
+            Err(error) if is_hidden_or_missing(&error) => Ok(RunResults {
+                id: id.to_owned(),
+                routes: EXISTING_JOB,
+                listing: FolderResults::default(),
+            }),
             result => result,
         }
     }
@@ -308,12 +333,12 @@ impl RunResults {
     }
 
     async fn discard(&self, client: &Client) -> anyhow::Result<()> {
-        client.delete(&self.path).await?;
+        client.call(self.routes.discard.at([&self.id])).await?;
         if let [first, retries @ ..] = &self.listing.runs[..]
             && first.eq_ignore_ascii_case(&self.id)
         {
             for retry in retries {
-                client.delete(&results_path(&encode_segment(retry))).await?;
+                client.call(routes::DISCARD_RESULTS.at([retry])).await?;
             }
         }
         Ok(())
@@ -407,7 +432,7 @@ impl RunResults {
 
         let mut totals = Delivery::default();
         for result in results {
-            let path = format!("{}/result?name={}", self.path, result.name);
+            let path = self.routes.download.at([&self.id]).query("name", &result.name).path();
             // Put the temporary file in the target folder, because `/tmp` may be too small.
             let tree = tempfile::tempfile_in(folder).with_context(|| display_path(folder))?;
             client.get_after(&path, &mut 0, &mut SparseWriter(&tree)).await?;
@@ -417,7 +442,8 @@ impl RunResults {
             let delivery = destination.write(tree, &origin)?;
             if self.listing.is_callers && result.delivery.is_none() {
                 destination.sync()?;
-                client.post_repeatable(&path, &json!(delivery)).await?;
+                let record = self.routes.record_delivery.at([&self.id]).query("name", &result.name);
+                client.call(record.body(&delivery)?).await?;
             }
 
             totals.add(&delivery);
@@ -427,8 +453,7 @@ impl RunResults {
 }
 
 pub(super) fn is_hidden_or_missing(error: &anyhow::Error) -> bool {
-    matches!(error_status(error), Some(403 | 404))
-        || UNKNOWN_ROUTE_CODES.contains(&error_code(error))
+    matches!(error_status(error), Some(403 | 404)) || is_unknown_route(error)
 }
 
 #[cfg(test)]

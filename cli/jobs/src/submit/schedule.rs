@@ -3,12 +3,12 @@
 use super::prepare::{PreparedJob, SubmitDestination};
 use super::{SubmitArguments, TasksToSubmit, script_options};
 use crate::snapshot;
-use anyhow::{Context, bail};
-use lote_api::schedule::{PATH, ScheduleReceipt, ScheduleSubmission, UnschedulableOption};
-use lote_client::api_error::UNKNOWN_ROUTE_CODES;
+use anyhow::bail;
+use lote_api::routes;
+use lote_api::schedule::{ScheduleReceipt, ScheduleSubmission, UnschedulableOption};
 use lote_client::outage_retry::with_retries;
-use lote_client::run_as_submitter::{VouchedSubmitter, vouched_body};
-use lote_client::{Client, error_code};
+use lote_client::run_as_submitter::{VouchedSubmitter, vouched_request};
+use lote_client::{Client, is_unknown_route};
 use lote_terminal::note;
 
 /// Fills the job of `request` from the options, uploads its files, and sends the request.
@@ -45,9 +45,10 @@ pub async fn send(
             .await?;
     }
 
-    let body = vouched_body(prepared.person.as_ref(), &request).await?;
-    let response = match with_retries(|| client.create_repeatable(PATH, &body, &request.id)).await {
-        Err(error) if UNKNOWN_ROUTE_CODES.contains(&error_code(&error)) => bail!(
+    let submit = routes::SUBMIT_SCHEDULE.request().creating(&request.id);
+    let submit = vouched_request(submit, prepared.person.as_ref(), &request).await?;
+    let response = match with_retries(|| client.call(submit.clone())).await {
+        Err(error) if is_unknown_route(&error) => bail!(
             "the coordinator is older than this `lote` and cannot accept this schedule; upgrade \
              the coordinator, or use a `lote` of the same version as the coordinator"
         ),
@@ -60,7 +61,7 @@ pub async fn send(
             destination.pool
         );
     }
-    serde_json::from_slice(&response).context("could not parse the cluster's response")
+    response.read()
 }
 
 /// Finds an option that a schedule cannot take, before any file is read or sent.

@@ -1,16 +1,18 @@
 //! Sends a submission to the cluster, and repeats the request until the cluster has answered it.
 
 use super::start_conditions;
-use anyhow::{Context, anyhow};
+use anyhow::anyhow;
 use indicatif::{ProgressBar, ProgressStyle};
+use lote_api::errors::Code;
 use lote_api::jobs::ArrayProgress;
+use lote_api::routes;
 use lote_api::submission::warnings::{self, UNMATCHED_SHOWN_MAX};
-use lote_api::submission::{PATH, Submission, SubmissionReceipt, UnmatchedInput};
-use lote_client::api_error::{self, UNKNOWN_ROUTE_CODES};
+use lote_api::submission::{Submission, SubmissionReceipt, UnmatchedInput};
+use lote_client::api_error;
 use lote_client::jobs::labels;
 use lote_client::outage_retry::{EXPLAIN_AFTER, RETRY_INTERVAL, with_retries};
-use lote_client::run_as_submitter::{VouchedSubmitter, vouched_body};
-use lote_client::{Client, encode_segment, error_code, is_transient};
+use lote_client::run_as_submitter::{VouchedSubmitter, vouched_request};
+use lote_client::{Client, encode_segment, has_code, is_transient, is_unknown_route};
 use lote_terminal::{Output, note};
 use std::fmt;
 use tokio::time::{sleep, timeout};
@@ -49,7 +51,7 @@ pub(crate) async fn send_run(
 ) -> anyhow::Result<SubmissionReceipt> {
     let resumed = submission.resumes.as_ref().map(|resume| resume.job.clone());
     match (send_submission(client, person, submission, dependencies).await, resumed) {
-        (Err(error), Some(job)) if error_code(&error) == "JobExists" => Err(anyhow!(
+        (Err(error), Some(job)) if has_code(&error, Code::JobExists) => Err(anyhow!(
             "another command has just resumed the job `{job}`, so no tasks were added; run your \
              command again"
         )),
@@ -142,7 +144,7 @@ pub(super) fn warn_about_inputs(unmatched: &[UnmatchedInput], is_stored_job: boo
 async fn follow_array(client: &Client, job: &str, bar: &ProgressBar) {
     loop {
         sleep(RETRY_INTERVAL).await;
-        let response = client.fetch(&format!("/lote/jobs/{}/array", encode_segment(job))).await;
+        let response = client.ask(routes::ARRAY_PROGRESS.at([job])).await;
         let Ok(ArrayProgress { tasks_to_come: remaining @ 1.. }) = response else { return };
         bar.set_position(bar.length().unwrap_or(0).saturating_sub(remaining));
     }
@@ -177,14 +179,13 @@ pub async fn send_request(
     person: Option<&VouchedSubmitter>,
     request: &Submission,
 ) -> anyhow::Result<SubmissionReceipt> {
-    let body = vouched_body(person, request).await?;
+    let submit =
+        vouched_request(routes::SUBMIT.request().creating(&request.id), person, request).await?;
     // The request's idempotency key keeps the cluster from creating the job twice.
-    let post = || client.create_repeatable(PATH, &body, &request.id);
+    let post = || client.call(submit.clone());
     match if request.dry_run { post().await } else { with_retries(post).await } {
-        Ok(response) => {
-            serde_json::from_slice(&response).context("could not parse the cluster's response")
-        }
-        Err(error) if UNKNOWN_ROUTE_CODES.contains(&error_code(&error)) => Err(anyhow!(
+        Ok(response) => response.read(),
+        Err(error) if is_unknown_route(&error) => Err(anyhow!(
             "the coordinator is older than this `lote` and cannot accept this job; upgrade the \
              coordinator, or submit with a `lote` of the same version as the coordinator"
         )),

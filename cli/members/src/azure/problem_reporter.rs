@@ -5,9 +5,10 @@ use anyhow::anyhow;
 use lote_api::inspect_pool_and_node::{FormulaRun, PoolDetails, PoolShortfall};
 use lote_api::job_filter::{QueueFilter, TaskDetail};
 use lote_api::job_views::JobView;
+use lote_api::routes;
+use lote_client::Client;
 use lote_client::batch_types::{BatchPool, WithJson};
 use lote_client::common_options::plain_sentence;
-use lote_client::{Client, encode_segment};
 use lote_jobs::local_time;
 use lote_terminal::note;
 use lote_types::model::{PoolState, Timestamp};
@@ -52,7 +53,7 @@ impl<'a> ProblemReporter<'a> {
     }
 
     async fn fetch_details(&self, pool: &str) -> Option<PoolDetails> {
-        self.client.fetch(&format!("/lote/inspect/pools/{}", encode_segment(pool))).await.ok()
+        self.client.ask(routes::INSPECT_POOL.at([pool])).await.ok()
     }
 
     fn show_once(&mut self, pool: &str, problems: impl IntoIterator<Item = PoolProblem>) {

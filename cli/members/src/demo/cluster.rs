@@ -5,7 +5,8 @@ use super::processes::{DemoMember, MemberProcesses};
 use crate::allow_join::{create_token, worker_token_request};
 use anyhow::{Context, ensure};
 use lote_api::members::JoinTokenRequest;
-use lote_api::status::{self, ClusterStatus};
+use lote_api::routes;
+use lote_api::status::ClusterStatus;
 use lote_client::Client;
 use lote_client::env_file::ENV_FILE;
 use lote_types::model::MemberRole;
@@ -68,7 +69,7 @@ impl<'a> DemoCluster<'a> {
     }
 
     async fn status(&self) -> anyhow::Result<ClusterStatus> {
-        Ok(ClusterStatus::deserialize(&self.client.get_patiently(status::PATH).await?)?)
+        self.client.ask_patiently(routes::STATUS).await
     }
 
     /// Waits until a running coordinator leads, and returns its name.

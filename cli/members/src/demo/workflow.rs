@@ -5,7 +5,8 @@ use super::cluster::{CORES_PER_WORKER, DemoCluster, WORKERS};
 use super::{application, word_count};
 use crate::piped;
 use anyhow::{Context, bail, ensure};
-use lote_api::azure_pool;
+use lote_api::applications::ActivationRequest;
+use lote_api::{azure_pool, routes};
 use lote_client::Client;
 use lote_client::batch_types::{BatchTask, JobTaskCounts};
 use lote_coordinator::auth::blob::sas::{self, ContainerSas};
@@ -87,8 +88,8 @@ async fn upload_application(client: &Client) -> anyhow::Result<()> {
     let blob = blob_name(&APPLICATION.parse()?, &APPLICATION_VERSION.parse()?);
     client.ensure_container(APPLICATIONS_CONTAINER).await?;
     client.put_blob(APPLICATIONS_CONTAINER, &blob, package).await?;
-    let path = format!("/lote/applications/{APPLICATION}/versions/{APPLICATION_VERSION}");
-    client.post(&path, &json!({ "isDefault": true })).await?;
+    let activation = routes::ACTIVATE_PACKAGE.at([APPLICATION, APPLICATION_VERSION]);
+    client.call(activation.body(&ActivationRequest { is_default: true })?).await?;
 
     outln!("    The size of the package `{APPLICATION}` is {size_bytes} bytes.");
     Ok(())

@@ -10,7 +10,8 @@ use super::up_settings::{JoinSettings, UpSettings};
 use crate::guessed_address::GuessedAddress;
 use crate::saved_membership::{self, SavedCoordinator};
 use anyhow::{Context, ensure};
-use lote_api::members::{CreatedJoinToken, JoinTokenRequest};
+use lote_api::members::JoinTokenRequest;
+use lote_api::routes;
 use lote_client::Client;
 use lote_client::data_dir::JOINABLE_FILE;
 use lote_coordinator::join::JoinConfig;
@@ -21,7 +22,6 @@ use lote_terminal::{note, outln};
 use lote_types::model::MemberRole;
 use lote_worker::users::TaskUsers;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
@@ -179,9 +179,7 @@ pub(crate) async fn create_token(
     client: &Client,
     request: &JoinTokenRequest,
 ) -> anyhow::Result<String> {
-    let created: CreatedJoinToken =
-        serde_json::from_slice(&client.post("/lote/tokens", &json!(request)).await?)?;
-    Ok(created.token)
+    Ok(client.ask(routes::CREATE_JOIN_TOKEN.body(request)?).await?.token)
 }
 
 /// The reason why other machines will get no work, if there is one.

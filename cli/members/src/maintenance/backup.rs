@@ -19,10 +19,10 @@ use crate::locked_data_dir::{LockedDataDir, has_only, remove_if_exists};
 use crate::saved_membership::{self, SavedCoordinator};
 use anyhow::{Context, anyhow, bail, ensure};
 use content::{copy_content, fetch_content};
-use lote_api::storage::{LostFile, StorageStatus};
-use lote_client::api_error::UNKNOWN_ROUTE_CODES;
+use lote_api::routes;
+use lote_api::storage::LostFile;
 use lote_client::common_options::stdout_is_terminal;
-use lote_client::{Client, error_code};
+use lote_client::{Client, is_unknown_route};
 use lote_coordinator::chunks::{folder_marker, lost_files};
 use lote_coordinator::hold_after_restore;
 use lote_coordinator::replication::recover::{read_snapshot, restore as restore_state};
@@ -368,7 +368,8 @@ async fn fill_backup(
 ) -> anyhow::Result<BackupInfo> {
     let snapshot = folder.join(SNAPSHOT_FILE);
     let download = async {
-        let downloaded = client.get_to_file("/lote/backup/snapshot", &snapshot).await;
+        let path = routes::BACKUP_SNAPSHOT.request().path();
+        let downloaded = client.get_to_file(&path, &snapshot).await;
         downloaded.context("could not download the cluster's state")
     };
     match room {
@@ -426,16 +427,15 @@ async fn fill_backup(
 /// Whether the cluster has lost chunks, and none that may return with a coordinator. Without an
 /// answer, no file may be called lost.
 async fn has_only_lost_chunks(client: &Client) -> bool {
-    let status = client.fetch::<StorageStatus>("/lote/storage").await;
+    let status = client.ask(routes::STORAGE_STATUS).await;
     status.is_ok_and(|status| status.lost > 0 && status.unreachable == 0)
 }
 
 /// Tells the cluster that it has a new backup. The backup is good even if the cluster cannot record
 /// that.
 async fn record_in_cluster(client: &Client) {
-    if let Err(error) =
-        client.post(lote_api::status::BACKUP_TAKEN_PATH, &serde_json::json!({})).await
-        && !UNKNOWN_ROUTE_CODES.contains(&error_code(&error))
+    if let Err(error) = client.call(routes::RECORD_BACKUP).await
+        && !is_unknown_route(&error)
     {
         note!(
             "the backup is complete, but `lote status` will not show it, because it could not be \

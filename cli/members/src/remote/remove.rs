@@ -3,7 +3,7 @@
 use super::control::{self, Order, Outcome};
 use super::local_folder::LocalFolder;
 use anyhow::{anyhow, ensure};
-use lote_api::remotes;
+use lote_api::routes;
 use lote_client::async_runtime::block_on_current_thread;
 use lote_client::common_options::{ClientOptions, client};
 use lote_client::error_status;
@@ -58,8 +58,8 @@ pub fn main(arguments: &RemoveArguments) -> anyhow::Result<()> {
 }
 
 fn delete_from_queue(common: &ClientOptions, name: &RemoteName) -> anyhow::Result<()> {
-    let path = remotes::remote_path(name.as_str());
-    match block_on_current_thread(client(common)?.delete(&path))? {
+    let request = routes::REMOVE_REMOTE.at([name.as_str()]);
+    match block_on_current_thread(client(common)?.call(request))? {
         // An interrupted command may have got this far.
         Err(error) if error_status(&error) == Some(404) => Ok(()),
         result => result.map(drop),

@@ -2,10 +2,11 @@
 //! however long a login or a call of Slurm takes.
 
 use super::local_folder::LocalFolder;
-use anyhow::{Context, anyhow};
+use anyhow::anyhow;
 use lote_api::remotes::{
-    self, OpenRequest, OpenedRemote, REPORT_INTERVAL_MS, RemotePorts, RemoteReport, ReportAnswer,
+    OpenRequest, OpenedRemote, REPORT_INTERVAL_MS, RemotePorts, RemoteReport, ReportAnswer,
 };
+use lote_api::routes;
 use lote_client::env_file::ENV_FILE;
 use lote_client::{Client, error_status};
 use std::time::Duration;
@@ -54,12 +55,12 @@ impl Reporter {
 
     /// Creates the remote in the queue, unless it exists.
     pub async fn open_remote(&self, request: OpenRequest) -> anyhow::Result<OpenedRemote> {
-        let path = remotes::remote_path(self.folder.name().as_str());
-        self.client()?.put_and_fetch(&path, &serde_json::to_value(request)?).await
+        let open = routes::OPEN_REMOTE.at([self.folder.name().as_str()]).body(&request)?;
+        self.client()?.ask(open).await
     }
 
     pub async fn delete_remote(&self) -> anyhow::Result<()> {
-        self.client()?.delete(&remotes::remote_path(self.folder.name().as_str())).await.map(drop)
+        self.client()?.call(routes::REMOVE_REMOTE.at([self.folder.name().as_str()])).await.map(drop)
     }
 
     /// Reports until the remote or its queue is gone, and returns the reason.
@@ -94,10 +95,8 @@ impl Reporter {
         let current = client.take().map_or_else(|| self.client(), Ok)?;
         let report = self.report.borrow().clone();
 
-        let path = remotes::report_path(self.folder.name().as_str());
-        let answer = current.post(&path, &serde_json::to_value(&report)?).await?;
-        let answer =
-            serde_json::from_slice(&answer).context("could not read the queue's answer")?;
+        let request = routes::REPORT_REMOTE.at([self.folder.name().as_str()]).body(&report)?;
+        let answer = current.ask(request).await?;
 
         self.exchange.send_replace(Some((report, answer)));
         *client = Some(current);

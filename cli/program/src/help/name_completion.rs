@@ -6,6 +6,7 @@
 use anyhow::Context;
 use clap::{Arg, Command};
 use lote_api::jobs::JobSummary;
+use lote_api::routes;
 use lote_api::usage::LimitList;
 use lote_client::batch_types::ResourceId;
 use lote_client::common_options::{ClientOptions, client};
@@ -143,7 +144,7 @@ async fn fetch_names(
             .map(|host| host.name)
             .collect(),
         "needs" => {
-            let LimitList { limits } = client.fetch("/lote/limits").await?;
+            let LimitList { limits } = client.ask(routes::LIST_LIMITS).await?;
             limits.into_iter().map(|limit| limit.name).collect()
         }
         _ => Vec::new(),

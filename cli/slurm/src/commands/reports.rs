@@ -6,6 +6,7 @@ pub mod sprio;
 pub mod sshare;
 pub mod sstat;
 
+use lote_api::routes;
 use lote_api::usage::{FairShare, PersonShare};
 use lote_client::Client;
 use lote_jobs::submit::getopt::ValueKind::{Nothing, Value};
@@ -27,7 +28,7 @@ struct FairShareUsage {
 
 impl FairShareUsage {
     async fn fetch(client: &Client) -> anyhow::Result<FairShareUsage> {
-        let FairShare { people, .. } = serde_json::from_value(client.get("/lote/turns").await?)?;
+        let FairShare { people, .. } = client.ask(routes::FAIR_SHARE).await?;
         Ok(FairShareUsage { people })
     }
 

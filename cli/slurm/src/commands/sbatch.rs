@@ -13,7 +13,8 @@ pub use option_sources::merge_options;
 pub use script::JobScript;
 
 use crate::invocation::{self, EarlyExit, SlurmCommand, SlurmInvocation};
-use lote_client::error_code;
+use lote_api::errors::Code;
+use lote_client::known_code;
 use lote_jobs::submit;
 use lote_jobs::submit::run::NotStartedInTime;
 use lote_jobs::submit::send::UnconfirmedSubmission;
@@ -51,9 +52,11 @@ pub fn submission_failure(error: &anyhow::Error) -> EarlyExit {
         return failure(error);
     }
 
-    match error_code(error) {
-        "JobNotFound" | "TaskNotFound" => dependency_problem(invocation::format_error(error)),
-        "PoolNotFound" => failure(format!(
+    match known_code(error) {
+        Some(Code::JobNotFound | Code::TaskNotFound) => {
+            dependency_problem(invocation::format_error(error))
+        }
+        Some(Code::PoolNotFound) => failure(format!(
             "invalid partition specified: {}\nBatch job submission failed: Invalid partition name \
              specified",
             lote_client::api_error::format_error(error)

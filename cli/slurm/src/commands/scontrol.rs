@@ -11,10 +11,12 @@ use crate::squeue::{
 };
 use crate::times::{self, TimeFormat};
 use crate::{VERSION, array_elements, hostlist, json, partitions, scontrol_update, step_rows};
+use lote_api::errors::Code;
 use lote_api::job_filter::{JobQuery, TaskDetail};
 use lote_api::retry::{RetryRequest, RetrySelection};
+use lote_api::routes;
 use lote_client::jobs::latest_runs::LatestRuns;
-use lote_client::{Client, encode_segment, error_code, jobs};
+use lote_client::{Client, encode_segment, has_any_code, has_code, jobs};
 use lote_jobs::submit::getopt::ValueKind::{Maybe, Nothing, Value};
 use lote_jobs::submit::getopt::{OptionSpec, ignored, refused, works};
 use lote_jobs::submit::slurm::dependency::{self, parse_job_and_index};
@@ -91,7 +93,8 @@ pub const SUBCOMMANDS: &[(&str, &str)] = &[
 
 /// The error codes with which the cluster refuses to restart a task in its own job, so that a retry
 /// job is needed.
-const NEEDS_RETRY_CODES: [&str; 3] = ["JobCompleted", "JobBeingTerminated", "TaskSucceeded"];
+const NEEDS_RETRY_CODES: [Code; 3] =
+    [Code::JobCompleted, Code::JobBeingTerminated, Code::TaskSucceeded];
 /// Exclusive upper limit for the task indexes of an array.
 const ARRAY_SIZE_MAX: u64 = 4_000_001;
 
@@ -257,12 +260,7 @@ async fn write_script(id: &str, file: Option<&str>) -> Result<String, EarlyExit>
         .filter(|_| !id.is_empty())
         .ok_or_else(|| failure("job script retrieval failed: Invalid job id specified"))?;
 
-    let script = client
-        .get(&lote_api::slurm_options::script_path(&encode_segment(&job.id)))
-        .await?
-        .as_str()
-        .unwrap_or_default()
-        .to_owned();
+    let script = client.ask(routes::JOB_SCRIPT.at([&job.id])).await?;
     if file == Some("-") {
         return Ok(script);
     }
@@ -583,9 +581,9 @@ async fn hold_release_or_requeue(verb: &str, ids: Vec<String>) -> Result<String,
             .await
             {
                 // The retry below holds the tasks of a run that has ended.
-                Err(error) if NEEDS_RETRY_CODES.contains(&error_code(&error)) => {}
+                Err(error) if has_any_code(&error, &NEEDS_RETRY_CODES) => {}
                 Err(error)
-                    if error_code(&error) == "TaskNotFound"
+                    if has_code(&error, Code::TaskNotFound)
                         && rows.iter().all(|row| !row.state.is_open()) => {}
                 result => drop(result.map_err(to_failure)?),
             }
@@ -614,9 +612,7 @@ async fn hold_release_or_requeue(verb: &str, ids: Vec<String>) -> Result<String,
                         encode_segment(&task)
                     );
                     match client.post(&path, &json!({})).await {
-                        Err(error) if NEEDS_RETRY_CODES.contains(&error_code(&error)) => {
-                            ended.push(task)
-                        }
+                        Err(error) if has_any_code(&error, &NEEDS_RETRY_CODES) => ended.push(task),
                         result => drop(result.map_err(to_failure)?),
                     }
                 }

@@ -8,7 +8,8 @@ use crate::squeue::{fetch_jobs, includes_task};
 use crate::{array_elements, partitions};
 use lote_api::change_resources::{GpuRequest, NeedsChange, TaskNeeds};
 use lote_api::job_filter::JobQuery;
-use lote_api::slurm_options::{self, SlurmOptionChange};
+use lote_api::routes;
+use lote_api::slurm_options::SlurmOptionChange;
 use lote_client::batch_types::BatchJob;
 use lote_client::{Client, encode_segment, jobs};
 use lote_jobs::submit::slurm::dependency::{self, JobNaming, parse_job_and_index};
@@ -413,14 +414,11 @@ async fn apply_to_job(
             json!({ "hosts": hosts })
         }
         JobUpdate::SlurmOption(option_change) => {
-            return client
-                .post_repeatable(
-                    &slurm_options::path(&encode_segment(&job.id)),
-                    &json!(option_change),
-                )
-                .await
-                .map(drop)
-                .map_err(EarlyExit::from);
+            let request = routes::SET_SLURM_OPTION
+                .at([&job.id])
+                .body(&option_change)
+                .map_err(anyhow::Error::new)?;
+            return client.call(request).await.map(drop).map_err(EarlyExit::from);
         }
     };
 

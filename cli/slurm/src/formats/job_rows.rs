@@ -341,10 +341,13 @@ impl JobRow {
 
     /// The job id and task id of this row's latest run, encoded for a URL path.
     pub fn path_ids(&self) -> (String, String) {
-        (
-            encode_segment(self.task.retry.as_ref().unwrap_or(&self.job.id)),
-            encode_segment(&self.task.task),
-        )
+        let [job, task] = self.ids();
+        (encode_segment(job), encode_segment(task))
+    }
+
+    /// The ids of the run and the task.
+    pub(crate) fn ids(&self) -> [&str; 2] {
+        [self.task.retry.as_ref().unwrap_or(&self.job.id), &self.task.task]
     }
 
     /// Expands those patterns in a file name whose values are already known.

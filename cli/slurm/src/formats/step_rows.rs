@@ -6,7 +6,8 @@ use crate::job_rows::JobRow;
 use crate::job_states::SlurmState;
 use crate::selection::{JobSelection, StepId};
 use futures::{StreamExt, stream};
-use lote_client::{Client, encode_segment, error_code};
+use lote_api::errors::Code;
+use lote_client::{Client, encode_segment, has_code};
 use lote_terminal::errln;
 use lote_types::spec::slurm::steps;
 use lote_types::spec::slurm::steps::{ReportedSteps, StepCause, StepExit, StepRecord};
@@ -200,7 +201,7 @@ pub async fn fetch_for_rows(client: &Client, rows: &[JobRow]) -> Vec<Vec<JobStep
             Ok(Ok(log)) => return from_records(row, steps::read_log(&log)),
             Ok(Err(error))
                 if !is_only_in_log
-                    && (error_code(&error) == "FileNotFound" || !row.state.is_open()) => {}
+                    && (has_code(&error, Code::FileNotFound) || !row.state.is_open()) => {}
             Ok(Err(_)) => drop(failed_hosts.borrow_mut().insert(host.clone())),
             Err(_) => drop(timed_out_hosts.borrow_mut().insert(host.clone())),
         }

@@ -39,7 +39,8 @@ pub enum RouteAccess {
     Operator,
 }
 
-/// Registers a route together with its access rule.
+/// Registers a route together with its access rule. Lote's own routes are registered from their
+/// table instead, with [`TableRoutes`](crate::api::native::TableRoutes).
 pub trait GuardedRoutes {
     fn page<F, Args>(
         &mut self,
@@ -74,7 +75,7 @@ impl GuardedRoutes for web::ServiceConfig {
 
 /// Not generic, so that the middleware and the resource are compiled once instead of once for each
 /// handler.
-fn register_guarded(
+pub(in crate::api) fn register_guarded(
     config: &mut web::ServiceConfig,
     rule: RouteAccess,
     method: Method,

@@ -1,25 +1,20 @@
 //! `/lote/jobs/{job}/after`: makes a job wait until other jobs have ended. Signed like a Batch
 //! request.
 
-use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{self, BatchApi, BatchCaller, GuardedRoutes, RouteAccess};
-use crate::api::native::refuse;
+use crate::api::batch::{self, BatchApi, BatchCaller, RouteAccess};
+use crate::api::error::{Code, Error};
+use crate::api::native::{ReadsBody, TableRoutes};
 use crate::auth::rights::Right;
-use actix_web::http::Method;
-use actix_web::{HttpResponse, web};
+use actix_web::web;
+use lote_api::routes;
 use lote_core::state::Action;
 use lote_types::model::{AccountId, JobEnd, JobId};
 use serde::Deserialize;
-use serde_json::json;
+use serde_json::{Value, json};
 
 /// Registers the routes; call this before registering any catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
-    config.page(
-        RouteAccess::May(Right::Change),
-        Method::POST,
-        "/lote/jobs/{job}/after",
-        add_dependencies,
-    );
+    config.serve(routes::ADD_DEPENDENCIES, RouteAccess::May(Right::Change), add_dependencies);
 }
 
 #[derive(Debug, Clone, Copy, Deserialize)]
@@ -59,6 +54,8 @@ struct LegacyDependencies {
     jobs: Vec<LegacyDependency>,
 }
 
+impl ReadsBody<Value> for batch::SignedJson<LegacyDependencies> {}
+
 async fn propose(
     api: &BatchApi,
     account: AccountId,
@@ -75,11 +72,9 @@ async fn propose(
 async fn add_dependencies(
     BatchCaller { account, .. }: BatchCaller,
     job: web::Path<String>,
-    batch::SignedJson(body): batch::SignedJson<LegacyDependencies>,
     api: web::Data<BatchApi>,
-) -> HttpResponse {
-    match propose(&api, account, &job, body).await {
-        Ok(()) => HttpResponse::Ok().json(json!({ "job": *job })),
-        Err(error) => refuse(&error),
-    }
+    batch::SignedJson(body): batch::SignedJson<LegacyDependencies>,
+) -> Result<Value, Error> {
+    propose(&api, account, &job, body).await?;
+    Ok(json!({ "job": *job }))
 }

@@ -1,15 +1,17 @@
 //! `/lote/queue` of release 8974e15: combines the pages of `/lote/queue/jobs` into one response.
 
-use crate::api::batch::{BatchApi, BatchCaller, GuardedRoutes, RouteAccess};
-use crate::api::native::{queue, refuse};
+use crate::api::batch::{BatchApi, BatchCaller, RouteAccess};
+use crate::api::error::Error;
+use crate::api::native::{CustomAnswer, TableRoutes, queue};
 use crate::auth::rights::Right;
-use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::job_filter::{QueueFilter, TaskDetail};
 use lote_api::job_views::{JobList, JobStatus, JobView, WaitCause};
+use lote_api::routes;
 use lote_types::model::JobState;
 use lote_types::versions::slurm::metadata_item;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 /// Number of jobs after which the response is truncated, at the end of an internal page.
 /// `/lote/queue` itself is not paginated.
@@ -20,7 +22,7 @@ const TASKS_MAX: usize = 100_000;
 
 /// Registers the route; call this before any catch-all service is registered.
 pub fn service(config: &mut web::ServiceConfig) {
-    config.page(RouteAccess::May(Right::See), Method::GET, "/lote/queue", get_queue);
+    config.serve(routes::WHOLE_QUEUE, RouteAccess::May(Right::See), get_queue);
 }
 
 /// The query of `/lote/queue` in 8974e15.
@@ -51,7 +53,7 @@ async fn get_queue(
     caller: BatchCaller,
     parameters: web::Query<QueueQuery>,
     api: web::Data<BatchApi>,
-) -> HttpResponse {
+) -> Result<CustomAnswer<Value>, Error> {
     let QueueQuery { numbers, ids, owner, name, open, since, used } = parameters.into_inner();
     let split_list = |text: &str| {
         text.split(',').filter(|item| !item.is_empty()).map(str::to_owned).collect::<Vec<_>>()
@@ -71,9 +73,7 @@ async fn get_queue(
         ..QueueFilter::default()
     };
 
-    if let Err(error) = api.engine.linearize().await {
-        return refuse(&error.into());
-    }
+    api.engine.linearize().await?;
 
     let mut query = filter.with(if used { TaskDetail::Usage } else { TaskDetail::All });
     let mut list = JobList::default();
@@ -100,11 +100,12 @@ async fn get_queue(
         }
     }
 
-    HttpResponse::Ok().json(LegacyQueueResponse {
+    let response = LegacyQueueResponse {
         now: list.now,
         jobs: list.into_jobs().map(as_released).collect(),
         is_cut,
-    })
+    };
+    Ok(CustomAnswer::untyped(HttpResponse::Ok().json(response)))
 }
 
 /// Converts a job to the release's format. In that release, a job with a begin time was held, and

@@ -2,16 +2,16 @@
 //! release 8974e15. Either all jobs are created or none. Signed like a Batch request.
 
 use super::job_dependencies::LegacyDependency;
-use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::requests::{job, task};
-use crate::api::batch::{self, BatchApi, BatchCaller, GuardedRoutes, RouteAccess, access};
+use crate::api::batch::{self, BatchApi, BatchCaller, RouteAccess, access};
+use crate::api::error::{Code, Error};
 use crate::api::native::arrays::AddArrayRequest;
 use crate::api::native::task_resources::ResourcesBody;
 use crate::api::native::vouched_tasks::VouchedRequest;
-use crate::api::native::{refuse, vouched_tasks};
+use crate::api::native::{ReadsBody, TableRoutes, vouched_tasks};
 use crate::auth::rights::{Principal, Right};
-use actix_web::http::Method;
-use actix_web::{HttpResponse, web};
+use actix_web::web;
+use lote_api::routes;
 use lote_core::state::command::{FirstTasks, JobWithTasks};
 use lote_core::state::{Action, ClusterVersion};
 use lote_types::model::{AccountId, Person};
@@ -20,7 +20,7 @@ use serde_json::{Map, Value, json};
 
 /// Registers the route; call this before registering any catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
-    config.page(RouteAccess::May(Right::Add), Method::POST, "/lote/jobs", create_jobs);
+    config.serve(routes::CREATE_JOBS, RouteAccess::May(Right::Add), create_jobs);
 }
 
 #[derive(Debug, Deserialize)]
@@ -56,6 +56,8 @@ enum LegacySubmitRequest {
     /// errors can name the invalid field.
     Plain(Value),
 }
+
+impl ReadsBody<Value> for batch::SignedJson<LegacySubmitRequest> {}
 
 impl LegacyNewJob {
     fn into_job(
@@ -136,12 +138,10 @@ async fn propose(
 
 async fn create_jobs(
     caller: BatchCaller,
-    batch::SignedJson(body): batch::SignedJson<LegacySubmitRequest>,
     api: web::Data<BatchApi>,
-) -> HttpResponse {
+    batch::SignedJson(body): batch::SignedJson<LegacySubmitRequest>,
+) -> Result<Value, Error> {
     let principal = api.engine.read(|cluster| caller.who(cluster));
-    match propose(&api, (&principal, caller.account), body).await {
-        Ok(()) => HttpResponse::Ok().json(json!({})),
-        Err(error) => refuse(&error),
-    }
+    propose(&api, (&principal, caller.account), body).await?;
+    Ok(json!({}))
 }

@@ -146,3 +146,21 @@ pub struct RemovedKey {
     #[serde(default)]
     pub unfinished_jobs: Vec<String>,
 }
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct LoginRequest {
+    /// The user's name and id on the cluster's machines.
+    pub person: String,
+    pub user: u32,
+    pub account: Option<String>,
+    pub seconds: u64,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct SignInRequest {
+    /// Whether the client requests a read-only session.
+    #[serde(default)]
+    pub read_only: bool,
+}

@@ -2,6 +2,7 @@
 
 use crate::hosts::RebootPhase;
 use crate::members::LoadSummary;
+use crate::routes;
 use crate::states::{MemberState, Reported};
 use lote_types::model::{HostCapacity, HostChoice, PoolState, RemoteName};
 use serde::{Deserialize, Serialize};
@@ -10,7 +11,7 @@ use std::collections::BTreeMap;
 #[doc(hidden)]
 pub use crate::released_paths::partitions::*;
 
-pub const PATH: &str = "/lote/partitions";
+pub const PATH: &str = routes::PARTITIONS.declaration.path;
 
 /// The answer of `/lote/partitions`.
 #[derive(Debug, Default, Serialize, Deserialize)]

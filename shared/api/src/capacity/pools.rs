@@ -1,6 +1,7 @@
 //! The scheduling rules of pools, and the default pool.
 
-use lote_types::model::PoolRules;
+use crate::routes;
+use lote_types::model::{DeallocationOption, PoolRules};
 use serde::{Deserialize, Serialize};
 
 #[doc(hidden)]
@@ -8,7 +9,7 @@ pub use crate::released_paths::pools::*;
 
 /// `GET` answers with a list of [`PoolRulesView`]. `POST PATH/{pool}/rules` takes a
 /// `PoolRulesPatch` and returns the pool's view.
-pub const PATH: &str = "/lote/pools";
+pub const PATH: &str = routes::LIST_POOL_RULES.declaration.path;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -23,5 +24,54 @@ pub struct PoolRulesView {
 /// The path at which an operator posts `true` to exempt a job from its pool's rule for idle GPUs.
 /// `job` is the URL-encoded job id.
 pub fn may_idle_path(job: &str) -> String {
-    format!("/lote/jobs/{job}/may-idle")
+    routes::SET_MAY_IDLE.path_with([job])
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(tag = "change", rename_all = "lowercase", deny_unknown_fields)]
+pub enum NodeChangeRequest {
+    Disable {
+        #[serde(default)]
+        tasks: NodeTaskHandling,
+    },
+    Enable,
+    Reimage {
+        #[serde(default)]
+        tasks: NodeTaskHandling,
+    },
+    Reboot {
+        #[serde(default)]
+        tasks: NodeTaskHandling,
+    },
+    Deallocate {
+        #[serde(default)]
+        tasks: NodeTaskHandling,
+    },
+    Start,
+}
+
+/// How a node's running tasks are treated.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum NodeTaskHandling {
+    #[default]
+    Requeue,
+    Terminate,
+    TaskCompletion,
+}
+
+impl From<NodeTaskHandling> for DeallocationOption {
+    fn from(tasks: NodeTaskHandling) -> DeallocationOption {
+        match tasks {
+            NodeTaskHandling::Requeue => DeallocationOption::Requeue,
+            NodeTaskHandling::Terminate => DeallocationOption::Terminate,
+            NodeTaskHandling::TaskCompletion => DeallocationOption::TaskCompletion,
+        }
+    }
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct AllowReimageRequest {
+    pub is_allowed: bool,
 }

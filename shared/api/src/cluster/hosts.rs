@@ -1,16 +1,17 @@
 //! One worker with its history, and the request to reboot its machine. Times are RFC 3339 text.
 
 use crate::members::MachineSummary;
+use crate::routes;
 use serde::{Deserialize, Serialize};
 
 /// The path of a [`HostDetails`]. `host` is a URL-encoded name or peer id.
 pub fn path(host: &str) -> String {
-    format!("/lote/machines/{host}")
+    routes::SHOW_MACHINE.path_with([host])
 }
 
 /// The path to which an operator posts a [`RebootRequest`].
 pub fn reboot_path(peer: &str) -> String {
-    format!("/lote/members/{peer}/reboot")
+    routes::REBOOT_MEMBER.path_with([peer])
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

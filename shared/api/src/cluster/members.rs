@@ -282,3 +282,15 @@ pub struct ClusterTimeStatus {
     /// The steps that the cluster's time has followed, and that deletions by age still ignore.
     pub unconfirmed_ms: u64,
 }
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct NewLease {
+    pub lease_ms: u64,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct TrustRequest {
+    pub is_trusted: bool,
+}

@@ -4,13 +4,14 @@
 //! The process that holds a remote's ssh connection opens the remote with `PUT`, and then posts a
 //! [`RemoteReport`] about once a second. The coordinator keeps the last report in memory only.
 
+use crate::routes;
 use crate::states::{MemberState, Reported};
 use lote_types::model::Resources;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 
 /// `GET` answers with a [`RemoteList`].
-pub const PATH: &str = "/lote/remotes";
+pub const PATH: &str = routes::LIST_REMOTES.declaration.path;
 /// How often the connection process reports.
 pub const REPORT_INTERVAL_MS: u64 = 1_000;
 /// A report that is older than this no longer describes the remote.
@@ -21,13 +22,13 @@ pub const REMOTE_VARIABLE: &str = "LOTE_TASK_REMOTE";
 /// `PUT` takes an [`OpenRequest`], answers with an [`OpenedRemote`], and can be repeated. `DELETE`
 /// removes the remote with its token and its workers.
 pub fn remote_path(name: &str) -> String {
-    format!("{PATH}/{name}")
+    routes::OPEN_REMOTE.path_with([name])
 }
 
 /// `POST` takes a [`RemoteReport`], and answers with a [`ReportAnswer`]. The status is 404 once the
 /// remote has been removed.
 pub fn report_path(name: &str) -> String {
-    format!("{PATH}/{name}/report")
+    routes::REPORT_REMOTE.path_with([name])
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -3,6 +3,7 @@
 use crate::jobs::JobSummary;
 use crate::members::{Drain, LoadSummary};
 use crate::remotes::RemoteStatus;
+use crate::routes;
 use crate::states::{MemberState, Reported};
 use crate::upgrade::{SupportedVersionRange, UpgradeStatus};
 use lote_types::model::{AllocationState, MemberRole, PoolState};
@@ -12,7 +13,7 @@ use std::collections::BTreeMap;
 #[doc(hidden)]
 pub use crate::released_paths::status::*;
 
-pub const PATH: &str = "/lote/status";
+pub const PATH: &str = routes::STATUS.declaration.path;
 /// With this query parameter, an operator asks whether maintenance is safe now, which needs a new
 /// count of the copies. The value is [`NEW_TICKET`] at first, and then [`WaitProgress::ticket`].
 pub const TICKET_PARAMETER: &str = "ticket";
@@ -23,7 +24,7 @@ pub const LOCAL_FAULT_HEADER: &str = "lote-local-fault";
 /// The coordinator serves everything but uploads, which other coordinators accept.
 pub const STORAGE_FAULT_CODE: &str = "storageUnavailable";
 /// `lote backup` posts to this path once its backup is complete.
-pub const BACKUP_TAKEN_PATH: &str = "/lote/backup/taken";
+pub const BACKUP_TAKEN_PATH: &str = routes::RECORD_BACKUP.declaration.path;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]

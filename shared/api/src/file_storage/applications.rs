@@ -44,6 +44,21 @@ pub fn parse_reference(text: &str) -> Result<PackageReference, String> {
     })
 }
 
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct ActivationRequest {
+    #[serde(default)]
+    pub is_default: bool,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct ApplicationSettingsRequest {
+    pub display_name: Option<String>,
+    pub allow_updates: Option<bool>,
+    pub default_version: Option<String>,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -121,3 +121,17 @@ pub struct MaintenancePass {
 pub struct SignedLink {
     pub query: String,
 }
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SetCopiesRequest {
+    pub copies: u8,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct LinkRequest {
+    pub container: String,
+    pub blob: String,
+    pub expires_in_seconds: u64,
+}

@@ -1,6 +1,7 @@
 //! Requests about the folder from which a job was submitted: which machines can access it, and
 //! which task results were copied into it.
 
+use crate::routes;
 use lote_types::model::{HostChoice, HostKey, JobKey, JobLabel, Resources, TaskId, Timestamp};
 use lote_types::protocol::folder::{Delivery, FolderVisibility};
 use lote_types::protocol::results_delivery::ResultDelay;
@@ -14,7 +15,7 @@ pub use crate::released_paths::folder::*;
 
 /// Checks which hosts can access a folder. Takes a `POST` with a [`FolderProbe`] and an optional
 /// voucher (a worker's signed statement of who the caller is), and returns [`FolderProbeResults`].
-pub const PROBE_PATH: &str = "/lote/folders/look";
+pub const PROBE_PATH: &str = routes::PROBE_FOLDER.declaration.path;
 /// The query with which [`PROBE_PATH`] waits longer, and for all hosts. It is no member of
 /// [`FolderProbe`], because release 7732dae would refuse that.
 pub const WAIT_FOR_ALL_QUERY: &str = "patient=true";
@@ -28,18 +29,18 @@ pub const COURIER_ONLY_QUERY: &str = "courierOnly=true";
 /// The path that lists a job's [`FolderResults`]. A `GET` passes the name of the last known result
 /// in the parameter `after`. A `DELETE` discards the results that have not reached the folder.
 pub fn results_path(job: &str) -> String {
-    format!("/lote/jobs/{job}/folder")
+    routes::LIST_RESULTS.path_with([job])
 }
 
 /// Like [`results_path`], for the caller's deleted job with this id or number.
 pub fn deleted_results_path(job: &str) -> String {
-    format!("/lote/deleted-jobs/{job}/folder")
+    routes::LIST_DELETED_RESULTS.path_with([job])
 }
 
 /// The path of one result, selected by the parameter `name`. `GET` returns the archive of the
 /// task's changed files, and `POST` records its [`Delivery`].
 pub fn result_path(job: &str) -> String {
-    format!("/lote/jobs/{job}/folder/result")
+    routes::DOWNLOAD_RESULT.path_with([job])
 }
 
 /// Asks a new job's candidate hosts whether they see the marker file that the client has put into

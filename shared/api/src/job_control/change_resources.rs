@@ -1,5 +1,6 @@
 //! Changes the time limit and the resources of a job's tasks: `POST` a [`NeedsChange`] to [`path`].
 
+use crate::routes;
 use serde::{Deserialize, Serialize};
 use std::str::FromStr;
 
@@ -9,7 +10,7 @@ pub const HOW_TO_SHARE_GPUS: &str =
 
 /// `job` is the URL-encoded job id.
 pub fn path(job: &str) -> String {
-    format!("/lote/jobs/{job}/needs")
+    routes::CHANGE_NEEDS.path_with([job])
 }
 
 /// New values for each task of a job. `None` keeps a value.

@@ -1,10 +1,11 @@
 //! Deletes ended jobs with their retries, except those that are still needed.
 
+use crate::routes;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
 /// Takes a `POST` with a [`CleanRequest`], and returns a [`CleanResponse`].
-pub const PATH: &str = "/lote/clean-jobs";
+pub const PATH: &str = routes::CLEAN_JOBS.declaration.path;
 /// Maximum number of jobs in one request.
 pub const JOBS_MAX: usize = 1_000;
 

@@ -1,5 +1,6 @@
 //! A schedule as a user submits it: a job, and the times at which it is created.
 
+use crate::routes;
 use crate::submission::{Submission, SubmissionTasks};
 use lote_types::model::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -7,7 +8,7 @@ use serde::{Deserialize, Serialize};
 #[doc(hidden)]
 pub use crate::released_paths::schedule::*;
 
-pub const PATH: &str = "/lote/schedules";
+pub const PATH: &str = routes::SUBMIT_SCHEDULE.declaration.path;
 
 /// A request to create a schedule. Azure's routes show, disable and delete it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -2,18 +2,19 @@
 //! [`path`].
 
 use crate::change_resources::GpuRequest;
+use crate::routes;
 use lote_types::model::TaskResources;
 use lote_types::spec::slurm::SlurmJobOptions;
 use serde::{Deserialize, Serialize};
 
 /// Returns the path for changing a job's Slurm options. `job` is the URL-encoded job id.
 pub fn path(job: &str) -> String {
-    format!("/lote/jobs/{job}/label")
+    routes::SET_SLURM_OPTION.path_with([job])
 }
 
 /// Returns the path at which a `GET` returns the job's script as a JSON string.
 pub fn script_path(job: &str) -> String {
-    format!("/lote/jobs/{job}/script")
+    routes::JOB_SCRIPT.path_with([job])
 }
 
 /// A new value for one Slurm option of a job. A value of `None` removes the option.

@@ -2,6 +2,7 @@
 
 pub mod warnings;
 
+use crate::routes;
 use lote_types::model::{
     EnvironmentSetting, HostChoice, IfCutOff, NOTIFY_SUFFIX, PackageReference, RemoteChoice,
     TaskResources, Terminal, Timestamp, WarnBefore,
@@ -18,7 +19,7 @@ use std::num::NonZeroU32;
 #[doc(hidden)]
 pub use crate::released_paths::submission::*;
 
-pub const PATH: &str = "/lote/submissions";
+pub const PATH: &str = routes::SUBMIT.declaration.path;
 
 /// A range with more tasks than this is stored as one array instead of as separate tasks.
 const ARRAY_THRESHOLD: u64 = 100;

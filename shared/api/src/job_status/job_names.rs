@@ -1,11 +1,12 @@
 //! Finds jobs by the words that users type: an id, a name, or a part of either.
 
 use crate::jobs::JobSummary;
+use crate::routes;
 use lote_types::model::JobLabel;
 use serde::{Deserialize, Serialize};
 
 /// Takes a `GET` with the parameter `word`, and returns [`JobMatches`].
-pub const PATH: &str = "/lote/job-names";
+pub const PATH: &str = routes::MATCH_JOB_NAME.declaration.path;
 
 /// The jobs that a word may stand for.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]

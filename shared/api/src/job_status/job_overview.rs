@@ -1,5 +1,6 @@
 //! The facts by which a person recognises a job: the answer of [`path`], and a part of job lists.
 
+use crate::routes;
 use lote_types::format::{age, duration};
 use lote_types::model::Resources;
 use serde::{Deserialize, Serialize};
@@ -10,7 +11,7 @@ const NAMED_MACHINES_MAX: usize = 2;
 
 /// `job` is the URL-encoded job id.
 pub fn path(job: &str) -> String {
-    format!("/lote/jobs/{job}/overview")
+    routes::JOB_OVERVIEW.path_with([job])
 }
 
 /// A job together with its retries. Only a caller who may read the job gets its command, folder and

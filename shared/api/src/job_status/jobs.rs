@@ -2,6 +2,7 @@
 
 use crate::job_overview::JobOverview;
 use crate::job_views::JobStatus;
+use crate::routes;
 use crate::states::Reported;
 use lote_types::model::{EndCause, JobLabel, JobState};
 use serde::{Deserialize, Serialize};
@@ -10,7 +11,7 @@ use std::collections::BTreeMap;
 #[doc(hidden)]
 pub use crate::released_paths::jobs::*;
 
-pub const RELEASE_RESTORED_PATH: &str = "/lote/restored/release";
+pub const RELEASE_RESTORED_PATH: &str = routes::RELEASE_RESTORED.declaration.path;
 
 /// The answer of [`RELEASE_RESTORED_PATH`].
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -242,4 +243,11 @@ impl JobStatusInputs<'_> {
 #[serde(rename_all = "camelCase", default)]
 pub struct ArrayProgress {
     pub tasks_to_come: u64,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct RetentionBody {
+    /// `null` keeps jobs forever.
+    pub keep_ms: Option<u64>,
 }

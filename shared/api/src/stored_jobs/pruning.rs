@@ -2,12 +2,13 @@
 
 use super::recipe::{RecipeTask, StageId, unique};
 use super::state::{Finding, JudgedFile, Verdict};
+use crate::routes;
 use lote_types::model::result_stamp::Digest;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Takes a [`PruneRequest`], and answers with a [`PrunePlan`]. It changes nothing.
-pub const PRUNE_PATH: &str = "/lote/submissions/obsolete";
+pub const PRUNE_PATH: &str = routes::PLAN_PRUNING.declaration.path;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]

@@ -2,23 +2,24 @@
 //! Only a caller who may read the job gets these answers.
 
 use crate::inspect_job_and_task::AttemptDetails;
+use crate::routes;
 use lote_types::format::duration;
 use lote_types::model::{Mib, Resources, Timestamp, UsageLevel, UsagePoint, UsageSeries};
 use serde::{Deserialize, Serialize};
 
 /// The path of a job's [`JobHistory`]. The ids in these paths are URL-encoded.
 pub fn job_path(job: &str) -> String {
-    format!("/lote/jobs/{job}/history")
+    routes::JOB_HISTORY.path_with([job])
 }
 
 /// The path of a task's list of [`TaskAttempt`]s, the oldest first.
 pub fn attempts_path(job: &str, task: &str) -> String {
-    format!("/lote/jobs/{job}/tasks/{task}/attempts")
+    routes::TASK_ATTEMPTS.path_with([job, task])
 }
 
 /// The path of what is kept of an attempt's `stdout.txt` or `stderr.txt`.
 pub fn log_path(job: &str, task: &str, number: &str, name: &str) -> String {
-    format!("{}/{number}/{name}", attempts_path(job, task))
+    routes::ATTEMPT_LOG.path_with([job, task, number, name])
 }
 
 /// One attempt of a task, in its job or in a retry of that job.

@@ -6,7 +6,8 @@ use crate::snapshot::first_names;
 use crate::snapshot::ignore_rules::IGNORE_FILE;
 use crate::snapshot::scan::FolderScan;
 use crate::snapshot::take_snapshot::SnapshotListing;
-use lote_api::stored_jobs::{STAMPS_PATH, StampsPage, StampsRequest};
+use lote_api::routes;
+use lote_api::stored_jobs::StampsRequest;
 use lote_api::submission::{Submission, SubmissionTasks};
 use lote_client::Client;
 use lote_client::api_error::format_error;
@@ -80,8 +81,7 @@ async fn fetch_stored_names(
     let mut next = Some(String::new());
     while let Some((folder, from)) = results.zip(next) {
         let request = StampsRequest { job: submission.id.clone(), folder: folder.clone(), from };
-        let answer = client.post_repeatable(STAMPS_PATH, &serde_json::to_value(request)?).await?;
-        let page: StampsPage = serde_json::from_slice(&answer)?;
+        let page = client.ask(routes::STAMPS.body(&request)?).await?;
 
         let files = page.results.iter();
         names.extend(

@@ -3,7 +3,7 @@
 use anyhow::{anyhow, ensure};
 use lote_api::errors::Code;
 use lote_client::error_report::cluster_error;
-use lote_client::{api_error, error_code};
+use lote_client::{api_error, known_code};
 use lote_terminal::output::cell;
 use lote_types::model::{JobId, TaskId, Timestamp};
 use lote_types::spec::{
@@ -12,8 +12,6 @@ use lote_types::spec::{
 use std::convert::Infallible;
 use std::str::FromStr;
 
-/// The cluster gives this code when a job cannot run because its dependency has failed.
-const DEPENDENCY_FAILED_CODE: &str = "JobDependencyFailed";
 const SUFFIXES: [(&str, DependencyEvent); 5] = [
     (":ok", DependencyEvent::Succeeded),
     (":any", DependencyEvent::Ended),
@@ -88,8 +86,8 @@ pub fn from_arguments(
 
 /// Rewords the refusal of a job if one of its dependencies is the cause.
 pub fn explain_refusal(error: anyhow::Error, dependencies: &[AfterSpec]) -> anyhow::Error {
-    match error_code(&error) {
-        DEPENDENCY_FAILED_CODE => {
+    match known_code(&error) {
+        Some(Code::JobDependencyFailed) => {
             let message = refusal_message(dependencies, api_error::error_detail(&error));
             cluster_error(Code::JobDependencyFailed, message)
         }

@@ -3,6 +3,7 @@
 use crate::submit::SubmitArguments;
 use anyhow::Context;
 use lote_api::errors::Code;
+use lote_api::routes;
 use lote_api::submission::{ResultUpload, StoreGrant, StoreRequest};
 use lote_client::Client;
 use lote_client::error_report::cluster_error;
@@ -77,9 +78,7 @@ async fn request_grant(
     folder: Option<&StoredFolder>,
 ) -> anyhow::Result<StoreGrant> {
     let container = folder.map(|folder| folder.container.clone());
-    let request = serde_json::to_value(StoreRequest { container })?;
-    let response = client.post("/lote/storage/results", &request).await.context("--store")?;
-    Ok(serde_json::from_slice(&response)?)
+    client.ask(routes::GRANT_STORE.body(&StoreRequest { container })?).await.context("--store")
 }
 
 /// The warning for a new ordinary job whose folder has the results of an earlier job with its id.

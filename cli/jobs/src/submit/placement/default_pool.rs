@@ -2,12 +2,12 @@
 
 use crate::local_pool;
 use anyhow::{Context, bail};
-use lote_api::azure_pool;
-use lote_api::pools::{PATH, PoolRulesView};
+use lote_api::errors::Code;
 use lote_api::status::HostStatusReport;
+use lote_api::{azure_pool, routes};
 use lote_client::batch_types::{self, BatchPool, WithJson};
 use lote_client::run_as_submitter::VouchedSubmitter;
-use lote_client::{Client, data_dir, error_code, find_members, personal_queue};
+use lote_client::{Client, data_dir, find_members, has_code, personal_queue};
 use lote_terminal::note;
 use lote_types::model::PoolState;
 use lote_types::model::pool::FIRST_POOL as FIRST;
@@ -42,9 +42,10 @@ pub async fn find_or_create(client: &Client, data_dir: &Path) -> anyhow::Result<
              machines"
         ),
         _ => {
-            let views: Vec<PoolRulesView> = serde_json::from_value(
-                client.get(PATH).await.context("could not look up the default pool")?,
-            )?;
+            let views = client
+                .ask(routes::LIST_POOL_RULES)
+                .await
+                .context("could not look up the default pool")?;
             let default = views.iter().find(|view| view.is_default);
             let default_pool = default
                 .and_then(|default| existing.into_iter().find(|pool| pool.id == default.pool));
@@ -79,7 +80,7 @@ async fn create_first_pool(client: &Client, may_grow: bool) -> anyhow::Result<Va
 
     match client.post(&azure_pool::creation_path(azure_pool::MACHINE_SYSTEM), &body).await {
         // A concurrent command has created the pool.
-        Err(error) if error_code(&error) == "PoolExists" => {}
+        Err(error) if has_code(&error, Code::PoolExists) => {}
         result => {
             result.context("could not create a pool")?;
             note!("created the pool `{FIRST}` {size}; {folder_note}");
@@ -91,8 +92,7 @@ async fn create_first_pool(client: &Client, may_grow: bool) -> anyhow::Result<Va
 /// Keeps a pool that the user creates later from taking the queue's ordinary jobs.
 async fn make_first_pool_default(client: &Client) -> anyhow::Result<()> {
     let patch = PoolRulesPatch { is_default: Some(true), ..PoolRulesPatch::default() };
-    let path = format!("{PATH}/{FIRST}/rules");
-    client.post(&path, &serde_json::to_value(patch)?).await.with_context(|| {
+    client.call(routes::SET_POOL_RULES.at([FIRST]).body(&patch)?).await.with_context(|| {
         format!("could not make the new pool the default; run `lote pool set {FIRST} --default`")
     })?;
     Ok(())

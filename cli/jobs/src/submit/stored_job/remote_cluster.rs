@@ -3,28 +3,26 @@
 use crate::follow::pruning;
 use crate::submit::send::{send_request, send_run};
 use crate::submit::start_conditions::{AfterSpec, explain_refusal};
-use anyhow::{Context, bail, ensure};
+use anyhow::{bail, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
+use lote_api::errors::Code;
 use lote_api::retry::JobRuns;
+use lote_api::routes::{self, Route, RouteRequest};
 use lote_api::stored_jobs::local_facts::LocalFacts;
-use lote_api::stored_jobs::plan::{
-    PLAN_PATH, PlanRequest, RECIPE_PATH, REQUEST_BYTES_MAX, SubmissionPlan,
-};
+use lote_api::stored_jobs::plan::{PlanRequest, REQUEST_BYTES_MAX, SubmissionPlan};
 use lote_api::stored_jobs::pruning::ObsoleteFile;
 use lote_api::stored_jobs::selection::StoredJobCluster;
 use lote_api::stored_jobs::submitting::SubmissionTarget;
-use lote_api::stored_jobs::{FINGERPRINTS_PATH, STAMPS_PATH, StampsPage, StampsRequest};
+use lote_api::stored_jobs::{StampsPage, StampsRequest};
 use lote_api::submission::{Submission, SubmissionReceipt};
 use lote_api::task_table::TaskRow;
-use lote_client::api_error::UNKNOWN_ROUTE_CODES;
 use lote_client::jobs::latest_runs;
 use lote_client::outage_retry::with_retries;
-use lote_client::{Client, encode_segment, error_code};
+use lote_client::{Client, encode_segment, has_code, is_unknown_route};
 use lote_terminal::note;
 use lote_terminal::output::one_line;
 use lote_types::model::result_stamp::Fingerprint;
 use lote_types::spec::stored_job::{STORAGE_PREFIX, StoredFolder};
-use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 const CONCURRENT_PAGES_MAX: usize = 4;
@@ -40,7 +38,7 @@ impl RemoteCluster<'_> {
     /// Posts a [`PlanRequest`]. Returns `None` if the job gets no recipe.
     async fn post_whole<T: DeserializeOwned>(
         &self,
-        path: &str,
+        route: Route<PlanRequest, Option<T>, 0>,
         request: &PlanRequest,
     ) -> anyhow::Result<Option<T>> {
         let post = async |request: &PlanRequest| -> anyhow::Result<Option<T>> {
@@ -49,15 +47,14 @@ impl RemoteCluster<'_> {
                 return Ok(None);
             }
 
-            let job = &request.submission.id;
-            let answer = with_retries(|| self.client.post_encoded(path, body.clone(), job)).await?;
-            serde_json::from_slice(&answer).context("could not parse the cluster's response")
+            let post = route.request().creating(&request.submission.id).encoded_body(body);
+            with_retries(|| self.client.call(post.clone())).await?.read()
         };
 
         match post(request).await {
             // A coordinator of version 16 does not know the local facts, and works without them.
             Err(error)
-                if error_code(&error) == "InvalidRequestBody" && !request.local.is_empty() =>
+                if has_code(&error, Code::InvalidRequestBody) && !request.local.is_empty() =>
             {
                 post(&PlanRequest { local: LocalFacts::default(), ..request.clone() }).await
             }
@@ -68,10 +65,10 @@ impl RemoteCluster<'_> {
 
 impl SubmissionTarget for RemoteCluster<'_> {
     async fn plan(&self, request: &PlanRequest) -> anyhow::Result<Option<SubmissionPlan>> {
-        match self.post_whole(PLAN_PATH, request).await {
+        match self.post_whole(routes::PLAN_SUBMISSION, request).await {
             // An older coordinator may refuse the size before it looks at the route.
-            Err(error) if error_code(&error) == "RequestBodyTooLarge" => Ok(None),
-            Err(error) if UNKNOWN_ROUTE_CODES.contains(&error_code(&error)) => Ok(None),
+            Err(error) if has_code(&error, Code::RequestBodyTooLarge) => Ok(None),
+            Err(error) if is_unknown_route(&error) => Ok(None),
             answer => answer.map_err(|error| explain_refusal(error, self.after)),
         }
     }
@@ -94,7 +91,7 @@ impl SubmissionTarget for RemoteCluster<'_> {
     }
 
     async fn save_recipe(&self, request: &PlanRequest) -> anyhow::Result<Option<u64>> {
-        self.post_whole(RECIPE_PATH, request).await
+        self.post_whole(routes::SAVE_RECIPE, request).await
     }
 }
 
@@ -102,7 +99,7 @@ impl StoredJobCluster for RemoteCluster<'_> {
     type Error = anyhow::Error;
 
     async fn stamps(&self, request: &StampsRequest) -> anyhow::Result<StampsPage> {
-        ask(self.client, STAMPS_PATH, request).await
+        ask(self.client, routes::STAMPS.body(request)?).await
     }
 
     async fn fingerprints(
@@ -111,7 +108,7 @@ impl StoredJobCluster for RemoteCluster<'_> {
     ) -> anyhow::Result<Vec<Option<Fingerprint>>> {
         let fetch = |page: Submission| async move {
             let answer: Vec<Option<Fingerprint>> =
-                ask(self.client, FINGERPRINTS_PATH, &page).await?;
+                ask(self.client, routes::FINGERPRINTS.body(&page)?).await?;
             ensure!(answer.len() as u64 == page.tasks.count(), "the cluster has skipped a task");
             Ok(answer)
         };
@@ -141,7 +138,7 @@ impl StoredJobCluster for RemoteCluster<'_> {
         let paths: Vec<String> = tasks.iter().map(to_path).collect();
         let delete = |path: String| async move {
             match with_retries(|| self.client.delete(&path)).await {
-                Err(error) if error_code(&error) != "TaskNotFound" => Err(error),
+                Err(error) if !has_code(&error, Code::TaskNotFound) => Err(error),
                 _ => Ok(()),
             }
         };
@@ -156,22 +153,17 @@ impl StoredJobCluster for RemoteCluster<'_> {
 /// Posts a request that changes nothing.
 async fn ask<T: DeserializeOwned>(
     client: &Client,
-    path: &str,
-    request: &impl Serialize,
+    request: RouteRequest<(), T>,
 ) -> anyhow::Result<T> {
-    let body = serde_json::to_value(request)?;
-    match with_retries(|| client.post_repeatable(path, &body)).await {
-        Err(error) if UNKNOWN_ROUTE_CODES.contains(&error_code(&error)) => bail!(
+    match with_retries(|| client.call(request.clone())).await {
+        Err(error) if is_unknown_route(&error) => bail!(
             "the coordinator is older than this `lote`, and cannot run a job with \
              `{STORAGE_PREFIX}` paths; upgrade the cluster"
         ),
-        answer => {
-            serde_json::from_slice(&answer?).context("could not parse the cluster's response")
-        }
+        answer => answer?.read(),
     }
 }
 
 pub(super) async fn fetch_runs(client: &Client, job: &str) -> anyhow::Result<JobRuns> {
-    let runs = client.get_patiently(&format!("/lote/jobs/{}/runs", encode_segment(job))).await?;
-    serde_json::from_value(runs).context("could not read the job's progress")
+    client.ask_patiently(routes::JOB_RUNS.at([job])).await
 }

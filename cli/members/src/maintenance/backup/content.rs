@@ -5,6 +5,7 @@ use super::room::{BackupRoom, ensure_restore_fits};
 use anyhow::{Context, anyhow, ensure};
 use futures::{StreamExt, TryStreamExt, future};
 use lote_api::backups::CHUNK_LOST_CODE;
+use lote_api::routes;
 use lote_client::{Client, error_code, is_transient};
 use lote_shared::chunks::file_trailer::{self, Seal};
 use lote_shared::chunks::read::{references, references_with_lengths};
@@ -78,8 +79,9 @@ fn link_chunk(from: &ChunkStore, to: &ChunkStore, id: ChunkId) -> anyhow::Result
 /// Returns false if the cluster reports the chunk as lost, or as unreachable for a long time.
 async fn fetch_chunk(client: &Client, store: &ChunkStore, id: ChunkId) -> anyhow::Result<bool> {
     let deadline = clock::monotonic() + FETCH_TIMEOUT;
+    let path = routes::BACKUP_CHUNK.at([&id.to_string()]).path();
     let bytes = loop {
-        match client.get_bytes(&format!("/lote/backup/chunks/{id}")).await {
+        match client.get_bytes(&path).await {
             Err(error) if error_code(&error) == CHUNK_LOST_CODE => return Ok(false),
             Err(error) if is_transient(&error) && clock::monotonic() < deadline => {
                 tokio::time::sleep(FETCH_RETRY_DELAY).await;

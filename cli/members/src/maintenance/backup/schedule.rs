@@ -3,10 +3,10 @@
 
 use super::BackupInfo;
 use anyhow::{Context, ensure};
-use lote_api::backups::{BackupEvent, BackupScheduleReport, SCHEDULE_PATH};
-use lote_client::api_error::UNKNOWN_ROUTE_CODES;
+use lote_api::backups::{BackupEvent, BackupScheduleReport};
+use lote_api::routes;
 use lote_client::env_file::ENV_FILE;
-use lote_client::{Client, error_code};
+use lote_client::{Client, is_unknown_route};
 use lote_shared::network::PeerIdentity;
 use lote_terminal::note;
 use lote_types::parse::duration::Seconds;
@@ -69,14 +69,13 @@ impl Schedule {
 
     fn report(&self, event: BackupEvent) -> anyhow::Result<()> {
         let report = BackupScheduleReport { coordinator: self.coordinator.clone(), event };
-        let body = serde_json::to_value(report)?;
+        let request = routes::RECORD_BACKUP_SCHEDULE.body(&report)?;
 
         let is_recorded = crate::block_on(async {
             let client = Client::from_env_file(&self.data_dir.join(ENV_FILE))?;
-            match client.post_repeatable(SCHEDULE_PATH, &body).await {
-                Ok(answer) => Ok(serde_json::from_slice::<bool>(&answer)?),
-                Err(error) if UNKNOWN_ROUTE_CODES.contains(&error_code(&error)) => Ok(false),
-                Err(error) => Err(error),
+            match client.ask(request).await {
+                Err(error) if is_unknown_route(&error) => Ok(false),
+                answer => answer,
             }
         })??;
         ensure!(

@@ -10,7 +10,8 @@ use crate::locked_data_dir::remove_if_exists;
 use crate::saved_membership::{self, SavedCoordinator, SavedWorker};
 use crate::up_process::UpProcess;
 use anyhow::{Context, anyhow, ensure};
-use lote_api::status::{self, ClusterStatus};
+use lote_api::routes;
+use lote_api::status::ClusterStatus;
 use lote_client::async_runtime::block_on_current_thread;
 use lote_client::{Client, data_dir, find_members, local_worker, sign_in};
 use lote_coordinator::join::message::check_name;
@@ -233,7 +234,7 @@ fn remove_earlier_worker() -> anyhow::Result<()> {
     block_on_current_thread(async {
         for member in find_members::members(&client).await? {
             if member.public.is_worker() && member.public.name == name && member.peer != peer {
-                client.delete(&format!("/lote/members/{}?force=true", member.peer)).await?;
+                client.call(routes::REMOVE_MEMBER.at([&member.peer]).query("force", &true)).await?;
             }
         }
         anyhow::Ok(())
@@ -326,7 +327,7 @@ fn wait_for<T>(role: MemberRole, attempt: impl Fn() -> anyhow::Result<T>) -> any
 
 fn fetch_cluster_status() -> anyhow::Result<ClusterStatus> {
     block_on_current_thread(
-        Client::for_own_coordinator(install_paths::member_dir(Coordinator))?.fetch(status::PATH),
+        Client::for_own_coordinator(install_paths::member_dir(Coordinator))?.ask(routes::STATUS),
     )?
 }
 

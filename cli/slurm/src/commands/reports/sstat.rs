@@ -9,7 +9,7 @@ use crate::selection::{JobSelection, StepId};
 use crate::times;
 use anyhow::{Context, ensure};
 use lote_api::job_filter::TaskDetail;
-use lote_api::resource_usage::MachineUse;
+use lote_api::routes;
 use lote_jobs::submit::getopt::ValueKind::{Nothing, Value};
 use lote_jobs::submit::getopt::{alias, works};
 use lote_terminal::errln;
@@ -96,10 +96,7 @@ async fn report(invocation: SlurmInvocation) -> anyhow::Result<String> {
     }
 
     for row in &rows {
-        let (job, task) = row.path_ids();
-        let machines: Vec<MachineUse> = serde_json::from_value(
-            client.get(&format!("/lote/jobs/{job}/tasks/{task}/use")).await?,
-        )?;
+        let machines = client.ask(routes::TASK_USAGE.at(row.ids())).await?;
 
         let mut cpu_ms = 0;
         let mut memory_kib = 0;

@@ -6,7 +6,7 @@ use crate::job_states::SlurmState;
 use crate::selection::JobSelection;
 use anyhow::{Context, anyhow, bail};
 use lote_api::job_filter::TaskDetail;
-use lote_api::running_tasks::exec_path;
+use lote_api::routes;
 use lote_client::Client;
 use lote_client::run_as_submitter::VouchedSubmitter;
 use lote_jobs::shell::forward::relay;
@@ -72,8 +72,8 @@ async fn find_socket_path(client: &Client, id: &str) -> anyhow::Result<String> {
         .await?;
     let running: Vec<_> = rows.iter().filter(|row| row.state == SlurmState::Running).collect();
 
-    let (job, task) = match (&running[..], rows.first()) {
-        ([row], _) => row.path_ids(),
+    let ids = match (&running[..], rows.first()) {
+        ([row], _) => row.ids(),
         ([first, ..], _) => {
             bail!(confirm_error(&format!(
                 "several tasks of this job are running; specify one of them, such as {}",
@@ -84,17 +84,12 @@ async fn find_socket_path(client: &Client, id: &str) -> anyhow::Result<String> {
         (_, None) => bail!(unknown()),
     };
 
-    let path = exec_path(&job, &task);
+    let request = routes::TASK_GUEST.at(ids);
+    let path = request.clone().path();
     // Send a local worker's proof of the user's identity if available, and let the coordinator
     // decide whether the job needs the proof.
     Ok(match VouchedSubmitter::find(client).await {
-        // The client encodes the query, except for `&`.
-        Ok(Some(person)) => {
-            format!(
-                "{path}?voucher={}",
-                person.vouched(path.clone()).await?.to_string().replace('&', "%26")
-            )
-        }
+        Ok(Some(person)) => request.query("voucher", &person.vouched(path).await?).path(),
         Err(error) if lote_client::is_transient(&error) => return Err(error),
         Ok(None) | Err(_) => path,
     })

@@ -1,17 +1,17 @@
 //! `/lote/account/keys`: the keys of the caller's account. `/lote/accounts`: all accounts, for
 //! operators. Signed like a Batch request.
 
-use crate::api::batch::errors::Error;
-use crate::api::batch::{BatchApi, BatchCaller, GuardedRoutes, RouteAccess};
-use crate::api::native::refuse;
-use actix_web::http::Method;
-use actix_web::{HttpResponse, web};
+use crate::api::batch::{BatchApi, BatchCaller, RouteAccess};
+use crate::api::error::Error;
+use crate::api::native::TableRoutes;
+use actix_web::web;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use lote_api::accounts::{
     AccountKeys, AccountList, AccountResources, AccountSummary, KeySummary, NewAccount, NewKey,
     RemovedKey,
 };
+use lote_api::routes;
 use lote_core::scheduling::NodeTotals;
 use lote_core::state::access_tokens::AccessChange;
 use lote_core::state::command::KeyChange;
@@ -26,19 +26,14 @@ const KEY_BYTES: usize = 64;
 /// Registers the routes; call this before registering any catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
     config
-        .page(RouteAccess::KeyHolders, Method::GET, "/lote/account/keys", list_keys)
-        .page(RouteAccess::KeyHolders, Method::POST, "/lote/account/keys", add_key)
-        .page(RouteAccess::KeyHolders, Method::DELETE, "/lote/account/keys/{id}", remove_key)
-        .page(RouteAccess::Operator, Method::GET, "/lote/accounts", list_accounts)
-        .page(RouteAccess::Operator, Method::POST, "/lote/accounts/{name}", add_account)
-        .page(RouteAccess::Operator, Method::DELETE, "/lote/accounts/{name}", remove_account)
-        .page(RouteAccess::Operator, Method::POST, "/lote/accounts/{name}/users/{user}", allow_user)
-        .page(
-            RouteAccess::Operator,
-            Method::DELETE,
-            "/lote/accounts/{name}/users/{user}",
-            disallow_user,
-        );
+        .serve(routes::LIST_KEYS, RouteAccess::KeyHolders, list_keys)
+        .serve(routes::ADD_KEY, RouteAccess::KeyHolders, add_key)
+        .serve(routes::REMOVE_KEY, RouteAccess::KeyHolders, remove_key)
+        .serve(routes::LIST_ACCOUNTS, RouteAccess::Operator, list_accounts)
+        .serve(routes::ADD_ACCOUNT, RouteAccess::Operator, add_account)
+        .serve(routes::REMOVE_ACCOUNT, RouteAccess::Operator, remove_account)
+        .serve(routes::ADD_ACCOUNT_USER, RouteAccess::Operator, allow_user)
+        .serve(routes::REMOVE_ACCOUNT_USER, RouteAccess::Operator, disallow_user);
 }
 
 /// An id by which users tell keys apart without revealing them.
@@ -61,54 +56,38 @@ fn key_summaries(api: &BatchApi, account: AccountId) -> AccountKeys {
     AccountKeys { keys: keys.collect() }
 }
 
-async fn change_keys(
-    api: &BatchApi,
-    account: AccountId,
-    change: KeyChange,
-    success_body: Value,
-) -> HttpResponse {
-    match api.engine.propose(account, Action::AccountKeys { change }).await {
-        Ok(Ok(_)) => HttpResponse::Ok().json(success_body),
-        Ok(Err(refusal)) => refuse(&refusal.into()),
-        Err(error) => refuse(&error.into()),
-    }
-}
-
 async fn list_keys(
     BatchCaller { account, .. }: BatchCaller,
     api: web::Data<BatchApi>,
-) -> HttpResponse {
-    HttpResponse::Ok().json(key_summaries(&api, account))
+) -> Result<AccountKeys, Error> {
+    Ok(key_summaries(&api, account))
 }
 
 /// Creates a further key; the existing key stays valid.
 async fn add_key(
     BatchCaller { account, .. }: BatchCaller,
     api: web::Data<BatchApi>,
-) -> HttpResponse {
+) -> Result<NewKey, Error> {
     let key = new_key();
     let created = NewKey { id: key_id(&key), key: STANDARD.encode(&key) };
-    change_keys(&api, account, KeyChange::Add(key), json!(created)).await
+    api.engine.propose(account, Action::AccountKeys { change: KeyChange::Add(key) }).await??;
+    Ok(created)
 }
 
 async fn remove_key(
     BatchCaller { account, .. }: BatchCaller,
     id: web::Path<String>,
     api: web::Data<BatchApi>,
-) -> HttpResponse {
-    match account_keys(&api, account).into_iter().find(|key| key_id(key) == *id) {
-        Some(key) => {
-            let storing_jobs = api.engine.read(|cluster| storing_jobs(cluster, account));
-            let unfinished_jobs = api.engine.read(|cluster| unfinished_jobs(cluster, account));
-            let answer = RemovedKey { removed: id.into_inner(), storing_jobs, unfinished_jobs };
-            change_keys(&api, account, KeyChange::Remove(key), json!(answer)).await
-        }
-        None => refuse(&Error::property(
-            "id",
-            &id,
-            "The account has no such key; `lote account key list` shows its keys.",
-        )),
-    }
+) -> Result<RemovedKey, Error> {
+    let Some(key) = account_keys(&api, account).into_iter().find(|key| key_id(key) == *id) else {
+        let reason = "The account has no such key; `lote account key list` shows its keys.";
+        return Err(Error::property("id", &id, reason));
+    };
+
+    let storing_jobs = api.engine.read(|cluster| storing_jobs(cluster, account));
+    let unfinished_jobs = api.engine.read(|cluster| unfinished_jobs(cluster, account));
+    api.engine.propose(account, Action::AccountKeys { change: KeyChange::Remove(key) }).await??;
+    Ok(RemovedKey { removed: id.into_inner(), storing_jobs, unfinished_jobs })
 }
 
 /// See [`RemovedKey::storing_jobs`]. A retry goes by the id of its first run.
@@ -133,7 +112,7 @@ fn new_key() -> Vec<u8> {
     key
 }
 
-async fn list_accounts(api: web::Data<BatchApi>) -> HttpResponse {
+async fn list_accounts(api: web::Data<BatchApi>) -> Result<AccountList, Error> {
     let list = api.engine.read(|cluster| {
         let summarize = |(id, account): (AccountId, &AccountRecord)| AccountSummary {
             name: account.name.clone(),
@@ -158,7 +137,7 @@ async fn list_accounts(api: web::Data<BatchApi>) -> HttpResponse {
             resources: cluster.accounts().map(measure).collect(),
         }
     });
-    HttpResponse::Ok().json(list)
+    Ok(list)
 }
 
 /// Applies Azure's rules for account names, which become parts of host names.
@@ -175,18 +154,15 @@ fn check_account_name(name: &str) -> Result<(), Error> {
     }
 }
 
-async fn add_account(name: web::Path<String>, api: web::Data<BatchApi>) -> HttpResponse {
-    if let Err(error) = check_account_name(&name) {
-        return refuse(&error);
-    }
+async fn add_account(
+    name: web::Path<String>,
+    api: web::Data<BatchApi>,
+) -> Result<NewAccount, Error> {
+    check_account_name(&name)?;
 
     let key = new_key();
     let add = Action::AccountAdd { name: name.clone(), keys: vec![key.clone()] };
-    match api.engine.propose(keys::CLUSTER, add).await {
-        Ok(Ok(_)) => {}
-        Ok(Err(refusal)) => return refuse(&refusal.into()),
-        Err(error) => return refuse(&error.into()),
-    }
+    api.engine.propose(keys::CLUSTER, add).await??;
 
     // An existing account keeps its key, so the key shows whether the account is new.
     let is_new = api.engine.read(|cluster| {
@@ -195,54 +171,45 @@ async fn add_account(name: web::Path<String>, api: web::Data<BatchApi>) -> HttpR
             .is_some_and(|(_, account)| account.keys.first() == Some(&key))
     });
     if is_new {
-        HttpResponse::Ok().json(NewAccount { name: name.clone(), key: STANDARD.encode(&key) })
+        Ok(NewAccount { name: name.clone(), key: STANDARD.encode(&key) })
     } else {
-        refuse(&Error::property("name", &name, "An account with this name already exists."))
+        Err(Error::property("name", &name, "An account with this name already exists."))
     }
 }
 
-async fn remove_account(name: web::Path<String>, api: web::Data<BatchApi>) -> HttpResponse {
+async fn remove_account(name: web::Path<String>, api: web::Data<BatchApi>) -> Result<Value, Error> {
     if api.engine.read(|cluster| cluster.account_by_name(&name).is_none()) {
-        return refuse(&Error::property("name", &name, "There is no such account."));
+        return Err(Error::property("name", &name, "There is no such account."));
     }
 
-    match api.engine.propose(keys::CLUSTER, Action::AccountRemove { name: name.clone() }).await {
-        Ok(Ok(_)) => HttpResponse::Ok().json(json!({ "removed": *name })),
-        Ok(Err(refusal)) => refuse(&refusal.into()),
-        Err(error) => refuse(&error.into()),
-    }
+    api.engine.propose(keys::CLUSTER, Action::AccountRemove { name: name.clone() }).await??;
+    Ok(json!({ "removed": *name }))
 }
 
-async fn allow_user(names: web::Path<(String, String)>, api: web::Data<BatchApi>) -> HttpResponse {
-    change_users(&names, &api, AccessChange::Allow(names.1.clone())).await
+async fn allow_user(
+    names: web::Path<(String, String)>,
+    api: web::Data<BatchApi>,
+) -> Result<Value, Error> {
+    change_users(&names.0, &api, AccessChange::Allow(names.1.clone())).await
 }
 
 async fn disallow_user(
     names: web::Path<(String, String)>,
     api: web::Data<BatchApi>,
-) -> HttpResponse {
-    change_users(&names, &api, AccessChange::Disallow(names.1.clone())).await
+) -> Result<Value, Error> {
+    change_users(&names.0, &api, AccessChange::Disallow(names.1.clone())).await
 }
 
 /// Changes an account's list of operating-system users.
-async fn change_users(
-    (name, _): &(String, String),
-    api: &BatchApi,
-    change: AccessChange,
-) -> HttpResponse {
+async fn change_users(name: &str, api: &BatchApi, change: AccessChange) -> Result<Value, Error> {
     let Some(account) = api.engine.read(|cluster| cluster.account_by_name(name).map(|(id, _)| id))
     else {
-        return refuse(&Error::property("name", name, "There is no such account."));
+        return Err(Error::property("name", name, "There is no such account."));
     };
 
-    match api.engine.propose(account, Action::AccessChange { change }).await {
-        Ok(Ok(_)) => {
-            let users = api.engine.read(|cluster| {
-                cluster.account_users(account).map(str::to_owned).collect::<Vec<_>>()
-            });
-            HttpResponse::Ok().json(json!({ "name": name, "users": users }))
-        }
-        Ok(Err(refusal)) => refuse(&refusal.into()),
-        Err(error) => refuse(&error.into()),
-    }
+    api.engine.propose(account, Action::AccessChange { change }).await??;
+    let users = api
+        .engine
+        .read(|cluster| cluster.account_users(account).map(str::to_owned).collect::<Vec<_>>());
+    Ok(json!({ "name": name, "users": users }))
 }

@@ -1,13 +1,13 @@
 //! `/lote/audit`: who changed what, for `lote events --audit`. Signed like a Batch request.
 
-use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{BatchApi, BatchCaller, GuardedRoutes, RouteAccess};
-use crate::api::native::refuse;
+use crate::api::batch::{BatchApi, BatchCaller, RouteAccess};
+use crate::api::error::{Code, Error};
+use crate::api::native::TableRoutes;
 use crate::auth::rights::{Principal, Right};
 use crate::engine::Engine;
-use actix_web::http::Method;
-use actix_web::{HttpResponse, web};
+use actix_web::web;
 use lote_api::events::{AuditEntries, AuditEntry};
+use lote_api::routes;
 use lote_api::states::AgentKind;
 use lote_core::state::audit::{AuditActor, AuditRow, ROWS_MAX};
 use lote_core::state::{Cluster, ROW_VERSION, keys};
@@ -21,7 +21,7 @@ const ROW_BYTES_MAX: u64 = 64 * 1024;
 
 /// Registers the routes; call this before registering any catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
-    config.page(RouteAccess::May(Right::See), Method::GET, "/lote/audit", list);
+    config.serve(routes::AUDIT_LOG, RouteAccess::May(Right::See), list);
 }
 
 #[derive(Debug, Deserialize)]
@@ -35,17 +35,13 @@ async fn list(
     caller: BatchCaller,
     query: web::Query<AuditQuery>,
     api: web::Data<BatchApi>,
-) -> HttpResponse {
-    if let Err(error) = api.engine.linearize().await {
-        return refuse(&error.into());
-    }
+) -> Result<AuditEntries, Error> {
+    api.engine.linearize().await?;
 
     let engine = api.engine.clone();
     let query = query.into_inner();
-    match web::block(move || find_entries(&engine, &caller, &query)).await {
-        Ok(entries) => HttpResponse::Ok().json(entries),
-        Err(error) => refuse(&Error::new(Code::InternalError).because(error.to_string())),
-    }
+    let entries = web::block(move || find_entries(&engine, &caller, &query)).await;
+    entries.map_err(|error| Error::new(Code::InternalError).because(error.to_string()))
 }
 
 /// Reads the matching audit entries from the store, newest first.

@@ -7,19 +7,19 @@
 //! directory service and takes the secret as an OAuth client secret; any other tenant name works in
 //! place of `adfs`.
 
-use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{self, BatchApi, BatchCaller, GuardedRoutes, RouteAccess, access};
-use crate::api::native::refuse;
+use crate::api::batch::{self, BatchApi, BatchCaller, RouteAccess, access};
+use crate::api::error::{Code, Error};
+use crate::api::native::TableRoutes;
 use crate::auth::bearer::{self, TokenAudience, signed_token};
 use crate::auth::rights::Right;
-use actix_web::http::Method;
 use actix_web::{HttpRequest, HttpResponse, web};
 use lote_api::accounts::{AccessTokenRequest, AccessTokenSummary, AccessTokens, NewAccessToken};
+use lote_api::routes;
 use lote_api::states::RightsKind;
 use lote_core::state::Action;
 use lote_core::state::access_tokens::{AccessChange, AccessToken, Rights};
 use lote_types::model::azure_names::NormalHost;
-use lote_types::model::{AccountId, JobId, Timestamp};
+use lote_types::model::{JobId, Timestamp};
 use rand::RngCore;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -41,9 +41,9 @@ pub fn service(config: &mut web::ServiceConfig) {
         .route("/{tenant:.*}/.well-known/openid-configuration", web::get().to(openid_configuration))
         .route("/{tenant:.*}/oauth2/token", web::post().to(client_credentials_token))
         .route("/{tenant:.*}/oauth2/v2.0/token", web::post().to(client_credentials_token))
-        .page(RouteAccess::KeyHolders, Method::GET, "/lote/access", list)
-        .page(RouteAccess::KeyHolders, Method::POST, "/lote/access", issue)
-        .page(RouteAccess::KeyHolders, Method::DELETE, "/lote/access/{name}", revoke);
+        .serve(routes::LIST_ACCESS_TOKENS, RouteAccess::KeyHolders, list)
+        .serve(routes::ISSUE_ACCESS_TOKEN, RouteAccess::KeyHolders, issue)
+        .serve(routes::REVOKE_ACCESS_TOKEN, RouteAccess::KeyHolders, revoke);
 }
 
 /// Exchanges a valid secret for a token and its expiry in seconds since 1970.
@@ -238,46 +238,31 @@ async fn granted_rights(
 
 async fn issue(
     caller: BatchCaller,
-    batch::SignedJson(request): batch::SignedJson<AccessTokenRequest>,
     api: web::Data<BatchApi>,
-) -> HttpResponse {
-    let lifetime_ms = match requested_lifetime_ms(&request) {
-        Ok(lifetime_ms) => lifetime_ms,
-        Err(error) => return refuse(&error),
-    };
+    batch::SignedJson(request): batch::SignedJson<AccessTokenRequest>,
+) -> Result<NewAccessToken, Error> {
+    let lifetime_ms = requested_lifetime_ms(&request)?;
 
     let account = caller.account;
-    let rights = match granted_rights(&request, &api, &caller).await {
-        Ok(rights) => rights,
-        Err(error) => return refuse(&error),
-    };
+    let rights = granted_rights(&request, &api, &caller).await?;
 
     let expires = Timestamp((api.clock)().plus_ms(lifetime_ms).0 / 1000 * 1000);
     // Number 0 is reserved for the holder of the account's key.
     let number = rand::rng().next_u64().max(1);
     let token = AccessToken { number, name: request.name.clone(), rights, expires };
     let text = api.engine.read(|cluster| signed_token(cluster, account, number, expires));
-    let Some(text) = text else { return refuse(&Code::InternalError.into()) };
+    let Some(text) = text else { return Err(Code::InternalError.into()) };
 
     let change = AccessChange::Issue(token);
     let issued = NewAccessToken { name: request.name, token: text, expires: expires.to_string() };
-    propose(&api, account, change, json!(issued)).await
+    api.engine.propose(account, Action::AccessChange { change }).await??;
+    Ok(issued)
 }
 
-async fn propose(
-    api: &BatchApi,
-    account: AccountId,
-    change: AccessChange,
-    success_body: Value,
-) -> HttpResponse {
-    match api.engine.propose(account, Action::AccessChange { change }).await {
-        Ok(Ok(_)) => HttpResponse::Ok().json(success_body),
-        Ok(Err(refusal)) => refuse(&refusal.into()),
-        Err(error) => refuse(&error.into()),
-    }
-}
-
-async fn list(BatchCaller { account, .. }: BatchCaller, api: web::Data<BatchApi>) -> HttpResponse {
+async fn list(
+    BatchCaller { account, .. }: BatchCaller,
+    api: web::Data<BatchApi>,
+) -> Result<AccessTokens, Error> {
     let now = (api.clock)();
     let tokens = api.engine.read(|cluster| {
         let summarize = |token: &AccessToken| AccessTokenSummary {
@@ -298,15 +283,17 @@ async fn list(BatchCaller { account, .. }: BatchCaller, api: web::Data<BatchApi>
         cluster.access_tokens(account).filter(is_listed).map(summarize).collect()
     });
 
-    HttpResponse::Ok().json(AccessTokens { tokens })
+    Ok(AccessTokens { tokens })
 }
 
 async fn revoke(
     BatchCaller { account, .. }: BatchCaller,
     name: web::Path<String>,
     api: web::Data<BatchApi>,
-) -> HttpResponse {
-    propose(&api, account, AccessChange::Revoke(name.clone()), json!({ "revoked": *name })).await
+) -> Result<Value, Error> {
+    let change = AccessChange::Revoke(name.clone());
+    api.engine.propose(account, Action::AccessChange { change }).await??;
+    Ok(json!({ "revoked": *name }))
 }
 
 pub(in crate::api::native) fn rights_kind(rights: &Rights) -> RightsKind {

@@ -1,28 +1,28 @@
 //! `/lote/whoami` identifies the caller. `/lote/logins` lets operators sign in a user who has no
 //! access to a cluster machine.
 
-use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{self, BatchApi, BatchCaller, GuardedRoutes, RouteAccess};
-use crate::api::native::refuse;
+use crate::api::batch::{self, BatchApi, BatchCaller, RouteAccess};
+use crate::api::error::{Code, Error};
+use crate::api::native::{CustomAnswer, TableRoutes};
 use crate::auth::rights::Principal;
 use crate::sign_in::{self, PassIssuer};
-use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
-use lote_api::accounts::CallerIdentity;
+use lote_api::accounts::{CallerIdentity, LoginRequest};
+use lote_api::routes;
 use lote_core::state::access_tokens::OsUser;
-use serde::Deserialize;
+use serde_json::Value;
 
 /// Registers the routes; call this before registering any catch-all route.
 pub fn service(config: &mut web::ServiceConfig, passes: PassIssuer) {
     config
         .app_data(web::Data::new(passes))
-        .page(RouteAccess::Everyone, Method::GET, "/lote/whoami", whoami)
-        .page(RouteAccess::Operator, Method::POST, "/lote/logins", create_login);
+        .serve(routes::WHOAMI, RouteAccess::Everyone, whoami)
+        .serve(routes::CREATE_LOGIN, RouteAccess::Operator, create_login);
 }
 
-async fn whoami(caller: BatchCaller, api: web::Data<BatchApi>) -> HttpResponse {
+async fn whoami(caller: BatchCaller, api: web::Data<BatchApi>) -> Result<CallerIdentity, Error> {
     let is_operator = api.engine.read(|cluster| caller.who(cluster) == Principal::Operator);
-    HttpResponse::Ok().json(CallerIdentity {
+    Ok(CallerIdentity {
         account: caller.name.to_string(),
         person: caller.person_name().map(str::to_owned),
         rights: super::azure_sign_in::rights_kind(&caller.rights).into(),
@@ -31,26 +31,18 @@ async fn whoami(caller: BatchCaller, api: web::Data<BatchApi>) -> HttpResponse {
     })
 }
 
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct LoginRequest {
-    /// The user's name and id on the cluster's machines.
-    person: String,
-    user: u32,
-    account: Option<String>,
-    seconds: u64,
-}
-
 async fn create_login(
-    batch::SignedJson(request): batch::SignedJson<LoginRequest>,
     passes: web::Data<PassIssuer>,
-) -> HttpResponse {
+    batch::SignedJson(request): batch::SignedJson<LoginRequest>,
+) -> Result<CustomAnswer<Value>, Error> {
     let user = OsUser { name: request.person, id: request.user, by: None };
     match passes.issue_login(user, request.account.as_deref(), request.seconds).await {
-        Ok(pass) => HttpResponse::Ok().content_type("application/json").body(pass),
-        Err(sign_in::Error::Unavailable(cause)) => refuse(&cause.into()),
+        Ok(pass) => Ok(CustomAnswer::untyped(
+            HttpResponse::Ok().content_type("application/json").body(pass),
+        )),
+        Err(sign_in::Error::Unavailable(cause)) => Err(cause.into()),
         Err(sign_in::Error::Refused(reason)) => {
-            refuse(&Error::new(Code::InvalidRequestBody).because(reason))
+            Err(Error::new(Code::InvalidRequestBody).because(reason))
         }
     }
 }

@@ -1,23 +1,21 @@
 //! `/lote/people`: lets operators list users, remove a user who has left, and readmit a removed
 //! user.
 
-use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{BatchApi, GuardedRoutes, RouteAccess};
-use crate::api::native::refuse;
-use crate::api::native::task_resources::propose;
+use crate::api::batch::{BatchApi, RouteAccess};
+use crate::api::error::{Code, Error};
+use crate::api::native::TableRoutes;
 use crate::chunks::quota::Payer;
 use crate::chunks::storage::FileStorage;
-use actix_web::http::Method;
-use actix_web::{HttpResponse, web};
+use actix_web::web;
 use futures::{StreamExt, stream};
-use lote_api::people::{PATH, PersonRemoval, PersonView};
+use lote_api::people::{PersonRemoval, PersonView};
+use lote_api::routes;
 use lote_core::state::access_tokens::AccessChange;
 use lote_core::state::blobs::BlobAction;
 use lote_core::state::command::ScheduleOperation;
 use lote_core::state::people::known_people::PersonChange;
 use lote_core::state::{Action, Cluster, JobFilter, NOT_ENDED, Precondition, keys};
 use lote_types::model::{AccountId, JobState, ScheduleState};
-use serde_json::Value;
 use std::time::Duration;
 
 const CONCURRENT_PROPOSALS_MAX: usize = 64;
@@ -29,12 +27,15 @@ const ROUND_PAUSE: Duration = Duration::from_millis(250);
 pub fn service(config: &mut web::ServiceConfig, storage: FileStorage) {
     config.app_data(web::Data::new(storage));
     config
-        .page(RouteAccess::Operator, Method::GET, PATH, list)
-        .page(RouteAccess::Operator, Method::POST, "/lote/people/{name}/remove", remove)
-        .page(RouteAccess::Operator, Method::POST, "/lote/people/{name}/allow", allow);
+        .serve(routes::LIST_PEOPLE, RouteAccess::Operator, list)
+        .serve(routes::REMOVE_PERSON, RouteAccess::Operator, remove)
+        .serve(routes::ALLOW_PERSON, RouteAccess::Operator, allow);
 }
 
-async fn list(api: web::Data<BatchApi>, storage: web::Data<FileStorage>) -> HttpResponse {
+async fn list(
+    api: web::Data<BatchApi>,
+    storage: web::Data<FileStorage>,
+) -> Result<Vec<PersonView>, Error> {
     let mut people: Vec<PersonView> = api.engine.read(|cluster| {
         let views = cluster.roster().map(|(name, record)| PersonView {
             name: name.to_owned(),
@@ -59,19 +60,17 @@ async fn list(api: web::Data<BatchApi>, storage: web::Data<FileStorage>) -> Http
         }
     }
 
-    HttpResponse::Ok().json(people)
+    Ok(people)
 }
 
-async fn allow(name: web::Path<String>, api: web::Data<BatchApi>) -> HttpResponse {
+async fn allow(name: web::Path<String>, api: web::Data<BatchApi>) -> Result<(), Error> {
     let action = Action::PersonChange { name: name.into_inner(), change: PersonChange::Allow };
-    propose(&api, keys::CLUSTER, action, Value::Null).await
+    api.engine.propose(keys::CLUSTER, action).await??;
+    Ok(())
 }
 
-async fn remove(name: web::Path<String>, api: web::Data<BatchApi>) -> HttpResponse {
-    match remove_person(&api, &name).await {
-        Ok(removal) => HttpResponse::Ok().json(removal),
-        Err(error) => refuse(&error),
-    }
+async fn remove(name: web::Path<String>, api: web::Data<BatchApi>) -> Result<PersonRemoval, Error> {
+    remove_person(&api, &name).await
 }
 
 /// Removes a person. First blocks their requests, so that no new work appears while later commands

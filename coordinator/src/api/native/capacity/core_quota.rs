@@ -1,16 +1,13 @@
 //! The core quota, which is the only limit below `/lote/limits` once an account is selected.
 
 use crate::api::batch::BatchApi;
-use crate::api::batch::errors::{Code, Error};
-use crate::api::native::refuse;
-use crate::api::native::task_resources::propose;
-use actix_web::HttpResponse;
+use crate::api::error::{Code, Error};
 use lote_api::usage::{LimitChange, LimitUse};
 use lote_core::scheduling::NodeTotals;
 use lote_core::state::people::user_limits::CORES;
 use lote_core::state::{Action, Cluster};
 use lote_types::model::AccountId;
-use serde_json::json;
+use serde_json::{Value, json};
 
 /// The account's quota as a row of the list of limits; `None` if it has no quota.
 pub(in crate::api::native) fn as_limit(cluster: &Cluster, account: AccountId) -> Option<LimitUse> {
@@ -27,35 +24,37 @@ pub(in crate::api::native) async fn set(
     account: AccountId,
     name: &str,
     change: &LimitChange,
-) -> HttpResponse {
+) -> Result<Value, Error> {
     if name != CORES {
-        return refuse_other_limit(name);
+        return Err(other_limit_error(name));
     }
     let LimitChange { most: Some(cores), each: None } = *change else {
-        return refuse(&Error::new(Code::InvalidPropertyValue).because(
+        return Err(Error::new(Code::InvalidPropertyValue).because(
             "A core quota is one number for the whole account. A limit for each user applies in \
              all accounts, so use --each without --account.",
         ));
     };
 
     let action = Action::CoreQuotaSet { cores: Some(cores) };
-    propose(api, account, action, json!({ "name": name, "most": cores })).await
+    api.engine.propose(account, action).await??;
+    Ok(json!({ "name": name, "most": cores }))
 }
 
 pub(in crate::api::native) async fn remove(
     api: &BatchApi,
     account: AccountId,
     name: &str,
-) -> HttpResponse {
+) -> Result<Value, Error> {
     if name != CORES {
-        return refuse_other_limit(name);
+        return Err(other_limit_error(name));
     }
-    propose(api, account, Action::CoreQuotaSet { cores: None }, json!({ "removed": name })).await
+    api.engine.propose(account, Action::CoreQuotaSet { cores: None }).await??;
+    Ok(json!({ "removed": name }))
 }
 
-fn refuse_other_limit(name: &str) -> HttpResponse {
-    refuse(&Error::new(Code::InvalidPropertyValue).because(format!(
+fn other_limit_error(name: &str) -> Error {
+    Error::new(Code::InvalidPropertyValue).because(format!(
         "An account has a quota only for `{CORES}`. The limit `{name:.64}` applies in all \
          accounts, so change it without --account."
-    )))
+    ))
 }

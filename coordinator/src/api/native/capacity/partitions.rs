@@ -1,13 +1,15 @@
 //! `/lote/partitions`: the pools of an account with their machines and the machines' load, for the
 //! Slurm commands. Signed like a Batch request.
 
-use crate::api::batch::{BatchApi, BatchCaller, GuardedRoutes, RouteAccess};
+use crate::api::batch::{BatchApi, BatchCaller, RouteAccess};
+use crate::api::error::Error;
+use crate::api::native::TableRoutes;
 use crate::api::native::status::{host_state, machine_cores};
 use crate::auth::rights::Right;
 use crate::engine::{Engine, ReadBudget};
-use actix_web::http::Method;
-use actix_web::{HttpResponse, web};
-use lote_api::partitions::{Outage, PATH, Partition, PartitionHost, Partitions, PersonLimits};
+use actix_web::web;
+use lote_api::partitions::{Outage, Partition, PartitionHost, Partitions, PersonLimits};
+use lote_api::routes;
 use lote_core::state::people::user_limits::{CORES, GPUS, MEMORY};
 use lote_core::state::{Cluster, ClusterVersion, HostRecord, HostState, NodeRecord};
 use lote_types::model::{HostKey, PoolKey, RANKS_PROTOCOL, Timestamp};
@@ -16,10 +18,13 @@ use std::ops::ControlFlow;
 
 /// Registers the route; call this before any catch-all service is registered.
 pub fn service(config: &mut web::ServiceConfig) {
-    config.page(RouteAccess::May(Right::See), Method::GET, PATH, list);
+    config.serve(routes::PARTITIONS, RouteAccess::May(Right::See), list);
 }
 
-async fn list(BatchCaller { account, .. }: BatchCaller, api: web::Data<BatchApi>) -> HttpResponse {
+async fn list(
+    BatchCaller { account, .. }: BatchCaller,
+    api: web::Data<BatchApi>,
+) -> Result<Partitions, Error> {
     let pools = api
         .engine
         .read(|cluster| cluster.pools(account, None).map(|pool| pool.key).collect::<Vec<_>>());
@@ -44,7 +49,7 @@ async fn list(BatchCaller { account, .. }: BatchCaller, api: web::Data<BatchApi>
 
     let remotes =
         api.engine.read(|cluster| cluster.remotes().map(|(name, _)| name.clone()).collect());
-    HttpResponse::Ok().json(Partitions { partitions, each: limits, remotes })
+    Ok(Partitions { partitions, each: limits, remotes })
 }
 
 /// Totals of a pool's nodes on one machine.

@@ -1,14 +1,15 @@
 //! `/lote/pools`: the scheduling rules of pools (`lote pool set`), and the check of time limits
 //! against them. Signed like a Batch request.
 
-use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{BatchApi, BatchCaller, GuardedRoutes, RouteAccess, SignedJson};
-use crate::api::native::refuse;
+use crate::api::batch::{BatchApi, BatchCaller, RouteAccess, SignedJson};
+use crate::api::error::{Code, Error};
+use crate::api::native::{CustomAnswer, TableRoutes};
 use crate::auth::rights::Right;
 use crate::clock;
-use actix_web::http::Method;
-use actix_web::{HttpResponse, web};
-use lote_api::pools::{PATH, PoolRulesView, may_idle_path};
+use actix_web::http::StatusCode;
+use actix_web::web;
+use lote_api::pools::PoolRulesView;
+use lote_api::routes;
 use lote_core::scheduling::Forecast;
 use lote_core::state::{Action, Cluster, PoolRecord, Precondition, TaskRecord};
 use lote_types::format::duration;
@@ -21,18 +22,9 @@ pub use crate::released_paths::api_native_pool_rules::*;
 
 /// Registers the routes; call this before any catch-all service is registered.
 pub fn service(config: &mut web::ServiceConfig) {
-    config.page(RouteAccess::May(Right::See), Method::GET, PATH, list).page(
-        RouteAccess::May(Right::Operate),
-        Method::POST,
-        "/lote/pools/{pool}/rules",
-        set_rules,
-    );
-    config.page(
-        RouteAccess::May(Right::Operate),
-        Method::POST,
-        &may_idle_path("{job}"),
-        set_may_idle,
-    );
+    config.serve(routes::LIST_POOL_RULES, RouteAccess::May(Right::See), list);
+    config.serve(routes::SET_POOL_RULES, RouteAccess::May(Right::Operate), set_rules);
+    config.serve(routes::SET_MAY_IDLE, RouteAccess::May(Right::Operate), set_may_idle);
 }
 
 fn view(pool: &PoolRecord, default: Option<PoolKey>) -> PoolRulesView {
@@ -43,8 +35,11 @@ fn view(pool: &PoolRecord, default: Option<PoolKey>) -> PoolRulesView {
     }
 }
 
-async fn list(BatchCaller { account, .. }: BatchCaller, api: web::Data<BatchApi>) -> HttpResponse {
-    HttpResponse::Ok().json(api.engine.read(|cluster| {
+async fn list(
+    BatchCaller { account, .. }: BatchCaller,
+    api: web::Data<BatchApi>,
+) -> Result<Vec<PoolRulesView>, Error> {
+    Ok(api.engine.read(|cluster| {
         let default = cluster.default_pool(account).map(|pool| pool.key);
         cluster.pools(account, None).map(|pool| view(pool, default)).collect::<Vec<_>>()
     }))
@@ -53,54 +48,45 @@ async fn list(BatchCaller { account, .. }: BatchCaller, api: web::Data<BatchApi>
 async fn set_rules(
     BatchCaller { account, .. }: BatchCaller,
     pool: web::Path<String>,
-    SignedJson(patch): SignedJson<PoolRulesPatch>,
     api: web::Data<BatchApi>,
-) -> HttpResponse {
+    SignedJson(patch): SignedJson<PoolRulesPatch>,
+) -> Result<PoolRulesView, Error> {
     let not_found =
         || Error::new(Code::PoolNotFound).because(format!("There is no pool `{pool}`."));
-    let changed = async {
-        let id = PoolId::new(&pool).map_err(|_| not_found())?;
-        api.engine
-            .propose(account, Action::PoolRulesSet { pool: id.clone(), patch: Box::new(patch) })
-            .await??;
+    let id = PoolId::new(&pool).map_err(|_| not_found())?;
+    api.engine
+        .propose(account, Action::PoolRulesSet { pool: id.clone(), patch: Box::new(patch) })
+        .await??;
 
-        let found = api.engine.read(|cluster| {
-            Some(view(
-                cluster.pool_by_id(account, &id)?,
-                cluster.default_pool(account).map(|pool| pool.key),
-            ))
-        });
-        found.ok_or_else(not_found)
-    };
-
-    changed.await.map_or_else(|error: Error| refuse(&error), |view| HttpResponse::Ok().json(view))
+    let found = api.engine.read(|cluster| {
+        Some(view(
+            cluster.pool_by_id(account, &id)?,
+            cluster.default_pool(account).map(|pool| pool.key),
+        ))
+    });
+    found.ok_or_else(not_found)
 }
 
 async fn set_may_idle(
     BatchCaller { account, .. }: BatchCaller,
     job: web::Path<String>,
-    SignedJson(may_idle): SignedJson<bool>,
     api: web::Data<BatchApi>,
-) -> HttpResponse {
-    let changed = async {
-        api.engine.linearize().await?;
-        for run in api.engine.read(|cluster| {
-            crate::api::native::change_resources::open_runs(cluster, account, &job)
-        })? {
-            let patch = Box::new(JobPatch { may_idle: Some(may_idle), ..JobPatch::default() });
-            api.engine
-                .propose(
-                    account,
-                    Action::JobPatch { job: run.id, condition: Precondition::default(), patch },
-                )
-                .await??;
-        }
-        Ok(())
-    };
-
-    changed
-        .await
-        .map_or_else(|error: Error| refuse(&error), |()| HttpResponse::NoContent().finish())
+    SignedJson(may_idle): SignedJson<bool>,
+) -> Result<CustomAnswer<()>, Error> {
+    api.engine.linearize().await?;
+    for run in api
+        .engine
+        .read(|cluster| crate::api::native::change_resources::open_runs(cluster, account, &job))?
+    {
+        let patch = Box::new(JobPatch { may_idle: Some(may_idle), ..JobPatch::default() });
+        api.engine
+            .propose(
+                account,
+                Action::JobPatch { job: run.id, condition: Precondition::default(), patch },
+            )
+            .await??;
+    }
+    Ok(CustomAnswer::empty(StatusCode::NO_CONTENT))
 }
 
 /// Says why only an operator may give a task the time limit `limit`: the limit would exceed the

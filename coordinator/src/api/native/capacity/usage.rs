@@ -1,14 +1,14 @@
 //! `/lote/usage`: resource usage reports. `/lote/turns`: each user's recent usage, which decides
 //! the fair-share order. Signed like a Batch request.
 
-use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{self, BatchApi, BatchCaller, GuardedRoutes, RouteAccess};
-use crate::api::native::refuse;
+use crate::api::batch::{self, BatchApi, BatchCaller, RouteAccess};
+use crate::api::error::{Code, Error};
+use crate::api::native::TableRoutes;
 use crate::auth::rights::{Principal, Right};
 use crate::clock;
 use crate::engine::Engine;
-use actix_web::http::Method;
-use actix_web::{HttpResponse, web};
+use actix_web::web;
+use lote_api::routes;
 use lote_api::usage::{
     FairShare, FairShareChange, PersonShare, UsageGroup, UsageLine, UsageReport,
 };
@@ -18,7 +18,7 @@ use lote_core::state::people::usage_ledger::{Day, UsageLedgerEntry, UsageLedgerP
 use lote_core::state::{Action, Cluster, keys};
 use lote_types::model::{AccountId, JobKey, Timestamp};
 use serde::Deserialize;
-use serde_json::json;
+use serde_json::{Value, json};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -33,9 +33,9 @@ const PAGE_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// Registers the routes. Call this before registering a catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
     config
-        .page(RouteAccess::May(Right::See), Method::GET, "/lote/usage", get_usage)
-        .page(RouteAccess::May(Right::See), Method::GET, "/lote/turns", get_fair_share)
-        .page(RouteAccess::Operator, Method::POST, "/lote/turns", set_fair_share);
+        .serve(routes::USAGE, RouteAccess::May(Right::See), get_usage)
+        .serve(routes::FAIR_SHARE, RouteAccess::May(Right::See), get_fair_share)
+        .serve(routes::SET_FAIR_SHARE, RouteAccess::Operator, set_fair_share);
 }
 
 /// The dimension by which usage is grouped.
@@ -193,22 +193,19 @@ async fn get_usage(
     caller: BatchCaller,
     query: web::Query<UsageQuery>,
     api: web::Data<BatchApi>,
-) -> HttpResponse {
-    let (by, since) = match query.parse(Day::of((api.clock)())) {
-        Ok(query) => query,
-        Err(error) => return refuse(&error),
-    };
+) -> Result<UsageReport, Error> {
+    let (by, since) = query.parse(Day::of((api.clock)()))?;
 
     let accounts = api.engine.read(|cluster| reported_accounts(cluster, &caller, by));
     let engine = api.engine.clone();
     let found = web::block(move || aggregate(&engine, &accounts, by, since)).await;
     let (lines, omitted) = match found {
         Ok(Ok(aggregator)) => aggregator.into_lines(),
-        Ok(Err(reason)) => return refuse(&Error::new(Code::InternalError).because(reason)),
-        Err(error) => return refuse(&Error::new(Code::InternalError).because(error.to_string())),
+        Ok(Err(reason)) => return Err(Error::new(Code::InternalError).because(reason)),
+        Err(error) => return Err(Error::new(Code::InternalError).because(error.to_string())),
     };
 
-    HttpResponse::Ok().json(UsageReport {
+    Ok(UsageReport {
         by: by.as_str().to_owned(),
         since: format_day(since),
         usage: lines,
@@ -306,11 +303,11 @@ fn person_share(usage: &PersonUsage) -> PersonShare {
 async fn get_fair_share(
     BatchCaller { account, .. }: BatchCaller,
     api: web::Data<BatchApi>,
-) -> HttpResponse {
+) -> Result<FairShare, Error> {
     let (rules, people) = api
         .engine
         .read(|cluster| (cluster.fair_share_rules(), cluster.people(account, clock::wall())));
-    HttpResponse::Ok().json(FairShare {
+    Ok(FairShare {
         half_life_hours: rules.half_life_hours,
         gpu_cores: rules.gpu_cores,
         people: people.iter().map(person_share).collect(),
@@ -319,24 +316,18 @@ async fn get_fair_share(
 
 async fn set_fair_share(
     BatchCaller { account, .. }: BatchCaller,
-    batch::SignedJson(change): batch::SignedJson<FairShareChange>,
     api: web::Data<BatchApi>,
-) -> HttpResponse {
+    batch::SignedJson(change): batch::SignedJson<FairShareChange>,
+) -> Result<Value, Error> {
     let old = api.engine.read(|cluster| cluster.fair_share_rules());
     let rules = FairShareRules {
         half_life_hours: change.half_life_hours.unwrap_or(old.half_life_hours),
         gpu_cores: change.gpu_cores.unwrap_or(old.gpu_cores),
     };
 
-    let success_body =
-        json!({ "halfLifeHours": rules.half_life_hours, "gpuCores": rules.gpu_cores });
-    crate::api::native::task_resources::propose(
-        &api,
-        account,
-        Action::TurnsSet { rules },
-        success_body,
-    )
-    .await
+    let answer = json!({ "halfLifeHours": rules.half_life_hours, "gpuCores": rules.gpu_cores });
+    api.engine.propose(account, Action::TurnsSet { rules }).await??;
+    Ok(answer)
 }
 
 #[cfg(test)]

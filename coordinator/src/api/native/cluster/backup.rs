@@ -6,17 +6,18 @@
 //! while a backup is fetching. The client can verify all data: the snapshot ends with a hash, and a
 //! chunk's name is derived from its content.
 
-use super::members::{AdminContext, propose_change};
+use super::members::AdminContext;
 use super::status::StatusSources;
-use crate::api::batch::{GuardedRoutes, RouteAccess, SignedJson};
+use crate::api::batch::{RouteAccess, SignedJson};
+use crate::api::native::TableRoutes;
+use crate::api::native::cluster::admin_error::AdminError;
 use crate::chunks::maintenance::ChunkMaintenance;
 use crate::replication::recover::newest_snapshot;
-use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use bytes::Bytes;
-use lote_api::backups::{BackupEvent, BackupScheduleReport, CHUNK_LOST_CODE, SCHEDULE_PATH};
-use lote_api::status::BACKUP_TAKEN_PATH;
-use lote_core::state::{Action, BackupScheduleChange, ClusterVersion};
+use lote_api::backups::{BackupEvent, BackupScheduleReport, CHUNK_LOST_CODE};
+use lote_api::routes;
+use lote_core::state::{Action, BackupScheduleChange, ClusterVersion, keys};
 use lote_shared::chunks::{self, ChunkId, ChunkStore};
 use lote_types::format::printable;
 use lote_types::protocol::storage::MaintenanceKind;
@@ -53,10 +54,10 @@ pub struct BackupSources {
 pub fn service(config: &mut web::ServiceConfig, sources: BackupSources) {
     config
         .app_data(web::Data::new(sources))
-        .page(RouteAccess::Operator, Method::GET, "/lote/backup/snapshot", get_snapshot)
-        .page(RouteAccess::Operator, Method::POST, BACKUP_TAKEN_PATH, record_backup)
-        .page(RouteAccess::Operator, Method::POST, SCHEDULE_PATH, record_schedule)
-        .page(RouteAccess::Operator, Method::GET, "/lote/backup/chunks/{id}", get_chunk);
+        .serve(routes::BACKUP_SNAPSHOT, RouteAccess::Operator, get_snapshot)
+        .serve(routes::RECORD_BACKUP, RouteAccess::Operator, record_backup)
+        .serve(routes::RECORD_BACKUP_SCHEDULE, RouteAccess::Operator, record_schedule)
+        .serve(routes::BACKUP_CHUNK, RouteAccess::Operator, get_chunk);
 }
 
 fn failure_response(reason: impl std::fmt::Display) -> HttpResponse {
@@ -71,19 +72,20 @@ fn error_body(code: &str, reason: impl std::fmt::Display) -> serde_json::Value {
 async fn record_backup(
     _: SignedJson<serde_json::Value>,
     admin: web::Data<AdminContext>,
-) -> HttpResponse {
+) -> Result<bool, AdminError> {
     if admin.engine.version() < ClusterVersion::V12 {
-        return HttpResponse::Ok().json(false);
+        return Ok(false);
     }
 
-    propose_change(&admin, Action::BackupTaken, || true).await
+    admin.engine.propose(keys::CLUSTER, Action::BackupTaken).await??;
+    Ok(true)
 }
 
 /// Records an event of a scheduled backup, and answers whether the cluster's version can do so.
 async fn record_schedule(
-    SignedJson(report): SignedJson<BackupScheduleReport>,
     admin: web::Data<AdminContext>,
-) -> HttpResponse {
+    SignedJson(report): SignedJson<BackupScheduleReport>,
+) -> Result<bool, AdminError> {
     let change = match report.event {
         BackupEvent::Started { period_seconds } => {
             BackupScheduleChange::Started { period_ms: period_seconds.saturating_mul(1_000) }
@@ -97,50 +99,51 @@ async fn record_schedule(
 
     let action = Action::BackupSchedule { peer: report.coordinator, change };
     if admin.engine.version() < action.since() {
-        return HttpResponse::Ok().json(false);
+        return Ok(false);
     }
-    propose_change(&admin, action, || true).await
+    admin.engine.propose(keys::CLUSTER, action).await??;
+    Ok(true)
 }
 
 /// Streams a snapshot that contains every write acknowledged before the call.
 async fn get_snapshot(
     status_sources: web::Data<StatusSources>,
     sources: web::Data<BackupSources>,
-) -> HttpResponse {
+) -> Result<HttpResponse, HttpResponse> {
     sources.upkeep.defer().await;
     if let Err(error) = status_sources.engine.linearize().await {
-        return failure_response(error);
+        return Err(failure_response(error));
     }
 
     let required_index = status_sources.replica.status().applied;
     for poll in 0..POLLS_MAX {
         let status = status_sources.replica.status();
         if let Some(reason) = status.stopped {
-            return failure_response(reason);
+            return Err(failure_response(reason));
         }
 
         if status.snapshot >= required_index {
             let Some(path) = newest_snapshot(&sources.folder) else { continue };
             // A newer snapshot may have just replaced this file; the next iteration finds it.
             let Ok(file) = std::fs::File::open(&path) else { continue };
-            return HttpResponse::Ok()
+            return Ok(HttpResponse::Ok()
                 .content_type("application/octet-stream")
-                .streaming(stream_file(file));
+                .streaming(stream_file(file)));
         }
 
         if let Some(reason) = status.snapshot_trouble {
-            return failure_response(reason);
+            return Err(failure_response(reason));
         }
 
         if poll % POLLS_PER_REQUEST == 0
             && let Err(error) = status_sources.replica.snapshot().await
         {
-            return failure_response(error);
+            return Err(failure_response(error));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 
-    failure_response("timed out while waiting for a snapshot of the cluster's state")
+    Err(failure_response("timed out while waiting for a snapshot of the cluster's state"))
 }
 
 /// Streams a file, reading it on the blocking pool. The open file stays readable even if it is
@@ -160,11 +163,14 @@ fn stream_file(file: std::fs::File) -> impl futures::Stream<Item = Result<Bytes,
 }
 
 /// Returns a chunk in its on-disk format, trailer included.
-async fn get_chunk(path: web::Path<String>, sources: web::Data<BackupSources>) -> HttpResponse {
+async fn get_chunk(
+    path: web::Path<String>,
+    sources: web::Data<BackupSources>,
+) -> Result<HttpResponse, HttpResponse> {
     let Ok(id) = path.parse::<ChunkId>() else {
-        return HttpResponse::BadRequest()
+        return Err(HttpResponse::BadRequest()
             .content_type("text/plain")
-            .body("the path does not contain a valid chunk id\n");
+            .body("the path does not contain a valid chunk id\n"));
     };
 
     sources.upkeep.defer().await;
@@ -173,10 +179,10 @@ async fn get_chunk(path: web::Path<String>, sources: web::Data<BackupSources>) -
     match tokio::task::spawn_blocking(move || store.read(id)).await {
         Ok(Ok((mut bytes, seal))) => {
             bytes.extend_from_slice(&seal.encode());
-            HttpResponse::Ok().content_type("application/octet-stream").body(bytes)
+            Ok(HttpResponse::Ok().content_type("application/octet-stream").body(bytes))
         }
-        Ok(Err(error)) => unreadable_chunk_response(&sources.upkeep, id, &error),
-        Err(error) => failure_response(error),
+        Ok(Err(error)) => Err(unreadable_chunk_response(&sources.upkeep, id, &error)),
+        Err(error) => Err(failure_response(error)),
     }
 }
 

@@ -1,65 +1,56 @@
 //! One worker with its history, for `lote host show`, and the request of `lote host reboot`.
 
-use super::members::{AdminContext, member_views, propose_change, refuse, unavailable};
-use crate::api::batch::{BatchCaller, GuardedRoutes, RouteAccess, SignedJson};
+use super::members::{AdminContext, member_views};
+use crate::api::batch::{BatchCaller, RouteAccess, SignedJson};
+use crate::api::native::TableRoutes;
+use crate::api::native::cluster::admin_error::AdminError;
 use crate::auth::rights::{Principal, Right};
 use crate::clock;
-use actix_web::http::{Method, StatusCode};
-use actix_web::{HttpResponse, web};
-use lote_api::hosts::{
-    HistoryEntry, HostDetails, JobOnHost, RebootPhase, RebootRequest, path, reboot_path,
-};
+use actix_web::http::StatusCode;
+use actix_web::web;
+use lote_api::hosts::{HistoryEntry, HostDetails, JobOnHost, RebootPhase, RebootRequest};
 use lote_api::members::MachineSummary;
-use lote_core::state::{Action, Cluster, ClusterVersion, HostRecord, HostState};
+use lote_api::routes;
+use lote_core::state::{Action, Cluster, ClusterVersion, HostRecord, HostState, keys};
 use lote_types::model::{AccountId, HostKey, MemberRole};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Registers the routes. They need the app data that [`super::members::service`] registers.
 pub fn service(config: &mut web::ServiceConfig) {
-    config.page(RouteAccess::May(Right::See), Method::GET, &path("{host}"), show);
-    config.page(RouteAccess::Operator, Method::POST, &reboot_path("{peer}"), reboot);
+    config.serve(routes::SHOW_MACHINE, RouteAccess::May(Right::See), show);
+    config.serve(routes::REBOOT_MEMBER, RouteAccess::Operator, reboot);
 }
 
 async fn show(
     caller: BatchCaller,
     name: web::Path<String>,
     admin: web::Data<AdminContext>,
-) -> HttpResponse {
-    match fetch_details(&admin, &caller, &name).await {
-        Ok(details) => HttpResponse::Ok().json(details),
-        Err(response) => response,
-    }
+) -> Result<HostDetails, AdminError> {
+    fetch_details(&admin, &caller, &name).await
 }
 
 async fn reboot(
     caller: BatchCaller,
     peer: web::Path<String>,
-    SignedJson(request): SignedJson<RebootRequest>,
     admin: web::Data<AdminContext>,
-) -> HttpResponse {
-    match fetch_details(&admin, &caller, &peer).await {
-        Ok(details) => {
-            propose_change(
-                &admin,
-                Action::HostReboot { peer: peer.into_inner(), reason: request.reason },
-                || details,
-            )
-            .await
-        }
-        Err(response) => response,
-    }
+    SignedJson(request): SignedJson<RebootRequest>,
+) -> Result<HostDetails, AdminError> {
+    let details = fetch_details(&admin, &caller, &peer).await?;
+    let action = Action::HostReboot { peer: peer.into_inner(), reason: request.reason };
+    admin.engine.propose(keys::CLUSTER, action).await??;
+    Ok(details)
 }
 
 async fn fetch_details(
     admin: &AdminContext,
     caller: &BatchCaller,
     name: &str,
-) -> Result<HostDetails, HttpResponse> {
-    admin.engine.linearize().await.map_err(|error| unavailable(&error))?;
+) -> Result<HostDetails, AdminError> {
+    admin.engine.linearize().await?;
     let found = admin.engine.read(|cluster| {
         find_host(cluster, name).map(|host| host_details(cluster, admin, caller, host))
     });
-    found.map_err(|reason| refuse(StatusCode::NOT_FOUND, "MemberNotFound", &reason))
+    found.map_err(|reason| AdminError::new(StatusCode::NOT_FOUND, "MemberNotFound", &reason))
 }
 
 /// Finds a worker by name or peer id. Prefers a live worker, because a replacement often reuses the

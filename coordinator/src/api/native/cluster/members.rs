@@ -3,26 +3,29 @@
 //! account.
 
 use super::status::{StatusSources, busy_nodes, drain_view, host_state, sharing_hosts};
-use crate::api::batch::{self, GuardedRoutes, RouteAccess};
+use crate::api::batch::{self, RouteAccess};
+use crate::api::error::Code;
+use crate::api::native::cluster::admin_error::AdminError;
+use crate::api::native::{CustomAnswer, TableRoutes};
 use crate::auth::rights::Right;
 use crate::chunks::peer_coordinators::LeavingCoordinators;
-use crate::engine::{Engine, Unavailable};
+use crate::engine::Engine;
 use crate::join::server::JoinPort;
 use crate::join::token::{self, JoinToken};
 use crate::{clock, clock_steps, members};
-use actix_web::http::{Method, StatusCode};
+use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, HttpResponse, web};
 use lote_api::members::{
     ANY_SIZE, ClusterTimeStatus, CreatedJoinToken, JoinTokenList, JoinTokenRequest, LeaseStatus,
     LoadSummary, MachineSummary, MaintenanceRequest, MaintenanceResponse, MemberDetails,
-    MemberEndpoints, MemberListing, MemberRemoval, TokenView,
+    MemberEndpoints, MemberListing, MemberRemoval, NewLease, TokenView, TrustRequest,
 };
+use lote_api::routes;
 use lote_api::states::{MemberState, Reported, TokenState};
 use lote_core::scheduling::{Forecast, free_capacity_by_host};
-use lote_core::state::{Action, Cluster, MembershipCode, Refusal, RefusalCode, keys};
-use lote_types::model::{AccountId, MemberRole, Timestamp, TokenId};
+use lote_core::state::{Action, Cluster, keys};
+use lote_types::model::{MemberRole, Timestamp, TokenId};
 use rand::RngCore;
-use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -57,99 +60,46 @@ pub fn service(config: &mut web::ServiceConfig, admin: AdminContext) {
     config
         .app_data(web::Data::new(admin))
         .app_data(web::PayloadConfig::new(BODY_MAX))
-        .page(RouteAccess::Operator, Method::GET, "/lote/tokens", list_tokens)
-        .page(RouteAccess::Operator, Method::POST, "/lote/tokens", create_token)
-        .page(RouteAccess::Operator, Method::DELETE, "/lote/tokens/{token}", revoke_token)
-        .page(RouteAccess::Operator, Method::GET, "/lote/members", list_members)
-        .page(RouteAccess::May(Right::See), Method::GET, "/lote/machines", list_machines)
-        .page(RouteAccess::Operator, Method::DELETE, "/lote/members/{peer}", remove_member)
-        .page(
-            RouteAccess::Operator,
-            Method::POST,
-            "/lote/members/{peer}/maintenance",
-            set_maintenance,
-        )
-        .page(RouteAccess::Operator, Method::POST, "/lote/members/{peer}/trust", set_trust)
-        .page(RouteAccess::Operator, Method::GET, "/lote/lease", get_lease)
-        .page(RouteAccess::Operator, Method::POST, "/lote/lease", set_lease)
-        .page(RouteAccess::Operator, Method::GET, "/lote/clock", get_clock)
-        .page(RouteAccess::Operator, Method::POST, "/lote/clock", set_clock);
-}
-
-/// An error response in the Azure Batch API's format, which our client parses.
-pub(in crate::api::native) fn refuse(
-    status: StatusCode,
-    code: &str,
-    message: &str,
-) -> HttpResponse {
-    HttpResponse::build(status)
-        .json(json!({ "code": code, "message": { "lang": "en-US", "value": message } }))
-}
-
-pub(in crate::api::native) fn unavailable(error: &Unavailable) -> HttpResponse {
-    refuse(StatusCode::SERVICE_UNAVAILABLE, "ServerBusy", &error.to_string())
-}
-
-/// Proposes a cluster-level action. Responds with `success_body()` on success, otherwise with the
-/// error.
-pub(in crate::api::native) async fn propose_change<T: Serialize>(
-    admin: &AdminContext,
-    action: Action,
-    success_body: impl FnOnce() -> T,
-) -> HttpResponse {
-    propose_account_change(admin, keys::CLUSTER, action, success_body).await
-}
-
-/// Like [`propose_change`], for an action of one account.
-pub(in crate::api::native) async fn propose_account_change<T: Serialize>(
-    admin: &AdminContext,
-    account: AccountId,
-    action: Action,
-    success_body: impl FnOnce() -> T,
-) -> HttpResponse {
-    match admin.engine.propose(account, action).await {
-        Ok(Ok(_)) => HttpResponse::Ok().json(success_body()),
-        Ok(Err(refusal)) => refusal_response(&refusal),
-        Err(error) => unavailable(&error),
-    }
-}
-
-fn refusal_response(refusal: &Refusal) -> HttpResponse {
-    let (status, code) = match refusal.code {
-        RefusalCode::Membership(
-            code @ (MembershipCode::TokenNotFound | MembershipCode::MemberNotFound),
-        ) => (StatusCode::NOT_FOUND, format!("{code:?}")),
-        RefusalCode::Membership(_) if members::is_transient(refusal.code) => {
-            (StatusCode::SERVICE_UNAVAILABLE, "ServerBusy".to_owned())
-        }
-        RefusalCode::Membership(code) => (StatusCode::CONFLICT, format!("{code:?}")),
-        RefusalCode::InvalidPropertyValue => {
-            (StatusCode::BAD_REQUEST, "InvalidPropertyValue".to_owned())
-        }
-        code @ RefusalCode::OperationInvalidForCurrentState => {
-            (StatusCode::CONFLICT, format!("{code:?}"))
-        }
-        code => (StatusCode::INTERNAL_SERVER_ERROR, format!("{code:?}")),
-    };
-
-    refuse(status, &code, &refusal.detail)
+        .serve(routes::LIST_JOIN_TOKENS, RouteAccess::Operator, list_tokens)
+        .serve(routes::CREATE_JOIN_TOKEN, RouteAccess::Operator, create_token)
+        .serve(routes::REVOKE_JOIN_TOKEN, RouteAccess::Operator, revoke_token)
+        .serve(routes::LIST_MEMBERS, RouteAccess::Operator, list_members)
+        .serve(routes::LIST_MACHINES, RouteAccess::May(Right::See), list_machines)
+        .serve(routes::REMOVE_MEMBER, RouteAccess::Operator, remove_member)
+        .serve(routes::SET_MAINTENANCE, RouteAccess::Operator, set_maintenance)
+        .serve(routes::SET_TRUST, RouteAccess::Operator, set_trust)
+        .serve(routes::LEASE, RouteAccess::Operator, get_lease)
+        .serve(routes::SET_LEASE, RouteAccess::Operator, set_lease)
+        .serve(routes::CLOCK, RouteAccess::Operator, get_clock)
+        .serve(routes::SET_CLOCK, RouteAccess::Operator, set_clock);
 }
 
 async fn create_token(
-    batch::SignedJson(request): batch::SignedJson<JoinTokenRequest>,
     admin: web::Data<AdminContext>,
-) -> HttpResponse {
-    issue_token(&admin, request).await
+    batch::SignedJson(request): batch::SignedJson<JoinTokenRequest>,
+) -> Result<CreatedJoinToken, AdminError> {
+    add_token(&admin, request).await
 }
 
 pub async fn issue_token(admin: &AdminContext, request: JoinTokenRequest) -> HttpResponse {
+    add_token(admin, request).await.map_or_else(Into::into, |token| HttpResponse::Ok().json(token))
+}
+
+async fn add_token(
+    admin: &AdminContext,
+    request: JoinTokenRequest,
+) -> Result<CreatedJoinToken, AdminError> {
     let Some(join_port) = &admin.doors else {
         let message = "other machines cannot join this `lote up`; restart it with --allow-join, or \
                        create a cluster with `lote init`";
-        return refuse(StatusCode::CONFLICT, "NotJoinable", message);
+        return Err(AdminError::new(StatusCode::CONFLICT, "NotJoinable", message));
     };
     if join_port.is_embedded && request.role == MemberRole::Coordinator {
-        return refuse(StatusCode::CONFLICT, "NotJoinable", crate::join::server::ONLY_WORKERS);
+        return Err(AdminError::new(
+            StatusCode::CONFLICT,
+            "NotJoinable",
+            crate::join::server::ONLY_WORKERS,
+        ));
     }
 
     let is_valid = (1..=USES_MAX).contains(&request.uses)
@@ -161,33 +111,28 @@ pub async fn issue_token(admin: &AdminContext, request: JoinTokenRequest) -> Htt
              and one year, and can have a note of at most {NOTE_MAX} bytes; the request was \
              {request:?}"
         );
-        return refuse(StatusCode::BAD_REQUEST, "InvalidPropertyValue", &message);
+        return Err(AdminError::with_code(Code::InvalidPropertyValue, &message));
     }
 
     if request.grants_trust && (request.role != MemberRole::Worker || request.uses != 1) {
         let message = "a join token that grants trust must be for exactly one worker; create a \
                        separate token for each machine";
-        return refuse(StatusCode::BAD_REQUEST, "InvalidPropertyValue", message);
+        return Err(AdminError::with_code(Code::InvalidPropertyValue, message));
     }
 
-    let authority = match join_port.authority.fingerprint() {
-        Ok(authority) => authority,
-        Err(error) => {
-            return refuse(StatusCode::INTERNAL_SERVER_ERROR, "InternalError", &error.to_string());
-        }
-    };
+    let authority = join_port
+        .authority
+        .fingerprint()
+        .map_err(|error| AdminError::with_code(Code::InternalError, &error.to_string()))?;
 
     let mut secret = [0; 32];
     rand::rng().fill_bytes(&mut secret);
     let id = TokenId(rand::rng().next_u64());
     let join_token =
         JoinToken { id, role: request.role, secret, authority, addresses: join_port.addresses() };
-    let text = match join_token.text() {
-        Ok(text) => text,
-        Err(error) => {
-            return refuse(StatusCode::INTERNAL_SERVER_ERROR, "InternalError", &error.to_string());
-        }
-    };
+    let text = join_token
+        .text()
+        .map_err(|error| AdminError::with_code(Code::InternalError, &error.to_string()))?;
 
     let expires = clock::wall().plus_ms(request.expires_seconds.saturating_mul(1000));
     let secret_hash = token::hash(&secret);
@@ -211,43 +156,36 @@ pub async fn issue_token(admin: &AdminContext, request: JoinTokenRequest) -> Htt
         uses: request.uses,
         expires: expires.to_string(),
     };
-    propose_change(admin, action, || response).await
+    admin.engine.propose(keys::CLUSTER, action).await??;
+    Ok(response)
 }
 
-async fn list_tokens(admin: web::Data<AdminContext>) -> HttpResponse {
-    respond_from_state(&admin, |cluster| JoinTokenList { tokens: tokens(cluster) }).await
+async fn list_tokens(admin: web::Data<AdminContext>) -> Result<JoinTokenList, AdminError> {
+    admin.engine.linearize().await?;
+    Ok(admin.engine.read(|cluster| JoinTokenList { tokens: tokens(cluster) }))
 }
 
 async fn list_members(
     admin: web::Data<AdminContext>,
     status: web::Data<StatusSources>,
-) -> HttpResponse {
-    respond_from_state(&admin, |cluster| MemberListing {
+) -> Result<MemberListing, AdminError> {
+    admin.engine.linearize().await?;
+    Ok(admin.engine.read(|cluster| MemberListing {
         members: member_views(cluster, &admin.farewells),
         remotes: status.remotes.statuses(cluster),
-    })
-    .await
+    }))
 }
 
 /// Lists the members for any caller: their resources and load, without addresses, ids and tokens.
-async fn list_machines(admin: web::Data<AdminContext>) -> HttpResponse {
-    respond_from_state(&admin, |cluster| {
+async fn list_machines(
+    admin: web::Data<AdminContext>,
+) -> Result<MemberListing<MachineSummary>, AdminError> {
+    admin.engine.linearize().await?;
+    Ok(admin.engine.read(|cluster| {
         let members = member_views(cluster, &admin.farewells);
         let members = members.into_iter().map(|member| member.public).collect();
         MemberListing { members, remotes: Vec::new() }
-    })
-    .await
-}
-
-/// Responds with `read` applied to the state, after a linearizable read.
-async fn respond_from_state<T: Serialize>(
-    admin: &AdminContext,
-    read: impl FnOnce(&Cluster) -> T,
-) -> HttpResponse {
-    match admin.engine.linearize().await {
-        Ok(()) => HttpResponse::Ok().json(admin.engine.read(read)),
-        Err(error) => unavailable(&error),
-    }
+    }))
 }
 
 pub fn tokens(cluster: &Cluster) -> Vec<TokenView> {
@@ -275,18 +213,15 @@ pub fn tokens(cluster: &Cluster) -> Vec<TokenView> {
     views.collect()
 }
 
-async fn revoke_token(path: web::Path<String>, admin: web::Data<AdminContext>) -> HttpResponse {
-    match path.parse::<TokenId>() {
-        Ok(token) => {
-            propose_change(
-                &admin,
-                Action::TokenRevoke { token },
-                || json!({ "revoked": token.to_string() }),
-            )
-            .await
-        }
-        Err(error) => refuse(StatusCode::NOT_FOUND, "TokenNotFound", &error.to_string()),
-    }
+async fn revoke_token(
+    path: web::Path<String>,
+    admin: web::Data<AdminContext>,
+) -> Result<Value, AdminError> {
+    let token = path.parse::<TokenId>().map_err(|error| {
+        AdminError::new(StatusCode::NOT_FOUND, "TokenNotFound", &error.to_string())
+    })?;
+    admin.engine.propose(keys::CLUSTER, Action::TokenRevoke { token }).await??;
+    Ok(json!({ "revoked": token.to_string() }))
 }
 
 pub(in crate::api::native) fn member_views(
@@ -370,7 +305,7 @@ async fn remove_member(
     request: HttpRequest,
     path: web::Path<String>,
     admin: web::Data<AdminContext>,
-) -> HttpResponse {
+) -> Result<CustomAnswer<MemberRemoval>, AdminError> {
     let peer = path.into_inner();
     let forced =
         match request.query_string().split('&').find(|part| !part.starts_with("api-version=")) {
@@ -379,7 +314,7 @@ async fn remove_member(
             Some(other) => {
                 let message =
                     format!("`{other}` is not a valid parameter; the only one is `force=true`");
-                return refuse(StatusCode::BAD_REQUEST, "InvalidQueryParameterValue", &message);
+                return Err(AdminError::with_code(Code::InvalidQueryParameterValue, &message));
             }
         };
 
@@ -388,14 +323,22 @@ async fn remove_member(
         let message = "the removal of a coordinator cannot be forced; a coordinator has no tasks \
                        to wait for, and leaves as soon as the other coordinators can work without \
                        it";
-        return refuse(StatusCode::BAD_REQUEST, "InvalidQueryParameterValue", message);
+        return Err(AdminError::with_code(Code::InvalidQueryParameterValue, message));
     }
 
-    remove(&admin, peer, forced).await
+    begin_removal(&admin, peer, forced).await
 }
 
 /// Removes a member. `forced` applies only to workers.
 pub async fn remove(admin: &AdminContext, peer: String, forced: bool) -> HttpResponse {
+    begin_removal(admin, peer, forced).await.map_or_else(Into::into, Into::into)
+}
+
+async fn begin_removal(
+    admin: &AdminContext,
+    peer: String,
+    forced: bool,
+) -> Result<CustomAnswer<MemberRemoval>, AdminError> {
     let role = admin.engine.read(|cluster| cluster.member(&peer).map(|member| member.role));
     match role {
         Some(MemberRole::Coordinator) => remove_coordinator(admin, peer).await,
@@ -406,9 +349,9 @@ pub async fn remove(admin: &AdminContext, peer: String, forced: bool) -> HttpRes
 /// Begins or ends a worker's maintenance. A worker in maintenance gets no new tasks.
 async fn set_maintenance(
     path: web::Path<String>,
-    batch::SignedJson(request): batch::SignedJson<MaintenanceRequest>,
     admin: web::Data<AdminContext>,
-) -> HttpResponse {
+    batch::SignedJson(request): batch::SignedJson<MaintenanceRequest>,
+) -> Result<MaintenanceResponse, AdminError> {
     let peer = path.into_inner();
     let starts_at = Timestamp(request.at.unwrap_or(0)).min(Timestamp::MAX);
     let action = if request.begins && (request.at.is_some() || request.reason.is_some()) {
@@ -421,24 +364,17 @@ async fn set_maintenance(
         Action::HostMaintain { peer: peer.clone(), begins: request.begins }
     };
 
-    propose_change(&admin, action, || {
-        let nodes = admin.engine.read(|cluster| {
-            let host = cluster.host_by_peer(&peer);
-            host.map_or(0, |host| busy_nodes(cluster, host.key))
-        });
-        MaintenanceResponse {
-            peer,
-            in_maintenance: request.begins && starts_at <= clock::wall(),
-            busy_nodes: nodes,
-        }
-    })
-    .await
-}
+    admin.engine.propose(keys::CLUSTER, action).await??;
 
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct NewLease {
-    lease_ms: u64,
+    let nodes = admin.engine.read(|cluster| {
+        let host = cluster.host_by_peer(&peer);
+        host.map_or(0, |host| busy_nodes(cluster, host.key))
+    });
+    Ok(MaintenanceResponse {
+        peer,
+        in_maintenance: request.begins && starts_at <= clock::wall(),
+        busy_nodes: nodes,
+    })
 }
 
 fn current_lease(admin: &AdminContext) -> LeaseStatus {
@@ -446,20 +382,24 @@ fn current_lease(admin: &AdminContext) -> LeaseStatus {
     LeaseStatus { lease_ms: terms.lease_ms, longest_ms: terms.longest_ms }
 }
 
-async fn get_lease(_: batch::BatchCaller, admin: web::Data<AdminContext>) -> HttpResponse {
-    HttpResponse::Ok().json(current_lease(&admin))
+async fn get_lease(
+    _: batch::BatchCaller,
+    admin: web::Data<AdminContext>,
+) -> Result<LeaseStatus, AdminError> {
+    Ok(current_lease(&admin))
 }
 
 async fn set_lease(
-    batch::SignedJson(NewLease { lease_ms }): batch::SignedJson<NewLease>,
     admin: web::Data<AdminContext>,
-) -> HttpResponse {
+    batch::SignedJson(NewLease { lease_ms }): batch::SignedJson<NewLease>,
+) -> Result<LeaseStatus, AdminError> {
     if admin.doors.as_ref().is_none_or(|join_port| join_port.is_embedded) {
         let message = "To change the lease of `lote up`, start it with --lease-seconds.";
-        return refuse(StatusCode::BAD_REQUEST, "InvalidPropertyValue", message);
+        return Err(AdminError::with_code(Code::InvalidPropertyValue, message));
     }
 
-    propose_change(&admin, Action::LeaseSet { lease_ms }, || current_lease(&admin)).await
+    admin.engine.propose(keys::CLUSTER, Action::LeaseSet { lease_ms }).await??;
+    Ok(current_lease(&admin))
 }
 
 fn current_clock(admin: &AdminContext) -> ClusterTimeStatus {
@@ -473,44 +413,47 @@ fn current_clock(admin: &AdminContext) -> ClusterTimeStatus {
     }
 }
 
-async fn get_clock(_: batch::BatchCaller, admin: web::Data<AdminContext>) -> HttpResponse {
-    HttpResponse::Ok().json(current_clock(&admin))
+async fn get_clock(
+    _: batch::BatchCaller,
+    admin: web::Data<AdminContext>,
+) -> Result<ClusterTimeStatus, AdminError> {
+    Ok(current_clock(&admin))
 }
 
 /// Sets the cluster's time to this coordinator's clock, and confirms its steps.
-async fn set_clock(_: batch::SignedJson<Value>, admin: web::Data<AdminContext>) -> HttpResponse {
+async fn set_clock(
+    _: batch::SignedJson<Value>,
+    admin: web::Data<AdminContext>,
+) -> Result<ClusterTimeStatus, AdminError> {
     if admin.engine.clock_step().is_some_and(|step| step.is_disputed) {
         let message = "The coordinators' clocks disagree. Correct them before you set the time.";
-        return refuse(StatusCode::CONFLICT, "OperationInvalidForCurrentState", message);
+        return Err(AdminError::with_code(Code::OperationInvalidForCurrentState, message));
     }
-    if let Err(error) = clock_steps::follow_step(&admin.engine).await {
-        return unavailable(&error);
-    }
+    clock_steps::follow_step(&admin.engine).await?;
 
-    propose_change(&admin, Action::ClockSet { to: clock::wall() }, || current_clock(&admin)).await
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct TrustRequest {
-    is_trusted: bool,
+    admin.engine.propose(keys::CLUSTER, Action::ClockSet { to: clock::wall() }).await??;
+    Ok(current_clock(&admin))
 }
 
 /// Sets whether a worker may vouch for the identity of its machine's users.
 async fn set_trust(
     path: web::Path<String>,
-    batch::SignedJson(request): batch::SignedJson<TrustRequest>,
     admin: web::Data<AdminContext>,
-) -> HttpResponse {
+    batch::SignedJson(request): batch::SignedJson<TrustRequest>,
+) -> Result<Value, AdminError> {
     let peer = path.into_inner();
     let action = Action::HostTrust { peer: peer.clone(), is_trusted: request.is_trusted };
-    propose_change(&admin, action, || json!({ "peer": peer, "isTrusted": request.is_trusted }))
-        .await
+    admin.engine.propose(keys::CLUSTER, action).await??;
+    Ok(json!({ "peer": peer, "isTrusted": request.is_trusted }))
 }
 
 /// Starts draining a worker. The host and the state machine finish the removal, even if no client
 /// waits for the result.
-async fn remove_worker(admin: &AdminContext, peer: String, forced: bool) -> HttpResponse {
+async fn remove_worker(
+    admin: &AdminContext,
+    peer: String,
+    forced: bool,
+) -> Result<CustomAnswer<MemberRemoval>, AdminError> {
     // Revoke the worker's join token if it is still valid; otherwise the worker could rejoin with
     // it. Temporary workers share theirs with the workers that are still to come.
     let token = admin.engine.read(|cluster| {
@@ -524,10 +467,9 @@ async fn remove_worker(admin: &AdminContext, peer: String, forced: bool) -> Http
         let now = cluster.clock();
         cluster.tokens().any(|record| record.id == token && record.is_usable(now)).then_some(token)
     });
-    if let Some(token) = token
-        && let Err(error) = admin.engine.propose(keys::CLUSTER, Action::TokenRevoke { token }).await
-    {
-        return unavailable(&error);
+    if let Some(token) = token {
+        // A refusal means that the token is gone already.
+        let _ = admin.engine.propose(keys::CLUSTER, Action::TokenRevoke { token }).await?;
     }
 
     let removal = MemberRemoval {
@@ -535,11 +477,7 @@ async fn remove_worker(admin: &AdminContext, peer: String, forced: bool) -> Http
         ..MemberRemoval::default()
     };
     let drain = Action::HostDrain { peer: peer.clone(), forced };
-    match admin.engine.propose(keys::CLUSTER, drain).await {
-        Ok(Ok(_)) => {}
-        Ok(Err(refusal)) => return refusal_response(&refusal),
-        Err(error) => return unavailable(&error),
-    }
+    admin.engine.propose(keys::CLUSTER, drain).await??;
 
     let (is_member, nodes) = admin.engine.read(|cluster| {
         let host = cluster.host_by_peer(&peer);
@@ -549,42 +487,44 @@ async fn remove_worker(admin: &AdminContext, peer: String, forced: bool) -> Http
         )
     });
     if is_member {
-        return HttpResponse::Accepted().json(MemberRemoval {
-            draining: Some(peer),
-            nodes: Some(nodes),
-            ..removal
-        });
+        return Ok(CustomAnswer::with_status(
+            StatusCode::ACCEPTED,
+            MemberRemoval { draining: Some(peer), nodes: Some(nodes), ..removal },
+        ));
     }
-    HttpResponse::Ok().json(MemberRemoval {
-        removed: Some(peer),
-        nodes_until_lease_ends: Some(nodes),
-        ..removal
-    })
+    Ok(CustomAnswer::with_status(
+        StatusCode::OK,
+        MemberRemoval { removed: Some(peer), nodes_until_lease_ends: Some(nodes), ..removal },
+    ))
 }
 
 /// Marks a coordinator as leaving. The leader then removes that coordinator in a second step, even
 /// if no client is waiting.
-async fn remove_coordinator(admin: &AdminContext, peer: String) -> HttpResponse {
+async fn remove_coordinator(
+    admin: &AdminContext,
+    peer: String,
+) -> Result<CustomAnswer<MemberRemoval>, AdminError> {
     let leave = Action::CoordinatorLeave { peer: peer.clone() };
-    match members::propose_removal(&admin.engine, leave).await {
-        Ok(Ok(_)) => {}
-        Ok(Err(refusal)) => return refusal_response(&refusal),
-        Err(error) => return unavailable(&error),
-    }
+    members::propose_removal(&admin.engine, leave).await??;
 
     // A coordinator cannot wait for its own removal, because it never receives that log entry.
     let is_own = peer == admin.peer;
     let is_gone = |cluster: &Cluster| cluster.member(&peer).is_none();
     let is_removed = !is_own && members::wait_until(&admin.engine, REMOVAL_TIMEOUT, is_gone).await;
     if is_removed {
-        return HttpResponse::Ok()
-            .json(MemberRemoval { removed: Some(peer), ..MemberRemoval::default() });
+        return Ok(CustomAnswer::with_status(
+            StatusCode::OK,
+            MemberRemoval { removed: Some(peer), ..MemberRemoval::default() },
+        ));
     }
 
     let chunks = chunks_needed(&admin.farewells, &peer);
-    HttpResponse::Accepted().json(MemberRemoval {
-        leaving: Some(peer),
-        needed_for_chunks: Some(chunks),
-        ..MemberRemoval::default()
-    })
+    Ok(CustomAnswer::with_status(
+        StatusCode::ACCEPTED,
+        MemberRemoval {
+            leaving: Some(peer),
+            needed_for_chunks: Some(chunks),
+            ..MemberRemoval::default()
+        },
+    ))
 }

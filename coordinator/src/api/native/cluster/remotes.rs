@@ -2,25 +2,24 @@
 //! `lote remote`. Only the cluster's operator may use them.
 
 use super::status::StatusSources;
-use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{BatchCaller, GuardedRoutes, RouteAccess, SignedJson, read_body};
-use crate::api::native::refuse;
+use crate::api::batch::{BatchCaller, RouteAccess, SignedJson, read_body};
+use crate::api::error::{Code, Error};
+use crate::api::native::TableRoutes;
 use crate::auth::rights::{Principal, Right};
 use crate::engine::Engine;
 use crate::join::token::{self, JoinToken};
 use crate::remotes::join_port::{self, OpenPort, RemoteJoinPort};
 use crate::remotes::{self, reports};
-use actix_web::http::Method;
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::{HttpRequest, web};
 use lote_api::remotes::{
-    ConnectionState, OpenRequest, OpenedRemote, PATH, RemoteList, RemoteReport, ReportAnswer,
-    remote_path, report_path,
+    ConnectionState, OpenRequest, OpenedRemote, RemoteList, RemoteReport, ReportAnswer,
 };
+use lote_api::routes;
 use lote_core::state::remotes::RemoteChange;
 use lote_core::state::{Action, Cluster, ClusterVersion, RefusalCode, keys};
 use lote_types::model::{RemoteName, TokenId};
 use rand::RngCore;
-use serde_json::json;
+use serde_json::{Value, json};
 use std::sync::Arc;
 
 /// Shared data of these routes.
@@ -50,19 +49,14 @@ impl RemoteRoutes {
 
 /// Registers the routes. They need the app data that [`super::status::service`] registers.
 pub fn service(config: &mut web::ServiceConfig, routes: RemoteRoutes) {
-    let remote = remote_path("{remote}");
     config
         .app_data(web::Data::new(routes))
-        .page(RouteAccess::Operator, Method::GET, PATH, list)
+        .serve(routes::LIST_REMOTES, RouteAccess::Operator, list)
         // The handler checks for the operator, after it has told the users of a shared cluster why
         // it has no remotes.
-        .page(RouteAccess::May(Right::See), Method::PUT, &remote, open)
-        .page(RouteAccess::Operator, Method::DELETE, &remote, remove)
-        .page(RouteAccess::Operator, Method::POST, &report_path("{remote}"), report);
-}
-
-fn respond(result: Result<impl serde::Serialize, Error>) -> HttpResponse {
-    result.map_or_else(|error| refuse(&error), |body| HttpResponse::Ok().json(body))
+        .serve(routes::OPEN_REMOTE, RouteAccess::May(Right::See), open)
+        .serve(routes::REMOVE_REMOTE, RouteAccess::Operator, remove)
+        .serve(routes::REPORT_REMOTE, RouteAccess::Operator, report);
 }
 
 fn not_found(remote: &RemoteName) -> Error {
@@ -86,41 +80,37 @@ async fn propose(engine: &Engine, remote: &RemoteName, change: RemoteChange) -> 
     }
 }
 
-async fn list(sources: web::Data<StatusSources>) -> HttpResponse {
+async fn list(sources: web::Data<StatusSources>) -> Result<RemoteList, Error> {
     let remotes = sources.engine.read(|cluster| sources.remotes.statuses(cluster));
-    HttpResponse::Ok().json(RemoteList { remotes })
+    Ok(RemoteList { remotes })
 }
 
 async fn open(
     http: HttpRequest,
-    payload: web::Payload,
     caller: BatchCaller,
     name: web::Path<String>,
     routes: web::Data<RemoteRoutes>,
     sources: web::Data<StatusSources>,
-) -> HttpResponse {
-    let opened = async {
-        let engine = &sources.engine;
-        let request = read_open_request(&http, payload).await?;
-        engine.read(|cluster| check_may_open(cluster, &caller))?;
-        let remote = parse_name(&name)?;
+    payload: web::Payload,
+) -> Result<OpenedRemote, Error> {
+    let engine = &sources.engine;
+    let request = read_open_request(&http, payload).await?;
+    engine.read(|cluster| check_may_open(cluster, &caller))?;
+    let remote = parse_name(&name)?;
 
-        let port = routes.open_port().await?;
-        let _guard = routes.token_lock.lock().await;
-        let token = match engine.read(|cluster| current_token(cluster, &port, &remote)) {
-            Some(token) => token,
-            None => add_with_new_token(engine, &port, &remote).await?,
-        };
-        if request.forgets_size {
-            propose(engine, &remote, RemoteChange::ForgetSize).await?;
-        }
-
-        let token = token
-            .text()
-            .map_err(|error| Error::new(Code::InternalError).because(error.to_string()))?;
-        Ok(OpenedRemote { token, cluster_id: port.cluster_id(), ports: port.ports })
+    let port = routes.open_port().await?;
+    let _guard = routes.token_lock.lock().await;
+    let token = match engine.read(|cluster| current_token(cluster, &port, &remote)) {
+        Some(token) => token,
+        None => add_with_new_token(engine, &port, &remote).await?,
     };
-    respond(opened.await)
+    if request.forgets_size {
+        propose(engine, &remote, RemoteChange::ForgetSize).await?;
+    }
+
+    let token =
+        token.text().map_err(|error| Error::new(Code::InternalError).because(error.to_string()))?;
+    Ok(OpenedRemote { token, cluster_id: port.cluster_id(), ports: port.ports })
 }
 
 /// Reads the body of a `PUT`, which may be empty.
@@ -171,52 +161,49 @@ async fn add_with_new_token(
     Ok(token)
 }
 
-async fn remove(name: web::Path<String>, sources: web::Data<StatusSources>) -> HttpResponse {
-    let removed = async {
-        let remote = parse_name(&name)?;
-        if sources.engine.read(|cluster| cluster.remote(&remote).is_none()) {
-            return Err(not_found(&remote));
-        }
+async fn remove(
+    name: web::Path<String>,
+    sources: web::Data<StatusSources>,
+) -> Result<Value, Error> {
+    let remote = parse_name(&name)?;
+    if sources.engine.read(|cluster| cluster.remote(&remote).is_none()) {
+        return Err(not_found(&remote));
+    }
 
-        propose(&sources.engine, &remote, RemoteChange::Remove).await?;
-        sources.remotes.forget(&remote);
-        Ok(json!({ "removed": remote }))
-    };
-    respond(removed.await)
+    propose(&sources.engine, &remote, RemoteChange::Remove).await?;
+    sources.remotes.forget(&remote);
+    Ok(json!({ "removed": remote }))
 }
 
 async fn report(
     name: web::Path<String>,
-    SignedJson(report): SignedJson<RemoteReport>,
     routes: web::Data<RemoteRoutes>,
     sources: web::Data<StatusSources>,
-) -> HttpResponse {
-    let answer = async {
-        let engine = &sources.engine;
-        let remote = parse_name(&name)?;
-        let changes = engine.read(|cluster| reported_changes(cluster, &remote, &report));
-        let changes = changes.ok_or_else(|| not_found(&remote))?;
+    SignedJson(report): SignedJson<RemoteReport>,
+) -> Result<ReportAnswer, Error> {
+    let engine = &sources.engine;
+    let remote = parse_name(&name)?;
+    let changes = engine.read(|cluster| reported_changes(cluster, &remote, &report));
+    let changes = changes.ok_or_else(|| not_found(&remote))?;
 
-        // The report is shown even while the state cannot change, as on a full disk.
-        sources.remotes.record(remote.clone(), report);
-        for change in changes {
-            propose(engine, &remote, change).await?;
-        }
+    // The report is shown even while the state cannot change, as on a full disk.
+    sources.remotes.record(remote.clone(), report);
+    for change in changes {
+        propose(engine, &remote, change).await?;
+    }
 
-        // After a restart of the coordinator, the first report opens the port again.
-        let ports = routes.open_port().await?.ports;
-        engine.read(|cluster| {
-            let record = cluster.remote(&remote).ok_or_else(|| not_found(&remote))?;
-            Ok(ReportAnswer {
-                ports,
-                demand: reports::demand(cluster, &remote),
-                workers: reports::workers(cluster, &remote),
-                used_allocations: record.used_allocations().map(ToString::to_string).collect(),
-                awaits_parcels: cluster.version() >= ClusterVersion::V14,
-            })
+    // After a restart of the coordinator, the first report opens the port again.
+    let ports = routes.open_port().await?.ports;
+    engine.read(|cluster| {
+        let record = cluster.remote(&remote).ok_or_else(|| not_found(&remote))?;
+        Ok(ReportAnswer {
+            ports,
+            demand: reports::demand(cluster, &remote),
+            workers: reports::workers(cluster, &remote),
+            used_allocations: record.used_allocations().map(ToString::to_string).collect(),
+            awaits_parcels: cluster.version() >= ClusterVersion::V14,
         })
-    };
-    respond(answer.await)
+    })
 }
 
 /// The facts of a report that the state does not have yet; `None` if there is no such remote.

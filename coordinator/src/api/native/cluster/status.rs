@@ -3,10 +3,11 @@
 
 use crate::actors::input_locator::InputLocator;
 use crate::actors::{LeaderActors, PoolActorStatus};
-use crate::api::batch::{BatchCaller, GuardedRoutes, RouteAccess};
+use crate::api::batch::{BatchCaller, RouteAccess};
+use crate::api::error::Error;
 use crate::api::native::chunk_status::{self, CoordinatorStores};
 use crate::api::native::health::{self, Assessment, SafetyQuestion};
-use crate::api::native::{jobs, resource_usage, upgrade};
+use crate::api::native::{TableRoutes, jobs, resource_usage, upgrade};
 use crate::auth::rights::{Principal, Right};
 use crate::chunks::census::Ticket;
 use crate::clock;
@@ -15,12 +16,12 @@ use crate::health_exchange::OwnHealth;
 use crate::remotes::reports::RemoteReports;
 use crate::replication::{MemberId, MemberStatus, Replica};
 use crate::version_upgrade::{CoordinatorBuild, VersionTracker};
-use actix_web::http::Method;
-use actix_web::{HttpResponse, web};
+use actix_web::web;
 use lote_api::jobs::JobSummary;
 use lote_api::members::{Drain, LoadSummary};
+use lote_api::routes;
 use lote_api::states::MemberState;
-use lote_api::status::{self as view, ClusterStatus, PATH, TICKET_PARAMETER};
+use lote_api::status::{self as view, ClusterStatus, TICKET_PARAMETER};
 use lote_core::leader::HostSessionStatus;
 use lote_core::scheduling::{Forecast, NodeTotals};
 use lote_core::state::{Cluster, HostRecord, HostState, JobRecord, MemberRecord, cluster_version};
@@ -58,20 +59,16 @@ pub struct StatusViewer {
 
 /// Registers the route; call this before registering any catch-all route.
 pub fn service(config: &mut web::ServiceConfig, sources: StatusSources) {
-    config.app_data(web::Data::new(sources)).page(
-        RouteAccess::May(Right::See),
-        Method::GET,
-        PATH,
-        get,
-    );
+    config.app_data(web::Data::new(sources));
+    config.serve(routes::STATUS, RouteAccess::May(Right::See), get);
 }
 
 async fn get(
     caller: BatchCaller,
+    query: web::Query<BTreeMap<String, String>>,
     sources: web::Data<StatusSources>,
     stores: web::Data<CoordinatorStores>,
-    query: web::Query<BTreeMap<String, String>>,
-) -> HttpResponse {
+) -> Result<ClusterStatus, Error> {
     let is_operator = sources.engine.read(|cluster| caller.who(cluster)) == Principal::Operator;
     let viewer = StatusViewer { account: Some(caller.account), is_operator };
     // A count is costly, so only operators start one.
@@ -85,7 +82,7 @@ async fn get(
     if is_operator {
         body.notes.extend(chunk_status::warnings(&stores, caller.account).await);
     }
-    HttpResponse::Ok().json(body)
+    Ok(body)
 }
 
 /// Builds the status, without the notes for one caller.

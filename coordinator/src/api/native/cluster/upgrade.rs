@@ -1,37 +1,40 @@
 //! `/lote/upgrade/hold` and `/lote/upgrade/release`, and the view of the cluster version. Signed
 //! like a Batch request.
 
-use super::members::{AdminContext, propose_change};
-use crate::api::batch::{GuardedRoutes, RouteAccess};
+use super::members::AdminContext;
+use crate::api::batch::RouteAccess;
+use crate::api::native::TableRoutes;
+use crate::api::native::cluster::admin_error::AdminError;
 use crate::engine::Engine;
 use crate::version_upgrade::VersionTracker;
-use actix_web::http::Method;
-use actix_web::{HttpResponse, web};
+use actix_web::web;
+use lote_api::routes;
 use lote_api::upgrade::{
     BlockingCoordinator, CurrentVersion, SupportedVersionRange, UpgradeStatus,
 };
 use lote_core::state::cluster_version::{SupportedVersions, UpgradePlan};
-use lote_core::state::{Action, Cluster};
+use lote_core::state::{Action, Cluster, keys};
 
 #[doc(hidden)]
 pub use crate::released_paths::api_native_upgrade::*;
 
 /// Registers the routes. They need the [`AdminContext`] that `members::service` registers.
 pub fn service(config: &mut web::ServiceConfig) {
-    config.page(RouteAccess::Operator, Method::POST, "/lote/upgrade/hold", hold);
-    config.page(RouteAccess::Operator, Method::POST, "/lote/upgrade/release", release);
+    config.serve(routes::HOLD_UPGRADE, RouteAccess::Operator, hold);
+    config.serve(routes::RELEASE_UPGRADE, RouteAccess::Operator, release);
 }
 
-async fn hold(admin: web::Data<AdminContext>) -> HttpResponse {
+async fn hold(admin: web::Data<AdminContext>) -> Result<CurrentVersion, AdminError> {
     propose(&admin, Action::VersionHold).await
 }
 
-async fn release(admin: web::Data<AdminContext>) -> HttpResponse {
+async fn release(admin: web::Data<AdminContext>) -> Result<CurrentVersion, AdminError> {
     propose(&admin, Action::VersionRelease).await
 }
 
-async fn propose(admin: &AdminContext, action: Action) -> HttpResponse {
-    propose_change(admin, action, || admin.engine.read(current_version)).await
+async fn propose(admin: &AdminContext, action: Action) -> Result<CurrentVersion, AdminError> {
+    admin.engine.propose(keys::CLUSTER, action).await??;
+    Ok(admin.engine.read(current_version))
 }
 
 /// The version facts that are in the replicated state.

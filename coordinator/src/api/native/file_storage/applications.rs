@@ -4,20 +4,22 @@
 
 use super::results_container::{check_container_access, create_container, default_container};
 use crate::api::batch::access::{self, AccessProperties};
-use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{self, BatchApi, BatchCaller, GuardedRoutes, RouteAccess};
+use crate::api::batch::{self, BatchApi, BatchCaller, RouteAccess};
 use crate::api::blob::reserved_containers;
-use crate::api::native::refuse;
+use crate::api::error::{Code, Error};
+use crate::api::native::TableRoutes;
 use crate::auth::rights::{ResourceRef, Right};
-use actix_web::http::Method;
-use actix_web::{HttpResponse, web};
-use lote_api::applications::{ApplicationList, ApplicationSummary, PackageSummary};
+use actix_web::web;
+use lote_api::applications::{
+    ActivationRequest, ApplicationList, ApplicationSettingsRequest, ApplicationSummary,
+    PackageSummary,
+};
+use lote_api::routes;
 use lote_core::state::blobs::BlobAction;
 use lote_core::state::command::PackageChange;
 use lote_core::state::{Action, ApplicationRecord, Cluster, PackageRecord, Precondition};
 use lote_types::model::{AccountId, ApplicationId, Owner, PackageVersion};
-use serde::Deserialize;
-use serde_json::json;
+use serde_json::{Value, json};
 
 pub use lote_types::model::application::blob_name;
 
@@ -37,46 +39,11 @@ fn owner(cluster: &Cluster, account: AccountId, record: &ApplicationRecord) -> O
 /// Registers the routes. Call this before registering a catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
     config
-        .page(RouteAccess::May(Right::See), Method::GET, "/lote/applications", list)
-        .page(
-            RouteAccess::May(Right::Add),
-            Method::POST,
-            "/lote/applications/{id}",
-            update_settings,
-        )
-        .page(
-            RouteAccess::May(Right::Add),
-            Method::DELETE,
-            "/lote/applications/{id}",
-            remove_application,
-        )
-        .page(
-            RouteAccess::May(Right::Add),
-            Method::POST,
-            "/lote/applications/{id}/versions/{version}",
-            activate,
-        )
-        .page(
-            RouteAccess::May(Right::Add),
-            Method::DELETE,
-            "/lote/applications/{id}/versions/{version}",
-            delete_version,
-        );
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct ActivationRequest {
-    #[serde(default)]
-    is_default: bool,
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct ApplicationSettingsRequest {
-    display_name: Option<String>,
-    allow_updates: Option<bool>,
-    default_version: Option<String>,
+        .serve(routes::LIST_APPLICATIONS, RouteAccess::May(Right::See), list)
+        .serve(routes::SET_APPLICATION, RouteAccess::May(Right::Add), update_settings)
+        .serve(routes::REMOVE_APPLICATION, RouteAccess::May(Right::Add), remove_application)
+        .serve(routes::ACTIVATE_PACKAGE, RouteAccess::May(Right::Add), activate)
+        .serve(routes::DELETE_PACKAGE, RouteAccess::May(Right::Add), delete_version);
 }
 
 fn parse_id(version_text: &str) -> Result<ApplicationId, Error> {
@@ -106,7 +73,7 @@ fn summarize(record: &ApplicationRecord, owner: Option<&str>) -> ApplicationSumm
     }
 }
 
-async fn list(caller: BatchCaller, api: web::Data<BatchApi>) -> HttpResponse {
+async fn list(caller: BatchCaller, api: web::Data<BatchApi>) -> Result<ApplicationList, Error> {
     let account = caller.account;
     let applications = api.engine.read(|cluster| {
         let to_summary = |record| {
@@ -115,8 +82,7 @@ async fn list(caller: BatchCaller, api: web::Data<BatchApi>) -> HttpResponse {
         cluster.applications(account).map(to_summary).collect()
     });
 
-    HttpResponse::Ok()
-        .json(ApplicationList { applications, container: Some(package_container(&api, &caller)) })
+    Ok(ApplicationList { applications, container: Some(package_container(&api, &caller)) })
 }
 
 /// Refuses a caller who may not change the application.
@@ -151,13 +117,6 @@ async fn propose_change(
     let change = build_change(&application)?;
     api.engine.propose(caller.account, Action::ApplicationChange { application, change }).await??;
     Ok(())
-}
-
-fn respond(result: Result<(), Error>) -> HttpResponse {
-    match result {
-        Ok(()) => HttpResponse::Ok().json(json!({})),
-        Err(error) => refuse(&error),
-    }
 }
 
 /// Returns the container and the blob to which the caller uploads the zip of a new version.
@@ -268,31 +227,33 @@ pub async fn delete_with_packages(
 async fn activate(
     caller: BatchCaller,
     path: web::Path<(String, String)>,
-    batch::SignedJson(body): batch::SignedJson<ActivationRequest>,
     api: web::Data<BatchApi>,
-) -> HttpResponse {
+    batch::SignedJson(body): batch::SignedJson<ActivationRequest>,
+) -> Result<Value, Error> {
     let (id, version) = path.into_inner();
-    respond(activate_package(&api, &caller, &id, &version, body.is_default).await)
+    activate_package(&api, &caller, &id, &version, body.is_default).await?;
+    Ok(json!({}))
 }
 
 async fn delete_version(
     caller: BatchCaller,
     path: web::Path<(String, String)>,
     api: web::Data<BatchApi>,
-) -> HttpResponse {
+) -> Result<Value, Error> {
     let (id, version) = path.into_inner();
     let deletion = propose_change(&api, &caller, &id, |_| {
         Ok(PackageChange::Delete { version: parse_version(&version)? })
     });
-    respond(deletion.await)
+    deletion.await?;
+    Ok(json!({}))
 }
 
 async fn update_settings(
     caller: BatchCaller,
     path: web::Path<String>,
-    batch::SignedJson(body): batch::SignedJson<ApplicationSettingsRequest>,
     api: web::Data<BatchApi>,
-) -> HttpResponse {
+    batch::SignedJson(body): batch::SignedJson<ApplicationSettingsRequest>,
+) -> Result<Value, Error> {
     let update = propose_change(&api, &caller, &path, |_| {
         Ok(PackageChange::Settings {
             display_name: body.display_name.map(Some),
@@ -305,13 +266,15 @@ async fn update_settings(
                 .map(Some),
         })
     });
-    respond(update.await)
+    update.await?;
+    Ok(json!({}))
 }
 
 async fn remove_application(
     caller: BatchCaller,
     path: web::Path<String>,
     api: web::Data<BatchApi>,
-) -> HttpResponse {
-    respond(propose_change(&api, &caller, &path, |_| Ok(PackageChange::Remove)).await)
+) -> Result<Value, Error> {
+    propose_change(&api, &caller, &path, |_| Ok(PackageChange::Remove)).await?;
+    Ok(json!({}))
 }

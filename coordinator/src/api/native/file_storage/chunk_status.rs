@@ -2,9 +2,12 @@
 //! `/repair` start a check or a repair of the chunks on every coordinator, and `/copies` sets how
 //! many coordinators store the account's content. Signed like a Batch request.
 
-use crate::api::batch::{self, BatchCaller, GuardedRoutes, RouteAccess};
+use crate::api::batch::{self, BatchCaller, RouteAccess};
+use crate::api::error::Error;
+use crate::api::native::cluster::admin_error::AdminError;
 use crate::api::native::health::copy_evidence;
-use crate::api::native::members::{AdminContext, propose_account_change};
+use crate::api::native::members::AdminContext;
+use crate::api::native::{CustomAnswer, TableRoutes};
 use crate::chunks::capacity::StorageCapacity;
 use crate::chunks::census::{Doubt, judge};
 use crate::chunks::copies_status::CopiesStatus;
@@ -12,10 +15,13 @@ use crate::chunks::maintenance::{ChunkMaintenance, rpc};
 use crate::chunks::peer_coordinators::PeerCoordinatorsFn;
 use crate::engine::Engine;
 use crate::version_upgrade::VersionTracker;
-use actix_web::http::Method;
-use actix_web::{HttpResponse, web};
+use actix_web::http::StatusCode;
+use actix_web::web;
 use futures::future::join_all;
-use lote_api::storage::{ChunkStoreStatus, CoordinatorStorage, MaintenancePass, StorageStatus};
+use lote_api::routes;
+use lote_api::storage::{
+    ChunkStoreStatus, CoordinatorStorage, MaintenancePass, SetCopiesRequest, StorageStatus,
+};
 use lote_core::state::Action;
 use lote_core::state::blobs::{BlobAction, BlobCatalog};
 use lote_shared::network::{Network, PeerId};
@@ -24,7 +30,7 @@ use lote_types::protocol::storage::{
     CoordinatorStorageStatus, MaintenanceKind, ScanProgress, StorageRequest, StorageResponse,
     StorageSpace,
 };
-use serde_json::json;
+use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -57,17 +63,11 @@ impl std::fmt::Debug for CoordinatorStores {
 pub fn service(config: &mut web::ServiceConfig, stores: CoordinatorStores) {
     config
         .app_data(web::Data::new(stores))
-        .page(RouteAccess::Operator, Method::GET, "/lote/storage", status)
-        .page(RouteAccess::Operator, Method::POST, "/lote/storage/verify", verify)
-        .page(RouteAccess::Operator, Method::POST, "/lote/storage/repair", repair)
-        .page(RouteAccess::Operator, Method::POST, "/lote/storage/free", free)
-        .page(RouteAccess::KeyHolders, Method::POST, "/lote/storage/copies", set_copies);
-}
-
-#[derive(Debug, serde::Deserialize)]
-#[serde(deny_unknown_fields)]
-struct SetCopiesRequest {
-    copies: u8,
+        .serve(routes::STORAGE_STATUS, RouteAccess::Operator, status)
+        .serve(routes::VERIFY_STORAGE, RouteAccess::Operator, verify)
+        .serve(routes::REPAIR_STORAGE, RouteAccess::Operator, repair)
+        .serve(routes::FREE_STORAGE, RouteAccess::Operator, free)
+        .serve(routes::SET_COPIES, RouteAccess::KeyHolders, set_copies);
 }
 
 /// Sets how many coordinators store the content of the caller's account.
@@ -76,44 +76,41 @@ async fn set_copies(
     stores: web::Data<CoordinatorStores>,
     admin: web::Data<AdminContext>,
     batch::SignedJson(request): batch::SignedJson<SetCopiesRequest>,
-) -> HttpResponse {
+) -> Result<Value, AdminError> {
     let copies = request.copies;
     let action = Action::Blob(Box::new(BlobAction::Copies { copies }));
-    let response =
-        propose_account_change(&admin, account, action, || json!({ "copies": copies })).await;
+    admin.engine.propose(account, action).await??;
 
-    if response.status().is_success() {
-        // Repair now, so that under-replicated content does not wait for the next scheduled repair.
-        start_on_all_coordinators(&stores, MaintenanceKind::Repair).await;
-    }
-    response
+    // Repair now, so that under-replicated content does not wait for the next scheduled repair.
+    start_on_all_coordinators(&stores, MaintenanceKind::Repair).await;
+    Ok(json!({ "copies": copies }))
 }
 
 async fn status(
     BatchCaller { account, .. }: BatchCaller,
     stores: web::Data<CoordinatorStores>,
-) -> HttpResponse {
-    HttpResponse::Ok().json(storage_status(&stores, account).await)
+) -> Result<StorageStatus, Error> {
+    Ok(storage_status(&stores, account).await)
 }
 
 async fn verify(
     BatchCaller { account, .. }: BatchCaller,
     stores: web::Data<CoordinatorStores>,
-) -> HttpResponse {
+) -> Result<CustomAnswer<StorageStatus>, Error> {
     start_maintenance(account, &stores, MaintenanceKind::Verify).await
 }
 
 async fn repair(
     BatchCaller { account, .. }: BatchCaller,
     stores: web::Data<CoordinatorStores>,
-) -> HttpResponse {
+) -> Result<CustomAnswer<StorageStatus>, Error> {
     start_maintenance(account, &stores, MaintenanceKind::Repair).await
 }
 
 async fn free(
     BatchCaller { account, .. }: BatchCaller,
     stores: web::Data<CoordinatorStores>,
-) -> HttpResponse {
+) -> Result<CustomAnswer<StorageStatus>, Error> {
     start_maintenance(account, &stores, MaintenanceKind::Free).await
 }
 
@@ -123,14 +120,14 @@ async fn start_maintenance(
     account: AccountId,
     stores: &CoordinatorStores,
     kind: MaintenanceKind,
-) -> HttpResponse {
+) -> Result<CustomAnswer<StorageStatus>, Error> {
     let mut before = storage_status(stores, account).await;
     let started = start_on_all_coordinators(stores, kind).await;
     for coordinator in &mut before.coordinators {
         coordinator.begun = Some(started.iter().any(|peer| coordinator.peer == peer.to_string()));
     }
 
-    HttpResponse::Accepted().json(before)
+    Ok(CustomAnswer::with_status(StatusCode::ACCEPTED, before))
 }
 
 /// Starts the maintenance on all coordinators, and returns the ones that started. An older build

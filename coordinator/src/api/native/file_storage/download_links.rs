@@ -6,50 +6,34 @@
 //! all.
 
 use crate::api::batch::access::{self, AccessProperties};
-use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{self, BatchApi, BatchCaller, GuardedRoutes, RouteAccess};
-use crate::api::native::refuse;
+use crate::api::batch::{self, BatchApi, BatchCaller, RouteAccess};
+use crate::api::error::{Code, Error};
+use crate::api::native::TableRoutes;
 use crate::auth::blob::sas::{self, ContainerSas};
 use crate::auth::rights::{ResourceRef, Right};
-use actix_web::http::Method;
-use actix_web::{HttpResponse, web};
-use lote_api::storage::SignedLink;
+use actix_web::web;
+use lote_api::routes;
+use lote_api::storage::{LinkRequest, SignedLink};
 use lote_core::state::blobs::{AccessPolicy, BlobAction};
 use lote_core::state::{Action, Precondition};
 use lote_types::model::AccountId;
-use serde::Deserialize;
-use serde_json::Value;
 
 /// Id of the access policy that links refer to.
 const LINK_POLICY_ID: &str = "lote-links";
 
 /// Registers the routes. Call this before registering a catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
-    config.page(RouteAccess::May(Right::Add), Method::POST, "/lote/storage/links", create).page(
-        RouteAccess::May(Right::Add),
-        Method::DELETE,
-        "/lote/storage/links/{container}",
-        revoke_all,
-    );
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct LinkRequest {
-    container: String,
-    blob: String,
-    expires_in_seconds: u64,
+    config.serve(routes::CREATE_LINK, RouteAccess::May(Right::Add), create);
+    config.serve(routes::REVOKE_LINKS, RouteAccess::May(Right::Add), revoke_all);
 }
 
 async fn create(
     caller: BatchCaller,
     api: web::Data<BatchApi>,
     batch::SignedJson(request): batch::SignedJson<LinkRequest>,
-) -> HttpResponse {
-    match create_link(&api, &caller, &request).await {
-        Ok(query) => HttpResponse::Ok().json(SignedLink { query }),
-        Err(error) => refuse(&error),
-    }
+) -> Result<SignedLink, Error> {
+    let query = create_link(&api, &caller, &request).await?;
+    Ok(SignedLink { query })
 }
 
 async fn create_link(
@@ -93,17 +77,10 @@ async fn revoke_all(
     caller: BatchCaller,
     container: web::Path<String>,
     api: web::Data<BatchApi>,
-) -> HttpResponse {
-    let removed = async {
-        let mut policies = read_policies(&api, &caller, &container).await?;
-        policies.retain(|policy| policy.id != LINK_POLICY_ID);
-        set_policies(&api, caller.account, &container, policies).await
-    };
-
-    match removed.await {
-        Ok(()) => HttpResponse::Ok().json(Value::Null),
-        Err(error) => refuse(&error),
-    }
+) -> Result<(), Error> {
+    let mut policies = read_policies(&api, &caller, &container).await?;
+    policies.retain(|policy| policy.id != LINK_POLICY_ID);
+    set_policies(&api, caller.account, &container, policies).await
 }
 
 /// Returns a container's access policies, after checking that the caller may change its links.

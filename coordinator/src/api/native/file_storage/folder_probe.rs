@@ -1,19 +1,19 @@
 //! Asks the hosts whether they have the submitter's folder.
 
 use super::folder_snapshots::snapshot_container;
-use crate::api::batch::errors::Error;
-use crate::api::batch::{BatchApi, BatchCaller, GuardedRoutes, RouteAccess, SignedJson};
-use crate::api::native::refuse;
+use crate::api::batch::{BatchApi, BatchCaller, RouteAccess, SignedJson};
+use crate::api::error::Error;
+use crate::api::native::TableRoutes;
 use crate::api::native::vouched_tasks::VouchedRequest;
 use crate::auth::rights::Right;
 use crate::engine::Engine;
 use crate::node_files::HostFiles;
-use actix_web::http::Method;
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::{HttpRequest, web};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use lote_api::routes;
 use lote_api::submitter_folder::{
-    COURIER_ONLY_QUERY, FolderProbe, FolderProbeResults, HostProbeResult, HostSize, PROBE_PATH,
+    COURIER_ONLY_QUERY, FolderProbe, FolderProbeResults, HostProbeResult, HostSize,
     UNSEEN_JOBS_QUERY, UnseenJob, WAIT_FOR_ALL_QUERY,
 };
 use lote_core::state::results::PendingJob;
@@ -40,85 +40,78 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Registers the route. It needs the app data that [`crate::api::native::tunnels::service`]
 /// registers.
 pub fn service(config: &mut web::ServiceConfig) {
-    config.page(RouteAccess::May(Right::Add), Method::POST, PROBE_PATH, probe_folder);
+    config.serve(routes::PROBE_FOLDER, RouteAccess::May(Right::Add), probe_folder);
 }
 
 async fn probe_folder(
     http: HttpRequest,
     caller: BatchCaller,
-    SignedJson(body): SignedJson<Value>,
     api: web::Data<BatchApi>,
     files: web::Data<HostFiles>,
-) -> HttpResponse {
-    let response = async {
-        let (probe, person): (FolderProbe, _) = VouchedRequest::open(body, &api, &caller)?;
-        api.engine.linearize().await?;
-        if api.engine.version() < ClusterVersion::V11 {
-            return Ok(FolderProbeResults::default());
-        }
+    SignedJson(body): SignedJson<Value>,
+) -> Result<FolderProbeResults, Error> {
+    let (probe, person): (FolderProbe, _) = VouchedRequest::open(body, &api, &caller)?;
+    api.engine.linearize().await?;
+    if api.engine.version() < ClusterVersion::V11 {
+        return Ok(FolderProbeResults::default());
+    }
 
-        let (candidates, now, after) = api.engine.read(|cluster| {
-            let principal = caller.who(cluster);
-            let after = cluster.awaited_in(
-                (caller.account, principal.person()),
-                &probe.folder,
-                &probe.name,
-                &probe.after,
-            );
-            (CandidateHosts::new(cluster, &caller, &probe), cluster.clock(), after)
-        });
-        let CandidateHosts { mut hosts, mut usable, mut lost, has_node_per_machine } = candidates;
+    let (candidates, now, after) = api.engine.read(|cluster| {
+        let principal = caller.who(cluster);
+        let after = cluster.awaited_in(
+            (caller.account, principal.person()),
+            &probe.folder,
+            &probe.name,
+            &probe.after,
+        );
+        (CandidateHosts::new(cluster, &caller, &probe), cluster.clock(), after)
+    });
+    let CandidateHosts { mut hosts, mut usable, mut lost, has_node_per_machine } = candidates;
 
-        let has_query = |wanted: &str| http.query_string().split('&').any(|pair| pair == wanted);
-        if has_query(COURIER_ONLY_QUERY) {
-            hosts.retain(|host| host.is_own);
-            usable.clear();
-            lost.clear();
-        }
+    let has_query = |wanted: &str| http.query_string().split('&').any(|pair| pair == wanted);
+    if has_query(COURIER_ONLY_QUERY) {
+        hosts.retain(|host| host.is_own);
+        usable.clear();
+        lost.clear();
+    }
 
-        let unseen = if has_query(UNSEEN_JOBS_QUERY) {
-            find_unseen_jobs(&api.engine, &caller, &probe, &after)?
-        } else {
-            Vec::new()
-        };
-
-        if let Some(marker) = probe.marker {
-            let waits_longer = has_query(WAIT_FOR_ALL_QUERY);
-            let request = FolderRequest {
-                folder: probe.folder,
-                person,
-                action: FolderAction::Look { marker },
-            };
-            probe_hosts(&files, &mut hosts, &request, waits_longer).await;
-        }
-
-        let courier = hosts
-            .iter()
-            .find(|host| {
-                host.is_own && matches!(host.sight, FolderVisibility::Same { is_owner: true, .. })
-            })
-            .map(|host| host.key);
-        let is_courier_silent =
-            courier.is_none() && hosts.iter().any(|host| host.is_own && host.is_silent);
-        hosts.retain(|host| usable.contains(&host.key));
-
-        // Results delivered before this moment are already in the folder.
-        Ok::<_, Error>(FolderProbeResults {
-            hosts,
-            container: Some(api.engine.read(|cluster| snapshot_container(cluster, &caller))),
-            now: now.plus_ms(1),
-            lost,
-            has_node_per_machine,
-            knows_sync: true,
-            courier,
-            is_courier_silent,
-            syncing: api.engine.read(|cluster| cluster.syncing_runs(caller.account, &after)),
-            after,
-            unseen,
-        })
+    let unseen = if has_query(UNSEEN_JOBS_QUERY) {
+        find_unseen_jobs(&api.engine, &caller, &probe, &after)?
+    } else {
+        Vec::new()
     };
 
-    response.await.map_or_else(|error| refuse(&error), |results| HttpResponse::Ok().json(results))
+    if let Some(marker) = probe.marker {
+        let waits_longer = has_query(WAIT_FOR_ALL_QUERY);
+        let request =
+            FolderRequest { folder: probe.folder, person, action: FolderAction::Look { marker } };
+        probe_hosts(&files, &mut hosts, &request, waits_longer).await;
+    }
+
+    let courier = hosts
+        .iter()
+        .find(|host| {
+            host.is_own && matches!(host.sight, FolderVisibility::Same { is_owner: true, .. })
+        })
+        .map(|host| host.key);
+    let is_courier_silent =
+        courier.is_none() && hosts.iter().any(|host| host.is_own && host.is_silent);
+    hosts.retain(|host| usable.contains(&host.key));
+
+    // Results delivered before this moment are already in the folder.
+    Ok(FolderProbeResults {
+        hosts,
+        container: Some(api.engine.read(|cluster| snapshot_container(cluster, &caller))),
+        now: now.plus_ms(1),
+        lost,
+        has_node_per_machine,
+        knows_sync: true,
+        courier,
+        is_courier_silent,
+        syncing: api.engine.read(|cluster| cluster.syncing_runs(caller.account, &after)),
+        after,
+        unseen,
+    })
 }
 
 /// Lists the caller's jobs in the probed folder, above it or below it, whose results a snapshot job

@@ -1,18 +1,17 @@
 //! Accepts a job's snapshot, and serves its results: the routes of [`lote_api::submitter_folder`]
 //! apart from [`super::folder_probe`].
 
-use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{BatchApi, BatchCaller, GuardedRoutes, RouteAccess, SignedJson, lookup};
+use crate::api::batch::{BatchApi, BatchCaller, RouteAccess, SignedJson, lookup};
 use crate::api::blob::reserved_containers;
-use crate::api::native::{refuse, results_container};
+use crate::api::error::{Code, Error};
+use crate::api::native::{CustomAnswer, TableRoutes, results_container};
 use crate::auth::percent_decode;
 use crate::auth::rights::Right;
 use crate::folder_snapshots::propose;
-use actix_web::http::Method;
+use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, HttpResponse, web};
-use lote_api::submitter_folder::{
-    FolderResults, FolderTaskResult, deleted_results_path, results_path,
-};
+use lote_api::routes;
+use lote_api::submitter_folder::{FolderResults, FolderTaskResult};
 use lote_core::state::results::JobResults;
 use lote_core::state::{Cluster, ClusterVersion, JobRecord};
 use lote_shared::chunks::{ChunkStore, read};
@@ -30,25 +29,20 @@ const RESULTS_MAX: usize = 1_000;
 pub fn service(config: &mut web::ServiceConfig, chunks: ChunkStore) {
     config.app_data(web::Data::new(chunks));
     // Require `Change` even for reading, because `--share` does not share a job's folder.
+    let owner = RouteAccess::May(Right::Change);
+    config
+        .serve(routes::LIST_RESULTS, owner, list)
+        .serve(routes::DISCARD_RESULTS, owner, discard)
+        .serve(routes::DOWNLOAD_RESULT, owner, download_result)
+        .serve(routes::RECORD_DELIVERY, owner, record_delivery);
+
     // A deleted job has no rights of its own, so only its owner's container is searched.
-    for (right, path) in
-        [(Right::Change, results_path("{job}")), (Right::Add, deleted_results_path("{deleted}"))]
-    {
-        config.page(RouteAccess::May(right), Method::GET, &path, list);
-        config.page(RouteAccess::May(right), Method::DELETE, &path, discard);
-        config.page(
-            RouteAccess::May(right),
-            Method::GET,
-            &format!("{path}/result"),
-            download_result,
-        );
-        config.page(
-            RouteAccess::May(right),
-            Method::POST,
-            &format!("{path}/result"),
-            record_delivery,
-        );
-    }
+    let user = RouteAccess::May(Right::Add);
+    config
+        .serve(routes::LIST_DELETED_RESULTS, user, list)
+        .serve(routes::DISCARD_DELETED_RESULTS, user, discard)
+        .serve(routes::DOWNLOAD_DELETED_RESULT, user, download_result)
+        .serve(routes::RECORD_DELETED_DELIVERY, user, record_delivery);
 }
 
 pub(in crate::api::native) fn snapshot_container(
@@ -168,8 +162,8 @@ async fn list(
     caller: BatchCaller,
     query: web::Query<ResultsQuery>,
     api: web::Data<BatchApi>,
-) -> HttpResponse {
-    let listing = with_job(&api, &caller, &request, |cluster, job, stored| {
+) -> Result<FolderResults, Error> {
+    with_job(&api, &caller, &request, |cluster, job, stored| {
         let mut page = match job {
             Some(job) => describe(cluster, &caller, job),
             None => FolderResults {
@@ -204,8 +198,8 @@ async fn list(
 
         page.has_more = page.results.len() == RESULTS_MAX;
         Some(page)
-    });
-    listing.await.map_or_else(|error| refuse(&error), |results| HttpResponse::Ok().json(results))
+    })
+    .await
 }
 
 /// Fills in all but the list of results.
@@ -240,23 +234,19 @@ async fn discard(
     request: HttpRequest,
     caller: BatchCaller,
     api: web::Data<BatchApi>,
-) -> HttpResponse {
-    let discarded = async {
-        let removals = with_job(&api, &caller, &request, |_, _, stored| {
-            Some(stored.into_iter().flat_map(JobResults::discarding).collect())
-        });
+) -> Result<CustomAnswer<()>, Error> {
+    let removals = with_job(&api, &caller, &request, |_, _, stored| {
+        Some(stored.into_iter().flat_map(JobResults::discarding).collect())
+    });
 
-        let removals: Vec<Vec<_>> = removals.await?;
-        for batch in removals.chunks(RESULTS_MAX) {
-            futures::future::try_join_all(
-                batch.iter().map(|actions| propose(&api.engine, caller.account, actions.clone())),
-            )
-            .await?;
-        }
-
-        Ok::<_, Error>(())
-    };
-    discarded.await.map_or_else(|error| refuse(&error), |()| HttpResponse::Ok().finish())
+    let removals: Vec<Vec<_>> = removals.await?;
+    for batch in removals.chunks(RESULTS_MAX) {
+        futures::future::try_join_all(
+            batch.iter().map(|actions| propose(&api.engine, caller.account, actions.clone())),
+        )
+        .await?;
+    }
+    Ok(CustomAnswer::empty(StatusCode::OK))
 }
 
 async fn download_result(
@@ -265,49 +255,41 @@ async fn download_result(
     query: web::Query<ResultsQuery>,
     api: web::Data<BatchApi>,
     chunks: web::Data<ChunkStore>,
-) -> HttpResponse {
-    match with_job(&api, &caller, &request, |_, _, stored| {
-        Some(stored?.named(&query.name)?.content)
-    })
-    .await
-    {
-        Ok(content) => {
-            // Honour a range, so that a client can resume an interrupted transfer.
-            let range = request.headers().get("ocp-range").and_then(|range| {
-                range.to_str().ok()?.strip_prefix("bytes=")?.strip_suffix('-')?.parse().ok()
-            });
-            let offset = content.length.min(range.unwrap_or(0));
-            HttpResponse::Ok().no_chunking(content.length - offset).streaming(read::stream(
-                ChunkStore::clone(&chunks),
-                content,
-                offset..content.length,
-            ))
-        }
-        Err(error) => refuse(&error),
-    }
+) -> Result<HttpResponse, Error> {
+    let content =
+        with_job(&api, &caller, &request, |_, _, stored| Some(stored?.named(&query.name)?.content))
+            .await?;
+
+    // Honour a range, so that a client can resume an interrupted transfer.
+    let range = request.headers().get("ocp-range").and_then(|range| {
+        range.to_str().ok()?.strip_prefix("bytes=")?.strip_suffix('-')?.parse().ok()
+    });
+    let offset = content.length.min(range.unwrap_or(0));
+    Ok(HttpResponse::Ok().no_chunking(content.length - offset).streaming(read::stream(
+        ChunkStore::clone(&chunks),
+        content,
+        offset..content.length,
+    )))
 }
 
 async fn record_delivery(
     request: HttpRequest,
     caller: BatchCaller,
     query: web::Query<ResultsQuery>,
-    SignedJson(reported): SignedJson<Delivery>,
     api: web::Data<BatchApi>,
-) -> HttpResponse {
-    let recorded = async {
-        let delivery = crate::folder_snapshots::bounded_delivery(&reported);
-        let actions = with_job(&api, &caller, &request, |cluster, job, stored| {
-            let result = stored?.named(&query.name)?;
-            // Remove the task's earlier undelivered logs, because the delivered result already
-            // contains their lines.
-            let logs = job
-                .into_iter()
-                .flat_map(|job| cluster.waiting_results(job, Some(&result.task)))
-                .filter(|log| log.is_log() && log.name < result.name);
-            Some(logs.flat_map(|log| log.removal()).chain(result.record(&Ok(delivery))).collect())
-        });
-
-        Ok::<_, Error>(propose(&api.engine, caller.account, actions.await?).await?)
-    };
-    recorded.await.map_or_else(|error| refuse(&error), |()| HttpResponse::Ok().finish())
+    SignedJson(reported): SignedJson<Delivery>,
+) -> Result<CustomAnswer<()>, Error> {
+    let delivery = crate::folder_snapshots::bounded_delivery(&reported);
+    let actions = with_job(&api, &caller, &request, |cluster, job, stored| {
+        let result = stored?.named(&query.name)?;
+        // Remove the task's earlier undelivered logs, because the delivered result already
+        // contains their lines.
+        let logs = job
+            .into_iter()
+            .flat_map(|job| cluster.waiting_results(job, Some(&result.task)))
+            .filter(|log| log.is_log() && log.name < result.name);
+        Some(logs.flat_map(|log| log.removal()).chain(result.record(&Ok(delivery))).collect())
+    });
+    propose(&api.engine, caller.account, actions.await?).await?;
+    Ok(CustomAnswer::empty(StatusCode::OK))
 }

@@ -2,14 +2,14 @@
 //! (`--store`). Signed like a Batch request.
 
 use crate::api::batch::access::{self, AccessProperties};
-use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{BatchApi, BatchCaller, GuardedRoutes, RouteAccess, SignedJson};
+use crate::api::batch::{BatchApi, BatchCaller, RouteAccess, SignedJson};
 use crate::api::blob::reserved_containers;
-use crate::api::native::refuse;
+use crate::api::error::{Code, Error};
+use crate::api::native::TableRoutes;
 use crate::auth::rights::{ResourceRef, Right};
 use crate::chunks::blob_address::is_container_name;
-use actix_web::http::Method;
-use actix_web::{HttpResponse, web};
+use actix_web::web;
+use lote_api::routes;
 use lote_api::submission::{StoreGrant, StoreRequest};
 use lote_core::state::blobs::{BlobAction, owners};
 use lote_core::state::{Action, Cluster, ClusterVersion, RefusalCode};
@@ -18,18 +18,15 @@ pub use crate::auth::store_grant::store_query;
 
 /// Registers the route. Call this before registering a catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
-    config.page(RouteAccess::May(Right::Add), Method::POST, "/lote/storage/results", post);
+    config.serve(routes::GRANT_STORE, RouteAccess::May(Right::Add), post);
 }
 
 async fn post(
     caller: BatchCaller,
     api: web::Data<BatchApi>,
     SignedJson(request): SignedJson<StoreRequest>,
-) -> HttpResponse {
-    match grant(&api, &caller, request.container.as_deref()).await {
-        Ok(grant) => HttpResponse::Ok().json(grant),
-        Err(error) => refuse(&error),
-    }
+) -> Result<StoreGrant, Error> {
+    grant(&api, &caller, request.container.as_deref()).await
 }
 
 /// Creates the container if it is missing, and returns a write signature for it. `None` selects the

@@ -2,14 +2,14 @@
 //! `lote job submit --array`. Signed like a Batch request. The added tasks are ordinary tasks of
 //! the job; the cluster state stores their shared settings once.
 
-use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::requests::task;
-use crate::api::batch::{self, BatchApi, BatchCaller, GuardedRoutes, RouteAccess, lookup};
-use crate::api::native::refuse;
+use crate::api::batch::{self, BatchApi, BatchCaller, RouteAccess, lookup};
+use crate::api::error::{Code, Error};
+use crate::api::native::{ReadsBody, TableRoutes};
 use crate::auth::rights::Right;
-use actix_web::http::Method;
-use actix_web::{HttpResponse, web};
+use actix_web::web;
 use lote_api::jobs::ArrayProgress;
+use lote_api::routes;
 use lote_core::state::Action;
 use lote_core::state::command::{SteppedRange, TaskArray};
 use lote_types::model::{AccountId, JobId};
@@ -18,8 +18,8 @@ use serde_json::{Map, Value};
 
 /// Registers the routes; call this before any catch-all service is registered.
 pub fn service(config: &mut web::ServiceConfig) {
-    config.page(RouteAccess::May(Right::Change), Method::POST, "/lote/jobs/{job}/array", add);
-    config.page(RouteAccess::May(Right::See), Method::GET, "/lote/jobs/{job}/array", get_progress);
+    config.serve(routes::ADD_ARRAY, RouteAccess::May(Right::Change), add);
+    config.serve(routes::ARRAY_PROGRESS, RouteAccess::May(Right::See), get_progress);
 }
 
 fn default_step() -> u32 {
@@ -36,6 +36,8 @@ pub(in crate::api) struct AddArrayRequest {
     /// As in `POST /jobs/{id}/tasks`, but without an id: each task's id is its number.
     task: Map<String, Value>,
 }
+
+impl ReadsBody<Value> for batch::SignedJson<AddArrayRequest> {}
 
 impl AddArrayRequest {
     pub(in crate::api) fn into_tasks(mut self) -> Result<TaskArray, Error> {
@@ -76,13 +78,11 @@ async fn propose_array(
 async fn add(
     BatchCaller { account, .. }: BatchCaller,
     job: web::Path<String>,
-    batch::SignedJson(body): batch::SignedJson<AddArrayRequest>,
     api: web::Data<BatchApi>,
-) -> HttpResponse {
-    match propose_array(&api, account, &job, body).await {
-        Ok(()) => progress_response(&api, account, &job).await,
-        Err(error) => refuse(&error),
-    }
+    batch::SignedJson(body): batch::SignedJson<AddArrayRequest>,
+) -> Result<ArrayProgress, Error> {
+    propose_array(&api, account, &job, body).await?;
+    read_progress(&api, account, &job).await
 }
 
 /// Returns how many tasks of an array are still to be added to the job; they are added
@@ -91,20 +91,19 @@ async fn get_progress(
     BatchCaller { account, .. }: BatchCaller,
     job: web::Path<String>,
     api: web::Data<BatchApi>,
-) -> HttpResponse {
-    progress_response(&api, account, &job).await
+) -> Result<ArrayProgress, Error> {
+    read_progress(&api, account, &job).await
 }
 
-async fn progress_response(api: &BatchApi, account: AccountId, job: &str) -> HttpResponse {
-    if let Err(error) = api.engine.linearize().await {
-        return refuse(&error.into());
-    }
+async fn read_progress(
+    api: &BatchApi,
+    account: AccountId,
+    job: &str,
+) -> Result<ArrayProgress, Error> {
+    api.engine.linearize().await?;
 
-    let remaining = api
-        .engine
-        .read(|cluster| lookup::job_key(cluster, account, job).map(|job| cluster.array_left(job)));
-    match remaining {
-        Ok(remaining) => HttpResponse::Ok().json(ArrayProgress { tasks_to_come: remaining }),
-        Err(error) => refuse(&error),
-    }
+    let remaining = api.engine.read(|cluster| {
+        lookup::job_key(cluster, account, job).map(|job| cluster.array_left(job))
+    })?;
+    Ok(ArrayProgress { tasks_to_come: remaining })
 }

@@ -1,17 +1,17 @@
 //! `/lote/jobs/{job}/needs`: changes the time limit, cores, memory and GPUs of a job's tasks.
 //! `lote job set`, `scontrol update`, retries and the console share these rules.
 
-use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{BatchApi, BatchCaller, GuardedRoutes, RouteAccess, SignedJson, lookup};
+use crate::api::batch::{BatchApi, BatchCaller, RouteAccess, SignedJson, lookup};
+use crate::api::error::{Code, Error};
 use crate::api::native::pool_rules::operator_required_reason;
-use crate::api::native::{refuse, start_conditions, submission};
+use crate::api::native::{TableRoutes, start_conditions, submission};
 use crate::auth::rights::{Principal, Right, is_allowed};
 use crate::engine::Engine;
 use crate::{audit, clock, members};
-use actix_web::http::Method;
-use actix_web::{HttpResponse, web};
+use actix_web::web;
 use futures::future::join_all;
-use lote_api::change_resources::{ChangedNeeds, NeedsChange, TaskNeeds, path};
+use lote_api::change_resources::{ChangedNeeds, NeedsChange, TaskNeeds};
+use lote_api::routes;
 use lote_api::slurm_options::SlurmOptionChange;
 use lote_core::state::{Action, Cluster, JobRecord, Precondition, RefusalCode, TaskRecord};
 use lote_types::format::duration;
@@ -35,25 +35,22 @@ const PAUSE_MS: u64 = 60_000;
 
 /// Registers the route; call this before registering any catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
-    config.page(RouteAccess::May(Right::Change), Method::POST, &path("{job}"), post);
+    config.serve(routes::CHANGE_NEEDS, RouteAccess::May(Right::Change), post);
 }
 
 async fn post(
     caller: BatchCaller,
     job: web::Path<String>,
-    SignedJson(request): SignedJson<NeedsChange>,
     api: web::Data<BatchApi>,
-) -> HttpResponse {
+    SignedJson(request): SignedJson<NeedsChange>,
+) -> Result<ChangedNeeds, Error> {
     let agent = caller.agent.clone();
     let work = async move { change(&api, &caller, &job, &request).await };
 
     // Spawn the work, so that it continues if the connection closes.
-    match actix_web::rt::spawn(audit::on_behalf_of(agent, work).in_current_span()).await {
-        Ok(changed) => {
-            changed.map_or_else(|error| refuse(&error), |body| HttpResponse::Ok().json(body))
-        }
-        Err(_) => refuse(&Code::InternalError.into()),
-    }
+    actix_web::rt::spawn(audit::on_behalf_of(agent, work).in_current_span())
+        .await
+        .map_err(|_| Code::InternalError)?
 }
 
 fn invalid_state(reason: String) -> Error {

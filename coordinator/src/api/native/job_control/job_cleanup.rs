@@ -3,15 +3,15 @@
 
 use crate::actors::job_retention::{delete_unused_containers, uploaded_container};
 use crate::api::batch::access::{self, AccessProperties};
-use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{BatchApi, BatchCaller, GuardedRoutes, RouteAccess, SignedJson};
-use crate::api::native::refuse;
+use crate::api::batch::{BatchApi, BatchCaller, RouteAccess, SignedJson};
+use crate::api::error::{Code, Error};
+use crate::api::native::TableRoutes;
 use crate::auth::rights::{ResourceRef, Right};
 use crate::engine::Engine;
-use actix_web::http::Method;
-use actix_web::{HttpResponse, web};
+use actix_web::web;
 use futures::{StreamExt, stream};
-use lote_api::job_cleanup::{CleanRequest, CleanResponse, JOBS_MAX, PATH, SpareReason, SparedJob};
+use lote_api::job_cleanup::{CleanRequest, CleanResponse, JOBS_MAX, SpareReason, SparedJob};
+use lote_api::routes;
 use lote_core::state::command::Precondition;
 use lote_core::state::{Action, Cluster, JobRecord};
 use lote_types::model::{AccountId, JobId, JobKey, JobState};
@@ -24,7 +24,7 @@ const CONCURRENT_DELETIONS_MAX: usize = 64;
 /// Registers the route; call this before registering any catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
     // The handler checks the caller's right to change each job.
-    config.page(RouteAccess::May(Right::See), Method::POST, PATH, post);
+    config.serve(routes::CLEAN_JOBS, RouteAccess::May(Right::See), post);
 }
 
 enum Verdict {
@@ -37,13 +37,10 @@ enum Verdict {
 
 async fn post(
     caller: BatchCaller,
-    SignedJson(request): SignedJson<CleanRequest>,
     api: web::Data<BatchApi>,
-) -> HttpResponse {
-    match clean(&api.engine, &caller, &request).await {
-        Ok(response) => HttpResponse::Ok().json(response),
-        Err(error) => refuse(&error),
-    }
+    SignedJson(request): SignedJson<CleanRequest>,
+) -> Result<CleanResponse, Error> {
+    clean(&api.engine, &caller, &request).await
 }
 
 async fn clean(

@@ -2,26 +2,24 @@
 //! request.
 
 use crate::actors::job_retention::find_expired;
-use crate::api::batch::{self, BatchApi, BatchCaller, GuardedRoutes, RouteAccess};
+use crate::api::batch::{self, BatchApi, BatchCaller, RouteAccess};
+use crate::api::error::Error;
+use crate::api::native::TableRoutes;
 use crate::auth::rights::Right;
-use actix_web::http::Method;
-use actix_web::{HttpResponse, web};
-use lote_api::jobs::{JobRetention, OutdatedJobs};
+use actix_web::web;
+use lote_api::jobs::{JobRetention, OutdatedJobs, RetentionBody};
+use lote_api::routes;
 use lote_core::state::Action;
 use serde::Deserialize;
-use serde_json::json;
+use serde_json::{Value, json};
 
 /// Maximum number of example jobs named in a preview of deletions.
 const EXAMPLE_JOBS_MAX: usize = 5;
 
 /// Registers the routes; call this before registering any catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
-    config.page(RouteAccess::May(Right::Operate), Method::GET, "/lote/retention", get).page(
-        RouteAccess::May(Right::Operate),
-        Method::POST,
-        "/lote/retention",
-        set,
-    );
+    config.serve(routes::RETENTION, RouteAccess::May(Right::Operate), get);
+    config.serve(routes::SET_RETENTION, RouteAccess::May(Right::Operate), set);
 }
 
 #[derive(Debug, Deserialize)]
@@ -31,18 +29,11 @@ struct RetentionQuery {
     keep_ms: Option<u64>,
 }
 
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct RetentionBody {
-    /// `null` keeps jobs forever.
-    keep_ms: Option<u64>,
-}
-
 async fn get(
     BatchCaller { account, .. }: BatchCaller,
     query: web::Query<RetentionQuery>,
     api: web::Data<BatchApi>,
-) -> HttpResponse {
+) -> Result<JobRetention, Error> {
     let is_own = |(owner, _): &(_, u64)| *owner == account;
     let current_ms =
         api.engine.read(|cluster| cluster.retentions().find(is_own)).map(|(_, keep_ms)| keep_ms);
@@ -56,14 +47,14 @@ async fn get(
         retention.would_go = Some(OutdatedJobs { jobs: expired.len(), oldest });
     }
 
-    HttpResponse::Ok().json(retention)
+    Ok(retention)
 }
 
 async fn set(
     BatchCaller { account, .. }: BatchCaller,
-    batch::SignedJson(RetentionBody { keep_ms }): batch::SignedJson<RetentionBody>,
     api: web::Data<BatchApi>,
-) -> HttpResponse {
-    let action = Action::RetentionSet { keep_ms };
-    super::task_resources::propose(&api, account, action, json!({ "keepMs": keep_ms })).await
+    batch::SignedJson(RetentionBody { keep_ms }): batch::SignedJson<RetentionBody>,
+) -> Result<Value, Error> {
+    api.engine.propose(account, Action::RetentionSet { keep_ms }).await??;
+    Ok(json!({ "keepMs": keep_ms }))
 }

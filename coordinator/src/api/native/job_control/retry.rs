@@ -2,40 +2,38 @@
 //! its retries.
 
 use super::vouched_tasks::VouchedRequest;
-use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{BatchApi, BatchCaller, GuardedRoutes, RouteAccess, SignedJson, lookup};
-use crate::api::native::refuse;
+use crate::api::batch::{BatchApi, BatchCaller, RouteAccess, SignedJson, lookup};
+use crate::api::error::{Code, Error};
+use crate::api::native::TableRoutes;
 use crate::api::retries;
 use crate::audit;
 use crate::auth::rights::Right;
-use actix_web::http::Method;
-use actix_web::{HttpResponse, web};
+use actix_web::web;
 use lote_api::retry::{JobRuns, RetryRequest, RetryResponse};
+use lote_api::routes;
 use serde_json::Value;
 use tracing::Instrument;
 
 /// Registers the routes; call this before registering any catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
     // `Read` is enough: a caller who may not change the job gets the retry as a separate job.
-    config.page(RouteAccess::May(Right::Read), Method::POST, "/lote/jobs/{job}/retry", post);
-    config.page(RouteAccess::May(Right::See), Method::GET, "/lote/jobs/{job}/runs", get_runs);
+    config.serve(routes::RETRY_JOB, RouteAccess::May(Right::Read), post);
+    config.serve(routes::JOB_RUNS, RouteAccess::May(Right::See), get_runs);
 }
 
 async fn post(
     caller: BatchCaller,
     job: web::Path<String>,
-    SignedJson(body): SignedJson<Value>,
     api: web::Data<BatchApi>,
-) -> HttpResponse {
+    SignedJson(body): SignedJson<Value>,
+) -> Result<RetryResponse, Error> {
     let agent = caller.agent.clone();
     let work = async move { retry(&api, &caller, &job, body).await };
 
     // Spawn the work, so that it continues if the connection closes.
-    match actix_web::rt::spawn(audit::on_behalf_of(agent, work).in_current_span()).await {
-        Ok(Ok(retried)) => HttpResponse::Ok().json(retried),
-        Ok(Err(error)) => refuse(&error),
-        Err(_) => refuse(&Code::InternalError.into()),
-    }
+    actix_web::rt::spawn(audit::on_behalf_of(agent, work).in_current_span())
+        .await
+        .map_err(|_| Code::InternalError)?
 }
 
 async fn retry(
@@ -59,8 +57,8 @@ async fn get_runs(
     caller: BatchCaller,
     job: web::Path<String>,
     api: web::Data<BatchApi>,
-) -> HttpResponse {
-    let runs = api.engine.read(|cluster| {
+) -> Result<JobRuns, Error> {
+    api.engine.read(|cluster| {
         let job = cluster
             .job(lookup::job_key(cluster, caller.account, &job)?)
             .ok_or(Code::JobNotFound)?;
@@ -80,10 +78,5 @@ async fn get_runs(
             succeeded: combined.counts.succeeded,
             failed: combined.counts.failed,
         })
-    });
-
-    match runs {
-        Ok(runs) => HttpResponse::Ok().json(runs),
-        Err(error) => refuse(&error),
-    }
+    })
 }

@@ -1,15 +1,14 @@
 //! `/lote/jobs/{job}/label`: changes an option that Slurm's commands keep with a job. `…/script`:
 //! returns the job's script.
 
-use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{
-    BatchApi, BatchCaller, GuardedRoutes, RouteAccess, SignedJson, access, lookup,
-};
-use crate::api::native::{change_resources, refuse};
+use crate::api::batch::{BatchApi, BatchCaller, RouteAccess, SignedJson, access, lookup};
+use crate::api::error::{Code, Error};
+use crate::api::native::{CustomAnswer, TableRoutes, change_resources};
 use crate::auth::rights::Right;
-use actix_web::http::Method;
-use actix_web::{HttpResponse, web};
-use lote_api::slurm_options::{SlurmOptionChange, path, script_path};
+use actix_web::http::StatusCode;
+use actix_web::web;
+use lote_api::routes;
+use lote_api::slurm_options::SlurmOptionChange;
 use lote_core::state::{Action, Cluster, Precondition};
 use lote_types::model::{AccountId, FaultRules, is_qos_among};
 use lote_types::spec::slurm::{SlurmJobOptions, priority_of_nice};
@@ -20,20 +19,18 @@ const NAME_BYTES_MAX: usize = 1_024;
 
 /// Registers the routes; call this before registering any catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
-    config.page(RouteAccess::May(Right::Change), Method::POST, &path("{job}"), post);
-    config.page(RouteAccess::May(Right::Read), Method::GET, &script_path("{job}"), get_script);
+    config.serve(routes::SET_SLURM_OPTION, RouteAccess::May(Right::Change), post);
+    config.serve(routes::JOB_SCRIPT, RouteAccess::May(Right::Read), get_script);
 }
 
 async fn post(
     caller: BatchCaller,
     job: web::Path<String>,
-    SignedJson(change): SignedJson<SlurmOptionChange>,
     api: web::Data<BatchApi>,
-) -> HttpResponse {
-    match set_option(&api, &caller, &job, change).await {
-        Ok(()) => HttpResponse::NoContent().finish(),
-        Err(error) => refuse(&error),
-    }
+    SignedJson(change): SignedJson<SlurmOptionChange>,
+) -> Result<CustomAnswer<()>, Error> {
+    set_option(&api, &caller, &job, change).await?;
+    Ok(CustomAnswer::empty(StatusCode::NO_CONTENT))
 }
 
 async fn set_option(
@@ -139,23 +136,18 @@ async fn get_script(
     caller: BatchCaller,
     job: web::Path<String>,
     api: web::Data<BatchApi>,
-) -> HttpResponse {
-    let script = async {
-        api.engine.linearize().await?;
-        let task = api.engine.read(|cluster| {
-            lookup::job_key(cluster, caller.account, &job).map(|job| cluster.first_task(job))
-        })?;
+) -> Result<String, Error> {
+    api.engine.linearize().await?;
+    let task = api.engine.read(|cluster| {
+        lookup::job_key(cluster, caller.account, &job).map(|job| cluster.first_task(job))
+    })?;
 
-        let spec =
-            task.map(|task| api.engine.task_spec(caller.account, task)).transpose()?.flatten();
-        spec.and_then(|spec| spec.process.filter(|process| process.start.is_script())?.text)
-            .ok_or_else(|| {
-                Error::new(Code::ResourceNotFound).because(
-                    "The job's script cannot be shown. Either the job has no script, or the script \
-                     was uploaded as a separate file because it is large or is not valid UTF-8.",
-                )
-            })
-    };
-
-    script.await.map_or_else(|error| refuse(&error), |text| HttpResponse::Ok().json(text))
+    let spec = task.map(|task| api.engine.task_spec(caller.account, task)).transpose()?.flatten();
+    let text = spec.and_then(|spec| spec.process.filter(|process| process.start.is_script())?.text);
+    text.ok_or_else(|| {
+        Error::new(Code::ResourceNotFound).because(
+            "The job's script cannot be shown. Either the job has no script, or the script \
+             was uploaded as a separate file because it is large or is not validUTF-8.",
+        )
+    })
 }

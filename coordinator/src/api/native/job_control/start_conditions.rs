@@ -2,14 +2,14 @@
 //! conditions that the job had before. `/lote/restored/release`: releases all jobs that are held
 //! since a restore.
 
-use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{self, BatchApi, BatchCaller, GuardedRoutes, RouteAccess, lookup};
-use crate::api::native::refuse;
+use crate::api::batch::{self, BatchApi, BatchCaller, RouteAccess, lookup};
+use crate::api::error::{Code, Error};
+use crate::api::native::TableRoutes;
 use crate::auth::rights::Right;
 use crate::hold_after_restore;
-use actix_web::http::Method;
-use actix_web::{HttpResponse, web};
-use lote_api::jobs::{RELEASE_RESTORED_PATH, ReleasedJobs};
+use actix_web::web;
+use lote_api::jobs::ReleasedJobs;
+use lote_api::routes;
 use lote_core::state::{Action, Cluster, ClusterVersion, JobRecord, Precondition};
 use lote_types::model::{AccountId, DisableTasks, ExtraProperties, JobEnd, JobId};
 use lote_types::spec::{
@@ -18,15 +18,15 @@ use lote_types::spec::{
 
 /// Registers the routes; call this before registering any catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
-    config.page(RouteAccess::May(Right::Change), Method::POST, "/lote/jobs/{job}/start", post);
-    config.page(RouteAccess::Operator, Method::POST, RELEASE_RESTORED_PATH, post_release_restored);
+    config.serve(routes::CHANGE_START, RouteAccess::May(Right::Change), post);
+    config.serve(routes::RELEASE_RESTORED, RouteAccess::Operator, post_release_restored);
 }
 
-async fn post_release_restored(caller: BatchCaller, api: web::Data<BatchApi>) -> HttpResponse {
-    match release_restored(&api, caller.account).await {
-        Ok(released) => HttpResponse::Ok().json(released),
-        Err(error) => refuse(&error),
-    }
+async fn post_release_restored(
+    caller: BatchCaller,
+    api: web::Data<BatchApi>,
+) -> Result<ReleasedJobs, Error> {
+    release_restored(&api, caller.account).await
 }
 
 async fn release_restored(api: &BatchApi, account: AccountId) -> Result<ReleasedJobs, Error> {
@@ -45,13 +45,10 @@ async fn release_restored(api: &BatchApi, account: AccountId) -> Result<Released
 async fn post(
     BatchCaller { account, .. }: BatchCaller,
     job: web::Path<String>,
-    batch::SignedJson(request): batch::SignedJson<StartChange>,
     api: web::Data<BatchApi>,
-) -> HttpResponse {
-    match change(&api, account, &job, request).await {
-        Ok(previous) => HttpResponse::Ok().json(previous),
-        Err(error) => refuse(&error),
-    }
+    batch::SignedJson(request): batch::SignedJson<StartChange>,
+) -> Result<StartConditions, Error> {
+    change(&api, account, &job, request).await
 }
 
 /// Changes the conditions of a job, or of its retry if the retry has not ended. Returns the

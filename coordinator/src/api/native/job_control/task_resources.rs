@@ -1,15 +1,15 @@
 //! `/lote/jobs/{job}/resources`: the resources that each task requests besides slots.
 //! `/lote/limits`: the limits that all jobs share. Signed like a Batch request.
 
-use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{self, BatchApi, BatchCaller, GuardedRoutes, RouteAccess};
-use crate::api::native::{core_quota, refuse};
+use crate::api::batch::{self, BatchApi, BatchCaller, RouteAccess};
+use crate::api::error::{Code, Error};
+use crate::api::native::{CustomAnswer, ReadsBody, TableRoutes, core_quota};
 use crate::auth::rights::Right;
-use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
+use lote_api::routes;
 use lote_api::usage::{LimitChange, LimitList, LimitUse, PersonalLimit};
 use lote_core::state::Action;
-use lote_types::model::{AccountId, JobId, Resources, TaskResources};
+use lote_types::model::{JobId, Resources, TaskResources};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -17,21 +17,11 @@ use std::collections::BTreeMap;
 /// Registers the routes; call this before registering any catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
     config
-        .page(
-            RouteAccess::May(Right::See),
-            Method::GET,
-            "/lote/jobs/{job}/resources",
-            get_resources,
-        )
-        .page(
-            RouteAccess::May(Right::Change),
-            Method::POST,
-            "/lote/jobs/{job}/resources",
-            set_resources,
-        )
-        .page(RouteAccess::May(Right::See), Method::GET, "/lote/limits", list_limits)
-        .page(RouteAccess::Operator, Method::POST, "/lote/limits/{name}", set_limit)
-        .page(RouteAccess::Operator, Method::DELETE, "/lote/limits/{name}", remove_limit);
+        .serve(routes::JOB_RESOURCES, RouteAccess::May(Right::See), get_resources)
+        .serve(routes::SET_JOB_RESOURCES, RouteAccess::May(Right::Change), set_resources)
+        .serve(routes::LIST_LIMITS, RouteAccess::May(Right::See), list_limits)
+        .serve(routes::SET_LIMIT, RouteAccess::Operator, set_limit)
+        .serve(routes::REMOVE_LIMIT, RouteAccess::Operator, remove_limit);
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -44,6 +34,8 @@ pub(crate) struct ResourcesBody {
     memory_growth: u8,
     limits: Vec<String>,
 }
+
+impl ReadsBody<Value> for batch::SignedJson<ResourcesBody> {}
 
 impl From<ResourcesBody> for TaskResources {
     fn from(body: ResourcesBody) -> TaskResources {
@@ -65,34 +57,19 @@ impl From<&TaskResources> for ResourcesBody {
     }
 }
 
-pub(in crate::api::native) async fn propose(
-    api: &BatchApi,
-    account: AccountId,
-    action: Action,
-    success_body: Value,
-) -> HttpResponse {
-    match api.engine.propose(account, action).await {
-        Ok(Ok(_)) => HttpResponse::Ok().json(success_body),
-        Ok(Err(refusal)) => refuse(&refusal.into()),
-        Err(error) => refuse(&error.into()),
-    }
-}
-
 /// Returns the job's resource request as a body that can be sent for another job, or `null` if the
 /// job requests only slots.
 async fn get_resources(
     BatchCaller { account, .. }: BatchCaller,
     job: web::Path<String>,
     api: web::Data<BatchApi>,
-) -> HttpResponse {
+) -> Result<CustomAnswer<Value>, Error> {
     let found = api.engine.read(|cluster| {
         let job = cluster.job_by_id(account, &JobId::new(&job).ok()?)?;
         Some(job.spec.request.as_deref().map(ResourcesBody::from))
     });
-    match found {
-        Some(body) => HttpResponse::Ok().json(body),
-        None => refuse(&job_not_found(&job)),
-    }
+    let body = found.ok_or_else(|| job_not_found(&job))?;
+    Ok(CustomAnswer::untyped(HttpResponse::Ok().json(body)))
 }
 
 fn job_not_found(id: &str) -> Error {
@@ -102,18 +79,19 @@ fn job_not_found(id: &str) -> Error {
 async fn set_resources(
     BatchCaller { account, .. }: BatchCaller,
     job: web::Path<String>,
-    batch::SignedJson(body): batch::SignedJson<ResourcesBody>,
     api: web::Data<BatchApi>,
-) -> HttpResponse {
+    batch::SignedJson(body): batch::SignedJson<ResourcesBody>,
+) -> Result<Value, Error> {
     let Ok(id) = JobId::new(&job) else {
-        return refuse(&job_not_found(&job));
+        return Err(job_not_found(&job));
     };
     let action =
         Action::JobRequest { job: id, request: Box::new(TaskResources::from(body).into()) };
-    propose(&api, account, action, json!({ "job": *job })).await
+    api.engine.propose(account, action).await??;
+    Ok(json!({ "job": *job }))
 }
 
-async fn list_limits(caller: BatchCaller, api: web::Data<BatchApi>) -> HttpResponse {
+async fn list_limits(caller: BatchCaller, api: web::Data<BatchApi>) -> Result<LimitList, Error> {
     let limits = api.engine.read(|cluster| {
         let quota = core_quota::as_limit(cluster, caller.account);
         if caller.has_selected_account() {
@@ -139,53 +117,45 @@ async fn list_limits(caller: BatchCaller, api: web::Data<BatchApi>) -> HttpRespo
         shared_limits.chain(resource_limits).chain(quota).collect()
     });
 
-    HttpResponse::Ok().json(LimitList { limits })
+    Ok(LimitList { limits })
 }
 
 async fn set_limit(
     caller: BatchCaller,
     name: web::Path<String>,
-    batch::SignedJson(change): batch::SignedJson<LimitChange>,
     api: web::Data<BatchApi>,
-) -> HttpResponse {
+    batch::SignedJson(change): batch::SignedJson<LimitChange>,
+) -> Result<Value, Error> {
     let account = caller.account;
     if caller.has_selected_account() {
         return core_quota::set(&api, account, &name, &change).await;
     }
 
     let LimitChange { most: total, each: per_user } = change;
-    let success_body = json!({ "name": *name, "most": total });
-    let set_total = total.map(|total| Action::LimitSet { name: name.clone(), most: Some(total) });
-    let Some(per_user) = per_user else {
-        let Some(action) = set_total else {
-            return refuse(&Error::new(Code::MissingRequiredProperty).because(
-                "Specify `most` (the total limit), `each` (the limit for each user) or both.",
-            ));
-        };
-        return propose(&api, account, action, success_body).await;
-    };
-
-    if let Some(action) = set_total {
-        let response = propose(&api, account, action, Value::Null).await;
-        if !response.status().is_success() {
-            return response;
-        }
+    if total.is_none() && per_user.is_none() {
+        return Err(Error::new(Code::MissingRequiredProperty).because(
+            "Specify `most` (the total limit), `each` (the limit for each user) or both.",
+        ));
     }
 
-    let per_user = match per_user {
-        PersonalLimit::Number(per_user) => Some(per_user),
-        PersonalLimit::All => None,
+    if total.is_some() {
+        api.engine.propose(account, Action::LimitSet { name: name.clone(), most: total }).await??;
+    }
+
+    let each = match per_user {
+        None => return Ok(json!({ "name": *name, "most": total })),
+        Some(PersonalLimit::Number(each)) => Some(each),
+        Some(PersonalLimit::All) => None,
     };
-    let success_body = json!({ "name": *name, "most": total, "each": per_user });
-    propose(&api, account, Action::LimitEach { name: name.clone(), each: per_user }, success_body)
-        .await
+    api.engine.propose(account, Action::LimitEach { name: name.clone(), each }).await??;
+    Ok(json!({ "name": *name, "most": total, "each": each }))
 }
 
 async fn remove_limit(
     caller: BatchCaller,
     name: web::Path<String>,
     api: web::Data<BatchApi>,
-) -> HttpResponse {
+) -> Result<Value, Error> {
     let account = caller.account;
     if caller.has_selected_account() {
         return core_quota::remove(&api, account, &name).await;
@@ -201,5 +171,6 @@ async fn remove_limit(
         Action::LimitSet { name: name.clone(), most: None }
     };
 
-    propose(&api, account, action, json!({ "removed": *name })).await
+    api.engine.propose(account, action).await??;
+    Ok(json!({ "removed": *name }))
 }

@@ -7,14 +7,14 @@
 
 use super::arrays::AddArrayRequest;
 use crate::api::batch::access::{self, AccessProperties};
-use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::requests::task;
-use crate::api::batch::{self, BatchApi, BatchCaller, GuardedRoutes, RouteAccess, lookup};
-use crate::api::native::refuse;
+use crate::api::batch::{self, BatchApi, BatchCaller, RouteAccess, lookup};
+use crate::api::error::{Code, Error};
+use crate::api::native::{ReadsBody, TableRoutes};
 use crate::auth::rights::{Principal, Right};
 use crate::clock;
-use actix_web::http::Method;
-use actix_web::{HttpResponse, web};
+use actix_web::web;
+use lote_api::routes;
 use lote_core::state::command::TaskAdd;
 use lote_core::state::people::known_people::removed_user_message;
 use lote_core::state::{Action, ClusterVersion, CommandOutcome};
@@ -26,13 +26,8 @@ use serde_json::{Map, Value, json};
 
 /// Registers the routes; call this before any catch-all service is registered.
 pub fn service(config: &mut web::ServiceConfig) {
-    config.page(RouteAccess::May(Right::Change), Method::POST, "/lote/jobs/{job}/vouched", add);
-    config.page(
-        RouteAccess::May(Right::See),
-        Method::GET,
-        "/lote/jobs/{job}/vouched",
-        list_user_ids,
-    );
+    config.serve(routes::ADD_VOUCHED_TASKS, RouteAccess::May(Right::Change), add);
+    config.serve(routes::VOUCHED_USER_IDS, RouteAccess::May(Right::See), list_user_ids);
 }
 
 /// Maximum number of tasks in one query.
@@ -51,30 +46,23 @@ async fn list_user_ids(
     job: web::Path<String>,
     query: web::Query<TasksQuery>,
     api: web::Data<BatchApi>,
-) -> HttpResponse {
+) -> Result<Value, Error> {
     let ids = query.tasks.split(',').take(QUERY_TASKS_MAX).filter_map(|id| TaskId::new(id).ok());
     let found = api.engine.read(|cluster| {
         let job = lookup::job_key(cluster, account, &job)?;
         let tasks = ids.filter_map(|id| cluster.task_by_id(job, &id));
-        Ok(tasks.map(|task| (task.id.to_string(), task.key)).collect::<Vec<_>>())
-    });
+        Ok::<_, Error>(tasks.map(|task| (task.id.to_string(), task.key)).collect::<Vec<_>>())
+    })?;
 
-    let user_ids = found.and_then(|found| {
-        let mut user_ids = Map::new();
-        for (id, key) in found {
-            if let Some(UserIdentity::Person(person)) =
-                api.engine.task_spec(account, key)?.map(|spec| spec.user_identity)
-            {
-                user_ids.insert(id, person.user.into());
-            }
+    let mut user_ids = Map::new();
+    for (id, key) in found {
+        if let Some(UserIdentity::Person(person)) =
+            api.engine.task_spec(account, key)?.map(|spec| spec.user_identity)
+        {
+            user_ids.insert(id, person.user.into());
         }
-        Ok(user_ids)
-    });
-
-    match user_ids {
-        Ok(user_ids) => HttpResponse::Ok().json(json!({ "people": user_ids })),
-        Err(error) => refuse(&error),
     }
+    Ok(json!({ "people": user_ids }))
 }
 
 #[derive(Debug, Deserialize)]
@@ -85,6 +73,8 @@ pub(in crate::api) struct VouchedRequest {
     pub request: String,
     voucher: Voucher,
 }
+
+impl ReadsBody<Value> for batch::SignedJson<VouchedRequest> {}
 
 fn authentication_failed(reason: String) -> Error {
     Error::new(Code::AuthenticationFailed).because(reason)
@@ -288,12 +278,9 @@ async fn propose_tasks(
 async fn add(
     caller: BatchCaller,
     job: web::Path<String>,
-    batch::SignedJson(vouched): batch::SignedJson<VouchedRequest>,
     api: web::Data<BatchApi>,
-) -> HttpResponse {
+    batch::SignedJson(vouched): batch::SignedJson<VouchedRequest>,
+) -> Result<Value, Error> {
     let principal = api.engine.read(|cluster| caller.who(cluster));
-    match propose_tasks(&api, (&principal, caller.account), &job, &vouched).await {
-        Ok(added) => HttpResponse::Ok().json(added),
-        Err(error) => refuse(&error),
-    }
+    propose_tasks(&api, (&principal, caller.account), &job, &vouched).await
 }

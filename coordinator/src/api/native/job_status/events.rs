@@ -6,15 +6,16 @@
 //! are not persisted, so the buffer is empty after a start. A client whose position is older than
 //! the buffer gets `missed: true`.
 
-use crate::api::batch::{BatchApi, BatchCaller, GuardedRoutes, RouteAccess};
+use crate::api::batch::{BatchApi, BatchCaller, RouteAccess};
+use crate::api::native::TableRoutes;
 use crate::auth::rights::Right;
 use crate::engine::Engine;
-use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::events::{
     DiagnosticEvent, EventConstraints, EventExecution, EventFailure, EventInstances, EventNode,
     EventPage, EventProperties,
 };
+use lote_api::routes;
 use lote_core::state::{StateEvent, TaskEventKind, TaskKind, TaskLifecycleEvent};
 use lote_types::model::{AccountId, FailureCategory, FailureInfo, JobId};
 use parking_lot::Mutex;
@@ -154,12 +155,8 @@ impl TaskEventBuffer {
 
 /// Registers the route. Call this before registering a catch-all route.
 pub fn service(config: &mut web::ServiceConfig, events: TaskEventBuffer) {
-    config.app_data(web::Data::new(events)).page(
-        RouteAccess::May(Right::See),
-        Method::GET,
-        "/lote/events",
-        list,
-    );
+    config.app_data(web::Data::new(events));
+    config.serve(routes::EVENTS, RouteAccess::May(Right::See), list);
 }
 
 #[derive(Debug, Deserialize)]
@@ -177,15 +174,15 @@ async fn list(
     query: web::Query<EventsQuery>,
     events: web::Data<TaskEventBuffer>,
     api: web::Data<BatchApi>,
-) -> HttpResponse {
+) -> Result<EventPage, HttpResponse> {
     let account = caller.account;
     let after = match query.after.as_deref().map(str::parse::<EventId>).transpose() {
         Ok(after) => after,
         Err(_) => {
             let message = "the parameter `after` is not a valid event id";
-            return HttpResponse::BadRequest().json(
+            return Err(HttpResponse::BadRequest().json(
                 json!({ "code": "InvalidQueryParameterValue", "message": { "value": message } }),
-            );
+            ));
         }
     };
 
@@ -240,11 +237,7 @@ async fn list(
         rendered.collect::<Vec<_>>()
     });
 
-    HttpResponse::Ok().json(EventPage {
-        events: rendered,
-        next: next.map(|next| next.to_string()),
-        missed: has_gap,
-    })
+    Ok(EventPage { events: rendered, next: next.map(|next| next.to_string()), missed: has_gap })
 }
 
 fn failure(failure: &FailureInfo) -> EventFailure {

@@ -1,13 +1,13 @@
 //! `/lote/jobs/{job}/failures`: a job's failed tasks, grouped by cause. Signed like a Batch
 //! request.
 
-use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{BatchApi, BatchCaller, GuardedRoutes, RouteAccess};
-use crate::api::native::refuse;
+use crate::api::batch::{BatchApi, BatchCaller, RouteAccess};
+use crate::api::error::{Code, Error};
+use crate::api::native::TableRoutes;
 use crate::auth::rights::Right;
-use actix_web::http::Method;
-use actix_web::{HttpResponse, web};
+use actix_web::web;
 use lote_api::jobs::{FailedTasks, FailureGroupList, FailureSummary};
+use lote_api::routes;
 use lote_core::state::Cluster;
 use lote_types::model::{AccountId, JobId, JobKey, TaskKey};
 use serde::Deserialize;
@@ -22,18 +22,8 @@ const EXAMPLE_TASKS_MAX: usize = 5;
 
 /// Registers the routes; call this before registering any catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
-    config.page(
-        RouteAccess::May(Right::Read),
-        Method::GET,
-        "/lote/jobs/{job}/failures",
-        list_groups,
-    );
-    config.page(
-        RouteAccess::May(Right::Read),
-        Method::GET,
-        "/lote/jobs/{job}/failures/{group}",
-        list_tasks,
-    );
+    config.serve(routes::FAILURE_GROUPS, RouteAccess::May(Right::Read), list_groups);
+    config.serve(routes::FAILED_TASKS, RouteAccess::May(Right::Read), list_tasks);
 }
 
 fn summarize_failures(cluster: &Cluster, job: JobKey) -> FailureGroupList {
@@ -104,13 +94,9 @@ async fn list_groups(
     caller: BatchCaller,
     job: web::Path<String>,
     api: web::Data<BatchApi>,
-) -> HttpResponse {
-    match find_job(&api, caller.account, &job) {
-        Ok(job) => {
-            HttpResponse::Ok().json(api.engine.read(|cluster| summarize_failures(cluster, job)))
-        }
-        Err(error) => refuse(&error),
-    }
+) -> Result<FailureGroupList, Error> {
+    let job = find_job(&api, caller.account, &job)?;
+    Ok(api.engine.read(|cluster| summarize_failures(cluster, job)))
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -125,12 +111,9 @@ async fn list_tasks(
     path: web::Path<(String, u32)>,
     query: web::Query<FailedTasksQuery>,
     api: web::Data<BatchApi>,
-) -> HttpResponse {
+) -> Result<FailedTasks, Error> {
     let (job, group) = path.into_inner();
-    let key = match find_job(&api, caller.account, &job) {
-        Ok(key) => key,
-        Err(error) => return refuse(&error),
-    };
+    let key = find_job(&api, caller.account, &job)?;
 
     let page: Vec<(TaskKey, String)> = api.engine.read(|cluster| {
         let group_tasks = cluster.tasks_in_failure_group(key, group, TaskKey(query.after));
@@ -139,5 +122,5 @@ async fn list_tasks(
 
     let next = page.last().filter(|_| page.len() == PAGE_SIZE).map(|(key, _)| key.0);
     let ids: Vec<String> = page.into_iter().map(|(_, id)| id).collect();
-    HttpResponse::Ok().json(FailedTasks { tasks: ids, next })
+    Ok(FailedTasks { tasks: ids, next })
 }

@@ -5,14 +5,13 @@
 //! names that users know.
 
 use crate::actors::pool_mounts;
-use crate::api::batch::{BatchCaller, GuardedRoutes, RouteAccess};
-use crate::api::native::node_failures;
+use crate::api::batch::{BatchCaller, RouteAccess};
 use crate::api::native::status::StatusSources;
+use crate::api::native::{TableRoutes, node_failures};
 use crate::auth::rights::Right;
 use crate::engine::Engine;
 use crate::remotes::reports::RemoteReports;
 use crate::{clock, sled_store};
-use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::inspect_job_and_task::{
     AttemptDetails, HeldInput, JobDetails, LargeInput, TaskDetails, WaitingTaskGroup,
@@ -22,6 +21,7 @@ use lote_api::inspect_pool_and_node::{
     RESIZE_AGAIN_ADVICE,
 };
 use lote_api::jobs::JobSummary;
+use lote_api::routes;
 use lote_core::scheduling::locality_rank::NodeLocality;
 use lote_core::scheduling::{
     Forecast, can_resize_again, explain_no_capacity, explain_queue_position, explain_resize_error,
@@ -54,20 +54,10 @@ const ATTEMPT_ROW_BYTES_MAX: u64 = 64 * 1024;
 /// registers.
 pub fn service(config: &mut web::ServiceConfig) {
     config
-        .page(RouteAccess::May(Right::See), Method::GET, "/lote/inspect/jobs/{job}", get_job)
-        .page(
-            RouteAccess::May(Right::See),
-            Method::GET,
-            "/lote/inspect/tasks/{job}/{task}",
-            get_task,
-        )
-        .page(RouteAccess::May(Right::See), Method::GET, "/lote/inspect/pools/{pool}", get_pool)
-        .page(
-            RouteAccess::May(Right::See),
-            Method::GET,
-            "/lote/inspect/nodes/{pool}/{node}",
-            get_node,
-        );
+        .serve(routes::INSPECT_JOB, RouteAccess::May(Right::See), get_job)
+        .serve(routes::INSPECT_TASK, RouteAccess::May(Right::See), get_task)
+        .serve(routes::INSPECT_POOL, RouteAccess::May(Right::See), get_pool)
+        .serve(routes::INSPECT_NODE, RouteAccess::May(Right::See), get_node);
 }
 
 fn not_found(kind: &str, name: &str) -> HttpResponse {
@@ -79,14 +69,14 @@ async fn get_task(
     caller: BatchCaller,
     path: web::Path<(String, String)>,
     sources: web::Data<StatusSources>,
-) -> HttpResponse {
+) -> Result<TaskDetails, HttpResponse> {
     let (job, task) = path.into_inner();
     match task_details(&sources, &caller, &job, &task).await {
-        Ok(Some(body)) => HttpResponse::Ok().json(body),
-        Ok(None) => not_found("task", &format!("{job}/{task}")),
-        Err(error) => HttpResponse::InternalServerError()
+        Ok(Some(body)) => Ok(body),
+        Ok(None) => Err(not_found("task", &format!("{job}/{task}"))),
+        Err(error) => Err(HttpResponse::InternalServerError()
             .content_type("text/plain")
-            .body(format!("{error}\n")),
+            .body(format!("{error}\n"))),
     }
 }
 
@@ -343,12 +333,12 @@ async fn get_job(
     caller: BatchCaller,
     path: web::Path<String>,
     sources: web::Data<StatusSources>,
-) -> HttpResponse {
+) -> Result<JobDetails, HttpResponse> {
     let found = sources.engine.read(|cluster| {
         let job = cluster.job_by_id(caller.account, &JobId::new(&path).ok()?)?;
         Some(job_details(cluster, &caller, &sources.remotes, job))
     });
-    found.map_or_else(|| not_found("job", &path), |body| HttpResponse::Ok().json(body))
+    found.ok_or_else(|| not_found("job", &path))
 }
 
 fn job_details(
@@ -522,10 +512,10 @@ async fn get_pool(
     caller: BatchCaller,
     path: web::Path<String>,
     sources: web::Data<StatusSources>,
-) -> HttpResponse {
+) -> Result<PoolDetails, HttpResponse> {
     let groups = sources.tree.inspect().await;
     let Some((key, mut body)) = pool_details(&sources.engine, &caller, &path).await else {
-        return not_found("pool", &path);
+        return Err(not_found("pool", &path));
     };
 
     let group = groups.iter().find(|group| group.pool == key.0);
@@ -539,7 +529,7 @@ async fn get_pool(
         assigned_by_this_generation: group.dispatcher.as_ref().map(|status| status.assigned),
     });
 
-    HttpResponse::Ok().json(body)
+    Ok(body)
 }
 
 /// The last result of a pool's autoscale formula and the time of its next evaluation; `None` if the
@@ -642,12 +632,10 @@ async fn get_node(
     caller: BatchCaller,
     path: web::Path<(String, String)>,
     sources: web::Data<StatusSources>,
-) -> HttpResponse {
+) -> Result<NodeDetails, HttpResponse> {
     let (pool, name) = path.into_inner();
-    match sources.engine.read(|cluster| node_details(cluster, &caller, &pool, &name)) {
-        Some(body) => HttpResponse::Ok().json(body),
-        None => not_found("node", &format!("{pool}/{name}")),
-    }
+    let found = sources.engine.read(|cluster| node_details(cluster, &caller, &pool, &name));
+    found.ok_or_else(|| not_found("node", &format!("{pool}/{name}")))
 }
 
 /// The pool's node on the worker of this name, if the pool has exactly one there.

@@ -1,15 +1,15 @@
 //! `/lote/job-names`: finds a job by its id or name, and labels jobs as a caller may see them.
 
 use super::jobs::job_summary;
-use crate::api::batch::{BatchApi, BatchCaller, GuardedRoutes, RouteAccess};
-use crate::api::native::refuse;
+use crate::api::batch::{BatchApi, BatchCaller, RouteAccess};
+use crate::api::error::Error;
+use crate::api::native::TableRoutes;
 use crate::auth::rights::Right;
 use crate::engine::Engine;
-use actix_web::http::Method;
-use actix_web::{HttpResponse, web};
-use lote_api::job_mentions;
-use lote_api::job_names::{JobMatches, PATH};
+use actix_web::web;
+use lote_api::job_names::JobMatches;
 use lote_api::jobs::JobSummary;
+use lote_api::{job_mentions, routes};
 use lote_core::state::{Cluster, JobFilter, JobRecord};
 use lote_types::model::{JobId, JobLabel, JobState, Timestamp};
 use serde::Deserialize;
@@ -21,7 +21,7 @@ const NAMESAKES_MAX: usize = 10;
 
 /// Registers the route; call this before registering any catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
-    config.page(RouteAccess::May(Right::See), Method::GET, PATH, get);
+    config.serve(routes::MATCH_JOB_NAME, RouteAccess::May(Right::See), get);
 }
 
 /// The label of a job, with its whole name if the caller may read the job. A retry has the label
@@ -58,7 +58,7 @@ async fn get(
     caller: BatchCaller,
     query: web::Query<WordQuery>,
     api: web::Data<BatchApi>,
-) -> HttpResponse {
+) -> Result<JobMatches, Error> {
     let word = query.word.as_str();
     let find_by_id = || {
         api.engine.read(|cluster| {
@@ -69,13 +69,11 @@ async fn get(
     };
 
     // An id comes before a name, so catch up with the leader before concluding that it is unused.
-    if find_by_id().is_none()
-        && let Err(error) = api.engine.linearize().await
-    {
-        return refuse(&error.into());
+    if find_by_id().is_none() {
+        api.engine.linearize().await?;
     }
 
-    HttpResponse::Ok().json(match find_by_id() {
+    Ok(match find_by_id() {
         Some(job) => JobMatches { by_id: Some(job), ..JobMatches::default() },
         None => find_by_name(&api.engine, &caller, word).await,
     })

@@ -1,17 +1,16 @@
 //! `/lote/jobs/{job}/overview`: a job's name, command, machines and run time, for the queue,
 //! `lote job show` and the console.
 
-use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{BatchApi, BatchCaller, GuardedRoutes, RouteAccess, lookup};
-use crate::api::native::{inspect, queue, refuse};
+use crate::api::batch::{BatchApi, BatchCaller, RouteAccess, lookup};
+use crate::api::error::{Code, Error};
+use crate::api::native::{TableRoutes, inspect, queue};
 use crate::api::retries;
 use crate::auth::rights::Right;
 use crate::clock;
 use crate::engine::Engine;
-use actix_web::http::Method;
-use actix_web::{HttpResponse, web};
-use lote_api::job_overview::{JobOverview, SilentMachine, path};
-use lote_api::wording;
+use actix_web::web;
+use lote_api::job_overview::{JobOverview, SilentMachine};
+use lote_api::{routes, wording};
 use lote_core::state::{Cluster, HostState, JobRecord, TaskRecord};
 use lote_types::model::{EndCause, FailureInfo, JobKey, TaskKey, TaskState, Timestamp};
 use lote_types::parse::script;
@@ -34,19 +33,16 @@ const EXAMINED_MAX: usize = 1_000;
 
 /// Registers the route; call this before registering any catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
-    config.page(RouteAccess::May(Right::See), Method::GET, &path("{job}"), get);
+    config.serve(routes::JOB_OVERVIEW, RouteAccess::May(Right::See), get);
 }
 
 async fn get(
     caller: BatchCaller,
     job: web::Path<String>,
     api: web::Data<BatchApi>,
-) -> HttpResponse {
+) -> Result<JobOverview, Error> {
     let key = api.engine.read(|cluster| lookup::job_key(cluster, caller.account, &job));
-    match key.and_then(|key| with_silent_machine(&api, &caller, key)) {
-        Ok(overview) => HttpResponse::Ok().json(overview),
-        Err(error) => refuse(&error),
-    }
+    key.and_then(|key| with_silent_machine(&api, &caller, key))
 }
 
 /// Like [`job_overview`], and also names a machine of the job that has stopped responding.

@@ -3,15 +3,15 @@
 //!
 //! The console's job list and `lote status` also use this module.
 
-use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{BatchApi, BatchCaller, GuardedRoutes, RouteAccess};
-use crate::api::native::{job_overview, job_search, queue, queue_position, refuse};
+use crate::api::batch::{BatchApi, BatchCaller, RouteAccess};
+use crate::api::error::{Code, Error};
+use crate::api::native::{TableRoutes, job_overview, job_search, queue, queue_position};
 use crate::auth::rights::Right;
 use crate::engine::Engine;
-use actix_web::http::Method;
-use actix_web::{HttpResponse, web};
+use actix_web::web;
 pub use lote_api::job_views::JobStatus;
 use lote_api::jobs::{JobSummary, NewestJobs, ReportedTaskCounts};
+use lote_api::routes;
 use lote_core::state::{Cluster, JobRecord};
 use lote_types::model::{AccountId, JobKey, JobState, Timestamp};
 use serde::Deserialize;
@@ -203,7 +203,7 @@ pub async fn find(
 
 /// Registers the route; call this before any catch-all service is registered.
 pub fn service(config: &mut web::ServiceConfig) {
-    config.page(RouteAccess::May(Right::See), Method::GET, "/lote/inspect/jobs", list);
+    config.serve(routes::NEWEST_JOBS, RouteAccess::May(Right::See), list);
 }
 
 /// The query parameters of the job list; an absent parameter filters nothing.
@@ -288,35 +288,27 @@ async fn list(
     caller: BatchCaller,
     query: web::Query<JobsQuery>,
     api: web::Data<BatchApi>,
-) -> HttpResponse {
-    let filter = match JobsQueryFilter::new(&query, &caller) {
-        Ok(filter) => filter,
-        Err(error) => return refuse(&error),
-    };
+) -> Result<NewestJobs, Error> {
+    let filter = JobsQueryFilter::new(&query, &caller)?;
 
     // Catch up with the leader, so that the list includes a job that was just created.
-    if let Err(error) = api.engine.linearize().await {
-        return refuse(&error.into());
-    }
+    api.engine.linearize().await?;
 
     let limit = query.most.unwrap_or(LISTED_JOBS_MAX);
-    let mut list = match newest_jobs(&api.engine, &caller, &filter, limit).await {
-        Ok(list) => list,
-        Err(error) => return refuse(&error),
-    };
+    let mut list = newest_jobs(&api.engine, &caller, &filter, limit).await?;
 
     if query.overview {
         for job in &mut list.jobs {
             match job_overview::with_silent_machine(&api, &caller, JobKey(job.number)) {
                 Ok(overview) => job.overview = Some(Box::new(overview)),
                 Err(error) if error.code == Code::JobNotFound => {}
-                Err(error) => return refuse(&error),
+                Err(error) => return Err(error),
             }
             tokio::task::yield_now().await;
         }
     }
 
-    HttpResponse::Ok().json(list)
+    Ok(list)
 }
 
 /// The keys of all jobs that match the filter, the newest first.

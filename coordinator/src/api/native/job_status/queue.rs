@@ -7,19 +7,19 @@
 mod cancel;
 mod search;
 
-use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{BatchApi, BatchCaller, GuardedRoutes, RouteAccess};
+use crate::api::batch::{BatchApi, BatchCaller, RouteAccess};
+use crate::api::error::{Code, Error};
 use crate::api::native::resource_usage::read_row;
-use crate::api::native::{inspect, refuse};
+use crate::api::native::{TableRoutes, inspect};
 use crate::auth::rights::Right;
 use crate::clock;
 use crate::engine::Engine;
-use actix_web::http::Method;
-use actix_web::{HttpResponse, web};
-use lote_api::job_filter::{CANCEL_PATH, JOBS_PATH, JobCursor, JobQuery, TaskDetail};
+use actix_web::web;
+use lote_api::job_filter::{JobCursor, JobQuery, TaskDetail};
 use lote_api::job_views::{
     FailureCause, JobPage, JobView, TaskView, WaitCause, WaitDetail, WaitingTasks,
 };
+use lote_api::routes;
 use lote_core::scheduling::Forecast;
 use lote_core::state::people::user_limits;
 use lote_core::state::query::WaitReason;
@@ -48,9 +48,9 @@ const STEP_ROWS_MAX: usize = 50_000;
 
 /// Registers the routes; call this before any catch-all service is registered.
 pub fn service(config: &mut web::ServiceConfig) {
-    config.page(RouteAccess::May(Right::See), Method::GET, JOBS_PATH, list_jobs);
+    config.serve(routes::LIST_JOBS, RouteAccess::May(Right::See), list_jobs);
     // The handler checks the caller's right to change each job.
-    config.page(RouteAccess::May(Right::See), Method::POST, CANCEL_PATH, cancel::cancel);
+    config.serve(routes::CANCEL_JOBS, RouteAccess::May(Right::See), cancel::cancel);
 }
 
 #[derive(Debug, Deserialize)]
@@ -63,26 +63,16 @@ async fn list_jobs(
     caller: BatchCaller,
     parameters: web::Query<QueueParameters>,
     api: web::Data<BatchApi>,
-) -> HttpResponse {
+) -> Result<JobPage, Error> {
     let text = parameters.query.as_deref().unwrap_or("{}");
-    let query: JobQuery = match serde_json::from_str(text) {
-        Ok(query) => query,
-        Err(error) => {
-            return refuse(&Error::query(
-                Code::InvalidQueryParameterValue,
-                "query",
-                text,
-                error.to_string(),
-            ));
-        }
-    };
+    let query: JobQuery = serde_json::from_str(text).map_err(|error| {
+        Error::query(Code::InvalidQueryParameterValue, "query", text, error.to_string())
+    })?;
 
     // Catch up with the leader, so that the response includes a job that was just submitted.
-    if let Err(error) = api.engine.linearize().await {
-        return refuse(&error.into());
-    }
+    api.engine.linearize().await?;
 
-    HttpResponse::Ok().json(build_page(&api.engine, &caller, &query).await)
+    Ok(build_page(&api.engine, &caller, &query).await)
 }
 
 /// Builds one page for a caller.

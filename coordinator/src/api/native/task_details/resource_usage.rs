@@ -2,16 +2,16 @@
 //! current usage of a running task. This module also provides the notes about GPUs in
 //! `lote status`.
 
-use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{BatchApi, BatchCaller, GuardedRoutes, RouteAccess, lookup};
-use crate::api::native::refuse;
+use crate::api::batch::{BatchApi, BatchCaller, RouteAccess, lookup};
+use crate::api::error::{Code, Error};
+use crate::api::native::TableRoutes;
 use crate::auth::rights::{Principal, Right};
 use crate::engine::Engine;
 use crate::node_files::HostFiles;
-use actix_web::http::Method;
-use actix_web::{HttpResponse, web};
+use actix_web::web;
 use futures::{StreamExt, stream};
 use lote_api::resource_usage::{JobUse, MachineUse};
+use lote_api::routes;
 use lote_core::state::{Cluster, ROW_VERSION, TaskPlace, TaskRecord, keys};
 use lote_types::format::duration;
 use lote_types::model::{
@@ -39,24 +39,18 @@ const MEASURE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Registers the routes. They need the app data that [`super::tunnels::service`] registers.
 pub fn service(config: &mut web::ServiceConfig) {
-    config.page(RouteAccess::May(Right::See), Method::GET, "/lote/jobs/{job}/use", job).page(
-        RouteAccess::May(Right::Read),
-        Method::GET,
-        "/lote/jobs/{job}/tasks/{task}/use",
-        get_task_usage,
-    );
+    config.serve(routes::JOB_USAGE, RouteAccess::May(Right::See), get_job_usage);
+    config.serve(routes::TASK_USAGE, RouteAccess::May(Right::Read), get_task_usage);
 }
 
-async fn job(
+async fn get_job_usage(
     caller: BatchCaller,
-    get_job_usage: web::Path<String>,
+    job: web::Path<String>,
     api: web::Data<BatchApi>,
-) -> HttpResponse {
-    match web::block(move || job_usage(&api.engine, caller.account, &get_job_usage)).await {
-        Ok(Ok(usage)) => HttpResponse::Ok().json(usage),
-        Ok(Err(error)) => refuse(&error),
-        Err(_) => refuse(&Code::InternalError.into()),
-    }
+) -> Result<JobUse, Error> {
+    web::block(move || job_usage(&api.engine, caller.account, &job))
+        .await
+        .map_err(|_| Code::InternalError)?
 }
 
 async fn get_task_usage(
@@ -64,11 +58,8 @@ async fn get_task_usage(
     path: web::Path<(String, String)>,
     api: web::Data<BatchApi>,
     hosts: web::Data<HostFiles>,
-) -> HttpResponse {
-    match measure_task(&api.engine, &hosts, caller.account, (&path.0, &path.1)).await {
-        Ok(usage) => HttpResponse::Ok().json(usage),
-        Err(error) => refuse(&error),
-    }
+) -> Result<Vec<MachineUse>, Error> {
+    measure_task(&api.engine, &hosts, caller.account, (&path.0, &path.1)).await
 }
 
 /// Measures a task's current usage on each of its machines. The result is empty if the task is not

@@ -1,25 +1,20 @@
 //! `/lote/jobs/{job}/tasks/{task}/signal`: sends a signal to a running task, or to its steps.
 
-use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{BatchApi, BatchCaller, GuardedRoutes, RouteAccess, SignedJson, lookup};
-use crate::api::native::refuse;
+use crate::api::batch::{BatchApi, BatchCaller, RouteAccess, SignedJson, lookup};
+use crate::api::error::{Code, Error};
+use crate::api::native::TableRoutes;
 use crate::auth::rights::Right;
 use crate::node_files::HostFiles;
-use actix_web::http::Method;
-use actix_web::{HttpResponse, web};
-use lote_api::running_tasks::{SignalRequest, SignalResponse, signal_path};
+use actix_web::web;
+use lote_api::routes;
+use lote_api::running_tasks::{SignalRequest, SignalResponse};
 use lote_core::state::{Cluster, TaskPlace, TaskRecord};
 use lote_types::model::{FAULTS_PROTOCOL, NodeKey, signal_number, task_directory};
 use lote_types::protocol::files::NodeFileOperation;
 
 /// Registers the route. It needs the app data that [`super::tunnels::service`] registers.
 pub fn service(config: &mut web::ServiceConfig) {
-    config.page(
-        RouteAccess::May(Right::Change),
-        Method::POST,
-        &signal_path("{job}", "{task}"),
-        post,
-    );
+    config.serve(routes::SIGNAL_TASK, RouteAccess::May(Right::Change), post);
 }
 
 fn invalid_state(reason: impl Into<String>) -> Error {
@@ -51,36 +46,28 @@ pub(in crate::api::native) fn reachable_node(
 async fn post(
     caller: BatchCaller,
     path: web::Path<(String, String)>,
-    SignedJson(SignalRequest { signal, to }): SignedJson<SignalRequest>,
     api: web::Data<BatchApi>,
     hosts: web::Data<HostFiles>,
-) -> HttpResponse {
-    let sent = async {
-        let number = signal.to_string();
-        signal_number(&number).ok_or_else(|| {
-            Error::property("signal", &number, "the signal number must be from 1 to 31")
-        })?;
+    SignedJson(SignalRequest { signal, to }): SignedJson<SignalRequest>,
+) -> Result<SignalResponse, Error> {
+    let number = signal.to_string();
+    signal_number(&number).ok_or_else(|| {
+        Error::property("signal", &number, "the signal number must be from 1 to 31")
+    })?;
 
-        api.engine.linearize().await?;
-        let (node, operation) = api.engine.read(|cluster| {
-            let task = lookup::task(cluster, caller.account, &path.0, &path.1)?.record;
-            let directory =
-                task_directory(&cluster.job(task.job).ok_or(Code::JobNotFound)?.id, &task.id);
-            let operation =
-                NodeFileOperation::Signal { attempt: task.attempt_ref(), directory, signal, to };
-            Ok::<_, Error>((reachable_node(cluster, &task)?, operation))
-        })?;
-
-        let sent = hosts.signal(node, operation).await;
-        sent.map_err(|error| {
-            invalid_state(format!(
-                "The task's machine has not confirmed that it delivered the signal: {error}."
-            ))
-        })
-    };
-
-    sent.await.map_or_else(
-        |error| refuse(&error),
-        |is_sent| HttpResponse::Ok().json(SignalResponse { is_sent }),
-    )
+    api.engine.linearize().await?;
+    let (node, operation) = api.engine.read(|cluster| {
+        let task = lookup::task(cluster, caller.account, &path.0, &path.1)?.record;
+        let directory =
+            task_directory(&cluster.job(task.job).ok_or(Code::JobNotFound)?.id, &task.id);
+        let operation =
+            NodeFileOperation::Signal { attempt: task.attempt_ref(), directory, signal, to };
+        Ok::<_, Error>((reachable_node(cluster, &task)?, operation))
+    })?;
+    let is_sent = hosts.signal(node, operation).await.map_err(|error| {
+        invalid_state(format!(
+            "The task's machine has not confirmed that it delivered the signal: {error}."
+        ))
+    })?;
+    Ok(SignalResponse { is_sent })
 }

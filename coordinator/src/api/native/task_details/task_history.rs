@@ -4,21 +4,19 @@
 //! node, and are read from there for each request. A temporary worker also stores the ends of the
 //! logs in the cluster.
 
-use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{BatchApi, BatchCaller, GuardedRoutes, RouteAccess, access, lookup};
-use crate::api::native::{inspect, refuse};
+use crate::api::batch::{BatchApi, BatchCaller, RouteAccess, access, lookup};
+use crate::api::error::{Code, Error};
+use crate::api::native::{TableRoutes, inspect};
 use crate::auth::rights::{ResourceRef, Right};
 use crate::clock;
 use crate::engine::Engine;
 use crate::node_files::HostFiles;
 use crate::node_files::host_requests::NodeFileAccess;
-use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use futures::future::join_all;
 use lote_api::inspect_job_and_task::AttemptDetails;
-use lote_api::task_history::{
-    JobHistory, TaskAttempt, UsageSummary, attempts_path, job_path, log_path,
-};
+use lote_api::routes;
+use lote_api::task_history::{JobHistory, TaskAttempt, UsageSummary};
 use lote_core::state::{Cluster, JobRecord, PAST_ATTEMPTS_MAX, TaskRecord};
 use lote_types::model::{
     Attempt, AttemptRef, EndCause, FailureInfo, NodeKey, TaskId, TaskState, Timestamp, UsageSeries,
@@ -38,9 +36,9 @@ const READ_TIMEOUT: Duration = Duration::from_secs(5);
 pub fn service(config: &mut web::ServiceConfig) {
     let access = RouteAccess::May(Right::Read);
     config
-        .page(access, Method::GET, &job_path("{job}"), get_job_history)
-        .page(access, Method::GET, &attempts_path("{job}", "{task}"), get_attempts)
-        .page(access, Method::GET, &log_path("{job}", "{task}", "{number}", "{name}"), get_log);
+        .serve(routes::JOB_HISTORY, access, get_job_history)
+        .serve(routes::TASK_ATTEMPTS, access, get_attempts)
+        .serve(routes::ATTEMPT_LOG, access, get_log);
 }
 
 /// An attempt, and where its logs and its usage are kept.
@@ -62,13 +60,9 @@ async fn get_attempts(
     caller: BatchCaller,
     path: web::Path<(String, String)>,
     api: web::Data<BatchApi>,
-) -> HttpResponse {
-    match list(&api.engine, &caller, &path.0, &path.1) {
-        Ok(found) => {
-            HttpResponse::Ok().json(Vec::from_iter(found.iter().map(|found| &found.attempt)))
-        }
-        Err(error) => refuse(&error),
-    }
+) -> Result<Vec<TaskAttempt>, Error> {
+    let found = list(&api.engine, &caller, &path.0, &path.1)?;
+    Ok(found.into_iter().map(|found| found.attempt).collect())
 }
 
 async fn get_log(
@@ -76,12 +70,10 @@ async fn get_log(
     path: web::Path<(String, String, u32, String)>,
     api: web::Data<BatchApi>,
     hosts: web::Data<HostFiles>,
-) -> HttpResponse {
+) -> Result<HttpResponse, Error> {
     let (job, task, number, name) = path.into_inner();
-    match read_log(&api.engine, &hosts, &caller, (&job, &task), number, &name).await {
-        Ok(log) => HttpResponse::Ok().content_type("application/octet-stream").body(log),
-        Err(error) => refuse(&error),
-    }
+    let log = read_log(&api.engine, &hosts, &caller, (&job, &task), number, &name).await?;
+    Ok(HttpResponse::Ok().content_type("application/octet-stream").body(log))
 }
 
 async fn get_job_history(
@@ -89,11 +81,8 @@ async fn get_job_history(
     job: web::Path<String>,
     api: web::Data<BatchApi>,
     hosts: web::Data<HostFiles>,
-) -> HttpResponse {
-    match job_history(&api.engine, &hosts, &caller, &job).await {
-        Ok(history) => HttpResponse::Ok().json(history),
-        Err(error) => refuse(&error),
-    }
+) -> Result<JobHistory, Error> {
+    job_history(&api.engine, &hosts, &caller, &job).await
 }
 
 fn check_right(

@@ -2,15 +2,15 @@
 //! run, in pages.
 
 use crate::api::batch::access::{self, AccessProperties};
-use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{BatchApi, BatchCaller, GuardedRoutes, RouteAccess, lookup};
+use crate::api::batch::{BatchApi, BatchCaller, RouteAccess, lookup};
+use crate::api::error::{Code, Error};
 use crate::api::native::submission::specs::ENTRY_VARIABLE;
-use crate::api::native::{inspect, refuse, resource_usage};
+use crate::api::native::{TableRoutes, inspect, resource_usage};
 use crate::auth::rights::{ResourceRef, Right};
 use crate::engine::Engine;
 use crate::stored_jobs::fingerprint::Fingerprinters;
-use actix_web::http::Method;
-use actix_web::{HttpResponse, web};
+use actix_web::web;
+use lote_api::routes;
 use lote_api::task_table::{TaskPage, TaskRow, TaskStatus};
 use lote_core::state::{Cluster, TaskPlace, TaskRecord};
 use lote_types::model::{TaskId, TaskResult, TaskState};
@@ -23,7 +23,7 @@ const BYTES_MAX: usize = 1 << 20;
 
 /// Registers the route; call this before registering any catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
-    config.page(RouteAccess::May(Right::Read), Method::GET, "/lote/jobs/{job}/table", get);
+    config.serve(routes::TASK_TABLE, RouteAccess::May(Right::Read), get);
 }
 
 #[derive(Debug, Deserialize)]
@@ -36,12 +36,10 @@ async fn get(
     job: web::Path<String>,
     query: web::Query<TaskTableQuery>,
     api: web::Data<BatchApi>,
-) -> HttpResponse {
-    match web::block(move || build_page(&api.engine, &caller, &job, query.after.as_deref())).await {
-        Ok(Ok(page)) => HttpResponse::Ok().json(page),
-        Ok(Err(error)) => refuse(&error),
-        Err(_) => refuse(&Code::InternalError.into()),
-    }
+) -> Result<TaskPage, Error> {
+    web::block(move || build_page(&api.engine, &caller, &job, query.after.as_deref()))
+        .await
+        .map_err(|_| Code::InternalError)?
 }
 
 pub(in crate::api::native) fn task_status(cluster: &Cluster, task: &TaskRecord) -> TaskStatus {

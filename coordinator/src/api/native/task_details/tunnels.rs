@@ -12,20 +12,20 @@
 pub use crate::node_files::OpenTunnels;
 
 use crate::api::as_sentence;
-use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{self, BatchApi, BatchCaller, GuardedRoutes, RouteAccess, lookup};
+use crate::api::batch::{self, BatchApi, BatchCaller, RouteAccess, lookup};
+use crate::api::error::{Code, Error};
 use crate::api::native::vouched_tasks::VouchedRequest;
-use crate::api::native::{refuse, signals};
+use crate::api::native::{TableRoutes, signals};
 use crate::auth::rights::Right;
 use crate::node_files::HostFiles;
 use actix_http::ws::{self, CloseCode, Message};
 use actix_web::body::{BodyStream, BoxBody};
-use actix_web::http::Method;
 use actix_web::{HttpRequest, HttpResponse, web};
 use bytes::{Bytes, BytesMut};
 use futures::channel::mpsc;
 use futures::{SinkExt, StreamExt, TryStreamExt};
-use lote_api::running_tasks::{StreamStart, exec_path};
+use lote_api::routes;
+use lote_api::running_tasks::StreamStart;
 use lote_core::state::people::quotas::Quota;
 use lote_core::state::{Cluster, TaskPlace};
 use lote_shared::network::PeerStream;
@@ -58,24 +58,9 @@ const REVOCATION_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 pub fn service(config: &mut web::ServiceConfig, hosts: Arc<HostFiles>) {
     config
         .app_data(web::Data::from(hosts))
-        .page(
-            RouteAccess::May(Right::Change),
-            Method::GET,
-            "/lote/jobs/{job}/tasks/{task}/terminal",
-            open_terminal,
-        )
-        .page(
-            RouteAccess::May(Right::Change),
-            Method::GET,
-            &exec_path("{job}", "{task}"),
-            open_guest,
-        )
-        .page(
-            RouteAccess::May(Right::Change),
-            Method::GET,
-            "/lote/jobs/{job}/tasks/{task}/ports/{port}",
-            open_port,
-        );
+        .serve(routes::TASK_TERMINAL, RouteAccess::May(Right::Change), open_terminal)
+        .serve(routes::TASK_GUEST, RouteAccess::May(Right::Change), open_guest)
+        .serve(routes::TASK_PORT, RouteAccess::May(Right::Change), open_port);
 }
 
 #[derive(Debug, Deserialize)]
@@ -95,7 +80,7 @@ async fn open_terminal(
     payload: web::Payload,
     api: web::Data<BatchApi>,
     hosts: web::Data<HostFiles>,
-) -> HttpResponse {
+) -> Result<HttpResponse, Error> {
     let TerminalQuery { rows, columns, after } = *query;
     let side = |side: u16| side.clamp(1, Terminal::SIDE_MAX);
     let target = TunnelTarget::Terminal {
@@ -103,7 +88,7 @@ async fn open_terminal(
         after,
     };
     let (job, task) = path.into_inner();
-    respond(&caller, &request, payload, (&api, &hosts), (&job, &task), target).await
+    open(&request, payload, &api, &hosts, &caller, TunnelGoal { job, task, target }).await
 }
 
 async fn open_port(
@@ -113,10 +98,10 @@ async fn open_port(
     payload: web::Payload,
     api: web::Data<BatchApi>,
     hosts: web::Data<HostFiles>,
-) -> HttpResponse {
+) -> Result<HttpResponse, Error> {
     let (job, task, port) = path.into_inner();
-    respond(&caller, &request, payload, (&api, &hosts), (&job, &task), TunnelTarget::Port(port))
-        .await
+    let goal = TunnelGoal { job, task, target: TunnelTarget::Port(port) };
+    open(&request, payload, &api, &hosts, &caller, goal).await
 }
 
 async fn open_guest(
@@ -126,9 +111,10 @@ async fn open_guest(
     payload: web::Payload,
     api: web::Data<BatchApi>,
     hosts: web::Data<HostFiles>,
-) -> HttpResponse {
-    respond(&caller, &request, payload, (&api, &hosts), (&path.0, &path.1), TunnelTarget::Guest)
-        .await
+) -> Result<HttpResponse, Error> {
+    let (job, task) = path.into_inner();
+    let goal = TunnelGoal { job, task, target: TunnelTarget::Guest };
+    open(&request, payload, &api, &hosts, &caller, goal).await
 }
 
 #[derive(Debug, Deserialize)]
@@ -166,28 +152,16 @@ fn check_guest(
     )))
 }
 
-async fn respond(
-    caller: &BatchCaller,
-    request: &HttpRequest,
-    payload: web::Payload,
-    (api, hosts): (&web::Data<BatchApi>, &HostFiles),
-    task: (&str, &str),
-    target: TunnelTarget,
-) -> HttpResponse {
-    match open(request, payload, (api, hosts), (caller, task), target).await {
-        Ok(response) => response,
-        Err(error) => refuse(&error),
-    }
-}
-
 async fn open(
     request: &HttpRequest,
     payload: web::Payload,
-    (api, hosts): (&web::Data<BatchApi>, &HostFiles),
-    (caller, task): (&BatchCaller, (&str, &str)),
-    target: TunnelTarget,
+    api: &web::Data<BatchApi>,
+    hosts: &HostFiles,
+    caller: &BatchCaller,
+    goal: TunnelGoal,
 ) -> Result<HttpResponse, Error> {
     let account = caller.account;
+    let target = goal.target;
     let quota =
         if matches!(target, TunnelTarget::Port(_)) { Quota::Connections } else { Quota::Shells };
     let acquire = |person| api.engine.read(|cluster| hosts.tunnels.take(cluster, person, quota));
@@ -201,7 +175,7 @@ async fn open(
     let revoked = wait_until_revoked(request.clone(), api.clone(), (api.clock)());
 
     api.engine.linearize().await?;
-    let tunnel = api.engine.read(|cluster| tunnel_request(cluster, account, task, target))?;
+    let tunnel = api.engine.read(|cluster| tunnel_request(cluster, account, &goal))?;
     if target == TunnelTarget::Guest {
         check_guest(api, caller, request, &tunnel)?;
     }
@@ -247,9 +221,9 @@ async fn wait_until_revoked(request: HttpRequest, api: web::Data<BatchApi>, admi
 fn tunnel_request(
     cluster: &Cluster,
     account: AccountId,
-    (job, id): (&str, &str),
-    target: TunnelTarget,
+    goal: &TunnelGoal,
 ) -> Result<TunnelRequest, Error> {
+    let (job, id, target) = (goal.job.as_str(), goal.task.as_str(), goal.target);
     let task = lookup::task(cluster, account, job, id)?;
     if target == TunnelTarget::Guest {
         signals::reachable_node(cluster, &task.record)?;
@@ -267,6 +241,13 @@ fn tunnel_request(
     })?;
 
     Ok(TunnelRequest { node, attempt: task.record.attempt_ref(), to: target })
+}
+
+/// The task that a request names, and what it wants to reach there.
+struct TunnelGoal {
+    job: String,
+    task: String,
+    target: TunnelTarget,
 }
 
 /// Control messages that a client sends as WebSocket text.

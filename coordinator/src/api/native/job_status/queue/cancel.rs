@@ -2,11 +2,10 @@
 
 use super::search;
 use crate::api::batch::access::{self, AccessProperties};
-use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{BatchApi, BatchCaller, SignedJson};
-use crate::api::native::refuse;
+use crate::api::error::{Code, Error};
 use crate::auth::rights::{ResourceRef, Right};
-use actix_web::{HttpResponse, web};
+use actix_web::web;
 use futures::{StreamExt, stream};
 use lote_api::job_filter::{CancelRequest, CancelResponse, QueueFilter};
 use lote_core::state::command::Precondition;
@@ -24,13 +23,10 @@ const EXAMINED_TASKS_MAX: usize = 1_000;
 
 pub(super) async fn cancel(
     caller: BatchCaller,
-    SignedJson(request): SignedJson<CancelRequest>,
     api: web::Data<BatchApi>,
-) -> HttpResponse {
-    match cancel_all(&caller, request, &api).await {
-        Ok(cancelled) => HttpResponse::Ok().json(cancelled),
-        Err(error) => refuse(&error),
-    }
+    SignedJson(request): SignedJson<CancelRequest>,
+) -> Result<CancelResponse, Error> {
+    cancel_all(&caller, request, &api).await
 }
 
 async fn cancel_all(
