@@ -91,7 +91,7 @@ def test_a_folder_that_the_user_may_not_enter_is_named_and_its_stored_files_stay
     warning = r"warning: \S*closed is not sent, because you do not have permission"
 
     assert re.search(warning, project(f"{lote} storage cp --delete --yes . lote:copy"))
-    assert "closed/a" in project("lote storage ls lote:copy/closed/")
+    assert project("lote storage cp lote:copy/closed/a ../a >../said 2>&1; cat ../a") == "1\n"
 
     job = "-n --with . --id list --wait --store names --store-in lote:lists --shell 'ls >names'"
     assert re.search(warning, project(f"{lote} submit {job}"))
