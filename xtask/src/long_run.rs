@@ -95,7 +95,16 @@ fn run_part(steps: &mut Steps, part: &Part, binaries: &Path) {
             fuzzing::run(steps);
             check_dependencies(steps);
         }
+        PartTests::Rustdoc => _ = steps.run("links in comments", check_doc_links),
     }
+}
+
+/// This is not part of `verify`, because rustdoc cannot reuse clippy's work and takes minutes.
+fn check_doc_links() -> Result<()> {
+    let doc = ["doc", "--quiet", "--workspace", "--lib", "--no-deps", "--document-private-items"];
+    // The comments are for maintainers, so a public item may link to a private one.
+    let lints = "-D rustdoc::broken_intra_doc_links -A rustdoc::private_intra_doc_links";
+    workspace::run(workspace::cargo().args(doc).env("RUSTDOCFLAGS", lints))
 }
 
 /// Leaves out the advisories, because their database has to be downloaded.

@@ -33,6 +33,8 @@ pub enum PartTests {
     ReleasedClients(&'static str),
     Lab,
     FuzzAndDeny,
+    /// The links in the comments of the Rust code.
+    Rustdoc,
 }
 
 /// The test files of a folder that sort between two boundaries.
@@ -60,6 +62,7 @@ pub fn all() -> Vec<Part> {
 
     parts.push(part("lab", PartTests::Lab));
     parts.push(part("fuzz-and-deny", PartTests::FuzzAndDeny));
+    parts.push(part("rustdoc", PartTests::Rustdoc));
     parts
 }
 
