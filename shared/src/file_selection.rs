@@ -10,7 +10,8 @@ use std::collections::BTreeSet;
 pub struct FileSelection<'a> {
     pub container: &'a str,
     pattern: &'a str,
-    /// Whether the subfolders of the folder `pattern` are selected, instead of files.
+    /// Whether folders are selected instead of files: the subfolders of the folder `pattern`, or
+    /// else the folders that its wildcards match.
     selects_folders: bool,
 }
 
@@ -21,7 +22,8 @@ impl<'a> FileSelection<'a> {
         FileSelection { container, pattern, selects_folders: false }
     }
 
-    /// Selects the subfolders of `CONTAINER` or `CONTAINER/FOLDER`.
+    /// Selects the subfolders of `CONTAINER` or `CONTAINER/FOLDER`, or the folders that
+    /// `CONTAINER/PATTERN` matches.
     pub fn subfolders(path: &'a str) -> FileSelection<'a> {
         FileSelection { selects_folders: true, ..FileSelection::parse(path) }
     }
@@ -55,9 +57,34 @@ impl<'a> FileSelection<'a> {
         }
 
         match name.strip_suffix('/') {
-            Some(folder) => self.selects_folders && self.subfolder_of(name) == Some(folder),
+            Some(folder) => {
+                self.selects_folders
+                    && (self.subfolder_of(name) == Some(folder) || self.matches_folder(folder))
+            }
             None => !self.selects_folders && (self.names(name) || self.matches(name)),
         }
+    }
+
+    /// Whether a file below this folder of the container could be part of a task's input. `folder`
+    /// ends in `/`, or is empty.
+    pub fn may_select_below(&self, folder: &str) -> bool {
+        let takes_whole_folders =
+            self.selects_folders || self.pattern.ends_with('/') || !self.has_wildcards();
+
+        let mut parts = self.pattern.split('/').filter(|part| !part.is_empty());
+        for name in folder.split_terminator('/') {
+            match parts.next() {
+                None => return takes_whole_folders,
+                Some("**") => return true,
+                Some(part) if part == name || matches_path(part, name) => {}
+                Some(_) => return false,
+            }
+        }
+        takes_whole_folders || parts.next().is_some()
+    }
+
+    fn has_wildcards(&self) -> bool {
+        self.prefix() != self.pattern
     }
 
     /// Returns a row for each selected file. `blobs` has the name and the length of each blob with
@@ -96,12 +123,24 @@ impl<'a> FileSelection<'a> {
         &self,
         files: impl Iterator<Item = &'n str>,
     ) -> Result<Vec<Vec<String>>, String> {
-        let folders: BTreeSet<&str> = files.filter_map(|name| self.subfolder_of(name)).collect();
+        let files: Vec<&str> = files.collect();
+        // A name such as `[2025] trip` is first taken as it is.
+        let is_pattern =
+            self.has_wildcards() && files.iter().all(|name| self.path_below(name).is_none());
+        let folders: BTreeSet<&str> = if is_pattern {
+            let all: BTreeSet<&str> = files.into_iter().flat_map(folders_of).collect();
+            all.into_iter().filter(|folder| self.matches_folder(folder)).collect()
+        } else {
+            files.into_iter().filter_map(|name| self.subfolder_of(name)).collect()
+        };
+
         if folders.is_empty() {
             let FileSelection { container, pattern, .. } = self;
+            let lack = if is_pattern { "matches no folder" } else { "has no subfolder" };
             return Err(format!(
-                "`{STORAGE_PREFIX}{container}/{pattern}` has no subfolder with files; name the \
-                 parent folder, without wildcards. `lote storage ls {container}` lists the files"
+                "`{STORAGE_PREFIX}{container}/{pattern}` {lack} with files; name the parent \
+                 folder, or match the folders themselves with wildcards. `lote storage ls \
+                 {container}` lists the files"
             ));
         }
         Ok(folders.into_iter().map(|folder| vec![folder.to_owned()]).collect())
@@ -144,8 +183,15 @@ impl<'a> FileSelection<'a> {
         if folder.is_empty() { Some(rest) } else { rest.strip_prefix('/') }
     }
 
+    fn matches_folder(&self, folder: &str) -> bool {
+        self.has_wildcards() && matches_path(self.pattern, folder)
+    }
+
+    /// Whether the wildcards select this file, or a folder above it.
     fn matches(&self, name: &str) -> bool {
-        if self.pattern.ends_with('/') {
+        if self.selects_folders {
+            folders_of(name).any(|folder| self.matches_folder(folder))
+        } else if self.pattern.ends_with('/') {
             matches_path(&format!("{}**", self.pattern), name)
         } else {
             matches_path(self.pattern, name)
@@ -191,6 +237,51 @@ mod tests {
             let inputs = ["scans/in/y/", "scans/in/y", "scans/in/x/deep/", "other/in/y/"];
             let are_selected = inputs.map(|input| selection.would_select(input));
             assert_eq!(are_selected, [true, false, false, false]);
+        }
+    }
+
+    #[test]
+    fn wildcards_select_the_folders_that_they_match() {
+        let names = [".bar0/a", "[b]ar1/x/a", "bar1/a", "bar2/deep/a", "bar3.txt", "other/bar4/a"];
+        for (path, expected) in [
+            ("run/bar*", "bar1,bar2"),
+            ("run/bar*/", "bar1,bar2"),
+            ("run/*", "[b]ar1,bar1,bar2,other"),
+            ("run/**/bar[24]", "bar2,other/bar4"),
+            ("run/[b]ar1", "[b]ar1/x"),
+            ("run/[b]ar2", "bar2"),
+        ] {
+            let selection = FileSelection::subfolders(path);
+            let rows = selection.rows(names.map(|name| (name.to_owned(), 1)).to_vec()).unwrap();
+            assert_eq!(rows.concat().join(","), expected, "{path}");
+            for folder in rows.concat() {
+                assert!(selection.would_select(&selection.input_for(&folder)), "{path}: {folder}");
+            }
+        }
+
+        let selection = FileSelection::subfolders("run/bar*");
+        assert!(!selection.would_select("run/other/") && !selection.would_select("run/bar2/deep/"));
+        assert_eq!(selection.missed_by_case(["barX.txt", "baR1/a"].into_iter()), Some("baR1/a"));
+        let refusal = selection.rows(vec![("bar3.txt".to_owned(), 1)]).unwrap_err();
+        assert!(refusal.contains("matches no folder"), "{refusal}");
+    }
+
+    #[test]
+    fn a_selection_knows_the_folders_that_it_may_reach() {
+        for (path, folder, is_reached) in [
+            ("data", "out/", true),
+            ("data/in", "", true),
+            ("data/in", "in/deep/", true),
+            ("data/in", "index/", false),
+            ("data/*.txt", "", true),
+            ("data/*.txt", "out/", false),
+            ("data/*", "out/", false),
+            ("data/*/", "out/deep/", true),
+            ("data/o*/*.txt", "out/", true),
+            ("data/**/*.txt", "out/deep/", true),
+        ] {
+            let selection = FileSelection::parse(path);
+            assert_eq!(selection.may_select_below(folder), is_reached, "{path} and {folder}");
         }
     }
 
