@@ -9,6 +9,7 @@ pub(crate) mod collisions;
 pub(crate) mod division;
 pub(crate) mod earlier_stages;
 pub(crate) mod fingerprint;
+pub(crate) mod health;
 pub mod pipeline;
 pub(crate) mod problem;
 pub(crate) mod recipes;

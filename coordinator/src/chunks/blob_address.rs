@@ -3,6 +3,8 @@
 use percent_encoding::percent_decode_str;
 use reqwest::Url;
 
+pub use lote_types::spec::stored_job::is_container_name;
+
 /// The percent-decoded names of account, container and blob.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BlobAddress {
@@ -112,21 +114,6 @@ fn decode(text: &str) -> Result<String, PathNotUtf8> {
 fn account_from_host(host: &str) -> Option<&str> {
     let (account, rest) = host.split_once('.')?;
     (rest.starts_with("blob.") && !account.is_empty()).then_some(account)
-}
-
-/// Whether the name is valid for a container: 3–63 characters of a–z, 0–9 and single `-`, beginning
-/// and ending with a letter or digit. The service's reserved names are valid too.
-pub fn is_container_name(name: &str) -> bool {
-    if matches!(name, "$root" | "$logs" | "$web") {
-        return true;
-    }
-
-    let is_allowed = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
-    (3..=63).contains(&name.len())
-        && name.bytes().all(is_allowed)
-        && !name.contains("--")
-        && !name.starts_with('-')
-        && !name.ends_with('-')
 }
 
 /// Whether the name is valid for a blob: 1–1024 characters.

@@ -44,6 +44,17 @@ pub(crate) fn problem(recipe: &Recipe) -> Option<StageProblem> {
     find(recipe, recipe.selected().map(|task| task.division))
 }
 
+/// Whether the task with this value had another share than a fresh run would give it.
+pub(crate) fn has_other_share(recipe: &Recipe, value: Digest) -> bool {
+    let Some(division) = recipe.division else { return false };
+    let found = (1..).zip(recipe.selected()).find(|(_, task)| task.value == value);
+    found.is_some_and(|(position, task)| is_other_share(division, position, task.division))
+}
+
+fn is_other_share(division: Division, position: u64, share: Option<Digest>) -> bool {
+    share.is_some_and(|share| share != share_of(division, position))
+}
+
 /// Judges the recipe of a submission by the result of [`assign`].
 pub(crate) fn foresee_problem(recipe: &Recipe, shares: &[Digest]) -> Option<StageProblem> {
     find(recipe, shares.iter().copied().map(Some))
@@ -51,9 +62,8 @@ pub(crate) fn foresee_problem(recipe: &Recipe, shares: &[Digest]) -> Option<Stag
 
 fn find(recipe: &Recipe, shares: impl Iterator<Item = Option<Digest>>) -> Option<StageProblem> {
     let division = recipe.division?;
-    let differing = (1..).zip(recipe.selected()).zip(shares).filter(|((position, _), share)| {
-        share.is_some_and(|share| share != share_of(division, *position))
-    });
+    let tasks = (1..).zip(recipe.selected()).zip(shares);
+    let differing = tasks.filter(|((position, _), share)| is_other_share(division, *position, *share));
     let (((_, task), _), count) = first_and_count(differing)?;
 
     // The job's digest covers the variable, so the next suggestion differs from this one.

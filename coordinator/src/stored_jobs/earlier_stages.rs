@@ -1,28 +1,44 @@
-//! Judges all stages that a job builds on. They are found through `--after`, and through the stamps
-//! of the inputs. Blocks.
+//! Judges all stages that a job builds on. They are found through `--after`, through the stamps of
+//! the inputs, and for `lote make` also through the folders of their results. Blocks.
 
 use super::fingerprint::InputSource;
+use super::health::StageHealth;
 use super::problem::{Cause, StageProblem};
-use super::report::StageReport;
+use super::recipes;
 use super::stage::{Stage, StageReader, Unchecked};
-use super::{division, recipes};
+use crate::api::retries;
+use lote_api::stored_jobs::problems::{Problem, StageCheck};
 use lote_api::stored_jobs::recipe::StageId;
-use lote_types::model::JobState;
-use lote_types::spec::stored_job::StoredFolder;
-use std::collections::{BTreeSet, VecDeque};
+use lote_shared::file_selection::FileSelection;
+use lote_types::spec::stored_job::{InputPath, StoredFolder, is_folder};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 const STAGES_MAX: usize = 1_000;
+/// A check lists the problems of the earliest stages, up to this number.
+const PROBLEMS_MAX: usize = 100;
 
 #[derive(Debug, Default)]
 pub(crate) struct EarlierStages {
     /// What is wrong with the earliest stage that is not wholly current.
-    pub problems: Vec<StageProblem>,
-    /// Whether there are more stages than were checked.
-    has_more: bool,
+    warnings: Vec<StageProblem>,
+    /// Set if there are more stages than were checked.
+    limit: Option<StageProblem>,
     /// Names the first stage outside `--after` that could not be checked.
     pub note: Option<String>,
     /// Whether a stage lacks current results, or could not be checked.
     pub is_incomplete: bool,
+    /// The problems of all stages.
+    pub check: StageCheck,
+}
+
+/// What makes a stage an earlier one, besides `--after`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Evidence {
+    /// It has made one of the inputs.
+    Stamps,
+    /// That, or it stores its results where the inputs come from. This finds a stage that has
+    /// failed wholly, but may also find one that the job does not need.
+    StampsAndFolders,
 }
 
 /// How a stage leads to an earlier one.
@@ -33,110 +49,183 @@ struct StageLink {
     foreign_input: Option<String>,
 }
 
+/// What the search has found out about one stage.
+#[derive(Default)]
+struct VisitedStage {
+    /// The recipes' names of the stages that it builds on directly.
+    earlier: Vec<String>,
+    warnings: Vec<StageProblem>,
+    problems: Vec<Problem>,
+    has_foreign_input: bool,
+}
+
 impl EarlierStages {
-    /// `has_ended` is about the job of `last`. Until then, the jobs that it awaits may still run.
+    /// Judges the stages for the warnings of `lote submit`. `has_ended` is about the job of `last`.
+    /// Until then, the jobs that it awaits may still run.
     pub fn judge(reader: &StageReader<'_>, last: &Stage, has_ended: bool) -> EarlierStages {
-        let name_of = |stage: &StageId| recipes::blob_name(reader.storage.account, stage);
-        let mut found = EarlierStages::default();
+        EarlierStages::search(reader, last, has_ended, Evidence::Stamps)
+    }
 
-        // Stages can form cycles. The search is breadth first, so the earliest stage comes last.
-        let mut visited = BTreeSet::from([name_of(&StageId::of(&last.recipe.job))]);
-        let mut links = VecDeque::from(links_of(reader, last));
-        while let Some(link) = links.pop_front() {
-            let mut problems = Vec::new();
-            if visited.len() > STAGES_MAX {
-                found.is_incomplete = true;
-                found.has_more = true;
-                break;
-            }
-
-            if visited.insert(name_of(&link.stage)) {
-                problems = match reader.load(&link.stage) {
-                    Ok(stage) => {
-                        links.extend(links_of(reader, &stage));
-                        found.add_stage(reader, &stage, link.is_awaited && !has_ended)
-                    }
-                    Err(reason) => found.add_unchecked(&link, reason),
-                };
-            }
-            let foreign_input = link.foreign_input.map(|path| Cause::ForeignInput { path });
-            problems.extend(foreign_input.map(|cause| StageProblem::new(&link.stage.job, cause)));
-
-            if !problems.is_empty() {
-                found.problems = problems;
-            }
-        }
-        found
+    /// Judges the stages for `lote make`, which must not miss any.
+    pub fn judge_strictly(reader: &StageReader<'_>, last: &Stage) -> EarlierStages {
+        EarlierStages::search(reader, last, true, Evidence::StampsAndFolders)
     }
 
     pub fn warnings(&self) -> Vec<String> {
         let as_warning = |problem| format!("in an earlier stage, {problem}");
-        let limit = self.has_more.then(|| format!("only {STAGES_MAX} earlier stages were checked"));
-        self.problems.iter().map(as_warning).chain(limit).collect()
+        let limit = self.limit.as_ref().map(StageProblem::to_string);
+        self.warnings.iter().map(as_warning).chain(limit).collect()
     }
 
-    /// Returns the stage's problems.
-    fn add_stage(
+    fn search(
+        reader: &StageReader<'_>,
+        last: &Stage,
+        has_ended: bool,
+        evidence: Evidence,
+    ) -> EarlierStages {
+        let name_of = |stage: &StageId| recipes::blob_name(reader.storage.account, stage);
+        let names_of =
+            |links: &[StageLink]| Vec::from_iter(links.iter().map(|link| name_of(&link.stage)));
+        let mut found = EarlierStages::default();
+
+        let last_name = name_of(&StageId::of(&last.recipe.job));
+        let first_links = links_of(reader, last, evidence);
+        let start = VisitedStage { earlier: names_of(&first_links), ..VisitedStage::default() };
+
+        // Stages can form cycles.
+        let mut visited = BTreeMap::from([(last_name.clone(), start)]);
+        let mut links = VecDeque::from(first_links);
+        while let Some(link) = links.pop_front() {
+            if visited.len() > STAGES_MAX {
+                let cause = Cause::TooManyStages { limit: STAGES_MAX };
+                found.limit = Some(StageProblem::new(&last.recipe.job.id, cause));
+                found.is_incomplete = true;
+                break;
+            }
+
+            let visit = || match reader.load(&link.stage) {
+                Ok(stage) => {
+                    let own_links = links_of(reader, &stage, evidence);
+                    let earlier = names_of(&own_links);
+                    links.extend(own_links);
+                    let may_run = link.is_awaited && !has_ended;
+                    VisitedStage { earlier, ..found.add_stage(reader, &stage, may_run) }
+                }
+                Err(reason) => found.add_unchecked(reader, &link, reason),
+            };
+            let stage = visited.entry(name_of(&link.stage)).or_insert_with(visit);
+
+            if let Some(path) = link.foreign_input
+                && !stage.has_foreign_input
+            {
+                let problem = StageProblem::new(&link.stage.job, Cause::ForeignInput { path });
+                stage.has_foreign_input = true;
+                stage.problems.insert(0, problem.to_value());
+                stage.warnings.push(problem);
+            }
+        }
+
+        let mut ordered = Vec::new();
+        take_earliest_first(&last_name, &mut visited, &mut ordered);
+        found.keep_problems(ordered);
+        found
+    }
+
+    fn add_stage(&mut self, reader: &StageReader<'_>, stage: &Stage, may_run: bool) -> VisitedStage {
+        let health = StageHealth::judge(reader, stage, &stage.verdict());
+        self.is_incomplete |= health.is_incomplete;
+
+        let problems = health.problems();
+        let is_expected = health.progress.is_open && may_run;
+        let warnings = if is_expected { Vec::new() } else { health.into_warnings() };
+        VisitedStage { warnings, problems, ..VisitedStage::default() }
+    }
+
+    fn add_unchecked(
         &mut self,
         reader: &StageReader<'_>,
-        stage: &Stage,
-        may_run: bool,
-    ) -> Vec<StageProblem> {
-        let job = &stage.recipe.job;
-        let progress = reader.storage.engine.read(|cluster| {
-            let job = recipes::find_job_of(cluster, reader.storage.account, &stage.recipe)?;
-            let is_open = cluster.current_run(job).state != JobState::Completed;
-            Some((is_open, cluster.latest_counts(job).failed > 0))
-        });
-        let (is_open, has_failed) = progress.unwrap_or_default();
-
-        let verdict = stage.verdict();
-        let other_division = division::problem(&stage.recipe);
-        self.is_incomplete |=
-            is_open || has_failed || verdict.lacks_results() || other_division.is_some();
-        if is_open && may_run {
-            return Vec::new();
-        }
-
-        let report = StageReport { job, verdict: &verdict, unfinished: &BTreeSet::new() };
-        let mut problems = report.problems();
-        problems.extend(other_division);
-        problems.extend(report.leftover_problems());
-        if has_failed && problems.is_empty() {
-            problems.push(StageProblem::new(&job.id, Cause::FailedTasks));
-        }
-        problems
-    }
-
-    /// Returns the stage's problems.
-    fn add_unchecked(&mut self, link: &StageLink, reason: Unchecked) -> Vec<StageProblem> {
+        link: &StageLink,
+        reason: Unchecked,
+    ) -> VisitedStage {
+        let mut stage = VisitedStage::default();
         // A job without `--store` leaves nothing behind when it is deleted.
         if link.stage.folder.is_none() && matches!(reason, Unchecked::NoRecipe) {
-            return Vec::new();
+            return stage;
         }
 
         self.is_incomplete = true;
-        let is_problem = link.is_awaited || matches!(reason, Unchecked::Moved);
+        let is_warning = link.is_awaited || matches!(reason, Unchecked::Moved);
+        let is_source_data =
+            matches!(reason, Unchecked::Forbidden) || is_of_other_user(reader, &link.stage);
         let problem = StageProblem::new(&link.stage.job, Cause::Unchecked(reason));
-        if is_problem {
-            return vec![problem];
+
+        if is_source_data {
+            self.check.unchecked.push(link.stage.job.clone());
+        } else {
+            stage.problems.push(problem.to_value());
         }
-        self.note.get_or_insert(problem.to_string());
-        Vec::new()
+        if is_warning {
+            stage.warnings.push(problem);
+        } else {
+            self.note.get_or_insert(problem.to_string());
+        }
+        stage
     }
+
+    /// `stages` has the earliest one first.
+    fn keep_problems(&mut self, stages: Vec<VisitedStage>) {
+        let mut most_urgent_first = Vec::new();
+        for stage in stages {
+            if self.warnings.is_empty() {
+                self.warnings = stage.warnings;
+            }
+            most_urgent_first.extend(stage.problems.into_iter().rev());
+        }
+
+        most_urgent_first.truncate(PROBLEMS_MAX);
+        most_urgent_first.extend(self.limit.as_ref().map(StageProblem::to_value));
+        self.check.problems = most_urgent_first.into_iter().rev().collect();
+    }
+}
+
+/// Moves a stage to `ordered`, after all stages that it builds on.
+fn take_earliest_first(
+    name: &str,
+    stages: &mut BTreeMap<String, VisitedStage>,
+    ordered: &mut Vec<VisitedStage>,
+) {
+    let Some(stage) = stages.remove(name) else { return };
+    for earlier in stage.earlier.iter().rev() {
+        take_earliest_first(earlier, stages, ordered);
+    }
+    ordered.push(stage);
+}
+
+/// The recipe says whose a stage is, or else its job. Without both, the stage counts as the
+/// caller's.
+fn is_of_other_user(reader: &StageReader<'_>, stage: &StageId) -> bool {
+    let storage = &reader.storage;
+    let owner = match recipes::load(storage, reader.chunks, stage) {
+        Ok(Some(saved)) => Some(saved.recipe.owner),
+        Ok(None) | Err(_) => storage.engine.read(|cluster| {
+            recipes::find_job(cluster, storage.account, &stage.job).map(|job| job.spec.owner())
+        }),
+    };
+    owner.is_some_and(|owner| owner != storage.person)
 }
 
 /// The stages that a stage builds on directly.
 pub(super) fn direct_stages(reader: &StageReader<'_>, stage: &Stage) -> Vec<StageId> {
-    links_of(reader, stage).into_iter().map(|link| link.stage).collect()
+    let links = links_of(reader, stage, Evidence::StampsAndFolders);
+    links.into_iter().map(|link| link.stage).collect()
 }
 
 /// What a later stage would be told about this stage itself.
 pub(super) fn own_problems(reader: &StageReader<'_>, stage: &Stage) -> Vec<StageProblem> {
-    EarlierStages::default().add_stage(reader, stage, false)
+    StageHealth::judge(reader, stage, &stage.verdict()).into_warnings()
 }
 
-fn links_of(reader: &StageReader<'_>, stage: &Stage) -> Vec<StageLink> {
+fn links_of(reader: &StageReader<'_>, stage: &Stage, evidence: Evidence) -> Vec<StageLink> {
     let mut stages = stage.recipe.after.clone();
     let mut unchecked_jobs = Vec::new();
     for (InputSource { container, job, .. }, name) in &stage.sources {
@@ -154,18 +243,64 @@ fn links_of(reader: &StageReader<'_>, stage: &Stage) -> Vec<StageLink> {
         }
     }
 
+    let mut by_folder = match evidence {
+        Evidence::Stamps => Vec::new(),
+        Evidence::StampsAndFolders => find_by_folder(reader, stage),
+    };
+    by_folder.retain(|earlier| !stages.contains(earlier));
+
     let with_recipe = stages.into_iter().map(|earlier| StageLink {
         is_awaited: stage.recipe.after.contains(&earlier),
         foreign_input: find_foreign_input(stage, &earlier),
         stage: earlier,
     });
     // Without a recipe, the folder is unknown, and other files may belong in the container.
-    let without_recipe = unchecked_jobs.into_iter().map(|(job, container)| StageLink {
-        stage: StageId { job: job.clone(), folder: Some(StoredFolder::parse(container)) },
-        is_awaited: false,
-        foreign_input: None,
+    let without_recipe = unchecked_jobs.into_iter().map(|(job, container)| StageId {
+        job: job.clone(),
+        folder: Some(StoredFolder::parse(container)),
     });
-    with_recipe.chain(without_recipe).collect()
+    let others = without_recipe.chain(by_folder);
+    let others = others.map(|stage| StageLink { stage, is_awaited: false, foreign_input: None });
+    with_recipe.chain(others).collect()
+}
+
+/// The stages that store their results where this one reads. A file that an input names exactly
+/// does not count, because its task fails without it.
+fn find_by_folder(reader: &StageReader<'_>, stage: &Stage) -> Vec<StageId> {
+    let selection = FileSelection::of_job(&stage.recipe.job);
+    let inputs = stage.recipe.selected().flat_map(|task| &task.inputs);
+    let inputs = inputs.map(|input| InputPath::parse(input)).filter(|input| is_folder(input.name));
+    let folders: BTreeSet<InputPath<'_>> = inputs.collect();
+
+    let is_read = |results: &StoredFolder| {
+        let StoredFolder { container, prefix } = results;
+        let overlaps = |input: &InputPath<'_>| {
+            input.container == container
+                && (input.name.starts_with(prefix.as_str()) || prefix.starts_with(input.name))
+        };
+        selection.is_some_and(|each| each.container == container && each.may_select_below(prefix))
+            || folders.iter().any(overlaps)
+    };
+
+    let containers = folders.iter().map(|input| input.container);
+    let containers: BTreeSet<&str> = containers.chain(selection.map(|each| each.container)).collect();
+    let candidates =
+        containers.into_iter().flat_map(|name| recipes::list_in_container(&reader.storage, name));
+    candidates
+        .filter(|earlier| earlier.folder.as_ref().is_some_and(is_read))
+        .filter(|earlier| stores_there_today(reader, earlier))
+        .take(STAGES_MAX + 1)
+        .collect()
+}
+
+/// Whether the stage's job exists, and was last submitted with this folder.
+fn stores_there_today(reader: &StageReader<'_>, stage: &StageId) -> bool {
+    reader.storage.engine.read(|cluster| {
+        let job = recipes::find_job(cluster, reader.storage.account, &stage.job);
+        let latest = job.and_then(|job| retries::parts(cluster, job.key).next_back());
+        let stored = latest.and_then(|run| run.spec.stored.as_ref());
+        stored.is_some_and(|stored| stored.results == stage.folder)
+    })
 }
 
 fn find_foreign_input(stage: &Stage, earlier: &StageId) -> Option<String> {
@@ -176,4 +311,29 @@ fn find_foreign_input(stage: &Stage, earlier: &StageId) -> Option<String> {
             && name.starts_with(&folder.prefix)
     })?;
     Some(folder.path_of(name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stage_comes_after_all_that_it_builds_on() {
+        // `report` reads `index` both directly and through `align`, and `index` closes a cycle.
+        let graph = [("report", "index align"), ("align", "index"), ("index", "report")];
+        let mut stages = BTreeMap::new();
+        for (name, earlier) in graph {
+            let stage = VisitedStage {
+                earlier: earlier.split(' ').map(str::to_owned).collect(),
+                warnings: vec![StageProblem::new(name, Cause::Resubmitted)],
+                ..VisitedStage::default()
+            };
+            stages.insert(name.to_owned(), stage);
+        }
+
+        let mut ordered = Vec::new();
+        take_earliest_first("report", &mut stages, &mut ordered);
+        let names = Vec::from_iter(ordered.iter().map(|stage| stage.warnings[0].job.as_str()));
+        assert_eq!(names, ["index", "align", "report"]);
+    }
 }

@@ -1,9 +1,13 @@
 //! The reasons why a stage's results may differ from those of a fresh run, and their wording. Pure.
+//!
+//! A problem reaches users in two forms, which share its description: as a warning of
+//! `lote submit`, whose text scripts may match, and as a typed [`Problem`] with a remedy.
 
 use super::stage::Unchecked;
-use lote_api::job_files::{StoredResults, count_files};
+use lote_api::job_files::{COMMAND_PATHS_MAX, StoredResults, count_files, removal_line};
+use lote_api::stored_jobs::problems::{Problem, ProblemKind};
 use lote_api::stored_jobs::resume::RunReason;
-use lote_api::stored_jobs::state::OldStartNode;
+use lote_api::stored_jobs::state::{OldStartNode, ResultState};
 use lote_types::spec::stored_job::STORAGE_PREFIX;
 use std::fmt;
 
@@ -25,33 +29,253 @@ pub(crate) enum Cause {
     ReplacedPackage { pool: String },
     /// `--each` selects inputs that have no task.
     NewInputs { count: u64, input: String },
-    /// Tasks are not selected, although their inputs exist.
-    LeftOut { count: u64, task: String },
+    /// Tasks are not selected, although their inputs exist. `paths` are their results.
+    LeftOut { count: u64, task: String, paths: Vec<String> },
     /// The inputs of results were deleted after the submission.
     InputsGone { count: u64, path: String },
     /// Results were changed or renamed.
-    Edited { count: u64, path: String },
+    Edited { paths: Vec<String> },
     /// Tasks had another share of the work than a fresh run would give them. A variable with the
     /// value `fresh_value` makes all tasks run again.
     OtherDivision { count: u64, task: String, uses_list_numbers: bool, fresh_value: String },
     /// See [`StoredResults::orphaned`].
-    Orphaned(Box<StoredResults>),
+    Orphaned(Box<Leftovers>),
     /// See [`StoredResults::outdated`].
-    Outdated(Box<StoredResults>),
+    Outdated(Box<Leftovers>),
     /// A task gets two different files under one path.
     Collision { path: String, sources: [String; 2] },
     /// A later stage reads a file among the results that no job has made.
     ForeignInput { path: String },
-    /// Tasks have failed, although no result is missing.
-    FailedTasks,
+    /// The folder of the results has other files too.
+    ForeignFiles { count: u64, path: String },
+    FailedTasks { count: u64 },
+    /// Tasks are waiting or running.
+    OpenTasks { count: u64 },
+    /// The job's recipe is not that of the command that asks.
+    Resubmitted,
+    /// A later stage builds on more stages than were checked.
+    TooManyStages { limit: usize },
     /// The stage cannot be judged.
     Unchecked(Unchecked),
+}
+
+/// Files that a fresh run would not make.
+#[derive(Debug)]
+pub(crate) struct Leftovers {
+    pub results: StoredResults,
+    /// Those of the files in `results` that the problem is about.
+    pub paths: Vec<String>,
+    /// The state of the first of them.
+    pub state: ResultState,
 }
 
 impl StageProblem {
     pub fn new(job: &str, cause: Cause) -> StageProblem {
         StageProblem { job: job.to_owned(), cause }
     }
+
+    pub fn to_value(&self) -> Problem {
+        let (count, example) = self.cause.extent();
+        Problem {
+            kind: self.cause.kind(),
+            job: self.job.clone(),
+            count,
+            example,
+            message: self.describe(),
+            remedy: self.remedy(),
+        }
+    }
+
+    /// Says what is wrong, without advice.
+    fn describe(&self) -> String {
+        let job = &self.job;
+        let (count, example) = self.cause.extent();
+        let example = example.unwrap_or_default();
+        let files = count_files(count);
+
+        match &self.cause {
+            Cause::Due { reason, .. } => format!(
+                "job `{job}` lacks current results for {count} of its tasks, such as `{example}` \
+                 ({})",
+                reason.text()
+            ),
+            Cause::OldStart { .. } => format!(
+                "job `{job}` may have used an old version of an application for {count} of its \
+                 tasks"
+            ),
+            Cause::ReplacedPackage { .. } => {
+                format!("job `{job}` ran on nodes whose start task had other files of an application")
+            }
+            Cause::NewInputs { .. } => {
+                format!("job `{job}` has no task yet for {count} of its inputs, such as `{example}`")
+            }
+            Cause::LeftOut { .. } => format!(
+                "job `{job}` no longer has {count} of its tasks, such as `{example}`, although \
+                 their inputs exist"
+            ),
+            Cause::InputsGone { .. } => format!(
+                "job `{job}` made {files} from inputs that have been deleted since, such as \
+                 `{example}`"
+            ),
+            Cause::Edited { .. } => format!(
+                "a user or program has changed or renamed {files} of job `{job}`, such as \
+                 `{example}`"
+            ),
+            Cause::OtherDivision { uses_list_numbers: false, .. } => format!(
+                "the script of job `{job}` reads the size or the bounds of its array, which were \
+                 different for {count} of its tasks, such as `{example}`"
+            ),
+            Cause::OtherDivision { uses_list_numbers: true, .. } => format!(
+                "the script of job `{job}` reads SLURM_ARRAY_TASK_ID, which differs from the \
+                 position in the list for {count} of its tasks, such as `{example}`"
+            ),
+            Cause::Orphaned(_) => {
+                format!("job `{job}` has left {files} of tasks that it no longer has")
+            }
+            Cause::Outdated(_) => {
+                format!("job `{job}` has left {files} that the latest runs of its tasks did not make")
+            }
+            Cause::Collision { path, sources: [one, other] } => format!(
+                "{one} and {other} differ, but a task gets both as `{path}`, so it sees only one \
+                 of them"
+            ),
+            Cause::ForeignInput { path } => {
+                format!("the input `{path}` is among the results of job `{job}`, but no job made it")
+            }
+            Cause::ForeignFiles { .. } => {
+                format!("the folder of job `{job}` has {files} from elsewhere, such as `{example}`")
+            }
+            Cause::FailedTasks { .. } => format!("job `{job}` has failed tasks"),
+            Cause::OpenTasks { .. } => {
+                format!("job `{job}` has not finished {count} of its tasks yet")
+            }
+            Cause::Resubmitted => format!("another command has submitted job `{job}` again"),
+            Cause::TooManyStages { limit } => format!("only {limit} earlier stages were checked"),
+            Cause::Unchecked(reason) => format!(
+                "Lote cannot tell whether the results of job `{job}` are current, because {reason}"
+            ),
+        }
+    }
+
+    /// The advice of a typed problem, which suits both `lote make` and `lote submit --resume`.
+    fn remedy(&self) -> String {
+        let job = &self.job;
+        let repeat = format!("repeat the command that makes `{job}`");
+
+        match &self.cause {
+            Cause::Due { reason: RunReason::MissingInput, .. } => {
+                format!("restore the inputs, or {repeat} without them")
+            }
+            Cause::Due { .. } | Cause::NewInputs { .. } | Cause::Resubmitted => repeat,
+            Cause::OldStart { node, .. } => format!("{}, and {repeat}", old_start_advice(node)),
+            Cause::ReplacedPackage { pool } => format!(
+                "{repeat}; if that does not help, the nodes of pool `{pool}` need `lote node \
+                 reimage`"
+            ),
+            Cause::LeftOut { paths, .. } if paths.is_empty() => format!(
+                "select them again. To leave them out for good, run `lote job delete {job}`, and \
+                 {repeat}"
+            ),
+            Cause::LeftOut { paths, .. } => format!(
+                "select them again. To leave them out for good, run this, and {repeat}:{} && lote \
+                 job delete {job}",
+                removal(paths)
+            ),
+            Cause::InputsGone { .. } => format!("restore the inputs, or {repeat} with --prune"),
+            Cause::Edited { paths } => {
+                format!("save your changes, run this, and {repeat}:{}", removal(paths))
+            }
+            Cause::OtherDivision { uses_list_numbers, fresh_value, .. } => {
+                let deletion = format!("run `lote job delete {job}`, ");
+                let first_step = if *uses_list_numbers { deletion.as_str() } else { "" };
+                format!(
+                    "{first_step}{repeat} with `--env LOTE_DIVISION={fresh_value}`, and keep that \
+                     option"
+                )
+            }
+            Cause::Orphaned(files) | Cause::Outdated(files)
+                if files.state == ResultState::Obsolete =>
+            {
+                format!("{repeat} with --prune, or run:{}", removal(&files.paths))
+            }
+            Cause::Orphaned(files) => format!("select them again, or run:{}", removal(&files.paths)),
+            Cause::Outdated(files) => format!("to delete them, run:{}", removal(&files.paths)),
+            Cause::Collision { .. } => {
+                "to keep both, place an input in a folder, as in --input 'FOLDER=lote:CONTAINER/'"
+                    .to_owned()
+            }
+            Cause::ForeignInput { path } => format!(
+                "if you have another copy, or do not need it, run:{}",
+                removal(std::slice::from_ref(path))
+            ),
+            Cause::ForeignFiles { .. } => "choose another name, or another --store-in".to_owned(),
+            Cause::FailedTasks { .. } => format!(
+                "`lote logs {job} --failed` shows their output. Fix the cause, and {repeat}"
+            ),
+            Cause::OpenTasks { .. } => format!("wait for it with `lote wait {job}`"),
+            Cause::TooManyStages { .. } => "use `lote submit --resume` for this stage".to_owned(),
+            Cause::Unchecked(Unchecked::NoRecipe | Unchecked::Unreadable(_)) => repeat,
+            Cause::Unchecked(Unchecked::Container(_)) => {
+                "restore it, or use `lote submit --resume` for the later stages".to_owned()
+            }
+            Cause::Unchecked(Unchecked::Forbidden) => "ask its owner to add --share".to_owned(),
+            Cause::Unchecked(Unchecked::Moved) => {
+                "read its new folder, or give each folder a job of its own".to_owned()
+            }
+        }
+    }
+}
+
+impl Cause {
+    fn kind(&self) -> ProblemKind {
+        match self {
+            Cause::Due { .. }
+            | Cause::OldStart { .. }
+            | Cause::ReplacedPackage { .. }
+            | Cause::NewInputs { .. }
+            | Cause::OtherDivision { .. } => ProblemKind::Outdated,
+            Cause::LeftOut { .. } => ProblemKind::Unselected,
+            Cause::InputsGone { .. } => ProblemKind::Obsolete,
+            Cause::Edited { .. } => ProblemKind::Edited,
+            Cause::Orphaned(files) | Cause::Outdated(files) => ProblemKind::of_leftover(files.state),
+            Cause::Collision { .. } => ProblemKind::Collision,
+            Cause::ForeignInput { .. } | Cause::ForeignFiles { .. } => ProblemKind::Foreign,
+            Cause::FailedTasks { .. } => ProblemKind::Failed,
+            Cause::OpenTasks { .. } => ProblemKind::Running,
+            Cause::Resubmitted => ProblemKind::Resubmitted,
+            Cause::TooManyStages { .. } | Cause::Unchecked(_) => ProblemKind::Unknown,
+        }
+    }
+
+    /// The number of affected tasks, inputs or files, and the first of them.
+    fn extent(&self) -> (u64, Option<String>) {
+        match self {
+            Cause::Due { count, task, .. }
+            | Cause::LeftOut { count, task, .. }
+            | Cause::OtherDivision { count, task, .. } => (*count, Some(task.clone())),
+            Cause::NewInputs { count, input } => (*count, Some(format!("{STORAGE_PREFIX}{input}"))),
+            Cause::InputsGone { count, path } | Cause::ForeignFiles { count, path } => {
+                (*count, Some(path.clone()))
+            }
+            Cause::Edited { paths } => (paths.len() as u64, paths.first().cloned()),
+            Cause::Orphaned(files) | Cause::Outdated(files) => {
+                (files.paths.len() as u64, files.paths.first().cloned())
+            }
+            Cause::Collision { path, .. } | Cause::ForeignInput { path } => (1, Some(path.clone())),
+            Cause::OldStart { count, .. }
+            | Cause::FailedTasks { count }
+            | Cause::OpenTasks { count } => (*count, None),
+            Cause::ReplacedPackage { .. }
+            | Cause::Resubmitted
+            | Cause::TooManyStages { .. }
+            | Cause::Unchecked(_) => (1, None),
+        }
+    }
+}
+
+/// A line with the command that deletes these files, or as many as fit into one.
+fn removal(paths: &[String]) -> String {
+    removal_line(&paths[..paths.len().min(COMMAND_PATHS_MAX)])
 }
 
 impl From<StageProblem> for String {
@@ -60,83 +284,69 @@ impl From<StageProblem> for String {
     }
 }
 
+/// Writes the problem as a warning of `lote submit`.
 impl fmt::Display for StageProblem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let job = &self.job;
+        let problem = self.describe();
         match &self.cause {
-            Cause::Due { count, task, reason } => write!(
-                f,
-                "job `{job}` lacks current results for {count} of its tasks, such as `{task}` \
-                 ({}); submit it again with --resume",
-                reason.text()
-            ),
-            Cause::OldStart { count, node } => write!(
-                f,
-                "job `{job}` may have used an old version of an application for {count} of its \
-                 tasks: {}, and then resume the job",
-                old_start_advice(node)
-            ),
+            Cause::Due { .. }
+            | Cause::NewInputs { .. }
+            | Cause::Unchecked(Unchecked::NoRecipe | Unchecked::Unreadable(_)) => {
+                write!(f, "{problem}; submit it again with --resume")
+            }
+            Cause::OldStart { node, .. } => {
+                write!(f, "{problem}: {}, and then resume the job", old_start_advice(node))
+            }
             Cause::ReplacedPackage { pool } => write!(
                 f,
-                "job `{job}` ran on nodes whose start task had other files of an application. If \
-                 this warning stays after a resume, a version was added again, and the nodes of \
-                 pool `{pool}` need `lote node reimage`"
+                "{problem}. If this warning stays after a resume, a version was added again, and \
+                 the nodes of pool `{pool}` need `lote node reimage`"
             ),
-            Cause::NewInputs { count, input } => write!(
+            Cause::LeftOut { .. } => write!(
                 f,
-                "job `{job}` has no task yet for {count} of its inputs, such as \
-                 `{STORAGE_PREFIX}{input}`; submit it again with --resume"
-            ),
-            Cause::LeftOut { count, task } => write!(
-                f,
-                "job `{job}` no longer has {count} of its tasks, such as `{task}`, although their \
-                 inputs exist; select them again. To leave them out for good, delete their results \
+                "{problem}; select them again. To leave them out for good, delete their results \
                  with `lote storage rm`, run `lote job delete {job}`, and resume the job"
             ),
-            Cause::InputsGone { count, path } => write!(
+            Cause::InputsGone { .. } => write!(
                 f,
-                "job `{job}` made {} from inputs that have been deleted since, such as `{path}`; \
-                 to delete such results, submit the job with --resume --wait --prune",
-                count_files(*count)
+                "{problem}; to delete such results, submit the job with --resume --wait --prune"
             ),
-            Cause::Edited { count, path } => write!(
+            Cause::Edited { .. } => write!(
                 f,
-                "a user or program has changed or renamed {} of job `{job}`, such as `{path}`. \
-                 Lote never replaces or deletes such a file; to make it again, save your changes, \
-                 delete it with `lote storage rm`, and resume the job",
-                count_files(*count)
+                "{problem}. Lote never replaces or deletes such a file; to make it again, save \
+                 your changes, delete it with `lote storage rm`, and resume the job"
             ),
-            Cause::OtherDivision { count, task, uses_list_numbers: false, fresh_value } => write!(
+            Cause::OtherDivision { uses_list_numbers: false, fresh_value, .. } => write!(
                 f,
-                "the script of job `{job}` reads the size or the bounds of its array, which were \
-                 different for {count} of its tasks, such as `{task}`; to run all tasks again, \
-                 resume the job with `--env LOTE_DIVISION={fresh_value}`, and keep that option"
-            ),
-            Cause::OtherDivision { count, task, uses_list_numbers: true, fresh_value } => write!(
-                f,
-                "the script of job `{job}` reads SLURM_ARRAY_TASK_ID, which differs from the \
-                 position in the list for {count} of its tasks, such as `{task}`; to number and \
-                 run all tasks again, run `lote job delete {job}`, resume the job with `--env \
+                "{problem}; to run all tasks again, resume the job with `--env \
                  LOTE_DIVISION={fresh_value}`, and keep that option"
             ),
-            Cause::Orphaned(files) => f.write_str(&files.orphaned_message(job).unwrap_or_default()),
-            Cause::Outdated(files) => f.write_str(&files.outdated_message(job).unwrap_or_default()),
-            Cause::Collision { path, sources: [one, other] } => write!(
+            Cause::OtherDivision { uses_list_numbers: true, fresh_value, .. } => write!(
                 f,
-                "{one} and {other} differ, but a task gets both as `{path}`, so it sees only one \
-                 of them; to keep both, place an input in a folder, as in --input \
-                 'FOLDER=lote:CONTAINER/'"
+                "{problem}; to number and run all tasks again, run `lote job delete {job}`, resume \
+                 the job with `--env LOTE_DIVISION={fresh_value}`, and keep that option"
             ),
-            Cause::ForeignInput { path } => write!(
+            Cause::Orphaned(files) => {
+                f.write_str(&files.results.orphaned_message(job).unwrap_or_default())
+            }
+            Cause::Outdated(files) => {
+                f.write_str(&files.results.outdated_message(job).unwrap_or_default())
+            }
+            Cause::ForeignInput { .. } => write!(
                 f,
-                "the input `{path}` is among the results of job `{job}`, but no job made it; if it \
-                 does not belong there, delete it with `lote storage rm`"
+                "{problem}; if it does not belong there, delete it with `lote storage rm`"
             ),
-            Cause::FailedTasks => write!(f, "job `{job}` has failed tasks; see `lote show {job}`"),
-            Cause::Unchecked(reason) => write!(
-                f,
-                "Lote cannot tell whether the results of job `{job}` are current, because {reason}"
-            ),
+            Cause::FailedTasks { .. } => write!(f, "{problem}; see `lote show {job}`"),
+            Cause::TooManyStages { .. }
+            | Cause::Unchecked(Unchecked::Forbidden | Unchecked::Container(_)) => {
+                f.write_str(&problem)
+            }
+            Cause::Collision { .. }
+            | Cause::ForeignFiles { .. }
+            | Cause::OpenTasks { .. }
+            | Cause::Resubmitted
+            | Cause::Unchecked(Unchecked::Moved) => write!(f, "{problem}; {}", self.remedy()),
         }
     }
 }

@@ -3,7 +3,7 @@
 //! They are blobs of an internal container of the operator's account, which no request can name,
 //! and which backups include. A blob is named `ACCOUNT/CONTAINER/JOB/FOLDER`, after its results.
 
-use super::{StorageReader, stamp_of};
+use super::{BATCH_BLOBS, StorageReader, stamp_of};
 use crate::api::batch::errors::{Code, Error};
 use crate::chunks::storage::FileStorage;
 use crate::engine::{Engine, Unavailable};
@@ -100,6 +100,22 @@ pub(super) fn list(storage: &StorageReader<'_>, limit: usize) -> Vec<StageId> {
         let blobs = container.blobs_from(format!("{}/", storage.account.0), "").take(limit);
         blobs.filter_map(|(name, _)| parse_blob_name(name)).map(|(_, stage)| stage).collect()
     })
+}
+
+/// The stages that have a recipe for a folder of this container, whoever may read them.
+pub(super) fn list_in_container(storage: &StorageReader<'_>, name: &str) -> Vec<StageId> {
+    let prefix = format!("{}/{name}/", storage.account.0);
+    let mut stages = Vec::new();
+    let mut next = Some(String::new());
+    while let Some(from) = next {
+        next = storage.engine.read(|cluster| {
+            let mut blobs = container(cluster)?.blobs_from(prefix.clone(), &from);
+            let batch = blobs.by_ref().take(BATCH_BLOBS).filter_map(|(name, _)| parse_blob_name(name));
+            stages.extend(batch.map(|(_, stage)| stage));
+            blobs.next().map(|(name, _)| name.to_owned())
+        });
+    }
+    stages
 }
 
 /// Reads a recipe without checking its owner. This call blocks.

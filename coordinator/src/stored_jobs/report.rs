@@ -1,9 +1,9 @@
 //! Turns the verdict on a stage into counts, lists of leftover files, and problems. Pure.
 
-use super::problem::{Cause, StageProblem};
+use super::problem::{Cause, Leftovers, StageProblem};
 use lote_api::job_files::{StoredResults, count_files};
 use lote_api::stored_jobs::pruning::is_prunable;
-use lote_api::stored_jobs::state::{Finding, JudgedFile, OldStartNode, Verdict};
+use lote_api::stored_jobs::state::{Finding, JudgedFile, OldStartNode, ResultState, Verdict};
 use lote_types::model::result_stamp::Digest;
 use lote_types::spec::stored_job::StoredJob;
 use std::collections::BTreeSet;
@@ -59,13 +59,18 @@ impl StageReport<'_> {
     pub fn leftover_problems(&self) -> Vec<StageProblem> {
         let Some(results) = self.results() else { return Vec::new() };
         let mut causes = Vec::new();
-        if results.orphaned.len() > results.left_out.len() {
-            causes.push(Cause::Orphaned(Box::new(results.clone())));
-        }
-        if !results.outdated.is_empty() {
-            causes.push(Cause::Outdated(Box::new(results)));
-        }
+        let orphaned = results.orphaned.iter().filter(|path| !results.left_out.contains(*path));
+        causes.extend(self.leftovers(&results, orphaned.cloned().collect()).map(Cause::Orphaned));
+        causes.extend(self.leftovers(&results, results.outdated.clone()).map(Cause::Outdated));
         causes.into_iter().map(|cause| StageProblem::new(&self.job.id, cause)).collect()
+    }
+
+    /// Returns `None` if there are no `paths`.
+    fn leftovers(&self, results: &StoredResults, paths: Vec<String>) -> Option<Box<Leftovers>> {
+        let first = paths.first()?;
+        let judged = self.verdict.files.iter().find(|judged| self.path(judged) == *first);
+        let state = judged.map_or(ResultState::Unknown, |judged| judged.finding.state());
+        Some(Box::new(Leftovers { results: results.clone(), paths, state }))
     }
 
     /// All other reasons why the results may differ from those of a fresh run.
@@ -88,14 +93,16 @@ impl StageReport<'_> {
             causes.push(Cause::NewInputs { count, input: (*input).to_owned() });
         }
         if let Some((task, count)) = first_and_count(left_out.iter()) {
-            causes.push(Cause::LeftOut { count, task: task.name.clone() });
+            let paths = self.paths_with(Finding::LeftOut);
+            causes.push(Cause::LeftOut { count, task: task.name.clone(), paths });
         }
 
         if let Some((path, count)) = self.find(|judged| judged.finding == Finding::InputGoneLater) {
             causes.push(Cause::InputsGone { count, path });
         }
-        if let Some((path, count)) = self.find(|judged| judged.finding == Finding::Edited) {
-            causes.push(Cause::Edited { count, path });
+        let paths = self.paths_with(Finding::Edited);
+        if !paths.is_empty() {
+            causes.push(Cause::Edited { paths });
         }
         causes.into_iter().map(|cause| StageProblem::new(&self.job.id, cause)).collect()
     }
@@ -122,6 +129,11 @@ impl StageReport<'_> {
     fn find(&self, matches: impl Fn(&JudgedFile<'_>) -> bool) -> Option<(String, u64)> {
         let (first, count) = first_and_count(self.verdict.files.iter().filter(|f| matches(f)))?;
         Some((self.path(first), count))
+    }
+
+    fn paths_with(&self, finding: Finding) -> Vec<String> {
+        let files = self.verdict.files.iter().filter(|judged| judged.finding == finding);
+        files.map(|judged| self.path(judged)).collect()
     }
 
     fn path(&self, judged: &JudgedFile<'_>) -> String {

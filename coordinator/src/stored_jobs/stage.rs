@@ -70,18 +70,15 @@ impl Stage {
 /// Why a stage cannot be judged.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Unchecked {
-    #[error("its last submission has left no recipe; submit it again with --resume")]
+    #[error("its last submission has left no recipe")]
     NoRecipe,
-    #[error("its recipe could not be read ({0}); submit it again with --resume")]
+    #[error("its recipe could not be read ({0})")]
     Unreadable(#[from] std::io::Error),
     #[error("you may not read that job")]
     Forbidden,
     #[error("`{STORAGE_PREFIX}{0}` does not exist, or you may not read it")]
     Container(String),
-    #[error(
-        "the job has since been submitted with another --store-in; read its new folder, or give \
-         each folder a job of its own"
-    )]
+    #[error("the job has since been submitted with another --store-in")]
     Moved,
 }
 

@@ -10,6 +10,7 @@ pub mod checks;
 pub mod local_facts;
 pub mod pairing;
 pub mod plan;
+pub mod problems;
 pub mod provenance;
 pub mod pruning;
 pub mod recipe;

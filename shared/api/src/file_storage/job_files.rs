@@ -1,12 +1,13 @@
 //! What a job reads, and what it has stored: the answer of `/lote/jobs/{job}/files`.
 
+use crate::stored_jobs::problems::StageCheck;
 use lote_types::model::result_stamp::Digest;
 use lote_types::parse::shell;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of paths in a suggested command.
-const COMMAND_PATHS_MAX: usize = 200;
+pub const COMMAND_PATHS_MAX: usize = 200;
 /// Begins the last line of a message, if that line is a command to be pasted.
 pub const COMMAND_LINE_START: &str = "\n  ";
 
@@ -18,6 +19,12 @@ pub fn path(job: &str) -> String {
 /// Like [`path`], but the answer's warnings also cover the earlier stages.
 pub fn path_with_stages(job: &str) -> String {
     format!("{}?stages=true", path(job))
+}
+
+/// Like [`path_with_stages`], for the `lote make` that has saved the recipe with this serial. The
+/// answer's `warnings` and `notes` leave out what its `check` has.
+pub fn path_for_make(job: &str, recipe_serial: u64) -> String {
+    format!("{}&recipe={recipe_serial}", path_with_stages(job))
 }
 
 /// It is empty for a caller who may not read the job.
@@ -44,6 +51,9 @@ pub struct JobFiles {
     pub warnings: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
+    /// Set for a stored job, if its earlier stages were asked for.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub check: Option<StageCheck>,
 }
 
 /// The contents of the folder in which a job stores its results.

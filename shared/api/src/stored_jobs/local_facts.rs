@@ -16,6 +16,18 @@ pub struct LocalFacts {
     pub division: Option<Division>,
     /// In the request that saves the recipe, the plan's member of this name.
     pub task_divisions: Vec<Digest>,
+    /// Only `lote make` sends this. It asks for a plan with a `check`.
+    pub origin: Option<StageOrigin>,
+    /// Whether `origin` replaces the one that the job has, because that folder is gone.
+    pub adopts_name: bool,
+}
+
+/// Where `lote make` was run. A job's name belongs to that place for as long as the job exists.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StageOrigin {
+    /// The machine's host name.
+    pub machine: String,
+    pub folder: String,
 }
 
 impl LocalFacts {

@@ -9,6 +9,7 @@
 //! [`super::submitting`] has the client's side.
 
 use super::local_facts::LocalFacts;
+use super::problems::{NameClaim, StageCheck};
 use super::pruning::ObsoleteFile;
 use super::recipe::SentFiles;
 use super::resume::ResumePlan;
@@ -70,6 +71,10 @@ pub struct SubmissionPlan {
     pub foreign_files: u64,
     /// Set if the submission changes nothing, so that the saved recipe stays.
     pub recipe_serial: Option<u64>,
+    /// For `lote make`, the problems that forbid the submission. `warnings` does not repeat them.
+    /// It is `None` below cluster version 17.
+    pub check: Option<StageCheck>,
+    pub name_claim: Option<NameClaim>,
     pub warnings: Vec<String>,
     pub notes: Vec<String>,
 }

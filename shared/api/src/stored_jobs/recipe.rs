@@ -1,7 +1,7 @@
 //! The recipe of a stored job: all that is needed to judge its results, even after the job has been
 //! deleted. It is stored as JSON, so new members need defaults. Since cluster version 16.
 
-use super::local_facts::{Division, LocalPrograms};
+use super::local_facts::{Division, LocalPrograms, StageOrigin};
 use lote_types::model::result_stamp::Digest;
 use lote_types::model::{Owner, PackageReference, PoolId};
 use lote_types::parse::parallel_placeholders::placeholders;
@@ -28,6 +28,8 @@ pub struct Recipe {
     pub programs: LocalPrograms,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub division: Option<Division>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<StageOrigin>,
     /// The selected tasks come first, in the order of the submission.
     pub tasks: Vec<RecipeTask>,
 }

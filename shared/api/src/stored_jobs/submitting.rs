@@ -150,6 +150,12 @@ impl PlannedJob {
         self.has_recipe
     }
 
+    /// Lets the job's name belong to the place from which it is submitted now.
+    pub fn adopt_name(&mut self) {
+        self.request.local.adopts_name = true;
+        self.plan.recipe_serial = None;
+    }
+
     /// The folder of the job's results; `None` if it stores none.
     pub fn results(&self) -> Option<&StoredFolder> {
         self.selected.stored.as_ref()?.results.as_ref()

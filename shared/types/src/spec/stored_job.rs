@@ -200,6 +200,21 @@ pub fn split_path(path: &str) -> (&str, &str) {
     path.split_once('/').unwrap_or((path, ""))
 }
 
+/// Whether the name is valid for a container: 3–63 characters of a–z, 0–9 and single `-`, beginning
+/// and ending with a letter or digit. The service's reserved names are valid too.
+pub fn is_container_name(name: &str) -> bool {
+    if matches!(name, "$root" | "$logs" | "$web") {
+        return true;
+    }
+
+    let is_allowed = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
+    (3..=63).contains(&name.len())
+        && name.bytes().all(is_allowed)
+        && !name.contains("--")
+        && !name.starts_with('-')
+        && !name.ends_with('-')
+}
+
 /// Whether the name of an input stands for a folder, and not for one file.
 pub fn is_folder(name: &str) -> bool {
     name.is_empty() || name.ends_with('/')

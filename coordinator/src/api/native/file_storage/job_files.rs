@@ -9,15 +9,17 @@ use crate::api::retries;
 use crate::auth::rights::Right;
 use crate::chunks::storage::FileStorage;
 use crate::stored_jobs::earlier_stages::EarlierStages;
+use crate::stored_jobs::health::{StageHealth, setup_problems};
 use crate::stored_jobs::problem::{Cause, StageProblem};
 use crate::stored_jobs::report::StageReport;
-use crate::stored_jobs::stage::{StageReader, read_stages};
+use crate::stored_jobs::stage::{Stage, StageReader, read_stages};
 use crate::stored_jobs::{StorageReader, collisions, division};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::job_files::{JobFiles, StoredResults};
+use lote_api::stored_jobs::problems::StageCheck;
 use lote_api::stored_jobs::recipe::{RecipeTask, StageId};
-use lote_api::stored_jobs::state::{StageInputs, TaskInputs, judge};
+use lote_api::stored_jobs::state::{StageInputs, TaskInputs, Verdict, judge};
 use lote_core::state::{Cluster, ClusterVersion, TaskPlace};
 use lote_types::model::file::FILES_PREFIX;
 use lote_types::model::result_stamp::Digest;
@@ -41,6 +43,8 @@ struct FilesQuery {
     /// Whether the earlier stages are judged too.
     #[serde(default)]
     stages: bool,
+    /// Set by `lote make`: the serial of the recipe that it has saved.
+    recipe: Option<u64>,
 }
 
 async fn get(
@@ -50,8 +54,15 @@ async fn get(
     api: web::Data<BatchApi>,
     files: web::Data<FileStorage>,
 ) -> HttpResponse {
-    let work = move |reader: &StageReader<'_>| describe(reader, &job, &query);
-    match read_stages(&api.engine, &files, &caller, work).await {
+    let answer = async {
+        // An exit code must not rest on a state that lags behind the leader's.
+        if query.recipe.is_some() {
+            api.engine.linearize().await?;
+        }
+        let work = move |reader: &StageReader<'_>| describe(reader, &job, &query);
+        read_stages(&api.engine, &files, &caller, work).await
+    };
+    match answer.await {
         Ok(files) => HttpResponse::Ok().json(files),
         Err(error) => refuse(&error),
     }
@@ -64,7 +75,8 @@ pub async fn find_with_stages(
     caller: &BatchCaller,
     job: String,
 ) -> Result<JobFiles, Error> {
-    let work = move |reader: &StageReader<'_>| describe(reader, &job, &FilesQuery { stages: true });
+    let query = FilesQuery { stages: true, recipe: None };
+    let work = move |reader: &StageReader<'_>| describe(reader, &job, &query);
     read_stages(&api.engine, files, caller, work).await
 }
 
@@ -221,8 +233,16 @@ fn judge_results(
         Ok(stage) => stage,
         Err(reason) => {
             files.results = results_without_recipe(storage, stored, unfinished);
-            if job.has_ended && storage.engine.version() >= ClusterVersion::V16 {
-                files.warnings.push(StageProblem::new(&stored.id, Cause::Unchecked(reason)).into());
+            let problem = StageProblem::new(&stored.id, Cause::Unchecked(reason));
+            if query.stages {
+                let problems = vec![problem.to_value()];
+                files.check = Some(StageCheck { problems, unchecked: Vec::new() });
+            }
+            if job.has_ended
+                && query.recipe.is_none()
+                && storage.engine.version() >= ClusterVersion::V16
+            {
+                files.warnings.push(problem.into());
             }
             return Ok(());
         }
@@ -232,7 +252,6 @@ fn judge_results(
     let report = StageReport { job: stored, verdict, unfinished };
     let foreign_files = stage.results.foreign_files;
     files.results = report.results().map(|results| StoredResults { foreign_files, ..results });
-    files.notes.extend(report.pruning_note());
 
     let made_with = verdict.files.iter().map(|judged| judged.file.stamp.task.fingerprint.versions);
     let versions = BTreeSet::from_iter(made_with).into_iter().filter_map(|v| stage.versions(v));
@@ -243,6 +262,14 @@ fn judge_results(
         files.local_programs.insert(path.clone(), is_owner.then_some(*checksum));
     }
 
+    if query.recipe.is_some() {
+        let earlier = EarlierStages::judge_strictly(reader, &stage);
+        files.check = Some(check(reader, &stage, verdict, query, earlier.check));
+        files.warnings.extend(report.skipped_warning());
+        return Ok(());
+    }
+
+    files.notes.extend(report.pruning_note());
     if job.has_ended {
         files.warnings.extend(report.problems().into_iter().map(String::from));
         files.warnings.extend(stage.replaced_package_problem(verdict).map(String::from));
@@ -254,8 +281,28 @@ fn judge_results(
         files.warnings.extend(collisions::problem(storage, &stage.recipe).map(String::from));
         files.warnings.extend(earlier.warnings());
         files.notes.extend(earlier.note);
+        files.check = Some(check(reader, &stage, verdict, query, earlier.check));
     }
     Ok(())
+}
+
+/// Puts the problems of the stage itself before those of its earlier stages.
+fn check(
+    reader: &StageReader<'_>,
+    stage: &Stage,
+    verdict: &Verdict<'_>,
+    query: &FilesQuery,
+    earlier: StageCheck,
+) -> StageCheck {
+    let mut problems = setup_problems(reader, stage);
+    problems.extend(StageHealth::judge(reader, stage, verdict).problems());
+    problems.extend(stage.replaced_package_problem(verdict).map(|problem| problem.to_value()));
+    if query.recipe.is_some_and(|serial| serial != stage.serial) {
+        problems.push(StageProblem::new(&stage.recipe.job.id, Cause::Resubmitted).to_value());
+    }
+
+    problems.extend(earlier.problems);
+    StageCheck { problems, unchecked: earlier.unchecked }
 }
 
 /// Without a recipe, the inputs are unknown, and a task is selected unless the job has dropped it.

@@ -90,6 +90,17 @@ fn describe(reader: &StageReader<'_>, path: &str) -> Result<Provenance, Error> {
     provenance.warnings.extend(division::problem(&stage.recipe).map(String::from));
     provenance.warnings.extend(earlier.warnings());
     provenance.notes.extend(earlier.note);
+
+    if judged.finding == Finding::Current
+        && division::has_other_share(&stage.recipe, judged.file.stamp.task.value)
+    {
+        let reason = "its task had another share of the work than a fresh run would give it";
+        return Ok(Provenance {
+            state: ResultState::Outdated,
+            reason: reason.to_owned(),
+            ..provenance
+        });
+    }
     Ok(with_finding(provenance, judged.finding))
 }
 

@@ -8,6 +8,7 @@
 
 mod draft_recipe;
 pub mod input_and_store;
+mod name_claim;
 mod node_systems;
 mod obsolete;
 mod old_runs;

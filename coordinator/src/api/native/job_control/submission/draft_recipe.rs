@@ -44,6 +44,7 @@ pub(super) fn build(reader: &StageReader<'_>, request: &PlanRequest) -> Result<D
             let has_own_patterns = recipe.has_named_result_per_task();
             identify_rows(&mut recipe.tasks, &earlier.recipe.tasks, has_own_patterns);
         }
+        keep_origin(reader, &mut recipe, earlier, request);
         carry_over_local_facts(&mut recipe, &earlier.recipe, request);
         carry_over(reader, &mut recipe, earlier, &results);
     }
@@ -102,6 +103,7 @@ fn from_submission(
             sent_files: request.sent_files.clone(),
             programs: request.local.programs.clone(),
             division: request.local.division,
+            origin: request.local.origin.clone(),
             tasks: Vec::new(),
         });
         for task in specs.single_tasks(true) {
@@ -135,12 +137,21 @@ pub(super) fn awaited_job<'c>(
     account: AccountId,
     dependency: &JobDependency,
 ) -> Option<&'c JobRecord> {
+    find_dependency(cluster, account, dependency).filter(|job| job.spec.stored.is_some())
+}
+
+/// The job that a dependency names, of either kind.
+pub(super) fn find_dependency<'c>(
+    cluster: &'c Cluster,
+    account: AccountId,
+    dependency: &JobDependency,
+) -> Option<&'c JobRecord> {
     let job = match &dependency.on {
         DependencyTarget::Id(id) => cluster.job_by_id(account, id),
         DependencyTarget::Number(key) => cluster.job(*key),
         DependencyTarget::Singleton => None,
     };
-    job.filter(|job| job.account == account && job.spec.stored.is_some())
+    job.filter(|job| job.account == account)
 }
 
 fn awaited_stages(cluster: &Cluster, account: AccountId, after: &[JobDependency]) -> Vec<StageId> {
@@ -150,6 +161,22 @@ fn awaited_stages(cluster: &Cluster, account: AccountId, after: &[JobDependency]
         latest.spec.stored.as_deref().map(StageId::of)
     };
     after.iter().filter_map(to_stage).collect()
+}
+
+/// A name stays with the place from which it was first made, until its job is deleted.
+fn keep_origin(
+    reader: &StageReader<'_>,
+    recipe: &mut Recipe,
+    earlier: &SavedRecipe,
+    request: &PlanRequest,
+) {
+    let is_same_job = reader.storage.engine.read(|cluster| {
+        let job = recipes::find_job(cluster, reader.storage.account, &recipe.job.id);
+        job.is_some_and(|job| job.key == earlier.job)
+    });
+    if is_same_job && earlier.recipe.origin.is_some() && !request.local.adopts_name {
+        recipe.origin.clone_from(&earlier.recipe.origin);
+    }
 }
 
 /// Keeps how the earlier tasks divided their work. The console and older commands send no local

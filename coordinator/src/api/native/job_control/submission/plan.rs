@@ -2,13 +2,14 @@
 //! planning it, and saving its recipe.
 
 use super::draft_recipe::{self, DraftRecipe};
-use super::{obsolete, stored};
+use super::{name_claim, obsolete, stored};
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{BatchApi, BatchCaller};
 use crate::api::native::{refuse, results_container, task_table};
 use crate::api::retries;
 use crate::chunks::storage::FileStorage;
 use crate::stored_jobs::earlier_stages::EarlierStages;
+use crate::stored_jobs::health::setup_problems;
 use crate::stored_jobs::problem::old_start_advice;
 use crate::stored_jobs::recipes::{self, SavedRecipe};
 use crate::stored_jobs::report::StageReport;
@@ -19,6 +20,7 @@ use lote_api::stored_jobs::pairing;
 use lote_api::stored_jobs::plan::{
     PlanRequest, RECIPE_TASKS_MAX, REQUEST_BYTES_MAX, SubmissionPlan,
 };
+use lote_api::stored_jobs::problems::StageCheck;
 use lote_api::stored_jobs::pruning::{PruneObstacle, is_prunable};
 use lote_api::stored_jobs::recipe::Recipe;
 use lote_api::stored_jobs::resume::{JobEvidence, ResumePlan, RunReason, abandoned_tasks};
@@ -101,7 +103,9 @@ pub async fn plan(
         read_stages(&api.engine, files, caller, move |reader| decide(reader, request)).await?;
 
     // Nothing may be deleted for a submission that is then refused.
-    if submission.dry_run || plan.abandoned_tasks > 0 || !plan.in_the_way.is_empty() {
+    let is_refused = plan.check.as_ref().is_some_and(|check| !check.problems.is_empty());
+    let deletes = plan.abandoned_tasks > 0 || !plan.in_the_way.is_empty();
+    if !is_refused && (submission.dry_run || deletes) {
         let pruned: BTreeSet<&str> = plan.in_the_way.iter().map(|file| &*file.name).collect();
         let is_dry_run = submission.dry_run;
         for page in (Submission { dry_run: true, ..submission }).into_requests() {
@@ -147,25 +151,37 @@ fn decide(
         plan.notes.extend(describe_other_folder(reader, &stage.recipe));
     }
 
+    let has_make = reader.storage.engine.version() >= ClusterVersion::V17;
+    let is_make = has_make && request.local.origin.is_some();
+    if is_make && let Some(origin) = &request.local.origin {
+        plan.check = Some(StageCheck::default());
+        plan.name_claim = name_claim::find(reader, &draft, verdict, origin);
+    }
+
     let prunes = request.prunes;
     let reports_later = request.waits && !request.submission.dry_run;
     let submission = plan.apply(request);
     plan.task_divisions = division::assign(&stage.recipe, plan.resume.as_ref(), &submission);
     plan.warnings.extend(check_pairs(reader, &submission)?);
     plan.warnings.extend(name_skipped_jobs(reader, &stage.recipe));
-    if reports_later && submission.tasks.count() == 0 {
+    plan.notes.extend(name_awaited_plain_job(reader, &submission));
+
+    // The job's report has the same problems, but `lote make` must know them before any change.
+    let changes_nothing = plan.recipe_serial.is_some() && plan.abandoned_tasks == 0 && !prunes;
+    if reports_later && submission.tasks.count() == 0 && (changes_nothing || !is_make) {
         return Ok((plan, submission));
     }
 
-    let earlier = EarlierStages::judge(reader, stage, false);
-    plan.warnings.extend(collisions::problem(&reader.storage, &stage.recipe).map(String::from));
-    plan.warnings.extend(earlier.warnings());
-    plan.notes.extend(earlier.note);
+    let is_earlier_stage_incomplete = if is_make {
+        check_for_make(reader, stage, &mut plan)
+    } else {
+        warn_about_inputs(reader, stage, &mut plan)
+    };
     if submission.tasks.count() > 0 {
         plan.notes.extend(verdict.old_start_node.map(old_start_advice));
     }
 
-    if prunes && !earlier.is_incomplete {
+    if prunes && !is_earlier_stage_incomplete {
         plan.in_the_way = obsolete::in_the_way(reader, stage, verdict, &submission)?;
     }
     if !reports_later {
@@ -176,7 +192,7 @@ fn decide(
 
         if !prunes {
             plan.warnings.extend(report.leftover_problems().into_iter().map(String::from));
-        } else if earlier.is_incomplete {
+        } else if is_earlier_stage_incomplete {
             let obstacle = PruneObstacle::EarlierStage;
             plan.warnings.push(format!("--prune would delete nothing, because {obstacle}"));
         } else {
@@ -185,6 +201,37 @@ fn decide(
         }
     }
     Ok((plan, submission))
+}
+
+/// Adds the problems that forbid the submission. Returns whether an earlier stage is incomplete.
+fn check_for_make(reader: &StageReader<'_>, stage: &Stage, plan: &mut SubmissionPlan) -> bool {
+    let mut earlier = EarlierStages::judge_strictly(reader, stage);
+    earlier.check.problems.splice(..0, setup_problems(reader, stage));
+    plan.check = Some(earlier.check);
+    earlier.is_incomplete
+}
+
+/// Returns whether an earlier stage is incomplete.
+fn warn_about_inputs(reader: &StageReader<'_>, stage: &Stage, plan: &mut SubmissionPlan) -> bool {
+    let earlier = EarlierStages::judge(reader, stage, false);
+    plan.warnings.extend(collisions::problem(&reader.storage, &stage.recipe).map(String::from));
+    plan.warnings.extend(earlier.warnings());
+    plan.notes.extend(earlier.note);
+    earlier.is_incomplete
+}
+
+/// A plain job has no recipe, so the check of earlier stages ends before it.
+fn name_awaited_plain_job(reader: &StageReader<'_>, submission: &Submission) -> Option<String> {
+    reader.storage.engine.read(|cluster| {
+        let mut awaited = submission.start.after.iter().filter_map(|dependency| {
+            draft_recipe::find_dependency(cluster, reader.storage.account, dependency)
+        });
+        let job = awaited.find(|job| job.spec.stored.is_none())?;
+        Some(format!(
+            "job `{}` has no `lote:` paths, so Lote does not check whether its results are current",
+            job.id
+        ))
+    })
 }
 
 fn plan_resume(

@@ -1,0 +1,108 @@
+//! Gathers all that keeps the results of one stage from being current: the state of its job, and
+//! the verdict on its files.
+
+use super::problem::{Cause, StageProblem};
+use super::report::StageReport;
+use super::stage::{Stage, StageReader};
+use super::{collisions, division, recipes, stamp_of};
+use lote_api::stored_jobs::problems::Problem;
+use lote_api::stored_jobs::state::Verdict;
+use lote_types::model::JobState;
+use std::collections::BTreeSet;
+
+pub(crate) struct StageHealth {
+    job: String,
+    pub progress: JobProgress,
+    /// What is wrong with the stage's files.
+    file_problems: Vec<StageProblem>,
+    /// Whether the stage lacks current results, or may still replace some.
+    pub is_incomplete: bool,
+}
+
+/// All members are zero for a job that has been deleted.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct JobProgress {
+    /// A job stays open for a moment after its last task has ended.
+    pub is_open: bool,
+    /// The tasks that run, or will run.
+    open_tasks: u64,
+    failed_tasks: u64,
+}
+
+impl StageHealth {
+    pub fn judge(reader: &StageReader<'_>, stage: &Stage, verdict: &Verdict<'_>) -> StageHealth {
+        let progress = reader.storage.engine.read(|cluster| {
+            let job = recipes::find_job_of(cluster, reader.storage.account, &stage.recipe)?;
+            let is_open = cluster.current_run(job).state != JobState::Completed;
+            let counts = cluster.latest_counts(job);
+            let open_tasks = if is_open { counts.active + counts.running } else { 0 };
+            Some(JobProgress { is_open, open_tasks, failed_tasks: counts.failed })
+        });
+        let progress = progress.unwrap_or_default();
+
+        let other_division = division::problem(&stage.recipe);
+        let is_incomplete = progress.is_open
+            || progress.failed_tasks > 0
+            || verdict.lacks_results()
+            || other_division.is_some();
+
+        let job = &stage.recipe.job;
+        let report = StageReport { job, verdict, unfinished: &BTreeSet::new() };
+        let mut file_problems = report.problems();
+        file_problems.extend(other_division);
+        file_problems.extend(report.leftover_problems());
+        StageHealth { job: job.id.clone(), progress, file_problems, is_incomplete }
+    }
+
+    /// The problem to fix first comes last.
+    pub fn problems(&self) -> Vec<Problem> {
+        let JobProgress { open_tasks, failed_tasks, .. } = self.progress;
+        let about_job = |cause| StageProblem::new(&self.job, cause).to_value();
+        if open_tasks > 0 {
+            return vec![about_job(Cause::OpenTasks { count: open_tasks })];
+        }
+
+        // A failure explains why results are missing.
+        let is_explained =
+            |problem: &StageProblem| failed_tasks > 0 && matches!(problem.cause, Cause::Due { .. });
+        let unexplained = self.file_problems.iter().filter(|problem| !is_explained(problem));
+        let mut problems: Vec<Problem> = unexplained.map(StageProblem::to_value).collect();
+        if failed_tasks > 0 {
+            problems.push(about_job(Cause::FailedTasks { count: failed_tasks }));
+        }
+        problems
+    }
+
+    /// What `lote submit` tells a later stage.
+    pub fn into_warnings(self) -> Vec<StageProblem> {
+        let count = self.progress.failed_tasks;
+        if count > 0 && self.file_problems.is_empty() {
+            return vec![StageProblem::new(&self.job, Cause::FailedTasks { count })];
+        }
+        self.file_problems
+    }
+}
+
+/// The problems that no run of the stage's tasks can fix. Blocks.
+pub(crate) fn setup_problems(reader: &StageReader<'_>, stage: &Stage) -> Vec<Problem> {
+    let collision = collisions::problem(&reader.storage, &stage.recipe);
+    let problems = collision.into_iter().chain(foreign_files(reader, stage));
+    problems.map(|problem| problem.to_value()).collect()
+}
+
+fn foreign_files(reader: &StageReader<'_>, stage: &Stage) -> Option<StageProblem> {
+    let job = &stage.recipe.job;
+    let count = stage.results.foreign_files;
+    if count == 0 {
+        return None;
+    }
+
+    let folder = job.results.as_ref()?;
+    let mut path = None;
+    reader.storage.visit_folder(folder, &mut |name, blob| {
+        if path.is_none() && stamp_of(blob).is_none_or(|stamp| stamp.task.job != job.id) {
+            path = Some(folder.path_of(name));
+        }
+    });
+    Some(StageProblem::new(&job.id, Cause::ForeignFiles { count, path: path? }))
+}

@@ -1,0 +1,89 @@
+//! Why the results of a stage may differ from those of a fresh run, as values that programs can
+//! read. `lote make` takes its exit code from them. Since cluster version 17.
+
+use super::local_facts::StageOrigin;
+use super::state::ResultState;
+use serde::{Deserialize, Serialize};
+
+/// What is wrong with a stage, and with the stages that it builds on.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct StageCheck {
+    /// The problem to fix first comes last. It is one of the earliest stage that has any.
+    pub problems: Vec<Problem>,
+    /// The jobs of other users whose results cannot be checked. Those count as source data.
+    pub unchecked: Vec<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Problem {
+    pub kind: ProblemKind,
+    pub job: String,
+    /// The number of affected tasks, inputs or files; 1 if the problem concerns the whole job.
+    pub count: u64,
+    /// One of those tasks, inputs or files.
+    pub example: Option<String>,
+    /// What is wrong, as a clause.
+    pub message: String,
+    /// What to do about it. A command to paste has the last line to itself.
+    pub remedy: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub enum ProblemKind {
+    Failed,
+    Running,
+    /// Another command has submitted the job since this one did.
+    Resubmitted,
+    /// A task would get two different files under one path.
+    Collision,
+    /// The job's name belongs to another folder or machine.
+    NameInUse,
+    Foreign,
+    Edited,
+    Obsolete,
+    Unselected,
+    Outdated,
+    /// The stage cannot be checked. The kinds of later releases are read as this one.
+    #[serde(other)]
+    Unknown,
+}
+
+impl ProblemKind {
+    /// The kind of the problem with a file that should not be in its folder.
+    pub fn of_leftover(state: ResultState) -> ProblemKind {
+        match state {
+            ResultState::Foreign => ProblemKind::Foreign,
+            ResultState::Edited => ProblemKind::Edited,
+            ResultState::Obsolete => ProblemKind::Obsolete,
+            ResultState::Unselected => ProblemKind::Unselected,
+            ResultState::Outdated => ProblemKind::Outdated,
+            ResultState::Current | ResultState::Unknown => ProblemKind::Unknown,
+        }
+    }
+}
+
+/// The job that `lote make` would resume was made from another folder or machine.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct NameClaim {
+    pub origin: StageOrigin,
+    /// Set if the submission looks like that of another project. It does not count if the folder
+    /// is gone, which only the submitter can see.
+    pub conflict: Option<Problem>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_kind_of_a_later_release_is_still_a_problem() {
+        let read = |text| serde_json::from_str::<ProblemKind>(text).unwrap();
+        assert_eq!(read(r#""nameInUse""#), ProblemKind::NameInUse);
+        assert_eq!(read(r#""somethingNew""#), ProblemKind::Unknown);
+    }
+}
