@@ -3,6 +3,7 @@
 
 mod checks;
 mod expansion;
+pub mod make;
 pub mod notify;
 mod options;
 mod placement;
@@ -33,6 +34,7 @@ use anyhow::ensure;
 use clap::builder::TypedValueParser;
 use job_kind::JobKind;
 use lote_api::applications::parse_reference;
+use lote_api::stored_jobs::local_facts::StageOrigin;
 use lote_api::submission::{Submission, SubmissionReceipt};
 use lote_client::common_options::{ClientOptions, choose_wording, client, print_json_value};
 use lote_client::jobs::{labels, reference};
@@ -56,6 +58,7 @@ use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::OnceLock;
+use stored_job::PendingJob;
 use task_set::TasksToSubmit;
 use typed_options::OptionsWithBraces;
 use workdir_and_env::PlaceArguments;
@@ -111,8 +114,9 @@ pub struct SubmitArguments {
     /// command, and is also in LOTE_ENTRY
     #[arg(long, value_name = "FILE", group = "rows", conflicts_with = "array")]
     each: Option<PathBuf>,
-    /// Run one task for each subfolder of this stored folder. The task gets all files of its
-    /// subfolder, whose name replaces `{}` in the command
+    /// Run one task for each subfolder of this stored folder, or for each folder that wildcards
+    /// match, e.g. 'lote:run/barcode*'. The task gets all files of its folder, whose name replaces
+    /// `{}` in the command
     #[arg(long, value_name = "lote:CONTAINER[/FOLDER]", group = "rows", conflicts_with = "array")]
     #[arg(value_parser = stored_job::parse_stored_folder)]
     each_folder: Option<PathBuf>,
@@ -225,6 +229,9 @@ pub struct SubmitArguments {
     terminal: Option<Terminal>,
     #[arg(skip)]
     kind: OnceLock<JobKind>,
+    /// Set by `lote make`.
+    #[arg(skip)]
+    origin: Option<StageOrigin>,
     /// Set by other commands that submit jobs.
     #[arg(skip)]
     pub batch: Option<SlurmSettings>,
@@ -397,7 +404,7 @@ struct CreatedJob {
 
 async fn create(client: &Client, arguments: &SubmitArguments) -> anyhow::Result<CreatedJob> {
     if arguments.is_stored_job() {
-        return stored_job::create(client, arguments).await;
+        return PendingJob::plan(client, arguments).await?.submit(client, arguments).await;
     }
 
     // The list is read first, so that an error in it leaves no job behind.

@@ -37,6 +37,9 @@ pub fn print_usage_error(error: &clap::Error, argv: &[OsString]) -> u8 {
         Output::record_failure(failure);
     }
 
+    if may_mean_program_make(error, argv) {
+        note!("this command makes a stage of a pipeline; `lote run make` runs the program `make`");
+    }
     if error.use_stderr() {
         let text = error.to_string();
         let first_paragraph = text.split("\n\n").next().unwrap_or_default();
@@ -45,6 +48,12 @@ pub fn print_usage_error(error: &clap::Error, argv: &[OsString]) -> u8 {
             .report_as_error(guess_output_format(argv));
     }
     u8::try_from(error.exit_code()).unwrap_or(u8::MAX)
+}
+
+/// Recognises command lines such as `lote make -j4` and `lote make all`.
+fn may_mean_program_make(error: &clap::Error, argv: &[OsString]) -> bool {
+    let has_store = argv.iter().any(|word| word.as_encoded_bytes().starts_with(b"--store"));
+    error.use_stderr() && argv.get(1).is_some_and(|word| word == "make") && !has_store
 }
 
 /// Prints the error of a command, and where to look or what to do next.

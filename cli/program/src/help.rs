@@ -25,7 +25,7 @@ const LAST_DISPLAY_ORDER: usize = 1_000;
 const COMMAND_GROUPS: [(&str, &[&str]); 8] = [
     (
         "Run the workflow of Azure Batch (`lote docs workflow`)",
-        &["storage", "app", "pool", "submit", "wait", "azure"],
+        &["storage", "app", "pool", "make", "submit", "wait", "azure"],
     ),
     (
         "Run commands",
@@ -157,7 +157,7 @@ const RUN_COMMAND_HELP: &str =
 const JOB_HELP_FOOTER: &str = "Submit jobs, follow them and cancel them with `lote submit`, \
                                `queue`, `show`, `logs`, `wait`, `retry` and `cancel`.";
 
-const EXAMPLES: [(&str, &str); 24] = [
+const EXAMPLES: [(&str, &str); 25] = [
     (
         "run",
         "lote run -- python3 train.py data.csv
@@ -177,6 +177,12 @@ lote submit --array 1-100 --cores 2 --memory 4G -- ./simulate {}
 lote submit --id fit --resume --table samples.csv --stdout 'logs/{sample}.log' ./fit {reads}
 lote submit --shell 'sort {} > {.}.sorted' ::: *.txt
 lote submit --time-limit 2h --after prepare < fit.sh",
+    ),
+    (
+        "make",
+        "lote make loud --each lote:texts/ --store '{.}.out' 'tr a-z A-Z <{} >{.}.out'
+lote make book --input lote:loud/ --store book.txt 'cat *.out >book.txt'
+lote make sims --with . --array 1-100 --store '{}.csv' 'python3 sim.py {} >{}.csv'",
     ),
     (
         "job retry",
@@ -281,7 +287,8 @@ pub fn command_for_arguments(arguments: &[OsString]) -> Command {
 
 /// Adds the help layout to a command. `path` is the command's name without `lote`.
 fn with_help(command: Command, path: &str) -> Command {
-    let takes_command = ["run", "shell", "submit", "job submit", "schedule create"].contains(&path);
+    let takes_command =
+        ["run", "shell", "submit", "make", "job submit", "schedule create"].contains(&path);
     // For a coordinator or worker, the data folder is a main option and not a general one.
     let is_client = command.get_arguments().any(|arg| arg.get_id().as_str() == "output");
 
@@ -330,6 +337,9 @@ fn with_help(command: Command, path: &str) -> Command {
         command = command.after_help(StyledStr::from(text));
     }
 
+    if path == "make" {
+        command = command.override_usage(short_help::MAKE_USAGE);
+    }
     if path == "job" {
         command = command.after_help(JOB_HELP_FOOTER);
     }

@@ -130,6 +130,9 @@ enum LoteCommand {
     Forward(forward::ForwardArguments),
     /// Submit a job that runs a command once, or once for each input.
     Submit(submit::SubmitArguments),
+    /// Make a stage of a pipeline: run only the tasks whose stored results are missing or outdated,
+    /// and exit with 0 only if all results are current.
+    Make(submit::make::MakeArguments),
     /// Manage application packages for pools and tasks.
     #[command(subcommand)]
     App(app::AppCommand),
@@ -264,8 +267,8 @@ impl LoteCommand {
 
     /// Whether Ctrl-C also stops the calling script, once the command has cleaned up.
     fn dies_of_ctrl_c(&self) -> bool {
-        use LoteCommand::{Job, Retry, Run, Submit, Wait};
-        matches!(self, Run(_) | Submit(_) | Wait { .. } | Retry(_) | Job(_))
+        use LoteCommand::{Job, Make, Retry, Run, Submit, Wait};
+        matches!(self, Run(_) | Submit(_) | Make(_) | Wait { .. } | Retry(_) | Job(_))
     }
 }
 
@@ -431,6 +434,7 @@ fn run_command(command: LoteCommand, slurm: ExternalSubcommands) -> anyhow::Resu
             block_on(forward::main(&forward)).flatten().map(|()| ExitCode::SUCCESS)
         }
         LoteCommand::Submit(submit) => block_on(submit::submit(submit)).flatten(),
+        LoteCommand::Make(make) => block_on(submit::make::main(make)).flatten(),
         LoteCommand::Token(token) => members::token(token),
         LoteCommand::Host(host) => members::host(host),
         LoteCommand::Node(node) => node::main(node),

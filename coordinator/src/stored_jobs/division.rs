@@ -63,7 +63,8 @@ pub(crate) fn foresee_problem(recipe: &Recipe, shares: &[Digest]) -> Option<Stag
 fn find(recipe: &Recipe, shares: impl Iterator<Item = Option<Digest>>) -> Option<StageProblem> {
     let division = recipe.division?;
     let tasks = (1..).zip(recipe.selected()).zip(shares);
-    let differing = tasks.filter(|((position, _), share)| is_other_share(division, *position, *share));
+    let differing =
+        tasks.filter(|((position, _), share)| is_other_share(division, *position, *share));
     let (((_, task), _), count) = first_and_count(differing)?;
 
     // The job's digest covers the variable, so the next suggestion differs from this one.

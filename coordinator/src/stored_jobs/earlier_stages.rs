@@ -131,7 +131,12 @@ impl EarlierStages {
         found
     }
 
-    fn add_stage(&mut self, reader: &StageReader<'_>, stage: &Stage, may_run: bool) -> VisitedStage {
+    fn add_stage(
+        &mut self,
+        reader: &StageReader<'_>,
+        stage: &Stage,
+        may_run: bool,
+    ) -> VisitedStage {
         let health = StageHealth::judge(reader, stage, &stage.verdict());
         self.is_incomplete |= health.is_incomplete;
 
@@ -283,7 +288,8 @@ fn find_by_folder(reader: &StageReader<'_>, stage: &Stage) -> Vec<StageId> {
     };
 
     let containers = folders.iter().map(|input| input.container);
-    let containers: BTreeSet<&str> = containers.chain(selection.map(|each| each.container)).collect();
+    let containers: BTreeSet<&str> =
+        containers.chain(selection.map(|each| each.container)).collect();
     let candidates =
         containers.into_iter().flat_map(|name| recipes::list_in_container(&reader.storage, name));
     candidates

@@ -21,40 +21,80 @@ pub(crate) struct StageProblem {
 #[derive(Debug)]
 pub(crate) enum Cause {
     /// Selected tasks lack current results.
-    Due { count: u64, task: String, reason: RunReason },
+    Due {
+        count: u64,
+        task: String,
+        reason: RunReason,
+    },
     /// Tasks ran on a node whose start task had other versions of the applications.
-    OldStart { count: u64, node: OldStartNode },
+    OldStart {
+        count: u64,
+        node: OldStartNode,
+    },
     /// Results are of an old start, although no node is known to have one. Either the nodes have
     /// been rebooted, or their start task got a version that has since been added again.
-    ReplacedPackage { pool: String },
+    ReplacedPackage {
+        pool: String,
+    },
     /// `--each` selects inputs that have no task.
-    NewInputs { count: u64, input: String },
+    NewInputs {
+        count: u64,
+        input: String,
+    },
     /// Tasks are not selected, although their inputs exist. `paths` are their results.
-    LeftOut { count: u64, task: String, paths: Vec<String> },
+    LeftOut {
+        count: u64,
+        task: String,
+        paths: Vec<String>,
+    },
     /// The inputs of results were deleted after the submission.
-    InputsGone { count: u64, path: String },
+    InputsGone {
+        count: u64,
+        path: String,
+    },
     /// Results were changed or renamed.
-    Edited { paths: Vec<String> },
+    Edited {
+        paths: Vec<String>,
+    },
     /// Tasks had another share of the work than a fresh run would give them. A variable with the
     /// value `fresh_value` makes all tasks run again.
-    OtherDivision { count: u64, task: String, uses_list_numbers: bool, fresh_value: String },
+    OtherDivision {
+        count: u64,
+        task: String,
+        uses_list_numbers: bool,
+        fresh_value: String,
+    },
     /// See [`StoredResults::orphaned`].
     Orphaned(Box<Leftovers>),
     /// See [`StoredResults::outdated`].
     Outdated(Box<Leftovers>),
     /// A task gets two different files under one path.
-    Collision { path: String, sources: [String; 2] },
+    Collision {
+        path: String,
+        sources: [String; 2],
+    },
     /// A later stage reads a file among the results that no job has made.
-    ForeignInput { path: String },
+    ForeignInput {
+        path: String,
+    },
     /// The folder of the results has other files too.
-    ForeignFiles { count: u64, path: String },
-    FailedTasks { count: u64 },
+    ForeignFiles {
+        count: u64,
+        path: String,
+    },
+    FailedTasks {
+        count: u64,
+    },
     /// Tasks are waiting or running.
-    OpenTasks { count: u64 },
+    OpenTasks {
+        count: u64,
+    },
     /// The job's recipe is not that of the command that asks.
     Resubmitted,
     /// A later stage builds on more stages than were checked.
-    TooManyStages { limit: usize },
+    TooManyStages {
+        limit: usize,
+    },
     /// The stage cannot be judged.
     Unchecked(Unchecked),
 }
@@ -104,10 +144,14 @@ impl StageProblem {
                  tasks"
             ),
             Cause::ReplacedPackage { .. } => {
-                format!("job `{job}` ran on nodes whose start task had other files of an application")
+                format!(
+                    "job `{job}` ran on nodes whose start task had other files of an application"
+                )
             }
             Cause::NewInputs { .. } => {
-                format!("job `{job}` has no task yet for {count} of its inputs, such as `{example}`")
+                format!(
+                    "job `{job}` has no task yet for {count} of its inputs, such as `{example}`"
+                )
             }
             Cause::LeftOut { .. } => format!(
                 "job `{job}` no longer has {count} of its tasks, such as `{example}`, although \
@@ -133,14 +177,18 @@ impl StageProblem {
                 format!("job `{job}` has left {files} of tasks that it no longer has")
             }
             Cause::Outdated(_) => {
-                format!("job `{job}` has left {files} that the latest runs of its tasks did not make")
+                format!(
+                    "job `{job}` has left {files} that the latest runs of its tasks did not make"
+                )
             }
             Cause::Collision { path, sources: [one, other] } => format!(
                 "{one} and {other} differ, but a task gets both as `{path}`, so it sees only one \
                  of them"
             ),
             Cause::ForeignInput { path } => {
-                format!("the input `{path}` is among the results of job `{job}`, but no job made it")
+                format!(
+                    "the input `{path}` is among the results of job `{job}`, but no job made it"
+                )
             }
             Cause::ForeignFiles { .. } => {
                 format!("the folder of job `{job}` has {files} from elsewhere, such as `{example}`")
@@ -198,7 +246,9 @@ impl StageProblem {
             {
                 format!("{repeat} with --prune, or run:{}", removal(&files.paths))
             }
-            Cause::Orphaned(files) => format!("select them again, or run:{}", removal(&files.paths)),
+            Cause::Orphaned(files) => {
+                format!("select them again, or run:{}", removal(&files.paths))
+            }
             Cause::Outdated(files) => format!("to delete them, run:{}", removal(&files.paths)),
             Cause::Collision { .. } => {
                 "to keep both, place an input in a folder, as in --input 'FOLDER=lote:CONTAINER/'"
@@ -237,7 +287,9 @@ impl Cause {
             Cause::LeftOut { .. } => ProblemKind::Unselected,
             Cause::InputsGone { .. } => ProblemKind::Obsolete,
             Cause::Edited { .. } => ProblemKind::Edited,
-            Cause::Orphaned(files) | Cause::Outdated(files) => ProblemKind::of_leftover(files.state),
+            Cause::Orphaned(files) | Cause::Outdated(files) => {
+                ProblemKind::of_leftover(files.state)
+            }
             Cause::Collision { .. } => ProblemKind::Collision,
             Cause::ForeignInput { .. } | Cause::ForeignFiles { .. } => ProblemKind::Foreign,
             Cause::FailedTasks { .. } => ProblemKind::Failed,

@@ -110,7 +110,8 @@ pub(super) fn list_in_container(storage: &StorageReader<'_>, name: &str) -> Vec<
     while let Some(from) = next {
         next = storage.engine.read(|cluster| {
             let mut blobs = container(cluster)?.blobs_from(prefix.clone(), &from);
-            let batch = blobs.by_ref().take(BATCH_BLOBS).filter_map(|(name, _)| parse_blob_name(name));
+            let batch =
+                blobs.by_ref().take(BATCH_BLOBS).filter_map(|(name, _)| parse_blob_name(name));
             stages.extend(batch.map(|(_, stage)| stage));
             blobs.next().map(|(name, _)| name.to_owned())
         });

@@ -222,7 +222,7 @@ fn has_reached_time_limit(row: &FailureSummary) -> bool {
     cause == Some(EndCause::TimeLimit)
 }
 
-fn lacks_only_results(row: &FailureSummary) -> bool {
+pub(crate) fn lacks_only_results(row: &FailureSummary) -> bool {
     row.exit_code == Some(0) && row.code == "FileUploadMiscError"
 }
 

@@ -47,6 +47,8 @@ enum WaitOutcome {
 /// A stored job that this very command has submitted with `--resume`.
 pub(crate) struct StoredResume {
     pub pruning: Option<Pruning>,
+    /// `None` if the submission has saved no recipe.
+    pub recipe_serial: Option<u64>,
 }
 
 pub async fn wait(client: &Client, job: &str, output: OutputFormat) -> anyhow::Result<ExitCode> {
@@ -105,62 +107,14 @@ async fn wait_and_report(
     resume: Option<&StoredResume>,
     earlier_runs: &EndedRuns,
 ) -> anyhow::Result<WaitOutcome> {
-    labels::look_up(client, job).await;
-    let label = labels::label(job);
-    let style = ProgressStyle::with_template("{prefix} {bar:20} {pos}/{len} completed{wide_msg}")?;
-    let bar = ProgressBar::new(0).with_style(style).with_prefix(label.clone());
-
-    let completion = async {
-        let ended = poll_until_complete(client, job, &bar).await;
-        // Pull the results even if the job was cancelled; skip them only after a transient error.
-        if !ended.as_ref().is_err_and(lote_client::is_transient) {
-            pull::pull_and_report_new(client, job, false, earlier_runs).await?;
-        }
-        ended
+    let Some(ended) = EndedJob::wait_for(client, job, earlier_runs).await? else {
+        return Ok(WaitOutcome::Interrupted);
     };
-    let CompletedJob { counts, has_reached_max_failures } = tokio::select! {
-        ended = completion => ended?,
-        caught = interrupts::ctrl_c() => {
-            caught?;
-            bar.finish_and_clear();
-            note!(
-                "the job keeps running; `lote job wait {job}` waits for it, and `lote job cancel \
-                 {job}` cancels it"
-            );
-            return Ok(WaitOutcome::Interrupted);
-        }
-    };
-
-    let failed = counts.failed;
-    let rows = if failed > 0 { failures::fetch_rows(client, job, true).await? } else { Vec::new() };
-    let groups = failures::only_groups(&rows);
     match output {
-        OutputFormat::Json => {
-            let failed = if failed > 0 {
-                failures::failed_tasks_json(client, job, &groups).await?
-            } else {
-                json!([])
-            };
-            print_json_value(
-                &json!({ "job": job, "taskCounts": batch_counts(counts), "failed": failed }),
-            )?
-        }
+        OutputFormat::Json => print_json_value(&ended.to_json(client, job).await?)?,
         OutputFormat::Text => {
-            let not_run = if counts.active > 0 {
-                format!(", {} not run", counts.active)
-            } else {
-                String::new()
-            };
-            outln!("job {label}: {} succeeded, {failed} failed{not_run}", counts.succeeded);
-            usage_summary::print(client, job).await;
-
-            if !rows.is_empty() {
-                outln!("{}", failures::render_table(&rows));
-            }
-            failures::print_explanations(job, &rows);
-            for line in groups.iter().filter_map(failures::describe_machine) {
-                note!("{line}");
-            }
+            ended.print(client, job).await;
+            let groups = failures::only_groups(&ended.failures);
             if !groups.is_empty() {
                 let hint = failure_hint(client, job, &groups, resume).await?;
                 say!("{}", hints::next_step(hint, &format!("tasks/{job}")));
@@ -171,16 +125,97 @@ async fn wait_and_report(
     if let Some(pruning) = resume.and_then(|resume| resume.pruning.as_ref()) {
         pruning.run(client).await?;
     }
-    let has_outdated_results = stored_files::report(client, job, failed + counts.active > 0).await;
-    if has_reached_max_failures {
+    let has_outdated_results = stored_files::report(client, job, !ended.has_succeeded()).await;
+    if ended.has_reached_max_failures {
         let message = wording::failure_limit_reached(job);
         return Err(command_error(CommandCode::MaxFailuresReached, message));
     }
-    Ok(if failed > 0 || has_outdated_results {
+    Ok(if ended.counts.failed > 0 || has_outdated_results {
         WaitOutcome::Failed
     } else {
         WaitOutcome::Succeeded
     })
+}
+
+/// A job that a command has followed to its end.
+pub(crate) struct EndedJob {
+    counts: ReportedTaskCounts,
+    has_reached_max_failures: bool,
+    /// The rows of the table of failures.
+    pub failures: Vec<FailureSummary>,
+}
+
+impl EndedJob {
+    /// Shows the job's progress, and pulls its results. Returns `None` after Ctrl-C.
+    pub async fn wait_for(
+        client: &Client,
+        job: &str,
+        earlier_runs: &EndedRuns,
+    ) -> anyhow::Result<Option<EndedJob>> {
+        labels::look_up(client, job).await;
+        let style =
+            ProgressStyle::with_template("{prefix} {bar:20} {pos}/{len} completed{wide_msg}")?;
+        let bar = ProgressBar::new(0).with_style(style).with_prefix(labels::label(job));
+
+        let completion = async {
+            let ended = poll_until_complete(client, job, &bar).await;
+            // Pull the results even if the job was cancelled; skip them only after a transient
+            // error.
+            if !ended.as_ref().is_err_and(lote_client::is_transient) {
+                pull::pull_and_report_new(client, job, false, earlier_runs).await?;
+            }
+            ended
+        };
+        let CompletedJob { counts, has_reached_max_failures } = tokio::select! {
+            ended = completion => ended?,
+            caught = interrupts::ctrl_c() => {
+                caught?;
+                bar.finish_and_clear();
+                note!(
+                    "the job keeps running; `lote job wait {job}` waits for it, and `lote job \
+                     cancel {job}` cancels it"
+                );
+                return Ok(None);
+            }
+        };
+
+        let failures = if counts.failed > 0 {
+            failures::fetch_rows(client, job, true).await?
+        } else {
+            Vec::new()
+        };
+        Ok(Some(EndedJob { counts, has_reached_max_failures, failures }))
+    }
+
+    pub fn has_succeeded(&self) -> bool {
+        self.counts.failed + self.counts.active == 0
+    }
+
+    pub async fn to_json(&self, client: &Client, job: &str) -> anyhow::Result<Value> {
+        let failed = if self.counts.failed > 0 {
+            failures::failed_tasks_json(client, job, &failures::only_groups(&self.failures)).await?
+        } else {
+            json!([])
+        };
+        Ok(json!({ "job": job, "taskCounts": batch_counts(self.counts), "failed": failed }))
+    }
+
+    /// Prints the counts, and why tasks have failed.
+    pub async fn print(&self, client: &Client, job: &str) {
+        let ReportedTaskCounts { active, succeeded, failed, .. } = self.counts;
+        let not_run = if active > 0 { format!(", {active} not run") } else { String::new() };
+        outln!("job {}: {succeeded} succeeded, {failed} failed{not_run}", labels::label(job));
+        usage_summary::print(client, job).await;
+
+        if !self.failures.is_empty() {
+            outln!("{}", failures::render_table(&self.failures));
+        }
+        failures::print_explanations(job, &self.failures);
+        let groups = failures::only_groups(&self.failures);
+        for line in groups.iter().filter_map(failures::describe_machine) {
+            note!("{line}");
+        }
+    }
 }
 
 /// Suggests what to do about the failed tasks of a job.

@@ -18,6 +18,15 @@ pub async fn fetch_with_stages(client: &Client, job: &str) -> anyhow::Result<Job
     fetch_from(client, &job_files::path_with_stages(&encode_segment(job))).await
 }
 
+/// Like [`fetch_with_stages`], for the `lote make` that has saved the recipe with this serial.
+pub(crate) async fn fetch_for_make(
+    client: &Client,
+    job: &str,
+    recipe_serial: u64,
+) -> anyhow::Result<JobFiles> {
+    fetch_from(client, &job_files::path_for_make(&encode_segment(job), recipe_serial)).await
+}
+
 async fn fetch_from(client: &Client, path: &str) -> anyhow::Result<JobFiles> {
     match client.get_patiently(path).await {
         Err(error) if UNKNOWN_ROUTE_CODES.contains(&error_code(&error)) => Ok(JobFiles::default()),
@@ -106,7 +115,7 @@ pub fn describe(files: &JobFiles, job: &str) -> Vec<String> {
     lines
 }
 
-fn summarize(results: &StoredResults) -> String {
+pub(crate) fn summarize(results: &StoredResults) -> String {
     let noun = if results.tasks == 1 { "task" } else { "tasks" };
     let verb = if results.tasks_with_results == 1 || results.tasks == 1 { "has" } else { "have" };
     let mut line = format!(

@@ -71,7 +71,10 @@ impl ResumedJob {
             note!("warning: {}", one_line(&warning));
         }
         if done > 0 && remaining == 0 {
-            note!("only the commands were compared, and not the files that they read");
+            note!(
+                "only the commands were compared, and not the files that they read; `lote make` \
+                 compares programs and stored inputs too"
+            );
         }
 
         let entries = list_entries(task_set);

@@ -20,6 +20,7 @@ use crate::snapshot::project::ComparedFiles;
 use anyhow::{Context, anyhow, bail, ensure};
 use lote_api::job_files::count_files;
 use lote_api::size_limits::LIST_TASKS_MAX;
+use lote_api::stored_jobs::local_facts::LocalFacts;
 use lote_api::stored_jobs::plan::PlanRequest;
 use lote_api::stored_jobs::pruning::PruneRequest;
 use lote_api::stored_jobs::recipe::StageId;
@@ -86,42 +87,59 @@ pub(super) fn check_list_size(job: &StoredJob, prunes: bool, tasks: u64) -> anyh
     Ok(check_size(job, prunes, tasks, tasks.saturating_mul(bytes_per_task as u64))?)
 }
 
-pub(super) async fn create(
-    client: &Client,
-    arguments: &SubmitArguments,
-) -> anyhow::Result<CreatedJob> {
-    let (stored, task_set) = StoredSubmission::begin(client, arguments).await?;
-    let earlier_remotes = stored.next_run.as_ref().and_then(|run| run.remotes.as_ref());
-    let destination = SubmitDestination::for_job(client, arguments, earlier_remotes).await?;
-    let (planned, origin) = stored.plan(client, arguments, task_set, &destination).await?;
+/// A stored job that has been planned, but not submitted.
+pub(super) struct PendingJob {
+    pub planned: PlannedJob,
+    origin: FileOrigins,
+    destination: SubmitDestination,
+}
 
-    let run = SentRun::new(&planned.selected, origin);
-    let stage = StageId { job: run.job.to_ascii_lowercase(), folder: planned.results().cloned() };
-    let results_before = planned.plan.result_files;
-    let folder_warning = planned.foreign_files_warning();
-    let has_orphans = planned.selected.stored.iter().any(|job| !job.dropped.is_empty());
-
-    let submitted = planned.submit(&RemoteCluster { client, after: &arguments.after }).await?;
-    let recipe_serial = submitted.recipe_serial.unwrap_or_else(|error| {
-        note!(
-            "warning: the job was submitted, but its results cannot be checked until you resume \
-             it: {}",
-            format_error(&error)
-        );
-        None
-    });
-    if let Some(warning) = folder_warning {
-        note!("warning: {warning}");
-    }
-    if has_orphans && !arguments.wait {
-        stored_files::warn_about_orphans(client, &run.job).await;
+impl PendingJob {
+    /// Sends the job's files, and shows its plan.
+    pub async fn plan(client: &Client, arguments: &SubmitArguments) -> anyhow::Result<PendingJob> {
+        let (stored, task_set) = StoredSubmission::begin(client, arguments).await?;
+        let earlier_remotes = stored.next_run.as_ref().and_then(|run| run.remotes.as_ref());
+        let destination = SubmitDestination::for_job(client, arguments, earlier_remotes).await?;
+        let (planned, origin) = stored.plan(client, arguments, task_set, &destination).await?;
+        Ok(PendingJob { planned, origin, destination })
     }
 
-    // Without a serial, the coordinator refuses to prune, and says why.
-    let request = PruneRequest { stage, recipe_serial: recipe_serial.unwrap_or_default() };
-    let pruning = arguments.prune.then_some(Pruning { request, results_before });
-    let created = run.announce(client, arguments, &destination, &submitted.receipt).await;
-    Ok(CreatedJob { resume: arguments.resume.then_some(StoredResume { pruning }), ..created })
+    pub async fn submit(
+        self,
+        client: &Client,
+        arguments: &SubmitArguments,
+    ) -> anyhow::Result<CreatedJob> {
+        let PendingJob { planned, origin, destination } = self;
+        let run = SentRun::new(&planned.selected, origin);
+        let stage =
+            StageId { job: run.job.to_ascii_lowercase(), folder: planned.results().cloned() };
+        let results_before = planned.plan.result_files;
+        let folder_warning = planned.foreign_files_warning();
+        let has_orphans = planned.selected.stored.iter().any(|job| !job.dropped.is_empty());
+
+        let submitted = planned.submit(&RemoteCluster { client, after: &arguments.after }).await?;
+        let recipe_serial = submitted.recipe_serial.unwrap_or_else(|error| {
+            note!(
+                "warning: the job was submitted, but its results cannot be checked until you \
+                 resume it: {}",
+                format_error(&error)
+            );
+            None
+        });
+        if let Some(warning) = folder_warning {
+            note!("warning: {warning}");
+        }
+        if has_orphans && !arguments.wait {
+            stored_files::warn_about_orphans(client, &run.job).await;
+        }
+
+        // Without a serial, the coordinator refuses to prune, and says why.
+        let request = PruneRequest { stage, recipe_serial: recipe_serial.unwrap_or_default() };
+        let pruning = arguments.prune.then_some(Pruning { request, results_before });
+        let resume = arguments.resume.then_some(StoredResume { pruning, recipe_serial });
+        let created = run.announce(client, arguments, &destination, &submitted.receipt).await;
+        Ok(CreatedJob { resume, ..created })
+    }
 }
 
 /// What the cluster has said about a stored job before it is planned.
@@ -182,7 +200,7 @@ impl StoredSubmission {
             waits: arguments.wait && !arguments.store.is_empty(),
             is_table: arguments.table.is_some(),
             sent_files: local_files.sent,
-            local: local_files.facts,
+            local: LocalFacts { origin: arguments.origin.clone(), ..local_files.facts },
         };
         let cluster = RemoteCluster { client, after: &arguments.after };
         let planned = PlannedJob::new(&cluster, request).await?;

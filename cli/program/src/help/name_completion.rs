@@ -130,6 +130,12 @@ async fn fetch_names(
             let (newest, _) = fetch_newest(client, &JobListFilter::default(), NAMES_MAX).await?;
             newest.into_iter().flat_map(|job| job_words(job, words)).collect()
         }
+        // A stage's name is an id that its user has chosen.
+        "stage" => {
+            let (newest, _) = fetch_newest(client, &JobListFilter::default(), NAMES_MAX).await?;
+            let ids = newest.into_iter().map(|job| job.job);
+            ids.filter(|id| JobLabel::generated_stem(id).is_none()).collect()
+        }
         "task" | "tasks" => {
             let job = earlier_values.get("job").context("it is not there yet")?;
             let job = encode_segment(&reference::resolve_any(client, job).await?);
@@ -199,6 +205,8 @@ mod tests {
             ("job submit --pool ", Some("pool")),
             ("job submit --wait --after fr", Some("after")),
             ("shell --attach ", Some("attach")),
+            ("make lo", Some("stage")),
+            ("make loud --pool ", Some("pool")),
             ("job cancel frames 1 2 ", Some("tasks")),
             ("node cat mine ", Some("node")),
             ("host drain ", Some("host")),

@@ -9,6 +9,7 @@ Usage: lote COMMAND [OPTIONS]
 
   up --detach   Start a queue on this machine that keeps running after logout
   submit        Submit a job that runs a command once, or once for each input
+  make          Make a stage of a pipeline, and run only what has changed
   run           Run one command, and print its output
   queue         List the jobs, or watch them
   logs          Print the output of a job
@@ -31,6 +32,33 @@ const COMMON_JOB_OPTIONS: &str = "  --name NAME         Name to show in the queu
   --time-limit TIME   Stop a task after this long, e.g. 90s, 10m or 1h30m
   --here              Run in the current folder (the default with `lote up`)
   --shell LINE        Run a bash command line, with pipes and redirections";
+
+pub const MAKE_USAGE: &str = "lote make NAME [OPTIONS] --store PATTERN LINE [::: INPUT...]";
+
+fn make_help() -> String {
+    format!(
+        "\
+Make a stage of a pipeline: run only the tasks whose stored results are missing
+or outdated, and exit with 0 only if all results are current.
+
+Usage: {MAKE_USAGE}
+
+  --store PATTERN     The files that each task makes; they go to lote:NAME/
+  --each lote:PATH    Run one task for each stored file
+  --table FILE        Run one task for each row; {{sample}} stands for a column
+  --input lote:PATH   Give each task this stored file or folder
+  --with .            Run the tasks in a copy of your project
+  --cores N           Cores for each task; likewise --memory 8G and --gpus 1
+  --prune             Delete the results whose stored inputs are gone
+  --dry-run           Print the tasks that would run, and why
+
+Examples:
+  lote make loud --each lote:texts/ --store '{{.}}.out' 'tr a-z A-Z <{{}} >{{.}}.out'
+  lote make book --input lote:loud/ --store book.txt 'cat *.out >book.txt'
+
+`lote make --help` lists all options."
+    )
+}
 
 fn submit_help() -> String {
     format!(
@@ -72,6 +100,7 @@ pub fn apply(root: Command) -> Command {
     let submit = |command: Command| command.override_help(submit_help());
     root.override_help(ROOT_HELP)
         .mut_subcommand("run", |run| run.override_help(run_help()))
+        .mut_subcommand("make", |make| make.override_help(make_help()))
         .mut_subcommand("submit", submit)
         .mut_subcommand("job", |job| job.mut_subcommand("submit", submit))
 }

@@ -5,7 +5,7 @@ use crate::submit::prepare::SubmitDestination;
 use crate::submit::resume::ResumedJob;
 use crate::submit::send::warn_about_inputs;
 use crate::submit::stored_job::StoredSubmission;
-use crate::submit::{SubmitArguments, TasksToSubmit};
+use crate::submit::{SubmitArguments, TasksToSubmit, make};
 use lote_api::stored_jobs::resume::RunReason;
 use lote_api::stored_jobs::submitting::PlannedJob;
 use lote_api::submission::{Submission, SubmissionTasks};
@@ -81,8 +81,11 @@ async fn select_tasks(
     let client = client(&arguments.common)?;
     let (stored, mut task_set) = StoredSubmission::begin(&client, arguments).await?;
     let destination = SubmitDestination::find(&client, arguments, None).await?;
-    let (planned, _) = stored.plan(&client, arguments, task_set.clone(), &destination).await?;
+    let (mut planned, _) = stored.plan(&client, arguments, task_set.clone(), &destination).await?;
     print_effects(&planned);
+    if arguments.origin.is_some() {
+        make::warn_about_refusal(arguments, &mut planned)?;
+    }
 
     let Some(plan) = planned.plan.resume else { return Ok((task_set, Vec::new())) };
     task_set.tasks.retain(|index| plan.reasons[index].is_some());

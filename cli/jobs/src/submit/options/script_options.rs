@@ -20,7 +20,7 @@ use std::fs::File;
 use std::io::Read;
 
 /// Only this much of a script is read, because its options are at the top.
-const SCRIPT_BYTES_MAX: u64 = 1024 * 1024;
+pub(in crate::submit) const SCRIPT_BYTES_MAX: u64 = 1024 * 1024;
 
 const DEFAULTS: RequestDefaults<'static> =
     RequestDefaults { export: "NONE", mail_user: "", cores: None, job_naming: JobNaming::Ids };

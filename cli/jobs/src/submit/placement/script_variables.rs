@@ -129,6 +129,12 @@ fn slurm_variables(
     Ok(variables::request_variables(&slurm_options, job))
 }
 
+/// The array variables that a script reads without a default.
+pub(in crate::submit) fn needed_array_variables(script: &str) -> impl Iterator<Item = &str> {
+    let needed = find_mentions(script).filter(|(_, has_default)| !has_default);
+    needed.map(|(name, _)| name).filter(|name| name.starts_with("SLURM_ARRAY_"))
+}
+
 /// The Slurm variables that a script names, each with whether a default follows it, as in
 /// `${SLURM_NTASKS:-1}`.
 fn find_mentions(script: &str) -> impl Iterator<Item = (&str, bool)> {

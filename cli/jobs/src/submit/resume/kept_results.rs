@@ -20,7 +20,8 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
-const ADVICE: &str = "to run all tasks again, choose another --id";
+const ADVICE: &str = "to run all tasks again, choose another --id. `lote make` compares programs \
+                      and stored inputs, and runs only the affected tasks again";
 /// The search for programs looks up every word on the disk, and the tasks of a run mostly name the
 /// same ones.
 const SEARCHED_TASKS_MAX: usize = 200;
