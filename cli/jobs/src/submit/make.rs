@@ -83,9 +83,10 @@ fn check_plan(arguments: &SubmitArguments, planned: &mut PlannedJob) -> anyhow::
     shell_line::check_array_variables(arguments, &planned.selected.environment)?;
     ensure!(
         planned.has_recipe(),
-        "`lote make` cannot check this job's results, so it has submitted nothing. It needs cluster \
-         version 17 (see `lote upgrade status`), and a job with at most {RECIPE_TASKS_MAX} tasks \
-         and {} MiB of commands; split a larger job, or use `lote submit`",
+        "`lote make` cannot check this job's results, so it has submitted nothing. It needs \
+         cluster version 17 (see `lote upgrade status`), and a job with at most \
+         {RECIPE_TASKS_MAX} tasks and {} MiB of commands; split a larger job, or use `lote \
+         submit`",
         REQUEST_BYTES_MAX >> 20
     );
     let Some(mut check) = planned.plan.check.take() else {
