@@ -2,7 +2,7 @@
 //!
 //! * [`storage`] joins records and chunks; [`state_backend`] is its view of the state.
 //! * [`blob_address`] finds the account, container and blob that a URL names.
-//! * `census` judges whether files have their copies; [`copies_status`] keeps its evidence.
+//! * [`census`] counts and judges the copies of files; [`copies_status`] keeps its evidence.
 //! * [`peer_coordinators`] lists the coordinators that keep chunks, and the ones that are leaving.
 //! * [`swarm_plan`] decides which host pulls a file from which; [`swarm`] does its I/O.
 //! * [`replicas`] makes the second copy of every chunk, and fetches missing chunks.
@@ -17,7 +17,7 @@
 
 pub mod blob_address;
 pub(crate) mod capacity;
-pub(crate) mod census;
+pub mod census;
 pub mod container_rights;
 pub mod copies_status;
 pub mod folder_marker;

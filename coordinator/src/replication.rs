@@ -63,7 +63,7 @@ pub use driver::{DriverParts, NO_LEADER_TIMEOUT, RaftDriver};
 pub use entry_payload::Payload;
 pub use openraft_types::{MemberId, RaftMember, RaftTypes, Replies, TypeConfig};
 pub use peers::forward::{EngineRequest, EngineResponse, ForwardedRequest};
-pub use peers::transport::{PeerLinks, RaftTransport};
+pub use peers::transport::{PeerLinks, RaftConnection, RaftTransport};
 pub use replica::{MemberStatus, RaftRole, Replica, ReplicaStatus};
 pub(crate) use sole_leader::SoleLeaderCheck;
 

@@ -1,4 +1,5 @@
-//! The evidence about the copies of chunks. Pure; [`super::maintenance`] does the I/O.
+//! The evidence about the copies of chunks. Pure; [`super::maintenance`] does the I/O, and the
+//! simulator drives the same code.
 //!
 //! No record says which coordinator holds a chunk, and a disk can lose chunks without a trace. So
 //! the only evidence is a [`Count`]: one pass of repair, in which this coordinator has asked every
@@ -10,15 +11,22 @@
 //! ```
 //!
 //! Epochs, open writes and tickets start counts and affect verdicts. They never delay or interrupt
-//! a repair.
+//! a repair. A [`RepairSchedule`] decides when a pass begins, and a [`Tally`] what it does.
 
 mod judge;
 mod recent_damage;
+mod schedule;
+mod silent_holders;
+mod tally;
 mod voter_progress;
 
-pub(crate) use self::judge::{Doubt, Evidence, Holder, SpareLosses, Verdict, Voter, judge};
+pub use self::judge::{Doubt, Evidence, Holder, SpareLosses, Verdict, Voter, judge};
 pub(crate) use self::recent_damage::RecentDamage;
-pub(crate) use self::voter_progress::{STALLED_AFTER_MS, VoterProgress};
+pub(crate) use self::schedule::RETRY_PAUSE_MIN;
+pub use self::schedule::{Observation, PassOutcome, RepairSchedule};
+pub use self::tally::{AssignedCopy, Batch, HolderAnswer, Tally};
+pub(crate) use self::voter_progress::STALLED_AFTER_MS;
+pub use self::voter_progress::VoterProgress;
 
 use lote_shared::network::PeerId;
 use serde::{Deserialize, Serialize};
@@ -31,16 +39,30 @@ const TICKET_KEPT_MS: u64 = 10 * 60_000;
 /// A period in which a store has noticed no loss. Coordinators send it to each other, so its format
 /// must not change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct StoreEpoch {
+pub struct StoreEpoch {
     /// A random number of the process, because the disk may be replaced during a restart.
     pub process: u64,
     /// How often the disk or a chunk has become unreadable or damaged.
     pub faults: u64,
 }
 
+/// The epoch of each coordinator's store; `None` if that store is out of reach.
+pub type PeerEpochs = BTreeMap<PeerId, Option<StoreEpoch>>;
+
+/// What a holder has said about its oldest open write.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OldestWrite {
+    NoneOpen,
+    Open {
+        age_ms: u64,
+    },
+    /// The holder did not answer.
+    Unknown,
+}
+
 /// The conditions on which a count depends.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct CountBasis {
+pub struct CountBasis {
     /// See [`super::peer_coordinators::holders_hash`].
     pub holders_hash: u64,
     /// Omits the holders that are silent, or cannot read their disks.
@@ -58,7 +80,7 @@ impl CountBasis {
 
 /// What was known before a count asked its first question.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct CountStart {
+pub struct CountStart {
     pub number: u64,
     pub basis: CountBasis,
     /// Whether a write from before the newest epoch was still open. It may have copied to a disk
@@ -68,7 +90,7 @@ pub(crate) struct CountStart {
 
 /// What a pass of repair has found. The numbers are numbers of chunks.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Findings {
+pub struct Findings {
     /// Too few copies exist, whatever the silent holders have.
     pub missing: u64,
     /// Enough copies exist only if silent holders have some.
@@ -111,15 +133,15 @@ impl Findings {
 
 /// A pass of repair that has reached its end.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Count {
+pub struct Count {
     pub start: CountStart,
     pub findings: Findings,
 }
 
 /// What has to happen before a question of `lote status --wait` is answered with "safe". The
-/// targets are fixed, so that load cannot move them.
+/// targets do not move under load. Only the absence of a voter raises the index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Ticket {
+pub struct Ticket {
     /// The process that has issued the ticket, because numbers of counts start again.
     pub process: u64,
     /// The number of the first count that is new enough.
@@ -155,7 +177,7 @@ struct OpenQuestion {
 
 /// One coordinator's counts and tickets. Times are in ms of the monotonic clock.
 #[derive(Debug, Default)]
-pub(crate) struct Census {
+pub struct Census {
     process: u64,
     /// The present hash, and the last epoch that each holder has told.
     known: CountBasis,
@@ -167,6 +189,10 @@ pub(crate) struct Census {
     /// The highest number that a ticket names.
     requested_count: u64,
     question: Option<OpenQuestion>,
+    /// Whether a voter may have missed entries since the last ticket was given out.
+    was_voter_absent: bool,
+    /// The committed index just after the last absence of a voter. No ticket names a lower one.
+    index_after_absence: u64,
 }
 
 impl Census {
@@ -190,9 +216,34 @@ impl Census {
         self.question = None;
     }
 
+    /// Like [`Census::observe`]. Returns the present conditions, and the stores out of reach.
+    pub fn observe_stores(
+        &mut self,
+        holders_hash: u64,
+        epochs: PeerEpochs,
+        now_ms: u64,
+    ) -> (CountBasis, BTreeSet<PeerId>) {
+        let mut basis = CountBasis { holders_hash, ..CountBasis::default() };
+        let mut silent = BTreeSet::new();
+        for (peer, epoch) in epochs {
+            match epoch {
+                Some(epoch) => _ = basis.epochs.insert(peer, epoch),
+                None => _ = silent.insert(peer),
+            }
+        }
+
+        self.observe(&basis, now_ms);
+        (basis, silent)
+    }
+
+    /// Whether a ticket names a count that has not begun.
+    pub fn is_count_requested(&self) -> bool {
+        self.requested_count > self.newest.number
+    }
+
     /// Whether a ticket or a change of the conditions calls for another count.
     pub fn is_count_due(&self, present: &CountBasis) -> bool {
-        self.requested_count > self.newest.number || present.has_news_since(&self.newest.basis)
+        self.is_count_requested() || present.has_news_since(&self.newest.basis)
     }
 
     /// Whether another count is due as soon as the old writes have ended.
@@ -200,10 +251,13 @@ impl Census {
         self.newest.has_old_writes
     }
 
-    /// Whether a write may be older than the newest epoch. The age is that of the oldest open write
-    /// on any holder, and was requested at `asked_ms`.
-    pub fn is_old_write(&self, age_ms: u64, asked_ms: u64) -> bool {
-        asked_ms.saturating_sub(age_ms) <= self.changed_ms
+    /// Whether a write may be older than the newest epoch. The holders were asked at `asked_ms`.
+    pub fn has_old_writes(&self, writes: &[OldestWrite], asked_ms: u64) -> bool {
+        writes.iter().any(|write| match write {
+            OldestWrite::NoneOpen => false,
+            OldestWrite::Open { age_ms } => asked_ms.saturating_sub(*age_ms) <= self.changed_ms,
+            OldestWrite::Unknown => true,
+        })
     }
 
     pub fn begin_count(&mut self, basis: CountBasis, has_old_writes: bool) {
@@ -228,6 +282,10 @@ impl Census {
     /// A new question takes over the count of an earlier one that has given up. Otherwise a script
     /// that repeats a time limit shorter than a count would never end.
     pub fn ticket(&mut self, shown: Option<Ticket>, committed_index: u64, now_ms: u64) -> Ticket {
+        if std::mem::take(&mut self.was_voter_absent) {
+            self.index_after_absence = committed_index;
+        }
+
         let next_count = self.newest.number + 1;
         let is_own = |ticket: &Ticket| ticket.process == self.process && ticket.count <= next_count;
         if let Some(ticket) = shown.filter(is_own) {
@@ -235,7 +293,7 @@ impl Census {
             {
                 question.last_asked_ms = now_ms;
             }
-            return ticket;
+            return Ticket { index: ticket.index.max(self.index_after_absence), ..ticket };
         }
 
         let inherited = self.question.filter(|open| now_ms < open.last_asked_ms + TICKET_KEPT_MS);
@@ -243,6 +301,12 @@ impl Census {
         self.question = Some(OpenQuestion { count, last_asked_ms: now_ms });
         self.requested_count = self.requested_count.max(count);
         Ticket { process: self.process, count, index: committed_index }
+    }
+
+    /// Records that a voter may be missing entries now. A question often begins just as a voter
+    /// stops, so its index would not cover anything that the voter has to catch up on.
+    pub fn note_absent_voter(&mut self) {
+        self.was_voter_absent = true;
     }
 
     /// Records that a question was answered with "safe". The operator acts on that answer, so the
@@ -286,11 +350,11 @@ mod tests {
         census.observe(&basis(7, &[(peer, 0)]), 1_000);
         census.observe(&basis(7, &[]), 2_000);
         census.observe(&basis(7, &[(peer, 0)]), 3_000);
-        assert!(census.is_old_write(4_500, 5_000));
-        assert!(!census.is_old_write(3_500, 5_000));
+        assert!(census.has_old_writes(&[OldestWrite::Open { age_ms: 4_500 }], 5_000));
+        assert!(!census.has_old_writes(&[OldestWrite::Open { age_ms: 3_500 }], 5_000));
 
         census.observe(&basis(7, &[(peer, 1)]), 4_000);
-        assert!(census.is_old_write(3_500, 5_000));
+        assert!(census.has_old_writes(&[OldestWrite::Open { age_ms: 3_500 }], 5_000));
     }
 
     #[test]
@@ -308,6 +372,17 @@ mod tests {
         assert_eq!(census.ticket(Some(ticket), 90, 0), ticket);
         assert!(!census.is_count_due(&present));
         assert_eq!(Census::new(2).ticket(Some(ticket), 90, 0).index, 90, "after a restart");
+    }
+
+    #[test]
+    fn a_ticket_covers_the_entries_that_an_absent_voter_has_missed() {
+        let mut census = Census::new(1);
+        let first = census.ticket(None, 40, 0);
+        census.note_absent_voter();
+
+        let after_return = census.ticket(Some(first), 90, 0);
+        assert_eq!(after_return, Ticket { index: 90, ..first });
+        assert_eq!(census.ticket(Some(first), 150, 0), after_return, "load does not move it");
     }
 
     #[test]

@@ -31,7 +31,7 @@ pub struct RepairCounts {
 }
 
 /// Updates the report with the findings of a running or ended pass.
-fn updated_report(
+pub fn updated_report(
     before: CopiesHealth,
     holders_hash: u64,
     counts: RepairCounts,

@@ -2,7 +2,7 @@
 //! its disk.
 //!
 //! * [`gc_pass`] removes unreferenced chunks ([`super::gc`] decides).
-//! * [`repair_pass`] finds chunks with too few copies ([`super::repair`] decides), and
+//! * [`repair_pass`] finds chunks with too few copies ([`super::census`] decides), and
 //!   [`copy_chunks`] fetches them. Each such pass is also a count, which [`counting`] prepares.
 //! * [`verify_pass`] reads all chunks now and then. It sets damaged chunks aside, and repair
 //!   replaces them.
@@ -18,16 +18,13 @@ mod counting;
 mod gc_pass;
 mod repair_pass;
 pub mod rpc;
-mod silent_holders;
 mod verify_pass;
 
-pub(crate) use self::counting::PeerEpochs;
-
-use self::silent_holders::SilenceFilter;
+use super::census::{Observation, PassOutcome, PeerEpochs, RETRY_PAUSE_MIN, RepairSchedule};
 use super::copies_status::CopiesStatus;
 use super::gc::Pace;
 use super::lost_files::LossReport;
-use super::peer_coordinators::{LeavingCoordinators, PeerCoordinators, PeerCoordinatorsFn};
+use super::peer_coordinators::{LeavingCoordinators, PeerCoordinatorsFn};
 use crate::chunks::storage::FileStorage;
 use crate::clock;
 use lote_shared::chunks::store::AddedChunks;
@@ -37,23 +34,11 @@ use lote_types::protocol::storage::{
     CoordinatorStorageStatus, MaintenanceKind, ScanProgress, StorageRequest, StorageSpace,
 };
 use parking_lot::Mutex;
-use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
-
-/// How often repair checks for membership changes between passes.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Minimum pause between repair passes while copies are missing or a coordinator does not answer.
-const RETRY_PAUSE_MIN: Duration = Duration::from_secs(1);
-/// Maximum pause between repair passes while copies are missing or a coordinator does not answer,
-/// unless a pass itself takes longer.
-const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
-/// The pause between repair passes while a coordinator waits for repair before it can leave the
-/// cluster.
-const LEAVING_PAUSE: Duration = Duration::from_secs(1);
 
 /// How long a request to defer collection lasts.
 const DEFER_DURATION: Duration = Duration::from_secs(600);
@@ -136,16 +121,6 @@ struct MaintenanceInner {
     deferred_until_ms: AtomicU64,
     /// When the other coordinators were last asked to defer collection.
     defer_forwarded_ms: Mutex<Option<u64>>,
-}
-
-/// Returns the pause after a repair pass that scanned for `elapsed` and found work.
-/// `passes_without_progress` counts consecutive passes without progress. So repair scans half of
-/// the time while other coordinators make copies, and backs off while one is down.
-fn retry_pause(elapsed: Duration, passes_without_progress: u32) -> Duration {
-    elapsed
-        .max(RETRY_PAUSE_MIN)
-        .saturating_mul(1 << passes_without_progress.min(10))
-        .min(elapsed.max(RETRY_PAUSE_MAX))
 }
 
 impl std::fmt::Debug for ChunkMaintenance {
@@ -351,83 +326,49 @@ impl ChunkMaintenance {
     }
 
     async fn repair_loop(self, peer_epochs: impl Fn() -> PeerEpochs) {
-        let mut silences = SilenceFilter::default();
-        let mut previous_silent = BTreeSet::new();
-        let mut unreachable_since = super::repair::UnreachableSince::default();
-        let mut previous_peers: Option<PeerCoordinators> = None;
-        let mut pause = Duration::ZERO;
-        let mut waited = Duration::ZERO;
-        let mut missing = u64::MAX;
-        let mut passes_without_progress = 0;
+        let mut schedule =
+            RepairSchedule::new(self.inner.network.peer(), self.inner.settings.every);
 
         loop {
             let is_requested = tokio::select! {
                 () = self.inner.repair_requested.notified() => true,
                 () = self.inner.copies.ticket_issued().notified() => false,
-                () = tokio::time::sleep(POLL_INTERVAL) => false,
+                () = tokio::time::sleep(RepairSchedule::POLL_INTERVAL) => false,
             };
             if self.is_stopping() {
                 return;
             }
 
-            waited += POLL_INTERVAL;
             let peers = (self.inner.peers)();
+            let now_ms = clock::monotonic_ms();
             let epochs = peer_epochs();
             let (basis, silent) = self.observe_stores(peers.keepers, epochs);
-            let silent = silences.lasting(silent, clock::monotonic_ms());
-            let has_changed = previous_peers.as_ref() != Some(&peers)
-                || previous_silent != silent
-                || self.is_count_due(&basis).await;
-            if has_changed {
-                passes_without_progress = 0;
-            } else if !is_requested && waited < pause {
+            let is_count_due = self.is_count_due(&basis).await;
+            let observation =
+                Observation { peers: &peers, silent, is_requested, is_count_due, now_ms };
+            if !schedule.should_begin(observation) {
                 continue;
             }
 
-            for returned in previous_silent.difference(&silent) {
-                unreachable_since.answered(*returned);
-            }
-            if previous_silent.contains(&self.inner.network.peer()) {
-                // After an outage of a shared file server, the others need time to return too.
-                unreachable_since.keep(&[]);
-            }
-
-            previous_silent = silent;
-            previous_peers = Some(peers.clone());
-            waited = Duration::ZERO;
-            let departures = &self.inner.leaving;
-            let may_leave = |peer: &PeerId| departures.needed(*peer) == Some(0);
             let leaving = peers.leaving.clone();
             self.begin_count(basis).await;
             let started_at = clock::monotonic();
             let mut copy_time = Duration::ZERO;
+            let unreachable_since = &mut schedule.unreachable_since;
+            let work = repair_pass::pass(&self, peers, unreachable_since, &mut copy_time);
+            let has_succeeded = self.run_pass(|status| &mut status.repair, work).await;
 
-            let work = repair_pass::pass(&self, peers, &mut unreachable_since, &mut copy_time);
-            let succeeded = self.run_pass(|status| &mut status.repair, work).await;
-
-            let every = self.inner.settings.every;
-            let copies = self.inner.copies.get();
-            let is_done = succeeded && copies.are_whole;
-            if !is_done && copies.missing > 0 && [0, u64::MAX].contains(&missing) {
-                // A chunk's hash decides who copies it, and the others may not know of the loss.
+            let outcome = PassOutcome {
+                has_succeeded,
+                report: self.inner.copies.get(),
+                is_departure_pending: !self.inner.leaving.may_all_leave(&leaving),
+                scan_time: clock::monotonic().saturating_sub(started_at + copy_time),
+            };
+            if schedule.end_pass(outcome) {
                 let this = self.clone();
                 let request = StorageRequest::Begin(MaintenanceKind::Repair);
                 tokio::spawn(async move { this.notify_others(request).await });
             }
-
-            passes_without_progress =
-                if is_done || copies.missing < missing { 0 } else { passes_without_progress + 1 };
-            missing = if is_done { u64::MAX } else { copies.missing };
-            pause = if !leaving.iter().all(may_leave) {
-                every.min(LEAVING_PAUSE)
-            } else if is_done {
-                every
-            } else {
-                every.min(retry_pause(
-                    clock::monotonic().saturating_sub(started_at + copy_time),
-                    passes_without_progress,
-                ))
-            };
         }
     }
 
@@ -529,31 +470,6 @@ impl ChunkMaintenance {
                 );
                 false
             }
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn repair_looks_again_soon_and_ever_less_often_if_nothing_changes() {
-        let ms = Duration::from_millis;
-        for (elapsed, passes_without_progress, expected) in [
-            (50, 0, 1_000),
-            (50, 3, 8_000),
-            (50, u32::MAX, 60_000),
-            (5_000, 0, 5_000),
-            (5_000, 9, 60_000),
-            (600_000, 0, 600_000),
-            (600_000, 9, 600_000),
-        ] {
-            assert_eq!(
-                retry_pause(ms(elapsed), passes_without_progress),
-                ms(expected),
-                "{elapsed} ms, {passes_without_progress}"
-            );
         }
     }
 }

@@ -56,6 +56,12 @@ impl PeerCoordinators {
     pub fn all(&self) -> Vec<PeerId> {
         self.staying.iter().chain(&self.leaving).copied().collect()
     }
+
+    /// How many of an upload's `copies` belong on other coordinators.
+    pub fn copies_elsewhere(&self, copies: u8) -> usize {
+        let local_copies = usize::from(!self.own_leaves);
+        self.staying.len().min(usize::from(copies).saturating_sub(local_copies))
+    }
 }
 
 impl From<Vec<PeerId>> for PeerCoordinators {
@@ -80,5 +86,10 @@ impl LeavingCoordinators {
     /// pass has counted them yet.
     pub fn needed(&self, peer: PeerId) -> Option<u64> {
         self.0.lock().get(&peer).copied()
+    }
+
+    /// Whether a pass of repair has found that no chunk depends on any of these coordinators.
+    pub fn may_all_leave(&self, leaving: &[PeerId]) -> bool {
+        leaving.iter().all(|peer| self.needed(*peer) == Some(0))
     }
 }

@@ -169,7 +169,7 @@ impl ReplicaClient {
         copies: u8,
     ) -> Result<(), Error> {
         let mut coordinators = (self.peers)();
-        let mut missing = copies_elsewhere(&coordinators, copies);
+        let mut missing = coordinators.copies_elsewhere(copies);
         if missing == 0 || content.length == 0 {
             return Ok(());
         }
@@ -214,7 +214,7 @@ impl ReplicaClient {
         let refusal = Some(StorageResponse::HasRoom(false));
         let with_room = answers.iter().filter(|answer| **answer != refusal).count();
 
-        match copies_elsewhere(&coordinators, copies).saturating_sub(with_room) {
+        match coordinators.copies_elsewhere(copies).saturating_sub(with_room) {
             0 => Ok(()),
             missing => Err(Error::TooFew { missing, others: answers.len() }),
         }
@@ -225,7 +225,7 @@ impl ReplicaClient {
     pub(super) async fn have_copies(&self, chunks: &[(ChunkId, bool)], copies: u8) -> bool {
         let coordinators = (self.peers)();
         let stays = !coordinators.own_leaves;
-        let wanted = (copies_elsewhere(&coordinators, copies) + usize::from(stays)).max(1);
+        let wanted = (coordinators.copies_elsewhere(copies) + usize::from(stays)).max(1);
 
         for batch in chunks.chunks(HOLDS_MAX) {
             let mut counts: Vec<usize> =
@@ -309,12 +309,6 @@ impl ReplicaClient {
 
         None
     }
-}
-
-/// How many of `copies` belong on other coordinators.
-fn copies_elsewhere(coordinators: &PeerCoordinators, copies: u8) -> usize {
-    let local_copies = usize::from(!coordinators.own_leaves);
-    coordinators.staying.len().min(usize::from(copies).saturating_sub(local_copies))
 }
 
 impl RemoteChunkSource for ReplicaClient {

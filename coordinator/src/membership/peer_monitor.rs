@@ -3,8 +3,7 @@
 //! of copies, and the raising of the cluster version.
 
 use super::version_upgrade::{CoordinatorBuild, build_exchange};
-use crate::chunks::census::{StoreEpoch, VoterProgress};
-use crate::chunks::maintenance::PeerEpochs;
+use crate::chunks::census::{PeerEpochs, StoreEpoch, VoterProgress};
 use crate::chunks::swarm_plan::SlowLink;
 use crate::clock;
 use crate::engine::Engine;

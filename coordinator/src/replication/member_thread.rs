@@ -23,6 +23,7 @@ use super::{Error, ReplicationConfig, StartMode, failover, stale_disk};
 use crate::engine::DriverRequest;
 use crate::leadership::Leadership;
 use lote_shared::network::Network;
+use openraft::network::RaftNetworkFactory;
 use openraft::storage::RaftLogStorage;
 use openraft::{Raft, SnapshotPolicy};
 use std::collections::BTreeMap;
@@ -158,6 +159,21 @@ pub async fn run_member<C: RaftTypes, M: CommandMachine, L: RaftLogStorage<C>>(
     parts: MemberParts<M, L>,
     started: oneshot::Sender<StartResult<C>>,
 ) {
+    run_member_with_transport(args, parts, started, |transport| transport).await;
+}
+
+/// Like [`run_member`]. openraft reaches the other members through the result of `wrap_transport`.
+pub async fn run_member_with_transport<C, M, L, N>(
+    args: MemberThreadArgs,
+    parts: MemberParts<M, L>,
+    started: oneshot::Sender<StartResult<C>>,
+    wrap_transport: impl FnOnce(RaftTransport) -> N,
+) where
+    C: RaftTypes,
+    M: CommandMachine,
+    L: RaftLogStorage<C>,
+    N: RaftNetworkFactory<C>,
+{
     let MemberThreadArgs { config, start, network, queue, time, disks } = args;
     let MemberParts { member, log, log_store, state_machine, clock, ended } = parts;
 
@@ -167,8 +183,9 @@ pub async fn run_member<C: RaftTypes, M: CommandMachine, L: RaftLogStorage<C>>(
     });
 
     let machine = state_machine.clone();
+    let transport = wrap_transport(RaftTransport::new(member, links.clone()));
     let (raft, is_only_voter) =
-        match start_raft(&config, &start, member, links.clone(), log_store, state_machine).await {
+        match start_raft(&config, &start, member, transport, log_store, state_machine).await {
             Ok(joined) => joined,
             Err(error) => {
                 let _ = started.send(Err(error));
@@ -323,13 +340,12 @@ async fn start_raft<C: RaftTypes, M: CommandMachine>(
     config: &ReplicationConfig,
     start: &StartMode,
     member: MemberId,
-    links: Option<Arc<PeerLinks>>,
+    transport: impl RaftNetworkFactory<C>,
     log_store: impl RaftLogStorage<C>,
     state_machine: StateMachine<M>,
 ) -> Result<(Raft<C>, bool), Error> {
     let failed = |error: &dyn std::fmt::Display| Error::Raft(error.to_string());
     let settings = Arc::new(raft_config(config)?);
-    let transport = RaftTransport::new(member, links);
     let raft = Raft::new(member, settings, transport, log_store, state_machine)
         .await
         .map_err(|error| failed(&error))?;

@@ -7,7 +7,7 @@ use lote_types::protocol::coordinator_health::CopiesHealth;
 
 /// A coordinator that stores chunks, as it was last heard of. It may be this one.
 #[derive(Debug, Clone)]
-pub(crate) struct Holder {
+pub struct Holder {
     pub peer: PeerId,
     pub name: String,
     pub is_staying: bool,
@@ -18,7 +18,7 @@ pub(crate) struct Holder {
 }
 
 #[derive(Debug, Clone)]
-pub(crate) struct Voter {
+pub struct Voter {
     pub name: String,
     /// Whether it helps to commit writes now.
     pub can_vote: bool,
@@ -28,7 +28,7 @@ pub(crate) struct Voter {
 
 /// What this coordinator knows about the stored files.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Evidence {
+pub struct Evidence {
     pub holders_hash: u64,
     pub holders: Vec<Holder>,
     /// The fewest copies that an upload after the count may have brought.
@@ -38,7 +38,7 @@ pub(crate) struct Evidence {
 
 /// Why no count shows that all copies exist, although none is known to be missing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Doubt {
+pub enum Doubt {
     /// No count has ended that began after the last change, or after the question.
     Uncounted,
     /// Some copies are on holders that are silent now.
@@ -51,7 +51,7 @@ pub(crate) enum Doubt {
 
 /// How many more coordinators can be lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum SpareLosses {
+pub enum SpareLosses {
     /// The majority is lost already.
     NoMajority,
     /// The next loss stops the cluster.
@@ -64,7 +64,7 @@ pub(crate) enum SpareLosses {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Verdict {
+pub struct Verdict {
     /// Chunks of which repair is making more copies.
     pub missing: u64,
     /// Chunks with too few confirmed copies, including the missing and the unreachable ones.
@@ -91,7 +91,7 @@ impl Verdict {
 }
 
 /// `ticket` is that of a waiting operator, for whom older counts are not enough.
-pub(crate) fn judge(evidence: &Evidence, voters: &[Voter], ticket: Option<Ticket>) -> Verdict {
+pub fn judge(evidence: &Evidence, voters: &[Voter], ticket: Option<Ticket>) -> Verdict {
     let count = evidence
         .count
         .as_ref()

@@ -4,7 +4,7 @@
 pub(crate) const STALLED_AFTER_MS: u64 = 30_000;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct VoterProgress {
+pub struct VoterProgress {
     pub applied: u64,
     /// Whether it lacks entries that this coordinator had applied at the previous report. Newer
     /// entries may simply be on their way.

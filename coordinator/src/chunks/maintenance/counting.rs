@@ -1,14 +1,11 @@
 //! Observes the conditions on which a count depends, for [`crate::chunks::census`].
 
 use super::{ChunkMaintenance, rpc};
-use crate::chunks::census::{CountBasis, StoreEpoch};
+use crate::chunks::census::{CountBasis, OldestWrite, PeerEpochs};
 use crate::clock;
 use futures::future::join_all;
 use lote_shared::network::PeerId;
-use std::collections::{BTreeMap, BTreeSet};
-
-/// The epoch of each other coordinator's store; `None` if that store is out of reach.
-pub(crate) type PeerEpochs = BTreeMap<PeerId, Option<StoreEpoch>>;
+use std::collections::BTreeSet;
 
 impl ChunkMaintenance {
     /// Tells the census about all stores, and returns their epochs and the silent ones.
@@ -18,18 +15,7 @@ impl ChunkMaintenance {
         mut epochs: PeerEpochs,
     ) -> (CountBasis, BTreeSet<PeerId>) {
         epochs.insert(self.inner.network.peer(), self.inner.copies.own_epoch());
-
-        let mut basis = CountBasis { holders_hash, ..CountBasis::default() };
-        let mut silent = BTreeSet::new();
-        for (peer, epoch) in epochs {
-            match epoch {
-                Some(epoch) => _ = basis.epochs.insert(peer, epoch),
-                None => _ = silent.insert(peer),
-            }
-        }
-
-        self.inner.copies.census().observe(&basis, clock::monotonic_ms());
-        (basis, silent)
+        self.inner.copies.census().observe_stores(holders_hash, epochs, clock::monotonic_ms())
     }
 
     pub(super) async fn is_count_due(&self, basis: &CountBasis) -> bool {
@@ -58,11 +44,13 @@ impl ChunkMaintenance {
         let own_age = self.inner.storage.chunks.oldest_hold();
         ages.push(Ok(own_age.map(|age| age.as_millis() as u64)));
 
-        let census = self.inner.copies.census();
-        ages.into_iter().any(|age| match age {
-            Ok(age_ms) => age_ms.is_some_and(|age_ms| census.is_old_write(age_ms, asked_ms)),
-            Err(_) => true,
-        })
+        let oldest_write = |age: Result<Option<u64>, rpc::Error>| match age {
+            Ok(Some(age_ms)) => OldestWrite::Open { age_ms },
+            Ok(None) => OldestWrite::NoneOpen,
+            Err(_) => OldestWrite::Unknown,
+        };
+        let writes: Vec<OldestWrite> = ages.into_iter().map(oldest_write).collect();
+        self.inner.copies.census().has_old_writes(&writes, asked_ms)
     }
 
     /// Whether the last pass of repair has stopped before it had counted all chunks.

@@ -1,16 +1,14 @@
 //! One pass of repair. It counts the holders of every referenced chunk, and finds the chunks that
 //! depend on leaving coordinators. A leaving coordinator counts too, but makes no copies.
+//! A [`Tally`] decides; this file reads the state, asks the holders and fetches the copies.
 
-use super::super::census::Findings;
-use super::super::copies_status::RepairCounts;
+use super::super::census::{AssignedCopy, Batch, HolderAnswer, Tally};
 use super::super::lost_files::LossReport;
 use super::super::peer_coordinators::PeerCoordinators;
 use super::super::referenced_chunks;
-use super::super::repair::{
-    ChunkPresence, RepairVerdict, UnreachableSince, decide_with_room, is_needed,
-};
+use super::super::repair::{ChunkPresence, UnreachableSince};
 use super::rpc::{self, PeerConnection};
-use super::{ChunkMaintenance, ClockReading, copy_chunks, verify_pass};
+use super::{ChunkMaintenance, copy_chunks, verify_pass};
 use crate::clock;
 use lote_shared::chunks::{self, ChunkId};
 use lote_shared::network::{OpenError, PeerId};
@@ -25,11 +23,6 @@ use tokio::runtime::Handle;
 const COPY_BATCH_MAX: usize = 64;
 /// Maximum size of the sample that estimates how often the same chunk is referenced.
 const SAMPLE_MAX: usize = 16 * 1024;
-/// Maximum number of missing chunks that are checked again before they count as lost. Further
-/// chunks count as lost at once.
-const SUSPECTS_MAX: usize = 64 * 1024;
-/// Maximum number of lost chunks whose files are looked up.
-const LOST_CHUNKS_MAX: usize = 1024 * 1024;
 /// Maximum number of unreadable files that the report names.
 const REPORTED_FILES_MAX: usize = 8;
 /// A coordinator with less spare space may have no room for a chunk and its trailer.
@@ -73,41 +66,16 @@ struct RepairPass<'a> {
     runtime: &'a Handle,
     unreachable_since: &'a mut UnreachableSince<PeerId>,
     copy_time: &'a mut Duration,
-    coordinators: PeerCoordinators,
+    tally: Tally,
     /// Why the rest of the pass would be useless, once that is so.
     interruption: Rc<OnceCell<String>>,
-    /// The coordinators that should hold chunks. This one is the first, unless it is leaving.
-    peers: Vec<PeerId>,
-    /// The other leaving coordinators, and how many chunks depend on each.
-    leaving: BTreeMap<PeerId, u64>,
-    /// Coordinators that failed to answer, and are skipped for the rest of this pass.
-    unresponsive: BTreeSet<PeerId>,
     /// Streams to the other coordinators, opened on demand.
     connections: BTreeMap<PeerId, PeerConnection>,
     /// Chunks, each with the number of copies that it needs.
     batch: Vec<(ChunkId, u8)>,
-    /// Chunks that no coordinator holds. They are checked again before they count as lost, because
-    /// their files may have been deleted.
-    suspects: BTreeSet<ChunkId>,
-    /// Whether to report a chunk that no coordinator has as lost, instead of adding it to
-    /// `suspects` for a second check.
-    is_second_check: bool,
-    lost: BTreeSet<ChunkId>,
-    long_unreachable: BTreeSet<ChunkId>,
     sample: ReferenceSample,
     references: u64,
-    findings: Findings,
     error: Option<String>,
-}
-
-/// A chunk of which this coordinator is to make a copy.
-struct AssignedCopy {
-    id: ChunkId,
-    confirmed_copies: usize,
-    wanted_copies: usize,
-    /// Whether no other coordinator has to make a copy too.
-    is_last: bool,
-    leaving_presence: Vec<ChunkPresence>,
 }
 
 /// Files whose lists of chunks cannot be read.
@@ -149,27 +117,18 @@ impl<'a> RepairPass<'a> {
         unreachable_since: &'a mut UnreachableSince<PeerId>,
         copy_time: &'a mut Duration,
     ) -> RepairPass<'a> {
-        unreachable_since.keep(&coordinators.all());
-        let staying_here = (!coordinators.own_leaves).then(|| maintenance.inner.network.peer());
+        let inner = &maintenance.inner;
         RepairPass {
             maintenance,
             runtime,
             unreachable_since,
             copy_time,
+            tally: Tally::new(inner.network.peer(), coordinators, inner.settings.silent_max),
             interruption: Rc::default(),
-            peers: staying_here.into_iter().chain(coordinators.staying.iter().copied()).collect(),
-            leaving: coordinators.leaving.iter().map(|peer| (*peer, 0)).collect(),
-            coordinators,
-            unresponsive: BTreeSet::new(),
             connections: BTreeMap::new(),
             batch: Vec::with_capacity(HOLDS_MAX),
-            suspects: BTreeSet::new(),
-            is_second_check: false,
-            lost: BTreeSet::new(),
-            long_unreachable: BTreeSet::new(),
             sample: ReferenceSample::default(),
             references: 0,
-            findings: Findings::default(),
             error: None,
         }
     }
@@ -180,23 +139,20 @@ impl<'a> RepairPass<'a> {
         self.process_batch();
 
         // The second walk counts only the suspects, even if it can read more lists.
-        self.findings.unread_lists = unreadable.unclear + unreadable.missing_lists.len() as u64;
+        self.tally.findings.unread_lists = unreadable.unclear + unreadable.missing_lists.len() as u64;
         let first_unreadable = unreadable.messages.first().cloned();
-        if !self.suspects.is_empty() || !unreadable.messages.is_empty() {
+        if self.tally.has_suspects() || !unreadable.messages.is_empty() {
             unreadable = self.recheck_suspects()?;
         }
 
-        if !self.leaving.is_empty()
+        if !self.tally.needed.is_empty()
             && (unreadable.unclear > 0 || self.may_exist_anywhere(&unreadable.missing_lists))
         {
             // The chunks of unreadable lists were not checked, so leaving coordinators must stay,
             // except those that count as permanently lost.
-            for peer in self.leaving.keys().copied().collect::<Vec<_>>() {
-                let is_present = self.query_presence(peer, &[]).is_some();
-                if let Some(needed) = self.leaving.get_mut(&peer).filter(|_| is_present) {
-                    *needed += 1;
-                }
-            }
+            let mut leaving = self.tally.coordinators().leaving.clone();
+            leaving.retain(|peer| self.query_presence(*peer, &[]).is_some());
+            self.tally.add_needed(&leaving);
         }
 
         for (_, connection) in std::mem::take(&mut self.connections) {
@@ -204,9 +160,9 @@ impl<'a> RepairPass<'a> {
         }
         self.check_not_interrupted()?;
 
-        self.findings.lost += unreadable.unusable;
-        let lost = self.findings.lost;
-        if let Some(chunk) = self.lost.first()
+        self.tally.findings.lost += unreadable.unusable;
+        let lost = self.tally.findings.lost;
+        if let Some(chunk) = self.tally.lost.first()
             && lost > self.maintenance.inner.copies.get().lost
         {
             tracing::error!(
@@ -217,16 +173,16 @@ impl<'a> RepairPass<'a> {
         }
 
         self.publish_lost_files()?;
-        self.maintenance.inner.copies.census().end_count(self.findings.clone());
+        self.maintenance.inner.copies.census().end_count(self.tally.findings.clone());
         self.publish_counts(0, true);
-        if !self.coordinators.own_leaves {
-            self.maintenance.inner.leaving.set(self.leaving);
+        if !self.tally.coordinators().own_leaves {
+            self.maintenance.inner.leaving.set(self.tally.needed);
         }
 
         let mut status = self.maintenance.inner.status.lock();
         status.references = self.references;
         (status.sampled, status.sampled_distinct) = self.sample.counts();
-        (status.under_replicated, status.lost) = (self.findings.missing, lost);
+        (status.under_replicated, status.lost) = (self.tally.findings.missing, lost);
         match unreadable.messages.into_iter().next().or(first_unreadable).or(self.error) {
             Some(error) => Err(error),
             None => Ok(()),
@@ -235,13 +191,13 @@ impl<'a> RepairPass<'a> {
 
     fn publish_lost_files(&mut self) -> Result<(), String> {
         let storage = &self.maintenance.inner.storage;
-        *storage.losses.long_unreachable.lock() = std::mem::take(&mut self.long_unreachable);
-        if self.findings.lost == 0 {
+        *storage.losses.long_unreachable.lock() = std::mem::take(&mut self.tally.long_unreachable);
+        if self.tally.findings.lost == 0 {
             storage.losses.set(LossReport::default());
             return Ok(());
         }
 
-        let lost = std::mem::take(&mut self.lost);
+        let lost = std::mem::take(&mut self.tally.lost);
         let is_stopping = || self.maintenance.is_stopping();
         let chunks = storage.chunks.without_keeping();
         let report = LossReport::collect(&*storage.backend, &chunks, &is_stopping, lost);
@@ -296,7 +252,7 @@ impl<'a> RepairPass<'a> {
         let backend = self.maintenance.inner.storage.backend.clone();
         self.runtime.block_on(backend.linearize()).map_err(stale_state_message)?;
 
-        let suspects = std::mem::take(&mut self.suspects);
+        let suspects = self.tally.begin_second_check();
         let mut still_referenced: BTreeMap<ChunkId, u8> = BTreeMap::new();
         let unreadable = self.walk(|_, id, copies| {
             if suspects.contains(&id) {
@@ -305,7 +261,6 @@ impl<'a> RepairPass<'a> {
             }
         })?;
 
-        self.is_second_check = true;
         for (id, copies) in still_referenced {
             self.batch.push((id, copies));
             if self.batch.len() >= HOLDS_MAX {
@@ -318,7 +273,7 @@ impl<'a> RepairPass<'a> {
 
     /// Whether the pass should continue.
     fn should_continue(&self) -> bool {
-        if (self.maintenance.inner.peers)() != self.coordinators {
+        if (self.maintenance.inner.peers)() != *self.tally.coordinators() {
             let reason = "the set of coordinators or the required number of copies has changed, so \
                           the check will start again";
             self.interruption.get_or_init(|| reason.to_owned());
@@ -327,15 +282,9 @@ impl<'a> RepairPass<'a> {
     }
 
     /// `assigned_copies` is the number of missing copies that are not in the findings yet.
-    fn publish_counts(&self, assigned_copies: u64, has_ended: bool) {
-        let Findings { missing, unconfirmed, unreachable, lost, unread_lists, .. } = self.findings;
-        let counts = RepairCounts {
-            missing: missing + assigned_copies,
-            lost,
-            unclear: unconfirmed + unreachable + unread_lists,
-        };
-
-        let holders_hash = self.coordinators.keepers;
+    fn publish_counts(&self, assigned_copies: usize, has_ended: bool) {
+        let counts = self.tally.counts(assigned_copies);
+        let holders_hash = self.tally.coordinators().keepers;
         if holders_hash != 0 {
             self.maintenance.inner.copies.record(holders_hash, counts, has_ended);
         }
@@ -345,7 +294,7 @@ impl<'a> RepairPass<'a> {
     /// answer.
     fn may_exist_anywhere(&mut self, lists: &[ChunkId]) -> bool {
         let store = self.maintenance.inner.storage.chunks.local();
-        let peers = self.coordinators.all();
+        let peers = self.tally.coordinators().all();
         let mut may_have = |peer, ids: &[ChunkId]| {
             let presence = self.query_presence(peer, ids);
             presence.is_some_and(|presence| {
@@ -372,116 +321,44 @@ impl<'a> RepairPass<'a> {
             return;
         }
 
-        let mut required_copies: BTreeMap<ChunkId, u8> = BTreeMap::new();
-        for (id, copies) in std::mem::take(&mut self.batch) {
-            let max_copies = required_copies.entry(id).or_default();
-            *max_copies = copies.max(*max_copies);
-        }
-        let ids: Vec<ChunkId> = required_copies.keys().copied().collect();
-
-        let held_here = match self.maintenance.inner.storage.chunks.holds_each(&ids) {
-            Ok(held) => held,
-            Err(error) => {
-                self.interruption.get_or_init(|| error.to_string());
-                return;
-            }
-        };
-
-        let local_peer = self.maintenance.inner.network.peer();
-        let presence_here: Vec<ChunkPresence> =
-            held_here.into_iter().map(presence_from_bool).collect();
-        self.findings.answering.insert(local_peer);
-
-        let mut peers = Vec::new();
-        let mut answers = Vec::new();
-        let mut full = Vec::new();
-        for peer in self.peers.clone() {
-            let presence: Option<Vec<ChunkPresence>> = if peer == local_peer {
-                Some(presence_here.clone())
-            } else {
-                self.query_presence(peer, &ids)
-            };
-            // Coordinators that are gone for good are left out, so that the others make the copies.
-            if let Some(presence) = presence {
-                if presence.contains(&ChunkPresence::Lacks) && self.is_full(peer) {
-                    full.push(peers.len());
-                }
-                peers.push(peer.to_bytes());
-                answers.push(presence);
-            }
+        let mut batch = Batch::new(std::mem::take(&mut self.batch));
+        if let Err(error) = self.ask_holders(&mut batch) {
+            self.interruption.get_or_init(|| error.to_string());
+            return;
         }
 
-        let leaving: Vec<PeerId> = self.leaving.keys().copied().collect();
-        let mut leaving: Vec<(PeerId, Vec<ChunkPresence>)> = leaving
-            .into_iter()
-            .filter_map(|peer| Some((peer, self.query_presence(peer, &ids)?)))
-            .collect();
-        let is_any_gone = peers.len() + leaving.len() < self.peers.len() + self.leaving.len();
-        if self.coordinators.own_leaves {
-            leaving.push((local_peer, presence_here));
+        let assigned = self.tally.decide(&batch);
+        if self.tally.findings.missing > 0 || !assigned.is_empty() {
+            self.publish_counts(assigned.len(), false);
         }
-
-        let peer_ids: Vec<&[u8]> = peers.iter().map(Vec::as_slice).collect();
-        let mut to_copy = Vec::new();
-        for (index, (id, copies)) in required_copies.iter().enumerate() {
-            let presence: Vec<ChunkPresence> =
-                answers.iter().filter_map(|presence| presence.get(index).copied()).collect();
-            let leaving_presence: Vec<ChunkPresence> =
-                leaving.iter().filter_map(|(_, presence)| presence.get(index).copied()).collect();
-            let verdict =
-                decide_with_room(*id, *copies, &peer_ids, &presence, &leaving_presence, &full);
-
-            let confirmed_copies =
-                presence.iter().filter(|presence| **presence == ChunkPresence::Holds).count();
-            let wanted_copies = self.peers.len().min(usize::from(*copies));
-            match &verdict {
-                RepairVerdict::Enough => self.findings.add_present(confirmed_copies, wanted_copies),
-                RepairVerdict::Unknown => self.findings.add_unreachable(),
-                // A coordinator that counts as gone may still return with the chunk.
-                RepairVerdict::Lost if is_any_gone => {
-                    self.findings.add_unreachable();
-                    if self.long_unreachable.len() < LOST_CHUNKS_MAX {
-                        self.long_unreachable.insert(*id);
-                    }
-                }
-                RepairVerdict::Lost
-                    if self.is_second_check || self.suspects.len() >= SUSPECTS_MAX =>
-                {
-                    self.findings.lost += 1;
-                    if self.lost.len() < LOST_CHUNKS_MAX {
-                        self.lost.insert(*id);
-                    }
-                }
-                RepairVerdict::Lost => _ = self.suspects.insert(*id),
-                RepairVerdict::Copy(copiers)
-                    if copiers.contains(&0) && !self.coordinators.own_leaves =>
-                {
-                    to_copy.push(AssignedCopy {
-                        id: *id,
-                        confirmed_copies,
-                        wanted_copies,
-                        is_last: copiers.len() == 1,
-                        leaving_presence,
-                    });
-                    continue;
-                }
-                RepairVerdict::Copy(_) => self.findings.add_missing(confirmed_copies),
-            }
-            self.record_needed_peers(&leaving, &verdict, &leaving_presence);
-        }
-
-        if self.findings.missing > 0 || !to_copy.is_empty() {
-            self.publish_counts(to_copy.len() as u64, false);
-        }
-        self.make_copies(&to_copy, &leaving);
+        self.make_copies(&assigned);
 
         let mut status = self.maintenance.inner.status.lock();
         status.repair.done = self.references;
         status.repair.total = status.references.max(self.references);
     }
 
+    /// Fails only if this coordinator cannot read its own store.
+    fn ask_holders(&mut self, batch: &mut Batch) -> Result<(), chunks::Error> {
+        let ids = batch.ids();
+        for peer in self.tally.holders() {
+            let presence = if peer == self.maintenance.inner.network.peer() {
+                let held = self.maintenance.inner.storage.chunks.holds_each(&ids)?;
+                Some(self.tally.record_answer(peer, &held, self.unreachable_since))
+            } else {
+                self.query_presence(peer, &ids)
+            };
+            let Some(presence) = presence else { continue };
+
+            let may_copy = !self.tally.is_leaving(peer) && presence.contains(&ChunkPresence::Lacks);
+            let is_full = may_copy && self.is_full(peer);
+            batch.add_answer(HolderAnswer { peer, presence, is_full });
+        }
+        Ok(())
+    }
+
     /// Makes the copies, and adds their chunks to the findings.
-    fn make_copies(&mut self, assigned: &[AssignedCopy], leaving: &[(PeerId, Vec<ChunkPresence>)]) {
+    fn make_copies(&mut self, assigned: &[AssignedCopy]) {
         for group in assigned.chunks(COPY_BATCH_MAX) {
             if !self.should_continue() {
                 return;
@@ -490,15 +367,7 @@ impl<'a> RepairPass<'a> {
             let ids: Vec<ChunkId> = group.iter().map(|copy| copy.id).collect();
             let succeeded = self.copy(&ids);
             for copy in group {
-                let is_made = succeeded.contains(&copy.id);
-                let confirmed_copies = copy.confirmed_copies + usize::from(is_made);
-                if is_made && copy.is_last {
-                    self.findings.add_present(confirmed_copies, copy.wanted_copies);
-                } else {
-                    self.findings.add_missing(confirmed_copies);
-                    let verdict = RepairVerdict::Copy(Vec::new());
-                    self.record_needed_peers(leaving, &verdict, &copy.leaving_presence);
-                }
+                self.tally.record_copy(copy, succeeded.contains(&copy.id));
             }
         }
     }
@@ -512,22 +381,6 @@ impl<'a> RepairPass<'a> {
             self.runtime.block_on(rpc::request_space(network, peer))
         };
         space.is_some_and(|space| space.spare_bytes < FULL_BELOW_BYTES)
-    }
-
-    /// Records which leaving coordinators must stay because of this verdict.
-    fn record_needed_peers(
-        &mut self,
-        leaving: &[(PeerId, Vec<ChunkPresence>)],
-        verdict: &RepairVerdict,
-        presence: &[ChunkPresence],
-    ) {
-        for ((peer, _), presence) in leaving.iter().zip(presence) {
-            if is_needed(verdict, *presence)
-                && let Some(needed) = self.leaving.get_mut(peer)
-            {
-                *needed += 1;
-            }
-        }
     }
 
     /// Fetches these chunks, and returns the ids of the successful copies.
@@ -549,26 +402,24 @@ impl<'a> RepairPass<'a> {
     /// Asks `peer` which chunks it holds; `None` if it has been silent for so long that it counts
     /// as gone.
     fn query_presence(&mut self, peer: PeerId, ids: &[ChunkId]) -> Option<Vec<ChunkPresence>> {
-        if self.unresponsive.contains(&peer) {
+        if self.tally.is_unresponsive(peer) {
             return self.record_no_answer(peer, ids, "it did not answer an earlier request");
         }
 
         let request = StorageRequest::Holds { ids: ids.to_vec() };
         match self.runtime.block_on(self.send_request(peer, &request)) {
             Ok(held) if held.len() == ids.len() => {
-                self.unreachable_since.answered(peer);
-                self.findings.answering.insert(peer);
-                Some(held.into_iter().map(presence_from_bool).collect())
+                Some(self.tally.record_answer(peer, &held, self.unreachable_since))
             }
             Ok(_) => self.record_no_answer(peer, ids, "its response was invalid"),
             // The peer is reachable but does not serve repair yet. Treat its chunks as unknown, and
             // do not count the peer as gone.
-            Err(rpc::Error::Open(OpenError::NotServed)) if !self.leaving.contains_key(&peer) => {
+            Err(rpc::Error::Open(OpenError::NotServed)) if !self.tally.is_leaving(peer) => {
                 self.error = Some(format!(
                     "coordinator {peer} cannot take part in the repair yet, because it is still \
                      starting or needs an upgrade"
                 ));
-                self.findings.silent.insert(peer);
+                self.tally.findings.silent.insert(peer);
                 Some(vec![ChunkPresence::Silent; ids.len()])
             }
             Err(error) => self.record_no_answer(peer, ids, &error.to_string()),
@@ -581,16 +432,12 @@ impl<'a> RepairPass<'a> {
         ids: &[ChunkId],
         reason: &str,
     ) -> Option<Vec<ChunkPresence>> {
-        self.findings.silent.insert(peer);
-        if self.unresponsive.insert(peer) {
+        if !self.tally.is_unresponsive(peer) {
             self.error =
                 Some(format!("coordinator {peer} did not report which chunks it stores: {reason}"));
         }
 
-        let silent_max_ms = self.maintenance.inner.settings.silent_max.as_millis() as u64;
-        let is_gone =
-            self.unreachable_since.is_gone(peer, ClockReading::now().monotonic_ms, silent_max_ms);
-        (!is_gone).then(|| vec![ChunkPresence::Silent; ids.len()])
+        self.tally.record_silence(peer, ids.len(), self.unreachable_since, clock::monotonic_ms())
     }
 
     async fn send_request(
@@ -610,10 +457,6 @@ impl<'a> RepairPass<'a> {
             other => Err(rpc::Error::Broken(format!("unexpected response: {other:?}"))),
         }
     }
-}
-
-fn presence_from_bool(holds: bool) -> ChunkPresence {
-    if holds { ChunkPresence::Holds } else { ChunkPresence::Lacks }
 }
 
 /// Estimates how often the same chunk is referenced, by sampling the chunks whose hashes have

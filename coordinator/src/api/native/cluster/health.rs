@@ -7,6 +7,9 @@
 pub(in crate::api::native) mod copy_evidence;
 mod diagnosis;
 mod held_jobs;
+mod safety;
+
+pub use self::safety::SafetyRequest;
 
 use self::diagnosis::diagnose;
 use super::status::{StatusSources, StatusViewer};
@@ -120,7 +123,7 @@ pub struct Problem {
 
 /// All that is said about the health of the cluster.
 #[derive(Debug, Default)]
-pub(super) struct Assessment {
+pub struct Assessment {
     pub problems: Vec<Problem>,
     /// What maintenance has to wait for, although it is no problem.
     pub delays: Vec<String>,
@@ -131,7 +134,7 @@ pub(super) struct Assessment {
 }
 
 impl Assessment {
-    fn is_safe(&self) -> bool {
+    pub fn is_safe(&self) -> bool {
         self.delays.is_empty() && self.problems.iter().all(|problem| !problem.is_risky)
     }
 
@@ -151,20 +154,20 @@ pub(super) struct SafetyQuestion {
 
 /// The health-related facts about one coordinator.
 #[derive(Debug, Clone, Default)]
-struct CoordinatorHealth {
-    name: String,
-    is_voter: bool,
+pub struct CoordinatorHealth {
+    pub name: String,
+    pub is_voter: bool,
     /// Whether the coordinator remains in the cluster and keeps storing chunks.
-    is_staying: bool,
+    pub is_staying: bool,
     /// The coordinator's self-reported condition; `None` if it does not answer.
-    condition: Option<CoordinatorCondition>,
-    disk_faults: CoordinatorDiskFaults,
+    pub condition: Option<CoordinatorCondition>,
+    pub disk_faults: CoordinatorDiskFaults,
     /// `None` for this coordinator, and for one that does not tell.
-    progress: Option<VoterProgress>,
+    pub progress: Option<VoterProgress>,
     /// The number of its chunks that were found damaged or unreadable within the last day.
-    recent_damage: u64,
+    pub recent_damage: u64,
     /// When the report was requested, by the monotonic clock; `None` for this coordinator.
-    asked_at: Option<Duration>,
+    pub asked_at: Option<Duration>,
 }
 
 impl CoordinatorHealth {
@@ -191,7 +194,7 @@ impl CoordinatorHealth {
 
 /// The input of [`diagnose`].
 #[derive(Debug, Clone, Default)]
-struct HealthInputs {
+pub struct HealthInputs {
     coordinators: Vec<CoordinatorHealth>,
     /// The coordinators that this one has replaced, and that run nevertheless.
     replaced_coordinators: Vec<OldCoordinator>,
@@ -286,31 +289,20 @@ pub(super) async fn assess(
         || sources.own.condition().full.is_some()
         || sources.own.disk_faults().log.is_some();
 
-    // Without the latest state the committed index is unknown, and a problem blocks maintenance.
-    if is_current && !inputs.is_sole_holder() {
-        inputs.ticket = question.map(|question| issue_ticket(sources, &inputs.copies, question));
-    }
+    let Some(question) = question else { return inputs.assess() };
+    let request = SafetyRequest {
+        ticket: question.ticket,
+        committed_index: is_current.then(|| sources.replica.status().applied.unwrap_or(0)),
+        now_ms: crate::clock::monotonic_ms(),
+    };
 
-    let assessment = diagnose(&inputs);
-    if inputs.ticket.is_some() && assessment.is_safe() {
-        sources.own.copies().census().consume_ticket();
-    }
-    assessment
-}
-
-/// Call this only after the local state has been confirmed as current.
-fn issue_ticket(sources: &StatusSources, evidence: &Evidence, question: SafetyQuestion) -> Ticket {
-    let committed_index = sources.replica.status().applied.unwrap_or(0);
-    let now_ms = crate::clock::monotonic_ms();
     let copies = sources.own.copies();
-
     let mut census = copies.census();
-    census.observe(&copy_evidence::present_basis(evidence), now_ms);
-    let ticket = census.ticket(question.ticket, committed_index, now_ms);
-    if Some(ticket) != question.ticket {
+    let assessment = inputs.answer(request, &mut census);
+    if census.is_count_requested() {
         copies.ticket_issued().notify_one();
     }
-    ticket
+    assessment
 }
 
 /// Like [`problems`], but from cached reports only, for console pages that are rendered repeatedly.

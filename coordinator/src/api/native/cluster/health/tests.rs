@@ -255,6 +255,25 @@ fn a_lagging_voter_delays_maintenance_and_a_stalled_one_is_a_problem() {
 }
 
 #[test]
+fn a_voter_must_catch_up_on_what_it_missed_during_the_question() {
+    let mut census = crate::chunks::census::Census::new(1);
+    let mut ask = |applied: Option<u64>, committed_index| {
+        let mut inputs = cluster("abc");
+        inputs.coordinators[1].condition = applied.map(|_| CoordinatorCondition::default());
+        inputs.coordinators[1].progress =
+            applied.map(|applied| VoterProgress::after_report(None, applied, committed_index, 0));
+        let ticket = Some(Ticket { process: 1, count: 1, index: 5 });
+        let request = SafetyRequest { ticket, committed_index: Some(committed_index), now_ms: 0 };
+        inputs.answer(request, &mut census).is_safe()
+    };
+
+    assert!(!ask(None, 5));
+    assert!(!ask(Some(5), 900));
+    assert!(!ask(Some(899), 950));
+    assert!(ask(Some(900), 990));
+}
+
+#[test]
 fn one_copy_of_each_file_is_no_safety() {
     let with = |names: &str| {
         find_problems(&HealthInputs {
