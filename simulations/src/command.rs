@@ -1,17 +1,19 @@
 //! Implements `lote sim`: runs one seed with a report, sweeps seeds until the first violation, or
 //! replays a seed and prints its events.
 
-mod raft;
+mod seeds;
 
 use anyhow::Context;
 use indicatif::{ProgressBar, ProgressStyle};
 use lote_keeper::process_stat::ProcessStat;
+use lote_simulations::copies::CopiesBug;
+use lote_simulations::raft::Bug;
 use lote_simulations::{
-    Counts, OracleViolation, Sabotage, Scenario, SimulationOptions, SimulationReport, html,
-    raft as members, run, run_with,
+    Counts, OracleViolation, Sabotage, Scenario, SimulationOptions, SimulationReport, html, run,
+    run_with,
 };
 use lote_terminal::output::{OutputFormat, table};
-use lote_terminal::sim_arguments::{ScenarioArguments, SimCommand};
+use lote_terminal::sim_arguments::{ScenarioArguments, SimCommand, SimSubcommand};
 use lote_terminal::{outln, sim_scenarios};
 use lote_types::parse::duration::Seconds;
 use serde_json::{Value, json};
@@ -70,7 +72,12 @@ fn find_bug<T: Copy + Debug>(name: &str, bugs: &[T]) -> anyhow::Result<T> {
     })
 }
 
-pub fn main(command: SimCommand) -> anyhow::Result<ExitCode> {
+pub fn main(command: SimSubcommand) -> anyhow::Result<ExitCode> {
+    let command = match command {
+        SimSubcommand::Released(command) => *command,
+        SimSubcommand::Copies(arguments) => return seeds::main::<seeds::Copies>(&arguments),
+    };
+
     match command {
         SimCommand::Run { what: arguments, seed, html, output } => {
             run_once(&Invocation::from_arguments(arguments)?, seed, html.as_deref(), output)
@@ -87,7 +94,7 @@ pub fn main(command: SimCommand) -> anyhow::Result<ExitCode> {
             )
         }
         SimCommand::Bugs { seeds } => Ok(print_bug_table(seeds)),
-        SimCommand::Raft(arguments) => raft::main(&arguments),
+        SimCommand::Raft(arguments) => seeds::main::<seeds::Raft>(&arguments),
         SimCommand::List => {
             outln!("{}", sim_scenarios::list());
             Ok(ExitCode::SUCCESS)
@@ -127,14 +134,12 @@ fn print_bug_table(seeds: u64) -> ExitCode {
         print_row(format!("{bug:?}"), bug.about(), bug.scenario(), found);
     }
 
-    for bug in members::Bug::ALL.iter().copied() {
-        let found = (1..=seeds).find_map(|seed| {
-            let report = members::run_with(
-                seed,
-                members::RaftOptions { bug: Some(bug), ..members::RaftOptions::default() },
-            );
-            (!report.is_clean()).then(|| (seed, first_invariant(&report.violations)))
-        });
+    for bug in Bug::ALL.iter().copied() {
+        let found = seeds::find::<seeds::Raft>(bug, seeds);
+        print_row(format!("{bug:?}"), bug.about(), bug.scenario(), found);
+    }
+    for bug in CopiesBug::ALL.iter().copied() {
+        let found = seeds::find::<seeds::Copies>(bug, seeds);
         print_row(format!("{bug:?}"), bug.about(), bug.scenario(), found);
     }
 

@@ -19,6 +19,7 @@
 
 pub mod client;
 pub mod coordinator;
+pub mod copies;
 mod dense_map;
 pub mod faults;
 pub mod host;

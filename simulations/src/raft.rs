@@ -15,7 +15,7 @@
 //! only as long as its events, and a seed always gives the same run. The simulator's other tier
 //! only models the durable log and leader changes; here they are real. That tier runs many hosts
 //! and their tasks; this one has a single host with its lease ([`host_leases`]). [`world`] holds
-//! the invariants, and [`planted_bugs`] holds planted bugs that show that the invariants detect faults.
+//! the invariants, and [`planted_bugs`] the bugs that show that they detect faults.
 
 mod client;
 mod cluster;
@@ -26,6 +26,7 @@ mod network_conditions;
 pub mod planted_bugs;
 mod runtime;
 mod slow_link;
+mod transport;
 mod world;
 
 pub use planted_bugs::Bug;
@@ -199,9 +200,9 @@ async fn simulate(seed: u64, options: RaftOptions, data_dir: &std::path::Path) -
         }
     }
 
-    // A planted bug is to be found by the faults.
+    // The other planted bugs are to be found by the faults.
     if world.is_clean()
-        && options.bug.is_none()
+        && options.bug.is_none_or(|bug| bug == Bug::ResendSlowAppend)
         && let Some(backlog) = slow_link::Backlog::for_seed(seed)
     {
         slow_link::check_catching_up(&mut cluster, &clients, backlog).await;

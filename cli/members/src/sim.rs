@@ -8,10 +8,17 @@ mod replay_figures;
 mod sacct;
 mod simulator;
 
-use lote_terminal::sim_arguments::SimCommand;
+use lote_terminal::sim_arguments::{SimCommand, SimSubcommand};
 use lote_terminal::{outln, sim_scenarios};
 use std::path::Path;
 use std::process::ExitCode;
+
+pub fn run(command: SimSubcommand) -> anyhow::Result<ExitCode> {
+    match command {
+        SimSubcommand::Released(command) => main(*command),
+        SimSubcommand::Copies(_) => simulator::exec(),
+    }
+}
 
 pub fn main(command: SimCommand) -> anyhow::Result<ExitCode> {
     match command {

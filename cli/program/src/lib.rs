@@ -194,7 +194,7 @@ enum LoteCommand {
     Recover(recover::RecoverArguments),
     /// Simulate clusters of any size, with faults, in virtual time.
     #[command(subcommand)]
-    Sim(lote_terminal::sim_arguments::SimCommand),
+    Sim(lote_terminal::sim_arguments::SimSubcommand),
     /// Read the manual, or search it.
     Docs(docs_command::DocsArguments),
     /// Print a completion script for a shell.
@@ -454,7 +454,7 @@ fn run_command(command: LoteCommand, slurm: ExternalSubcommands) -> anyhow::Resu
         LoteCommand::Usage(usage) => usage::main(&usage),
         LoteCommand::Events(events) => events::main(events),
         LoteCommand::Inspect(inspect) => inspect::main(inspect),
-        LoteCommand::Sim(command) => sim::main(command),
+        LoteCommand::Sim(command) => sim::run(command),
         LoteCommand::Docs(docs) => docs_command::main(&docs),
         LoteCommand::Completion { shell } => {
             let mut script = Vec::new();

@@ -9,6 +9,16 @@ use std::path::PathBuf;
 #[doc(hidden)]
 pub use crate::released_paths::sim::*;
 
+/// All subcommands. [`SimCommand`] is a released type, so it gains no variants.
+#[derive(Debug, clap::Subcommand)]
+pub enum SimSubcommand {
+    #[command(flatten)]
+    Released(Box<SimCommand>),
+    /// Run the real repair of files and `lote status --wait` while disks fail and are replaced,
+    /// with many seeds.
+    Copies(RaftArguments),
+}
+
 #[derive(Debug, clap::Subcommand)]
 pub enum SimCommand {
     /// Run a scenario once and show its result, duration and waiting times.

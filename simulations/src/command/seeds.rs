@@ -1,44 +1,99 @@
-//! `lote sim raft`: runs the consensus simulation over many seeds until the first violation, or
-//! replays one seed.
+//! `lote sim raft` and `lote sim copies`, whose runs depend only on a seed: runs many seeds until
+//! the first violation, or replays one seed.
 
 use super::find_bug;
 use anyhow::Result;
 use indicatif::{ProgressBar, ProgressStyle};
-use lote_simulations::raft::{Bug, RaftCounts, RaftOptions, RaftReport, run_with};
+use lote_simulations::copies::{self, CopiesBug, CopiesOptions};
+use lote_simulations::raft::{self, Bug, RaftOptions};
+use lote_simulations::world::TraceListener;
 use lote_terminal::outln;
 use lote_terminal::sim_arguments::RaftArguments;
+use std::fmt::Debug;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc;
 
-/// Returns the command line that replays this seed.
-fn replay_command(plant: Option<Bug>, seed: u64) -> String {
-    let plant = plant.map_or_else(String::new, |bug| format!(" --plant {bug:?}"));
-    format!("lote sim raft --seed {seed}{plant}")
+/// What the command shows of a run.
+pub struct RunSummary {
+    seed: u64,
+    virtual_ms: u64,
+    counts: Vec<(&'static str, u64)>,
+    /// The first invariant that was violated.
+    violated: Option<&'static str>,
+    text: String,
 }
 
-pub fn main(arguments: &RaftArguments) -> Result<ExitCode> {
-    let bug = arguments.plant.as_deref().map(|name| find_bug(name, Bug::ALL)).transpose()?;
-    let failure = match arguments.seed {
-        Some(seed) => {
-            let mut options = RaftOptions { bug, ..RaftOptions::default() };
-            if arguments.trace {
-                options.listener = Some(Box::new(|line| outln!("{line}")));
-            }
-            let report = run_with(seed, options);
-            outln!("{report}");
-            (!report.is_clean()).then_some(report)
+/// A simulation that needs no scenario.
+pub trait SeededSimulation {
+    const SUBCOMMAND: &'static str;
+    const BUGS: &'static [Self::Bug];
+    type Bug: Copy + Debug + Send + Sync + 'static;
+
+    fn run(seed: u64, bug: Option<Self::Bug>, listener: Option<TraceListener>) -> RunSummary;
+}
+
+pub struct Raft;
+
+impl SeededSimulation for Raft {
+    const SUBCOMMAND: &'static str = "raft";
+    const BUGS: &'static [Bug] = Bug::ALL;
+    type Bug = Bug;
+
+    fn run(seed: u64, bug: Option<Bug>, listener: Option<TraceListener>) -> RunSummary {
+        let report = raft::run_with(seed, RaftOptions { bug, listener, lines: 0 });
+        RunSummary {
+            seed,
+            virtual_ms: report.virtual_ms,
+            counts: report.counts.named().to_vec(),
+            violated: report.violations.first().map(|violation| violation.invariant),
+            text: report.to_string(),
         }
-        None => sweep(arguments, bug)?,
+    }
+}
+
+pub struct Copies;
+
+impl SeededSimulation for Copies {
+    const SUBCOMMAND: &'static str = "copies";
+    const BUGS: &'static [CopiesBug] = CopiesBug::ALL;
+    type Bug = CopiesBug;
+
+    fn run(seed: u64, bug: Option<CopiesBug>, listener: Option<TraceListener>) -> RunSummary {
+        let report = copies::run(seed, CopiesOptions { bug, listener });
+        RunSummary {
+            seed,
+            virtual_ms: report.virtual_ms,
+            counts: report.counts.named(),
+            violated: report.violation.as_ref().map(|violation| violation.invariant),
+            text: report.to_string(),
+        }
+    }
+}
+
+pub fn main<S: SeededSimulation>(arguments: &RaftArguments) -> Result<ExitCode> {
+    let bug = arguments.plant.as_deref().map(|name| find_bug(name, S::BUGS)).transpose()?;
+    let failed_seed = match arguments.seed {
+        Some(seed) => {
+            let print_line: TraceListener = Box::new(|line| outln!("{line}"));
+            let summary = S::run(seed, bug, arguments.trace.then_some(print_line));
+            outln!("{}", summary.text);
+            summary.violated.map(|_| seed)
+        }
+        None => sweep::<S>(arguments, bug)?,
     };
 
-    let Some(report) = failure else { return Ok(ExitCode::SUCCESS) };
-    outln!("to reproduce this run: {} --trace", replay_command(bug, report.seed));
+    let Some(seed) = failed_seed else { return Ok(ExitCode::SUCCESS) };
+    let plant = bug.map_or_else(String::new, |bug| format!(" --plant {bug:?}"));
+    outln!("to reproduce this run: lote sim {} --seed {seed}{plant} --trace", S::SUBCOMMAND);
     Ok(ExitCode::FAILURE)
 }
 
 /// The first seed with a violation.
-fn sweep(arguments: &RaftArguments, bug: Option<Bug>) -> Result<Option<RaftReport>> {
+fn sweep<S: SeededSimulation>(
+    arguments: &RaftArguments,
+    bug: Option<S::Bug>,
+) -> Result<Option<u64>> {
     let next = AtomicU64::new(0);
     let stop = AtomicBool::new(false);
     let (sender, receiver) = mpsc::sync_channel(64);
@@ -48,10 +103,10 @@ fn sweep(arguments: &RaftArguments, bug: Option<Bug>) -> Result<Option<RaftRepor
         "{bar:40} {pos}/{len} seeds  {per_sec}  {eta} left",
     )?);
 
-    let mut sums = RaftCounts::default().named();
+    let mut sums: Vec<(&'static str, u64)> = Vec::new();
     let mut runs = 0;
     let mut virtual_ms = 0;
-    let mut failure = None::<RaftReport>;
+    let mut failure = None::<RunSummary>;
 
     std::thread::scope(|scope| {
         for _ in 0..arguments.jobs.clamp(1, 64) {
@@ -62,12 +117,7 @@ fn sweep(arguments: &RaftArguments, bug: Option<Bug>) -> Result<Option<RaftRepor
                 while !stop.load(Ordering::Relaxed) {
                     let number = next.fetch_add(1, Ordering::Relaxed);
                     if number >= arguments.seeds
-                        || sender
-                            .send(run_with(
-                                arguments.first + number,
-                                RaftOptions { bug, ..RaftOptions::default() },
-                            ))
-                            .is_err()
+                        || sender.send(S::run(arguments.first + number, bug, None)).is_err()
                     {
                         return;
                     }
@@ -76,20 +126,21 @@ fn sweep(arguments: &RaftArguments, bug: Option<Bug>) -> Result<Option<RaftRepor
         }
 
         drop(sender);
-        for report in receiver {
+        for summary in receiver {
             runs += 1;
-            virtual_ms += report.virtual_ms;
-            sums.iter_mut()
-                .zip(report.counts.named())
-                .for_each(|((_, sum), (_, count))| *sum += count);
+            virtual_ms += summary.virtual_ms;
+            sums.resize(summary.counts.len(), ("", 0));
+            for (sum, (name, count)) in sums.iter_mut().zip(&summary.counts) {
+                *sum = (*name, sum.1 + count);
+            }
             bar.inc(1);
 
             // Keep the lowest failing seed, regardless of which run finished first.
-            if !report.is_clean()
-                && failure.as_ref().is_none_or(|failure| report.seed < failure.seed)
+            if summary.violated.is_some()
+                && failure.as_ref().is_none_or(|failure| summary.seed < failure.seed)
             {
                 stop.store(true, Ordering::Relaxed);
-                failure = Some(report);
+                failure = Some(summary);
             }
         }
     });
@@ -105,8 +156,13 @@ fn sweep(arguments: &RaftArguments, bug: Option<Bug>) -> Result<Option<RaftRepor
     }
 
     match &failure {
-        Some(report) => outln!("{report}"),
+        Some(summary) => outln!("{}", summary.text),
         None => outln!("no violation"),
     }
-    Ok(failure)
+    Ok(failure.map(|summary| summary.seed))
+}
+
+/// The first of so many seeds that finds the bug, and the invariant by which it does.
+pub fn find<S: SeededSimulation>(bug: S::Bug, seeds: u64) -> Option<(u64, &'static str)> {
+    (1..=seeds).find_map(|seed| Some((seed, S::run(seed, Some(bug), None).violated?)))
 }

@@ -7,6 +7,7 @@ use super::host_leases::{LeaseGranter, LeaseHolder};
 use super::network_conditions::NetworkConditions;
 use super::planted_bugs::{self, Bug, SimulatedLogStore};
 use super::runtime::{RaftProcess, TypeConfig};
+use super::transport::ObservedTransport;
 use super::world::RaftWorld;
 use crate::world::{RandomStream, TraceSource, peer};
 use lote_coordinator::engine::{Engine, Unavailable};
@@ -308,7 +309,14 @@ async fn run(
         }
     });
 
-    member_thread::run_member::<TypeConfig, _, _>(args, parts, started_sender).await;
+    let observe = |inner| ObservedTransport { inner, environment };
+    member_thread::run_member_with_transport::<TypeConfig, _, _, _>(
+        args,
+        parts,
+        started_sender,
+        observe,
+    )
+    .await;
 
     let _ = observed.store().flush();
     log.close();

@@ -42,6 +42,8 @@ bugs! { Bug:
     TrustNoLease in "raft",
     /// Task processes are not killed when their host's lease expires.
     IgnoreDeadline in "raft",
+    /// Entries whose answer takes longer than a heartbeat are sent again, as in version 16.
+    ResendSlowAppend in "raft",
 }
 
 /// Returns the disk for the log, with the planted bug if that bug affects the disk.

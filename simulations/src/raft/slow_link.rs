@@ -10,9 +10,8 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// One megabit a second. At half of that, a starting member's check for an outdated disk times out
-/// behind the first entries. Until then the member ignores heartbeats, and may cause one election.
-const RATE_MIN: NonZeroU32 = NonZeroU32::new(125_000).expect("not zero");
+/// Half a megabit a second.
+const RATE_MIN: NonZeroU32 = NonZeroU32::new(62_500).expect("not zero");
 const LARGE_JOBS: u64 = 5;
 /// Close to the size limit of a command.
 const LARGE_JOB_BYTES: usize = 250_000;
@@ -73,6 +72,7 @@ pub async fn check_catching_up(cluster: &mut RaftCluster, clients: &RaftClients,
         format!("member {member} needs {backlog:?} at {rate} bytes a second")
     });
     let term = cluster.term();
+    let returned_ms = world.now_ms();
     clients.site.conditions.throttle(member, rate);
     cluster.start(member);
 
@@ -84,4 +84,14 @@ pub async fn check_catching_up(cluster: &mut RaftCluster, clients: &RaftClients,
         world.report_violation("slow_member_causes_no_election", cluster.describe_status());
     }
     clients.site.conditions.clear();
+
+    // The leader learns of the snapshot's arrival a moment after the member has installed it.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    if backlog == Backlog::Snapshot
+        && world.is_clean()
+        && !world.has_received_snapshot_since(member, returned_ms)
+    {
+        let message = format!("member {member} has caught up from the log");
+        world.report_violation("slow_member_gets_a_snapshot", message);
+    }
 }

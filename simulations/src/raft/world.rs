@@ -32,6 +32,8 @@ struct RaftWorldState {
     applied: BTreeMap<u64, Applied>,
     /// The member that announced its leadership in each term.
     leaders: BTreeMap<u64, MemberId>,
+    /// When each member last received a snapshot.
+    snapshots_ms: BTreeMap<MemberId, u64>,
 }
 
 /// The data collected by the end of a run.
@@ -49,6 +51,7 @@ impl RaftWorld {
             violations: Vec::new(),
             applied: BTreeMap::new(),
             leaders: BTreeMap::new(),
+            snapshots_ms: BTreeMap::new(),
         };
         RaftWorld {
             random,
@@ -149,6 +152,15 @@ impl RaftWorld {
         if candidate != member && !vote.committed {
             self.votes.send_replace(Some(CastVote { member, candidate }));
         }
+    }
+
+    pub fn record_snapshot(&self, member: MemberId) {
+        self.trace(TraceSource::Member(member), "has a snapshot", &[], String::new);
+        self.inner.lock().snapshots_ms.insert(member, self.now_ms());
+    }
+
+    pub fn has_received_snapshot_since(&self, member: MemberId, since_ms: u64) -> bool {
+        self.inner.lock().snapshots_ms.get(&member).is_some_and(|at_ms| *at_ms >= since_ms)
     }
 
     /// Subscribes to future votes.

@@ -3,6 +3,7 @@
 
 mod clean_runs;
 mod command;
+mod copies;
 mod mixed_faults;
 mod planted_bugs;
 mod raft;

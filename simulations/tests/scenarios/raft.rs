@@ -71,4 +71,6 @@ found! {
     a_new_leader_that_does_not_wait_for_leases: TrustNoLease by seed 5
         and "one_live_attempt_per_task";
     a_keeper_that_ignores_its_deadline: IgnoreDeadline by seed 12 and "one_live_attempt_per_task";
+    entries_that_are_sent_again_over_a_slow_link: ResendSlowAppend by seed 4
+        and "slow_member_catches_up" | "slow_member_causes_no_election";
 }

@@ -41,7 +41,7 @@ fn first_seed(commit: &str) -> Result<u64> {
 /// For each scenario with faults, the arguments of `lote sim` that sweep it.
 fn sweep_arguments() -> Result<Vec<Vec<String>>> {
     let folder = root().join("simulations/scenarios");
-    let mut sweeps = vec![vec!["raft".to_owned()]];
+    let mut sweeps = vec![vec!["raft".to_owned()], vec!["copies".to_owned()]];
     for file in workspace::file_names(&folder)? {
         let text = fs::read_to_string(folder.join(&file))?;
         if text.contains("[faults.") {
@@ -92,8 +92,8 @@ mod tests {
         let sweeps = sweep_arguments().unwrap();
         let is_swept = |name: &str| sweeps.iter().any(|sweep| sweep.contains(&name.to_owned()));
         assert_eq!(
-            ["raft", "storm", "half-vanish", "quiet"].map(is_swept),
-            [true, true, true, false]
+            ["raft", "copies", "storm", "half-vanish", "quiet"].map(is_swept),
+            [true, true, true, true, false]
         );
     }
 }

@@ -141,7 +141,8 @@ impl Tally {
     ) -> Vec<ChunkPresence> {
         unreachable_since.answered(peer);
         self.findings.answering.insert(peer);
-        let presence = |holds: &bool| if *holds { ChunkPresence::Holds } else { ChunkPresence::Lacks };
+        let presence =
+            |holds: &bool| if *holds { ChunkPresence::Holds } else { ChunkPresence::Lacks };
         held.iter().map(presence).collect()
     }
 
@@ -197,7 +198,9 @@ impl Tally {
                 // A coordinator that counts as gone may still return with the chunk.
                 RepairVerdict::Lost if is_any_gone => self.add_long_unreachable(*id),
                 RepairVerdict::Lost => self.add_absent(*id),
-                RepairVerdict::Copy(copiers) if own_index.is_some_and(|own| copiers.contains(&own)) => {
+                RepairVerdict::Copy(copiers)
+                    if own_index.is_some_and(|own| copiers.contains(&own)) =>
+                {
                     assigned.push(AssignedCopy {
                         id: *id,
                         confirmed_copies,

@@ -139,7 +139,8 @@ impl<'a> RepairPass<'a> {
         self.process_batch();
 
         // The second walk counts only the suspects, even if it can read more lists.
-        self.tally.findings.unread_lists = unreadable.unclear + unreadable.missing_lists.len() as u64;
+        self.tally.findings.unread_lists =
+            unreadable.unclear + unreadable.missing_lists.len() as u64;
         let first_unreadable = unreadable.messages.first().cloned();
         if self.tally.has_suspects() || !unreadable.messages.is_empty() {
             unreadable = self.recheck_suspects()?;
