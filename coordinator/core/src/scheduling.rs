@@ -12,6 +12,8 @@
 //! * [`size_catalogue`]: the host resources that each vmSize needs.
 //! * [`locality_rank`]: ranks nodes by how much of a task's input their hosts hold; [`locality`]:
 //!   passes that ranking to a dispatcher.
+//! * `input_index`: lets a machine pick the task of a stored job whose inputs it has, and tells it
+//!   which inputs to fetch in advance.
 //! * [`GangMember`]: builds each node's spec for a multi-node task.
 //! * [`LaunchBatch`]: builds the message that sends a host its assigned attempts.
 //!
@@ -22,6 +24,7 @@
 mod allocator;
 mod dispatcher;
 mod gang_member;
+mod input_index;
 pub mod job_log_replay;
 mod launch_batch;
 pub mod locality;
@@ -41,6 +44,7 @@ pub use allocator::{
 };
 pub use dispatcher::{ASSIGN_BATCH_MAX, DispatchDecision, Dispatcher, IN_FLIGHT_MAX};
 pub use gang_member::GangMember;
+pub use input_index::{HintChange, TaskToHint};
 pub use launch_batch::LaunchBatch;
 pub use lote_types::model::size_catalogue::{self, Catalogue, NodeSize};
 pub use order::queue_position::{explain_queue_position, queue_positions};

@@ -11,6 +11,7 @@ use crate::scheduling::{Allocator, AllocatorDecision, any_pool_awaits_first_node
 use crate::state::members::reboots::PendingReboot;
 use crate::state::{Action, Cluster, HostState, LeaseTerms, NodeOrder, StateEvent};
 use lote_types::model::{AttemptRef, BootId, HostKey, NodeKey, PoolKey, Timestamp};
+use lote_types::protocol::input_hints::{HINTS_PROTOCOL, InputHints};
 use lote_types::protocol::host::{LeaderMessage, TaskDirectory};
 use lote_types::protocol::session::{LeaseTable, lost_after_ms};
 use std::collections::{BTreeMap, BTreeSet};
@@ -656,6 +657,15 @@ impl Hosts {
         message: LeaderMessage,
     ) -> Option<HostsEffect> {
         self.session_of(cluster, node).map(|session| HostsEffect::Say { session, message })
+    }
+
+    /// Sends a node's hints, unless its host has returned with an older worker since they were
+    /// planned.
+    pub fn send_hints(&self, cluster: &Cluster, hints: InputHints) -> Option<HostsEffect> {
+        if !cluster.host_speaks(cluster.node(hints.node)?.host, HINTS_PROTOCOL) {
+            return None;
+        }
+        self.send_to_node(cluster, hints.node, LeaderMessage::Hints(hints))
     }
 
     fn session_of(&self, cluster: &Cluster, node: NodeKey) -> Option<u64> {

@@ -4,7 +4,7 @@
 
 use super::LeaderTime;
 use crate::scheduling::locality::{ContentHolders, Locality, TaskInputs};
-use crate::scheduling::{DispatchDecision, Dispatcher};
+use crate::scheduling::{DispatchDecision, Dispatcher, HintChange};
 use crate::state::Cluster;
 use lote_types::model::{NodeKey, PoolKey, TaskKey};
 
@@ -130,7 +130,9 @@ impl PoolScheduler {
         holders: &impl ContentHolders,
     ) -> NextAction {
         self.dispatcher.on_near(self.locality.near(now.time, cluster, holders));
+        self.locality.update_index(cluster, holders, self.dispatcher.inputs_mut());
         let decisions = self.dispatcher.plan(now.time, cluster);
+        self.dispatcher.plan_hints(cluster, holders);
         self.next_plan_ms = now.ms + self.dispatcher.machines_read(cluster) / MACHINES_PER_PAUSE_MS;
 
         let is_assignment =
@@ -140,6 +142,12 @@ impl PoolScheduler {
         let needs_recheck = self.dispatcher.wants_room() && !self.is_recheck_scheduled;
         self.is_recheck_scheduled |= needs_recheck;
         NextAction::Do { decisions, is_to_look_again: needs_recheck }
+    }
+
+    /// Returns how the plans since the last call have changed the nodes' hints. The changes of
+    /// successive calls must reach a host in their order.
+    pub fn take_hint_changes(&mut self) -> Vec<HintChange> {
+        self.dispatcher.take_hint_changes()
     }
 
     /// Notes that the timer for the next preemption check has fired. The caller must then call

@@ -16,6 +16,7 @@
 
 mod apply_plan;
 mod gangs;
+mod inputs;
 mod manager_eviction;
 mod node_constraints;
 mod plain_slots;
@@ -27,8 +28,9 @@ mod recall;
 use self::gangs::GangScheduler;
 use self::preempt::UnplacedTasks;
 use self::prefetch::PrefetchedTasks;
+use super::input_index::InputIndex;
 use super::locality_rank::NodesByLocality;
-use crate::state::query::{ReadyJob, ReadyPool};
+use crate::state::query::ReadyPool;
 use crate::state::{Action, Cluster, DispatchNode, NodeRequirements, held_slots_max, task_set};
 use lote_types::model::{
     AccountId, AttemptRef, FillType, HostKey, JobKey, NodeKey, PoolKey, TaskKey, Timestamp,
@@ -142,6 +144,7 @@ pub struct Dispatcher {
     /// Whether a task in the last step found slots but lacked machine resources or hit a limit.
     lacks_resources: bool,
     locality: NodesByLocality,
+    inputs: InputIndex,
     in_flight_slots: BTreeMap<NodeKey, u32>,
     /// Number of tasks and slots in flight, per job.
     in_flight_by_job: BTreeMap<JobKey, (u64, u64)>,
@@ -239,6 +242,7 @@ impl Dispatcher {
             in_flight_tasks: BTreeMap::new(),
             lacks_resources: false,
             locality: NodesByLocality::default(),
+            inputs: InputIndex::default(),
             in_flight_slots: BTreeMap::new(),
             in_flight_by_job: BTreeMap::new(),
             last_resync: None,
@@ -272,6 +276,7 @@ impl Dispatcher {
     /// (`StateEvent::NodeFreed`).
     pub fn on_node_changed(&mut self, node: NodeKey) {
         self.dirty_nodes.insert(node);
+        self.inputs.on_node_changed(node);
     }
 
     /// Forgets a node that was removed or whose host's session broke. It gets no tasks until it
@@ -282,6 +287,7 @@ impl Dispatcher {
         self.overloaded_nodes.remove(&node);
         self.prefetching_nodes.remove(&node);
         self.prefetched.remove(&node);
+        self.inputs.on_node_gone(node);
         self.remove_spare_slots(node);
     }
 
@@ -306,33 +312,7 @@ impl Dispatcher {
             }
         }
 
-        self.dirty_nodes.insert(node);
-    }
-
-    /// Replaces the locality data: which nodes hold the input of the
-    /// [`upcoming`](Dispatcher::upcoming) tasks.
-    pub fn on_near(&mut self, locality: NodesByLocality) {
-        self.locality = locality;
-    }
-
-    /// Returns at most `limit` tasks that may be assigned next, from any job with ready tasks.
-    pub fn upcoming(&self, cluster: &Cluster, limit: usize) -> Vec<TaskKey> {
-        let Some(view) = cluster.pool_ready(self.pool) else { return Vec::new() };
-
-        let upcoming_tasks = |job: ReadyJob| {
-            let is_waiting = |task: &TaskKey| !self.in_flight_tasks.contains_key(task);
-            let tasks_by_class = view
-                .tasks(job.job)
-                .map(move |(_, tasks)| tasks.iter().filter(is_waiting).take(limit));
-            let manager = view.manager(job.job).map(|(task, _)| task).filter(is_waiting);
-            manager.into_iter().chain(tasks_by_class.flatten())
-        };
-        // Any user may be served next, so take an equal number of tasks from each.
-        let limit_per_user = limit.div_ceil(view.people().count().max(1));
-        view.people()
-            .flat_map(|(_, jobs)| jobs.flat_map(upcoming_tasks).take(limit_per_user))
-            .take(limit)
-            .collect()
+        self.on_node_changed(node);
     }
 
     /// Returns the number of tasks whose assignment is proposed and not yet answered.
@@ -620,6 +600,7 @@ impl Dispatcher {
         let job_totals = self.in_flight_by_job.entry(job).or_default();
         *job_totals = (job_totals.0 + 1, job_totals.1 + u64::from(slots));
         self.in_flight_tasks.insert(task, InFlightTask { node, job, slots });
+        self.inputs.on_assigned(job, task);
         self.lowest_prefetch_priority = self.lowest_prefetch_priority.min(priority);
     }
 }

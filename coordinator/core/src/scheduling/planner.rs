@@ -20,6 +20,7 @@ mod preempt;
 mod rank_division;
 mod ready_tasks;
 mod reservations;
+mod spread_downloads;
 #[cfg(test)]
 mod tests;
 
@@ -29,6 +30,7 @@ pub use self::reservations::TaskReservation;
 use self::free_resources::{MachineTable, SiteIndex};
 use self::ready_tasks::ReadyTasks;
 use self::reservations::ReservationTable;
+use super::input_index::InputIndex;
 use super::locality_rank::NodesByLocality;
 use super::order::{OrderEntry, QueueOrder, TurnOutcome};
 use crate::state::Cluster;
@@ -49,6 +51,7 @@ pub struct LocalView<'a> {
     /// The ranks on each node, for those of `proposed` that are divided.
     pub proposed_ranks: &'a BTreeMap<TaskKey, Vec<u32>>,
     pub near: &'a NodesByLocality,
+    pub(crate) inputs: &'a InputIndex,
     /// Maximum number of task starts that the dispatcher accepts from this plan.
     pub starts_max: usize,
 }
@@ -226,12 +229,11 @@ impl<'a> ResourcePlanner<'a> {
         }
 
         let Some(sites) = sites else { return self.block(entry, &task, too_wide) };
-        if !sites.iter().any(|site| self.machines.is_restricted(*site, &task)) {
-            return self.start(entry, &task, &sites);
-        }
-
-        if let Some(sites) = self.backfill_sites(entry, &task) {
-            return self.start(entry, &task, &sites);
+        let is_restricted = sites.iter().any(|site| self.machines.is_restricted(*site, &task));
+        let sites = if is_restricted { self.backfill_sites(entry, &task) } else { Some(sites) };
+        if let Some(sites) = sites {
+            let chosen = self.choose_task(entry, &task, &sites);
+            return self.start(entry, &chosen, &sites);
         }
 
         let length = task.run_time_rank(&self.cluster.estimate(entry.job, self.now));
@@ -264,7 +266,33 @@ impl<'a> ResourcePlanner<'a> {
     fn best_sites(&mut self, entry: OrderEntry, task: &WaitingTask<'a>) -> Option<Vec<SiteIndex>> {
         let near = self.local.map_or(&[][..], |local| local.near.for_task(task.record.key));
         let held = self.order.held(task.record.account, task.owner);
-        self.machines.best_sites(&self.pools[entry.pool], entry, task, held, near)
+        let mut sites =
+            self.machines.best_sites(&self.pools[entry.pool], entry, task, held, near)?;
+
+        if let [site] = &mut sites[..] {
+            *site = self.spread_download(entry, task, *site);
+        }
+        Some(sites)
+    }
+
+    /// Returns the task that starts on the sites that were found for its job's `oldest` task.
+    fn choose_task(
+        &self,
+        entry: OrderEntry,
+        oldest: &WaitingTask<'a>,
+        sites: &[SiteIndex],
+    ) -> WaitingTask<'a> {
+        let (Some(local), &[site]) = (self.local, sites) else { return *oldest };
+        let view = &self.pools[entry.pool];
+        let node = self.machines.node(site).record.key;
+
+        let is_taken = |task: TaskKey| self.ready.is_started(task);
+        let chosen =
+            local.inputs.choose_task(self.cluster, view, oldest.record.key, node, is_taken);
+        if chosen == oldest.record.key {
+            return *oldest;
+        }
+        view.waiting_task(chosen).unwrap_or(*oldest)
     }
 
     /// Handles a task that can start nowhere now: it is divided, preempts other tasks, or reserves

@@ -56,6 +56,7 @@ impl Dispatcher {
             proposed: &proposed,
             proposed_ranks: &self.gangs.ranks,
             near: &self.locality,
+            inputs: &self.inputs,
             starts_max,
         })
     }

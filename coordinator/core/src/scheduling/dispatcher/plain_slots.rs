@@ -231,7 +231,15 @@ impl<'a> DispatchRound<'a, '_> {
             return TurnOutcome::Waits;
         };
 
-        cursor.advance(slots);
+        let oldest = task;
+        let task = self.dispatcher.choose_task(self.cluster, &self.view, oldest, node);
+        if task == oldest {
+            cursor.advance(slots);
+        } else {
+            // The oldest task stays next, and the cursor skips the chosen one as being in flight.
+            cursor.starts_left = cursor.starts_left.saturating_sub(1);
+        }
+
         let slots =
             self.dispatcher.spare_slots.get(&node).map_or(slots, |spare| needs.slots(spare.slots));
         self.dispatcher.record_assignment(task, entry.job, node, slots, entry.priority());

@@ -154,6 +154,7 @@ impl Dispatcher {
             }
 
             open_slots.next();
+            let task = self.choose_task(cluster, view, task, node);
             self.record_assignment(task, job, node, 1, i16::MAX);
             assignments.entry(node).or_default().push(task);
             self.prefetched

@@ -280,6 +280,11 @@ impl<'a> MachineTable<'a> {
         self.pools[pool].0.clone()
     }
 
+    /// The pool's sites that had free resources when the plan began.
+    pub fn open_sites(&self, pool: usize) -> &[SiteIndex] {
+        &self.pools[pool].1
+    }
+
     /// Whether the site has the free resources for a task that takes one slot.
     pub fn fits_now(&self, task: &WaitingTask, site: SiteIndex) -> bool {
         self.sites[site].free_slots > 0
@@ -406,6 +411,22 @@ impl<'a> MachineTable<'a> {
             },
             site,
         })
+    }
+
+    /// Whether the task fits on `site` now, and nothing but best fit and locality speaks for `best`.
+    pub fn differs_only_in_fit(
+        &self,
+        view: &ReadyPool,
+        task: &WaitingTask,
+        held: &HeldResources,
+        site: SiteIndex,
+        best: SiteIndex,
+    ) -> bool {
+        let ranks = self.rank(view, site, task, held).zip(self.rank(view, best, task, held));
+        task.record.preferred_node().is_none()
+            && ranks.is_some_and(|(rank, best)| {
+                SiteRank { fit: best.fit, site: best.site, ..rank } <= best
+            })
     }
 
     /// Calls `read` with the site ranking for this task. Tasks with identical requirements share a
