@@ -56,6 +56,8 @@ use crate::session::coordinators::KnownCoordinators;
 use crate::system::SystemContainer;
 use crate::terminals::Terminals;
 use crate::transfer::cluster_store::ClusterStore;
+use crate::transfer::hint_fetcher::HintLimits;
+use crate::transfer::hint_queue::HintQueue;
 use actix::Addr;
 use futures::future::OptionFuture;
 use input_channels::{HostInput, HostInputs};
@@ -76,7 +78,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 
 const BACK_OFF_FIRST: Duration = Duration::from_millis(100);
 const BACK_OFF_MAX: Duration = Duration::from_secs(30);
@@ -121,6 +123,7 @@ pub(crate) struct Supervisor {
     pub store: ClusterStore,
     pub disk: WorkerDisk,
     pub reclaimer: Arc<Reclaimer>,
+    pub hint_limits: HintLimits,
     pub folders: Arc<crate::snapshots::SnapshotStore>,
     pub control: mpsc::Receiver<Control>,
 }
@@ -202,6 +205,7 @@ struct HostLoop {
     /// most once.
     signals: mpsc::UnboundedSender<NodeExit>,
     inputs: HostInputs,
+    hints: watch::Sender<HintQueue>,
     rebooter: Option<Rebooter>,
     is_shutting_down: bool,
 }
@@ -539,6 +543,8 @@ impl HostLoop {
             signal(&node.actor, ToNode::Session { keep: Arc::clone(&keep), restarted });
         }
 
+        self.hints.send_modify(HintQueue::on_new_session);
+
         let granted: BTreeSet<NodeKey> = welcome.grants.iter().map(|grant| grant.node).collect();
         self.waiting_grants.retain(|grant| granted.contains(&grant.node));
         let unwanted: Vec<NodeKey> =
@@ -556,6 +562,11 @@ impl HostLoop {
         match message {
             LeaderMessage::Trust(authority) => self.context.trust.set(&authority),
             LeaderMessage::Grant(grant) => self.on_grant(*grant),
+            LeaderMessage::Hints(hints) => {
+                if self.nodes.contains_key(&hints.node) {
+                    self.hints.send_modify(|queue| queue.on_hints(hints));
+                }
+            }
             message => {
                 let Some(key) = message.node() else { return };
                 let revoked = matches!(message, LeaderMessage::Revoke(_));
@@ -628,6 +639,7 @@ impl HostLoop {
 
     fn on_gone(&mut self, node: NodeKey) {
         self.nodes.remove(&node);
+        self.hints.send_modify(|queue| queue.on_node_gone(node));
         self.retry_waiting_grants();
     }
 

@@ -301,6 +301,7 @@ impl Worker {
             store,
             disk,
             reclaimer,
+            hint_limits: startup::hint_limits(&config, cache_bytes, disk_bytes),
             control: receiver,
             options,
             config,

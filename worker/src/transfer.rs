@@ -10,8 +10,11 @@ pub mod chunk_folder;
 pub(crate) mod cluster_copy;
 pub mod cluster_store;
 pub(crate) mod content_part;
+pub(crate) mod hint_fetcher;
+pub(crate) mod hint_queue;
 pub mod http;
 pub mod swarm;
+mod task_downloads;
 pub(crate) mod write_from_cache;
 
 use futures::future::BoxFuture;

@@ -12,7 +12,7 @@
 //! a change nor delays other pools.
 
 use super::faults::Faults;
-use super::host_registry::{AttachGroup, Reallocate, Recall};
+use super::host_registry::{AttachGroup, Reallocate, Recall, SendHints};
 use super::input_locator::InputLocator;
 use super::panic_guard::{ActorStep, GroupFailed, PanicGuard, signal};
 use super::pool_actor::{
@@ -47,6 +47,7 @@ pub struct SupervisorSettings {
     pub registry: Recipient<AttachGroup>,
     pub reallocate: Recipient<Reallocate>,
     pub recall: Recipient<Recall>,
+    pub hints: Recipient<SendHints>,
     /// Number of threads that the pools' actors share.
     pub arbiters: usize,
 }
@@ -169,6 +170,7 @@ impl ClusterSupervisor {
             registry: self.settings.registry.clone(),
             reallocate: self.settings.reallocate.clone(),
             recall: self.settings.recall.clone(),
+            hints: self.settings.hints.clone(),
         };
 
         let index = self.group(pool).arbiter;

@@ -19,6 +19,7 @@ use lote_core::leader::{
 use lote_core::state::{Cluster, HostState, StateEvent, keys};
 use lote_types::model::{AttemptRef, BootId, HostKey, NodeKey, PoolKey};
 use lote_types::protocol::host::LeaderMessage;
+use lote_types::protocol::input_hints::InputHints;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -39,6 +40,11 @@ pub struct Recall {
     pub node: NodeKey,
     pub attempts: Vec<AttemptRef>,
 }
+
+/// Tells nodes' hosts which inputs to fetch in advance.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub struct SendHints(pub Vec<InputHints>);
 
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
@@ -307,6 +313,15 @@ impl Handler<Recall> for HostRegistry {
     fn handle(&mut self, Recall { node, attempts }: Recall, ctx: &mut Context<Self>) {
         let message = LeaderMessage::Recall { node, attempts };
         self.decide(ctx, |core, _, cluster| core.send_to_node(cluster, node, message));
+    }
+}
+
+impl Handler<SendHints> for HostRegistry {
+    type Result = ();
+    fn handle(&mut self, SendHints(all_hints): SendHints, ctx: &mut Context<Self>) {
+        for hints in all_hints {
+            self.decide(ctx, |core, _, cluster| core.send_hints(cluster, hints));
+        }
     }
 }
 

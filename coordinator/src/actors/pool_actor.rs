@@ -6,7 +6,7 @@
 //! reaches the node even if this group stops in between.
 
 use super::faults::Faults;
-use super::host_registry::{AttachGroup, Reallocate, Recall};
+use super::host_registry::{AttachGroup, Reallocate, Recall, SendHints};
 use super::input_locator::InputLocator;
 use super::panic_guard::{ActorStep, PanicGuard};
 use crate::engine::{Engine, Unavailable};
@@ -33,6 +33,7 @@ pub struct PoolActorDependencies {
     pub registry: Recipient<AttachGroup>,
     pub reallocate: Recipient<Reallocate>,
     pub recall: Recipient<Recall>,
+    pub hints: Recipient<SendHints>,
 }
 
 /// What has changed in a pool since the previous such message. Even an empty one makes the actor
@@ -86,13 +87,21 @@ pub struct PoolActor {
     assigned: u64,
     /// Timer for the pool's resize timeout.
     resize_timer: Option<SpawnHandle>,
+    is_sending_hints: bool,
 }
 
 impl PoolActor {
     pub fn new(dependencies: PoolActorDependencies) -> PoolActor {
         let core = PoolScheduler::new(dependencies.guard.pool);
         let span = pool_span(&dependencies.engine, dependencies.guard.pool);
-        PoolActor { dependencies, span, core, assigned: 0, resize_timer: None }
+        PoolActor {
+            dependencies,
+            span,
+            core,
+            assigned: 0,
+            resize_timer: None,
+            is_sending_hints: false,
+        }
     }
 
     fn step(
@@ -150,6 +159,37 @@ impl PoolActor {
         if should_replan {
             ctx.notify_later(Replan, Duration::from_millis(PoolScheduler::LOOK_AGAIN_MS));
         }
+        self.send_hints(ctx);
+    }
+
+    /// Checks and sends the changed hints. One batch is under way at a time, which keeps their
+    /// order, and plans do not wait for it.
+    fn send_hints(&mut self, ctx: &mut Context<Self>) {
+        if self.is_sending_hints {
+            return;
+        }
+        let changes = self.core.take_hint_changes();
+        if changes.is_empty() {
+            return;
+        }
+
+        self.is_sending_hints = true;
+        let inputs = self.dependencies.inputs.clone();
+        let registry = self.dependencies.hints.clone();
+        let sending = async move {
+            // Hints that get lost cost only time.
+            let checking = tokio::task::spawn_blocking(move || inputs.permitted_hints(changes));
+            if let Ok(hints) = checking.await {
+                let _ = registry.send(SendHints(hints)).await;
+            }
+        };
+
+        ctx.spawn(sending.into_actor(self).map(|(), this, ctx| {
+            this.step(ActorStep::Handler, ctx, |this, ctx| {
+                this.is_sending_hints = false;
+                this.send_hints(ctx);
+            });
+        }));
     }
 
     /// Looks up the large input files of these tasks, then continues planning.

@@ -183,6 +183,7 @@ fn start_roots(dependencies: &TermDependencies, arbiter: &Arbiter) -> RootActors
         registry: registry.clone().recipient(),
         reallocate: registry.clone().recipient(),
         recall: registry.clone().recipient(),
+        hints: registry.clone().recipient(),
         arbiters: ARBITERS,
     };
     let supervisor = ClusterSupervisor::start_in_arbiter(&arbiter.handle(), move |_| {

@@ -21,6 +21,7 @@ use crate::node_files::usage_recorder::UsageRecorder;
 use crate::session::outbox::HostOutbox;
 use crate::session::saved_ends::EndStore;
 use crate::session::{SessionEvent, SessionTask};
+use crate::transfer::hint_fetcher::HintFetcher;
 use crate::users::TaskUsers;
 use crate::users::local_users::LocalPeople;
 use lote_keeper::client::{self, KeeperConnection, KeeperLink};
@@ -216,7 +217,7 @@ impl Supervisor {
         }
     }
 
-    /// Returns a host loop without nodes, and starts its [`Rebooter`].
+    /// Returns a host loop without nodes, and starts its [`Rebooter`] and [`HintFetcher`].
     fn new_host_loop(
         &self,
         context: &Arc<HostContext>,
@@ -248,6 +249,7 @@ impl Supervisor {
                 disk: self.disk.monitor.clone(),
                 disk_state: self.disk.monitor.state(),
             },
+            hints: HintFetcher::start(self.store.clone(), self.disk.clone(), self.hint_limits),
             rebooter: Rebooter::start(Arc::clone(context), self.config.hooks.reboot.clone()),
             is_shutting_down,
         }

@@ -14,6 +14,7 @@ use crate::snapshots::requests::FolderRequests;
 use crate::snapshots::{SnapshotStore, cache_limit};
 use crate::transfer::chunk_folder::ChunkFolder;
 use crate::transfer::cluster_store::ClusterStore;
+use crate::transfer::hint_fetcher::HintLimits;
 use crate::transfer::http::HttpStore;
 use crate::transfer::swarm::HostSwarm;
 use crate::users::{TaskUsers, permissions};
@@ -139,6 +140,11 @@ pub(crate) fn start_reclaimer(
     let tasks = Arc::clone(&reclaimer.tasks);
     tokio::task::spawn_blocking(move || tasks.load(&data_dir));
     Arc::new(reclaimer)
+}
+
+pub(crate) fn hint_limits(config: &WorkerConfig, cache_bytes: u64, disk_bytes: u64) -> HintLimits {
+    let wanted_free_bytes = wanted_free_bytes(disk_bytes, config.reserved_disk_bytes);
+    HintLimits { cache_bytes, wanted_free_bytes }
 }
 
 /// Starts the background tasks that limit the size of the chunk cache and store unsent results.

@@ -23,6 +23,7 @@
 //! fetched again.
 
 mod coordinator_order;
+mod hinted;
 mod observed;
 mod outputs;
 mod reader;
@@ -38,14 +39,16 @@ use self::small_inputs::RecentInputs;
 use super::cluster_copy::TransferObserver;
 use super::content_part::{ContentPart, LocalChunks};
 use super::http::HttpStore;
+use super::task_downloads::TaskDownloads;
 use super::write_from_cache::{self, ChunksPending, Destination, write_file};
 use super::{ContainerListPage, DownloadSource, Error, FileToFetch, ListedBlob, UploadSink};
 use crate::transfer::cache;
-use crate::transfer::swarm::{Bundle, HoldingCoordinator, HostSwarm};
+use crate::transfer::swarm::{Bundle, DownloadPermit, HoldingCoordinator, HostSwarm};
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
 use lote_shared::chunks::fetch::{self, ChunkFetcher, DataClient};
 use lote_shared::chunks::in_flight::InFlightChunks;
+use lote_shared::chunks::read_from_task_files::TargetFile;
 use lote_shared::chunks::{self, ChunkId, ChunkStore, Manifest};
 use lote_shared::clock::monotonic_ms;
 use lote_shared::network::{
@@ -194,6 +197,7 @@ pub struct ClusterStore {
     recent_inputs: RecentInputs,
     swarm: HostSwarm,
     order: Arc<Mutex<CoordinatorOrder>>,
+    task_downloads: TaskDownloads,
     /// Set in the clone that one attempt uses.
     observer: Option<Arc<dyn TransferObserver>>,
 }
@@ -235,6 +239,7 @@ impl ClusterStore {
             recent_inputs: RecentInputs::default(),
             swarm,
             order: Arc::default(),
+            task_downloads: TaskDownloads::default(),
             observer: None,
         }
     }
@@ -245,9 +250,9 @@ impl ClusterStore {
     }
 
     /// The coordinators in the order in which they are asked for the data of a blob.
-    fn places(&self, route: &StorageRoute, length: u64) -> Vec<PeerId> {
-        let mut peers = route.peers.clone();
-        self.order.lock().sort_for_blob(monotonic_ms(), &mut peers, &route.blob, length);
+    fn places(&self, peers: &[PeerId], blob: &str, length: u64) -> Vec<PeerId> {
+        let mut peers = peers.to_vec();
+        self.order.lock().sort_for_blob(monotonic_ms(), &mut peers, blob, length);
         peers
     }
 
@@ -279,6 +284,7 @@ impl ClusterStore {
             return Ok(());
         }
 
+        let _download = self.task_downloads.begin();
         let peers = self.endpoints.peers();
         if let Some(coordinator) = peers.first().filter(|_| content.length >= SWARM_BYTES_MIN) {
             match self.swarm.fetch_part(*coordinator, &content, part).await {
@@ -450,6 +456,7 @@ impl ClusterStore {
         if let (Some(bundle), Some([coordinator, ..])) = (bundle, peers)
             && !bundle.is_here(&self.cache)
         {
+            let _download = self.task_downloads.begin();
             let fetched = match self.swarm.acquire_bundle_permit(&bundle).await {
                 Ok(permit) => permit.fetch_bundle(*coordinator, &bundle).await,
                 Err(error) => Err(error),
@@ -473,6 +480,7 @@ impl ClusterStore {
         mode: u32,
     ) -> Result<u64, Error> {
         let Some(route) = self.endpoints.route(&file.url) else {
+            let _download = self.task_downloads.begin();
             return self.http.fetch(file, target, mode).await;
         };
         let manifest = match file.content {
@@ -482,7 +490,12 @@ impl ClusterStore {
 
         // This guard prevents eviction of the chunks from the cache until the file is written.
         let _hold = self.cache.hold();
-        self.make_room_for_input(manifest).await;
+        let is_missing = manifest.length >= SWARM_BYTES_MIN && !self.touch_cached(manifest).await;
+        let _download = is_missing.then(|| self.task_downloads.begin());
+
+        // A missing file is written twice: into the task's folder, and into the cache.
+        let copies = if is_missing { 2 } else { 1 };
+        self.make_room(manifest.length.saturating_mul(copies)).await;
         self.fetch_blob(&route, manifest, target, mode).await?;
         self.note_input(&route, manifest, target).await;
         Ok(manifest.length)
@@ -560,8 +573,6 @@ impl ClusterStore {
         target: &Path,
         mode: u32,
     ) -> Result<bool, Error> {
-        let Some(coordinator) = route.peers.first() else { return Ok(false) };
-
         // Writing occupies a thread for the whole download, so wait for a download slot first.
         let permit = self.swarm.acquire_permit(manifest.root).await?;
         let path = target.to_owned();
@@ -579,11 +590,7 @@ impl ClusterStore {
             write_file(&cache, &in_flight, &content, destination, &pending_reader)
         });
 
-        let places = self.places(route, manifest.length);
-        let on_failure = |peer| self.note_unreachable(peer);
-        let holder = places.first().filter(|holder| *holder != coordinator);
-        let holder = holder.map(|peer| HoldingCoordinator { peer: *peer, on_failure: &on_failure });
-        let fetched = permit.fetch_with_holder(*coordinator, holder, manifest, target).await;
+        let fetched = self.pull_blob(permit, &route.peers, &route.blob, manifest, target).await;
         if let Err(error) = &fetched {
             tracing::info!(
                 %error,
@@ -611,6 +618,25 @@ impl ClusterStore {
                 Ok(false)
             }
         }
+    }
+
+    /// Downloads a blob from the sources that the leader, which is the first of `peers`, names.
+    /// Returns false if it has not planned the download.
+    async fn pull_blob(
+        &self,
+        permit: DownloadPermit<'_>,
+        peers: &[PeerId],
+        blob: &str,
+        manifest: &Manifest,
+        target: Option<Arc<TargetFile>>,
+    ) -> Result<bool, Error> {
+        let Some(coordinator) = peers.first() else { return Ok(false) };
+
+        let places = self.places(peers, blob, manifest.length);
+        let on_failure = |peer| self.note_unreachable(peer);
+        let holder = places.first().filter(|holder| *holder != coordinator);
+        let holder = holder.map(|peer| HoldingCoordinator { peer: *peer, on_failure: &on_failure });
+        permit.fetch_with_holder(*coordinator, holder, manifest, target).await
     }
 
     async fn list_blobs(

@@ -11,8 +11,8 @@ use crate::scheduling::{Allocator, AllocatorDecision, any_pool_awaits_first_node
 use crate::state::members::reboots::PendingReboot;
 use crate::state::{Action, Cluster, HostState, LeaseTerms, NodeOrder, StateEvent};
 use lote_types::model::{AttemptRef, BootId, HostKey, NodeKey, PoolKey, Timestamp};
-use lote_types::protocol::input_hints::{HINTS_PROTOCOL, InputHints};
 use lote_types::protocol::host::{LeaderMessage, TaskDirectory};
+use lote_types::protocol::input_hints::{HINTS_PROTOCOL, InputHints};
 use lote_types::protocol::session::{LeaseTable, lost_after_ms};
 use std::collections::{BTreeMap, BTreeSet};
 

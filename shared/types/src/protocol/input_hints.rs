@@ -29,5 +29,13 @@ pub struct InputHints {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HintedTask {
     pub task: TaskKey,
-    pub files: Vec<Manifest>,
+    pub files: Vec<HintedFile>,
+}
+
+/// A file in the cluster's storage.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HintedFile {
+    /// The blob's name, as `container/name`. It tells which coordinators keep the content.
+    pub blob: String,
+    pub content: Manifest,
 }

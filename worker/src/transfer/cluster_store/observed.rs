@@ -3,7 +3,7 @@
 
 use super::{ClusterStore, StorageClient, StorageRoute, convert_error};
 use crate::transfer::cluster_copy::{ClusterCopy, FileRole, TransferObserver, pieces_of};
-use crate::transfer::{Error, cache, redact_url};
+use crate::transfer::{Error, redact_url};
 use lote_shared::chunks::{Manifest, fetch};
 use lote_shared::network::Protocol;
 use lote_shared::protocol_io::data::{self, DataRequest};
@@ -41,18 +41,6 @@ impl ClusterStore {
             Some(observer) if bytes >= ROOM_BYTES_MIN => observer.make_room(bytes).await,
             _ => false,
         }
-    }
-
-    /// The caller must hold the cache, so that the input's own chunks are not evicted for it.
-    pub(super) async fn make_room_for_input(&self, content: Manifest) {
-        if self.observer.is_none() || content.length < ROOM_BYTES_MIN {
-            return;
-        }
-
-        let cache = self.cache.clone();
-        let touching = tokio::task::spawn_blocking(move || cache::touch(&cache, &content));
-        let copies = if touching.await.unwrap_or(false) { 1 } else { 2 };
-        self.make_room(content.length.saturating_mul(copies)).await;
     }
 
     fn observer_of(&self, content: &Manifest) -> Option<&Arc<dyn TransferObserver>> {

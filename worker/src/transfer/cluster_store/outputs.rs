@@ -65,7 +65,7 @@ impl ClusterStore {
 
         let (length, small_content) = examine(reader.clone()).await?;
 
-        let mut peers = self.places(route, length);
+        let mut peers = self.places(&route.peers, &route.blob, length);
         let was_refused = self.order.lock().was_refused_lately(monotonic_ms());
         if was_refused {
             self.skip_full(&mut peers, &route.url, length).await?;
