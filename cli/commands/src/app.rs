@@ -17,7 +17,6 @@ use lote_terminal::note;
 use lote_terminal::output::{one_line, print_result, table};
 use lote_types::model::application::{APPLICATIONS_CONTAINER, blob_name};
 use lote_types::model::{ApplicationId, PackageReference, PackageVersion};
-use serde::Deserialize;
 use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -313,6 +312,7 @@ fn render_table(list: &ApplicationList) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde::Deserialize;
 
     #[test]
     fn packages_are_listed_by_application() {

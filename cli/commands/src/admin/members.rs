@@ -21,7 +21,7 @@ use lote_types::format::{age, size};
 use lote_types::model::{MemberRole, TokenId};
 use lote_types::parse::duration::Seconds;
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::process::ExitCode;
 
 /// How many polls in a row may fail.
@@ -633,6 +633,7 @@ pub(super) fn format_load(load: Option<&LoadSummary>) -> [String; 3] {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::Value;
 
     fn read(member: Value) -> MemberDetails {
         MemberDetails::deserialize(member).unwrap()

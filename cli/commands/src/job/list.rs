@@ -18,7 +18,6 @@ use lote_terminal::output::{self, OutputFormat, TableColumn, one_line, or_dash};
 use lote_terminal::{note, outln};
 use lote_types::format;
 use lote_types::model::{JobState, Timestamp};
-use serde::Deserialize;
 use serde_json::json;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -227,7 +226,7 @@ pub async fn fetch_newest(
     ensure!(is_searched || filter.search.is_none(), SEARCH_UNSUPPORTED);
 
     // A coordinator of an earlier build filters by state only.
-    if response["jobs"].get(0).is_some_and(|job| job.get("owner").is_none()) {
+    if response.json()?["jobs"].get(0).is_some_and(|job| job.get("owner").is_none()) {
         ensure!(!filter.needs_owners(), OWNERS_UNSUPPORTED);
         jobs.retain(|job| filter.matches(job));
     }
@@ -396,6 +395,7 @@ fn row(job: &JobSummary) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde::Deserialize;
     use serde_json::Value;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 

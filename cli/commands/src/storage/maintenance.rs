@@ -10,7 +10,7 @@ use lote_client::common_options::{ClientOptions, choose_wording, client, stdout_
 use lote_terminal::note;
 use lote_terminal::output::{one_line, or_dash, print_result, table};
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -339,6 +339,7 @@ fn row(coordinator: &CoordinatorStorage) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
 
     #[test]
     fn the_state_of_things_in_words() {
