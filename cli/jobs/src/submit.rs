@@ -34,12 +34,13 @@ use anyhow::ensure;
 use clap::builder::TypedValueParser;
 use job_kind::JobKind;
 use lote_api::applications::parse_reference;
+use lote_api::errors::Code;
 use lote_api::stored_jobs::local_facts::StageOrigin;
 use lote_api::submission::{Submission, SubmissionReceipt};
 use lote_client::common_options::{ClientOptions, choose_wording, client, print_json_value};
 use lote_client::jobs::{labels, reference};
 use lote_client::outage_retry::with_retries;
-use lote_client::{Client, error_code, hints};
+use lote_client::{Client, has_code, hints};
 use lote_shared::clock;
 use lote_terminal::output::OutputFormat;
 use lote_terminal::{note, say};
@@ -511,7 +512,7 @@ impl SentRun {
         if let Some(begin) = arguments.when.begin {
             note!("the job will start no earlier than {}", local_time::format_local(begin));
         }
-        if destination.pool_lookup.as_ref().is_err_and(|error| error_code(error) == "PoolNotFound")
+        if destination.pool_lookup.as_ref().is_err_and(|error| has_code(error, Code::PoolNotFound))
         {
             note!(
                 "there is no pool `{}` yet; the job will wait until the pool is created",

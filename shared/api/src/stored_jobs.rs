@@ -20,6 +20,7 @@ pub mod selection;
 pub mod state;
 pub mod submitting;
 
+use crate::routes;
 use crate::submission::SubmissionTasks;
 use lote_types::model::result_stamp::Digest;
 use lote_types::spec::stored_job::{InputPath, STORAGE_PREFIX, StoredFolder};
@@ -28,9 +29,9 @@ use serde::{Deserialize, Serialize};
 
 /// Takes one of the pages of a submission, and answers with today's fingerprint of each of its
 /// tasks, or with `null` for a task that lacks an input.
-pub const FINGERPRINTS_PATH: &str = "/lote/submissions/fingerprints";
+pub const FINGERPRINTS_PATH: &str = routes::FINGERPRINTS.declaration.path;
 /// Takes a [`StampsRequest`], and answers with a [`StampsPage`].
-pub const STAMPS_PATH: &str = "/lote/storage/stamps";
+pub const STAMPS_PATH: &str = routes::STAMPS.declaration.path;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

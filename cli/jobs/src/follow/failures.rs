@@ -1,15 +1,15 @@
 //! Shows why tasks failed, with their last output. The cluster groups equal failures.
 
 use crate::piped;
-use lote_api::jobs::{FailedTasks, FailureGroupList, FailureSummary};
-use lote_client::api_error::UNKNOWN_ROUTE_CODES;
+use lote_api::jobs::{FailureGroupList, FailureSummary};
+use lote_api::routes;
 use lote_client::batch_types::BatchTask;
 use lote_client::common_options::{
     ClientOptions, client, plain_failure_with_cause, stdout_is_terminal,
 };
 use lote_client::jobs::latest_runs::LatestRuns;
 use lote_client::jobs::{details, python_calls, reference};
-use lote_client::{Client, encode_segment, error_code, error_status};
+use lote_client::{Client, encode_segment, error_status, is_unknown_route};
 use lote_terminal::output::{self, one_line, or_dash, table};
 use lote_terminal::{note, outln, say};
 use lote_types::model::{EndCause, FailureInfo};
@@ -38,17 +38,16 @@ pub async fn fetch_rows(
     job: &str,
     is_patient: bool,
 ) -> anyhow::Result<Vec<FailureSummary>> {
-    let path = format!("/lote/jobs/{}/failures", encode_segment(job));
     let mut polls = 0;
     let (list, reason) = loop {
-        let list: FailureGroupList = match client.get_patiently(&path).await {
+        let list = match client.ask_patiently(routes::FAILURE_GROUPS.at([job])).await {
             Err(error) if error_status(&error) == Some(403) => {
                 break (fetch_count(client, job).await?, "only the job's owner can see this");
             }
-            Err(error) if UNKNOWN_ROUTE_CODES.contains(&error_code(&error)) => {
+            Err(error) if is_unknown_route(&error) => {
                 return Ok(Vec::new());
             }
-            response => serde_json::from_value(response?)?,
+            response => response?,
         };
 
         polls += 1;
@@ -120,8 +119,8 @@ pub async fn fetch_task_ids(client: &Client, job: &str, group: u32) -> anyhow::R
     let mut task_ids = Vec::new();
     let mut cursor = 0;
     loop {
-        let path = format!("/lote/jobs/{}/failures/{group}?after={cursor}", encode_segment(job));
-        let page: FailedTasks = serde_json::from_value(client.get(&path).await?)?;
+        let request = routes::FAILED_TASKS.at([job, &group.to_string()]).query("after", &cursor);
+        let page = client.ask(request).await?;
         task_ids.extend(page.tasks);
         match page.next {
             Some(next) => cursor = next,

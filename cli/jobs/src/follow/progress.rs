@@ -9,21 +9,20 @@ use crate::snapshot::pull::{self, EndedRuns};
 use anyhow::{Context, ensure};
 use indicatif::{ProgressBar, ProgressStyle};
 use lote_api::command_codes::CommandCode;
-use lote_api::inspect_job_and_task::JobDetails;
+use lote_api::errors::Code;
 use lote_api::jobs::{FailureSummary, JobSummary, ReportedTaskCounts};
 use lote_api::retry::JobRuns;
 use lote_api::states::Reported;
-use lote_api::wording;
+use lote_api::{routes, wording};
 use lote_client::batch_types::{BatchJob, JobTaskCounts};
 use lote_client::common_options::print_json_value;
 use lote_client::error_report::{CodedMessage, command_error};
 use lote_client::jobs::{details, labels, python_calls, waiting_reason};
-use lote_client::{Client, api_error, encode_segment, error_code, hints, interrupts};
+use lote_client::{Client, api_error, encode_segment, has_code, hints, interrupts};
 use lote_terminal::output::OutputFormat;
 use lote_terminal::{Output, note, outln, say};
 use lote_types::model::JobState;
 use lote_types::spec::FailureLimit;
-use serde::Deserialize;
 use serde_json::{Value, json};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -267,9 +266,9 @@ struct JobProgressReport {
 }
 
 async fn fetch_progress(client: &Client, job: &str) -> anyhow::Result<JobProgressReport> {
-    match client.get_patiently(&format!("/lote/jobs/{}/runs", encode_segment(job))).await {
+    match client.ask_patiently(routes::JOB_RUNS.at([job])).await {
         // Coordinators of earlier releases lack this route.
-        Err(error) if error_code(&error) == "InvalidUri" => {}
+        Err(error) if has_code(&error, Code::InvalidUri) => {}
         response => {
             let JobRuns {
                 current,
@@ -280,7 +279,7 @@ async fn fetch_progress(client: &Client, job: &str) -> anyhow::Result<JobProgres
                 succeeded,
                 failed,
                 ..
-            } = serde_json::from_value(response?)?;
+            } = response?;
             let counts = ReportedTaskCounts { active, running, succeeded, failed };
             return Ok(JobProgressReport { run: current, state, terminate_reason, counts });
         }
@@ -434,8 +433,7 @@ async fn skip_reason(client: &Client, job: &str) -> String {
 /// Whether a job that was disabled a moment ago is held, so that it does not start by itself after
 /// its dependencies or at its begin time.
 async fn is_held(client: &Client, job: &str) -> anyhow::Result<bool> {
-    let path = format!("/lote/inspect/jobs/{}", encode_segment(job));
-    let job_details = JobDetails::deserialize(client.get_patiently(&path).await?)?;
+    let job_details = client.ask_patiently(routes::INSPECT_JOB.at([job])).await?;
 
     // Coordinators of earlier releases report only `awaits`.
     let has_hold =

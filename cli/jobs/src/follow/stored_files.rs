@@ -1,37 +1,43 @@
 //! Accounts for the results that a job has stored: where they are, how many tasks have stored any,
 //! and whether older files are among them.
 
-use anyhow::Context;
 use indicatif::BinaryBytes;
-use lote_api::job_files::{self, JobFiles, StoredResults, count_files};
-use lote_client::api_error::UNKNOWN_ROUTE_CODES;
-use lote_client::{Client, encode_segment, error_code};
+use lote_api::errors::Code;
+use lote_api::job_files::{JobFiles, StoredResults, count_files};
+use lote_api::routes::{self, RouteRequest};
+use lote_client::{Client, has_code, is_unknown_route};
 use lote_terminal::note;
 
 /// The answer is empty for an older coordinator, and for a job that does not exist.
 pub async fn fetch(client: &Client, job: &str) -> anyhow::Result<JobFiles> {
-    fetch_from(client, &job_files::path(&encode_segment(job))).await
+    fetch_from(client, routes::JOB_FILES.at([job])).await
 }
 
 /// Like [`fetch`], with the warnings about the job's earlier stages.
 pub async fn fetch_with_stages(client: &Client, job: &str) -> anyhow::Result<JobFiles> {
-    fetch_from(client, &job_files::path_with_stages(&encode_segment(job))).await
+    fetch_from(client, routes::JOB_FILES.at([job]).query("stages", &true)).await
 }
 
-/// Like [`fetch_with_stages`], for the `lote make` that has saved the recipe with this serial.
+/// Like [`fetch_with_stages`], for the `lote make` that has saved the recipe with this serial. The
+/// answer's `warnings` and `notes` leave out what its `check` has.
 pub(crate) async fn fetch_for_make(
     client: &Client,
     job: &str,
     recipe_serial: u64,
 ) -> anyhow::Result<JobFiles> {
-    fetch_from(client, &job_files::path_for_make(&encode_segment(job), recipe_serial)).await
+    let request =
+        routes::JOB_FILES.at([job]).query("stages", &true).query("recipe", &recipe_serial);
+    fetch_from(client, request).await
 }
 
-async fn fetch_from(client: &Client, path: &str) -> anyhow::Result<JobFiles> {
-    match client.get_patiently(path).await {
-        Err(error) if UNKNOWN_ROUTE_CODES.contains(&error_code(&error)) => Ok(JobFiles::default()),
-        Err(error) if error_code(&error) == "JobNotFound" => Ok(JobFiles::default()),
-        answer => serde_json::from_value(answer?).context("could not read the job's files"),
+async fn fetch_from(
+    client: &Client,
+    request: RouteRequest<(), JobFiles>,
+) -> anyhow::Result<JobFiles> {
+    match client.ask_patiently(request).await {
+        Err(error) if is_unknown_route(&error) => Ok(JobFiles::default()),
+        Err(error) if has_code(&error, Code::JobNotFound) => Ok(JobFiles::default()),
+        answer => answer,
     }
 }
 

@@ -9,10 +9,12 @@ mod tests;
 use super::{SubmitArguments, TasksToSubmit};
 use anyhow::{Context, ensure};
 use earlier_stages::EarlierStage;
+use lote_api::errors::Code;
+use lote_api::routes;
 use lote_api::submission::{NextRun, ResumeTarget, Submission, SubmissionTasks, append_number};
 use lote_api::task_table::{TaskRow, TaskStatus};
 use lote_client::jobs::{labels, latest_runs};
-use lote_client::{Client, encode_segment, error_code};
+use lote_client::{Client, has_code};
 use lote_terminal::note;
 use lote_terminal::output::one_line;
 use lote_types::model::RemoteChoice;
@@ -107,11 +109,9 @@ impl ResumedJob {
 /// Names the run that would resume the job; `None` if the job does not exist. Call this before
 /// listing the job's tasks, so that a concurrent run that the list misses causes an id conflict.
 pub(super) async fn fetch_next_run(client: &Client, job: &str) -> anyhow::Result<Option<NextRun>> {
-    match client.get(&format!("/lote/jobs/{}/resume", encode_segment(job))).await {
-        Err(error) if error_code(&error) == "JobNotFound" => Ok(None),
-        response => {
-            serde_json::from_value(response?).context("could not parse the cluster's response")
-        }
+    match client.ask(routes::NEXT_RUN.at([job])).await {
+        Err(error) if has_code(&error, Code::JobNotFound) => Ok(None),
+        response => response.map(Some),
     }
 }
 

@@ -1,5 +1,6 @@
 //! What a job reads, and what it has stored: the answer of `/lote/jobs/{job}/files`.
 
+use crate::routes;
 use crate::stored_jobs::problems::StageCheck;
 use lote_types::model::result_stamp::Digest;
 use lote_types::parse::shell;
@@ -13,18 +14,12 @@ pub const COMMAND_LINE_START: &str = "\n  ";
 
 /// `job` is already encoded for a URL.
 pub fn path(job: &str) -> String {
-    format!("/lote/jobs/{job}/files")
+    routes::JOB_FILES.path_with([job])
 }
 
 /// Like [`path`], but the answer's warnings also cover the earlier stages.
 pub fn path_with_stages(job: &str) -> String {
     format!("{}?stages=true", path(job))
-}
-
-/// Like [`path_with_stages`], for the `lote make` that has saved the recipe with this serial. The
-/// answer's `warnings` and `notes` leave out what its `check` has.
-pub fn path_for_make(job: &str, recipe_serial: u64) -> String {
-    format!("{}&recipe={recipe_serial}", path_with_stages(job))
 }
 
 /// It is empty for a caller who may not read the job.

@@ -1,9 +1,9 @@
 //! `/lote/jobs/{job}/files`: a job's applications and inputs, and an account of the folder in which
 //! it stores its results.
 
-use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{BatchApi, BatchCaller, GuardedRoutes, RouteAccess, lookup};
-use crate::api::native::refuse;
+use crate::api::batch::{BatchApi, BatchCaller, RouteAccess, lookup};
+use crate::api::error::{Code, Error};
+use crate::api::native::TableRoutes;
 use crate::api::native::submission::input_and_store::input_location;
 use crate::api::retries;
 use crate::auth::rights::Right;
@@ -14,9 +14,9 @@ use crate::stored_jobs::problem::{Cause, StageProblem};
 use crate::stored_jobs::report::StageReport;
 use crate::stored_jobs::stage::{Stage, StageReader, read_stages};
 use crate::stored_jobs::{StorageReader, collisions, division};
-use actix_web::http::Method;
-use actix_web::{HttpResponse, web};
+use actix_web::web;
 use lote_api::job_files::{JobFiles, StoredResults};
+use lote_api::routes;
 use lote_api::stored_jobs::problems::StageCheck;
 use lote_api::stored_jobs::recipe::{RecipeTask, StageId};
 use lote_api::stored_jobs::state::{StageInputs, TaskInputs, Verdict, judge};
@@ -35,7 +35,7 @@ const BATCH_TASKS: usize = 1_000;
 
 /// Registers the route; call this before registering any catch-all route.
 pub(crate) fn service(config: &mut web::ServiceConfig) {
-    config.page(RouteAccess::May(Right::See), Method::GET, "/lote/jobs/{job}/files", get);
+    config.serve(routes::JOB_FILES, RouteAccess::May(Right::See), get);
 }
 
 #[derive(Deserialize)]
@@ -53,19 +53,13 @@ async fn get(
     query: web::Query<FilesQuery>,
     api: web::Data<BatchApi>,
     files: web::Data<FileStorage>,
-) -> HttpResponse {
-    let answer = async {
-        // An exit code must not rest on a state that lags behind the leader's.
-        if query.recipe.is_some() {
-            api.engine.linearize().await?;
-        }
-        let work = move |reader: &StageReader<'_>| describe(reader, &job, &query);
-        read_stages(&api.engine, &files, &caller, work).await
-    };
-    match answer.await {
-        Ok(files) => HttpResponse::Ok().json(files),
-        Err(error) => refuse(&error),
+) -> Result<JobFiles, Error> {
+    // An exit code must not rest on a state that lags behind the leader's.
+    if query.recipe.is_some() {
+        api.engine.linearize().await?;
     }
+    let work = move |reader: &StageReader<'_>| describe(reader, &job, &query);
+    read_stages(&api.engine, &files, &caller, work).await
 }
 
 /// Describes a job's files, with the warnings about its earlier stages.

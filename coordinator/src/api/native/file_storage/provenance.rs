@@ -1,23 +1,23 @@
 //! `/lote/storage/provenance/{path}`: how a stored file was made, and whether it is current.
 
-use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{BatchApi, BatchCaller, GuardedRoutes, RouteAccess};
-use crate::api::native::refuse;
+use crate::api::batch::{BatchApi, BatchCaller, RouteAccess};
+use crate::api::error::{Code, Error};
+use crate::api::native::TableRoutes;
 use crate::auth::rights::Right;
 use crate::chunks::storage::FileStorage;
 use crate::stored_jobs::earlier_stages::EarlierStages;
 use crate::stored_jobs::problem::{Cause, StageProblem};
 use crate::stored_jobs::stage::{Stage, StageReader, Unchecked, input_paths, read_stages};
 use crate::stored_jobs::{division, is_edited, recipes, stamp_of};
-use actix_web::http::Method;
-use actix_web::{HttpResponse, web};
-use lote_api::stored_jobs::provenance::{Provenance, provenance_path};
+use actix_web::web;
+use lote_api::routes;
+use lote_api::stored_jobs::provenance::Provenance;
 use lote_api::stored_jobs::state::{Finding, JudgedFile, ResultState};
 use lote_types::spec::stored_job::{InputPath, STORAGE_PREFIX, split_path};
 
 /// Registers the route; call this before registering any catch-all route.
 pub(crate) fn service(config: &mut web::ServiceConfig) {
-    config.page(RouteAccess::May(Right::See), Method::GET, &provenance_path("{path}"), get);
+    config.serve(routes::PROVENANCE, RouteAccess::May(Right::See), get);
 }
 
 async fn get(
@@ -25,11 +25,8 @@ async fn get(
     path: web::Path<String>,
     api: web::Data<BatchApi>,
     files: web::Data<FileStorage>,
-) -> HttpResponse {
-    match find(&api, &files, &caller, path.into_inner()).await {
-        Ok(provenance) => HttpResponse::Ok().json(provenance),
-        Err(error) => refuse(&error),
-    }
+) -> Result<Provenance, Error> {
+    find(&api, &files, &caller, path.into_inner()).await
 }
 
 /// `path` is `CONTAINER/NAME`.

@@ -23,21 +23,18 @@ mod unmatched_inputs;
 mod versions;
 
 use super::vouched_tasks::{self, VouchedRequest};
-use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{self, BatchApi, BatchCaller, GuardedRoutes, RouteAccess};
-use crate::api::native::refuse;
+use crate::api::batch::{self, BatchApi, BatchCaller, RouteAccess};
+use crate::api::error::{Code, Error};
+use crate::api::native::TableRoutes;
 use crate::api::native::status::StatusSources;
 use crate::api::retries;
 use crate::audit;
 use crate::auth::rights::{Principal, Right};
 use crate::auth::store_grant;
-use actix_web::http::Method;
-use actix_web::{HttpResponse, web};
+use actix_web::web;
 use futures::{StreamExt, TryStreamExt, stream};
-use lote_api::stored_jobs::plan::{PLAN_PATH, RECIPE_PATH};
-use lote_api::stored_jobs::pruning::PRUNE_PATH;
-use lote_api::stored_jobs::{FINGERPRINTS_PATH, STAMPS_PATH};
-use lote_api::submission::{PATH, Submission, SubmissionReceipt};
+use lote_api::routes;
+use lote_api::submission::{Submission, SubmissionReceipt};
 use lote_core::state::command::{FirstTasks, JobWithTasks, TaskAdd, TaskArray};
 use lote_core::state::query::WaitReason;
 use lote_core::state::{
@@ -69,37 +66,22 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Registers the routes; call this before registering any catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
-    config.page(RouteAccess::May(Right::Add), Method::POST, PATH, post);
-    config.page(
-        RouteAccess::May(Right::Add),
-        Method::POST,
-        lote_api::schedule::PATH,
-        schedule::post,
-    );
-    config.page(
-        RouteAccess::May(Right::See),
-        Method::GET,
-        "/lote/jobs/{job}/resume",
-        resume::next_run,
-    );
-    config.page(
-        RouteAccess::May(Right::Add),
-        Method::POST,
-        FINGERPRINTS_PATH,
-        stored::post_fingerprints,
-    );
-    config.page(RouteAccess::May(Right::Add), Method::POST, STAMPS_PATH, stored::post_stamps);
-    config.page(RouteAccess::May(Right::Add), Method::POST, PLAN_PATH, plan::post_plan);
-    config.page(RouteAccess::May(Right::Add), Method::POST, RECIPE_PATH, plan::post_recipe);
-    config.page(RouteAccess::May(Right::Add), Method::POST, PRUNE_PATH, obsolete::post);
+    config.serve(routes::SUBMIT, RouteAccess::May(Right::Add), post);
+    config.serve(routes::SUBMIT_SCHEDULE, RouteAccess::May(Right::Add), schedule::post);
+    config.serve(routes::NEXT_RUN, RouteAccess::May(Right::See), resume::next_run);
+    config.serve(routes::FINGERPRINTS, RouteAccess::May(Right::Add), stored::post_fingerprints);
+    config.serve(routes::STAMPS, RouteAccess::May(Right::Add), stored::post_stamps);
+    config.serve(routes::PLAN_SUBMISSION, RouteAccess::May(Right::Add), plan::post_plan);
+    config.serve(routes::SAVE_RECIPE, RouteAccess::May(Right::Add), plan::post_recipe);
+    config.serve(routes::PLAN_PRUNING, RouteAccess::May(Right::Add), obsolete::post);
 }
 
 async fn post(
     caller: BatchCaller,
-    batch::SignedJson(body): batch::SignedJson<Value>,
     api: web::Data<BatchApi>,
     sources: web::Data<StatusSources>,
-) -> HttpResponse {
+    batch::SignedJson(body): batch::SignedJson<Value>,
+) -> Result<SubmissionReceipt, Error> {
     let agent = caller.agent.clone();
     let work = async move {
         let (submission, person) = VouchedRequest::open(body, &api, &caller)?;
@@ -109,11 +91,9 @@ async fn post(
     };
 
     // Spawn the work, so that it continues if the connection closes.
-    match actix_web::rt::spawn(audit::on_behalf_of(agent, work).in_current_span()).await {
-        Ok(Ok(receipt)) => HttpResponse::Ok().json(receipt),
-        Ok(Err(error)) => refuse(&error),
-        Err(_) => refuse(&Code::InternalError.into()),
-    }
+    actix_web::rt::spawn(audit::on_behalf_of(agent, work).in_current_span())
+        .await
+        .map_err(|_| Code::InternalError)?
 }
 
 /// Creates the job, or adds tasks to it. `person` is the user whose identity a worker has

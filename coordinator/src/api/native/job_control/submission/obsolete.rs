@@ -2,13 +2,12 @@
 
 use super::specs::SubmissionSpecs;
 use super::stored;
-use crate::api::batch::errors::Error;
 use crate::api::batch::{BatchApi, BatchCaller, SignedJson};
-use crate::api::native::refuse;
+use crate::api::error::Error;
 use crate::chunks::storage::FileStorage;
 use crate::stored_jobs::earlier_stages::EarlierStages;
 use crate::stored_jobs::stage::{Stage, StageReader, read_stages};
-use actix_web::{HttpResponse, web};
+use actix_web::web;
 use lote_api::stored_jobs::pruning::{
     ObsoleteFile, PruneConditions, PruneObstacle, PrunePlan, PruneRequest, find_in_the_way,
     is_prunable,
@@ -21,15 +20,12 @@ use std::collections::BTreeSet;
 
 pub(super) async fn post(
     caller: BatchCaller,
-    SignedJson(request): SignedJson<PruneRequest>,
     api: web::Data<BatchApi>,
     files: web::Data<FileStorage>,
-) -> HttpResponse {
-    let answer = async {
-        api.engine.linearize().await?;
-        read_stages(&api.engine, &files, &caller, move |reader| Ok(plan(reader, &request))).await
-    };
-    answer.await.map_or_else(|error| refuse(&error), |plan| HttpResponse::Ok().json(plan))
+    SignedJson(request): SignedJson<PruneRequest>,
+) -> Result<PrunePlan, Error> {
+    api.engine.linearize().await?;
+    read_stages(&api.engine, &files, &caller, move |reader| Ok(plan(reader, &request))).await
 }
 
 /// The files to delete after the job has ended.

@@ -3,9 +3,9 @@
 
 use super::draft_recipe::{self, DraftRecipe};
 use super::{name_claim, obsolete, stored};
-use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{BatchApi, BatchCaller};
-use crate::api::native::{refuse, results_container, task_table};
+use crate::api::error::{Code, Error};
+use crate::api::native::{results_container, task_table};
 use crate::api::retries;
 use crate::chunks::storage::FileStorage;
 use crate::stored_jobs::earlier_stages::EarlierStages;
@@ -15,7 +15,7 @@ use crate::stored_jobs::recipes::{self, SavedRecipe};
 use crate::stored_jobs::report::StageReport;
 use crate::stored_jobs::stage::{Stage, StageReader, fingerprints_to_keep, read_stages};
 use crate::stored_jobs::{collisions, division};
-use actix_web::{HttpResponse, web};
+use actix_web::web;
 use lote_api::stored_jobs::pairing;
 use lote_api::stored_jobs::plan::{
     PlanRequest, RECIPE_TASKS_MAX, REQUEST_BYTES_MAX, SubmissionPlan,
@@ -39,22 +39,20 @@ const SKIPPED_JOBS_SHOWN_MAX: usize = 20;
 
 pub(super) async fn post_plan(
     caller: BatchCaller,
-    body: web::Payload,
     api: web::Data<BatchApi>,
     files: web::Data<FileStorage>,
-) -> HttpResponse {
-    let answer = async { plan(&api, &files, &caller, read_request(body).await?).await };
-    answer.await.map_or_else(|error| refuse(&error), |plan| HttpResponse::Ok().json(plan))
+    body: web::Payload,
+) -> Result<Option<SubmissionPlan>, Error> {
+    plan(&api, &files, &caller, read_request(body).await?).await
 }
 
 pub(super) async fn post_recipe(
     caller: BatchCaller,
-    body: web::Payload,
     api: web::Data<BatchApi>,
     files: web::Data<FileStorage>,
-) -> HttpResponse {
-    let answer = async { save_recipe(&api, &files, &caller, read_request(body).await?).await };
-    answer.await.map_or_else(|error| refuse(&error), |serial| HttpResponse::Ok().json(serial))
+    body: web::Payload,
+) -> Result<Option<u64>, Error> {
+    save_recipe(&api, &files, &caller, read_request(body).await?).await
 }
 
 /// Unlike other requests, this one has all tasks of a job, so it is parsed on another thread.

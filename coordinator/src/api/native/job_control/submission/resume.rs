@@ -5,12 +5,11 @@
 
 use super::specs::SubmissionSpecs;
 use crate::api::batch::access::AccessProperties;
-use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{BatchApi, BatchCaller, lookup};
-use crate::api::native::refuse;
+use crate::api::error::{Code, Error};
 use crate::api::native::task_table::task_status;
 use crate::api::retries::{self, RerunKind};
-use actix_web::{HttpResponse, web};
+use actix_web::web;
 use lote_api::submission::{NextRun, SuccessfulRun};
 use lote_api::task_table::TaskStatus;
 use lote_core::state::{Cluster, ClusterVersion, JobRecord, RETRIES_MAX};
@@ -59,11 +58,8 @@ pub(super) async fn next_run(
     caller: BatchCaller,
     id: web::Path<String>,
     api: web::Data<BatchApi>,
-) -> HttpResponse {
-    match find_next_run(&api, &caller, &id).await {
-        Ok(next) => HttpResponse::Ok().json(next),
-        Err(error) => refuse(&error),
-    }
+) -> Result<NextRun, Error> {
+    find_next_run(&api, &caller, &id).await
 }
 
 /// Names the run that would resume the job `id`.

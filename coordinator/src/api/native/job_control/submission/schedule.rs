@@ -7,14 +7,13 @@ use super::template::{self, span_from_secs};
 use super::{check_image, check_key, effective_person, propose_once, specs, versions, warnings};
 use crate::actors::job_retention::files_container;
 use crate::api::batch::access::{self, AccessProperties};
-use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::requests::checks;
 use crate::api::batch::requests::schedule::PLACEHOLDER_ID;
 use crate::api::batch::{BatchApi, BatchCaller, SignedJson};
-use crate::api::native::refuse;
+use crate::api::error::{Code, Error};
 use crate::api::native::vouched_tasks::{self, VouchedRequest};
 use crate::auth::rights::{Principal, ResourceRef, Right};
-use actix_web::{HttpResponse, web};
+use actix_web::web;
 use lote_api::schedule::{ScheduleReceipt, ScheduleSubmission, ScheduleTimes, UnschedulableOption};
 use lote_api::submission::{Notification, Submission};
 use lote_core::state::command::ScheduleOperation;
@@ -25,18 +24,11 @@ use serde_json::Value;
 
 pub(super) async fn post(
     caller: BatchCaller,
-    SignedJson(body): SignedJson<Value>,
     api: web::Data<BatchApi>,
-) -> HttpResponse {
-    let receipt = async {
-        let (request, person) = VouchedRequest::open(body, &api, &caller)?;
-        submit(&api, &caller, &request, person.as_ref()).await
-    };
-
-    match receipt.await {
-        Ok(receipt) => HttpResponse::Ok().json(receipt),
-        Err(error) => refuse(&error),
-    }
+    SignedJson(body): SignedJson<Value>,
+) -> Result<ScheduleReceipt, Error> {
+    let (request, person) = VouchedRequest::open(body, &api, &caller)?;
+    submit(&api, &caller, &request, person.as_ref()).await
 }
 
 /// Creates or replaces the schedule. `person` is the user whose identity a worker has confirmed;

@@ -3,13 +3,13 @@
 
 use super::specs::SubmissionSpecs;
 use super::versions;
-use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{BatchApi, BatchCaller, SignedJson};
-use crate::api::native::{folder_snapshots, refuse};
+use crate::api::error::{Code, Error};
+use crate::api::native::folder_snapshots;
 use crate::stored_jobs::fingerprint::Fingerprinter;
 use crate::stored_jobs::stage::{fingerprints_to_keep, old_start_node};
 use crate::stored_jobs::{StorageReader, is_edited, result_file, secret, stamp_of};
-use actix_web::{HttpResponse, web};
+use actix_web::web;
 use lote_api::job_files::{count_files, removal_line};
 use lote_api::stored_jobs::recipe::RecipeTask;
 use lote_api::stored_jobs::resume::ResumeRefusal;
@@ -249,19 +249,12 @@ fn refuse_conflicts(
 
 pub(super) async fn post_fingerprints(
     caller: BatchCaller,
-    SignedJson(body): SignedJson<Value>,
     api: web::Data<BatchApi>,
-) -> HttpResponse {
-    let answer = async {
-        let page = Submission::deserialize(body)
-            .map_err(|error| Error::new(Code::InvalidRequestBody).because(error.to_string()))?;
-        fingerprints(&api, &caller, page).await
-    };
-
-    match answer.await {
-        Ok(fingerprints) => HttpResponse::Ok().json(fingerprints),
-        Err(error) => refuse(&error),
-    }
+    SignedJson(body): SignedJson<Value>,
+) -> Result<Vec<Option<Fingerprint>>, Error> {
+    let page = Submission::deserialize(body)
+        .map_err(|error| Error::new(Code::InvalidRequestBody).because(error.to_string()))?;
+    fingerprints(&api, &caller, page).await
 }
 
 /// Today's fingerprint of each task of one of [`Submission::into_pages`]; `None` for a task that
@@ -306,13 +299,10 @@ pub async fn fingerprints(
 
 pub(super) async fn post_stamps(
     caller: BatchCaller,
-    SignedJson(request): SignedJson<StampsRequest>,
     api: web::Data<BatchApi>,
-) -> HttpResponse {
-    match stamps(&api, &caller, &request).await {
-        Ok(page) => HttpResponse::Ok().json(page),
-        Err(error) => refuse(&error),
-    }
+    SignedJson(request): SignedJson<StampsRequest>,
+) -> Result<StampsPage, Error> {
+    stamps(&api, &caller, &request).await
 }
 
 /// One page of the results that a job has in a folder.
