@@ -11,11 +11,12 @@
 //! client_requests  requests, forwarded to the leader         disk      rows
 //! leader           carries out the leader cores' decisions   sessions  connections of hosts
 //! launch_batch     task chunks and node grants for hosts     swarm     sources of large files
-//! shared_state     one state shared by all coordinators
+//! shared_state     one state shared by all coordinators      hints     inputs to fetch early
 //! ```
 
 mod client_requests;
 mod disk;
+mod hints;
 mod launch_batch;
 mod leader;
 mod raft;

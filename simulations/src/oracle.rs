@@ -11,6 +11,7 @@ mod dependencies_run_in_order;
 pub(crate) mod disks_fail_no_task;
 mod gangs_start_together;
 mod gangs_succeed_whole;
+pub(crate) mod hints_follow_running_tasks;
 mod jobs_wake_their_pool;
 mod no_acknowledged_write_lost;
 mod nodes_fit_the_quota;

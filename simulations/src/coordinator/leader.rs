@@ -7,15 +7,14 @@
 //! the delays that mailboxes, threads and the disk would cause. [`super::sessions`] handles the
 //! connections.
 
+use super::hints::large_inputs;
 use super::sessions::HostConnection;
 use super::shared_state::AppliedEntry;
 use super::{CoordinatorTimer, SimulatedCoordinator, client_requests, launch_batch};
 use crate::host::Upload;
-use crate::link_bandwidth::FILE;
 use crate::planted_bugs::Sabotage;
 use crate::simulation::{SimulationEvent, World};
 use crate::workflow::UserEvent;
-use crate::workload::find_job;
 use crate::world::{NetworkSessionId, peer};
 use lote_coordinator::chunks::swarm_plan::DistributionPlan;
 use lote_core::leader::scaling::{
@@ -25,7 +24,6 @@ use lote_core::leader::{
     Hosts, HostsEffect, HostsProposal, LeaderTime, NextAction, PoolScheduler, TICK_MS, due_commands,
 };
 use lote_core::scheduling::DispatchDecision;
-use lote_core::scheduling::locality_rank::InputFile;
 use lote_core::state::autoscale::TaskSums;
 use lote_core::state::blobs::BlobAction;
 use lote_core::state::command::NodeChange;
@@ -142,7 +140,7 @@ pub struct LeaderState {
 #[derive(Debug)]
 pub struct SimulatedPoolActor {
     generation: u64,
-    core: PoolScheduler,
+    pub core: PoolScheduler,
 }
 
 impl LeaderState {
@@ -576,16 +574,8 @@ impl SimulatedCoordinator {
         let plan = match work {
             PoolWork::Plan => actor.core.plan(now, cluster, &leader.files),
             PoolWork::Found(tasks) => {
-                let takes_file = |task: TaskKey| {
-                    let job = cluster.job(cluster.task(task)?.job)?;
-                    Some(find_job(&world.scenario, &job.id.to_string()).file_mib > 0)
-                };
-                let length = u64::from(world.scenario.file_mib()) << 20;
-                let file: Arc<[InputFile]> = [InputFile { content: FILE, length }].into();
-                let found = tasks.into_iter().map(|task| match takes_file(task) {
-                    Some(true) => (task, Arc::clone(&file)),
-                    _ => (task, [].into()),
-                });
+                let with_inputs = |task| (task, large_inputs(&world.scenario, cluster, task));
+                let found = tasks.into_iter().map(with_inputs);
                 Some(actor.core.on_inputs_found(now, cluster, &leader.files, found.collect()))
             }
             PoolWork::LookAgain => {
@@ -615,6 +605,7 @@ impl SimulatedCoordinator {
             }
         };
 
+        self.send_hints(world, pool);
         if needs_recheck {
             let work = PoolWork::LookAgain;
             self.set_leader_timer(

@@ -9,6 +9,10 @@ mod attempts;
 mod details;
 mod disk_fault;
 mod download;
+#[path = "../../../worker/src/transfer/hint_queue.rs"]
+#[allow(dead_code, reason = "only the real worker checks the free space for its hints")]
+mod hint_queue;
+mod hints;
 mod idle_gpus;
 mod start_task;
 // The worker's crate keeps this module private, so that its enums can grow.
@@ -22,6 +26,8 @@ pub use start_task::StartRun;
 pub use upload::Upload;
 
 use self::download::SimulatedDownload;
+use self::hint_queue::HintQueue;
+use self::hints::SimulatedHints;
 use self::step_machine::{StepInput, StepMachine};
 use super::keeper::KeeperExit;
 use super::{SavedNodeState, WorkerEnvironment};
@@ -81,6 +87,8 @@ pub enum WorkerTimer {
     /// A piece of a large file arrives.
     Piece(u64),
     LookAtSource(u64),
+    /// The fetch with this number has brought the inputs of a hint.
+    HintFetched(u64),
     /// An output file is transferred, or no coordinator has confirmed it yet.
     Commit(Box<Upload>),
     Uploaded {
@@ -170,6 +178,7 @@ pub struct SimulatedWorker {
     attempts: LiteMap<AttemptRef, Box<WorkerAttempt>>,
     start_tasks: BTreeMap<StartRun, StepMachine>,
     download: SimulatedDownload,
+    hints: SimulatedHints,
     /// The result of the last probe.
     disk_state: DiskState,
 }
@@ -193,6 +202,7 @@ impl Default for SimulatedWorker {
             attempts: LiteMap::new(),
             start_tasks: BTreeMap::new(),
             download: SimulatedDownload::default(),
+            hints: SimulatedHints::default(),
             disk_state: DiskState::Good,
         }
     }
@@ -437,6 +447,7 @@ impl SimulatedWorker {
     ) {
         self.is_welcomed = true;
         self.lease_ms = on_welcome.lease_ms;
+        self.change_hints(environment, HintQueue::on_new_session);
 
         // Start the first lease at the time of the `Hello` message, as the leader does. Without
         // this lease, a host that is cut off before its first ping is answered would run tasks for
@@ -581,6 +592,10 @@ impl SimulatedWorker {
             return self.on_grant(environment, *grant);
         }
 
+        if let LeaderMessage::Hints(hints) = message {
+            return self.change_hints(environment, |queue| queue.on_hints(hints));
+        }
+
         let Some(node) = message.node() else { return };
         if matches!(message, LeaderMessage::Revoke(_)) && !self.nodes.contains_key(&node) {
             return self.send_to_leader(environment, HostMessage::NodeGone { node });
@@ -662,6 +677,7 @@ impl SimulatedWorker {
             WorkerTimer::ProbeDisk => self.on_probe_due(environment),
             WorkerTimer::Piece(token) => self.on_piece(environment, token),
             WorkerTimer::LookAtSource(pull) => self.check_source(environment, pull),
+            WorkerTimer::HintFetched(number) => self.on_hint_fetched(environment, number),
             WorkerTimer::Commit(upload) => self.commit(environment, *upload),
             WorkerTimer::Uploaded { upload, is_stored } => {
                 self.on_uploaded(environment, *upload, is_stored)
@@ -740,6 +756,7 @@ impl SimulatedWorker {
                 NodeEffect::Gone => {
                     self.nodes.remove(&node);
                     environment.host.disk.nodes.remove(&node);
+                    self.change_hints(environment, |queue| queue.on_node_gone(node));
                 }
                 // Simulated tasks have no directories.
                 NodeEffect::RemoveDirectories(_) | NodeEffect::Pack { .. } => {}

@@ -151,7 +151,8 @@ impl WorkflowJob {
     fn stored_job(self, values: u64) -> StoredJob {
         let prefix = format!("{}/", self.id());
         let results = Some(StoredFolder { container: RESULTS.to_owned(), prefix });
-        StoredJob { results, values, ..StoredJob::default() }
+        let each = (self == WorkflowJob::EachFile).then(|| format!("{TEXTS}/"));
+        StoredJob { each, results, values, ..StoredJob::default() }
     }
 }
 

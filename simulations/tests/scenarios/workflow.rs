@@ -44,6 +44,24 @@ fn every_command_of_the_readme_is_applied() {
 }
 
 #[test]
+fn hints_are_fetched_and_aborted() {
+    let missing = Arc::new(Mutex::new(vec!["hint-fetched", "hint-aborted"]));
+    for seed in 1..=100 {
+        let unseen = Arc::clone(&missing);
+        let options = SimulationOptions {
+            listener: Some(Box::new(move |line| unseen.lock().retain(|kind| line.kind != *kind))),
+            ..SimulationOptions::default()
+        };
+
+        run_with(&scenario(), seed, options);
+        if missing.lock().is_empty() {
+            return;
+        }
+    }
+    panic!("never seen: {:?}", missing.lock());
+}
+
+#[test]
 fn a_seed_gives_the_same_report_with_the_deleted_tasks() {
     let report = run(&scenario(), 2);
     assert_eq!(report, run(&scenario(), 2));

@@ -31,6 +31,12 @@ pub struct SimulatedDownload {
     pull_number: u64,
 }
 
+impl SimulatedDownload {
+    pub(super) fn is_idle(&self) -> bool {
+        self.waiting.is_empty()
+    }
+}
+
 impl SimulatedWorker {
     /// Registers an attempt that needs the file, and starts the download if necessary.
     pub(super) fn fetch(&mut self, environment: &mut WorkerEnvironment, attempt: AttemptRef) {
@@ -39,6 +45,7 @@ impl SimulatedWorker {
             self.on_file_complete(environment);
         } else if self.download.waiting.len() == 1 {
             self.request_sources(environment);
+            self.continue_hints(environment);
         }
     }
 
@@ -50,6 +57,7 @@ impl SimulatedWorker {
     ) {
         if self.download.waiting.remove(&attempt) && self.download.waiting.is_empty() {
             self.leave_source(environment);
+            self.continue_hints(environment);
         }
     }
 
@@ -186,5 +194,6 @@ impl SimulatedWorker {
         for attempt in std::mem::take(&mut self.download.waiting) {
             self.on_attempt_input(environment, attempt, AttemptEvent::Fetched(Ok(())));
         }
+        self.continue_hints(environment);
     }
 }
