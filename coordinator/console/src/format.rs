@@ -2,7 +2,7 @@
 
 use lote_api::job_files::COMMAND_LINE_START;
 use lote_api::wording;
-use lote_coordinator::api::batch::errors::{Code, Error};
+use lote_coordinator::api::error::{Code, Error};
 use lote_coordinator::api::native::inspect::machine_name;
 use lote_coordinator::api::native::jobs::JobStatus;
 use lote_core::state::{Cluster, JobTaskCounts, TaskPlace, TaskRecord};

@@ -24,7 +24,7 @@ use super::{PageRequest, format, with_security_headers};
 use actix_web::http::header;
 use actix_web::{HttpResponse, web};
 pub use copy::copy_job;
-use lote_coordinator::api::batch::errors::{Code, Error};
+use lote_coordinator::api::error::{Code, Error};
 use lote_coordinator::audit;
 use lote_types::model::result_stamp::Digest;
 use maud::{Markup, html};

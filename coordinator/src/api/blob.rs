@@ -79,6 +79,14 @@ pub struct BlobApi {
 /// The total memory budget of all uploads in progress, in MiB.
 const UPLOAD_MEMORY_MIB: usize = 256;
 
+/// The blob that is being written.
+#[derive(Clone, Copy)]
+pub(crate) struct BlobTarget<'a> {
+    account: AccountId,
+    container: &'a str,
+    blob: &'a str,
+}
+
 impl BlobApi {
     pub fn new(storage: FileStorage, default_account: &str) -> BlobApi {
         BlobApi {
@@ -126,13 +134,14 @@ impl BlobApi {
     /// message for the user.
     pub async fn put_file(
         &self,
-        target: (AccountId, &str, &str),
+        (account, container, blob): (AccountId, &str, &str),
         (payload, length): (Payload, Option<u64>),
         content_type: Option<String>,
     ) -> Result<(), String> {
         let mut body = body::BodyStream::new(payload);
         let _hold = self.storage.chunks.hold();
-        let result = blobs::put_file(self, target, (&mut body, length), content_type).await;
+        let target = BlobTarget { account, container, blob };
+        let result = blobs::put_file(self, target, &mut body, length, content_type).await;
         if result.is_err() {
             body.drain().await;
         }
@@ -142,13 +151,14 @@ impl BlobApi {
     /// Stages a part of a blob, without checking rights. [`BlobApi::commit_parts`] joins the parts.
     pub async fn put_part(
         &self,
-        target: (AccountId, &str, &str),
+        (account, container, blob): (AccountId, &str, &str),
         id: String,
         (payload, length): (Payload, Option<u64>),
     ) -> Result<(), String> {
         let mut body = body::BodyStream::new(payload);
         let _hold = self.storage.chunks.hold();
-        let result = blocks::put_part(self, target, id, (&mut body, length)).await;
+        let target = BlobTarget { account, container, blob };
+        let result = blocks::put_part(self, target, id, &mut body, length).await;
         if result.is_err() {
             body.drain().await;
         }
@@ -157,11 +167,12 @@ impl BlobApi {
 
     pub async fn commit_parts(
         &self,
-        target: (AccountId, &str, &str),
+        (account, container, blob): (AccountId, &str, &str),
         ids: Vec<String>,
         content_type: Option<String>,
     ) -> Result<(), String> {
         let _hold = self.storage.chunks.hold();
+        let target = BlobTarget { account, container, blob };
         blocks::commit_parts(self, target, ids, content_type).await.map_err(error_message)
     }
 

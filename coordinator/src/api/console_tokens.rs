@@ -2,7 +2,7 @@
 //! `lote-console`.
 
 use super::batch::BatchApi;
-use super::batch::errors::{Code, Error};
+use super::error::{Code, Error};
 use crate::auth::bearer::{TokenAudience, signed_token};
 use lote_core::state::Action;
 use lote_core::state::access_tokens::{AccessChange, AccessToken, Rights, TOKENS_MAX};

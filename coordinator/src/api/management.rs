@@ -17,11 +17,11 @@ mod pool_json_mapping;
 mod pools;
 mod storage_accounts;
 
-use super::batch::errors::{Code, Error};
 use super::batch::http_response::{BatchResponse, BatchResponseBody};
 use super::batch::operations::Operation;
 use super::batch::request_context::Query;
 use super::batch::{self, BatchApi, BatchCaller};
+use super::error::{Code, Error};
 use actix_web::http::header::HeaderMap;
 use actix_web::http::{Method, StatusCode};
 use actix_web::{HttpRequest, HttpResponse, web};

@@ -13,8 +13,8 @@ mod stale_stages;
 mod task_selection;
 
 use super::batch::access::{self, AccessProperties};
-use super::batch::errors::{Code, Error};
 use super::batch::{BatchApi, BatchCaller, lookup};
+use super::error::{Code, Error};
 use super::native::submission::{self, JobWriter, remotes};
 use super::native::{change_resources, folder_snapshots};
 use crate::auth::rights::{Principal, ResourceRef, Right};

@@ -5,8 +5,8 @@
 use super::problem::{Cause, StageProblem};
 use super::stage::{Stage, StageReader, Unchecked, read_stages};
 use super::{collisions, earlier_stages, recipes};
-use crate::api::batch::errors::Error;
 use crate::api::batch::{BatchApi, BatchCaller};
+use crate::api::error::Error;
 use crate::api::retries;
 use crate::chunks::storage::FileStorage;
 use lote_api::stored_jobs::recipe::StageId;

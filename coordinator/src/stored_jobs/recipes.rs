@@ -4,7 +4,7 @@
 //! and which backups include. A blob is named `ACCOUNT/CONTAINER/JOB/FOLDER`, after its results.
 
 use super::{BATCH_BLOBS, StorageReader, stamp_of};
-use crate::api::batch::errors::{Code, Error};
+use crate::api::error::{Code, Error};
 use crate::chunks::storage::FileStorage;
 use crate::engine::{Engine, Unavailable};
 use lote_api::stored_jobs::plan::REQUEST_BYTES_MAX;

@@ -6,7 +6,7 @@ use super::fingerprint::{InputHasher, InputSources, ResolvedPackages};
 use super::problem::{Cause, StageProblem};
 use super::recipes::{self, SavedRecipe};
 use crate::api::batch::BatchCaller;
-use crate::api::batch::errors::{Code, Error};
+use crate::api::error::{Code, Error};
 use crate::api::retries;
 use crate::auth::rights::{Right, is_allowed};
 use crate::chunks::storage::FileStorage;

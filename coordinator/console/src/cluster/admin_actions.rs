@@ -6,7 +6,7 @@ use crate::button_actions::{ActionOutcome, SubmittedForm};
 use actix_web::HttpResponse;
 use actix_web::body::to_bytes;
 use lote_api::members::{CreatedJoinToken, JoinTokenRequest};
-use lote_coordinator::api::batch::errors::{Code, Error};
+use lote_coordinator::api::error::{Code, Error};
 use lote_coordinator::api::native::chunk_status::{CoordinatorStores, start_on_all_coordinators};
 use lote_coordinator::api::native::members::{self, AdminContext};
 use lote_core::state::blobs::BlobAction;

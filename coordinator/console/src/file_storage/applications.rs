@@ -6,7 +6,7 @@ use crate::format::{state, timestamp};
 use crate::layout::{FormAction, HtmlPage, button, form, unseen_heading};
 use crate::page_url::{PageUrl, link};
 use crate::{PageRequest, package_contents};
-use lote_coordinator::api::batch::errors::Error;
+use lote_coordinator::api::error::Error;
 use lote_coordinator::api::native::applications;
 use lote_core::state::{ApplicationRecord, Cluster, PackageRecord, PoolRecord};
 use lote_types::format::size;

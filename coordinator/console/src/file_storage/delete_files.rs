@@ -6,7 +6,7 @@ use crate::layout::{FormAction, HtmlPage, button, not_found_page};
 use crate::page_url::{PageUrl, link};
 use crate::{PageRequest, format};
 use futures::{StreamExt, stream};
-use lote_coordinator::api::batch::errors::{Code, Error};
+use lote_coordinator::api::error::{Code, Error};
 use lote_coordinator::auth::rights::{ResourceRef, Right, refusal_message};
 use lote_core::state::Action;
 use lote_core::state::blobs::BlobAction;

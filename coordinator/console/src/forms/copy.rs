@@ -5,7 +5,7 @@ use super::copied_settings::{CopiedSettings, CopyContext};
 use super::new_job::{JobFormData, TaskValues};
 use crate::PageRequest;
 use lote_api::submission::{Notification, Submission};
-use lote_coordinator::api::batch::errors::{Code, Error};
+use lote_coordinator::api::error::{Code, Error};
 use lote_coordinator::api::native::submission::input_and_store;
 use lote_coordinator::api::native::submission::specs::{ARRAY_INDEX_VARIABLE, ENTRY_VARIABLE};
 use lote_coordinator::api::retries;

@@ -5,7 +5,7 @@ use crate::PageRequest;
 use crate::page_url::link;
 use lote_api::schedule::{ScheduleSubmission, ScheduleTimes};
 use lote_api::submission::Submission;
-use lote_coordinator::api::batch::errors::Error;
+use lote_coordinator::api::error::Error;
 use lote_coordinator::api::native::submission::schedule;
 use lote_types::model::Timestamp;
 use lote_types::parse::duration::Seconds;

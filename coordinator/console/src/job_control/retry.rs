@@ -3,7 +3,7 @@
 
 use crate::PageRequest;
 use lote_api::retry::{RetryRequest, RetryResponse, RetrySelection};
-use lote_coordinator::api::batch::errors::Error;
+use lote_coordinator::api::error::Error;
 use lote_coordinator::api::retries;
 use lote_coordinator::auth::rights::Right;
 use lote_core::state::JobRecord;

@@ -4,8 +4,8 @@
 use crate::button_actions::SubmittedForm;
 use crate::{PageRequest, retried_tasks};
 use futures::{StreamExt, TryStreamExt, stream};
-use lote_coordinator::api::batch::errors::{Code, Error};
 use lote_coordinator::api::batch::operations::Operation;
+use lote_coordinator::api::error::{Code, Error};
 use lote_core::state::{Cluster, TaskRecord};
 use lote_types::model::{JobId, JobKey, TaskId, TaskKey};
 use serde_json::Value;

@@ -5,7 +5,7 @@ use crate::nodes::for_each_node;
 use crate::page_url::{PageUrl, link};
 use crate::{PageRequest, job_labels, job_overview, task_inputs};
 use lote_api::wording;
-use lote_coordinator::api::batch::errors::Error;
+use lote_coordinator::api::error::Error;
 use lote_coordinator::api::native::job_search;
 use lote_core::state::{Cluster, JobRecord};
 use lote_types::model::{JobId, JobKey, PoolKey, TaskId};

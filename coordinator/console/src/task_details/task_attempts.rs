@@ -9,7 +9,7 @@ use crate::{PageRequest, ROOT};
 use actix_web::{HttpResponse, web};
 use lote_api::task_history::TaskAttempt;
 use lote_api::wording;
-use lote_coordinator::api::batch::errors::Code;
+use lote_coordinator::api::error::Code;
 use lote_coordinator::api::native::task_history::{self, LocatedAttempt};
 use lote_coordinator::node_files::HostFiles;
 use lote_types::format::duration;

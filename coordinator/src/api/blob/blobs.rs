@@ -6,7 +6,7 @@ use super::error::{Code, Error};
 use super::request_context::BlobCall;
 use super::respond::{self, BlobInfo};
 use super::structured_body::{self, Encoder};
-use super::{BlobApi, range};
+use super::{BlobApi, BlobTarget, range};
 use crate::chunks::blob_address::is_blob_name;
 use actix_web::HttpResponse;
 use actix_web::body::SizedStream;
@@ -17,7 +17,6 @@ use lote_core::state::blobs::{BlobAction, Headers, Metadata};
 use lote_core::state::reply::RecordVersion;
 use lote_core::state::{CommandOutcome, Precondition, PreconditionFailure, RefusalCode};
 use lote_shared::chunks::{self, Manifest, read};
-use lote_types::model::AccountId;
 use std::ops::Range;
 
 /// Largest body of Put Blob: 5 000 MiB.
@@ -72,10 +71,12 @@ pub async fn put(call: &BlobCall<'_>, body: &mut BodyStream) -> Result<HttpRespo
 /// Writes a whole blob outside a Blob request. The caller must have checked the right to write it.
 pub async fn put_file(
     api: &BlobApi,
-    (account, container, name): (AccountId, &str, &str),
-    (body, length): (&mut BodyStream, Option<u64>),
+    target: BlobTarget<'_>,
+    body: &mut BodyStream,
+    length: Option<u64>,
     content_type: Option<String>,
 ) -> Result<(), Error> {
+    let BlobTarget { account, container, blob: name } = target;
     if !is_blob_name(name) {
         let reason = format!("`{name}` is not a valid blob name.");
         return Err(Error::new(Code::InvalidResourceName).because(reason));
@@ -87,7 +88,7 @@ pub async fn put_file(
 
     let kinds = ChecksumKinds { md5: true, ..ChecksumKinds::default() };
     let StoredBody { content, checksums } =
-        body.store_for(api, (account, container, name), length, PUT_MAX, kinds).await?;
+        body.store_for(api, target, length, PUT_MAX, kinds).await?;
 
     let action = BlobAction::Put {
         container: container.to_owned(),

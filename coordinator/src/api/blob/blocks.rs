@@ -11,7 +11,7 @@ use super::containers::{losses_to_omit, xml_response};
 use super::error::{Code, Error};
 use super::request_context::BlobCall;
 use super::xml::{self, BlockSource};
-use super::{BlobApi, copy, respond};
+use super::{BlobApi, BlobTarget, copy, respond};
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
 use base64::Engine as _;
@@ -21,7 +21,6 @@ use lote_core::state::reply::RecordVersion;
 use lote_core::state::{Precondition, RefusalCode};
 use lote_shared::chunks::concatenate::{FilePart, compose};
 use lote_shared::chunks::{ChunkStore, FileWriter, Manifest, read};
-use lote_types::model::AccountId;
 use lote_types::protocol::codec;
 use std::collections::BTreeMap;
 
@@ -106,7 +105,8 @@ pub async fn commit(call: &BlobCall<'_>, body: &mut BodyStream) -> Result<HttpRe
 
     check_target(call, Some(&condition)).await?;
     for _ in 0..ATTEMPTS_MAX {
-        let target = (call.account.id, &*call.container, &*call.blob);
+        let target =
+            BlobTarget { account: call.account.id, container: &call.container, blob: &call.blob };
         let (content, composed) = compose_current(call.api, target, &block_list).await?;
         let action = BlobAction::Put {
             container: call.container.clone(),
@@ -135,17 +135,17 @@ fn blocks_changed_error() -> Error {
 /// Stages a block outside a Blob request. The caller must have checked the right to write the blob.
 pub async fn put_part(
     api: &BlobApi,
-    (account, container, blob): (AccountId, &str, &str),
+    target: BlobTarget<'_>,
     id: String,
-    (body, length): (&mut BodyStream, Option<u64>),
+    body: &mut BodyStream,
+    length: Option<u64>,
 ) -> Result<(), Error> {
-    let StoredBody { content, .. } = body
-        .store_for(api, (account, container, blob), length, BLOCK_MAX, ChecksumKinds::default())
-        .await?;
-    let container = container.to_owned();
-    let blob = blob.to_owned();
+    let StoredBody { content, .. } =
+        body.store_for(api, target, length, BLOCK_MAX, ChecksumKinds::default()).await?;
+    let container = target.container.to_owned();
+    let blob = target.blob.to_owned();
     api.storage
-        .propose(account, BlobAction::Stage { container, blob, id, content }, None)
+        .propose(target.account, BlobAction::Stage { container, blob, id, content }, None)
         .await??;
     Ok(())
 }
@@ -153,7 +153,7 @@ pub async fn put_part(
 /// Commits the blocks from [`put_part`] as a blob, without checking rights.
 pub async fn commit_parts(
     api: &BlobApi,
-    target: (AccountId, &str, &str),
+    target: BlobTarget<'_>,
     ids: Vec<String>,
     content_type: Option<String>,
 ) -> Result<(), Error> {
@@ -163,15 +163,15 @@ pub async fn commit_parts(
     for _ in 0..ATTEMPTS_MAX {
         let (content, composed) = compose_current(api, target, &block_list).await?;
         let action = BlobAction::Put {
-            container: target.1.to_owned(),
-            blob: target.2.to_owned(),
+            container: target.container.to_owned(),
+            blob: target.blob.to_owned(),
             condition: Precondition::default(),
             content,
             headers: Headers { content_type: content_type.clone(), ..Headers::default() },
             metadata: Metadata::default(),
             composed: Some(composed),
         };
-        match api.storage.propose(target.0, action, None).await? {
+        match api.storage.propose(target.account, action, None).await? {
             Err(refusal) if refusal.code == RefusalCode::Fenced => {}
             reply => return reply.map(drop).map_err(Error::from),
         }
@@ -183,7 +183,7 @@ pub async fn commit_parts(
 /// Composes a blob's content from the current versions of these blocks.
 async fn compose_current(
     api: &BlobApi,
-    target: (AccountId, &str, &str),
+    target: BlobTarget<'_>,
     block_list: &[(BlockSource, String)],
 ) -> Result<(Manifest, BlockListBasis), Error> {
     let sources = read_commit_sources(api, target, block_list)?;
@@ -198,7 +198,7 @@ async fn compose_current(
 
 fn read_commit_sources(
     api: &BlobApi,
-    (account, container, blob): (AccountId, &str, &str),
+    BlobTarget { account, container, blob }: BlobTarget<'_>,
     block_list: &[(BlockSource, String)],
 ) -> Result<CommitSources, Error> {
     let result = api.storage.backend.read(|blobs| {

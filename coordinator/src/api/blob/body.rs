@@ -1,17 +1,16 @@
 //! A streamed body: either of a request, or of the source of a blob copy.
 
-use super::BlobApi;
 use super::checksums::{BlobChecksums, ChecksumKinds};
 use super::error::{Code, Error};
 use super::request_context::BlobCall;
 use super::structured_body::Decoder;
+use super::{BlobApi, BlobTarget};
 use crate::clock::monotonic;
 use actix_web::web::Payload;
 use bytes::Bytes;
 use futures::stream::LocalBoxStream;
 use futures::{Stream, StreamExt};
 use lote_shared::chunks::{AsyncFileWriter, CHUNK, Manifest};
-use lote_types::model::AccountId;
 use std::collections::VecDeque;
 use std::fmt::Display;
 use std::time::Duration;
@@ -149,7 +148,7 @@ impl BodyStream {
     ) -> Result<StoredBody, Error> {
         self.store_for(
             call.api,
-            (call.account.id, &call.container, &call.blob),
+            BlobTarget { account: call.account.id, container: &call.container, blob: &call.blob },
             announced_length,
             length_max,
             kinds,
@@ -158,12 +157,11 @@ impl BodyStream {
     }
 
     /// Writes the whole body to the chunk store, where it is durable when this returns.
-    /// `announced_length` is the length from the request's headers, and `target` the account,
-    /// container and name of the blob.
+    /// `announced_length` is the length from the request's headers.
     pub async fn store_for(
         &mut self,
         api: &BlobApi,
-        target: (AccountId, &str, &str),
+        BlobTarget { account, container, blob }: BlobTarget<'_>,
         announced_length: Option<u64>,
         length_max: u64,
         kinds: ChecksumKinds,
@@ -174,7 +172,7 @@ impl BodyStream {
 
         let _reservation = match (&api.storage.quota, announced_length) {
             (Some(quota), Some(length)) if length > UNRESERVED_MAX => {
-                Some(quota.reserve_blob(target, length).await?)
+                Some(quota.reserve_blob((account, container, blob), length).await?)
             }
             _ => None,
         };

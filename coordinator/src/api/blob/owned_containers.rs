@@ -16,13 +16,14 @@ pub async fn person_access(
     api: &BlobApi,
     account: AccountId,
     name: Option<&str>,
-    (person, user): (&Owner, u32),
+    person: &Owner,
+    user: u32,
 ) -> Result<Result<BlobAccess, Denied>, Unavailable> {
     let Some(name) = name else { return Ok(Ok(BlobAccess::limited("lf", "s"))) };
     catch_up_if_unknown(api, account, name).await?;
 
     let result = api.storage.backend.read(|blobs| match blobs.container(account, name) {
-        Err(_) => reserved_containers::check_new_for(blobs, account, (person, user), name)
+        Err(_) => reserved_containers::check_new_for(blobs, account, person, user, name)
             .map(|()| BlobAccess::Container)
             .map_err(Denied::Others),
         Ok(container) if allows(container, Right::Change, person) => Ok(BlobAccess::Container),

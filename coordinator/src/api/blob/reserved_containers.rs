@@ -58,7 +58,8 @@ pub(crate) fn for_person(
 pub(crate) fn check_new_for(
     blobs: &BlobCatalog,
     account: AccountId,
-    (person, user): (&Owner, u32),
+    person: &Owner,
+    user: u32,
     name: &str,
 ) -> Result<(), String> {
     let usual = [applications_container(Some(user)), snapshots_container(Some(user))];

@@ -98,12 +98,13 @@ impl ResolvedTarget {
         let access =
             match delegate.and_then(|()| auth::named_policy(&credentials, &account_access.keys)) {
                 Err(denied) => Err(denied),
-                Ok(_) if let Some(person) = person => {
+                Ok(_) if let Some((person, user)) = person => {
                     owned_containers::person_access(
                         api,
                         account_access.id,
                         container.as_deref(),
                         person,
+                        user,
                     )
                     .await?
                 }

@@ -4,8 +4,8 @@ use super::{
     ManagementCall, ManagementResponse, is_behind_azure_proxy, storage_accounts, unsupported,
 };
 use crate::api::batch;
-use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::request_context::Query;
+use crate::api::error::{Code, Error};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use lote_core::scheduling::Catalogue;

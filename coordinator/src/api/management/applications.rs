@@ -2,8 +2,8 @@
 //! there and then activates the version.
 
 use super::{ManagementCall, ManagementResponse};
-use crate::api::batch::errors::{Code, Error};
 use crate::api::blob::reserved_containers::APPLICATIONS_CONTAINER;
+use crate::api::error::{Code, Error};
 use crate::api::native::applications::blob_name;
 use crate::api::native::results_container;
 use crate::auth::blob::sas::{ContainerSas, sign_container};

@@ -1,9 +1,9 @@
 //! Converts a pool between the JSON of the management interface and that of the Azure Batch API.
 //! Pure.
 
-use crate::api::batch::errors::Error;
 use crate::api::batch::requests::remove_secrets;
 use crate::api::batch::schema::{PropertyType, schema};
+use crate::api::error::Error;
 use serde_json::{Map, Value, json};
 
 /// Properties that have the same position in both interfaces.

@@ -2,11 +2,11 @@
 
 use super::{ManagementCall, ManagementResponse, pool_json_mapping};
 use crate::api::batch;
-use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::operations::Operation;
 use crate::api::batch::record_copies::BatchPoolView;
 use crate::api::batch::request_context::Query;
 use crate::api::batch::{lookup, requests};
+use crate::api::error::{Code, Error};
 use serde_json::{Value, json};
 
 /// Maximum number of Batch pages that are combined into one list.

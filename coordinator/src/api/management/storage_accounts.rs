@@ -2,7 +2,7 @@
 //! the same name and keys.
 
 use super::{ManagementCall, ManagementResponse, accounts, unsupported};
-use crate::api::batch::errors::{Code, Error};
+use crate::api::error::{Code, Error};
 use serde_json::{Value, json};
 
 const RESOURCE_TYPE: &str = "Microsoft.Storage/storageAccounts";

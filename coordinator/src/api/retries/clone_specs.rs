@@ -4,7 +4,7 @@
 use super::task_selection::{CopyUnit, RetryScope, TasksToRetry};
 use super::{Retrier, corrected_rows};
 use crate::api::batch::access;
-use crate::api::batch::errors::{Code, Error};
+use crate::api::error::{Code, Error};
 use crate::api::native::submission::{COMMAND_BYTES_MAX, TASKS_PER_COMMAND, estimate_size};
 use crate::api::native::{change_resources, vouched_tasks};
 use lote_core::state::command::{TaskAdd, TaskArray};

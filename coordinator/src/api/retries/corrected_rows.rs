@@ -5,7 +5,7 @@
 //! none of the changed cells. Otherwise it stays skipped until its own job is resumed.
 
 use super::task_selection::{READ_BATCH_SIZE, TaskToRetry, submitted_task};
-use crate::api::batch::errors::{Code, Error};
+use crate::api::error::{Code, Error};
 use crate::api::native::submission::specs::ENTRY_VARIABLE;
 use crate::engine::Engine;
 use lote_core::state::JobRecord;

@@ -4,7 +4,7 @@
 use super::Retrier;
 use super::clone_specs::SpecCopier;
 use super::task_selection::{RetryScope, TasksToRetry};
-use crate::api::batch::errors::{Code, Error};
+use crate::api::error::{Code, Error};
 use crate::api::native::submission::specs::notified_end;
 use crate::auth::rights::{Right, is_allowed};
 use lote_api::retry::RetryRequest;

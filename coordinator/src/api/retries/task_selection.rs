@@ -2,7 +2,7 @@
 //! state is read in short batches.
 
 use super::corrected_rows::CorrectedRows;
-use crate::api::batch::errors::{Code, Error};
+use crate::api::error::{Code, Error};
 use crate::engine::Engine;
 use lote_api::retry::RetrySelection;
 use lote_core::state::command::SteppedRange;

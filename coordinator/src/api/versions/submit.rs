@@ -14,7 +14,7 @@ use actix_web::web;
 use lote_api::routes;
 use lote_core::state::command::{FirstTasks, JobWithTasks};
 use lote_core::state::{Action, ClusterVersion};
-use lote_types::model::{AccountId, Person};
+use lote_types::model::Person;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
@@ -103,9 +103,10 @@ impl LegacyNewJob {
 
 async fn propose(
     api: &BatchApi,
-    (principal, account): (&Principal, AccountId),
+    caller: &BatchCaller,
     request: LegacySubmitRequest,
 ) -> Result<(), Error> {
+    let principal = &api.engine.read(|cluster| caller.who(cluster));
     let version = api.engine.version();
     if version < ClusterVersion::V10 {
         let reason = format!(
@@ -132,7 +133,7 @@ async fn propose(
         .into_iter()
         .map(|job| job.into_job(principal, person))
         .collect::<Result<_, _>>()?;
-    api.engine.propose(account, Action::JobsMake { jobs }).await??;
+    api.engine.propose(caller.account, Action::JobsMake { jobs }).await??;
     Ok(())
 }
 
@@ -141,7 +142,6 @@ async fn create_jobs(
     api: web::Data<BatchApi>,
     batch::SignedJson(body): batch::SignedJson<LegacySubmitRequest>,
 ) -> Result<Value, Error> {
-    let principal = api.engine.read(|cluster| caller.who(cluster));
-    propose(&api, (&principal, caller.account), body).await?;
+    propose(&api, &caller, body).await?;
     Ok(json!({}))
 }

@@ -8,7 +8,7 @@ use crate::PageRequest;
 use actix_web::web;
 use bytes::Bytes;
 use futures::StreamExt;
-use lote_coordinator::api::batch::errors::{Code, Error};
+use lote_coordinator::api::error::{Code, Error};
 use lote_core::state::access_tokens::Rights;
 use lote_types::model::{JobId, Timestamp};
 use std::collections::VecDeque;

@@ -11,6 +11,7 @@ use crate::api::odata::{FilterField, FilterFieldKind, FilterOperators};
 use lote_core::scheduling::{Catalogue, cores_of};
 use lote_core::state::{Cluster, NodeRecord, PoolRecord};
 use lote_types::model::{PoolId, Span, Timestamp};
+use std::ops::Range;
 
 const FILTER_FIELDS: [FilterField; 1] =
     [field("poolId", FilterFieldKind::Text, FilterOperators::OrderedAndPrefix)];
@@ -24,14 +25,16 @@ const HOUR_MS: f64 = 3_600_000.0;
 fn core_ms(
     cluster: &Cluster,
     pool: &PoolRecord,
-    (from, until): (Timestamp, Timestamp),
+    period: Range<Timestamp>,
     dedicated: Option<bool>,
 ) -> u64 {
     let sizes = Catalogue::default();
     let cores = |node: &NodeRecord| u64::from(cores_of(cluster, node, &sizes));
     let nodes = cluster.nodes_of(pool.key, None).filter(|node| !cluster.has_no_host(node.key));
     let nodes = nodes.filter(|node| dedicated.is_none_or(|dedicated| node.dedicated == dedicated));
-    nodes.map(|node| until.0.saturating_sub(from.0.max(node.allocated.0)) * cores(node)).sum()
+    nodes
+        .map(|node| period.end.0.saturating_sub(period.start.0.max(node.allocated.0)) * cores(node))
+        .sum()
 }
 
 struct PoolCoreUsage {
@@ -64,7 +67,7 @@ pub async fn list(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
 
     let page = collect_page(call, super::PAGE_MAX, |cluster, cursor, limit| {
         let usage = |pool: &PoolRecord| {
-            let core_ms = core_ms(cluster, pool, (from, until), None);
+            let core_ms = core_ms(cluster, pool, from..until, None);
             let usage = PoolCoreUsage {
                 pool: pool.id.clone(),
                 vm_size: pool.spec.vm_size.clone(),
@@ -111,7 +114,7 @@ pub fn expand_stats(object: &mut ObjectWriter, call: &BatchCall<'_>, pool: &Pool
 }
 
 fn dedicated_core_ms(cluster: &Cluster, pool: &PoolRecord, now: Timestamp) -> u64 {
-    core_ms(cluster, pool, (Timestamp(0), now), Some(true))
+    core_ms(cluster, pool, Timestamp(0)..now, Some(true))
 }
 
 fn write_stats(

@@ -161,8 +161,7 @@ async fn submit_over(
     if submission.continues {
         // The dry run of a stored job has several requests, but the first creates no job.
         if !submission.dry_run || submission.stored.is_none() {
-            vouched_tasks::check_may_add(api, (&principal, caller.account), &submission.id, person)
-                .await?;
+            vouched_tasks::check_may_add(api, caller, &submission.id, person).await?;
         }
         if submission.dry_run {
             return dry_receipt();

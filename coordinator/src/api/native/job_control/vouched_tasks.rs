@@ -19,7 +19,7 @@ use lote_core::state::command::TaskAdd;
 use lote_core::state::people::known_people::removed_user_message;
 use lote_core::state::{Action, ClusterVersion, CommandOutcome};
 use lote_shared::voucher::Voucher;
-use lote_types::model::{AccountId, JobId, MemberRole, Person, TaskId, UserIdentity};
+use lote_types::model::{JobId, MemberRole, Person, TaskId, UserIdentity};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
@@ -192,11 +192,13 @@ pub(crate) fn run_as(
 /// run, if any.
 pub(in crate::api) async fn check_may_add(
     api: &BatchApi,
-    caller: (&Principal, AccountId),
+    caller: &BatchCaller,
     id: &str,
     person: Option<&Person>,
 ) -> Result<(), Error> {
-    let subject = access::authorize_job(api, caller, Right::Change, id).await?;
+    let principal = api.engine.read(|cluster| caller.who(cluster));
+    let subject =
+        access::authorize_job(api, (&principal, caller.account), Right::Change, id).await?;
     check_same_person(api, &subject, person)
 }
 
@@ -222,12 +224,14 @@ pub(in crate::api) fn check_same_person(
 
 async fn propose_tasks(
     api: &BatchApi,
-    (principal, account): (&Principal, AccountId),
+    caller: &BatchCaller,
     id: &str,
     vouched: &VouchedRequest,
 ) -> Result<Value, Error> {
+    let account = caller.account;
+    let principal = &api.engine.read(|cluster| caller.who(cluster));
     let person = vouched.person(api, principal)?;
-    check_may_add(api, (principal, account), id, Some(person)).await?;
+    check_may_add(api, caller, id, Some(person)).await?;
 
     let version = api.engine.version();
     if version < ClusterVersion::V9 {
@@ -281,6 +285,5 @@ async fn add(
     api: web::Data<BatchApi>,
     batch::SignedJson(vouched): batch::SignedJson<VouchedRequest>,
 ) -> Result<Value, Error> {
-    let principal = api.engine.read(|cluster| caller.who(cluster));
-    propose_tasks(&api, (&principal, caller.account), &job, &vouched).await
+    propose_tasks(&api, &caller, &job, &vouched).await
 }

@@ -5,7 +5,7 @@
 use super::job_names;
 use super::jobs::{JobListOrder, find};
 use crate::api::batch::BatchCaller;
-use crate::api::batch::errors::Error;
+use crate::api::error::Error;
 use crate::engine::Engine;
 use lote_api::job_names::name_contains;
 use lote_core::state::{Cluster, JobRecord};

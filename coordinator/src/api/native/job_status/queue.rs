@@ -112,14 +112,9 @@ pub(crate) async fn build_page(engine: &Engine, caller: &BatchCaller, query: &Jo
         page.continues |= cursor.task.is_some();
         let mut last_task = cursor.task.as_deref().and_then(|id| TaskId::new(id).ok());
         if query.tasks != TaskDetail::Counts {
-            last_task = add_tasks(
-                engine,
-                (caller.account, key),
-                &mut job,
-                query.tasks,
-                (last_task, rows_left),
-            )
-            .await;
+            let wanted =
+                WantedTasks { detail: query.tasks, after: last_task, row_limit: rows_left };
+            last_task = add_tasks(engine, caller.account, key, &mut job, wanted).await;
         }
 
         if !may_read {
@@ -219,15 +214,23 @@ fn array_number(task: &TaskRecord) -> Option<u32> {
     task.id.as_str().parse().ok()
 }
 
-/// Adds the tasks after `last_task` to a view, in up to `row_limit` rows and ranges. If more
-/// follow, returns the last task examined.
+/// The tasks of one job that a page may hold.
+struct WantedTasks {
+    detail: TaskDetail,
+    after: Option<TaskId>,
+    /// A range of waiting tasks counts as one row.
+    row_limit: usize,
+}
+
+/// Adds tasks to a view. If more follow, returns the last task examined.
 async fn add_tasks(
     engine: &Engine,
-    (account, job): (AccountId, JobKey),
+    account: AccountId,
+    job: JobKey,
     view: &mut JobView,
-    detail: TaskDetail,
-    (mut last_task, row_limit): (Option<TaskId>, usize),
+    wanted: WantedTasks,
 ) -> Option<TaskId> {
+    let WantedTasks { detail, after: mut last_task, row_limit } = wanted;
     let omits_ended =
         detail == TaskDetail::Open && view.active + view.running + view.succeeded + view.failed > 1;
     let mut attempts = Vec::new();

@@ -1,7 +1,7 @@
 //! Builds the recipe of a submission from its specs, and from the job's earlier recipe. Blocks.
 
 use super::specs::{ENTRY_VARIABLE, SubmissionSpecs};
-use crate::api::batch::errors::{Code, Error};
+use crate::api::error::{Code, Error};
 use crate::api::retries;
 use crate::stored_jobs::fingerprint::{Fingerprinter, input_path};
 use crate::stored_jobs::recipes::{self, SavedRecipe};

@@ -1,7 +1,7 @@
 //! Converts a submission's `--input` and `--store` into the files of a task, and back.
 
-use crate::api::batch::errors::Error;
 use crate::api::batch::requests::checks;
+use crate::api::error::Error;
 use lote_api::submission::ResultUpload;
 use lote_types::model::{
     ContainerDestination, OutputFile, ResourceFile, ResourceSource, UploadCondition,

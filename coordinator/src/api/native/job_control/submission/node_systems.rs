@@ -1,7 +1,7 @@
 //! Refuses the jobs that cannot run on nodes with an operating system of their own. Such nodes see
 //! neither the machine's files nor its users and devices.
 
-use crate::api::batch::errors::{Code, Error};
+use crate::api::error::{Code, Error};
 use lote_api::submission::Submission;
 use lote_core::state::Cluster;
 use lote_types::model::AccountId;

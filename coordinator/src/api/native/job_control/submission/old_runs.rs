@@ -2,7 +2,7 @@
 //! can be resumed every night for years. Their logs and task counts go; the results stay.
 
 use crate::actors::job_retention;
-use crate::api::batch::errors::Error;
+use crate::api::error::Error;
 use crate::api::retries;
 use crate::engine::Engine;
 use futures::{StreamExt, TryStreamExt, stream};

@@ -4,7 +4,7 @@
 //! on these checks: a job with remotes has a snapshot, or needs no folder.
 
 use super::versions;
-use crate::api::batch::errors::{Code, Error};
+use crate::api::error::{Code, Error};
 use crate::api::native::status::StatusSources;
 use lote_api::submission::Submission;
 use lote_core::state::{Cluster, ClusterVersion};

@@ -3,7 +3,7 @@
 pub use super::template::retention;
 use super::{input_and_store, template};
 use crate::api::batch::access;
-use crate::api::batch::errors::Error;
+use crate::api::error::Error;
 use crate::auth::rights::Principal;
 use lote_api::submission::{Notification, SINGLE_TASKS_MAX, Submission, SubmissionTasks};
 use lote_core::state::Cluster;

@@ -1,9 +1,9 @@
 //! Builds the spec of a [`Submission`]'s job, and the template of its tasks. Pure.
 
 use super::{estimate_size, input_and_store};
-use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::requests::checks;
 use crate::api::batch::requests::task::{CommandSetup, MULTI_INSTANCE};
+use crate::api::error::{Code, Error};
 use crate::api::native::vouched_tasks;
 use crate::auth::rights::Principal;
 use lote_api::submission::{Submission, SubmissionTasks};

@@ -3,7 +3,7 @@
 
 use super::JobWriter;
 use super::specs::SubmissionSpecs;
-use crate::api::batch::errors::{Code, Error};
+use crate::api::error::{Code, Error};
 use lote_api::submission::Submission;
 use lote_core::state::command::{FirstTasks, JobWithTasks};
 use lote_core::state::{Action, ClusterVersion, Precondition};
