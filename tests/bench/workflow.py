@@ -252,6 +252,7 @@ class Bench:
                     user.lote(*submit)
             print(f"  the client's peak memory in a resume: {user.peak_mib(*submit)} MiB")
             self.resume_last_stage(user, count)
+            self.make_last_stage(user, count)
 
         if snakemake:
             self.resume_snakemake(snakemake, count // 10)
@@ -272,6 +273,21 @@ class Bench:
             with self.figures.timing(step, "this build"):
                 user.lote(*merge)
         print(f"  the client's peak memory in the last stage: {user.peak_mib(*merge)} MiB")
+
+    def make_last_stage(self, user: User, count: int) -> None:
+        """Compares an unchanged `lote make` with the `lote submit` that submits the same job."""
+        options = ["--pool", "bench", "--input", "lote:second/", "--store", "all"]
+        make = ["make", "made", *options, "touch all"]
+        resume = ["-n", "--id", "made", "--store-in", "lote:made", "--resume", "--wait"]
+        submit = ["submit", *resume, *options, "--shell", "set -eo pipefail; touch all"]
+        user.lote(*make)
+
+        step = f"find with `lote make` that three stages of {count} files are up to date"
+        for _ in range(self.turns):
+            with self.figures.timing(step, "lote submit --resume"):
+                user.lote(*submit)
+            with self.figures.timing(step, "this build"):
+                user.lote(*make)
 
     def resume_snakemake(self, snakemake: Path, count: int) -> None:
         folder = self.new_folder()

@@ -57,7 +57,9 @@ def test_a_resume_names_only_the_files_that_it_brings_back(project):
 def test_a_resume_warns_if_it_keeps_tasks_that_may_be_stale(project):
     def submit(job: str, words: str, before: str = "true") -> list[str]:
         said = project(f"{before}; lote submit -n --id {job} --resume --wait {words}")
-        return re.findall(r"warning: --resume keeps tasks (.*); to run all tasks again, choose another --id", said)
+        return re.findall(
+            r"warning: --resume keeps tasks (.*); to run all tasks again, choose another --id. `lote make`", said
+        )
 
     project("echo 'cp version $1' >fit.sh")
     fit = "sh fit.sh {}.out ::: a"

@@ -82,6 +82,7 @@ def test_a_wider_array_warns_about_the_old_shards(user):
         said = user(f"{job} {options} --array 0-3 ./shard.sh")
         assert "different for 2 of its tasks" in said, said
     assert "in an earlier stage" in user(MERGE)
+    assert [user.show(f"lote:out@@/{shard}.part")["state"] for shard in (0, 3)] == ["outdated", "current"]
 
     advice = re.search("`(--env LOTE_DIVISION=.*?)`", said)[1]
     assert "warning" not in user(f"{job} {advice} --array 0-3 ./shard.sh") + user(MERGE)

@@ -175,6 +175,13 @@ def test_a_task_for_each_folder_and_for_each_file_and_parameter(user):
     user("storage rm --yes 'lote:in@@/scans/y z/'")
     assert "deleted the obsolete result lote:in@@/books/y z.txt" in user(books)
 
+    user.upload("run@@", {"bar1/a": "1", "bar2/a": "2", "unclassified/a": "3"})
+    samples = "make samples@@ --prune --each-folder lote:run@@/bar* --store {}.txt 'cat {}/* >{}.txt'"
+    user(samples)
+    assert user.files("samples@@") == {"bar1.txt": "1", "bar2.txt": "2"}
+    user("storage rm --yes lote:run@@/bar2/")
+    assert "deleted the obsolete result lote:samples@@/bar2.txt" in user(samples)
+
     sweep = (
         "submit --id sweep@@ --resume --wait --each lote:in@@/scans/x/ --store '{1/}-{2}' --store-in lote:out@@ "
         "cp {1} {1/}-{2} :::"

@@ -1,4 +1,6 @@
-"""The promise of stored jobs: a pipeline whose last stage succeeds without a warning equals a fresh run."""
+"""The promise of stored jobs: a pipeline equals a fresh run if its last stage succeeds without a warning, or if
+`lote make` exits with 0.
+"""
 
 from __future__ import annotations
 
@@ -6,6 +8,7 @@ import os
 import random
 import shlex
 import shutil
+import subprocess
 import tempfile
 from pathlib import Path
 
@@ -225,7 +228,7 @@ class Pipeline:
         assert "new version" in self.user(self.split("pages"), 1)
         return self.change_package()
 
-    def add_package_again(self) -> set[str]:
+    def replace_tried_package(self) -> set[str]:
         """A version is tried, deleted, and added again with other files."""
         self.change_package()
         self.user("run --app mark@@ true")
@@ -234,7 +237,10 @@ class Pipeline:
         self.version -= 2
         changed = self.change_package()
         self.version += 1
+        return changed
 
+    def add_package_again(self) -> set[str]:
+        changed = self.replace_tried_package()
         self.user(f"{self.split('pages')} --wait")
         mark = (self.user.folder / "mark/mark").read_text()
         assert self.user.blob("GET", self.first_page(self.any_name())).body.decode().endswith(mark)
@@ -308,6 +314,174 @@ class Pipeline:
         self.chapters = chapters
 
 
+class MadePipeline(Pipeline):
+    """The same pipeline with `lote make`. It reads only exit codes, and compares with a computation on this machine."""
+
+    BIND = 'find . -name "*.chapter" -print0 | LC_ALL=C sort -z | xargs -0 cat >book'
+
+    def split(self, job: str, each: str = "", options: str = "") -> str:
+        """The cluster learns of a new script or word only by this command."""
+        self.accepted = (self.word, self.script.read_text())
+        return f"make {job}@@ {options} {self.split_options(each)} {shlex.quote(self.split_line())}"
+
+    def split_options(self, each: str = "") -> str:
+        return (
+            f"--app mark@@ --each {shlex.quote(f'lote:texts@@/{each}')} --input lote:common@@/suffix --store '{{.}}/'"
+        )
+
+    def split_line(self) -> str:
+        return f"sh {self.script} {{}} {{.}} {self.word}"
+
+    def submit_split(self, options: str) -> None:
+        line = shlex.quote(f"set -eo pipefail; {self.split_line()}")
+        self.user(
+            f"submit --id pages@@ --store-in lote:pages@@ --resume {options} {self.split_options()} --shell {line}"
+        )
+
+    def command(self, stage: str, options: str) -> str:
+        if stage == "pages":
+            return self.split(stage, options=options)
+        if stage == "pages-joined":
+            inputs = "--each 'lote:pages@@/**/1.page' --input 'lote:pages@@/{//}/'"
+            return f"make {stage}@@ {options} {inputs} --store '{{//}}.chapter' 'cat ./{{//}}/*.page >{{//}}.chapter'"
+        line = f"echo $AZ_BATCH_JOB_ID bind >>{self.log}; {self.BIND}"
+        return f"make {stage}@@ {options} --input lote:pages-joined@@/ --store book '{line}'"
+
+    def make(self, stage: str, options: str = "") -> bool:
+        """Returns whether the stage is said to be current, after checking that claim."""
+        code, output, notes = self.user.person(
+            *shlex.split(self.command(stage, options).replace("@@", str(self.user.id)))
+        )
+        print(f"  {stage} {options}: {code}\n{output}{notes}")
+        assert code in (0, 1)
+        if code == 0:
+            assert self.user.files(f"{stage}@@") == self.compute()[stage]
+        return code == 0
+
+    def compute(self) -> dict[str, dict[str, str]]:
+        """The results of each stage, made without Lote."""
+        word, script = self.accepted
+        texts = self.user.files("texts@@")
+        folder = self.write_folder(texts | self.user.files("common@@"))
+        variables = os.environ | {f"AZ_BATCH_APP_PACKAGE_mark{self.user.id}": str(self.user.folder / "mark")}
+
+        pages = {}
+        chapters = {}
+        for name in texts:
+            stem = name.rpartition(".")[0]
+            unlogged = script.replace(str(self.log), os.devnull)
+            subprocess.run(["sh", "-c", unlogged, "sh", name, stem, word], cwd=folder, env=variables, check=True)
+            own = {f"{stem}/{page.name}": page.read_text() for page in sorted((folder / stem).glob("*.page"))}
+            pages |= own
+            chapters[f"{stem}.chapter"] = "".join(own.values())
+
+        book = "".join(chapters[name] for name in sorted(chapters, key=str.encode))
+        return {"pages": pages, "pages-joined": chapters, "pages-book": {"book": book}}
+
+    def assert_not_current(self) -> None:
+        for stage in self.chance.sample(STAGES, len(STAGES)):
+            assert not self.make(stage), stage
+
+    # These changes differ, because the originals read what `lote submit` prints.
+
+    def shorten_input(self) -> set[str]:
+        name = self.any_name()
+        self.put(name, self.new_text(4))
+        assert self.make("pages")
+        self.put(name, self.new_text(2))
+        self.assert_not_current()
+        return {name}
+
+    def resume_one_file(self) -> set[str]:
+        [name] = self.change_input()
+        self.user(self.split("pages", name, "--prune"), 1)
+        assert not self.make("pages-book")
+        return {name}
+
+    def edit_result(self) -> set[str]:
+        name = self.any_name()
+        page = self.first_page(name)
+        self.user.edit(page, "corrected")
+        self.assert_not_current()
+
+        assert not self.make("pages", "--prune")
+        with promise(NOTHING_IS_LOST):
+            assert self.user.blob("GET", page).body == b"corrected"
+        self.user.blob("DELETE", page).expect(202)
+        return {name}
+
+    def add_own_file(self) -> set[str]:
+        self.user.upload("pages-joined@@", {"notes": "mine"})
+        assert not self.make("pages-joined", "--prune") and not self.make("pages-book")
+        with promise(NOTHING_IS_LOST):
+            self.user("storage rm lote:pages-joined@@/notes")
+        return set()
+
+    def delete_input(self) -> set[str]:
+        del self.texts[self.any_name()]
+        self.mirror("--yes")
+        self.assert_not_current()
+        return self.add_input()
+
+    def delete_result(self) -> set[str]:
+        name = self.any_name()
+        self.user.blob("DELETE", self.first_page(name)).expect(202)
+        assert not self.make("pages-joined", "--prune")
+        with promise(NOTHING_IS_LOST):
+            assert self.user.files("pages-joined@@") == self.chapters
+        return {name}
+
+    def overwrite_package(self) -> set[str]:
+        self.version -= 1
+        self.change_package()
+        self.assert_not_current()
+        return self.change_package()
+
+    def add_package_again(self) -> set[str]:
+        changed = self.replace_tried_package()
+        assert self.make("pages")
+        return changed
+
+    def switch_front_end(self) -> set[str]:
+        self.submit_split("--wait")
+        return set()
+
+    def fail_and_repair(self) -> set[str]:
+        name = self.any_name()
+        text = self.texts[name]
+        self.put(name, "bad\n")
+        self.assert_not_current()
+        return self.put(name, text)
+
+    def fail_and_delete(self) -> set[str]:
+        self.user.upload("texts@@", {"bad.txt": "bad\n"})
+        self.assert_not_current()
+        self.user("storage rm lote:texts@@/bad.txt")
+        return {"bad.txt"}
+
+    def cancel(self) -> set[str]:
+        changed = self.change_input()
+        self.submit_split("--hold")
+        assert not self.make("pages-book")
+        self.user("cancel pages@@")
+        return changed
+
+    def resume_and_check(self, expected: set[str]) -> None:
+        # A careless script continues after a failure, or begins with a later stage.
+        if self.chapters:
+            for stage in self.chance.sample(STAGES, len(STAGES)):
+                self.make(stage)
+        for stage in STAGES:
+            assert self.make(stage, "--prune"), stage
+
+        ran = {line.split(" ", 1)[1] for line in self.log.read_text().splitlines()}
+        self.log.write_text("")
+        chapters = self.user.files("pages-joined@@")
+        assert ran == expected | ({"bind"} if chapters != self.chapters else set())
+        self.chapters = chapters
+
+
+STAGES = ["pages", "pages-joined", "pages-book"]
 CHANGES = [
     Pipeline.add_input,
     Pipeline.change_input,
@@ -335,22 +509,33 @@ CHANGES = [
     Pipeline.delete_jobs,
     Pipeline.change_nothing,
 ]
+SEEDS = range(20 if os.environ.get("LOTE_SLOW") == "1" else 1)
 
 
-@pytest.mark.timeout(900)
-@pytest.mark.parametrize("seed", range(20 if os.environ.get("LOTE_SLOW") == "1" else 1))
-def test_a_resumed_pipeline_equals_a_fresh_one(user, seed):
+def check_all_changes(kind: type[Pipeline], user: User, seed: int) -> None:
     chance = random.Random(seed)
     shared = Path(tempfile.mkdtemp(prefix="lote-pipeline-"))
     try:
         shared.chmod(0o755)
-        pipeline = Pipeline(user, shared, chance)
+        pipeline = kind(user, shared, chance)
         pipeline.resume_and_check(set(NAMES))
         for change in chance.sample(CHANGES, len(CHANGES)):
             print(change.__name__)
-            pipeline.resume_and_check(change(pipeline))
+            pipeline.resume_and_check(getattr(pipeline, change.__name__)())
     finally:
         shutil.rmtree(shared)
+
+
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_resumed_pipeline_equals_a_fresh_one(user, seed):
+    check_all_changes(Pipeline, user, seed)
+
+
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("seed", SEEDS)
+def test_make_exits_with_0_only_if_its_results_equal_a_local_computation(user, seed):
+    check_all_changes(MadePipeline, user, seed)
 
 
 def test_pruning_most_results_needs_a_yes(lab, user):

@@ -48,6 +48,13 @@ def test_a_submission_names_the_code_that_stays_behind(user):
     assert "warning" not in user(f"{job} --file features.py units.py model -- /usr/bin/python3 {words}")
 
 
+def test_the_check_of_earlier_stages_ends_at_a_plain_job(user):
+    user("submit --id plain@@ --wait true")
+    stored = "submit --resume --wait --store out --store-in lote:out@@/%s --id %s@@ --after %s@@ touch out"
+    assert "job `plain@@` has no `lote:` paths" in user(stored % ("first", "first", "plain"))
+    assert "has no `lote:` paths" not in user(stored % ("second", "second", "first"))
+
+
 def test_many_copies_of_a_common_input_get_a_note(user):
     user.upload("in@@", {str(number): "x" for number in range(100)})
     job = "submit --dry-run --input lote:in@@/ --array"

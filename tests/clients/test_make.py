@@ -1,0 +1,276 @@
+"""`lote make` exits with 0 only if a stage is current, and each of its remedies works when it is pasted."""
+
+from __future__ import annotations
+
+import json
+import shlex
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+import stored_job_user
+from harness import gates, workstation
+from harness.promises import NOTHING_IS_LOST, promise
+from harness.releases import release
+from lote_cluster import Cluster, wait_for
+from stored_job_user import User
+
+pytestmark = pytest.mark.once
+
+lab = stored_job_user.lab
+user = stored_job_user.user
+gate = gates.gate
+ann = workstation.ann
+
+LOUD_LINE = "grep -v bad {} | tr a-z A-Z >{}.out"
+LOUD = f"make loud@@ --each lote:texts@@/ --store {{}}.out '{LOUD_LINE}'"
+BOOK = "make book@@ --input lote:loud@@/ --store book 'cat *.out >book'"
+
+
+def with_options(command: str, options: str) -> str:
+    """Puts options after the stage's name."""
+    make, name, rest = command.split(" ", 2)
+    return f"{make} {name} {options} {rest}"
+
+
+def report(user: User, command: str) -> dict:
+    """Runs `lote make`, and returns its JSON, which has to agree with its exit code."""
+    words = shlex.split(with_options(command, "--output json").replace("@@", str(user.id)))
+    code, output, notes = user.person(*words)
+    assert output, notes
+    answer = json.loads(output.replace(str(user.id), "@@"))
+    assert (code, answer["current"]) == ((1, False) if answer["problems"] else (0, True)), notes
+    return answer
+
+
+def earliest(user: User, command: str) -> tuple[str, str]:
+    problem = report(user, command)["problems"][-1]
+    return problem["kind"], problem["job"]
+
+
+def paste_remedy(user: User, command: str) -> None:
+    """Runs the commands on the last line of a failed `lote make`."""
+    last_line = user(command, 1).splitlines()[-1]
+    assert last_line.startswith("  lote "), last_line
+    for remedy in last_line.split(" && "):
+        user(remedy.strip().removeprefix("lote "))
+
+
+def make_book(user: User) -> str:
+    user(LOUD)
+    user(BOOK)
+    return user.files("book@@")["book"]
+
+
+def test_switching_between_make_and_submit_runs_nothing(user):
+    user.upload("texts@@", {"a": "a\n", "b": "b\n"})
+    assert "warning" not in user(LOUD) + user(BOOK)
+    submit = (
+        "submit -n --id loud@@ --store-in lote:loud@@ --resume --wait --each lote:texts@@/ --store {}.out "
+        f"--shell 'set -eo pipefail; {LOUD_LINE}'"
+    )
+    assert "2 done, 0 waiting or running, 0 to run" in user(submit)
+
+    user.upload("texts@@", {"c": "c\n"})
+    assert "1 to run" in user(submit)
+    assert "3 done, 0 waiting or running, 0 to run" in user(LOUD)
+    assert report(user, BOOK) == {
+        "job": "book@@",
+        "taskCounts": {"active": 0, "running": 0, "completed": 1, "succeeded": 1, "failed": 0},
+        "failed": [],
+        "current": True,
+        "folder": "lote:book@@/",
+        "unchecked": [],
+        "problems": [],
+    }
+    assert user.files("book@@") == {"book": "A\nB\nC\n"}
+
+
+def test_a_partial_merge_never_replaces_a_whole_one(user):
+    user.upload("texts@@", {"a": "a\n", "b": "b\n"})
+    make_book(user)
+
+    # Only `pipefail` notices that `grep` has failed.
+    user.upload("texts@@", {"a": "new\n", "c": "bad\n"})
+    assert earliest(user, BOOK) == ("outdated", "loud@@")
+    assert earliest(user, LOUD) == ("failed", "loud@@")
+    assert earliest(user, BOOK) == ("failed", "loud@@")
+    assert "would be refused now" in user(with_options(BOOK, "--dry-run"))
+    with promise(NOTHING_IS_LOST):
+        assert user.files("book@@") == {"book": "A\nB\n"}
+    assert user.show("book@@")["files"]["check"]["problems"][-1]["kind"] == "failed"
+
+    user("storage rm lote:texts@@/c")
+    assert make_book(user) == "NEW\nB\n"
+
+
+def test_a_stage_that_has_stored_nothing_is_found_by_its_folder(user, gate):
+    user("make first@@ --store-in lote:parts@@/1 --store a 'touch a'")
+    second = f"--store-in lote:parts@@/2 --store b --shell '{gate.wait}; false'"
+    merge = "make merge@@ --input lote:parts@@/ --store all 'ls >all'"
+
+    user(f"submit --id second@@ {second}")
+    assert earliest(user, merge) == ("running", "second@@")
+    gate.open()
+    user("wait second@@", 1)
+    assert earliest(user, merge) == ("failed", "second@@")
+    user("show merge@@", 1)
+
+
+def test_the_remedies_for_leftover_files_work(user):
+    user.upload("texts@@", {name: f"{name}\n" for name in "abcde"})
+    make_book(user)
+
+    user("storage rm lote:texts@@/e")
+    assert earliest(user, BOOK) == earliest(user, LOUD) == ("obsolete", "loud@@")
+    paste_remedy(user, BOOK)
+    assert make_book(user) == "A\nB\nC\nD\n"
+
+    user("storage rm lote:texts@@/d")
+    user(with_options(LOUD, "--prune"))
+    assert make_book(user) == "A\nB\nC\n"
+
+    user.edit("loud@@/a.out", "edited\n")
+    assert earliest(user, BOOK) == ("edited", "loud@@")
+    paste_remedy(user, LOUD)
+    assert make_book(user) == "A\nB\nC\n"
+
+    user.upload("loud@@", {"mine.out": "mine\n"})
+    assert "choose another name" in user(LOUD, 1) and "storage rm" not in user(LOUD, 1)
+    assert earliest(user, LOUD) == earliest(user, BOOK) == ("foreign", "loud@@")
+    paste_remedy(user, BOOK)
+    assert make_book(user) == "A\nB\nC\n"
+
+    narrowed = LOUD.replace("lote:texts@@/", "lote:texts@@/[ab]")
+    assert earliest(user, narrowed) == ("unselected", "loud@@")
+    paste_remedy(user, narrowed)
+    user(narrowed)
+    user(BOOK)
+    assert user.files("book@@") == {"book": "A\nB\n"}
+
+
+def test_fewer_seeds_are_not_current_until_their_results_are_deleted(user):
+    seeds = "make seeds@@ --prune --store {}.txt --array 1-%d 'echo {} >{}.txt'"
+    user(seeds % 4)
+    [problem] = report(user, seeds % 3)["problems"]
+    assert (problem["kind"], problem["count"], problem["example"]) == ("unselected", 1, "lote:seeds@@/4.txt")
+    assert "0 to run" in user(seeds % 4)
+
+    paste_remedy(user, seeds % 3)
+    user(seeds % 3)
+    assert set(user.files("seeds@@")) == {"1.txt", "2.txt", "3.txt"}
+
+
+def test_inputs_with_one_path_are_refused(user):
+    user.upload("one@@", {"a": "1"})
+    user.upload("two@@", {"a": "2"})
+    merge = "make merge@@ --input lote:one@@/ --input %slote:two@@/ --store all 'cat a two/a >all'"
+    assert earliest(user, merge % "") == ("collision", "merge@@")
+    user(merge % "two=")
+    assert user.files("merge@@") == {"all": "12"}
+
+
+def test_a_command_does_not_vouch_for_the_submission_of_another(user, gate):
+    waiting = "make numbers@@ --store {}.txt --array %s " + shlex.quote(f"{gate.wait}; touch {{}}.txt")
+    with ThreadPoolExecutor() as commands:
+        first = commands.submit(report, user, waiting % "1")
+        wait_for("the first task", gate.waiting)
+        wait_for("its recipe", lambda: user.show("numbers@@")["files"]["check"]["problems"][-1]["kind"] == "running")
+        wider = "submit --id numbers@@ --resume --store-in lote:numbers@@ --store {}.txt --array 1-2 --shell "
+        user(wider + shlex.quote(f"set -eo pipefail; {gate.wait}; touch {{}}.txt"))
+        gate.open()
+        assert first.result()["problems"][-1]["kind"] == "resubmitted"
+    user(waiting % "1-2")
+
+
+def test_only_another_users_unchecked_results_count_as_source_data(user, lab, tmp_path):
+    user.upload("texts@@", {"a": "a\n"})
+    make_book(user)
+    shared = {"x-ms-meta-lote_share": "true"}
+    user.blob("PUT", "loud@@", query="?restype=container&comp=metadata", **shared).expect(200)
+
+    colleague = User(lab, tmp_path)
+    theirs = BOOK.replace("loud@@", f"loud{user.id}")
+    assert report(colleague, theirs)["unchecked"] == [f"loud{user.id}"]
+    user("job set loud@@ --share true")
+    assert "count as source data" in colleague(theirs)
+
+    user("storage rm --yes lote:texts@@")
+    assert earliest(user, BOOK) == ("unknown", "loud@@")
+    user.upload("texts@@", {"a": "a\n"})
+    user(BOOK)
+
+    user(with_options(LOUD, "--store-in lote:moved@@"))
+    assert earliest(user, BOOK) == ("unknown", "loud@@")
+
+
+def test_mistakes_in_the_line_are_explained(user):
+    assert "set +o pipefail" in user("make head@@ --store out 'yes | head -1 >out'", 1)
+    user("make head@@ --store out 'set +o pipefail; yes | head -1 >out'")
+    assert "`touch`" in user("make empty@@ --store out true", 1)
+    for line in ["make -j4", "make all", "make"]:
+        assert "`lote run make`" in user(line, 2)
+
+    script = user.folder / "shard.sh"
+    script.write_text('#!/bin/sh\n#SBATCH --array=1-2\necho "$SLURM_ARRAY_TASK_ID" >"$SLURM_ARRAY_TASK_ID.part"\n')
+    script.chmod(0o755)
+    assert "reads SLURM_ARRAY_TASK_ID" in user("make shards@@ --store *.part './shard.sh -v'", 1)
+    user("make shards@@ --store *.part ./shard.sh")
+    assert user.files("shards@@") == {"1.part": "1\n", "2.part": "2\n"}
+
+
+def test_a_name_belongs_to_the_folder_from_which_it_was_made(ann):
+    def index(folder: str, word: str, code: int = 0, options: str = "") -> str:
+        return ann(f"mkdir -p ~/{folder}; cd ~/{folder}; lote make index {options} --store i 'echo {word} >i'", code)
+
+    def stored() -> str:
+        return ann("lote storage cp lote:index/i ~/i >/dev/null; cat ~/i").strip()
+
+    ann("lote up --detach")
+    index("first", "one")
+    assert "0 to run" in index("second", "one")
+    assert "with another --store-in" in index("second", "one", 1, "--store-in lote:other")
+    refusal = index("second", "two", 1)
+    assert f"was made from `{ann.home}/first`" in refusal, refusal
+    with promise(NOTHING_IS_LOST):
+        assert stored() == "one"
+
+    ann(refusal.splitlines()[-1])
+    assert "0 to run" in index("second", "one")
+    index("first", "three", 1)
+
+    ann("rmdir ~/second")
+    index("first", "one")
+    index("second", "two", 1)
+    index("first", "three")
+    assert stored() == "three"
+
+    def on_laptop(word: str, code: int) -> str:
+        make = ann.as_ann(f"LOTE_DATA_DIR=~/{workstation.QUEUE} lote make index --store i 'echo {word} >i'")
+        return ann.as_root(f"unshare --uts sh -ec {shlex.quote(f'hostname laptop; {make}')}", code)
+
+    on_laptop("three", 0)
+    assert "on desk, with another line" in on_laptop("four", 1)
+
+
+def test_an_older_cluster_is_refused_before_anything_is_submitted(tmp_path, monkeypatch):
+    cluster = Cluster("older", workers=1)
+    released_command = [release("d3852c45", tmp_path), *cluster.command()[1:]]
+
+    def expect_refusal(user: User) -> None:
+        assert "needs cluster version 17" in user("make stage@@ --store out 'touch out'", 1)
+        user("show stage@@", 1)
+        user("submit --id stage@@x --resume --wait --store out --store-in lote:stage@@ touch out")
+
+    try:
+        with monkeypatch.context() as patch:
+            patch.setattr(cluster, "command", lambda: released_command)
+            cluster.start()
+        cluster.lote("pool", "create", "p", "--nodes", "1", "--wait")
+        cluster.lote("upgrade", "hold")
+        expect_refusal(User(cluster, tmp_path))
+
+        cluster.stop()
+        cluster.start()
+        expect_refusal(User(cluster, tmp_path))
+    finally:
+        cluster.remove()
