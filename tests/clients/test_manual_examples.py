@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import os
+import re
+import shlex
 import subprocess
 from pathlib import Path
 
 import pytest
-from lote_cluster import Cluster, binary
+from lote_cluster import Cluster, binary, wait_for
+from manual import PROJECT
 from transcript import Step, follow
 
 pytestmark = pytest.mark.once
@@ -43,7 +46,40 @@ def test_a_page_for_a_terminal_is_not_satisfied_by_a_pipe():
 
 
 def test_a_pipeline(reader):
-    follow("docs/guides/pipeline.md", reader)
+    follow("docs/guides/pipeline.md", reader, until="## Snakemake")
+
+
+def test_resuming(reader):
+    follow("docs/concepts/resuming.md", reader)
+
+
+def test_a_stored_file_moves_on_while_another_is_still_in_the_first_stage(reader, gate):
+    reader("printf 'name\\nslow\\nquick\\n' >names.csv; touch slow quick; lote storage cp slow quick lote:raw/")
+    stage = "lote submit --table names.csv --store '{name}.out'"
+    reader(
+        f"{stage} --id first --input 'lote:raw/{{name}}' --store-in lote:first "
+        f"--shell 'test {{name}} = quick || {{ {gate.wait}; }}; echo one >{{name}}.out'"
+    )
+    reader(
+        f"{stage} --id second --after first:each --input 'in=lote:first/{{name}}.out' --store-in lote:second "
+        "--shell 'sed s/one/two/ in/{name}.out >{name}.out'"
+    )
+
+    wait_for("the quick file's result", lambda: "quick.out" in reader("lote storage ls lote:second"), 60)
+    assert "slow.out" not in reader("lote storage ls lote:first")
+
+    gate.open()
+    assert reader("lote wait second >&2; lote storage cp lote:second out >&2; cat out/*") == "two\ntwo\n"
+    assert "state: current" in reader("lote show lote:second/slow.out")
+
+
+def test_an_autoscale_formula(reader):
+    (formula,) = re.findall(
+        r"```text\n(.*?)```", (PROJECT / "docs/reference/autoscale-formulas.md").read_text(), re.DOTALL
+    )
+    reader("lote submit --pool elastic --id late true")
+    reader(f"lote pool create elastic --autoscale {shlex.quote(formula)} --wait")
+    reader("lote wait late")
 
 
 def test_files_and_rows(reader):

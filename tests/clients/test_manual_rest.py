@@ -40,9 +40,9 @@ def test_both_interfaces_by_curl(cluster, tmp_path):
     batch = lines_of("docs/guides/rest.md", "batch jobs/rest/tasks")
     blob = lines_of("docs/guides/rest.md", "blob letters/hello.txt")
     steps = lines_of("docs/guides/rest.md", "batch jobs/steps/tasks")
-    several = lines_of("docs/guides/rest.md", "batch lote/jobs")
+    several = lines_of("docs/guides/rest.md", "batch lote/submissions")
     said = typed(tmp_path, cluster, [*functions, *batch, *blob, *steps, *several])
-    assert said.endswith("done\n")
+    assert said.endswith("done 3\n")
     assert '"state":"completed"' in said and said.count("hello\n") == 3 and "<Name>hello.txt</Name>" in said, said
 
 

@@ -112,7 +112,7 @@ def test_the_first_screen(tmp_path):
     path = f"{programs}:/usr/local/bin:/usr/bin:/bin"
     fresh = {"HOME": str(tmp_path / "home"), "PATH": path, "LANG": "C.UTF-8"}
     first = shell(clone, fresh)
-    demo, _ = lines_of("README.md", "-- demo")
+    (demo,) = lines_of("README.md", "-- demo")
     alias, up, *workflow = lines_of("README.md", "alias lote=")
     install, unalias, up_again, submit, queue = lines_of("README.md", "lote queue")
     install_sdk, azure = lines_of("README.md", "lote azure")

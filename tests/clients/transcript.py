@@ -61,12 +61,16 @@ def steps_of(text: str, in_terminal: bool) -> list[Step]:
     return [Step(command, shown, in_terminal) for command, *shown in parts]
 
 
-def follow(page: str, shell: Callable[[str], str], *, in_terminal: bool = False, until: str | None = None) -> None:
+def follow(
+    page: str, shell: Callable[[str], str], *, in_terminal: bool = False, since: str = "", until: str | None = None
+) -> None:
     """`shell` runs a line of shell in the reader's folder, and returns its standard output.
 
-    The commands write to a pipe, or with `in_terminal` to a terminal. `until` is a heading at which to stop.
+    The commands write to a pipe, or with `in_terminal` to a terminal. `since` and `until` are the headings at which to
+    start and to stop.
     """
     text = (PROJECT / page).read_text()
+    text = text[text.index(since) :]
     if until:
         text = text[: text.index(until)]
 

@@ -38,7 +38,8 @@ def podman(tmp_path):
 def test_gpus_pipeline_and_output(network, folder):
     with closing(GpuLab(network, folder)) as lab:
         follow("docs/guides/gpus.md", lab.reader, in_terminal=True)
-        follow("docs/guides/pipeline.md", lab.reader)
+        follow("docs/guides/pipeline.md", lab.reader, until="## Snakemake")
+        follow("docs/concepts/resuming.md", lab.reader)
         follow("docs/concepts/output.md", lab.reader)
 
 
