@@ -1,19 +1,21 @@
 """How busy a stored job keeps its cores while its files travel.
 
 Each task downloads a file, sleeps in place of a computation, and uploads a result. A limited link needs half as long
-for the files of all cores, in each direction, as a task computes. Each row gives medians, beside another build if
-`--against` names one. Every run has a new cluster, and the builds alternate.
+for the files of all cores, in each direction, as a task computes. Each row gives medians, optionally beside another
+build and TaskVine. Every run has a new cluster, and the systems alternate.
 """
 
 from __future__ import annotations
 
 import argparse
 import fcntl
+import functools
 import os
 import random
 import statistics
 import sys
 import time
+from collections.abc import Callable
 from concurrent.futures import Future, ProcessPoolExecutor
 from contextlib import ExitStack
 from dataclasses import dataclass
@@ -21,13 +23,14 @@ from pathlib import Path
 
 from delayed_link import delayed
 from lote_cluster import binary
-from rig import names, network
-from rig.network import Host, Network
+from pipeline_lab import taskvine
+from pipeline_lab.site import Computation, Site, limit_link, new_site
+from pipeline_lab.workloads import Stage, Task, Workload
+from rig import network
+from rig.network import Host
 from stored_job_lab import StoredJobLab
 
 FILE_BYTES = 1 << 20
-#: An Ethernet frame of 1514 bytes carries 1448 bytes of a TCP stream.
-FRAME_OVERHEAD = 1514 / 1448
 
 
 @dataclass(frozen=True)
@@ -66,66 +69,68 @@ class Figures:
     load: float
 
 
-def busy_share(marks: str, cores: int) -> float:
-    """`marks` has the start and the end of a computation on each line. The first and the last round are left out."""
-    spans = sorted(tuple(map(float, line.split())) for line in marks.splitlines())
-    since = spans[cores][0]
-    until = spans[-cores][0]
-    computed = sum(max(0, min(end, until) - max(start, since)) for start, end in spans)
+def busy_share(computations: list[Computation], cores: int) -> float:
+    """The first and the last round are left out."""
+    since = computations[cores].start
+    until = computations[-cores].start
+    computed = sum(max(0, min(span.end, until) - max(span.start, since)) for span in computations)
     return computed / cores / (until - since)
 
 
-def limit_link(host: Host, bytes_per_second: float) -> None:
-    """Unlike `Network.slow`, this allows hardly any burst, which would favour a transfer that finds the link idle."""
-    bits_per_second = int(bytes_per_second * FRAME_OVERHEAD * 8)
-    burst_bytes = int(bytes_per_second / 100) + 8192
-    bucket = f"tbf rate {bits_per_second}bit burst {burst_bytes} latency 20ms".split()
-    for namespace, device in [(host.namespace, "eth0"), (host.network.bridge, host.port)]:
-        network.run("tc", "-n", namespace, "qdisc", "replace", "dev", device, "root", *bucket)
-
-
-def prepare_job(lab: StoredJobLab, row: Row, rounds: int, seconds: float) -> str:
-    """Stores the inputs, whose names end in their tasks' seconds, and returns the command that runs the job."""
+def make_workload(row: Row, rounds: int, seconds: float) -> Workload:
     dice = random.Random(1)
-    times = [seconds * (1 if row.has_equal_tasks else dice.uniform(0.5, 1.5)) for _ in range(row.cores * rounds)]
-    lab.store("inputs", {f"{number:04}-{took:.2f}": FILE_BYTES for number, took in enumerate(times)})
+    tasks = []
+    for number in range(row.cores * rounds):
+        name = f"{number:04}"
+        task_seconds = round(seconds * (1 if row.has_equal_tasks else dice.uniform(0.5, 1.5)), 2)
+        tasks.append(Task(name, task_seconds, [f"inputs/{name}"], [f"results/{name}.out"]))
 
-    script = lab.folder / "task.sh"
-    script.write_text(
-        "start=$EPOCHREALTIME\n"
-        f"head -c {FILE_BYTES} /dev/urandom >$1.out & sleep ${{1#*-}}; wait\n"
-        f"echo $start $EPOCHREALTIME >>{lab.folder}/marks\n"
-    )
+    stage = Stage("job", "--each lote:inputs/ --store '{}.out' --store-in lote:results", tasks)
+    return Workload([stage], {name: FILE_BYTES for task in tasks for name in task.inputs + task.outputs})
+
+
+def add_workers(site: Site, row: Row, own: Host, stack: ExitStack) -> list[Host]:
+    hosts = [site.network.add(f"w{number}") for number in range(row.workers)] or [own]
+    if row.round_trip_ms:
+        stack.enter_context(delayed(own, row.round_trip_ms))
+    return hosts
+
+
+def start_lote(site: Site, row: Row, stack: ExitStack, program: Path) -> Callable[[], object]:
+    """Returns the function that runs the job."""
+    lab = StoredJobLab(site.network, site.folder, program)
+    hosts = add_workers(site, row, lab.own, stack)
+    lab.create_pool(hosts, slots=3 if row.has_lock else row.cores // len(hosts))
+
+    # The uploads of runs that start together would overload the machine.
+    with open(__file__) as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        lab.shell(site.upload_command())
+
+    (stage,) = site.workload.stages
     lock = "flock $AZ_BATCH_NODE_SHARED_DIR" if row.has_lock else ""
-    return f"lote submit -n --wait --each lote:inputs/ --store '{{}}.out' --shell '{lock} bash {script} {{}}'"
+    return lambda: lab.shell(f"lote submit -n --wait {stage.options} --shell '{lock} {site.command(stage, '{}')}'")
 
 
-def measure(row: Row, program: Path, rounds: int, seconds: float) -> Figures:
-    with ExitStack() as stack:
-        folder = names.temporary_folder() / names.new_prefix()
-        folder.mkdir()
-        stack.callback(names.remove_folder, folder)
-        # The disk is not the subject.
-        network.run("mount", "-t", "tmpfs", "-o", "mode=755", "none", str(folder))
+def start_taskvine(site: Site, row: Row, stack: ExitStack, prefix: Path) -> Callable[[], object]:
+    """It has no lock, so it computes in as many slots as there are cores."""
+    own = site.network.add("own")
+    hosts = add_workers(site, row, own, stack)
+    baseline = taskvine.TaskVine(site, prefix, own, keeps_results=True)
+    baseline.prepare(hosts, row.cores // len(hosts))
+    return baseline.run
 
-        lab = StoredJobLab(stack.enter_context(Network()), folder, program)
-        hosts = [lab.network.add(f"w{number}") for number in range(row.workers)] or [lab.own]
-        if row.round_trip_ms:
-            stack.enter_context(delayed(lab.own, row.round_trip_ms))
-        lab.create_pool(hosts, slots=3 if row.has_lock else row.cores // len(hosts))
 
-        # The uploads of runs that start together would overload the machine.
-        with open(__file__) as lock:
-            fcntl.flock(lock, fcntl.LOCK_EX)
-            command = prepare_job(lab, row, rounds, seconds)
-
+def measure(row: Row, start: Callable, rounds: int, seconds: float) -> Figures:
+    with new_site(make_workload(row, rounds, seconds)) as site, ExitStack() as stack:
+        run_job = start(site, row, stack)
         if row.is_limited:
-            limit_link(lab.own, row.cores * FILE_BYTES / (seconds / 2))
+            limit_link(site.network.hosts["own"], row.cores * FILE_BYTES / (seconds / 2))
 
         started = time.monotonic()
-        lab.shell(command)
+        run_job()
         job_seconds = time.monotonic() - started
-        return Figures(busy_share((folder / "marks").read_text(), row.cores), job_seconds, os.getloadavg()[0])
+        return Figures(busy_share(site.computations(), row.cores), job_seconds, os.getloadavg()[0])
 
 
 def describe(outcomes: list[Future[Figures]]) -> str:
@@ -152,29 +157,32 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=12, help="tasks for each core")
     parser.add_argument("--seconds", type=float, default=4, help="of a computation; more make the link slower")
     parser.add_argument("--at-once", type=int, default=1, metavar="RUNS", help="saves time, since runs mostly sleep")
+    taskvine.add_option(parser)
     arguments = parser.parse_args()
     if arguments.rounds < 3:
         parser.error("--rounds must be at least 3, because the first and the last are left out")
     if lacking := network.lacking():
         sys.exit(lacking)
 
-    programs = {"this build": binary()}
+    systems = {"this build": functools.partial(start_lote, program=binary())}
     if arguments.against:
-        programs["the other"] = arguments.against.resolve()
+        systems["the other"] = functools.partial(start_lote, program=arguments.against.resolve())
+    if arguments.taskvine:
+        systems["TaskVine"] = functools.partial(start_taskvine, prefix=arguments.taskvine)
 
     with ProcessPoolExecutor(arguments.at_once) as pool:
         runs = {
-            (row, build, turn): pool.submit(measure, ROWS[row], program, arguments.rounds, arguments.seconds)
+            (row, system, turn): pool.submit(measure, ROWS[row], start, arguments.rounds, arguments.seconds)
             for row in arguments.rows
             for turn in range(arguments.turns)
-            for build, program in programs.items()
+            for system, start in systems.items()
         }
         try:
             for row in arguments.rows:
                 print(ROWS[row].title)
-                for build in programs:
-                    outcomes = [runs[row, build, turn] for turn in range(arguments.turns)]
-                    print(f"  {build:12}{describe(outcomes)}", flush=True)
+                for system in systems:
+                    outcomes = [runs[row, system, turn] for turn in range(arguments.turns)]
+                    print(f"  {system:12}{describe(outcomes)}", flush=True)
         finally:
             pool.shutdown(cancel_futures=True)
 

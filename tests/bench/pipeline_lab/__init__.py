@@ -1,0 +1,1 @@
+"""What `bench pipelines` and `bench busy-cores` share: workloads, machines and the baseline."""
