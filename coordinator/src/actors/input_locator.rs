@@ -81,7 +81,10 @@ impl InputLocator {
 
         // As at a launch, the fingerprint shows that the job's owner may read the inputs. It does
         // not cover any other files.
-        fingerprinters.of(job)?.fingerprint(&spec).ok()?;
+        if let Err(reason) = fingerprinters.of(job)?.fingerprint(&spec) {
+            tracing::debug!(task = %spec.id, reason, "a task's inputs are not fetched in advance");
+            return None;
+        }
         spec.resource_files.retain(|file| input_path(file).is_some());
 
         let mut files =
