@@ -25,6 +25,7 @@ use lote_api::status::{self as view, ClusterStatus, TICKET_PARAMETER};
 use lote_core::leader::HostSessionStatus;
 use lote_core::scheduling::{Forecast, NodeTotals};
 use lote_core::state::{Cluster, HostRecord, HostState, JobRecord, MemberRecord, cluster_version};
+use lote_types::format::size;
 use lote_types::model::{AccountId, CONTAINERS_LABEL, HostKey, USER_LABEL, USERS_LABEL};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -79,10 +80,32 @@ async fn get(
     let mut body = describe_cluster(&sources, caller.account, is_operator, assessment).await;
     let usage_notes = sources.engine.read(|cluster| resource_usage::status_notes(cluster, &caller));
     body.notes.extend(usage_notes);
+    body.notes.extend(slow_link_notes(&sources));
     if is_operator {
         body.notes.extend(chunk_status::warnings(&stores, caller.account).await);
     }
     Ok(body)
+}
+
+/// Names the workers whose links recently held up others. Only the leader finds them, so the other
+/// coordinators' reports count too.
+fn slow_link_notes(sources: &StatusSources) -> Vec<String> {
+    let mut links = sources.own.slow_links();
+    links.extend(sources.versions.peers().polls().into_values().flat_map(|poll| poll.slow_links));
+
+    let mut notes = Vec::new();
+    for (peer, link) in links {
+        let name = sources.engine.read(|cluster| Some(cluster.host_by_peer(&peer)?.name.clone()));
+        let Some(name) = name else { continue };
+        notes.push(format!(
+            "worker {name} has a slow link: it passed on a file at {}/s, and another worker got \
+             {}/s without it. Other workers now bypass {name}, but its own tasks may wait longer \
+             for their files",
+            size(link.rate),
+            size(link.rate_without)
+        ));
+    }
+    notes
 }
 
 /// Builds the status, without the notes for one caller.
