@@ -66,21 +66,13 @@ def submit_command(site: Site, stage: Stage) -> str:
 
 def start_lote(site: Site, program: Path, coordinator_count: int) -> Cluster:
     lab = CoordinatorLab(site.network, site.folder, program)
-    coordinators = [lab.own] + [site.network.add(f"c{number + 1}") for number in range(1, coordinator_count)]
+    coordinators = [lab.own] + [lab.add_coordinator(f"c{number + 1}") for number in range(1, coordinator_count)]
     workers = [site.network.add(name) for name in WORKERS]
 
-    def join(host: Host, command: str, token: str) -> None:
-        identity = f"--name {host.name} --data-dir {site.folder / host.name} --join {token}"
-        lab.start(host, host.name, f"{site.machine_setup(host)} exec lote {command} {identity}")
-
-    for host in coordinators[1:]:
-        join(
-            host,
-            f"coordinator --advertise {host.address}",
-            lab.shell("lote token create --role coordinator").split()[0],
-        )
+    options = f"--cores {CORES} --gpus {site.workload.task_gpus} --task-users worker --join {lab.token}"
     for host in workers:
-        join(host, f"worker --cores {CORES} --gpus {site.workload.task_gpus} --task-users worker", lab.token)
+        identity = f"--name {host.name} --data-dir {site.folder / host.name}"
+        lab.start(host, host.name, f"{site.machine_setup(host)} exec lote worker {identity} {options}")
 
     def have_all_joined() -> bool:
         return lab.shell("lote status --output json").count('"joined"') == len(workers)

@@ -45,6 +45,14 @@ class CoordinatorLab:
         self.start(self.own, "coordinator", f"exec lote coordinator --advertise {self.own.address} {binds}")
         self.token = self.shell(f"lote token create --uses {WORKERS_MAX}").split()[0]
 
+    def add_coordinator(self, name: str) -> Host:
+        """Adds a coordinator on a machine of its own. Its data folder has its name."""
+        host = self.network.add(name)
+        token = self.shell("lote token create --role coordinator").split()[0]
+        options = f"--name {name} --data-dir {self.folder / name} --advertise {host.address} --join {token}"
+        self.start(host, name, f"exec lote coordinator {options}")
+        return host
+
     def start(self, host: Host, name: str, line: str) -> None:
         log = self.folder / f"{name}.log"
         variables = {**self.variables, "LOTE_LOG": "info"}
