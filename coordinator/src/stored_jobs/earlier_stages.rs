@@ -225,11 +225,6 @@ pub(super) fn direct_stages(reader: &StageReader<'_>, stage: &Stage) -> Vec<Stag
     links.into_iter().map(|link| link.stage).collect()
 }
 
-/// What a later stage would be told about this stage itself.
-pub(super) fn own_problems(reader: &StageReader<'_>, stage: &Stage) -> Vec<StageProblem> {
-    StageHealth::judge(reader, stage, &stage.verdict()).into_warnings()
-}
-
 fn links_of(reader: &StageReader<'_>, stage: &Stage, evidence: Evidence) -> Vec<StageLink> {
     let mut stages = stage.recipe.after.clone();
     let mut unchecked_jobs = Vec::new();

@@ -1,7 +1,8 @@
 //! Finds the pipeline of a stored job, for the console's graph: its later stages, and all stages
-//! that it or they build on. `earlier_stages.rs` decides which stages are linked, and what is
-//! wrong with each.
+//! that it or they build on. `earlier_stages.rs` decides which stages are linked, and
+//! `health.rs` what is wrong with each.
 
+use super::health::{self, StageHealth};
 use super::problem::{Cause, StageProblem};
 use super::stage::{Stage, StageReader, Unchecked, read_stages};
 use super::{collisions, earlier_stages, recipes};
@@ -9,6 +10,7 @@ use crate::api::batch::{BatchApi, BatchCaller};
 use crate::api::error::Error;
 use crate::api::retries;
 use crate::chunks::storage::FileStorage;
+use lote_api::stored_jobs::problems::Problem;
 use lote_api::stored_jobs::recipe::StageId;
 use lote_core::state::{Cluster, JobRecord, JobTaskCounts};
 use lote_types::model::{JobKey, JobState};
@@ -41,8 +43,9 @@ pub struct PipelineStage {
     pub job: Option<StageJob>,
     /// `None` if the stage cannot be judged.
     pub tasks: Option<StageTasks>,
-    /// Why its results differ from what its inputs would give today, or why that is unknown.
-    pub problems: Vec<String>,
+    /// Why its results differ from what its inputs would give today, or why that is unknown. The
+    /// problem to fix first comes last.
+    pub problems: Vec<Problem>,
     /// The positions of the stages that it builds on directly.
     pub earlier: Vec<usize>,
     /// Whether it builds on a stage that the caller may not read, or that is not listed.
@@ -217,13 +220,18 @@ fn judge_loaded(reader: &StageReader<'_>, stage: &Stage) -> JudgedStage {
         selected: stage.recipe.selected().count() as u64,
         due: (verdict.due.len() + verdict.new_inputs.len()) as u64,
     };
-    let mut problems = earlier_stages::own_problems(reader, stage);
-    problems.extend(collisions::problem(storage, &stage.recipe));
+
+    // The jobs of `lote submit` may share a folder, so only `lote make` objects to foreign files.
+    let mut problems = match stage.recipe.origin {
+        Some(_) => health::setup_problems(reader, stage),
+        None => Vec::from_iter(collisions::problem(storage, &stage.recipe).map(|own| own.to_value())),
+    };
+    problems.extend(StageHealth::judge(reader, stage, &verdict).problems());
 
     let summary = PipelineStage {
         job,
         tasks: Some(tasks),
-        problems: problems.iter().map(ToString::to_string).collect(),
+        problems,
         ..named(&StageId::of(&stage.recipe.job))
     };
     JudgedStage { summary, earlier: earlier_stages::direct_stages(reader, stage) }
@@ -245,7 +253,7 @@ fn describe_unchecked(
 
     let problem = StageProblem::new(&stage.job, Cause::Unchecked(reason));
     let summary =
-        PipelineStage { job: Some(job), problems: vec![problem.to_string()], ..named(stage) };
+        PipelineStage { job: Some(job), problems: vec![problem.to_value()], ..named(stage) };
     Some(JudgedStage { summary, earlier: Vec::new() })
 }
 

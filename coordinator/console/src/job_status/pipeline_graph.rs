@@ -183,8 +183,8 @@ fn render_pipeline(pipeline: &Pipeline) -> Markup {
         @if pipeline.is_truncated {
             p.note { "The pipeline may have more stages. Open a stage to see its neighbours." }
         }
-        @for problem in ended.filter_map(|stage_box| stage_box.stage.problems.first()) {
-            (warning(problem))
+        @for problem in ended.filter_map(|stage_box| stage_box.stage.problems.last()) {
+            (warning(&format!("{}; {}", problem.message, problem.remedy)))
         }
     }
 }
@@ -321,6 +321,7 @@ fn render_table(in_order: &[&StageBox<'_>], stages: &[PipelineStage]) -> Markup 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use lote_api::stored_jobs::problems::{Problem, ProblemKind};
     use lote_coordinator::pipeline::StageTasks;
 
     fn current(earlier: &[usize]) -> PipelineStage {
@@ -333,7 +334,14 @@ mod tests {
     #[test]
     fn a_stale_stage_marks_all_later_ones_and_no_earlier_one() {
         let mut stages = [current(&[1]), current(&[2]), current(&[3]), current(&[])];
-        stages[2].problems.push("an input has changed".to_owned());
+        stages[2].problems.push(Problem {
+            kind: ProblemKind::Outdated,
+            job: "align".to_owned(),
+            count: 1,
+            example: None,
+            message: "an input has changed".to_owned(),
+            remedy: "repeat its command".to_owned(),
+        });
 
         use StageState::{AfterStale, Current, Stale};
         assert_eq!(states_of(&stages), [AfterStale, AfterStale, Stale, Current]);
