@@ -224,7 +224,9 @@ fn judge_loaded(reader: &StageReader<'_>, stage: &Stage) -> JudgedStage {
     // The jobs of `lote submit` may share a folder, so only `lote make` objects to foreign files.
     let mut problems = match stage.recipe.origin {
         Some(_) => health::setup_problems(reader, stage),
-        None => Vec::from_iter(collisions::problem(storage, &stage.recipe).map(|own| own.to_value())),
+        None => {
+            Vec::from_iter(collisions::problem(storage, &stage.recipe).map(|own| own.to_value()))
+        }
     };
     problems.extend(StageHealth::judge(reader, stage, &verdict).problems());
 

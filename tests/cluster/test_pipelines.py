@@ -1,0 +1,200 @@
+"""Pipelines as their guide teaches them, with real programs, on two machines that share no files."""
+
+from __future__ import annotations
+
+import os
+import random
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+from apart_desk import Desk, anna, key, lab, person
+from harness.promises import RIGHTS_ARE_KEPT, promise
+from manual import PROJECT
+from transcript import follow
+
+__all__ = ["anna", "key", "lab", "person"]
+pytestmark = [pytest.mark.cluster, pytest.mark.timeout(900)]
+
+#: The stages alternate between the machine without the folder and any machine.
+ALIGNMENT = """
+set -e
+lote storage cp --delete --yes ref lote:ref
+lote storage cp --delete --yes reads lote:reads
+lote make index --input lote:ref/ --store 'genome.fa.*' 'bwa index genome.fa'
+lote make bams --label fast --table samples.csv --input lote:index/ --input 'lote:reads/{sample}_1.fq.gz' \\
+    --input 'lote:reads/{sample}_2.fq.gz' --store '{sample}.bam' \\
+    'gzip -t *.gz; bwa mem genome.fa {sample}_1.fq.gz {sample}_2.fq.gz | samtools sort -o {sample}.bam'
+lote make stats --prune --each lote:bams/ --store '{.}.stats' 'sh stats.sh {} > {.}.stats'
+lote make summary --label fast --input lote:stats/ --store summary.txt 'grep -H . *.stats > summary.txt'
+lote storage cp lote:summary/summary.txt .
+"""
+LOCAL_ALIGNMENT = """
+rm -rf ../local; cp -r ref ../local; cp reads/* stats.sh ../local; samples=$(tail -n +2 samples.csv); cd ../local
+bwa index genome.fa 2>/dev/null
+for sample in $samples; do
+    bwa mem genome.fa ${sample}_1.fq.gz ${sample}_2.fq.gz 2>/dev/null | samtools sort -o $sample.bam
+    sh stats.sh $sample.bam > $sample.stats
+done
+grep -H . *.stats
+"""
+SCORING = """
+set -e
+. .venv/bin/activate
+lote storage cp --delete --yes data lote:data
+lote make scores --label fast --with . --prune --each lote:data/ --store '{.}.score' 'python score.py {} > {.}.score'
+lote make ranking --input lote:scores/ --store ranking.txt 'grep -H . *.score > ranking.txt'
+lote storage cp lote:ranking/ranking.txt ..
+"""
+LOCAL_SCORING = """
+for file in data/*; do echo "$(basename $file .txt).score:$(.venv/bin/python score.py $file)"; done
+"""
+
+
+def tasks_run(said: str) -> list[int]:
+    """The number of tasks that each resumed stage ran."""
+    return [int(number) for number in re.findall(r"(\d+) to run", said)]
+
+
+def remedy_in(said: str) -> str:
+    """The command that a refusal ends with."""
+    *_, last = said.splitlines()
+    assert last.startswith("  lote "), said
+    return last
+
+
+def write_sample(anna: Desk, name: str, genome: str) -> None:
+    """Writes pairs of reads from both ends of random fragments. The name decides which, and how many."""
+    chance = random.Random(name)
+    starts = [chance.randrange(len(genome) - 400) for _ in range(chance.randrange(100, 200))]
+    fragments = [genome[start : start + chance.randrange(250, 350)] for start in starts]
+    reverse = [fragment[::-1].translate(str.maketrans("ACGT", "TGCA")) for fragment in fragments]
+
+    for number, strand in enumerate([fragments, reverse], 1):
+        reads = "".join(f"@r{index}\n{read[:70]}\n+\n{'I' * 70}\n" for index, read in enumerate(strand))
+        anna(f"printf %s {shlex.quote(reads)} | gzip -n >reads/{name}_{number}.fq.gz")
+
+
+def test_two_users_run_the_guides_script_at_once(lab, person):
+    (script,) = re.findall(r"```bash\n(.*?)```", (PROJECT / "docs/guides/pipeline.md").read_text(), re.DOTALL)
+
+    def as_user(name: str, lines: str) -> tuple[int, str]:
+        enter = f"exec 2>&1; export HOME=$HOME/{name}; mkdir -p ~/words/texts; chmod 700 ~; cd ~/words"
+        code, said, _ = lab.person(name, f"{enter}\n{lines}")
+        return code, said
+
+    def run_script(name: str, text: str) -> str:
+        save = f"printf %s {shlex.quote(script)} >words.sh; echo {name} | gzip -n >texts/{text}.gz"
+        code, said = as_user(name, f"{save}; sh words.sh")
+        assert code == 0, said
+        return said
+
+    with ThreadPoolExecutor() as threads:
+        for text in ("a", "b"):
+            list(threads.map(run_script, ["anna", "ben"], [text] * 2))
+
+    for name, other in [("anna", "ben"), ("ben", "anna")]:
+        assert as_user(name, "cat report.txt")[1].split() == ["a.count:", "1", name, "b.count:", "1", name]
+        report = f"u{person.machine.ids[other]}-words-report"
+        with promise(RIGHTS_ARE_KEPT):
+            assert report not in as_user(name, "lote storage ls")[1]
+            for command in [
+                f"lote storage cp lote:{report}/report.txt theirs",
+                f"lote storage cp report.txt lote:{report}/report.txt",
+                f"lote make {report} --store report.txt 'touch report.txt'",
+            ]:
+                assert as_user(name, command)[0] == 1, command
+
+    for name in ("anna", "ben"):
+        assert tasks_run(run_script(name, "b")) == [0, 0, 0]
+        assert as_user(name, "cat report.txt")[1].count(name) == 2
+
+
+@pytest.mark.skipif(not (shutil.which("bwa") and shutil.which("samtools")), reason="bwa or samtools is missing")
+def test_an_alignment_follows_its_samples(anna):
+    genome = "".join(random.Random(1).choices("ACGT", k=20_000))
+    anna(f"mkdir ref reads; printf '>one\\n{genome}\\n' >ref/genome.fa; printf %s {shlex.quote(ALIGNMENT)} >run.sh")
+    anna("printf 'sample\\na\\nb\\nc\\n' >samples.csv; echo 'samtools flagstat $1 | grep \"mapped (\"' >stats.sh")
+    for name in "abc":
+        write_sample(anna, name, genome)
+
+    def run_and_compare() -> list[int]:
+        said = anna("sh run.sh")
+        assert anna.read("summary.txt") == anna(LOCAL_ALIGNMENT) != ""
+        return tasks_run(said)
+
+    run_and_compare()
+    assert run_and_compare() == [0, 0, 0, 0]
+
+    write_sample(anna, "d", genome)
+    anna("echo d >>samples.csv")
+    assert run_and_compare() == [0, 1, 1, 1]
+
+    # A removed row keeps its result, until the user pastes the command that deletes it.
+    refusal = anna("sed -i /^b/d samples.csv; rm reads/b_*; sh run.sh", 1)
+    print(refusal)
+    anna(remedy_in(refusal))
+    assert run_and_compare() == [0, 0, 0, 1]
+
+    # After a corrupt sample, not even the last stage by itself may replace the summary.
+    failure = anna("truncate -s 500 reads/c_2.fq.gz; sh run.sh", 1)
+    refusal = anna("grep 'make summary' run.sh | sh", 1)
+    print(failure, refusal)
+    assert "unexpected end of file" in failure
+    assert "nothing was submitted" in refusal and "bams" in refusal.splitlines()[-1]
+    for command in re.findall(r"`(lote (?:show|logs) .*?)`", refusal):
+        assert "unexpected end of file" in anna(command)
+    write_sample(anna, "c", genome)
+    assert run_and_compare()[:2] == [0, 1]
+
+    anna("echo 'samtools view -c $1' >>stats.sh")
+    assert run_and_compare() == [0, 0, 3, 1]
+
+
+def test_a_python_project_follows_its_code_and_data(anna):
+    anna("/usr/bin/python3 -m venv --without-pip .venv; mkdir data; printf '/data\\n/run.sh\\n' >.loteignore")
+    pip = [sys.executable, "-m", "pip", "--python", anna.project / ".venv/bin/python"]
+    subprocess.run([*pip, "install", "-q", "--no-compile", "numpy"], check=True)
+    subprocess.run(["chown", "-Rh", f"--reference={anna.project}", anna.project], check=True)
+    anna(f"""
+        printf %s {shlex.quote(SCORING)} >run.sh; echo WEIGHT = 2 >model.py
+        echo 'import sys, numpy, model; print(numpy.loadtxt(sys.argv[1]).mean() * model.WEIGHT)' >score.py
+        for n in 1 2 3; do seq $n 9 >data/$n.txt; done
+    """)
+
+    def run_and_compare(change: str) -> list[int]:
+        said = anna(f"{change}; sh run.sh")
+        assert anna.read("../ranking.txt") == anna(LOCAL_SCORING) != ""
+        return tasks_run(said)
+
+    run_and_compare("true")
+    assert run_and_compare("true") == [0, 0]
+    assert run_and_compare("seq 4 9 >data/4.txt") == [1, 1]
+    assert run_and_compare("rm data/2.txt") == [0, 1]
+    assert run_and_compare("echo WEIGHT = 30 >model.py") == [3, 1]
+
+    failure = anna("echo broken >data/3.txt; sh run.sh", 1)
+    refusal = anna("grep 'make ranking' run.sh | sh", 1)
+    print(failure, refusal)
+    assert "could not convert" in failure and "nothing was submitted" in refusal
+    assert run_and_compare("rm data/3.txt") == [0, 1]
+
+    # A copy of the project may not replace the results of the original, until the user releases the name.
+    refusal = anna("cp -a . ../copy; cd ../copy; echo WEIGHT = 400 >model.py; sh run.sh", 1)
+    print(refusal)
+    anna(re.findall(r"lote job delete \w+", refusal)[-1])
+    assert run_and_compare("true") == [0, 0]
+
+
+@pytest.mark.skipif("LOTE_SLURM_PYTHON" not in os.environ, reason="LOTE_SLURM_PYTHON is not set")
+def test_snakemake_needs_no_shared_folder(lab, person):
+    """All jobs run on the machine that lacks the user's folder."""
+    person.variables["PATH"] = f"{Path(os.environ['LOTE_SLURM_PYTHON']).parent}:{person.variables['PATH']}"
+    follow("docs/guides/pipeline.md", person, since="## Snakemake")
+    assert person("sacct -nX -o nodelist").split() == ["n1"] * 3
+    assert not list(lab.far_home.rglob("*.txt"))
