@@ -1,0 +1,277 @@
+"""A task of a stored job gives up its slots while it stores its results, and no fault lets two commands share a slot.
+
+The worker runs one command at a time. The first task's upload crawls until the test lets it finish, the second task
+waits at the gate, and the third must not start before the second has ended.
+"""
+
+from __future__ import annotations
+
+import json
+import shlex
+import subprocess
+from pathlib import Path
+
+import pytest
+from harness.promises import INVARIANTS_HOLD, NOTHING_IS_LOST, promise
+from harness.releases import unpack_release
+from lote_cluster import binary, wait_for
+from multi_user_lab import lab
+from rig import cli
+from rig.cluster import LoteCluster
+from rig.disk import Disk
+from transfer_lab import sent
+
+__all__ = ["lab"]
+pytestmark = [pytest.mark.cluster, pytest.mark.timeout(420)]
+
+MIB = 1 << 20
+PATIENCE = 120
+LEASE = 60
+SLOW_MBIT = 1
+#: Over the slow link, this result needs more than three minutes.
+RESULT_BYTES = 24 * MIB
+LARGE_RESULT = f"head -c {RESULT_BYTES} /dev/urandom"
+
+
+class OneSlot:
+    """A cluster whose only worker has one GPU and one core, or as many as `cores` says."""
+
+    def __init__(self, cluster: LoteCluster, gate, cores: int = 1, disk_mib: int | None = None):
+        self.cluster = cluster
+        self.gate = gate
+        self.folder = cluster.folder / "user"
+        self.log = self.folder / "commands"
+
+        self.worker = cluster.new_worker()
+        self.worker.cores = cores
+        self.worker.more = ["--gpus", "1"]
+        if disk_mib:
+            Disk(self.worker.data_dir, disk_mib)
+        self.worker.start(cluster.token("worker"))
+        wait_for("the worker", lambda: cli.sessions(cluster.leader().status()), PATIENCE)
+
+        (self.folder / "inputs").mkdir(parents=True)
+        for name in "123":
+            (self.folder / "inputs" / name).write_text(name)
+        self.lote("storage cp ./inputs lote:inputs")
+
+    def lote(self, line: str) -> str:
+        coordinator = self.cluster.running()[0]
+        variables = {"LOTE_DATA_DIR": str(coordinator.data_dir), "HOME": str(self.folder)}
+        with coordinator.host.entered():
+            command = [binary(), *shlex.split(line)]
+            done = subprocess.run(command, cwd=self.folder, env=variables, capture_output=True, text=True, check=False)
+        assert done.returncode == 0, f"{line}: {done.stdout}{done.stderr}"
+        return done.stdout
+
+    def submit(self, job: str, script: str, options: str = "") -> None:
+        """Each command logs its task, slot and GPU, and logs `overlap` if another command still runs."""
+        lock = f"exec 9>>{self.folder}/lock; flock -n 9 || echo overlap >>{self.log}"
+        note = f"echo {job}/{{}}:$LOTE_SLOT:$CUDA_VISIBLE_DEVICES >>{self.log}"
+        command = shlex.quote(f"{lock}; {note}; {script}")
+        self.lote(f"submit -n --id {job} --each lote:inputs/ --store {{}}.out {options} --shell {command}")
+
+    def submit_slow(self, job: str, options: str = "", first: str = f"{LARGE_RESULT} >1.out") -> None:
+        """Returns once the first task uploads."""
+        self.cluster.network.slow(self.worker.host, SLOW_MBIT)
+        sent_before = sent(self.worker.host)
+        self.submit(job, f"if [ {{}} = 1 ]; then {first}; else {self.gate.wait}; echo {{}} >{{}}.out; fi", options)
+        wait_for("the upload", lambda: sent(self.worker.host) > sent_before + MIB, PATIENCE)
+
+    def begin_overlap(self, job: str = "j", options: str = "") -> None:
+        self.submit_slow(job, options)
+        self.wait_for_overlap(job)
+
+    def wait_for_overlap(self, job: str = "j") -> None:
+        wait_for("the first task to store", lambda: self.state(job, 1) == "storing", PATIENCE)
+        wait_for("the second task to run", lambda: self.state(job, 2) == "running", PATIENCE)
+        wait_for("the second command", self.gate.waiting, PATIENCE)
+        assert self.started(job) == [1, 2]
+
+    def state(self, job: str, task: int) -> str:
+        details = json.loads(self.lote(f"inspect task {job} {task} --output json"))
+        return "storing" if details["state"] == "running" and details.get("isStoring") else details["state"]
+
+    def started(self, job: str = "j") -> list[int]:
+        """The tasks whose commands have started, in that order."""
+        lines = self.log.read_text().split()
+        with promise(INVARIANTS_HOLD):
+            assert "overlap" not in lines and all(line.split(":")[1] == "1" for line in lines), lines
+        return [int(line.split(":")[0].split("/")[1]) for line in lines if line.startswith(f"{job}/")]
+
+    def let_upload_finish(self) -> None:
+        self.cluster.network.full_speed(self.worker.host)
+
+    def finish(self, job: str = "j") -> None:
+        self.let_upload_finish()
+        self.gate.open()
+        self.check_results(job)
+
+    def check_results(self, job: str = "j", sizes: tuple[int, ...] = (RESULT_BYTES, 2, 2)) -> None:
+        self.lote(f"wait {job}")
+        self.lote(f"storage cp lote:results/{job}/ ./{job}")
+        with promise(NOTHING_IS_LOST):
+            assert tuple(path.stat().st_size for path in sorted((self.folder / job).rglob("*.out"))) == sizes
+
+
+@pytest.fixture
+def one_slot(lote_cluster, gate):
+    def make(pool: str = "--machines", coordinators: int = 1, **worker) -> OneSlot:
+        rig = OneSlot(lote_cluster(coordinators=coordinators, workers=0, lease=LEASE), gate, **worker)
+        rig.lote(f"pool create main {pool} --wait")
+        return rig
+
+    return make
+
+
+@pytest.mark.parametrize(("cores", "options"), [(1, ""), (2, "--gpus 1")], ids=["core", "gpu"])
+def test_a_killed_worker_counts_a_storing_task_once(one_slot, cores, options):
+    rig = one_slot(cores=cores)
+    rig.begin_overlap(options=options)
+    assert "storing: " in rig.lote("inspect task j 1")
+
+    rig.worker.kill()
+    rig.worker.start()
+    rig.let_upload_finish()
+    wait_for("the first task", lambda: rig.state("j", 1) == "completed", PATIENCE)
+    assert rig.started() == [1, 2]
+
+    rig.gate.open()
+    rig.check_results()
+    assert rig.started() == [1, 2, 3]
+    if options:
+        assert all(line.endswith(":0") for line in rig.log.read_text().split())
+
+
+def test_a_new_leader_knows_which_task_stores(one_slot):
+    rig = one_slot(coordinators=3)
+    rig.begin_overlap()
+
+    lost = rig.cluster.leader()
+    lost.kill()
+    wait_for("a session with a new leader", lambda: cli.sessions(rig.cluster.leader(PATIENCE).status()), PATIENCE)
+    rig.wait_for_overlap()
+
+    lost.start()
+    lost.wait_until_ready()
+    rig.finish()
+    assert rig.started() == [1, 2, 3]
+
+
+def test_a_drain_waits_for_a_storing_task(one_slot):
+    rig = one_slot()
+    rig.begin_overlap()
+    rig.lote("host drain w1")
+    rig.gate.open()
+    wait_for("the second task", lambda: rig.state("j", 2) == "completed", PATIENCE)
+    assert rig.state("j", 1) == "storing"
+
+    rig.let_upload_finish()
+    rig.lote("host drain w1 --wait")
+    assert rig.state("j", 1) == "completed" and rig.started() == [1, 2]
+
+    rig.lote("host resume w1")
+    rig.check_results()
+
+
+def test_a_resize_with_taskcompletion_waits_for_a_storing_task(one_slot):
+    rig = one_slot("--nodes 1 --slots 1", cores=2)
+    rig.begin_overlap()
+    rig.lote("pool resize main --nodes 0 --tasks taskcompletion")
+    rig.gate.open()
+    wait_for("the second task", lambda: rig.state("j", 2) == "completed", PATIENCE)
+    assert rig.state("j", 1) == "storing"
+
+    rig.let_upload_finish()
+    rig.lote("pool resize main --nodes 0 --tasks taskcompletion --wait")
+    assert rig.state("j", 1) == "completed"
+    rig.lote("pool resize main --nodes 1")
+    rig.check_results()
+    assert rig.started() == [1, 2, 3]
+
+
+def test_cancelling_a_storing_task_frees_no_further_slot(one_slot):
+    rig = one_slot()
+    rig.begin_overlap()
+    rig.lote("cancel j 1")
+    wait_for("the end", lambda: json.loads(rig.lote("inspect task j 1 --output json"))["endConfirmed"], PATIENCE)
+    assert rig.started() == [1, 2]
+
+    rig.gate.open()
+    wait_for("the third task", lambda: rig.state("j", 3) == "completed", PATIENCE)
+    assert rig.started() == [1, 2, 3]
+
+
+def test_preemption_ends_the_command_and_spares_the_storing_task(one_slot):
+    rig = one_slot()
+    rig.begin_overlap(options="--preemptible")
+    rig.submit("urgent", "echo {} >{}.out", "--priority 10")
+    wait_for("the urgent job", lambda: rig.started("urgent"), PATIENCE)
+    assert rig.state("j", 1) == "storing"
+
+    rig.finish()
+    rig.check_results("urgent", (2, 2, 2))
+    assert sorted(rig.started()) == [1, 2, 2, 3]
+
+
+def test_a_result_that_the_next_task_could_overwrite_keeps_the_slot(one_slot):
+    rig = one_slot()
+    scratch = rig.folder / "scratch"
+    rig.submit_slow("j", first=f"{LARGE_RESULT} >{scratch}; ln {scratch} 1.out")
+    assert rig.state("j", 1) == "running" and rig.started() == [1]
+    rig.finish()
+
+
+def test_tasks_that_each_fill_most_of_the_disk_succeed(one_slot):
+    disk_mib, result_mib = 100, 60
+    rig = one_slot(disk_mib=disk_mib)
+    rig.submit("j", f"head -c {result_mib}M /dev/urandom >{{}}.out")
+    rig.check_results(sizes=(result_mib * MIB,) * 3)
+    assert rig.started() == [1, 2, 3]
+
+
+def test_an_upgrade_changes_only_the_tasks_that_start_after_it(lote_cluster, folder: Path, gate, monkeypatch):
+    with monkeypatch.context() as before:
+        before.setenv("LOTE_BIN", str(unpack_release("d3852c45", folder)))
+        rig = OneSlot(lote_cluster(coordinators=1, workers=0, lease=LEASE), gate)
+        rig.lote("pool create main --machines --wait")
+        rig.submit_slow("old")
+
+    coordinator = rig.cluster.leader()
+    coordinator.change_build(None)
+    wait_for("version 17", lambda: (status := coordinator.status()) and cli.version(status) >= 17, PATIENCE)
+    rig.worker.kill()
+    rig.worker.start()
+
+    sent_before = sent(rig.worker.host)
+    wait_for("the upload", lambda: sent(rig.worker.host) > sent_before + MIB, PATIENCE)
+    assert rig.state("old", 1) == "running" and rig.started("old") == [1]
+    rig.lote("cancel old")
+
+    rig.begin_overlap("new")
+    rig.finish("new")
+
+
+def test_a_user_in_a_lab_stays_within_a_limit_on_gpus_while_a_task_stores(lab, gate):
+    def as_anna(line: str) -> str:
+        code, output, errors = lab.person("anna", line, machine=0)
+        assert code == 0, f"{line}: {output}{errors}"
+        return output
+
+    def details(task: int) -> dict:
+        return json.loads(as_anna(f"lote inspect task j {task} --output json"))
+
+    lab.operate("lote limit set gpus --each 1")
+    as_anna("mkdir inputs; for name in 1 2 3; do echo $name >inputs/$name; done; lote storage cp ./inputs lote:inputs")
+    host = lab.machines[1].host
+    host.network.slow(host, SLOW_MBIT)
+    script = f"if [ {{}} = 1 ]; then {LARGE_RESULT}; else {gate.wait}; fi >{{}}.out"
+    as_anna(f"lote submit -n --id j --host node2 --gpus 1 --each lote:inputs/ --store {{}}.out --shell '{script}'")
+
+    wait_for("the first task to store", lambda: details(1).get("isStoring"), PATIENCE)
+    wait_for("the second task to run", lambda: details(2)["state"] == "running", PATIENCE)
+    assert details(3)["state"] == "active"
+
+    host.network.full_speed(host)
+    gate.open()
+    as_anna("lote wait j")
