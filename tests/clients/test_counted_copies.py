@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import http.client
+import json
 import os
 import shutil
 import urllib.request
@@ -65,6 +66,17 @@ class StockedCluster:
     def chunks(self, *names: str) -> list[Path]:
         return sorted(chunk for name in names for chunk in self.store(name).glob("chunks/??/*"))
 
+    def begin_upload(self, at: str) -> http.client.HTTPConnection:
+        """Sends the first of a file's two bytes."""
+        files = self.container(at)
+        expiry = datetime.now(timezone.utc) + timedelta(hours=1)
+        key = files.credential.account_key
+        query = generate_blob_sas(files.account_name, "files", "slow", account_key=key, permission="cw", expiry=expiry)
+        url = urlsplit(files.url)
+        upload = http.client.HTTPConnection(url.netloc, timeout=60)
+        upload.request("PUT", f"{url.path}/slow?{query}", b"1", {"x-ms-blob-type": "BlockBlob", "content-length": "2"})
+        return upload
+
     def assert_two_copies(self) -> None:
         copies = Counter(chunk.name for chunk in self.chunks(*self.names))
         with promise(NOTHING_IS_LOST):
@@ -107,14 +119,7 @@ def test_a_disk_that_lacks_chunks_is_safe_only_once_they_are_back(members):
 
 def test_an_upload_from_before_a_restart_delays_maintenance_without_an_alarm(members):
     cluster = StockedCluster(members, 3)
-    files = cluster.container("c1")
-    expiry = datetime.now(timezone.utc) + timedelta(hours=1)
-    key = files.credential.account_key
-    signature = generate_blob_sas(files.account_name, "files", "slow", account_key=key, permission="cw", expiry=expiry)
-    url = urlsplit(files.url)
-    upload = http.client.HTTPConnection(url.netloc, timeout=60)
-    headers = {"x-ms-blob-type": "BlockBlob", "content-length": "2"}
-    upload.request("PUT", f"{url.path}/slow?{signature}", b"1", headers)
+    upload = cluster.begin_upload("c1")
 
     members.kill("c3")
     members.coordinator("c3")
@@ -131,6 +136,32 @@ def test_an_upload_from_before_a_restart_delays_maintenance_without_an_alarm(mem
     assert upload.getresponse().status == 201
     upload.close()
     cluster.wait_until_safe("c2")
+
+
+def test_repair_progresses_with_a_dead_coordinator_a_stalled_upload_and_continuing_damage(members):
+    cluster = StockedCluster(members, 3, "--storage-grace-seconds=5")
+    assert len(cluster.chunks("c1")) < FILE_COUNT
+    rotting = cluster.chunks("c1")[0]
+    content = rotting.read_bytes()
+    files = cluster.container("c2")
+    names = (f"f{number}" for number in range(FILE_COUNT))
+    name = next(name for name in names if content.startswith(files.download_blob(name).readall()))
+
+    upload = cluster.begin_upload("c1")
+    members.kill("c3")
+
+    def is_repaired_after_more_damage() -> bool:
+        # Each damaged chunk that a read finds voids the running count.
+        rotting.write_bytes(b"rot")
+        assert content.startswith(cluster.container("c1").download_blob(name).readall())
+        return len({*cluster.chunks("c1"), rotting}) == FILE_COUNT
+
+    wait_for("the repair", is_repaired_after_more_damage, 50)
+    assert "lote_damaged_chunks 0" not in cluster.metrics("c1")
+
+    upload.send(b"2")
+    assert upload.getresponse().status == 201
+    upload.close()
 
 
 def test_verify_reports_a_rotting_disk_and_vanished_files(members):
@@ -171,6 +202,15 @@ def test_files_on_dead_coordinators_are_unreachable_and_never_lost(members):
     problem = cluster.first_line("c1").split("; ")[1]
     assert all(word in problem for word in ("unreachable", "c2", partner)), problem
     assert f"lote_unreachable_chunks {unreachable}" in cluster.metrics("c1")
+
+    # A backup saves all other files.
+    code, said = cluster.run("c1", "backup", "saved")
+    assert code == 1, said
+    assert "these files are unreachable" in said
+    assert "lost" not in said and "delete" not in said
+    assert len(json.loads((members.home / "saved/backup.json").read_text())["lostFiles"]) == unreachable
+    members.ok("restore", "saved", "--data-dir=restored", "--allow-lost-files")
+    assert len(cluster.chunks("restored")) == FILE_COUNT - unreachable
 
 
 def test_the_download_of_a_lost_file_says_so(members):

@@ -21,6 +21,7 @@ from rig.process import Process, crash_host
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(240)]
 
 IS_FULL_SIZE = os.environ.get("LOTE_SLOW") == "1"
+SHORT_LEASE_S = 10
 
 
 def lote(cluster, *arguments) -> str:
@@ -117,6 +118,57 @@ def test_a_hung_disk_is_named_although_it_blocks_the_actors(cluster, disk):
 
     disk.heal()
     submit(cluster, "later", "true", "--wait")
+
+
+def start_a_task_and_block_the_actors(lab: DiskLab, disk, gate) -> list[int]:
+    """Returns the processes of a task on w1 that may run only while its worker has a lease."""
+    # Each worker has room for one such node.
+    lab.lote("c1", "pool", "create", "farm", "--nodes=2", "--cores=2")
+    lab.lote("c1", "pool", "set", "farm", "--if-cut-off=stop")
+    lab.lote("c1", "submit", "--id=earlier", "--wait", "--shell", "true")
+    lab.lote("c1", "submit", "--id=healthy", "--shell", gate.wait)
+    processes = wait_for("the task", gate.waiting)
+    lab.cluster.add_worker()
+
+    disk.inject(Fault.HUNG)
+    # The node's actor itself moves the task's directory aside.
+    lab.lote("c1", "job", "delete", "earlier")
+    return processes
+
+
+def test_a_hung_disk_costs_no_lease(disk, lote_cluster, gate):
+    lab = DiskLab(lote_cluster(coordinators=3, workers=1, lease=SHORT_LEASE_S))
+    processes = start_a_task_and_block_the_actors(lab, disk, gate)
+
+    # A disk counts as hung only after two such leases.
+    wait_for("the closed node", lambda: "DiskFault" in lab.lote("c1", "node", "list", "farm"), 90, 0.5)
+    assert gate.waiting() == processes
+    lab.lote("c1", "submit", "--wait", "--shell", "true")
+
+    # The worker needs a new session, for which it cannot ask its actors.
+    lab.cluster.leader().change_build(None)
+    end = time.monotonic() + 2 * SHORT_LEASE_S
+    wait_for("two more leases", lambda: time.monotonic() > end, 3 * SHORT_LEASE_S)
+    assert gate.waiting() == processes
+    assert "w1" in cli.sessions(lab.cluster.leader().status())
+
+    disk.heal()
+    lab.lote("c1", "submit", "--host=w1", "--wait", "--shell", "true")
+    with promise(NOTHING_RUNS_TWICE):
+        assert gate.waiting() == processes
+    gate.open()
+    lab.lote("c1", "wait", "healthy")
+    assert "was blocked" in lab.cluster.workers["w1"].log.read_text()
+
+
+def test_a_removed_worker_with_a_hung_disk_stops_its_task_before_the_next_run(disk, lote_cluster, gate):
+    lab = DiskLab(lote_cluster(coordinators=1, workers=1, lease=SHORT_LEASE_S))
+    first_run = set(start_a_task_and_block_the_actors(lab, disk, gate))
+
+    lab.lote("c1", "host", "remove", "--force", "w1")
+    wait_for("the second run", lambda: set(gate.waiting()) - first_run, 90)
+    with promise(NOTHING_RUNS_TWICE):
+        assert first_run.isdisjoint(gate.waiting())
 
 
 def test_a_sleep_during_a_probe_raises_no_alarm(faulty_disks, lote_cluster, folder, monkeypatch):  # noqa: F811

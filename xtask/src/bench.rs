@@ -24,6 +24,9 @@ pub enum Bench {
     /// What the console's page of a job of a million tasks costs, looked at by nobody and by
     /// twenty; needs Chromium.
     Console,
+    /// `lote status` and `--wait` with a million chunks, and the writes of an idle queue, beside
+    /// another build.
+    Counting,
     /// `true` tasks per second and CPU per task on two slots, beside `xargs -P2`.
     Dispatch,
     /// One file to many hosts over slow links, beside the floor and plain HTTP; needs root.
@@ -104,6 +107,7 @@ impl Bench {
             Bench::BusyCores => Some("busy_cores.py"),
             Bench::Commands => Some("commands.py"),
             Bench::Console => Some("console.py"),
+            Bench::Counting => Some("counting.py"),
             Bench::Dispatch => Some("dispatch.py"),
             Bench::Distribute => Some("distribute.py"),
             Bench::Ended => Some("ended.py"),
