@@ -147,7 +147,7 @@ async fn get_script(
     text.ok_or_else(|| {
         Error::new(Code::ResourceNotFound).because(
             "The job's script cannot be shown. Either the job has no script, or the script \
-             was uploaded as a separate file because it is large or is not validUTF-8.",
+             was uploaded as a separate file because it is large or is not valid UTF-8.",
         )
     })
 }
