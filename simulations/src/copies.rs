@@ -9,7 +9,7 @@
 //! ```
 //! The types in the drawing are the coordinator's own, and make every decision about repair and
 //! safety. [`repair`] and [`health`] replace their drivers. [`uploads`] and the [`log`] are models:
-//! a run on the real Raft ([`crate::raft`]) takes about a hundred times as long. [`oracle`] holds
+//! a run on the real Raft ([`crate::raft`]) takes about thirty times as long. [`oracle`] holds
 //! the invariants, and [`planted_bugs`] the bugs that show that they detect faults.
 
 mod faults;

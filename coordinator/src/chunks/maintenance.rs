@@ -29,7 +29,7 @@ use crate::chunks::storage::FileStorage;
 use crate::clock;
 use lote_shared::chunks::store::AddedChunks;
 use lote_shared::chunks::{ChunkId, ChunkStore};
-use lote_shared::network::{Network, PeerId};
+use lote_shared::network::Network;
 use lote_types::protocol::storage::{
     CoordinatorStorageStatus, MaintenanceKind, ScanProgress, StorageRequest, StorageSpace,
 };
@@ -359,6 +359,7 @@ impl ChunkMaintenance {
             let has_succeeded = self.run_pass(|status| &mut status.repair, work).await;
 
             let outcome = PassOutcome {
+                was_requested: is_requested,
                 has_succeeded,
                 report: self.inner.copies.get(),
                 is_departure_pending: !self.inner.leaving.may_all_leave(&leaving),

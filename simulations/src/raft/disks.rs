@@ -23,7 +23,8 @@ use std::{fmt, io};
 
 /// The idle time after which the log writer calls `sync_all`, as the real log's thread does.
 const IDLE_DELAY: Duration = Duration::from_millis(100);
-const SIZE_BYTES: u64 = 1 << 20;
+/// Half of this is free. A member writes a snapshot only with several MiB to spare.
+const SIZE_BYTES: u64 = 32 << 20;
 
 /// The disks of one machine; they outlive its processes.
 #[derive(Default)]
