@@ -84,6 +84,7 @@ pub const CI_CLUSTER_TESTS: &[&str] = &[
     "test_stored_projects.py::test_a_merge_warns_about_project_files_among_its_inputs",
     "test_stored_transfers.py::test_a_cancelled_download_does_not_block_the_tasks_that_share_it",
     "test_stored_transfers.py::test_users_see_that_the_time_went_to_transfers",
+    "test_task_placement.py::test_a_hint_gives_a_machine_only_what_the_user_may_read",
     "test_executor_across_machines.py::test_a_colleague_reads_no_calls_and_can_submit_from_the_folder",
     "test_executor_across_machines.py::test_a_worker_is_killed_with_its_tasks[person-apart]",
     "test_executor_across_machines.py::test_everyday_calls",

@@ -21,16 +21,45 @@ pub use self::hints::{HintChange, TaskToHint};
 
 use self::hints::HintTable;
 use super::locality_rank::{InputFile, NodeLocality};
-use crate::state::Cluster;
-use lote_types::model::{HostKey, JobKey, TaskKey};
+use crate::state::{Cluster, ClusterVersion};
+use lote_types::model::{HostKey, JobKey, PoolKey, TaskKey};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 #[derive(Debug, Default)]
 pub(crate) struct InputIndex {
+    pub(super) layout: PoolLayout,
     jobs: BTreeMap<JobKey, JobInputs>,
     hints: HintTable,
+}
+
+/// Where a pool's nodes are, as far as that decides which rules apply.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum PoolLayout {
+    #[default]
+    SeveralMachines,
+    /// Tasks keep their order. The host gets each of them, so every stored job can have hints.
+    OneHost,
+}
+
+impl PoolLayout {
+    /// `None` if no rule applies, as in a personal queue, whose files cross no network.
+    pub(super) fn of(cluster: &Cluster, pool: PoolKey) -> Option<PoolLayout> {
+        if cluster.version() < ClusterVersion::V17 {
+            return None;
+        }
+
+        let hosts = || cluster.nodes_of(pool, None).map(|node| node.host);
+        let first = hosts().next()?;
+        if hosts().any(|host| cluster.machine_key(host) != cluster.machine_key(first)) {
+            return Some(PoolLayout::SeveralMachines);
+        }
+
+        let machine = &cluster.member(&cluster.host(first)?.peer)?.machine;
+        let has_coordinator = cluster.coordinators().any(|member| member.machine == *machine);
+        (!has_coordinator && hosts().all(|host| host == first)).then_some(PoolLayout::OneHost)
+    }
 }
 
 /// The upcoming tasks of one job that have large inputs of their own.

@@ -4,9 +4,9 @@
 //! so pools whose tasks have no large inputs pay nothing.
 
 use super::Dispatcher;
-use super::input_index::InputIndex;
+use super::input_index::{InputIndex, PoolLayout};
 use super::locality_rank::{InputFile, NodeLocality, NodesByHost, NodesByLocality};
-use crate::state::{Cluster, ClusterVersion};
+use crate::state::Cluster;
 use lote_types::content::ChunkId;
 use lote_types::model::{JobKey, NodeKey, PoolKey, TaskKey, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
@@ -128,7 +128,7 @@ impl Locality {
         let is_new = |job: &JobKey| is_stored(cluster, *job) && !self.sampled_jobs.contains(job);
         let jobs: Vec<JobKey> =
             next_jobs.take(SAMPLED_JOBS_MAX).map(|ready| ready.job).filter(is_new).collect();
-        if jobs.is_empty() || !self.uses_index(cluster) {
+        if jobs.is_empty() || PoolLayout::of(cluster, self.pool).is_none() {
             return Vec::new();
         }
 
@@ -147,14 +147,6 @@ impl Locality {
 
     fn knows_large_inputs(&self) -> bool {
         self.known_inputs.values().any(|inputs| !inputs.is_empty())
-    }
-
-    /// On a single machine, all tasks keep their order.
-    fn uses_index(&self, cluster: &Cluster) -> bool {
-        let nodes = cluster.nodes_of(self.pool, None);
-        let mut machines = nodes.map(|node| cluster.machine_key(node.host));
-        let first = machines.next();
-        cluster.version() >= ClusterVersion::V17 && machines.any(|other| Some(other) != first)
     }
 
     /// Ranks the nodes by locality for each task whose inputs are known.
@@ -218,8 +210,11 @@ impl Locality {
                 by_job.entry(record.job).or_default().push((task, Arc::clone(files)));
             }
         }
-        if !by_job.is_empty() && !self.uses_index(cluster) {
-            by_job.clear();
+        if !by_job.is_empty() {
+            match PoolLayout::of(cluster, self.pool) {
+                Some(layout) => index.layout = layout,
+                None => by_job.clear(),
+            }
         }
 
         if is_stale {

@@ -6,7 +6,7 @@
 //! has at most one hint for each task of the same job that it runs.
 
 use super::task_choice::{PASSES_MAX, is_exchangeable, may_reorder};
-use super::{InputIndex, TaskRank};
+use super::{InputIndex, PoolLayout};
 use crate::scheduling::locality::ContentHolders;
 use crate::scheduling::locality_rank::InputFile;
 use crate::state::Cluster;
@@ -188,7 +188,7 @@ impl InputIndex {
             let busy =
                 cluster.attempts_on(node).filter(|run| run.slots > 0 && run.ending.is_none());
             jobs.extend(busy.map(|run| run.job).filter(|job| self.jobs.contains_key(job)));
-            jobs.retain(|job| may_reorder(cluster, *job));
+            jobs.retain(|job| self.layout == PoolLayout::OneHost || may_reorder(cluster, *job));
         }
 
         let mut surplus = Vec::new();
@@ -212,10 +212,14 @@ impl InputIndex {
     ) -> bool {
         let Some(inputs) = self.jobs.get_mut(&job) else { return false };
         let is_available = |task: TaskKey| self.hints.host_of(task).is_none() && is_waiting(task);
-        let best = inputs.best_for(target.host, is_available);
-        let Some(TaskRank { task, .. }) = best.filter(|rank| rank.deficit <= deficit_max) else {
-            return false;
+        let next = match self.layout {
+            PoolLayout::OneHost => inputs.tasks.keys().copied().find(|task| is_available(*task)),
+            PoolLayout::SeveralMachines => {
+                let best = inputs.best_for(target.host, is_available);
+                best.filter(|rank| rank.deficit <= deficit_max).map(|rank| rank.task)
+            }
         };
+        let Some(task) = next else { return false };
         let Some(mut holders) = inputs.remove(task) else { return false };
 
         self.hints.add(target, job, TaskToHint { task, files: Arc::clone(&holders.files) });

@@ -6,7 +6,7 @@
 //! Only equal tasks of one job are exchanged, so fair share, limits and reservations are not
 //! affected, and no core waits.
 
-use super::{InputIndex, JobInputs, TaskRank};
+use super::{InputIndex, JobInputs, PoolLayout, TaskRank};
 use crate::state::query::ReadyPool;
 use crate::state::{Cluster, TaskRecord};
 use lote_types::model::{Attempt, JobKey, NodeKey, TaskKey};
@@ -59,7 +59,7 @@ impl InputIndex {
         node: NodeKey,
         is_taken: impl Fn(TaskKey) -> bool,
     ) -> TaskKey {
-        if self.jobs.is_empty() {
+        if self.jobs.is_empty() || self.layout == PoolLayout::OneHost {
             return oldest;
         }
         let Some(record) = cluster.task(oldest) else { return oldest };

@@ -88,3 +88,19 @@ fn a_job_that_keeps_its_order_gets_no_hints() {
     rig.settle();
     assert!(rig.hints.iter().all(Vec::is_empty));
 }
+
+#[test]
+fn the_only_machine_is_hinted_the_next_tasks_unless_it_has_a_coordinator() {
+    let table = JobSpec { stored: Some(Box::default()), ..job_spec("j", "p") };
+    for has_coordinator in [false, true] {
+        let mut rig = Rig::new(PoolKind::Machines, &[machine(1, 0)]).upgraded();
+        if has_coordinator {
+            rig.w.found_cluster("coordinator", "http://blob");
+        }
+        let tasks = rig.submit(table.clone(), &[None, None, Some(0)]);
+        rig.settle();
+
+        let expected = if has_coordinator { Vec::new() } else { vec![tasks[1]] };
+        assert_eq!(rig.hints[0], expected);
+    }
+}

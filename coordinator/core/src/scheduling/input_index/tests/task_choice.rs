@@ -64,7 +64,6 @@ fn a_single_machine_keeps_the_order() {
         let tasks = rig.submit(each_job("j"), &[None, None, Some(0)]);
         rig.settle();
         assert_eq!(rig.running_on(0), [tasks[0]]);
-        assert!(rig.hints[0].is_empty());
         assert_eq!(rig.finish_on(0), Some(tasks[1]));
     }
 }
