@@ -58,6 +58,9 @@ pub enum Bench {
     /// `squeue --me` and `scancel --me` behind 15 000 jobs and a million tasks of others; needs GNU
     /// time.
     LongQueue,
+    /// Pipelines of stored jobs on four machines, beside their ideal time, the last release and
+    /// TaskVine; needs root.
+    Pipelines,
     /// What `lote sim replay` predicts for twice the machines, beside a real run on them; needs
     /// root.
     Predictions,
@@ -118,6 +121,7 @@ impl Bench {
             Bench::Latency => Some("latency.py"),
             Bench::Leader => Some("leader.py"),
             Bench::LongQueue => Some("long_queue.py"),
+            Bench::Pipelines => Some("pipelines.py"),
             Bench::Predictions => Some("predictions.py"),
             Bench::Project => Some("project.py"),
             Bench::Remote => Some("remote.py"),
