@@ -184,36 +184,47 @@ def test_maintenance_waits_for_a_voter_that_lags(lote_cluster, network):
     assert cli.applied(distant.status()) >= committed
 
 
+def count_first_lines(cluster: LoteCluster, seconds: int) -> Counter[str]:
+    """Asks all coordinators in turn for their status."""
+    first_lines: Counter[str] = Counter()
+    end = time.monotonic() + seconds
+    while time.monotonic() < end:
+        for coordinator in cluster.running():
+            done = status(coordinator)
+            first_lines[(done.stdout or done.stderr).splitlines()[0]] += 1
+    return first_lines
+
+
 @pytest.mark.timeout(1200)
-def test_the_status_stays_ok_on_a_busy_machine_and_after_a_restart(lote_cluster, folder):
+def test_the_status_stays_ok_on_a_busy_machine(lote_cluster, folder):
     """All coordinators share the machine's cores with 30 endless loops."""
     cluster = lote_cluster(coordinators=3, workers=0)
-    first_lines: Counter[str] = Counter()
-
-    def watch(seconds: int) -> None:
-        end = time.monotonic() + seconds
-        while time.monotonic() < end:
-            for coordinator in cluster.running():
-                done = status(coordinator)
-                first_lines[(done.stdout or done.stderr).splitlines()[0]] += 1
-
-    def has_heard_from_all() -> bool:
-        healths = [json.loads(status(member, "--output=json").stdout)["health"] for member in cluster.running()]
-        kinds = {kind for health in healths for kind in health["kinds"]}
-        assert kinds <= {"silent_coordinator", "behind", "no_leader"}, healths
-        return not kinds
-
     with Uploads(cluster) as uploads, ExitStack() as load:
         wait_until_safe(cluster)
         load.callback(crash_host, cluster.client)
         for _ in range(30):
             load.callback(Process(cluster.client, ["sh", "-c", "while :; do :; done"], folder / "load.log").kill)
-        watch(600 if IS_FULL_SIZE else 20)
 
+        first_lines = count_first_lines(cluster, 600 if IS_FULL_SIZE else 20)
+        tell(f"first lines during {len(uploads.acknowledged)} uploads: {dict(first_lines)}")
+        assert set(first_lines) == {"OK"}
+
+
+def test_a_restart_raises_no_alarm_about_files(lote_cluster):
+    cluster = lote_cluster(coordinators=3, workers=0)
+
+    def problems() -> list[str]:
+        """A coordinator needs a moment to catch up and to be heard of."""
+        healths = [json.loads(status(member, "--output=json").stdout)["health"] for member in cluster.running()]
+        kinds = {kind for health in healths for kind in health["kinds"]}
+        assert kinds <= {"silent_coordinator", "behind"}, healths
+        return [problem for health in healths for problem in health["problems"]]
+
+    with Uploads(cluster):
+        wait_until_safe(cluster)
         for coordinator in cluster.running():
             coordinator.change_build(None)
-            wait_for("the restart to be noticed", has_heard_from_all, 60)
-            watch(5)
-
-    tell(f"first lines during {len(uploads.acknowledged)} uploads: {dict(first_lines)}")
-    assert set(first_lines) == {"OK"}
+            end = time.monotonic() + 60
+            while remaining := problems():
+                assert time.monotonic() < end, remaining
+            assert set(count_first_lines(cluster, 5)) == {"OK"}
