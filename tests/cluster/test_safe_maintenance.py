@@ -195,9 +195,14 @@ def count_first_lines(cluster: LoteCluster, seconds: int) -> Counter[str]:
     return first_lines
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(1200)
 def test_the_status_stays_ok_on_a_busy_machine(lote_cluster, folder):
-    """All coordinators share the machine's cores with 30 endless loops."""
+    """All coordinators share the machine's cores with 30 endless loops.
+
+    Use an optimised build. With a few percent of a core, a debug build needs more than the two seconds that the status
+    waits for the latest state.
+    """
     cluster = lote_cluster(coordinators=3, workers=0)
     with Uploads(cluster) as uploads, ExitStack() as load:
         wait_until_safe(cluster)
@@ -205,7 +210,7 @@ def test_the_status_stays_ok_on_a_busy_machine(lote_cluster, folder):
         for _ in range(30):
             load.callback(Process(cluster.client, ["sh", "-c", "while :; do :; done"], folder / "load.log").kill)
 
-        first_lines = count_first_lines(cluster, 600 if IS_FULL_SIZE else 20)
+        first_lines = count_first_lines(cluster, 600)
         tell(f"first lines during {len(uploads.acknowledged)} uploads: {dict(first_lines)}")
         assert set(first_lines) == {"OK"}
 
