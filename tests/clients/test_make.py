@@ -209,6 +209,7 @@ def test_mistakes_in_the_line_are_explained(user):
     assert "`touch`" in user("make empty@@ --store out true", 1)
     for line in ["make -j4", "make all", "make"]:
         assert "`lote run make`" in user(line, 2)
+    assert "write `--` after its files" in user("make sent@@ --store out --file data 'cp data out'", 2)
 
     script = user.folder / "shard.sh"
     script.write_text('#!/bin/sh\n#SBATCH --array=1-2\necho "$SLURM_ARRAY_TASK_ID" >"$SLURM_ARRAY_TASK_ID.part"\n')

@@ -144,6 +144,7 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     "test_rootless_images.py::test_only_a_user_other_than_root",
     // These tests send thousands of requests, or start the last release. CI has `test_accounts.py`.
     "test_account_selection.py",
+    // This test starts the last release.
     "test_make.py::test_an_older_cluster",
     // This test starts sixteen clusters.
     "test_lost_files.py::test_a_random_chunk_costs_one_file",

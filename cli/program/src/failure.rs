@@ -1,6 +1,7 @@
 //! Reports why a command failed: in words, and with `--output json` also by a code.
 
 use clap::ArgMatches;
+use clap::error::ErrorKind;
 use lote_api::command_codes::CommandCode;
 use lote_client::api_error::ApiError;
 use lote_client::error_report::CodedMessage;
@@ -37,8 +38,8 @@ pub fn print_usage_error(error: &clap::Error, argv: &[OsString]) -> u8 {
         Output::record_failure(failure);
     }
 
-    if may_mean_program_make(error, argv) {
-        note!("this command makes a stage of a pipeline; `lote run make` runs the program `make`");
+    if let Some(hint) = explain_make_usage(error, argv) {
+        note!("{hint}");
     }
     if error.use_stderr() {
         let text = error.to_string();
@@ -50,10 +51,22 @@ pub fn print_usage_error(error: &clap::Error, argv: &[OsString]) -> u8 {
     u8::try_from(error.exit_code()).unwrap_or(u8::MAX)
 }
 
-/// Recognises command lines such as `lote make -j4` and `lote make all`.
-fn may_mean_program_make(error: &clap::Error, argv: &[OsString]) -> bool {
-    let has_store = argv.iter().any(|word| word.as_encoded_bytes().starts_with(b"--store"));
-    error.use_stderr() && argv.get(1).is_some_and(|word| word == "make") && !has_store
+/// Explains the mistakes with `lote make` that clap's message leaves obscure.
+fn explain_make_usage(error: &clap::Error, argv: &[OsString]) -> Option<&'static str> {
+    if !error.use_stderr() || argv.get(1)? != "make" {
+        return None;
+    }
+
+    let has_option =
+        |start: &[u8]| argv.iter().any(|word| word.as_encoded_bytes().starts_with(start));
+    if !has_option(b"--store") {
+        // The user may have typed `lote make -j4` or `lote make all`.
+        Some("this command makes a stage of a pipeline; `lote run make` runs the program `make`")
+    } else if error.kind() == ErrorKind::MissingRequiredArgument {
+        Some("put all options before the line; if --file is the last, write `--` after its files")
+    } else {
+        None
+    }
 }
 
 /// Prints the error of a command, and where to look or what to do next.

@@ -133,7 +133,7 @@ async fn fetch_names(
         // A stage's name is an id that its user has chosen.
         "stage" => {
             let (newest, _) = fetch_newest(client, &JobListFilter::default(), NAMES_MAX).await?;
-            let ids = newest.into_iter().map(|job| job.job);
+            let ids = newest.into_iter().filter(|job| !job.is_retry).map(|job| job.job);
             ids.filter(|id| JobLabel::generated_stem(id).is_none()).collect()
         }
         "task" | "tasks" => {

@@ -9,7 +9,7 @@ use lote_api::stored_jobs::local_facts::StageOrigin;
 use lote_shared::machine_id;
 use lote_types::spec::stored_job::{STORAGE_PREFIX, is_container_name};
 
-/// The ids of the options that `lote make` implies or refuses.
+/// The ids of the options that `lote make` implies or refuses, or that a stored job cannot use.
 const HIDDEN_OPTIONS: [&str; 18] = [
     "after",
     "after_any",

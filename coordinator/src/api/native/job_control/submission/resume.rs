@@ -39,7 +39,7 @@ fn find_resumable<'a>(
     } else if cluster.version() < ClusterVersion::V11 {
         "the cluster has to be upgraded first (see `lote upgrade status`)"
     } else if AccessProperties::of(&job.spec).owner.as_ref() != caller.who(cluster).person() {
-        "it is not yours; choose another --id"
+        "it is not yours; choose another --id, or another name in `lote make`"
     } else if job.spec.retry_of.is_some() {
         "it is a retry or continuation of another job; specify the id of the original job"
     } else if job.spec.slurm.is_some() || !job.spec.faults.is_native() {
@@ -149,7 +149,7 @@ pub(super) fn attach(
     let job = find_resumable(cluster, caller, id)?;
     if job.spec.stored.is_some() != run.stored.is_some() {
         let reason = "only one of the two submissions has `lote:` paths, so their results have \
-                      different places; choose another --id";
+                      different places; choose another --id, or another name in `lote make`";
         return Err(cannot_resume(id, reason));
     }
 
