@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import random
 import re
 import shlex
@@ -54,6 +53,24 @@ lote storage cp lote:ranking/ranking.txt ..
 LOCAL_SCORING = """
 for file in data/*; do echo "$(basename $file .txt).score:$(.venv/bin/python score.py $file)"; done
 """
+SNAKEMAKE = "snakemake --executor slurm --jobs 4 --slurm-init-seconds-before-status-checks 1"
+SNAKEFILE = """
+rule split:
+    input: "upper.txt"
+    output: directory("parts")
+    shell: "mkdir parts; split -l 1 {input} parts/"
+
+rule upper:
+    input: "source.txt"
+    output: temp("upper.txt")
+    log: "logs/upper.log"
+    shell: "grep -v bad {input} 2> {log} | tr a-z A-Z > {output} || {{ echo no good line > {log}; false; }}"
+
+rule outside:
+    input: "../more/reference.txt"
+    output: "outside.txt"
+    shell: "cp {input} {output}"
+"""
 
 
 def tasks_run(said: str) -> list[int]:
@@ -66,6 +83,14 @@ def remedy_in(said: str) -> str:
     *_, last = said.splitlines()
     assert last.startswith("  lote "), said
     return last
+
+
+def create_virtualenv(user: Desk, folder: Path, *pip_arguments: str | Path) -> None:
+    """The machines of the tests reach no index of packages, so pip runs outside them."""
+    user(f"/usr/bin/python3 -m venv --without-pip {folder}")
+    pip = [sys.executable, "-m", "pip", "--python", folder / "bin/python"]
+    subprocess.run([*pip, "install", "-q", "--no-compile", *pip_arguments], check=True)
+    subprocess.run(["chown", "-Rh", f"--reference={user.project}", folder], check=True)
 
 
 def write_sample(anna: Desk, name: str, genome: str) -> None:
@@ -157,10 +182,8 @@ def test_an_alignment_follows_its_samples(anna):
 
 
 def test_a_python_project_follows_its_code_and_data(anna):
-    anna("/usr/bin/python3 -m venv --without-pip .venv; mkdir data; printf '/data\\n/run.sh\\n' >.loteignore")
-    pip = [sys.executable, "-m", "pip", "--python", anna.project / ".venv/bin/python"]
-    subprocess.run([*pip, "install", "-q", "--no-compile", "numpy"], check=True)
-    subprocess.run(["chown", "-Rh", f"--reference={anna.project}", anna.project], check=True)
+    create_virtualenv(anna, anna.project / ".venv", "numpy")
+    anna("mkdir data; printf '/data\\n/run.sh\\n' >.loteignore")
     anna(f"""
         printf %s {shlex.quote(SCORING)} >run.sh; echo WEIGHT = 2 >model.py
         echo 'import sys, numpy, model; print(numpy.loadtxt(sys.argv[1]).mean() * model.WEIGHT)' >score.py
@@ -191,10 +214,38 @@ def test_a_python_project_follows_its_code_and_data(anna):
     assert run_and_compare("true") == [0, 0]
 
 
-@pytest.mark.skipif("LOTE_SLURM_PYTHON" not in os.environ, reason="LOTE_SLURM_PYTHON is not set")
-def test_snakemake_needs_no_shared_folder(lab, person):
-    """All jobs run on the machine that lacks the user's folder."""
-    person.variables["PATH"] = f"{Path(os.environ['LOTE_SLURM_PYTHON']).parent}:{person.variables['PATH']}"
-    follow("docs/guides/pipeline.md", person, since="## Snakemake")
-    assert person("sacct -nX -o nodelist").split() == ["n1"] * 3
+@pytest.fixture
+def snakemake_user(person):
+    """Has activated a virtualenv in her home folder. All her jobs run on the machine that lacks that folder."""
+    virtualenv = Path(person.variables["HOME"]) / "venv"
+    pinned = PROJECT / "tests/clients/requirements/slurm.txt"
+    create_virtualenv(person, virtualenv, "-c", pinned, "snakemake", "snakemake-executor-plugin-slurm")
+    person.variables |= {"PATH": f"{virtualenv}/bin:{person.variables['PATH']}", "VIRTUAL_ENV": str(virtualenv)}
+    return person
+
+
+def test_snakemake_needs_no_shared_folder(lab, snakemake_user):
+    follow("docs/guides/pipeline.md", snakemake_user, since="## Snakemake")
+    assert snakemake_user("sacct -nX -o nodelist").split() == ["n1"] * 3
     assert not list(lab.far_home.rglob("*.txt"))
+
+
+def test_snakemake_follows_changes_and_failures(snakemake_user):
+    user = snakemake_user
+    user(f"printf %s {shlex.quote(SNAKEFILE)} >Snakefile; echo bad >source.txt")
+    user(SNAKEMAKE, 1)
+    assert user.read("logs/upper.log") == "no good line\n"
+
+    user(f"echo one >source.txt; {SNAKEMAKE}")
+    assert user.read("parts/aa") == "ONE\n" and not (user.project / "upper.txt").exists()
+    assert "Nothing to be done" in user(SNAKEMAKE)
+
+
+def test_snakemake_finds_an_outside_input_only_if_it_is_sent(snakemake_user):
+    user = snakemake_user
+    user(f"printf %s {shlex.quote(SNAKEFILE)} >Snakefile; mkdir ../more; echo far >../more/reference.txt")
+    print(user(f"{SNAKEMAKE} outside --slurm-keep-successful-logs", 1))
+    print(user("cat .snakemake/slurm_logs/*/*.log; sacct -o jobid,state,elapsed,exitcode; ls"))
+
+    user(f"LOTE_WITH=../more {SNAKEMAKE} outside")
+    assert user.read("outside.txt") == "far\n"
