@@ -54,7 +54,8 @@ def test_resuming(reader):
 
 
 def test_a_stored_file_moves_on_while_another_is_still_in_the_first_stage(reader, gate):
-    reader("printf 'name\\nslow\\nquick\\n' >names.csv; touch slow quick; lote storage cp slow quick lote:raw/")
+    reader("printf 'name\\nslow\\nquick\\n' >names.csv; mkdir raw; touch raw/slow raw/quick")
+    reader("lote storage cp raw lote:raw")
     stage = "lote submit --table names.csv --store '{name}.out'"
     reader(
         f"{stage} --id first --input 'lote:raw/{{name}}' --store-in lote:first "
