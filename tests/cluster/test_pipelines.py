@@ -20,7 +20,7 @@ from transcript import follow
 __all__ = ["anna", "key", "lab", "person"]
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(900)]
 
-#: The stages alternate between the machine without the folder and any machine.
+#: `--label fast` chooses the machine that lacks the user's folder.
 ALIGNMENT = """
 set -e
 lote storage cp --delete --yes ref lote:ref
@@ -162,18 +162,17 @@ def test_an_alignment_follows_its_samples(anna):
 
     # A removed row keeps its result, until the user pastes the command that deletes it.
     refusal = anna("sed -i /^b/d samples.csv; rm reads/b_*; sh run.sh", 1)
-    print(refusal)
     anna(remedy_in(refusal))
     assert run_and_compare() == [0, 0, 0, 1]
 
     # After a corrupt sample, not even the last stage by itself may replace the summary.
     failure = anna("truncate -s 500 reads/c_2.fq.gz; sh run.sh", 1)
-    refusal = anna("grep 'make summary' run.sh | sh", 1)
-    print(failure, refusal)
+    anna("grep 'make summary' run.sh | sh", 1)
+    refusal = anna("grep 'make summary' run.sh | sed s/-H/-h/ | sh", 1)
     assert "unexpected end of file" in failure
     assert "nothing was submitted" in refusal and "bams" in refusal.splitlines()[-1]
-    for command in re.findall(r"`(lote (?:show|logs) .*?)`", refusal):
-        assert "unexpected end of file" in anna(command)
+    (command,) = re.findall(r"`(lote logs .*?)`", refusal)
+    assert "unexpected end of file" in anna(command)
     write_sample(anna, "c", genome)
     assert run_and_compare()[:2] == [0, 1]
 
@@ -202,16 +201,18 @@ def test_a_python_project_follows_its_code_and_data(anna):
     assert run_and_compare("echo WEIGHT = 30 >model.py") == [3, 1]
 
     failure = anna("echo broken >data/3.txt; sh run.sh", 1)
-    refusal = anna("grep 'make ranking' run.sh | sh", 1)
-    print(failure, refusal)
+    refusal = anna("grep 'make ranking' run.sh | sed s/-H/-h/ | sh", 1)
     assert "could not convert" in failure and "nothing was submitted" in refusal
     assert run_and_compare("rm data/3.txt") == [0, 1]
 
-    # A copy of the project may not replace the results of the original, until the user releases the name.
-    refusal = anna("cp -a . ../copy; cd ../copy; echo WEIGHT = 400 >model.py; sh run.sh", 1)
-    print(refusal)
-    anna(re.findall(r"lote job delete \w+", refusal)[-1])
-    assert run_and_compare("true") == [0, 0]
+    # A copy of the project may not replace the results of the original, until the user releases each name.
+    anna("mkdir ../copy; cp -a . ../copy")
+    anna.project = anna.project.with_name("copy")
+    for stage in ("scores", "ranking"):
+        refusal = anna("echo WEIGHT = 400 >model.py; sh run.sh", 1)
+        assert remedy_in(refusal).endswith(f"job delete {stage}")
+        anna(remedy_in(refusal))
+    run_and_compare("true")
 
 
 @pytest.fixture

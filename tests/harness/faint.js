@@ -35,8 +35,8 @@
   }
   for (const mark of document.querySelectorAll("svg path, svg rect")) {
     const style = getComputedStyle(mark);
-    // The timeline's blocks are pale behind their labels, and their outlines carry the contrast.
-    const kind = style.fill === "none" || mark.closest(".band") ? "stroke" : "fill";
+    // The timeline's blocks and a pipeline's stages are pale behind their labels, and their outlines carry the contrast.
+    const kind = style.fill === "none" || mark.closest(".band, .stage") ? "stroke" : "fill";
     if (style[kind] !== "none" && isSeen(mark)) check(mark, style[kind], 3, ground(mark), style[`${kind}Opacity`]);
   }
   // Shapes before words, and maps, are drawn in these.

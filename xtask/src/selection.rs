@@ -125,6 +125,8 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     "test_disk_faults.py::test_what_comes_for_tasks_does_not_fill_the_disk",
     // This test fills a small disk five times.
     "test_volume.py::test_a_merge_reads_all_parts",
+    // This test submits 31 stages.
+    "test_console_pipeline.py::test_a_large_pipeline",
     // This test submits a job more than 100 times.
     "test_current_results.py::test_a_job_is_resumed_every_night",
     // These tests each start a queue whose nodes are containers.
