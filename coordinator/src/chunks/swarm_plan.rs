@@ -15,8 +15,9 @@
 //! data comes first; the coordinator comes last, unless no host is free. So a host that loses its
 //! source gets that source's parent, and the chain closes.
 //!
-//! A host whose link holds up a chain is found by a trial (`slow_hosts`). Its children move to other
-//! sources. It then joins chains at their end, and serves faster hosts only if the coordinator fails.
+//! A host whose link holds up a chain is found by a trial (`slow_hosts`), in which its child moves
+//! to another source. It then joins chains at their end, and serves faster hosts only if the
+//! coordinator fails.
 //!
 //! The plan is bounded, and lives only in the leader's memory. Hosts report their progress again to
 //! a new leader.
@@ -160,8 +161,8 @@ impl DistributionPlan {
         }
     }
 
-    /// As [`DistributionPlan::progress`], for a host that can change its source. Returns the sources
-    /// to change to, or none if it keeps its source.
+    /// As [`DistributionPlan::progress`], for a host that can change its source. Returns the
+    /// sources that are offered to it, if any.
     pub(crate) fn report(
         &mut self,
         now_ms: u64,
@@ -185,6 +186,12 @@ impl DistributionPlan {
         source: PullSource,
         fault: SourceFault,
     ) -> Vec<PullSource> {
+        if fault == SourceFault::Slow
+            && let Some(parent) = self.decline_offer(now_ms, content, host)
+        {
+            return vec![parent, PullSource::Coordinator];
+        }
+
         let Some(chain) = self.chains.get_mut(&content) else {
             return vec![PullSource::Coordinator];
         };

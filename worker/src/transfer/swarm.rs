@@ -4,10 +4,11 @@
 //! All tasks of the host that need a file share one download. The download keeps a stream to the
 //! coordinator that this host has its session with, and pulls from the first source named there. It
 //! switches to the next source if that one times out, disconnects, stalls or sends wrong bytes, or
-//! if the coordinator names a faster one. Chunks already received are kept. Chunks that the host's
+//! if the coordinator offers a faster one. Chunks already received are kept. Chunks that the host's
 //! chunk folder has are not pulled, and pulled ones are added to it.
 
 mod planner;
+mod probe;
 
 use self::planner::Planner;
 use crate::transfer::chunk_folder::ChunkFolder;
@@ -203,6 +204,42 @@ impl HostSwarm {
         }
     }
 
+    /// Returns a source's peer id, and tells the network where to reach it.
+    fn locate(&self, source: &SwarmSource, coordinator: PeerId) -> Option<PeerId> {
+        let SwarmSource::Host { peer, addresses } = source else { return Some(coordinator) };
+        let peer = peer.parse::<PeerId>().ok()?;
+        for address in addresses.iter().take(ADDRESSES_MAX) {
+            if let Ok(address) = address.parse::<Multiaddr>() {
+                self.network.add_address(peer, address);
+            }
+        }
+        Some(peer)
+    }
+
+    /// Reports a download's progress until the coordinator offers a source that sends the missing
+    /// ones of these chunks much faster. Returns the new sources. May be cancelled.
+    async fn find_faster_source(
+        &self,
+        planner: &mut Planner,
+        coordinator: PeerId,
+        ids: &[ChunkId],
+    ) -> VecDeque<SwarmSource> {
+        loop {
+            let sources = planner.report_until_offered().await;
+            let Some(offered) = sources.front() else { continue };
+
+            let missing = ids.iter().copied().filter(|id| !self.local.cache.contains(*id));
+            let missing: Vec<ChunkId> = missing.take(probe::PROBE_CHUNKS_MAX).collect();
+            let pace = planner.pace();
+            if let Some(peer) = self.locate(offered, coordinator)
+                && probe::is_much_faster(&self.network, peer, &missing, &pace).await
+            {
+                return sources;
+            }
+            planner.decline(offered);
+        }
+    }
+
     /// Opens a stream for pulling chunks, with compression unless the peer runs an older build.
     async fn open_for_pulls(&self, peer: PeerId) -> Result<PeerStream, OpenError> {
         match self.network.open(peer, Protocol::CompressedSwarm).await {
@@ -216,8 +253,8 @@ impl HostSwarm {
         self.acquire_from(&self.file_permits, content).await
     }
 
-    /// Like [`HostSwarm::acquire_permit`], for a bundle of small files. Bundles have their own slots,
-    /// so large files do not delay them.
+    /// Like [`HostSwarm::acquire_permit`], for a bundle of small files. Bundles have their own
+    /// slots, so large files do not delay them.
     pub async fn acquire_bundle_permit(
         &self,
         bundle: &Bundle,
@@ -427,11 +464,16 @@ struct SwarmDownload<'a> {
 /// How a pull from one source ends.
 enum PullEnd {
     Pulled(Result<(), SourceFailure>),
-    /// The coordinator has named other sources.
+    /// The first of these sources is much faster.
     Moved(VecDeque<SwarmSource>),
 }
 
 impl SwarmDownload<'_> {
+    /// The coordinator that sends the data where the plan names a coordinator.
+    fn data_coordinator(&self) -> PeerId {
+        self.holder.map_or(self.coordinator, |holder| holder.peer)
+    }
+
     /// Pulls these chunks, trying the sources in turn.
     async fn pull(&mut self, ids: &[ChunkId]) -> Result<(), fetch::Error> {
         loop {
@@ -443,6 +485,7 @@ impl SwarmDownload<'_> {
             if self.current.is_none() && !self.open_next_source().await? {
                 return Err(fetch::Error::Protocol);
             }
+            let coordinator = self.data_coordinator();
             let Some((source, puller)) = &mut self.current else { continue };
 
             let HostSwarm { local, in_flight, rates, .. } = self.swarm;
@@ -454,9 +497,10 @@ impl SwarmDownload<'_> {
             let pulling = puller.pull(&local.cache, in_flight, &rates.download, ids, &mut on_chunk);
 
             // Report during the pull, because each pause would idle the link for a round trip.
+            let searching = self.swarm.find_faster_source(&mut self.planner, coordinator, ids);
             let end = tokio::select! {
                 pulled = pulling => PullEnd::Pulled(pulled),
-                sources = self.planner.report_until_moved() => PullEnd::Moved(sources),
+                sources = searching => PullEnd::Moved(sources),
             };
             let pulled = match end {
                 PullEnd::Pulled(pulled) => pulled,
@@ -486,7 +530,7 @@ impl SwarmDownload<'_> {
     }
 
     async fn change_sources(&mut self, sources: VecDeque<SwarmSource>) -> Result<(), fetch::Error> {
-        tracing::debug!(source = ?sources.front(), "a coordinator named another source for a file");
+        tracing::debug!(source = ?sources.front(), "changing to a faster source of a file");
         self.sources = sources;
         match self.current.take() {
             Some((_, puller)) => puller.abandon().await,
@@ -524,22 +568,11 @@ impl SwarmDownload<'_> {
     /// Opens the first source that can be reached; false if there is none.
     async fn open_next_source(&mut self) -> Result<bool, fetch::Error> {
         while let Some(source) = self.sources.pop_front() {
-            let (peer, idle_timeout) = match &source {
-                SwarmSource::Coordinator => {
-                    let peer = self.holder.map_or(self.coordinator, |holder| holder.peer);
-                    (peer, self.swarm.idle_timeout)
-                }
-                SwarmSource::Host { peer, addresses } => {
-                    let Ok(peer) = peer.parse::<PeerId>() else { continue };
-                    let parsed = addresses
-                        .iter()
-                        .take(ADDRESSES_MAX)
-                        .filter_map(|address| address.parse().ok());
-                    parsed.for_each(|address: Multiaddr| {
-                        self.swarm.network.add_address(peer, address)
-                    });
-                    (peer, SOURCE_IDLE_TIMEOUT)
-                }
+            let coordinator = self.data_coordinator();
+            let Some(peer) = self.swarm.locate(&source, coordinator) else { continue };
+            let idle_timeout = match source {
+                SwarmSource::Coordinator => self.swarm.idle_timeout,
+                SwarmSource::Host { .. } => SOURCE_IDLE_TIMEOUT,
             };
 
             let open = self.swarm.open_for_pulls(peer);

@@ -1,17 +1,18 @@
 //! Finds the host whose link holds up a chain.
 //!
 //! Progress alone cannot tell: the head of every chain is behind its source, whether its own link
-//! is slow, the source's link, or all of them. So the plan makes a *trial*. For a second, a host
-//! that waits for the suspect pulls from the suspect's source instead.
+//! is slow, the source's link, or all of them. So the plan makes a *trial*: it offers the suspect's
+//! source to a host that waits for the suspect. That host probes the source for up to a second, and
+//! changes to it if it is several times faster.
 //!
 //! ```text
 //!   coordinator ─► suspect ─► prober ─► …        coordinator ─► suspect
 //!                                                           └─► prober ─► …
 //! ```
 //!
-//! If the prober gets several times faster, and the suspect does not, the suspect is slow.
-//! Otherwise the prober returns. Such a trial costs the chain about half a second, so only long
-//! downloads get one, and a host that has gained nothing makes no other for ten minutes.
+//! The suspect is slow if the prober then receives several times what the suspect's link carries.
+//! A declined offer costs the chain about a second, so only long downloads get one, and a host that
+//! has gained nothing gets no other for ten minutes.
 
 use super::{Chain, DistributionPlan, Download, HOSTS_MAX, MARK_DURATION_MS, PullSource};
 use lote_shared::chunks::{ChunkId, UNIT};
@@ -20,9 +21,13 @@ use serde::{Deserialize, Serialize};
 
 /// The time over which a download's speed is measured.
 const MEASUREMENT_MS: u64 = 2_000;
-const TRIAL_MS: u64 = 1_000;
+/// The time from an offer to the verdict. It includes the probe.
+const TRIAL_MS: u64 = 2_000;
 /// A chain may lose one trial of each [`Direction`] for each such time that its file takes.
 const DOWNLOAD_MS_PER_FAILED_TRIAL: u64 = 16_000;
+/// It may lose a further one only for each such part of its file, because a probe also costs the
+/// bytes that are under way when it ends.
+const BYTES_PER_FURTHER_TRIAL: u64 = 32 << 20;
 const FAILED_TRIALS_MAX: u64 = 3;
 /// A download that ends sooner than this makes no trial.
 const REMAINING_MS_MIN: u64 = 4_000;
@@ -89,8 +94,8 @@ pub(super) struct Trial {
 }
 
 impl DistributionPlan {
-    /// Makes, ends or skips a trial when a host has reported its progress. Returns the host's new
-    /// sources, or none if it keeps its source.
+    /// Makes, ends or skips a trial when a host has reported its progress. Returns the sources that
+    /// are offered to it, if any.
     pub(super) fn review(
         &mut self,
         now_ms: u64,
@@ -102,27 +107,39 @@ impl DistributionPlan {
         let rate = download.measure(now_ms);
         let bytes_held = download.bytes_held;
         let has_coordinator_failed = download.failed.contains(&PullSource::Coordinator);
-        let parent = download.parent;
 
         if let Some(trial) = chain.trial {
-            let is_due = now_ms >= trial.prober_start.at_ms + TRIAL_MS;
-            if trial.prober == host {
-                let rate = trial.prober_start.rate(now_ms, bytes_held);
-                let must_return = is_due && !self.judge_trial(now_ms, content, rate);
-                return if must_return { self.assign(now_ms, content, host) } else { Vec::new() };
-            }
-            if is_due && let Some(rate) = trial.final_rate {
+            let own_rate = || trial.prober_start.rate(now_ms, bytes_held);
+            let prober_rate =
+                if trial.prober == host { Some(own_rate()) } else { trial.final_rate };
+            if now_ms >= trial.prober_start.at_ms + TRIAL_MS
+                && let Some(rate) = prober_rate
+            {
                 self.judge_trial(now_ms, content, rate);
             }
-        }
-
-        if self.is_host_slow(now_ms, host) || has_coordinator_failed {
             return Vec::new();
         }
-        if matches!(parent, PullSource::Host(parent) if self.is_host_slow(now_ms, parent)) {
-            return self.assign(now_ms, content, host);
+
+        let Some(rate) = rate else { return Vec::new() };
+        if has_coordinator_failed {
+            return Vec::new();
         }
-        rate.and_then(|rate| self.start_trial(now_ms, content, host, rate)).unwrap_or_default()
+        self.start_trial(now_ms, content, host, rate).unwrap_or_default()
+    }
+
+    /// Ends the trial of a host that keeps its source, and returns that source. `None` if the host
+    /// has no trial.
+    pub(super) fn decline_offer(
+        &mut self,
+        now_ms: u64,
+        content: ChunkId,
+        host: PeerId,
+    ) -> Option<PullSource> {
+        let chain = self.chains.get_mut(&content)?;
+        let trial = chain.trial.filter(|trial| trial.prober == host)?;
+        chain.downloads.get_mut(&host)?.change_parent(trial.former_parent);
+        self.judge_trial(now_ms, content, 0);
+        Some(trial.former_parent)
     }
 
     /// Notes the speed of a prober that has finished its download. The verdict on a receiving
@@ -150,14 +167,15 @@ impl DistributionPlan {
         let download = chain.downloads.get(&prober)?;
         let time_ms = |bytes: u64| bytes.saturating_mul(1_000).checked_div(rate);
         let is_worthwhile = time_ms(chain.length - download.bytes_held)? >= REMAINING_MS_MIN;
-        if chain.trial.is_some() || !is_worthwhile || !self.may_probe(now_ms, prober, download) {
+        if !is_worthwhile || !self.may_probe(now_ms, prober, download) {
             return None;
         }
 
         let suspect = self.find_suspect(now_ms, chain, prober, rate)?;
         let failed = chain.failed_trials.iter().filter(|failed| **failed == suspect.direction);
-        let allowed =
-            (time_ms(chain.length)? / DOWNLOAD_MS_PER_FAILED_TRIAL).min(FAILED_TRIALS_MAX);
+        let allowed = (time_ms(chain.length)? / DOWNLOAD_MS_PER_FAILED_TRIAL)
+            .min(1 + chain.length / BYTES_PER_FURTHER_TRIAL)
+            .min(FAILED_TRIALS_MAX);
         if failed.count() as u64 >= allowed {
             return None;
         }
@@ -242,11 +260,10 @@ impl DistributionPlan {
         sharing.count() as u64
     }
 
-    /// Ends the trial in which the prober has received `rate` bytes per second. Returns whether the
-    /// suspect is slow.
-    fn judge_trial(&mut self, now_ms: u64, content: ChunkId, rate: u64) -> bool {
-        let Some(chain) = self.chains.get_mut(&content) else { return false };
-        let Some(trial) = chain.trial.take() else { return false };
+    /// Ends the trial in which the prober has received `rate` bytes per second.
+    fn judge_trial(&mut self, now_ms: u64, content: ChunkId, rate: u64) {
+        let Some(chain) = self.chains.get_mut(&content) else { return };
+        let Some(trial) = chain.trial.take() else { return };
 
         // If the suspect got faster too, then its source was the cause.
         let suspect_rate_now = match trial.suspect.direction {
@@ -274,7 +291,6 @@ impl DistributionPlan {
                 self.failed_probers.insert(trial.prober, until_ms);
             }
         }
-        is_slow
     }
 }
 

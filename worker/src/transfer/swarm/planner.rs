@@ -4,11 +4,14 @@
 //! the file's data, and a frozen coordinator sends none.
 
 use super::WantedContent;
+use super::probe::DownloadPace;
 use crate::transfer::Error;
 use futures::future::BoxFuture;
 use lote_shared::network::PeerStream;
 use lote_shared::protocol_io::data::{self, DataStreamError};
-use lote_types::protocol::swarm::{SOURCES_MAX, SwarmRequest, SwarmResponse, SwarmSource};
+use lote_types::protocol::swarm::{
+    SOURCES_MAX, SourceFault, SwarmRequest, SwarmResponse, SwarmSource,
+};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,6 +21,8 @@ use tokio::time::Instant;
 
 /// The time between the answer to a progress report and the next report.
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
+/// The number of reports over which the download's recent speed is measured.
+const RECENT_REPORTS_MAX: usize = 5;
 
 pub(super) struct Planner {
     /// `None` during a report, and once the stream breaks. The download then uses only the sources
@@ -30,6 +35,8 @@ pub(super) struct Planner {
     can_move_hosts: bool,
     wanted: WantedContent,
     received_bytes: Arc<AtomicU64>,
+    /// The time and the received bytes of the latest reports, the oldest first.
+    recent_reports: VecDeque<(Instant, u64)>,
     response_timeout: Duration,
 }
 
@@ -47,6 +54,7 @@ impl Planner {
             can_move_hosts: true,
             wanted,
             received_bytes: Arc::default(),
+            recent_reports: VecDeque::new(),
             response_timeout,
         }
     }
@@ -86,13 +94,14 @@ impl Planner {
         Ok(sources.into_iter().take(SOURCES_MAX).collect())
     }
 
-    /// Reports the progress until the coordinator names other sources. May be cancelled.
-    pub async fn report_until_moved(&mut self) -> VecDeque<SwarmSource> {
+    /// Reports the progress until the coordinator offers other sources. May be cancelled.
+    pub async fn report_until_offered(&mut self) -> VecDeque<SwarmSource> {
         loop {
             if self.report.is_none() {
                 tokio::time::sleep_until(self.next_report).await;
                 let Some(stream) = self.stream.take() else { return std::future::pending().await };
-                self.report = Some(Box::pin(send_report(stream, self.progress())));
+                let request = self.record_progress();
+                self.report = Some(Box::pin(send_report(stream, request)));
             }
 
             match self.finish_report().await {
@@ -102,6 +111,27 @@ impl Planner {
                 Some(SwarmResponse::Invalid(_)) => self.can_move_hosts = false,
                 _ => {}
             }
+        }
+    }
+
+    pub fn pace(&self) -> DownloadPace {
+        let have = self.received_bytes.load(Ordering::Relaxed);
+        let recent_rate = self.recent_reports.front().map_or(0, |(since, earlier)| {
+            let elapsed_ms = (since.elapsed().as_millis() as u64).max(1);
+            (have - earlier).saturating_mul(1_000) / elapsed_ms
+        });
+        DownloadPace { received_bytes: self.received_bytes(), recent_rate }
+    }
+
+    /// Tells the coordinator, with the next report, that the offered source is not much faster.
+    pub fn decline(&mut self, offered: &SwarmSource) {
+        let source = match offered {
+            SwarmSource::Host { peer, .. } => Some(peer.clone()),
+            SwarmSource::Coordinator => None,
+        };
+        if let Some(stream) = self.stream.take() {
+            let request = SwarmRequest::Failed { source, why: SourceFault::Slow };
+            self.report = Some(Box::pin(send_report(stream, request)));
         }
     }
 
@@ -124,9 +154,15 @@ impl Planner {
         }
     }
 
-    fn progress(&self) -> SwarmRequest {
+    /// Returns the request that reports the progress.
+    fn record_progress(&mut self) -> SwarmRequest {
         let WantedContent { content, length } = self.wanted;
         let have = self.received_bytes.load(Ordering::Relaxed);
+        if self.recent_reports.len() == RECENT_REPORTS_MAX {
+            self.recent_reports.pop_front();
+        }
+        self.recent_reports.push_back((Instant::now(), have));
+
         if self.can_move_hosts {
             SwarmRequest::Want { content, length, have, addresses: Vec::new() }
         } else {
@@ -148,7 +184,8 @@ impl Planner {
             Err(error) => {
                 tracing::info!(
                     %error,
-                    "lost the connection to the coordinator that chooses the sources for this download"
+                    "lost the connection to the coordinator that chooses the sources for this \
+                     download"
                 );
                 None
             }
@@ -168,11 +205,17 @@ async fn send_report(
     mut stream: PeerStream,
     request: SwarmRequest,
 ) -> Result<AnsweredReport, DataStreamError> {
-    let answer = if matches!(request, SwarmRequest::Progress { .. }) {
-        send(&mut stream, &request).await?;
-        None
-    } else {
-        exchange(&mut stream, &request).await?
+    let answer = match request {
+        SwarmRequest::Progress { .. } => {
+            send(&mut stream, &request).await?;
+            None
+        }
+        // The answer to a declined offer names the source that the download still has.
+        SwarmRequest::Failed { .. } => {
+            exchange(&mut stream, &request).await?;
+            None
+        }
+        _ => exchange(&mut stream, &request).await?,
     };
     Ok(AnsweredReport { stream, answer })
 }
