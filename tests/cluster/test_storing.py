@@ -7,6 +7,7 @@ waits at the gate, and the third must not start before the second has ended.
 from __future__ import annotations
 
 import json
+import os
 import shlex
 import subprocess
 from pathlib import Path
@@ -60,7 +61,9 @@ class OneSlot:
         variables = {"LOTE_DATA_DIR": str(coordinator.data_dir), "HOME": str(self.folder)}
         with coordinator.host.entered():
             command = [binary(), *shlex.split(line)]
-            done = subprocess.run(command, cwd=self.folder, env=variables, capture_output=True, text=True, check=False)
+            done = subprocess.run(
+                command, cwd=self.folder, env=variables, capture_output=True, text=True, timeout=PATIENCE, check=False
+            )
         assert done.returncode == 0, f"{line}: {done.stdout}{done.stderr}"
         return done.stdout
 
@@ -222,11 +225,22 @@ def test_a_result_that_the_next_task_could_overwrite_keeps_the_slot(one_slot):
     rig.finish()
 
 
+def test_a_disk_without_a_margin_keeps_the_slot(one_slot):
+    rig = one_slot(disk_mib=80)
+    rig.submit_slow("j")
+    assert rig.state("j", 1) == "running" and rig.started() == [1]
+    rig.finish()
+
+
 def test_tasks_that_each_fill_most_of_the_disk_succeed(one_slot):
-    disk_mib, result_mib = 100, 60
-    rig = one_slot(disk_mib=disk_mib)
-    rig.submit("j", f"head -c {result_mib}M /dev/urandom >{{}}.out")
-    rig.check_results(sizes=(result_mib * MIB,) * 3)
+    """Inputs and results also pass through the worker's cache, so each task needs 60 of the 100 MiB."""
+    rig = one_slot(disk_mib=100)
+    for path in (rig.folder / "inputs").iterdir():
+        path.write_bytes(os.urandom(26 * MIB))
+    rig.lote("storage cp ./inputs lote:inputs")
+
+    rig.submit("j", "head -c 4M /dev/urandom >{}.out")
+    rig.check_results(sizes=(4 * MIB,) * 3)
     assert rig.started() == [1, 2, 3]
 
 
