@@ -16,6 +16,8 @@ has an example, and `simulations/scenarios` has the built-in scenarios.
 A name ends with its unit: `_ms` is milliseconds, `_s` seconds, and `_mib` MiB. Points in time \
 count from the start of the run. A range is written as `{ min = 1, max = 4 }`, and each use draws \
 a random value from it. A *host* is a machine with a worker.
+
+`lote sim raft` and `lote sim copies` take no scenario: the seed alone decides their faults.
 ";
 
 /// Each heading of the page, the path of its table in a scenario, and its type.
