@@ -36,6 +36,7 @@ class Pipeline:
         self.texts = {name: self.new_text(3) for name in NAMES}
         self.word = "first"
         self.version = 0
+        self.default_version = 0
         self.fresh_runs = 0
         self.book = None
         self.chapters = None
@@ -217,14 +218,17 @@ class Pipeline:
 
     def change_package(self) -> set[str]:
         self.version += 1
+        return self.add_package(self.version)
+
+    def add_package(self, version: int) -> set[str]:
+        self.default_version = version
         (self.user.folder / "mark").mkdir(exist_ok=True)
         (self.user.folder / "mark/mark").write_text(self.new_text(1))
-        self.user(f"app package add mark@@ {self.version} mark --default")
+        self.user(f"app package add mark@@ {version} mark --default")
         return set(self.texts)
 
     def overwrite_package(self) -> set[str]:
-        self.version -= 1
-        self.change_package()
+        self.add_package(self.default_version)
         assert "new version" in self.user(self.split("pages"), 1)
         return self.change_package()
 
@@ -234,10 +238,7 @@ class Pipeline:
         self.user("run --app mark@@ true")
         self.change_package()
         self.user(f"app package delete mark@@ {self.version - 1}")
-        self.version -= 2
-        changed = self.change_package()
-        self.version += 1
-        return changed
+        return self.add_package(self.version - 1)
 
     def add_package_again(self) -> set[str]:
         changed = self.replace_tried_package()
@@ -432,8 +433,7 @@ class MadePipeline(Pipeline):
         return {name}
 
     def overwrite_package(self) -> set[str]:
-        self.version -= 1
-        self.change_package()
+        self.add_package(self.default_version)
         self.assert_not_current()
         return self.change_package()
 
