@@ -57,7 +57,7 @@ def status_notes(lab: StoredJobLab) -> list[list[str]]:
     return notes
 
 
-def test_a_peer_that_has_lost_a_file_says_so_while_it_downloads_another(lab):
+def test_a_peer_reports_a_lost_file_while_it_downloads_another(lab):
     holder, reader = workers = [lab.network.add("w1"), lab.network.add("w2")]
     lab.create_pool(workers, slots=2, worker_options="--download-mbit 2")
     lab.store("inputs", {"lost": MIB // 2, "long": 32 * MIB})
