@@ -90,6 +90,12 @@ impl Rig {
     /// The workers are too old for hints, until they are upgraded.
     fn new(kind: PoolKind, machines: &[Resources]) -> Rig {
         let mut w = World::new();
+        let mut hosts = Vec::new();
+        for (number, size) in machines.iter().enumerate() {
+            hosts.push(w.host(&format!("m{number}"), 4));
+            w.machine(&format!("m{number}"), *size);
+        }
+
         let spec = match kind {
             PoolKind::Machines => {
                 PoolSpec { follows_machines: true, ..pool_spec("p", 0, SLOTS_MAX) }
@@ -101,9 +107,7 @@ impl Rig {
 
         let mut scheduler = PoolScheduler::new(pool);
         let mut nodes = Vec::new();
-        for (number, size) in machines.iter().enumerate() {
-            let host = w.host(&format!("m{number}"), 4);
-            w.machine(&format!("m{number}"), *size);
+        for host in hosts {
             let node = w.grant(pool, host, true);
             w.ready(node);
             scheduler.on_slot_request(node, w.node(node).slots.into());
