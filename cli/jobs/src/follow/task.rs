@@ -9,7 +9,7 @@ use lote_api::inspect_job_and_task::TaskDetails;
 use lote_api::routes;
 use lote_client::batch_types::{self, BatchJob, BatchNode, BatchTask, WithJson};
 use lote_client::jobs::waiting_reason;
-use lote_client::{Client, encode_segment, error_code, has_any_code, has_code, is_transient};
+use lote_client::{Client, encode_segment, has_any_code, has_code, is_transient};
 use lote_terminal::{Output, note};
 use lote_types::model::{JobState, NodeState, TaskState};
 use serde::de::IgnoredAny;
@@ -333,7 +333,10 @@ pub async fn cancel_job(client: &Client, job: &str) -> anyhow::Result<()> {
         .await
     {
         Err(error)
-            if !["JobNotFound", "JobCompleted", "JobTerminating"].contains(&error_code(&error)) =>
+            if !has_any_code(
+                &error,
+                &[Code::JobNotFound, Code::JobCompleted, Code::JobBeingTerminated],
+            ) =>
         {
             Err(error
                 .context(format!("could not cancel the job `{job}`, which may still be running")))

@@ -6,11 +6,12 @@ use crate::job_states::SlurmState;
 use crate::selection::{JobSelection, StepId};
 use crate::user_names;
 use anyhow::{anyhow, bail, ensure};
+use lote_api::errors::Code;
 use lote_api::job_filter::{QueueFilter, TaskDetail};
 use lote_api::running_tasks::SignalRequest;
 use lote_client::jobs::latest_runs::LatestRuns;
 use lote_client::jobs::signal;
-use lote_client::{Client, encode_segment, error_code};
+use lote_client::{Client, encode_segment, has_any_code};
 use lote_jobs::snapshot::cancelled_files;
 use lote_jobs::submit::getopt::ValueKind::{Nothing, Value};
 use lote_jobs::submit::getopt::{OptionSpec, ignored, refused, works};
@@ -196,16 +197,15 @@ async fn cancel(
 
 /// Whether the error says that the target has already ended, which counts as success.
 fn is_already_ended(error: &anyhow::Error) -> bool {
-    const ENDED_CODES: [&str; 7] = [
-        "JobNotFound",
-        "JobCompleted",
-        "JobTerminating",
-        "JobBeingTerminated",
-        "JobBeingDeleted",
-        "TaskNotFound",
-        "TaskCompleted",
+    const ENDED_CODES: [Code; 6] = [
+        Code::JobNotFound,
+        Code::JobCompleted,
+        Code::JobBeingTerminated,
+        Code::JobBeingDeleted,
+        Code::TaskNotFound,
+        Code::TaskCompleted,
     ];
-    ENDED_CODES.contains(&error_code(error))
+    has_any_code(error, &ENDED_CODES)
 }
 
 /// Asks the coordinator to cancel all jobs that match the filter.
