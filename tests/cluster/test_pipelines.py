@@ -245,8 +245,7 @@ def test_snakemake_follows_changes_and_failures(snakemake_user):
 def test_snakemake_finds_an_outside_input_only_if_it_is_sent(snakemake_user):
     user = snakemake_user
     user(f"printf %s {shlex.quote(SNAKEFILE)} >Snakefile; mkdir ../more; echo far >../more/reference.txt")
-    print(user(f"{SNAKEMAKE} outside --slurm-keep-successful-logs", 1))
-    print(user("cat .snakemake/slurm_logs/*/*.log; sacct -o jobid,state,elapsed,exitcode; ls"))
+    assert "MissingOutputException" in user(f"{SNAKEMAKE} outside", 1)
 
     user(f"LOTE_WITH=../more {SNAKEMAKE} outside")
     assert user.read("outside.txt") == "far\n"
