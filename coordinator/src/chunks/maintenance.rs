@@ -359,7 +359,6 @@ impl ChunkMaintenance {
             let has_succeeded = self.run_pass(|status| &mut status.repair, work).await;
 
             let outcome = PassOutcome {
-                was_requested: is_requested,
                 has_succeeded,
                 report: self.inner.copies.get(),
                 is_departure_pending: !self.inner.leaving.may_all_leave(&leaving),

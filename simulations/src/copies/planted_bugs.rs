@@ -16,8 +16,6 @@ bugs! { CopiesBug:
     IgnoreVoters in "copies",
     /// A voter need not catch up on the entries that it missed during the operator's question.
     IgnoreAbsence in "copies",
-    /// A coordinator that finds copies missing asks the others only once to make them.
-    AskForRepairOnce in "copies",
 }
 
 pub fn epoch(bug: Option<CopiesBug>, real: StoreEpoch) -> StoreEpoch {
@@ -30,10 +28,6 @@ pub fn oldest_write(bug: Option<CopiesBug>, real: OldestWrite) -> OldestWrite {
 
 pub fn applied(bug: Option<CopiesBug>, real: u64) -> u64 {
     if bug == Some(CopiesBug::IgnoreVoters) { u64::MAX } else { real }
-}
-
-pub fn was_requested(bug: Option<CopiesBug>, real: bool) -> bool {
-    real || bug == Some(CopiesBug::AskForRepairOnce)
 }
 
 /// `process` is the process that receives the request.

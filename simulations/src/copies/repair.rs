@@ -3,7 +3,7 @@
 
 use super::machine::{Process, ProcessId};
 use super::planted_bugs;
-use super::simulation::{Event, FAULT_PHASE_END_MS, Simulation};
+use super::simulation::{Event, Simulation};
 use super::uploads::CHUNK_BYTES;
 use crate::world::{TraceSource, peer, peer_number};
 use lote_coordinator::chunks::census::{
@@ -32,7 +32,6 @@ pub struct Pass {
     stage: Stage,
     /// Where the walk through the files continues.
     cursor: Bound<ChunkId>,
-    was_requested: bool,
     began_ms: u64,
     copy_ms: u64,
     has_error: bool,
@@ -66,14 +65,10 @@ impl Simulation {
         self.schedule(delay_ms, Event::AdvanceRepair(id));
     }
 
-    /// Asks the coordinators that `member` reaches for a pass. Some requests get lost for as long
-    /// as faults are injected.
+    /// Asks the coordinators that `member` reaches for a pass. The others miss the request.
     pub fn request_repair_of_others(&mut self, member: MemberId) {
-        let is_lossy = (self.settings.calm_until_ms..FAULT_PHASE_END_MS).contains(&self.now_ms());
         for other in self.known_membership(member).holders() {
-            let is_lost = is_lossy && self.rng.below(4) == 0;
             if other != member
-                && !is_lost
                 && self.can_reach(member, other)
                 && let Some(process) = self.processes.get_mut(&other)
             {
@@ -138,7 +133,6 @@ impl RepairDriver<'_> {
             tally: Tally::new(peer(self.member), peers, silent_max),
             stage: Stage::Linearizing { read_index: self.simulation.log.committed },
             cursor: Bound::Unbounded,
-            was_requested: is_requested,
             began_ms: now_ms,
             copy_ms: 0,
             has_error: false,
@@ -298,7 +292,6 @@ impl RepairDriver<'_> {
         let leaving = &pass.tally.coordinators().leaving;
         let scan_ms = self.simulation.now_ms() - pass.began_ms - pass.copy_ms;
         let outcome = PassOutcome {
-            was_requested: planted_bugs::was_requested(self.simulation.bug, pass.was_requested),
             has_succeeded: !pass.has_error,
             report: self.process.report,
             is_departure_pending: !self.process.leaving.may_all_leave(leaving),

@@ -36,7 +36,6 @@ fn each_planted_bug_is_found() {
                 "safe_keeps_every_file"
             }
             CopiesBug::IgnoreVoters | CopiesBug::IgnoreAbsence => "safe_keeps_a_majority",
-            CopiesBug::AskForRepairOnce => "safe_comes",
         };
 
         let mut violations = (1..=SEEDS).filter_map(|seed| run_seed(seed, Some(bug)).violation);

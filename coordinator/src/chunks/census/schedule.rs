@@ -49,8 +49,6 @@ pub struct Observation<'a> {
 
 #[derive(Debug, Clone, Copy)]
 pub struct PassOutcome {
-    /// See [`Observation::is_requested`].
-    pub was_requested: bool,
     /// Whether the pass ended without an error.
     pub has_succeeded: bool,
     /// This coordinator's report after the pass.
@@ -128,10 +126,7 @@ impl RepairSchedule {
         } else {
             self.every.min(retry_pause(outcome.scan_time, self.passes_without_progress))
         };
-
-        // A request can get lost, so it is repeated until copies appear. A requested pass does not
-        // repeat it, or the coordinators would keep waking each other.
-        is_new_loss || (missing > 0 && !has_progressed && !outcome.was_requested)
+        is_new_loss
     }
 }
 
@@ -148,29 +143,6 @@ fn retry_pause(elapsed: Duration, passes_without_progress: u32) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_others_are_asked_again_while_no_copy_appears() {
-        let mut schedule = RepairSchedule::new(PeerId::random(), Duration::from_secs(1_800));
-        for (case, missing, was_requested, asks_others) in [
-            ("nothing is missing", 0, false, false),
-            ("a new loss", 5, true, true),
-            ("progress", 3, false, false),
-            ("no progress", 3, false, true),
-            ("no progress in a requested pass", 3, true, false),
-            ("repaired", 0, false, false),
-        ] {
-            let report = CopiesHealth { keepers: 7, are_whole: missing == 0, missing, lost: 0 };
-            let outcome = PassOutcome {
-                was_requested,
-                has_succeeded: true,
-                report,
-                is_departure_pending: false,
-                scan_time: Duration::ZERO,
-            };
-            assert_eq!(schedule.end_pass(outcome), asks_others, "{case}");
-        }
-    }
 
     #[test]
     fn repair_looks_again_soon_and_ever_less_often_if_nothing_changes() {
