@@ -44,7 +44,7 @@ pub async fn request_maintenance(
     let verb = if body.begins { "drain" } else { "resume" };
     let peer = find_worker(&client, common, verb, host).await?;
 
-    let response = client.call(routes::SET_MAINTENANCE.at([&peer]).body(&body)?).await?;
+    let response = client.call(routes::SET_MAINTENANCE.at([&peer]).body(body)?).await?;
     Ok((client, peer, response.json()?))
 }
 

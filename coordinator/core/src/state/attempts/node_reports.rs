@@ -112,16 +112,14 @@ impl Cluster {
                 Some(AwaitedEnd::Requeue | AwaitedEnd::Recover | AwaitedEnd::Again),
                 None,
             ) => {}
+            // Ignore a start that would exceed the node's slots; the attempt's end is still
+            // accepted.
             (
                 TaskPlace::Assigned { at, .. } | TaskPlace::Preparing { at, launched: true, .. },
                 _,
                 None,
-            ) => {
-                // Ignore a start that would exceed the node's slots; the attempt's end is still
-                // accepted.
-                if self.has_slots_to_start(node, task.slots) {
-                    self.attempt_started(context, key, node, at, began);
-                }
+            ) if self.has_slots_to_start(node, task.slots) => {
+                self.attempt_started(context, key, node, at, began);
             }
             (
                 TaskPlace::Assigned { at, .. } | TaskPlace::Preparing { at, launched: true, .. },
