@@ -81,6 +81,8 @@ impl Rig {
             entries: Vec::new(),
             leader_commit: None,
         };
+        // A sole voter would elect itself at the next tick, before it is seen as a follower.
+        self.raft.runtime_config().elect(false);
         self.raft.append_entries(heard).await.unwrap();
         let within = Some(Duration::from_secs(20));
         self.raft.wait(within).state(ServerState::Follower, "be deposed").await.unwrap();
