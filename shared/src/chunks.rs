@@ -25,8 +25,8 @@
 //! * [`file_trailer`]: the trailer that makes a chunk file verifiable alone. Pure.
 //! * [`chunk_lists`]: list nodes and the builder that cuts a long list into them. Pure.
 //! * [`store`]: [`ChunkStore`], the folder on disk, and the group commit of new chunks.
-//! * [`write`]: cutting a stream of bytes into chunks; [`read`]: verified ranges and the walk over
-//!   a manifest;
+//! * [`mod@write`]: cutting a stream of bytes into chunks; [`read`]: verified ranges and the walk
+//!   over a manifest;
 //!   [`concatenate`]: one manifest from many; [`verify_manifest`]: verifies a peer's manifest.
 //! * [`fetch`]: the calling side of `protocol::data`; [`swarm`]: both sides of `protocol::swarm`,
 //!   over [`in_flight`], the chunks in transit, and [`wire_unit`], which compresses their units.

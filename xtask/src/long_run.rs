@@ -102,8 +102,10 @@ fn run_part(steps: &mut Steps, part: &Part, binaries: &Path) {
 /// This is not part of `verify`, because rustdoc cannot reuse clippy's work and takes minutes.
 fn check_doc_links() -> Result<()> {
     let doc = ["doc", "--quiet", "--workspace", "--lib", "--no-deps", "--document-private-items"];
-    // The comments are for maintainers, so a public item may link to a private one.
-    let lints = "-D rustdoc::broken_intra_doc_links -A rustdoc::private_intra_doc_links";
+    // The comments are for maintainers, so a public item may link to a private one. Help texts
+    // have bare URLs.
+    let lints = "-D rustdoc::broken_intra_doc_links -A rustdoc::private_intra_doc_links \
+                 -A rustdoc::bare_urls";
     workspace::run(workspace::cargo().args(doc).env("RUSTDOCFLAGS", lints))
 }
 

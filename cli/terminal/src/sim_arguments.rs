@@ -110,6 +110,7 @@ pub struct ScenarioArguments {
 pub struct LogReplayArguments {
     /// Comma-separated list of machines, each as [COUNTx]CORES[:MEMORY[:GPUS]], e.g.
     /// 8,32,2x64:512G:8 [default: one machine with the number of cores given in the log]
+    #[allow(rustdoc::broken_intra_doc_links, reason = "the brackets belong to the help text")]
     #[arg(long, value_name = "LIST")]
     pub machines: Option<String>,
     /// Write a report with charts to this file

@@ -3,7 +3,8 @@
 //!
 //! No record says which coordinator holds a chunk, and a disk can lose chunks without a trace. So
 //! the only evidence is a [`Count`]: one pass of repair, in which this coordinator has asked every
-//! holder about every chunk. Counts stay in memory, and [`judge`] makes every statement from them.
+//! holder about every chunk. Counts stay in memory, and [`judge()`] makes every statement from
+//! them.
 //!
 //! ```text
 //!   question ─► ticket ─► a count begins ─► it ends ─► judge: are its holders and epochs

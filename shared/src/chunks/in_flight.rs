@@ -6,8 +6,8 @@
 //! bytes. A chunk is abandoned if it proves wrong or no download needs it any more; forwarding it
 //! then fails.
 //!
-//! Each download lists the chunks that it will fetch as soon as it knows them, so that a peer is not
-//! kept waiting for a chunk that will never come.
+//! Each download lists the chunks that it will fetch as soon as it knows them, so that a peer is
+//! not kept waiting for a chunk that will never come.
 //!
 //! The latest chunks stay in memory after they are stored, so that a peer or file writer just
 //! behind need not read and verify them again.

@@ -9,7 +9,7 @@
 //! * [`content`]: identifiers for the content of a file.
 //! * [`build_name`]: this build's version name.
 //! * [`parse`]: parsers for user input, such as durations and amounts of memory.
-//! * [`format`]: formats numbers for people to read.
+//! * [`mod@format`]: formats numbers for people to read.
 
 pub mod build_name;
 pub mod content;

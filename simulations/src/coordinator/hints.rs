@@ -1,5 +1,6 @@
-//! The inputs that the leader finds for tasks, and the hints that it sends. In a workflow, each task
-//! of the job over all texts has a large file of its own, besides the file that all tasks share.
+//! The inputs that the leader finds for tasks, and the hints that it sends. In a workflow, each
+//! task of the job over all texts has a large file of its own, besides the file that all tasks
+//! share.
 
 use super::SimulatedCoordinator;
 use crate::link_bandwidth::FILE;

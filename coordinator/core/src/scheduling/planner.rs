@@ -2,7 +2,7 @@
 //! machines (`docs/concepts/scheduling.md`).
 //!
 //! A plan goes through the waiting tasks of all pools in one [order](super::order). A task starts
-//! on the machine that [fits best](machines). The first task that fits nowhere
+//! on the machine that [fits best](free_resources). The first task that fits nowhere
 //! [reserves](reservations) the machines on which it can start soonest, and later tasks start there
 //! only if they do not delay it ([backfilling](backfill)). *Plain* tasks, which take only slots,
 //! take part while their pool has such tasks waiting. They respect reservations, but make none.

@@ -8,9 +8,9 @@
 //! verified it, and sends a keep-alive every [`KEEP_ALIVE_INTERVAL`] while it has nothing to pass
 //! on.
 //!
-//! From version 17 on, a host reports its progress by repeating `Want`. The answer is an empty list
-//! if the host should keep its source, and otherwise the sources to change to. An older coordinator
-//! answers `Invalid`, and then gets [`SwarmRequest::Progress`].
+//! From version 17 on, a host reports its progress by repeating `Want`. The answer is an empty
+//! list, or an offer of other sources. The host probes the first, and reports it as slow unless it
+//! changes to it. An older coordinator answers `Invalid`, and then gets [`SwarmRequest::Progress`].
 //!
 //! ```text
 //!  Pull ─►  [Waiting …] Chunk { length, trailer }  then for each unit of 64 KiB:

@@ -413,7 +413,7 @@ impl<'a> MachineTable<'a> {
         })
     }
 
-    /// Whether the task fits on `site` now, and nothing but best fit and locality speaks for `best`.
+    /// Whether the task fits on `site` now, and `best` is preferred only for fit or locality.
     pub fn differs_only_in_fit(
         &self,
         view: &ReadyPool,
