@@ -93,7 +93,7 @@ pub(crate) fn stage_of(
     })
 }
 
-/// The stages of the account that have a recipe, whoever may read them.
+/// Lists the account's stages that have a recipe. Does not check read permissions.
 pub(super) fn list(storage: &StorageReader<'_>, limit: usize) -> Vec<StageId> {
     storage.engine.read(|cluster| {
         let Some(container) = container(cluster) else { return Vec::new() };
@@ -102,7 +102,7 @@ pub(super) fn list(storage: &StorageReader<'_>, limit: usize) -> Vec<StageId> {
     })
 }
 
-/// The stages that have a recipe for a folder of this container, whoever may read them.
+/// Lists the stages with a recipe for a folder of this container. Does not check read permissions.
 pub(super) fn list_in_container(storage: &StorageReader<'_>, name: &str) -> Vec<StageId> {
     let prefix = format!("{}/{name}/", storage.account.0);
     let mut stages = Vec::new();

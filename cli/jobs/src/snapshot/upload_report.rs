@@ -1,4 +1,4 @@
-//! What the upload of a snapshot has sent, and how the user is told. Pure.
+//! Summarises a snapshot's upload for the user. Pure.
 
 use super::display_path;
 use indicatif::DecimalBytes;

@@ -1,5 +1,5 @@
-//! Hints: a node whose cores are busy is told the inputs of the tasks that it will pick next, so
-//! that its host fetches them in the meantime.
+//! Hints: the leader sends a busy node the list of inputs of the tasks that it will pick next, so
+//! that its host can fetch them in advance.
 //!
 //! A hint assigns nothing. Its bytes count as held, and so the node picks that task when it comes
 //! free ([`super::task_choice`]); another node that would otherwise be idle still takes it. A node
