@@ -10,35 +10,54 @@ use lote_api::stored_jobs::problems::{NameClaim, Problem, ProblemKind};
 use lote_api::stored_jobs::recipe::{Recipe, StageId};
 use lote_api::stored_jobs::state::{Finding, Verdict};
 
-/// Returns `None` unless the job exists, and was made from another place than `here`.
+/// Returns `None` unless the job exists, and was made from another place than `here`. Fails with
+/// the problem to report if the job's recipe, which names that place, cannot be read.
 pub(super) fn find(
     reader: &StageReader<'_>,
     draft: &DraftRecipe,
     verdict: &Verdict<'_>,
     here: &StageOrigin,
-) -> Option<NameClaim> {
+) -> Result<Option<NameClaim>, Problem> {
     let storage = &reader.storage;
     let recipe = &draft.stage.recipe;
-    let (job, last_stage) = storage.engine.read(|cluster| {
+    let existing = storage.engine.read(|cluster| {
         let job = recipes::find_job_of(cluster, storage.account, recipe)?;
         let stored = retries::parts(cluster, job.key).next_back()?.spec.stored.as_deref()?;
         Some((job.key, StageId::of(stored)))
-    })?;
+    });
+    let Some((job, last_stage)) = existing else { return Ok(None) };
 
     let of_other_folder;
-    let saved = if last_stage.folder == recipe.job.results {
-        draft.earlier.as_ref().ok()?.as_ref()?
+    let loaded = if last_stage.folder == recipe.job.results {
+        &draft.earlier
     } else {
-        of_other_folder = recipes::load(storage, reader.chunks, &last_stage).ok()??;
+        of_other_folder = recipes::load(storage, reader.chunks, &last_stage);
         &of_other_folder
     };
+    let saved = loaded.as_ref().map_err(|error| unknown_origin(&recipe.job.id, error))?;
 
-    let origin = saved.recipe.origin.as_ref()?;
-    if saved.job != job || origin == here {
-        return None;
+    Ok(saved.as_ref().filter(|saved| saved.job == job).and_then(|saved| {
+        let origin = saved.recipe.origin.clone().filter(|origin| origin != here)?;
+        Some(NameClaim { origin, conflict: find_conflict(&saved.recipe, recipe, verdict, here) })
+    }))
+}
+
+fn unknown_origin(job: &str, error: &std::io::Error) -> Problem {
+    Problem {
+        kind: ProblemKind::Unknown,
+        job: job.to_owned(),
+        count: 1,
+        example: None,
+        message: format!(
+            "the recipe of job `{job}` could not be read ({error}), so its results may be those \
+             of another project"
+        ),
+        remedy: format!(
+            "try again once `lote status` says OK. If the recipe is lost and the job belongs to \
+             this project, run this, which keeps the results, and repeat your command:\n  lote job \
+             delete {job}"
+        ),
     }
-    let conflict = find_conflict(&saved.recipe, recipe, verdict, here);
-    Some(NameClaim { origin: origin.clone(), conflict })
 }
 
 /// `verdict` judges the existing results by the new recipe.

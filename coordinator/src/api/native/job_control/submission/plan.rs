@@ -153,7 +153,14 @@ fn decide(
     let is_make = has_make && request.local.origin.is_some();
     if is_make && let Some(origin) = &request.local.origin {
         plan.check = Some(StageCheck::default());
-        plan.name_claim = name_claim::find(reader, &draft, verdict, origin);
+        match name_claim::find(reader, &draft, verdict, origin) {
+            Ok(claim) => plan.name_claim = claim,
+            Err(problem) => {
+                plan.check = Some(StageCheck { problems: vec![problem], unchecked: Vec::new() });
+                let submission = plan.apply(request);
+                return Ok((plan, submission));
+            }
+        }
     }
 
     let prunes = request.prunes;
