@@ -16,6 +16,9 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// The pause between repair passes while a coordinator waits for repair before it can leave the
 /// cluster.
 const LEAVING_PAUSE: Duration = Duration::from_secs(1);
+/// After this many passes without progress, which take about three minutes, the other coordinators
+/// are asked again, because the first request may have been lost.
+const PASSES_BEFORE_REMINDER: u32 = 8;
 
 /// What one coordinator remembers from one pass of repair to the next.
 #[derive(Debug)]
@@ -126,7 +129,11 @@ impl RepairSchedule {
         } else {
             self.every.min(retry_pause(outcome.scan_time, self.passes_without_progress))
         };
-        is_new_loss
+
+        // The intervals double, so that two coordinators cannot keep each other busy.
+        let is_reminder_due = self.passes_without_progress >= PASSES_BEFORE_REMINDER
+            && self.passes_without_progress.is_power_of_two();
+        is_new_loss || (missing > 0 && is_reminder_due)
     }
 }
 
@@ -143,6 +150,20 @@ fn retry_pause(elapsed: Duration, passes_without_progress: u32) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_others_are_asked_again_while_no_copy_arrives() {
+        let mut schedule = RepairSchedule::new(PeerId::random(), Duration::from_secs(1_800));
+        let outcome = PassOutcome {
+            has_succeeded: true,
+            report: CopiesHealth { missing: 3, are_whole: false, ..CopiesHealth::default() },
+            is_departure_pending: false,
+            scan_time: Duration::ZERO,
+        };
+
+        let asking_passes: Vec<u32> = (0..40).filter(|_| schedule.end_pass(outcome)).collect();
+        assert_eq!(asking_passes, [0, 8, 16, 32]);
+    }
 
     #[test]
     fn repair_looks_again_soon_and_ever_less_often_if_nothing_changes() {
