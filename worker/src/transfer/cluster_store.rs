@@ -490,15 +490,47 @@ impl ClusterStore {
 
         // This guard prevents eviction of the chunks from the cache until the file is written.
         let _hold = self.cache.hold();
-        let is_missing = manifest.length >= SWARM_BYTES_MIN && !self.touch_cached(manifest).await;
+        let is_large = manifest.length >= SWARM_BYTES_MIN;
+        let is_missing = is_large && !self.touch_cached(manifest).await;
         let _download = is_missing.then(|| self.task_downloads.begin());
 
         // A missing file is written twice: into the task's folder, and into the cache.
         let copies = if is_missing { 2 } else { 1 };
         self.make_room(manifest.length.saturating_mul(copies)).await;
-        self.fetch_blob(&route, manifest, target, mode).await?;
+        let is_written =
+            is_large && !is_missing && self.reuse_cached(&route, manifest, target, mode).await?;
+        if !is_written {
+            self.fetch_blob(&route, manifest, target, mode).await?;
+        }
         self.note_input(&route, manifest, target).await;
         Ok(manifest.length)
+    }
+
+    /// Writes a large file from the cache without asking the leader for sources, because beside an
+    /// upload each round trip waits behind its data. Returns false if a chunk is gone or damaged.
+    async fn reuse_cached(
+        &self,
+        route: &StorageRoute,
+        manifest: Manifest,
+        target: &Path,
+        mode: u32,
+    ) -> Result<bool, Error> {
+        match self.write_cached_file(manifest, target, mode, false).await {
+            Ok(true) => {}
+            Err(error @ (Error::Create(_) | Error::Write(_))) => return Err(error),
+            Ok(false) | Err(_) => return Ok(false),
+        }
+
+        // A new leader does not know that this host has the file.
+        if let Some(&leader) = route.peers.first() {
+            let swarm = self.swarm.clone();
+            tokio::spawn(async move {
+                if let Ok(_permit) = swarm.acquire_permit(manifest.root).await {
+                    swarm.announce(leader, &manifest).await;
+                }
+            });
+        }
+        Ok(true)
     }
 
     async fn fetch_blob(

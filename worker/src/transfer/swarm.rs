@@ -200,7 +200,7 @@ impl HostSwarm {
             Some(())
         };
         if !matches!(tokio::time::timeout(ANNOUNCE_TIMEOUT, exchange).await, Ok(Some(()))) {
-            tracing::debug!(content = %root, "could not tell a coordinator of a cached output");
+            tracing::debug!(content = %root, "could not tell a coordinator of a cached file");
         }
     }
 
