@@ -253,6 +253,27 @@ def test_a_name_belongs_to_the_folder_from_which_it_was_made(ann):
     assert "on desk, with another line" in on_laptop("four", 1)
 
 
+def test_a_name_is_not_taken_over_while_its_recipe_cannot_be_read(own_cluster, tmp_path):
+    cluster = own_cluster("recipe", workers=1)
+    cluster.start()
+    cluster.lote("pool", "create", "p", "--nodes", "1", "--wait")
+    user = User(cluster, tmp_path)
+    user("make index@@ --store i 'echo one >i'")
+
+    chunks = (cluster.data_dir / "coordinator").glob("**/chunks/??/*")
+    (recipe,) = [chunk for chunk in chunks if b'"recipe"' in chunk.read_bytes()]
+    recipe.unlink()
+
+    other = "make index@@ --store i 'echo two >i'"
+    assert earliest(user, other) == ("unknown", "index@@")
+    with promise(NOTHING_IS_LOST):
+        assert user.files("index@@") == {"i": "one\n"}
+
+    paste_remedy(user, other)
+    user(other)
+    assert user.files("index@@") == {"i": "two\n"}
+
+
 def test_an_older_cluster_is_refused_before_anything_is_submitted(tmp_path, monkeypatch):
     cluster = Cluster("older", workers=1)
     released_command = [release("d3852c45", tmp_path), *cluster.command()[1:]]
