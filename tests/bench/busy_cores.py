@@ -100,7 +100,10 @@ def start_lote(site: Site, row: Row, stack: ExitStack, program: Path) -> Callabl
     """Returns the function that runs the job."""
     lab = StoredJobLab(site.network, site.folder, program)
     hosts = add_workers(site, row, lab.own, stack)
-    lab.create_pool(hosts, slots=3 if row.has_lock else row.cores // len(hosts))
+
+    # A worker that seems to be on the coordinator's machine would fetch no inputs in advance.
+    setups = {host.name: site.machine_setup(host) for host in hosts if host is not lab.own}
+    lab.create_pool(hosts, slots=3 if row.has_lock else row.cores // len(hosts), setups=setups)
 
     # The uploads of runs that start together would overload the machine.
     with open(__file__) as lock:
