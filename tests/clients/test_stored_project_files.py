@@ -50,7 +50,7 @@ def test_a_file_that_a_task_only_opens_is_neither_served_nor_stored(project, gat
         "chmod -R g+w .; echo same >rewritten.db; touch models/new; echo opened; "
         f"{gate.wait}"
     )
-    store = "--store '*.db' --store models --store version --store-in lote:out"
+    store = "--store '*.db' --store '*/new' --store version --store-in lote:out"
     project(f"lote submit -n --id query --share --with . {store} --shell {shlex.quote(script)}")
 
     def served() -> list[str]:
@@ -70,6 +70,24 @@ def test_a_file_that_a_task_only_opens_is_neither_served_nor_stored(project, gat
     wait_for("the copy's removal", lambda: not list(node.glob("*/history/workitems/query/*/*/project")))
     with promise(RIGHTS_ARE_KEPT):
         assert served() == ["rewritten.db"] and not list(node.rglob("people.db"))
+
+
+def test_results_of_a_local_run_are_stored_or_named(project):
+    project("mkdir ref; touch -d 2020-01-01 ref/a ref/b; tar cf ref.tar ref")
+    unpack = "--shell 'rm -r ref; tar xf ref.tar; touch ref/all'"
+    project(f"{SUBMIT} --id unpack --store ref/ --store-in lote:unpacked {unpack}")
+    assert project("lote storage cp lote:unpacked ../unpacked >/dev/null 2>&1; ls ../unpacked/ref") == "a\nall\nb\n"
+
+    build = f"{SUBMIT} --id build --store-in lote:built --shell 'test -e ref/a || touch ref/a ref/b; touch ref/c'"
+    assert "only if a task writes them: ref/a, ref/b" in project(f"{build} --store '*/?' --dry-run")
+    assert re.search(r"warning: .*add to \.loteignore: `/ref/\*`", project(f"{build} --store ref/"))
+    assert "stored 3 files" in project(f"echo '/ref/*' >.loteignore; {build} --store ref/")
+
+
+def test_a_merge_names_the_download_of_a_result_that_is_gone(project):
+    project(f"{SUBMIT} --id count --each lote:data/ --store {{}}.n --store-in lote:counts --shell 'touch {{}}.n'")
+    merge = f"{SUBMIT} --id merge --input lote:counts/ --store all --store-in lote:all --shell 'cat *.n >all'"
+    assert "for those of `lote:counts/`: gone.txt.n" in project(f"touch gone.txt.n; {merge}")
 
 
 def test_healthy_projects_get_no_warning(project):

@@ -4,6 +4,7 @@
 //! sent. So a resume notices every change that a task could see there.
 
 mod compared_files;
+mod matched_files;
 mod mixed_inputs;
 mod notes;
 mod search_paths;
@@ -28,6 +29,7 @@ use lote_terminal::note;
 use lote_types::model::result_stamp::{Digest, DigestHasher};
 use lote_types::spec::folder_snapshot::{ProjectMount, Snapshot};
 use lote_types::spec::stored_job::Project;
+use matched_files::MatchedFiles;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
@@ -141,10 +143,16 @@ impl ProjectListing {
         warnings.extend(notes::warnings(&listing));
         warnings.extend(search_paths::workspace_warning(&listing));
         warnings.extend(path_warnings);
-        warnings.extend(stored_copies::warnings(client, &listing, submission).await);
+
+        let mut matched = MatchedFiles::default();
         if mount == ProjectMount::BeneathScratch {
-            warnings.extend(mixed_inputs::warnings(&listing.scans[0], submission));
+            let files = notes::file_names(&listing.scans[0]).collect();
+            matched = MatchedFiles::find(&files, &matched_files::list_patterns(submission));
+            warnings.extend(mixed_inputs::warnings(client, &listing.scans[0], submission).await);
         }
+        let local_results = &matched.in_result_folders;
+        warnings.extend(stored_copies::warnings(client, &listing, submission, local_results).await);
+        let unwritten = matched.note_about_others();
 
         let roots: Vec<PathBuf> = listing.scans.iter().map(|scan| scan.root.clone()).collect();
         let (snapshot, indexes) = if submission.dry_run {
@@ -156,7 +164,7 @@ impl ProjectListing {
             (uploaded.snapshot, uploaded.indexes)
         };
 
-        if let Some(text) = left_out {
+        for text in left_out.into_iter().chain(unwritten) {
             note!("{text}");
         }
         for warning in warnings {

@@ -41,6 +41,13 @@ fn skips_inputs(file: &OutputFile) -> bool {
     literal_path(&file.pattern).is_none()
 }
 
+/// A file that `tar` or `cp -p` has written looks like a mere copy if the project has an equal one.
+/// So a pattern that begins with the name of a file or folder stores copies too.
+fn skips_copies(pattern: &str) -> bool {
+    let first_name = pattern.split('/').find(|name| *name != ".");
+    first_name.and_then(literal_path).is_none_or(|name| name.is_empty())
+}
+
 /// Whether the pattern could store this input if the task changed it. It may err towards yes.
 pub(super) fn may_store_input(file: &OutputFile, relative: &str) -> bool {
     let pattern = file.pattern.trim_start_matches("./");
@@ -86,12 +93,9 @@ pub(super) fn find(
             continue;
         };
 
-        let is_left_out = if skips_inputs(file) {
-            unwritten.contains(&working_dir, &path)
-        } else {
-            !is_one_file && unwritten.copied_up.contains(relative)
-        };
-        if !is_left_out {
+        let is_input = skips_inputs(file) && unwritten.inputs.has_unchanged(&working_dir, relative);
+        let is_copy = skips_copies(&file.pattern) && unwritten.copied_up.contains(relative);
+        if !is_input && !is_copy {
             let blob = format!("{}{}", file.destination.path, as_text(relative.as_os_str()));
             matches.items.push(PlannedUpload { file: path, blob });
         }
@@ -218,4 +222,19 @@ pub(super) fn explain_conflict(
         );
         FailureInfo::user("FileUploadConflict", message)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_pattern_without_a_leading_name_skips_copies() {
+        for pattern in ["*.db", "./*/a", "**", ".", "./"] {
+            assert!(skips_copies(pattern), "{pattern}");
+        }
+        for pattern in ["a.db", "ref/", "./ref/*", "ref/**"] {
+            assert!(!skips_copies(pattern), "{pattern}");
+        }
+    }
 }

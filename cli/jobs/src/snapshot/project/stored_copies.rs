@@ -1,5 +1,5 @@
 //! Warns if a project contains local copies of its job's inputs or results: files whose paths end
-//! with the whole name of a stored one.
+//! with the whole name of a stored one, and files in a folder that `--store` names.
 
 use super::notes::{file_names, ignore_line, outside_environments, short_path};
 use crate::snapshot::first_names;
@@ -21,10 +21,12 @@ const LINES_SHOWN_MAX: usize = 20;
 /// This file only keeps its folder in git, so a line may match it too.
 const FOLDER_KEEPER: &str = ".gitkeep";
 
+/// `local_results` are files of the listing's first folder.
 pub(super) async fn warnings(
     client: &Client,
     listing: &SnapshotListing,
     submission: &Submission,
+    local_results: &BTreeSet<&str>,
 ) -> Vec<String> {
     let names = match fetch_stored_names(client, submission).await {
         Ok(names) => names,
@@ -35,13 +37,18 @@ pub(super) async fn warnings(
     };
 
     let warn = |scan: &FolderScan| {
-        let copies = find_copies(scan, &names);
+        let mut copies = find_copies(scan, &names);
+        if scan.root == listing.scans[0].root {
+            copies.extend(local_results);
+        }
+
         let example = short_path(&scan.root.join(copies.first()?));
         let lines = ignore_lines(scan, &copies).into_iter().map(|line| format!("`{line}`"));
         Some(format!(
             "the project has files with the names of this job's inputs or results, such as \
-             {example}. A wildcard may count them twice, and each change to them runs all tasks \
-             again; if tasks do not need these copies, add to {}: {}",
+             {example}. A wildcard may count them twice, --store saves only what a task writes, \
+             and each change to them runs all tasks again; if tasks do not need these copies, add \
+             to {}: {}",
             short_path(&scan.root.join(IGNORE_FILE)),
             first_names(lines, LINES_SHOWN_MAX)
         ))
