@@ -51,6 +51,19 @@ def test_a_retry_with_a_changed_program_is_not_current(lab, user, program):
     assert user.files("all@@") == {"all": "new\nnew\n"}
 
 
+def test_a_stage_is_not_current_if_its_program_changes_while_it_runs(user, program):
+    newer = program.with_name("newer")
+    newer.write_text('#!/bin/sh\necho new >"$1.out"\n')
+    newer.chmod(0o755)
+    program.write_text(f'#!/bin/sh\necho old >"$1.out"; mv {newer} {program}\n')
+    program.parent.chmod(0o777)
+
+    stage = f"make work@@ --array 1-2 --max-parallel 1 --store {{}}.out '{program} {{}}'"
+    assert f"`{program}` has changed while" in user(stage, 1)
+    user(stage)
+    assert user.files("work@@") == {"1.out": "new\n", "2.out": "new\n"}
+
+
 def test_the_retry_of_a_flaky_task_is_silent(user, program):
     user.upload("in@@", {"a": "bad"})
     program.write_text('#!/bin/sh\ngrep good "$1" >"$1.out"\n')
@@ -87,6 +100,14 @@ def test_a_wider_array_warns_about_the_old_shards(user):
     advice = re.search("`(--env LOTE_DIVISION=.*?)`", said)[1]
     assert "warning" not in user(f"{job} {advice} --array 0-3 ./shard.sh") + user(MERGE)
     assert user.files("all@@") == {"all": "1\n2\n3\n4\n"}
+
+
+def test_a_trial_with_another_variable_does_not_hide_the_old_shards(user):
+    write_script(user, "echo $SLURM_ARRAY_TASK_COUNT >$SLURM_ARRAY_TASK_ID.part")
+    job = "submit --id shards@@ --resume --wait --store {}.part --store-in lote:out@@"
+    user(f"{job} --array 0-1 ./shard.sh")
+    user(f"{job} --array 0 --env DEBUG=1 ./shard.sh")
+    assert "different for 1 of its tasks" in user(f"{job} --array 0-3 ./shard.sh")
 
 
 def test_a_list_warns_if_its_numbers_are_not_its_positions(user):

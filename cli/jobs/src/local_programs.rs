@@ -1,5 +1,6 @@
 //! The submitter's own programs that a stored job runs in place. A retry runs them as they are
-//! today, under the stamp of the submission, so it compares them first.
+//! today, under the stamp of the submission, so it compares them first. `lote make` compares them
+//! when its job has ended.
 
 use crate::follow::stored_files;
 use crate::sent_files::fingerprint_file;
@@ -19,6 +20,11 @@ pub(crate) fn checksum(program: &Path) -> std::io::Result<Vec<u8>> {
     }
 }
 
+/// Whether a program differs from its record; `None` if that cannot be checked here. Blocks.
+pub(crate) fn differs(program: &str, recorded: Option<Digest>) -> Option<bool> {
+    Some(recorded? != Digest::of([checksum(Path::new(program)).ok()?]))
+}
+
 /// Warns, and returns true, if a program has changed since the job was last submitted.
 pub async fn warn_if_changed(client: &Client, job: &str) -> bool {
     let advice = format!("repeat the submission with `--id {job} --resume`");
@@ -32,11 +38,11 @@ pub async fn warn_if_changed(client: &Client, job: &str) -> bool {
 
     let mut has_changed = false;
     for (path, recorded) in programs {
-        let today = checksum(Path::new(&path)).ok().map(|checksum| Digest::of([checksum]));
+        let is_different = differs(&path, recorded);
         let path = one_line(&path);
-        match recorded.zip(today) {
-            Some((recorded, today)) if recorded == today => {}
-            Some(_) => {
+        match is_different {
+            Some(false) => {}
+            Some(true) => {
                 has_changed = true;
                 note!(
                     "warning: `{path}` has changed since the job was submitted, so the results of \

@@ -19,17 +19,20 @@ use super::stored_job::PendingJob;
 use super::{CreatedJob, SubmitArguments, dry_run, script_options};
 use crate::follow::progress::{EndedJob, INTERRUPTED_EXIT_CODE};
 use crate::follow::stored_files;
+use crate::local_programs;
 use crate::snapshot::pull::EndedRuns;
 use anyhow::{Context, bail, ensure};
 use lote_api::job_files::JobFiles;
 use lote_api::stored_jobs::plan::{RECIPE_TASKS_MAX, REQUEST_BYTES_MAX};
-use lote_api::stored_jobs::problems::StageCheck;
+use lote_api::stored_jobs::problems::{Problem, ProblemKind, StageCheck};
 use lote_api::stored_jobs::submitting::PlannedJob;
 use lote_client::Client;
 use lote_client::common_options::client;
 use lote_terminal::note;
 use lote_terminal::output::OutputFormat;
+use lote_types::model::result_stamp::Digest;
 use outcome::MakeOutcome;
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -135,7 +138,7 @@ async fn follow(
 
     // No recipe has the serial 0, so a job whose recipe was not saved has a problem.
     let serial = resume.and_then(|resume| resume.recipe_serial).unwrap_or_default();
-    let JobFiles { results, warnings, notes, check, .. } =
+    let JobFiles { results, warnings, notes, check, local_programs, .. } =
         stored_files::fetch_for_make(client, &job, serial)
             .await
             .context("could not check the job's results")?;
@@ -144,11 +147,30 @@ async fn follow(
     }
     stored_files::print_remarks(&warnings, &notes);
 
-    let check = check.with_context(|| {
+    let mut check = check.with_context(|| {
         format!(
             "could not check the results of job `{job}`, because the job or {folder} has been \
              deleted; repeat this command"
         )
     })?;
+    if let Some(problem) = find_changed_program(&job, local_programs) {
+        check.problems.insert(0, problem);
+    }
     MakeOutcome { job, folder, ended: Some(ended), check }.report(client, output).await
+}
+
+/// Tasks run the submitter's programs in place, so some may have run another version than others.
+fn find_changed_program(job: &str, programs: BTreeMap<String, Option<Digest>>) -> Option<Problem> {
+    let (program, _) = programs
+        .into_iter()
+        .find(|(path, recorded)| local_programs::differs(path, *recorded) == Some(true))?;
+
+    Some(Problem {
+        kind: ProblemKind::Outdated,
+        job: job.to_owned(),
+        count: 1,
+        message: format!("`{program}` has changed while job `{job}` ran"),
+        example: Some(program),
+        remedy: "repeat this command".to_owned(),
+    })
 }

@@ -179,13 +179,12 @@ fn keep_origin(
     }
 }
 
-/// Keeps how the earlier tasks divided their work. The console and older commands send no local
-/// facts, so those stay too, as long as the digest says that the code is the same.
+/// Keeps how the earlier tasks divided their work, even if the code has changed, because their
+/// results count again if the change is undone. The console and older commands send no local facts,
+/// so those stay too, as long as the digest says that the code is the same.
 fn carry_over_local_facts(recipe: &mut Recipe, earlier: &Recipe, request: &PlanRequest) {
-    if recipe.job.digest != earlier.job.digest {
-        return;
-    }
-    if request.local.programs.is_empty() && request.local.division.is_none() {
+    let has_local_facts = !request.local.programs.is_empty() || request.local.division.is_some();
+    if recipe.job.digest == earlier.job.digest && !has_local_facts {
         recipe.programs.clone_from(&earlier.programs);
         recipe.division = earlier.division;
     }
