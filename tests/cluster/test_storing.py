@@ -217,6 +217,17 @@ def test_preemption_ends_the_command_and_spares_the_storing_task(one_slot):
     assert sorted(rig.started()) == [1, 2, 2, 3]
 
 
+def test_the_next_job_on_the_only_node_finds_all_results(one_slot):
+    rig = one_slot("--nodes 1 --slots 1")
+    parts = f"{rig.gate.wait}; mkdir out; for name in $(seq 400); do echo $name >out/$name; done"
+    rig.lote(f"submit -n --id first --store out/ --store-in lote:parts --shell '{parts}'")
+    rig.lote("submit -n --id second --input parts/out --shell 'ls out | wc -l'")
+
+    rig.gate.open()
+    rig.lote("wait second")
+    assert rig.lote("logs second") == "400\n"
+
+
 def test_a_result_that_the_next_task_could_overwrite_keeps_the_slot(one_slot):
     rig = one_slot()
     scratch = rig.folder / "scratch"

@@ -13,6 +13,7 @@ use crate::state::keys;
 use crate::state::people::usage_ledger::TaskRunTimes;
 use crate::state::records::{AwaitedEnd, TaskPlace, TaskRecord};
 use crate::state::reply::{CommandOutcome, Reply};
+use crate::state::tasks::task_set::TaskBitSet;
 use lote_types::model::{AccountId, AttemptRef, NodeKey, TaskKey, Timestamp};
 use lote_types::protocol::host::STORING_PROTOCOL;
 
@@ -31,7 +32,15 @@ impl Cluster {
     pub(crate) fn may_free_slots(&self, task: &TaskRecord, node: NodeKey) -> bool {
         self.version() >= ClusterVersion::V17
             && self.can_store_without_slots(task)
+            && !self.is_last_on_only_node(task, node)
             && self.node(node).is_some_and(|node| self.host_speaks(node.host, STORING_PROTOCOL))
+    }
+
+    /// A pool of one node may serve as a queue in which each job reads the results of the previous
+    /// one, without a dependency. So the next job must not get the slots of a job's last task.
+    fn is_last_on_only_node(&self, task: &TaskRecord, node: NodeKey) -> bool {
+        self.jobs.get(&task.job).is_some_and(|job| job.ready.values().all(TaskBitSet::is_empty))
+            && self.node(node).is_some_and(|node| self.nodes_of(node.pool, None).nth(1).is_none())
     }
 
     /// Only a stored job's results are sure to be in the task's own folder. Azure's output files

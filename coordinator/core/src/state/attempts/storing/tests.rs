@@ -212,6 +212,22 @@ fn other_jobs_keep_their_slots() {
 }
 
 #[test]
+fn the_last_task_on_a_pools_only_node_keeps_its_slots() {
+    let mut rig = Rig::new(stored_job());
+    for index in [2, 1] {
+        let attempt = rig.run(index);
+        assert!(rig.may_free_slots());
+        rig.w.exit(rig.node, attempt, 0);
+    }
+    rig.run(0);
+    assert!(!rig.may_free_slots());
+
+    let second = rig.w.host("b", 1);
+    rig.w.grant(rig.w.pool_key("p"), second, true);
+    assert!(rig.may_free_slots());
+}
+
+#[test]
 fn the_permission_needs_the_new_version_on_both_sides() {
     let mut rig = Rig::new(stored_job());
     assert!(rig.may_free_slots());
