@@ -127,8 +127,9 @@ def test_unusual_surroundings_and_arguments(ann):
 
 
 def test_failures_explain_themselves(ann, gate):
-    said = ann("lote submit --id check --wait --shell 'echo collected; echo assert 1 == 2; exit 1'", 1)
-    assert "assert 1 == 2" in said, said
+    said = ann("lote submit --id check --wait --shell 'echo collected; echo assert {} == 9; exit 1' ::: 1 2", 1)
+    assert re.search("task [12] ends with: assert [12] == 9", said), said
+    ann("lote submit --id fine --wait true; lote retry fine --group 1")
     assert "has no failure group 2; `lote job failures check` describes its groups: 1" in ann(
         "lote retry check --group 2", 1
     )

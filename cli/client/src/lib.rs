@@ -422,6 +422,17 @@ impl Client {
         }
     }
 
+    /// Returns at most the last `length` bytes of a task's file.
+    pub async fn get_end(&self, path: &str, length: usize) -> anyhow::Result<Vec<u8>> {
+        let mut response = self.open_download(path, Some(format!("bytes=-{length}"))).await?;
+        let mut end = Vec::new();
+        while let Some(chunk) = self.next_chunk(&mut response, ResendPolicy::Never).await? {
+            end.extend_from_slice(&chunk);
+            end.drain(..end.len().saturating_sub(length));
+        }
+        Ok(end)
+    }
+
     pub async fn get_bytes(&self, path: &str) -> anyhow::Result<Vec<u8>> {
         self.batch_request(Method::GET, path, None, ResendPolicy::Safe).await
     }

@@ -4,6 +4,7 @@ mod failure_origin;
 pub mod failures;
 pub(crate) mod full_disk;
 pub(crate) mod gpu_note;
+mod last_output;
 pub mod progress;
 pub(crate) mod pruning;
 mod silence;

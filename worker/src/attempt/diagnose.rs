@@ -3,7 +3,7 @@
 //!
 //! Opening a file of the task may block, so this runs on a blocking thread.
 
-use super::failure_line::{LENGTH_MAX, find_reason};
+use super::failure_line::{LENGTH_MAX, from_stderr, from_stdout};
 use super::state_machine::{AttemptEvent, ProcessEnd};
 use crate::disk::layout::TaskLayout;
 use crate::disk::space::{DiskFullCause, DiskSpace, DiskStatus, disk_usage};
@@ -78,13 +78,13 @@ pub fn examine(sources: &DiagnosisSources) -> FailureFindings {
         (disk, disk_usage(&sources.directories.directory) + disk_usage(&sources.stage))
     });
 
-    let mut reason = find_reason(&stderr, &sources.directories);
+    let mut reason = from_stderr(&stderr, &sources.directories);
     if reason.is_empty() {
         let stdout = tail(
             output_to.and_then(|output_to| output_to.stdout.as_ref()),
             sources.directories.stdout(),
         );
-        reason = find_reason(&stdout, &sources.directories);
+        reason = from_stdout(&stdout, &sources.directories);
     }
 
     let mut letter = [0];

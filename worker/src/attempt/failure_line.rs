@@ -142,9 +142,18 @@ struct OutputLine<'a> {
     role: LineRole,
 }
 
-/// Returns the line of an output stream that best explains why a command failed, or an empty
-/// string.
-pub fn find_reason(tail: &str, directories: &TaskLayout) -> String {
+/// Returns the stderr line that best explains why a command failed, or an empty string.
+pub fn from_stderr(stderr: &str, directories: &TaskLayout) -> String {
+    best_line(stderr, Weight::Trailer, directories)
+}
+
+/// Like [`from_stderr`], for stdout. Most lines there are results, so only a line that names an
+/// error counts.
+pub fn from_stdout(stdout: &str, directories: &TaskLayout) -> String {
+    best_line(stdout, Weight::Error, directories)
+}
+
+fn best_line(tail: &str, min_weight: Weight, directories: &TaskLayout) -> String {
     // Strip terminal escape sequences.
     let tail = anstream::adapter::strip_str(tail).to_string();
     let lines = parse_lines(&tail);
@@ -165,7 +174,7 @@ pub fn find_reason(tail: &str, directories: &TaskLayout) -> String {
         }
     }
 
-    let Some((index, _)) = found else {
+    let Some((index, _)) = found.filter(|(_, weight)| *weight >= min_weight) else {
         return String::new();
     };
     let mut reason = lines[index].text.to_owned();

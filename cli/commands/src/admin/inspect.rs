@@ -191,7 +191,7 @@ async fn print_job(client: &Client, id: &str, output: OutputFormat) -> anyhow::R
     let file_lines = stored_files::describe(&files, id).into_iter();
     print_outside_pipe(file_lines.chain(history_lines));
     print_outside_pipe(failure_table.map(|table| format!("\n{table}")));
-    failures::print_explanations(id, &failure_rows);
+    failures::print_explanations(client, id, &failure_rows).await;
     Ok(())
 }
 

@@ -79,8 +79,8 @@ pub async fn main(arguments: &RetryArguments) -> anyhow::Result<ExitCode> {
     let plan = plan(&client, &request).await?;
     if let Some(group) = arguments.group
         && plan.tasks == 0
+        && let Some(advice) = list_groups(&client, name).await?
     {
-        let advice = list_groups(&client, name).await?;
         bail!("job {label} has no failure group {group}; {advice}");
     }
     if plan.tasks == 0 {
@@ -144,17 +144,18 @@ pub async fn main(arguments: &RetryArguments) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Says which failure groups the job has.
-async fn list_groups(client: &Client, job: &str) -> anyhow::Result<String> {
+/// Says which failure groups the job has; `None` if it has none.
+async fn list_groups(client: &Client, job: &str) -> anyhow::Result<Option<String>> {
     let groups = follow::failures::fetch_groups_so_far(client, job).await?;
     if groups.is_empty() {
-        return Ok(format!("it has no groups now, and `lote show {job}` shows its state"));
+        return Ok(None);
     }
 
     let largest = groups.iter().take(GROUPS_SHOWN_MAX);
     let numbers: Vec<String> = largest.map(|group| group.group.to_string()).collect();
     let more = if groups.len() > numbers.len() { ", …" } else { "" };
-    Ok(format!("`lote job failures {job}` describes its groups: {}{more}", numbers.join(", ")))
+    let list = numbers.join(", ");
+    Ok(Some(format!("`lote job failures {job}` describes its groups: {list}{more}")))
 }
 
 /// Retries a job that `--resume` has extended, one submission at a time, because each submission

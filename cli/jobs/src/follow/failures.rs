@@ -1,5 +1,6 @@
 //! Shows why tasks failed, with their last output. The cluster groups equal failures.
 
+use super::last_output;
 use crate::piped;
 use lote_api::jobs::{FailureGroupList, FailureSummary};
 use lote_api::routes;
@@ -25,6 +26,8 @@ pub use crate::released_paths::follow_failures::*;
 const LISTED_TASKS_MAX: usize = 200;
 /// Maximum number of groups whose task names are fetched.
 const NAMED_GROUPS_MAX: usize = 20;
+/// Maximum number of groups whose standard output is quoted.
+const QUOTED_GROUPS_MAX: usize = 3;
 /// Higher numbers belong to the groups of a job's later runs.
 const FIRST_RUN_GROUP_MAX: u32 = 1_000;
 /// Poll interval for a task's last output, which arrives shortly after the task's end.
@@ -165,19 +168,21 @@ fn row(group: &FailureSummary) -> Vec<String> {
         } else {
             plain_failure_with_cause(&group.code, group.end_cause, &group.said)
         },
-        last_output(group),
+        message_cell(group),
     ]
 }
 
-/// A task that has printed nothing gets Azure's sentence about its exit code, which only a pipe
+/// A task that has reported no error gets Azure's sentence about its exit code, which only a pipe
 /// keeps.
-fn last_output(group: &FailureSummary) -> String {
-    let is_silent =
-        group.exit_code.is_some_and(|code| group.said == FailureInfo::exit_code(code).message);
-    if is_silent && stdout_is_terminal() {
+fn message_cell(group: &FailureSummary) -> String {
+    if lacks_message(group) && stdout_is_terminal() {
         return "(no message found)".to_owned();
     }
     one_line(&group.said)
+}
+
+fn lacks_message(group: &FailureSummary) -> bool {
+    group.exit_code.is_some_and(|code| group.said == FailureInfo::exit_code(code).message)
 }
 
 pub fn render_table(groups: &[FailureSummary]) -> String {
@@ -185,7 +190,15 @@ pub fn render_table(groups: &[FailureSummary]) -> String {
 }
 
 /// Explains the failures that the command itself has not reported.
-pub fn print_explanations(job: &str, rows: &[FailureSummary]) {
+pub async fn print_explanations(client: &Client, job: &str, rows: &[FailureSummary]) {
+    // The tasks of later groups have their output under another job id.
+    let silent = rows.iter().filter(|row| lacks_message(row) && row.group <= FIRST_RUN_GROUP_MAX);
+    for task in silent.filter_map(|row| row.tasks.first()).take(QUOTED_GROUPS_MAX) {
+        if let Some(text) = last_output::quote(client, job, task).await {
+            note!("{text}");
+        }
+    }
+
     for text in explain(job, rows) {
         note!("{text}");
     }
@@ -282,7 +295,7 @@ pub async fn show(common: &ClientOptions, job: &str) -> anyhow::Result<()> {
     let answer = json!({ "groups": groups, "failed": task_count(&rows) });
     output::print_result(common.output, &answer, &text)?;
     if common.output == output::OutputFormat::Text {
-        print_explanations(job, &rows);
+        print_explanations(&client, job, &rows).await;
         if groups.iter().any(|row| row.group > FIRST_RUN_GROUP_MAX) {
             note!("each retry or resume of a job numbers its groups from 1001, 2001 and so on");
         }

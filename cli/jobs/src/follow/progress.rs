@@ -209,7 +209,7 @@ impl EndedJob {
         if !self.failures.is_empty() {
             outln!("{}", failures::render_table(&self.failures));
         }
-        failures::print_explanations(job, &self.failures);
+        failures::print_explanations(client, job, &self.failures).await;
         let groups = failures::only_groups(&self.failures);
         for line in groups.iter().filter_map(failures::describe_machine) {
             note!("{line}");

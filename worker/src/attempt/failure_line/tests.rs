@@ -271,7 +271,7 @@ fn directories() -> TaskLayout {
 #[test]
 fn the_reason_is_found_in_what_programs_write() {
     let wrong = WRITTEN.iter().filter_map(|(program, written, expected)| {
-        let found = find_reason(written, &directories());
+        let found = from_stderr(written, &directories());
         (found != *expected).then(|| format!("{program}: {found:?}, not {expected:?}"))
     });
     let wrong: Vec<String> = wrong.collect();
@@ -284,19 +284,19 @@ fn an_error_long_ago_is_not_the_reason() {
         "ERROR: no answer, trying again\n{}no brick.png\n",
         "reading\n".repeat(LINES_AFTER_ERROR_MAX)
     );
-    assert_eq!(find_reason(&retried, &directories()), "no brick.png");
+    assert_eq!(from_stderr(&retried, &directories()), "no brick.png");
 }
 
 #[test]
-fn the_last_line_counts_unless_another_names_an_error() {
-    let found = |stdout| find_reason(stdout, &directories());
-    assert_eq!(found("frame 1 done\nassert 1 == 2\n"), "assert 1 == 2");
+fn of_stdout_only_errors_count() {
+    let found = |stdout| from_stdout(stdout, &directories());
+    assert_eq!(found("frame 1 done\n"), "");
     assert_eq!(found("reading\nERROR: no brick.png\nend\n"), "ERROR: no brick.png");
 }
 
 #[test]
 fn a_long_reason_has_both_of_its_ends() {
-    let found = find_reason(&format!("Error: {}: no brick", "x".repeat(900)), &directories());
+    let found = from_stderr(&format!("Error: {}: no brick", "x".repeat(900)), &directories());
     assert!(found.starts_with("Error: x") && found.ends_with("x: no brick"), "{found}");
     assert_eq!(found.chars().count(), LENGTH_MAX);
 }
