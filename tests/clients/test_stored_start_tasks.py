@@ -60,6 +60,7 @@ def test_results_of_an_old_installation_are_made_again_after_the_reboot(lab, use
     user("storage rm lote:work@@/out")
     assert "need `lote node reimage`" in resume()
     assert user.show("lote:work@@/out")["state"] == "outdated"
+    assert user.files("work@@") == {"out": "2"}
 
     lab.lote(*reboot.replace("reboot", "reimage").split())
     assert "warning" not in resume()

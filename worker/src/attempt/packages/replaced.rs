@@ -4,6 +4,9 @@
 //! added again with other files. So each installation records the digest of its zip. If that is not
 //! the digest in the stamp, the task gets a second folder. The first one stays as it is, for
 //! running and ordinary tasks. A folder without a record is trusted.
+//!
+//! A start task may have built something in the first folder. Then the task keeps that folder, and
+//! its stamp says that its results are not current.
 
 use crate::attempt::assigned_attempt::AssignedAttempt;
 use lote_types::model::result_stamp::Digest;
@@ -113,19 +116,31 @@ pub(crate) fn redirect(
     }
 
     let spec = &mut Arc::make_mut(&mut work).launch.spec;
-    for package in &replaced {
+    let (prepared, others): (Vec<_>, Vec<_>) = replaced
+        .into_iter()
+        .partition(|package| start_task.is_some_and(|start| may_prepare(start, package)));
+    for package in &others {
         if let Some(second) = package.second_version() {
             use_version(spec, package, second);
         }
     }
 
-    if replaced.iter().any(|package| start_task.is_some_and(|start| may_prepare(start, package)))
-        && let Some(assignment) = &mut spec.assignment
-        && let StoreRules::Stamped(stamp) = &mut assignment.store_rules
-    {
-        stamp.fingerprint = stamp.fingerprint.with_old_start();
+    if !prepared.is_empty() {
+        accept_old_files(spec, &prepared);
     }
     work
+}
+
+fn accept_old_files(spec: &mut TaskSpec, packages: &[StampedPackage]) {
+    let Some(assignment) = &mut spec.assignment else { return };
+    if let StoreRules::Stamped(stamp) = &mut assignment.store_rules {
+        stamp.fingerprint = stamp.fingerprint.with_old_start();
+    }
+
+    let Some(stamped) = &mut assignment.stamped_inputs else { return };
+    for package in packages {
+        stamped.packages.remove(&stamp_name(&package.application, &package.version));
+    }
 }
 
 fn use_version(spec: &mut TaskSpec, package: &StampedPackage, second: PackageVersion) {
