@@ -113,11 +113,11 @@ def test_a_mirror_fails_if_another_command_deletes_its_copies(lab, user):
     assert user.stored() == {"a": "1"}
 
 
-def test_a_mirror_fails_if_the_last_file_of_a_folder_has_moved(user):
+def test_a_mirror_warns_if_the_last_file_of_a_folder_has_moved(user):
     user.upload({"in box/new/a": "1", "b": "2"})
     (user.data / "in box/new/a").rename(user.data / "a")
 
-    said = user(f"{MIRROR} --yes", 1)
+    said = user(f"{MIRROR} --yes")
     assert "left out 1 empty folder (`data/in box/new`)" in said
     subprocess.run(re.search(r"`(rmdir .*?)`", said)[1], shell=True, cwd=user.person.folder, check=True)
     user(MIRROR)

@@ -125,8 +125,10 @@ impl<'a> ExtraFiles<'a> {
         }
 
         if !options.dry_run && !deletions.has_failed {
-            let missing = self.describe_missing().await?;
-            deletions.mismatch = missing.or_else(|| self.describe_moved(&contents));
+            deletions.mismatch = self.describe_missing().await?;
+            if let Some(text) = self.describe_moved(&contents) {
+                note!("warning: {text}");
+            }
         }
         Ok(deletions)
     }
@@ -153,9 +155,9 @@ impl<'a> ExtraFiles<'a> {
 
         (!words.is_empty()).then(|| {
             format!(
-                "the files that were moved out of an empty local folder are now stored twice; \
-                 remove the folder with `rmdir -p --ignore-fail-on-non-empty {}`, and run this \
-                 command again",
+                "a local folder is empty, and its stored files are also stored under another path, \
+                 so later stages would count them twice; remove the folder with `rmdir -p \
+                 --ignore-fail-on-non-empty {}`, and run this command again",
                 shell::quote_on_one_line(&words)
             )
         })
