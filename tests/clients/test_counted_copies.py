@@ -95,6 +95,7 @@ def test_a_disk_that_lacks_chunks_is_safe_only_once_they_are_back(members):
             entry.unlink()
     assert cluster.run("c1", "status", "--wait", "--time-limit=1s")[0] == 1
     wait_for("the fault", lambda: "storage disk of coordinator c2 has failed" in cluster.first_line("c1"))
+    assert cluster.run("c1", "storage", "repair")[0] == 1
     advised_file = cluster.first_line("c1").split("delete `")[1].split("`")[0]
     members.kill("c2")
     Path(advised_file).unlink()

@@ -174,6 +174,8 @@ impl fmt::Display for Ticket {
 struct OpenQuestion {
     count: u64,
     last_asked_ms: u64,
+    /// Whether this count replaces one that an earlier question could not wait for.
+    is_second_try: bool,
 }
 
 /// One coordinator's counts and tickets. Times are in ms of the monotonic clock.
@@ -280,8 +282,9 @@ impl Census {
 
     /// Returns the ticket for a request of `lote status --wait`, which shows the one that it has.
     ///
-    /// A new question takes over the count of an earlier one that has given up. Otherwise a script
-    /// that repeats a time limit shorter than a count would never end.
+    /// A new question takes over the running count of an earlier one that has given up. A count
+    /// that has ended says nothing about later losses, so it is repeated. The second one passes on
+    /// even if it has ended, or a script with a time limit shorter than a count would never end.
     pub fn ticket(&mut self, shown: Option<Ticket>, committed_index: u64, now_ms: u64) -> Ticket {
         if std::mem::take(&mut self.was_voter_absent) {
             self.index_after_absence = committed_index;
@@ -289,17 +292,24 @@ impl Census {
 
         let next_count = self.newest.number + 1;
         let is_own = |ticket: &Ticket| ticket.process == self.process && ticket.count <= next_count;
+        let last_ended = self.last_count().map_or(0, |count| count.start.number);
         if let Some(ticket) = shown.filter(is_own) {
             if let Some(question) = self.question.as_mut().filter(|open| open.count == ticket.count)
             {
                 question.last_asked_ms = now_ms;
+                question.is_second_try &= question.count > last_ended;
             }
             return Ticket { index: ticket.index.max(self.index_after_absence), ..ticket };
         }
 
-        let inherited = self.question.filter(|open| now_ms < open.last_asked_ms + TICKET_KEPT_MS);
-        let count = inherited.map_or(next_count, |open| open.count);
-        self.question = Some(OpenQuestion { count, last_asked_ms: now_ms });
+        let earlier = self.question.filter(|open| now_ms < open.last_asked_ms + TICKET_KEPT_MS);
+        let (count, is_second_try) = match earlier {
+            Some(open) if open.count > last_ended => (open.count, open.is_second_try),
+            Some(open) if open.is_second_try => (open.count, false),
+            Some(_) => (next_count, true),
+            None => (next_count, false),
+        };
+        self.question = Some(OpenQuestion { count, last_asked_ms: now_ms, is_second_try });
         self.requested_count = self.requested_count.max(count);
         Ticket { process: self.process, count, index: committed_index }
     }
@@ -403,5 +413,19 @@ mod tests {
         assert_eq!(next_count(|_| (), TICKET_KEPT_MS), 2);
         assert_eq!(next_count(Census::consume_ticket, 0), 2);
         assert_eq!(next_count(|census| census.observe(&basis(8, &[]), 0), 0), 2);
+    }
+
+    #[test]
+    fn a_count_that_has_ended_passes_on_only_at_the_second_try() {
+        let mut census = Census::new(1);
+        let counts = [(); 5].map(|()| {
+            let ticket = census.ticket(None, 40, 0);
+            if census.is_count_requested() {
+                census.begin_count(CountBasis::default(), false);
+                census.end_count(Findings::default());
+            }
+            ticket.count
+        });
+        assert_eq!(counts, [1, 2, 2, 3, 3]);
     }
 }

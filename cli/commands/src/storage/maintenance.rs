@@ -70,9 +70,9 @@ pub async fn run(options: &ClientOptions, operation: StorageOperation) -> anyhow
     let client = client(options)?;
     let (before, mut response) = perform(&client, operation).await?;
 
-    let mut unverified = Vec::new();
+    let mut after_verification = None;
     if operation == StorageOperation::Verify {
-        unverified = unverified_coordinators(&StorageStatus::deserialize(&response)?);
+        after_verification = Some(StorageStatus::deserialize(&response)?);
         // Only repair finds the chunks that are gone, and other copies of the bad ones.
         (_, response) = perform(&client, StorageOperation::Repair).await?;
     }
@@ -88,6 +88,8 @@ pub async fn run(options: &ClientOptions, operation: StorageOperation) -> anyhow
     }
     print_result(options.output, &response, &text)?;
 
+    let unverified = after_verification
+        .map_or_else(Vec::new, |after| unverified_coordinators(&before, &after, &status));
     for name in &unverified {
         note!(
             "coordinator {name} could not verify all of its stored files; check the disk of its \
@@ -99,8 +101,9 @@ pub async fn run(options: &ClientOptions, operation: StorageOperation) -> anyhow
         note!("{failure}");
     }
 
+    let has_unreachable = status.unreachable > 0 && operation != StorageOperation::Free;
     let is_sound =
-        status.lost + status.unreachable == 0 && unverified.is_empty() && failure.is_none();
+        status.lost == 0 && !has_unreachable && unverified.is_empty() && failure.is_none();
     Ok(if is_sound { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
@@ -125,7 +128,14 @@ fn repair_failure(status: &StorageStatus) -> Option<&'static str> {
     let do_all_answer = status.silent_coordinators.is_empty()
         && status.coordinators.iter().all(|coordinator| coordinator.storage.is_some());
 
-    if status.has_count_failed {
+    let has_unreadable_disk = |coordinator: &CoordinatorStorage| {
+        coordinator.storage.is_some()
+            && status.silent_coordinators.contains(&coordinator_name(coordinator))
+    };
+
+    if status.coordinators.iter().any(has_unreadable_disk) {
+        Some("could not count the copies on a coordinator that answers; see `lote status`")
+    } else if status.has_count_failed {
         Some("could not count all copies of the stored files; see `lote status`, and try again")
     } else if status.under_replicated > 0 && do_all_answer {
         Some(
@@ -137,12 +147,25 @@ fn repair_failure(status: &StorageStatus) -> Option<&'static str> {
     }
 }
 
-/// The names of the coordinators whose last verification has failed.
-fn unverified_coordinators(status: &StorageStatus) -> Vec<String> {
-    let has_failed = |coordinator: &&CoordinatorStorage| {
-        StorageOperation::Verify.progress_at(coordinator).is_some_and(|pass| pass.trouble.is_some())
+/// The names of the coordinators whose verification has failed, and of those that answer at the end
+/// but have missed it. `before` and `after` are the statuses around the verification.
+fn unverified_coordinators(
+    before: &StorageStatus,
+    after: &StorageStatus,
+    end: &StorageStatus,
+) -> Vec<String> {
+    let is_unverified = |coordinator: &&CoordinatorStorage| {
+        let [earlier, later] = [before, after].map(|status| {
+            let same = status.coordinators.iter().find(|other| other.peer == coordinator.peer);
+            same.and_then(|same| StorageOperation::Verify.progress_at(same))
+        });
+
+        // A restart forgets the pass.
+        let has_run = earlier.is_some() && later.is_some_and(|pass| pass.started.is_some());
+        later.is_some_and(|pass| pass.trouble.is_some())
+            || (coordinator.storage.is_some() && !has_run)
     };
-    status.coordinators.iter().filter(has_failed).map(coordinator_name).collect()
+    end.coordinators.iter().filter(is_unverified).map(coordinator_name).collect()
 }
 
 /// Returns the status before the work, and the answer after it.
@@ -340,6 +363,21 @@ fn row(coordinator: &CoordinatorStorage) -> Vec<String> {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn a_coordinator_that_answers_at_the_end_must_have_verified_its_files() {
+        let [silent, restarted, done] =
+            [Value::Null, json!({}), json!({ "verification": { "started": "noon" } })].map(|own| {
+                let status = json!({ "coordinators": [{ "peer": "b", "storage": own }] });
+                StorageStatus::deserialize(status).unwrap()
+            });
+
+        assert!(unverified_coordinators(&restarted, &done, &done).is_empty());
+        assert!(unverified_coordinators(&done, &silent, &silent).is_empty());
+        assert_eq!(unverified_coordinators(&done, &restarted, &restarted), ["b"]);
+        assert_eq!(unverified_coordinators(&done, &silent, &done), ["b"]);
+        assert_eq!(unverified_coordinators(&silent, &done, &done), ["b"]);
+    }
 
     #[test]
     fn the_state_of_things_in_words() {
