@@ -5,7 +5,10 @@
 
 use lote_client::{Client, encode_segment};
 use lote_terminal::output::one_line;
+use std::time::Duration;
 
+/// The task's machine may be out of reach, and the command must not wait for it.
+const TIMEOUT: Duration = Duration::from_secs(3);
 const END_BYTES: usize = 4_096;
 const LINE_LENGTH_MAX: usize = 200;
 
@@ -13,7 +16,7 @@ const LINE_LENGTH_MAX: usize = 200;
 pub(super) async fn quote(client: &Client, job: &str, task: &str) -> Option<String> {
     let path =
         format!("/jobs/{}/tasks/{}/files/stdout.txt", encode_segment(job), encode_segment(task));
-    let end = client.get_end(&path, END_BYTES).await.ok()?;
+    let end = tokio::time::timeout(TIMEOUT, client.get_end(&path, END_BYTES)).await.ok()?.ok()?;
 
     let line = last_line(&String::from_utf8_lossy(&end))?;
     Some(format!("the standard output of task {task} ends with: {}", one_line(&line)))
