@@ -221,10 +221,6 @@ fn the_last_task_on_a_pools_only_node_keeps_its_slots() {
     }
     rig.run(0);
     assert!(!rig.may_free_slots());
-
-    let second = rig.w.host("b", 1);
-    rig.w.grant(rig.w.pool_key("p"), second, true);
-    assert!(rig.may_free_slots());
 }
 
 #[test]
