@@ -141,7 +141,7 @@ class Pipeline:
         (folder / "inbox" / name).rename(folder / name)
         self.texts[name] = self.texts.pop(f"inbox/{name}")
 
-        assert "rmdir" in self.user(f"storage cp --delete {folder} lote:texts@@", 1)
+        assert "rmdir" in self.user(f"storage cp --delete {folder} lote:texts@@")
         self.mirror()
         return {name}
 
