@@ -506,7 +506,7 @@ impl ClusterStore {
         Ok(manifest.length)
     }
 
-    /// Writes a large file from the cache without asking the leader for sources, because beside an
+    /// Writes a large file from the cache without asking the leader for sources, because during an
     /// upload each round trip waits behind its data. Returns false if a chunk is gone or damaged.
     async fn reuse_cached(
         &self,
