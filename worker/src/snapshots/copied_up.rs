@@ -3,7 +3,7 @@
 //!
 //! The overlay copies a file up as soon as a task opens it for writing, as SQLite does for a query,
 //! or changes its mode. Such a copy keeps the file's time, which even a write of equal bytes
-//! changes. It is no result, and `--share` must not expose it.
+//! changes. `--share` must not expose it, and only a pattern that names it or its folder stores it.
 //!
 //! While the task runs, a link in its history folder leads to the unpacked project, so that the
 //! copies can be hidden. When it has ended, the copies are removed, and then the link.
