@@ -64,6 +64,12 @@ def test_a_stage_is_not_current_if_its_program_changes_while_it_runs(user, progr
     assert user.files("work@@") == {"1.out": "new\n", "2.out": "new\n"}
 
 
+def test_a_stage_is_not_current_if_its_program_is_deleted_while_it_runs(user, program):
+    program.write_text(f"#!/bin/sh\necho old >out; rm {program}\n")
+    program.parent.chmod(0o777)
+    assert f"`{program}` has changed while" in user(f"make work@@ --store out {program}", 1)
+
+
 def test_the_retry_of_a_flaky_task_is_silent(user, program):
     user.upload("in@@", {"a": "bad"})
     program.write_text('#!/bin/sh\ngrep good "$1" >"$1.out"\n')

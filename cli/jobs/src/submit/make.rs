@@ -161,9 +161,10 @@ async fn follow(
 
 /// Tasks run the submitter's programs in place, so some may have run another version than others.
 fn find_changed_program(job: &str, programs: BTreeMap<String, Option<Digest>>) -> Option<Problem> {
-    let (program, _) = programs
-        .into_iter()
-        .find(|(path, recorded)| local_programs::differs(path, *recorded) == Some(true))?;
+    // A program that was recorded and cannot be found now has changed too.
+    let (program, _) = programs.into_iter().find(|(path, recorded)| {
+        recorded.is_some() && local_programs::differs(path, *recorded) != Some(false)
+    })?;
 
     Some(Problem {
         kind: ProblemKind::Outdated,
