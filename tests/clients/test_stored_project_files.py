@@ -77,6 +77,8 @@ def test_results_of_a_local_run_are_stored_or_named(project):
     unpack = "--shell 'rm -r ref; tar xf ref.tar; touch ref/all'"
     project(f"{SUBMIT} --id unpack --store ref/ --store-in lote:unpacked {unpack}")
     assert project("lote storage cp lote:unpacked ../unpacked >/dev/null 2>&1; ls ../unpacked/ref") == "a\nall\nb\n"
+    warned = project(f"{SUBMIT} --id wild --store '**' --store-in lote:wild {unpack}")
+    assert re.search(r"warning: --store has skipped .* example 2 .* equals the project's", warned)
 
     build = f"{SUBMIT} --id build --store-in lote:built --shell 'test -e ref/a || touch ref/a ref/b; touch ref/c'"
     assert "only if a task writes them: ref/a, ref/b" in project(f"{build} --store '*/?' --dry-run")

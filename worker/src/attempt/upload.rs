@@ -145,7 +145,7 @@ pub(crate) async fn upload_by_rules(
         }
         for path in skipped {
             logs.log_output(&format!(
-                "skipped `{}`, which is hidden or no regular file",
+                "skipped `{}`, which is hidden, no regular file, or equal to the project's",
                 shortened(&path)
             ));
         }
@@ -336,8 +336,8 @@ struct OutputMatches {
     items: Vec<PlannedUpload>,
     /// Paths that match, or may match, but cannot be uploaded.
     obstacles: Vec<SearchProblem>,
-    /// In a stored job, the links, folders and hidden files that the pattern seems to name, but
-    /// that are not among the items.
+    /// In a stored job, the links, folders, hidden files and copies of project files that the
+    /// pattern seems to name, but that are not among the items.
     skipped: Vec<PathBuf>,
 }
 

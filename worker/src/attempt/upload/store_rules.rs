@@ -95,7 +95,10 @@ pub(super) fn find(
 
         let is_input = skips_inputs(file) && unwritten.inputs.has_unchanged(&working_dir, relative);
         let is_copy = skips_copies(&file.pattern) && unwritten.copied_up.contains(relative);
-        if !is_input && !is_copy {
+        if is_copy && !is_input {
+            // The task may have written it, so the user has to hear of it.
+            matches.skipped.push(path);
+        } else if !is_input {
             let blob = format!("{}{}", file.destination.path, as_text(relative.as_os_str()));
             matches.items.push(PlannedUpload { file: path, blob });
         }
@@ -103,7 +106,7 @@ pub(super) fn find(
 
     if !(may_be_folder && is_one_file) {
         let scope = if may_be_folder { SearchScope::Folders } else { SearchScope::Files };
-        matches.skipped = find_skipped(file, context, scope, unwritten);
+        matches.skipped.extend(find_skipped(file, context, scope, unwritten));
         matches.skipped.extend(find_hidden(file, context, unwritten));
     }
     matches
