@@ -228,6 +228,20 @@ def test_the_next_job_on_the_only_node_finds_all_results(one_slot):
     assert rig.lote("logs second") == "400\n"
 
 
+def test_the_next_job_waits_for_an_upload_that_outlasts_the_last_task(one_slot):
+    rig = one_slot("--nodes 1 --slots 1")
+    rig.begin_overlap()
+    rig.lote("submit -n --id second --input results/j --shell 'ls j | wc -l'")
+
+    rig.gate.open()
+    wait_for("the last task", lambda: rig.state("j", 3) == "completed", PATIENCE)
+    assert rig.state("j", 1) == "storing"
+
+    rig.let_upload_finish()
+    rig.lote("wait second")
+    assert rig.lote("logs second") == "3\n"
+
+
 def test_a_result_that_the_next_task_could_overwrite_keeps_the_slot(one_slot):
     rig = one_slot()
     scratch = rig.folder / "scratch"

@@ -706,7 +706,7 @@ impl NodeMachine {
             let work = &self.queue[position];
             let slots = work.launch.slots;
             let exceeds_slots = self.slots_held + u32::from(slots) > u32::from(self.grant.slots);
-            if exceeds_slots || (is_full && slots > 0) {
+            if exceeds_slots || (is_full && slots > 0) || self.awaits_previous_job(work) {
                 break;
             }
 
@@ -741,6 +741,7 @@ impl NodeMachine {
                 is_chore: work.is_chore(),
             };
             self.running.insert(attempt, running);
+            self.note_last_task(&work);
             effects.push(NodeEffect::Start(work));
         }
     }

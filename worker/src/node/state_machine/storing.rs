@@ -4,12 +4,17 @@
 //! A node has at most as many such attempts as it had running ones, so a slow link still holds back
 //! new tasks. The leader hears of the freed slots before it hears of any start in them, because it
 //! ignores a start beyond the node's slots.
+//!
+//! A pool of one node may serve as a queue in which each job reads the results of the previous one.
+//! There, the leader lets a job's last task keep its slots. The next job also has to wait for the
+//! earlier tasks, whose uploads may outlast that one.
 
 use super::{NodeEffect, NodeMachine, RunningAttempt};
+use crate::attempt::assigned_attempt::AssignedAttempt;
 use crate::machine::clock::HostTime;
 use lote_types::model::{AttemptRef, NodeKey};
 use lote_types::protocol::host::HostMessage;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// While an attempt has stored for this long, the link is too slow to gain from further ones.
 const STORING_AGE_MAX_MS: u64 = 600_000;
@@ -20,6 +25,8 @@ pub(super) struct StoringAttempts {
     offered: VecDeque<AttemptRef>,
     /// The attempts whose slots were freed, each with the time of that.
     freed: BTreeMap<AttemptRef, u64>,
+    /// Those among them whose job has started its last task since.
+    awaited: BTreeSet<AttemptRef>,
 }
 
 impl StoringAttempts {
@@ -34,6 +41,7 @@ impl StoringAttempts {
     /// Forgets an attempt that has ended, and returns whether its slots had been freed.
     pub fn remove(&mut self, attempt: AttemptRef) -> bool {
         self.offered.retain(|offered| *offered != attempt);
+        self.awaited.remove(&attempt);
         self.freed.remove(&attempt).is_some()
     }
 }
@@ -72,6 +80,32 @@ impl NodeMachine {
         let holder_count = self.running.values().filter(|running| running.slots > 0).count();
         let is_recent = |since_ms: &u64| now.ms.saturating_sub(*since_ms) < STORING_AGE_MAX_MS;
         self.storing.freed.len() < holder_count && self.storing.freed.values().all(is_recent)
+    }
+
+    /// Takes note of a start. If the task may not free its slots although its job's earlier tasks
+    /// did, it is the last one.
+    pub(super) fn note_last_task(&mut self, work: &AssignedAttempt) {
+        let assignment = work.launch.spec.assignment.as_ref();
+        if work.launch.slots == 0 || assignment.is_some_and(|task| task.may_free_slots) {
+            return;
+        }
+
+        let freed = self.storing.freed.keys().copied();
+        let earlier: Vec<AttemptRef> = freed.filter(|other| self.has_job(*other, work)).collect();
+        self.storing.awaited.extend(earlier);
+    }
+
+    /// Whether a task has to wait for the results of the previous job. If another task runs, the
+    /// node does not run one job after the other.
+    pub(super) fn awaits_previous_job(&self, work: &AssignedAttempt) -> bool {
+        self.slots_held == 0
+            && work.launch.slots > 0
+            && self.storing.awaited.iter().any(|awaited| !self.has_job(*awaited, work))
+    }
+
+    fn has_job(&self, attempt: AttemptRef, work: &AssignedAttempt) -> bool {
+        let running = self.running.get(&attempt);
+        running.is_some_and(|running| running.directory.job_id == work.job.job_id)
     }
 
     pub(super) fn take_slots_back(&mut self, now: HostTime, slots: u16) {

@@ -1,6 +1,7 @@
 //! Tests that a node runs the next tasks while earlier ones store their results.
 
 use super::*;
+use lote_types::model::Assignment;
 
 /// A node that was sent `count` tasks of one slot.
 fn with_tasks(slots: u16, count: u64) -> Bench {
@@ -59,6 +60,33 @@ fn an_offer_waits_until_enough_tasks_run_again() {
     bench.offers(500, 1, &["storing 1"]);
     bench.offers(501, 2, &[]);
     bench.chunk(510, vec![launch(3, 1)], &["start 3", "storing 2"]);
+}
+
+/// Starts task 2 while task 1 stores, and sends task 3 of another job.
+fn with_next_job(is_last: bool) -> Bench {
+    let mut bench = with_tasks(1, 1);
+    bench.offers(500, 1, &["storing 1"]);
+
+    let mut second = launch(2, 1);
+    let assignment = Assignment { may_free_slots: !is_last, ..Assignment::default() };
+    second.spec.assignment = Some(Box::new(assignment));
+    for (job_id, task) in [("j", second), ("next", launch(3, 1))] {
+        let job = SharedJobData { job_id: job_id.into(), environment: vec![] };
+        let chunk = TaskChunk { node: NODE, jobs: vec![job], tasks: vec![task] };
+        bench.machine.on_chunk(bench.now(), chunk);
+    }
+
+    bench.machine.on_time(HostTime::new(1_900, Timestamp(EPOCH + 1_900)));
+    bench
+}
+
+#[test]
+fn the_next_job_waits_for_an_upload_that_outlasts_the_last_task() {
+    let mut bench = with_next_job(true);
+    bench.has_stored(1_000, 2, &["report 2=0"]);
+    bench.has_stored(2_000, 1, &["start 3", "report 1=0"]);
+
+    with_next_job(false).has_stored(1_000, 2, &["start 3", "report 2=0"]);
 }
 
 #[test]
