@@ -83,8 +83,7 @@ impl ClusterVersion {
     /// A faulty disk does not end a node's attempts.
     /// The tasks that one pattern of `--store` has failed share a failure group.
     pub const V16: ClusterVersion = ClusterVersion(16);
-    /// The version under development. A task of a stored job gives up its slots while it stores its
-    /// results.
+    /// Adds: a task of a stored job gives up its slots while it stores its results.
     pub const V17: ClusterVersion = ClusterVersion(17);
     /// The version of the simulated [next build](play_next_build). Tests recognise it by its
     /// behaviour: ETags go up by two, and it has one extra command.
