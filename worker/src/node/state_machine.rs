@@ -706,7 +706,7 @@ impl NodeMachine {
             let work = &self.queue[position];
             let slots = work.launch.slots;
             let exceeds_slots = self.slots_held + u32::from(slots) > u32::from(self.grant.slots);
-            if exceeds_slots || (is_full && slots > 0) || self.awaits_previous_job(work) {
+            if exceeds_slots || (is_full && slots > 0) || self.must_wait_for_previous_job(work) {
                 break;
             }
 

@@ -26,7 +26,7 @@ pub(super) struct StoringAttempts {
     /// The attempts whose slots were freed, each with the time of that.
     freed: BTreeMap<AttemptRef, u64>,
     /// Those among them whose job has started its last task since.
-    awaited: BTreeSet<AttemptRef>,
+    before_last_task: BTreeSet<AttemptRef>,
 }
 
 impl StoringAttempts {
@@ -41,7 +41,7 @@ impl StoringAttempts {
     /// Forgets an attempt that has ended, and returns whether its slots had been freed.
     pub fn remove(&mut self, attempt: AttemptRef) -> bool {
         self.offered.retain(|offered| *offered != attempt);
-        self.awaited.remove(&attempt);
+        self.before_last_task.remove(&attempt);
         self.freed.remove(&attempt).is_some()
     }
 }
@@ -92,15 +92,15 @@ impl NodeMachine {
 
         let freed = self.storing.freed.keys().copied();
         let earlier: Vec<AttemptRef> = freed.filter(|other| self.has_job(*other, work)).collect();
-        self.storing.awaited.extend(earlier);
+        self.storing.before_last_task.extend(earlier);
     }
 
     /// Whether a task has to wait for the results of the previous job. If another task runs, the
     /// node does not run one job after the other.
-    pub(super) fn awaits_previous_job(&self, work: &AssignedAttempt) -> bool {
+    pub(super) fn must_wait_for_previous_job(&self, work: &AssignedAttempt) -> bool {
         self.slots_held == 0
             && work.launch.slots > 0
-            && self.storing.awaited.iter().any(|awaited| !self.has_job(*awaited, work))
+            && self.storing.before_last_task.iter().any(|other| !self.has_job(*other, work))
     }
 
     fn has_job(&self, attempt: AttemptRef, work: &AssignedAttempt) -> bool {

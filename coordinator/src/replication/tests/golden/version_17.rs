@@ -78,7 +78,7 @@ fn ended_early(w: &mut World) {
     let lost = start(w, node, "ended", "b");
     assert!(report_storing(w, node, lost));
     w.ok(Action::HostLost { host: w.node(node).host });
-    assert!(!w.cluster.is_storing(lost.task));
+    assert!(!w.cluster.only_stores(w.record(lost.task)));
 }
 
 /// Creates a stored job and its pool of one slot. Returns the pool's node.
