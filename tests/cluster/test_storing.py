@@ -230,10 +230,14 @@ def test_the_next_job_on_the_only_node_finds_all_results(one_slot):
 
 def test_the_next_job_waits_for_an_upload_that_outlasts_the_last_task(one_slot):
     rig = one_slot("--nodes 1 --slots 1")
-    rig.begin_overlap()
-    rig.lote("submit -n --id second --input results/j --shell 'ls j | wc -l'")
-
+    rig.submit_slow("j", first=f"head -c {128 * MIB} /dev/urandom >1.out")
+    # On the slowest link, the reports of two tasks would wait behind the upload until the lease ends.
+    rig.cluster.network.slow(rig.worker.host, 10 * SLOW_MBIT)
+    rig.wait_for_overlap()
     rig.gate.open()
+    wait_for("the last command", lambda: rig.started() == [1, 2, 3], PATIENCE)
+
+    rig.lote("submit -n --id second --input results/j --shell 'ls j | wc -l'")
     wait_for("the last task", lambda: rig.state("j", 3) == "completed", PATIENCE)
     assert rig.state("j", 1) == "storing"
 
