@@ -69,7 +69,6 @@ pub const CI_CLUSTER_TESTS: &[&str] = &[
     "test_logs.py",
     "test_recipes.py",
     "test_disk_table.py::test_a_disk_fails_and_heals[one-storage-io-errors]",
-    "test_disk_table.py::test_a_disk_fails_and_heals[one-storage-full]",
     "test_disk_table.py::test_a_disk_fails_and_heals[sole-storage-hung]",
     "test_worker_disk.py::test_only_a_task_that_needs_the_disk_runs_again[io-errors]",
     "test_worker_disk.py::test_what_a_repaired_disk_has_lost_reaches_no_result",
@@ -77,7 +76,7 @@ pub const CI_CLUSTER_TESTS: &[&str] = &[
     "test_gpu_lending.py::test_a_forgotten_shell_is_warned_and_ended_for_a_waiting_job",
     "test_jobs_during_outages.py::test_a_worker_is_cut_off_for_more_than_the_wait",
     "test_folder_snapshots.py",
-    "test_snapshot_transfer.py",
+    "test_snapshot_transfer.py::test_a_snapshot_travels_compressed_and_a_later_one_costs_only_what_is_new",
     "test_stored_projects.py::test_tasks_see_only_the_project_and_change_nothing_in_it",
     "test_stored_projects.py::test_a_project_stays_private_and_outlives_its_worker",
     "test_stored_projects.py::test_code_outside_a_project_is_sent_or_named",
@@ -102,10 +101,17 @@ pub const CI_CLUSTER_TESTS: &[&str] = &[
     "test_folder_snapshot_rounds.py::test_a_task_resumes_with_the_rows_and_commits_of_its_open_files",
     "test_second_machine.py::test_a_second_machine_in_two_commands",
     "test_multi_user_cluster.py",
-    "test_ssh_remotes.py",
-    "test_remote_submissions.py",
+    "test_ssh_remotes.py::test_a_dangling_link_leads_to_data_on_the_remote",
+    "test_ssh_remotes.py::test_the_work_of_a_worker_that_ended_during_an_outage_counts",
+    "test_remote_submissions.py::test_the_page_on_remotes",
+    "test_remote_submissions.py::test_a_job_runs_on_a_remote_only_if_it_names_it",
+    "test_remote_submissions.py::test_a_retry_and_a_resumed_job_keep_their_remote",
     "test_remote_isolation.py",
-    "test_slurm_steps.py",
+    "test_slurm_steps.py::test_srun_and_mpirun_start_mpi",
+    "test_slurm_steps.py::test_steps_have_their_own_gpus_and_are_cancelled_alone",
+    "test_slurm_steps.py::test_only_its_owner_enters_a_job_and_is_inside_its_limits",
+    "test_slurm_steps.py::test_signals_reach_the_processes_that_they_are_for",
+    "test_slurm_steps.py::test_mail_is_sent_as_the_user_without_the_name_in_its_header",
     "test_rank_distribution.py",
     "test_temporary_workers.py::test_a_worker_gives_its_tasks_back_and_leaves_nothing[scancel]",
 ];
@@ -146,8 +152,17 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     "test_rootless_images.py::test_only_a_user_other_than_root",
     // These tests send thousands of requests, or start the last release. CI has `test_accounts.py`.
     "test_account_selection.py",
-    // This test starts the last release.
+    // These tests start releases.
+    "test_error_codes.py::test_the_python_module_gets_the_codes_from_any_build",
+    "test_front_ends.py::test_a_resume_that_the_console_refuses",
+    "test_front_ends.py::test_an_unchanged_resume_runs_nothing_after_the_upgrade",
     "test_make.py::test_an_older_cluster",
+    // CI makes the same changes to a pipeline of `lote make`.
+    "test_stored_pipeline.py::test_a_resumed_pipeline_equals_a_fresh_one",
+    // These tests each start the demo's six members, as the short suite does.
+    "test_demo.py::test_ctrl_c_leaves_nothing",
+    "test_demo.py::test_the_data_is_kept_on_request",
+    "test_demo.py::test_the_members_stop_if_the_demo_is_killed",
     // This test starts sixteen clusters.
     "test_lost_files.py::test_a_random_chunk_costs_one_file",
     // These tests start thirty clusters and more than a hundred containers.

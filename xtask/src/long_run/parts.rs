@@ -12,7 +12,7 @@ use anyhow::Result;
 const CLIENT_BOUNDARIES: &[&str] = &["test_d", "test_l", "test_s"];
 /// The same for `tests/cluster`, whose tests run one at a time.
 const CLUSTER_BOUNDARIES: &[&str] =
-    &["test_do", "test_f", "test_fo", "test_ki", "test_mp", "test_sl", "test_slurm_s"];
+    &["test_do", "test_f", "test_fo", "test_ki", "test_mp", "test_sl", "test_slurm_s", "test_t"];
 
 pub struct Part {
     pub name: String,
