@@ -111,16 +111,10 @@ impl StageReport<'_> {
     pub fn skipped_warning(&self) -> Option<String> {
         let mut current = self.verdict.files.iter().filter(|file| file.finding == Finding::Current);
         let judged = current.find(|judged| judged.extras.skipped > 0)?;
-        let in_project = if self.job.project.is_some() {
-            ". It also skips a file that equals the project's in content and time, unless the \
-             pattern begins with the name of that file or its folder"
-        } else {
-            ""
-        };
         Some(format!(
-            "--store has skipped links, folders or other files, for example {} in the task for \
+            "--store has skipped links, folders or hidden files, for example {} in the task for \
              `{}`. It does not follow links to folders, `*` matches only files, and `**` no hidden \
-             ones; copy what is linked, and write a folder as `FOLDER/`{in_project}",
+             ones; copy what is linked, and write a folder as `FOLDER/`",
             judged.extras.skipped, judged.task?.name
         ))
     }

@@ -13,7 +13,6 @@ use super::pattern::{FileMatch, FilePattern, SearchProblem, is_within};
 use crate::disk::layout::TaskLayout;
 use crate::disk::safe_open::open_without_magic;
 use crate::node_files::open_below;
-use crate::snapshots::copied_up::ProjectBeneath;
 use crate::transfer::{Error, Retries, UploadSink, redact_url, retrying};
 use crate::users::permissions::acting_with_groups;
 use futures::stream::{self, StreamExt};
@@ -28,7 +27,6 @@ use std::io::{self, Write};
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use store_rules::UnwrittenFiles;
 
 #[doc(hidden)]
 pub use crate::released_paths::attempt_upload::*;
@@ -145,7 +143,7 @@ pub(crate) async fn upload_by_rules(
         }
         for path in skipped {
             logs.log_output(&format!(
-                "skipped `{}`, which is hidden, no regular file, or equal to the project's",
+                "skipped `{}`, which is hidden or no regular file",
                 shortened(&path)
             ));
         }
@@ -264,16 +262,7 @@ fn find_all(
         InputRecord::default()
     };
 
-    // Only the worker can read the unpacked project.
-    let mut copied_up = BTreeSet::new();
-    if matches!(rules, StoreRules::Stamped(_))
-        && let Some(project) = ProjectBeneath::of(&context.directories)?
-    {
-        copied_up = project.find_copies()?;
-    }
-
-    let unwritten = UnwrittenFiles { inputs, copied_up };
-    let find = |file| store_rules::find(file, context, rules, &unwritten);
+    let find = |file| store_rules::find(file, context, rules, &inputs);
     context.as_task(|| Ok(files.iter().map(find).collect()))
 }
 
@@ -336,8 +325,8 @@ struct OutputMatches {
     items: Vec<PlannedUpload>,
     /// Paths that match, or may match, but cannot be uploaded.
     obstacles: Vec<SearchProblem>,
-    /// In a stored job, the links, folders, hidden files and copies of project files that the
-    /// pattern seems to name, but that are not among the items.
+    /// In a stored job, the links, folders and hidden files that the pattern seems to name, but
+    /// that are not among the items.
     skipped: Vec<PathBuf>,
 }
 

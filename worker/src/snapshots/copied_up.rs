@@ -3,7 +3,8 @@
 //!
 //! The overlay copies a file up as soon as a task opens it for writing, as SQLite does for a query,
 //! or changes its mode. Such a copy keeps the file's time, which even a write of equal bytes
-//! changes. `--share` must not expose it, and only a pattern that names it or its folder stores it.
+//! changes. `--share` must not expose it. `--store` treats it like any other file, because a result
+//! that `tar` or `cp -p` has written looks the same.
 //!
 //! While the task runs, a link in its history folder leads to the unpacked project, so that the
 //! copies can be hidden. When it has ended, the copies are removed, and then the link.
@@ -13,13 +14,12 @@ use super::upper_layer::{LayerEntry, UpperLayer, is_unreadable};
 use crate::disk::layout::TaskLayout;
 use lote_shared::snapshots::index::{EntryContent, as_path, join, split};
 use rustix::fs::{AtFlags, OFlags, unlinkat};
-use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File, Metadata};
 use std::io::{self, ErrorKind, Read};
 use std::os::fd::{AsRawFd, BorrowedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, symlink};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 /// The stage's link to the unpacked project. The task's link leads through it, and so says to which
 /// attempt it belongs.
@@ -74,12 +74,6 @@ impl ProjectBeneath {
         };
         let original = project.look_up(relative.as_os_str().as_bytes());
         Ok(matches!(original, Ok(LayerEntry::Upper(original)) if looks_equal(&file, &original)))
-    }
-
-    /// The paths of the copies, relative to the scratch folder.
-    pub fn find_copies(&self) -> io::Result<BTreeSet<PathBuf>> {
-        let copies = self.find_in(&self.open_scratch()?)?;
-        Ok(copies.iter().map(|path| as_path(path).to_owned()).collect())
     }
 
     /// Removes the copies of an ended attempt, unless a later attempt has taken over its directory.
@@ -213,7 +207,7 @@ mod tests {
     fn a_copy_has_the_time_and_the_bytes_of_the_projects_file() {
         let started = StartedTask::new();
         let project = ProjectBeneath::of(&started.task).unwrap().unwrap();
-        assert_eq!(project.find_copies().unwrap(), [PathBuf::from("db/copy")].into());
+        assert_eq!(project.find_in(&project.open_scratch().unwrap()).unwrap(), [b"db/copy"]);
         assert_eq!(started.served(), ["rewritten", "new"]);
 
         ProjectBeneath::remove_copies(&started.task, &started.stage).unwrap();

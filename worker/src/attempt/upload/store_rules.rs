@@ -16,21 +16,6 @@ use lote_types::parse::file_templates::literal_path;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-/// The files in a task's working directory that the task has not made.
-pub(super) struct UnwrittenFiles {
-    pub inputs: InputRecord,
-    /// The project's files that the overlay has merely copied there, by their relative paths.
-    pub copied_up: BTreeSet<PathBuf>,
-}
-
-impl UnwrittenFiles {
-    fn contains(&self, working_dir: &Path, path: &Path) -> bool {
-        path.strip_prefix(working_dir).is_ok_and(|relative| {
-            self.copied_up.contains(relative) || self.inputs.has_unchanged(working_dir, relative)
-        })
-    }
-}
-
 /// Whether the rules have to know which files the task got as inputs.
 pub(crate) fn needs_input_record(rules: &StoreRules, files: &[OutputFile]) -> bool {
     matches!(rules, StoreRules::Stamped(_)) && files.iter().any(skips_inputs)
@@ -39,13 +24,6 @@ pub(crate) fn needs_input_record(rules: &StoreRules, files: &[OutputFile]) -> bo
 /// A file that a pattern names exactly is stored even if it is an unchanged input.
 fn skips_inputs(file: &OutputFile) -> bool {
     literal_path(&file.pattern).is_none()
-}
-
-/// A file that `tar` or `cp -p` has written looks like a mere copy if the project has an equal one.
-/// So a pattern that begins with the name of a file or folder stores copies too.
-fn skips_copies(pattern: &str) -> bool {
-    let first_name = pattern.split('/').find(|name| *name != ".");
-    first_name.and_then(literal_path).is_none_or(|name| name.is_empty())
 }
 
 /// Whether the pattern could store this input if the task changed it. It may err towards yes.
@@ -70,7 +48,7 @@ pub(super) fn find(
     file: &OutputFile,
     context: &UploadContext,
     rules: &StoreRules,
-    unwritten: &UnwrittenFiles,
+    inputs: &InputRecord,
 ) -> OutputMatches {
     let mut matches = find_in(file, context, SearchScope::Files);
     let may_be_folder = may_name_folder(&file.pattern);
@@ -93,12 +71,7 @@ pub(super) fn find(
             continue;
         };
 
-        let is_input = skips_inputs(file) && unwritten.inputs.has_unchanged(&working_dir, relative);
-        let is_copy = skips_copies(&file.pattern) && unwritten.copied_up.contains(relative);
-        if is_copy && !is_input {
-            // The task may have written it, so the user has to hear of it.
-            matches.skipped.push(path);
-        } else if !is_input {
+        if !(skips_inputs(file) && inputs.has_unchanged(&working_dir, relative)) {
             let blob = format!("{}{}", file.destination.path, as_text(relative.as_os_str()));
             matches.items.push(PlannedUpload { file: path, blob });
         }
@@ -106,18 +79,18 @@ pub(super) fn find(
 
     if !(may_be_folder && is_one_file) {
         let scope = if may_be_folder { SearchScope::Folders } else { SearchScope::Files };
-        matches.skipped.extend(find_skipped(file, context, scope, unwritten));
-        matches.skipped.extend(find_hidden(file, context, unwritten));
+        matches.skipped = find_skipped(file, context, scope, inputs);
+        matches.skipped.extend(find_hidden(file, context, inputs));
     }
     matches
 }
 
+fn is_unchanged_input(inputs: &InputRecord, working_dir: &Path, path: &Path) -> bool {
+    path.strip_prefix(working_dir).is_ok_and(|relative| inputs.has_unchanged(working_dir, relative))
+}
+
 /// Finds the hidden files that the task has made below the folder of `FOLDER/**`.
-fn find_hidden(
-    file: &OutputFile,
-    context: &UploadContext,
-    unwritten: &UnwrittenFiles,
-) -> Vec<PathBuf> {
+fn find_hidden(file: &OutputFile, context: &UploadContext, inputs: &InputRecord) -> Vec<PathBuf> {
     let Some(folder) = folder_of_tree(&file.pattern) else { return Vec::new() };
     let working_dir = context.directories.working();
 
@@ -129,7 +102,7 @@ fn find_hidden(
     let all = search(folder, SearchScope::Folders);
     let visible = search(&file.pattern, SearchScope::Files);
     all.difference(&visible)
-        .filter(|path| !unwritten.contains(&working_dir, path))
+        .filter(|path| !is_unchanged_input(inputs, &working_dir, path))
         .cloned()
         .collect()
 }
@@ -146,7 +119,7 @@ fn find_skipped(
     file: &OutputFile,
     context: &UploadContext,
     scope: SearchScope,
-    unwritten: &UnwrittenFiles,
+    inputs: &InputRecord,
 ) -> Vec<PathBuf> {
     let working_dir = context.directories.working();
     let text = expand(&file.pattern, |name| context.environment.get(name).map(String::as_str));
@@ -158,7 +131,7 @@ fn find_skipped(
         }
         !enters_folders
             && path.read_dir().is_ok_and(|mut entries| entries.next().is_some())
-            && !unwritten.contains(&working_dir, path)
+            && !is_unchanged_input(inputs, &working_dir, path)
     };
     // The worker may see more than the task did, so it names nothing outside the task's folder.
     let real_dir = working_dir.canonicalize().unwrap_or_else(|_| working_dir.clone());
@@ -225,19 +198,4 @@ pub(super) fn explain_conflict(
         );
         FailureInfo::user("FileUploadConflict", message)
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_pattern_without_a_leading_name_skips_copies() {
-        for pattern in ["*.db", "./*/a", "**", ".", "./"] {
-            assert!(skips_copies(pattern), "{pattern}");
-        }
-        for pattern in ["a.db", "ref/", "./ref/*", "ref/**"] {
-            assert!(!skips_copies(pattern), "{pattern}");
-        }
-    }
 }
