@@ -16,8 +16,9 @@ use std::path::PathBuf;
 #[doc(hidden)]
 pub use crate::released_paths::process::*;
 
-/// The version of [`ProcessSpec`] that this keeper supports.
-pub const LEVEL: u32 = 4;
+/// The version of this keeper, which says what it supports of [`ProcessSpec`]. A worker replaces
+/// only a keeper of a lower level, so a release that fixes the keeper has to raise it too.
+pub const LEVEL: u32 = 5;
 
 /// The path for output that is discarded.
 pub const DEV_NULL: &str = "/dev/null";

@@ -286,9 +286,10 @@ pub fn status_notes(cluster: &Cluster, caller: &BatchCaller) -> Vec<String> {
             };
             notes.push(format!(
                 "the keeper on {name} is older than its worker. The keeper is the process that \
-                 supervises tasks, and an old keeper gives them less time to exit when the machine \
-                 shuts down. A keeper from before release 7732dae also lacks kernel limits and \
-                 folder snapshots, and kills its tasks during an outage. {remedy}"
+                 supervises tasks. An old keeper may give them less time to exit when the machine \
+                 shuts down, or fail to stop them while a disk hangs. A keeper from before release \
+                 7732dae also lacks kernel limits and folder snapshots, and kills its tasks during \
+                 an outage. {remedy}"
             ));
         }
 
