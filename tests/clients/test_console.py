@@ -48,6 +48,7 @@ def farm():
         cluster.remove()
 
 
+@pytest.mark.timeout(300)
 def test_each_page_opens_and_anybody_can_use_it(farm, visit):
     page = visit(link(farm))
     views = [f"/jobs/frames?view={view}" for view in ("times", "graph", "events", "settings")]

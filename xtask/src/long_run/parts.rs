@@ -9,7 +9,7 @@ use crate::workspace::{self, root};
 use anyhow::Result;
 
 /// The file names at which the second and each later part of `tests/clients` begins.
-const CLIENT_BOUNDARIES: &[&str] = &["test_d", "test_l", "test_s"];
+const CLIENT_BOUNDARIES: &[&str] = &["test_c", "test_d", "test_l", "test_s"];
 /// The same for `tests/cluster`, whose tests run one at a time.
 const CLUSTER_BOUNDARIES: &[&str] =
     &["test_do", "test_f", "test_fo", "test_ki", "test_mp", "test_sl", "test_slurm_s", "test_t"];
