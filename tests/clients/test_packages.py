@@ -62,7 +62,7 @@ def test_the_archive(packages, tmp_path):
         for line in lines_of("docs/development/README.md", "lote sim list")
     ]
     assert "mixed-faults" in found and (tmp_path / "report.html").exists()
-    assert len(sweeps) == 2, (report, sweeps)
+    assert len(sweeps) == 3, (report, sweeps)
     assert "Submit jobs, follow them" in (tmp_path / "share/man/man1/lote-job.1").read_text()
     assert (tmp_path / "share/doc/lote/docs/getting-started/workstation.md").exists()
     completions = tmp_path / "share/bash-completion/completions/lote"
