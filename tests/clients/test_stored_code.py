@@ -92,8 +92,9 @@ def test_a_wider_array_warns_about_the_old_shards(user):
     user.upload("in@@", {"numbers": "1\n2\n3\n4\n"})
     job = "submit --id shards@@ --resume --wait --input lote:in@@/ --store {}.part --store-in lote:out@@"
 
-    write_script(user, "touch $SLURM_ARRAY_TASK_ID.part")
+    write_script(user, 'echo "one of $SLURM_ARRAY_TASK_COUNT tasks"\ntouch $SLURM_ARRAY_TASK_ID.part')
     assert "warning" not in user(f"{job} --array 0 ./shard.sh") + user(f"{job} --array 0-1 ./shard.sh")
+    assert user.show("lote:out@@/0.part")["state"] == "current"
 
     write_script(user, 'awk "NR % $SLURM_ARRAY_TASK_COUNT == $SLURM_ARRAY_TASK_ID" numbers >$SLURM_ARRAY_TASK_ID.part')
     assert "warning" not in user(f"{job} --array 0-1 ./shard.sh")

@@ -41,7 +41,8 @@ pub(in crate::submit) fn add(
     let Some(script) = &arguments.script else { return Ok(None) };
 
     let mentioned: BTreeSet<&str> = find_mentions(&script.text).map(|(name, _)| name).collect();
-    let mut read_values = BTreeMap::new();
+    let used = find_used_variables(&script.text);
+    let mut used_values = BTreeMap::new();
     for (name, value) in slurm_variables(script, arguments, destination, id)? {
         let is_wanted = match script.kind {
             ScriptKind::Plain => mentioned.contains(name) && ARRAY_VARIABLES.contains(&name),
@@ -55,7 +56,7 @@ pub(in crate::submit) fn add(
             .get(name)
             .is_some_and(|existing| !destination.place.is_inherited(name, existing));
         if is_wanted && !is_set_by_user {
-            read_values.extend(mentioned.contains(name).then(|| (name, value.clone())));
+            used_values.extend(used.contains(name).then(|| (name, value.clone())));
             environment.insert(name.to_owned(), value);
         }
     }
@@ -72,15 +73,36 @@ pub(in crate::submit) fn add(
             Vec::from_iter(missing).join(", ")
         );
     }
-    Ok(find_division(&read_values, arguments.array.is_none()))
+    Ok(find_division(&used_values, arguments.array.is_none()))
 }
 
-/// `read_values` has the variables that the script both names and gets from Lote.
-fn find_division(read_values: &BTreeMap<&str, String>, is_list: bool) -> Option<Division> {
-    let bounds = Vec::from_iter(BOUND_VARIABLES.iter().filter_map(|name| read_values.get(name)));
-    let uses_list_numbers = is_list && read_values.contains_key("SLURM_ARRAY_TASK_ID");
+/// `used_values` has the variables that the script both uses and gets from Lote.
+fn find_division(used_values: &BTreeMap<&str, String>, is_list: bool) -> Option<Division> {
+    let bounds = Vec::from_iter(BOUND_VARIABLES.iter().filter_map(|name| used_values.get(name)));
+    let uses_list_numbers = is_list && used_values.contains_key("SLURM_ARRAY_TASK_ID");
     (uses_list_numbers || !bounds.is_empty())
         .then(|| Division { bounds: Digest::of(bounds), uses_list_numbers })
+}
+
+/// The Slurm variables on which a script's results may depend. Many scripts begin with a message
+/// such as "task 3 of 8", which divides no work.
+fn find_used_variables(script: &str) -> BTreeSet<&str> {
+    let redirects_output = script.lines().any(|line| line.contains("exec ") && line.contains('>'));
+    let working_lines = script.lines().filter(|line| redirects_output || !is_log_message(line));
+    working_lines.flat_map(find_mentions).map(|(name, _)| name).collect()
+}
+
+/// Whether a line certainly does nothing but print to the task's log. An indented line does not
+/// count, because it may be in a function or a loop whose output goes elsewhere.
+fn is_log_message(line: &str) -> bool {
+    let command = line.trim_end().trim_end_matches(">&2");
+    let command = command.replace("$(date)", "").replace("$(hostname)", "");
+
+    let prints = command.starts_with("echo ") || command.starts_with("printf '");
+    let does_more = command.contains(['|', '&', ';', '>', '`'])
+        || command.contains("$(")
+        || command.ends_with('\\');
+    prints && !does_more
 }
 
 fn misleads_launchers(name: &str, arguments: &SubmitArguments) -> bool {
@@ -146,4 +168,34 @@ fn find_mentions(script: &str) -> impl Iterator<Item = (&str, bool)> {
         let (name, following) = rest.split_at(length);
         (name, following.starts_with([':', '-', '+']))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_variable_that_is_only_logged_is_not_used() {
+        for (script, is_used) in [
+            ("echo \"task 1 of $COUNT\"\n./fit", false),
+            ("echo \"$(date): one of ${COUNT} on $(hostname)\" >&2\r\n", false),
+            ("printf 'one of %s\\n' $COUNT", false),
+            ("echo one of $COUNT\n./fit $COUNT", true),
+            ("echo start; ./fit $COUNT", true),
+            ("echo start && ./fit $COUNT", true),
+            ("echo $COUNT | ./fit", true),
+            ("echo $COUNT >out", true),
+            ("echo $COUNT \\\n>out", true),
+            ("echo $(./fit $COUNT)", true),
+            ("echo `./fit $COUNT`", true),
+            ("printf -v shards %s $COUNT", true),
+            ("exec >out\necho $COUNT", true),
+            ("shards() {\n    echo $COUNT\n}", true),
+            ("# fit.py reads COUNT\n./fit.py", true),
+        ] {
+            let script = script.replace("COUNT", "SLURM_ARRAY_TASK_COUNT");
+            let used = find_used_variables(&script);
+            assert_eq!(used.contains("SLURM_ARRAY_TASK_COUNT"), is_used, "{script}");
+        }
+    }
 }
