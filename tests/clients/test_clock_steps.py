@@ -51,7 +51,9 @@ def test_a_clock_that_is_wrong_by_a_year_for_an_hour_deletes_nothing(members, cl
     run_job(members, "due")
     clock.suspend(10 * HOUR)
     run_job(members, "brief", "--keep-output", "30m")
-    run_job(members, "kept", "--keep-output", "7d")
+    # The delay lets the leader acknowledge the end of `brief`. Otherwise a restarted worker would report that end
+    # again, and keep the output from then on.
+    run_job(members, "kept", "--begin", "2s", "--keep-output", "7d")
     members.ok("submit", "--id", "held", "--hold", "--", "true")
     members.ok("account", "token", "issue", "monthly", "--expires", "30d")
     join_token = members.token("--expires", "1d")

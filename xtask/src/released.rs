@@ -175,6 +175,14 @@ const LINKS_TO_RUNS: (&str, &str) = (
     "the console's page of results covers all runs of a job, and no longer links to each",
 );
 
+/// A test of the releases from c1bbbf64 on.
+const KILLED_BEFORE_ACKNOWLEDGEMENT: (&str, &str) = (
+    "test_clock_steps.py::\
+     test_a_clock_that_is_wrong_by_a_year_for_an_hour_deletes_nothing[at_boot]",
+    "on a fast machine it kills its worker too early, and then fails with d3852c45 too; its \
+     current version checks the same values",
+);
+
 /// A test that is skipped for every release.
 const EMULATED_LAB: (&str, &str) = (
     clients::REAL_LAB,
@@ -441,6 +449,7 @@ pub fn client_tests(
         let mut skipped_tests = release.skipped_tests.to_vec();
         skipped_tests.extend(FAILURES_UNLIKE_AZURE);
         skipped_tests.extend(TASK_LOCKS_QUEUE);
+        skipped_tests.push(KILLED_BEFORE_ACKNOWLEDGEMENT);
         skipped_tests.extend([LINKS_TO_RUNS, EMULATED_LAB, FORM_WITHOUT_PREFIX, EXACT_LISTING]);
         if release.is_before_task_users {
             pytest = pytest.plugin("before_task_users");
