@@ -21,13 +21,14 @@ print("has", len(taken), flush=True)
 if "GATE" in os.environ:
     fcntl.flock(open(os.environ["GATE"]), fcntl.LOCK_SH)
 """
-# Four processes that use the same memory, as those of a pool of workers do.
+# Four processes that use the same memory, as those of a pool of workers do. Each writes its line in one call, so that
+# the lines cannot mix.
 SHARE = """
 import os, time
 taken = b"1" * (60 << 20)
 children = [pid for pid in (os.fork() for _ in range(3)) if pid]
 time.sleep(1)
-print(taken.count(b"1") >> 20)
+os.write(1, b"%d\\n" % (taken.count(b"1") >> 20))
 """
 
 
