@@ -87,18 +87,38 @@ fn find_division(used_values: &BTreeMap<&str, String>, is_list: bool) -> Option<
 /// The Slurm variables on which a script's results may depend. Many scripts begin with a message
 /// such as "task 3 of 8", which divides no work.
 fn find_used_variables(script: &str) -> BTreeSet<&str> {
-    let redirects_output = script.lines().any(|line| line.contains("exec ") && line.contains('>'));
-    let working_lines = script.lines().filter(|line| redirects_output || !is_log_message(line));
-    working_lines.flat_map(find_mentions).map(|(name, _)| name).collect()
+    let mut used = BTreeSet::new();
+    let mut prints_to_log = true;
+    for line in script.lines().map(str::trim) {
+        if prints_to_log && is_plain_message(line) {
+            continue;
+        }
+
+        prints_to_log &= !may_redirect_later_lines(line);
+        used.extend(find_mentions(line).map(|(name, _)| name));
+    }
+    used
 }
 
-/// Whether a line certainly does nothing but print to the task's log. An indented line does not
-/// count, because it may be in a function or a loop whose output goes elsewhere.
-fn is_log_message(line: &str) -> bool {
-    let command = line.trim_end().trim_end_matches(">&2");
-    let command = command.replace("$(date)", "").replace("$(hostname)", "");
+/// Whether a line begins a block, a function or a here-document, continues on the next line, or
+/// runs `exec`. The end of a block is not looked for, because that would need a shell's parser.
+fn may_redirect_later_lines(line: &str) -> bool {
+    const KEYWORDS: [&str; 7] = ["case", "do", "exec", "function", "then", "{", "("];
+    if line.starts_with('#') {
+        return false;
+    }
 
-    let prints = command.starts_with("echo ") || command.starts_with("printf '");
+    line.split([' ', '\t', ';']).any(|word| KEYWORDS.contains(&word))
+        || line.contains("()")
+        || line.contains("<<")
+        || line.ends_with(['(', '`', '|', '\\'])
+}
+
+/// Whether a line only prints text, without running or redirecting anything else.
+fn is_plain_message(line: &str) -> bool {
+    let command = line.trim_end_matches(">&2").replace("$(date)", "").replace("$(hostname)", "");
+
+    let prints = ["echo ", "printf '", "printf \""].iter().any(|start| command.starts_with(start));
     let does_more = command.contains(['|', '&', ';', '>', '`'])
         || command.contains("$(")
         || command.ends_with('\\');
@@ -180,6 +200,7 @@ mod tests {
             ("echo \"task 1 of $COUNT\"\n./fit", false),
             ("echo \"$(date): one of ${COUNT} on $(hostname)\" >&2\r\n", false),
             ("printf 'one of %s\\n' $COUNT", false),
+            ("# What to do\nprintf \"one of %s\" $COUNT\nfor x in a; do ./fit; done", false),
             ("echo one of $COUNT\n./fit $COUNT", true),
             ("echo start; ./fit $COUNT", true),
             ("echo start && ./fit $COUNT", true),
@@ -191,6 +212,12 @@ mod tests {
             ("printf -v shards %s $COUNT", true),
             ("exec >out\necho $COUNT", true),
             ("shards() {\n    echo $COUNT\n}", true),
+            ("shards(){\necho $COUNT\n}", true),
+            ("for x in a; do\necho $COUNT\ndone >out", true),
+            ("if true; then\necho $COUNT\nfi >out", true),
+            ("{\necho $COUNT\n} >out", true),
+            ("shards=$(\necho $COUNT\n)", true),
+            ("sh >out <<END\necho $COUNT\nEND", true),
             ("# fit.py reads COUNT\n./fit.py", true),
         ] {
             let script = script.replace("COUNT", "SLURM_ARRAY_TASK_COUNT");
