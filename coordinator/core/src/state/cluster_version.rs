@@ -85,6 +85,8 @@ impl ClusterVersion {
     pub const V16: ClusterVersion = ClusterVersion(16);
     /// Adds: a task of a stored job gives up its slots while it stores its results.
     pub const V17: ClusterVersion = ClusterVersion(17);
+    /// The version under development. It has no commands of its own yet.
+    pub const V18: ClusterVersion = ClusterVersion(18);
     /// The version of the simulated [next build](play_next_build). Tests recognise it by its
     /// behaviour: ETags go up by two, and it has one extra command.
     #[cfg(debug_assertions)]
@@ -100,7 +102,7 @@ impl fmt::Display for ClusterVersion {
 /// The oldest version that this build supports.
 pub const OLDEST: ClusterVersion = ClusterVersion::V8;
 /// The newest version that this build supports.
-pub const NEWEST: ClusterVersion = ClusterVersion::V17;
+pub const NEWEST: ClusterVersion = ClusterVersion::V18;
 
 static IS_NEXT_BUILD: AtomicBool = AtomicBool::new(false);
 
