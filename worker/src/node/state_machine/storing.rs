@@ -5,9 +5,9 @@
 //! new tasks. The leader hears of the freed slots before it hears of any start in them, because it
 //! ignores a start beyond the node's slots.
 //!
-//! A pool of one node may serve as a queue in which each job reads the results of the previous one.
-//! There, the leader lets a job's last task keep its slots. The next job also has to wait for the
-//! earlier tasks, whose uploads may outlast that one.
+//! A node may serve as a queue in which each job reads the results of the previous one, so the
+//! leader lets a job's last task keep its slots. The next job also has to wait for the earlier
+//! tasks, whose uploads may outlast that one.
 
 use super::{NodeEffect, NodeMachine, RunningAttempt};
 use crate::attempt::assigned_attempt::AssignedAttempt;

@@ -32,15 +32,14 @@ impl Cluster {
     pub(crate) fn may_free_slots(&self, task: &TaskRecord, node: NodeKey) -> bool {
         self.version() >= ClusterVersion::V17
             && self.can_store_without_slots(task)
-            && !self.is_last_on_only_node(task, node)
+            && !self.is_last_of_job(task)
             && self.node(node).is_some_and(|node| self.host_speaks(node.host, STORING_PROTOCOL))
     }
 
-    /// A pool of one node may serve as a queue in which each job reads the results of the previous
-    /// one, without a dependency. So the next job must not get the slots of a job's last task.
-    fn is_last_on_only_node(&self, task: &TaskRecord, node: NodeKey) -> bool {
+    /// A node or a GPU may serve as a queue in which each job reads the results of the previous
+    /// one, without a dependency. So the next job must not get the resources of a job's last task.
+    fn is_last_of_job(&self, task: &TaskRecord) -> bool {
         self.jobs.get(&task.job).is_some_and(|job| job.ready.values().all(TaskBitSet::is_empty))
-            && self.node(node).is_some_and(|node| self.nodes_of(node.pool, None).nth(1).is_none())
     }
 
     /// Only a stored job's results are sure to be in the task's own folder. Azure's output files

@@ -212,8 +212,12 @@ fn other_jobs_keep_their_slots() {
 }
 
 #[test]
-fn the_last_task_on_a_pools_only_node_keeps_its_slots() {
+fn the_last_task_of_a_job_keeps_its_slots_although_the_pool_has_another_node() {
     let mut rig = Rig::new(stored_job());
+    let login_host = rig.w.host("login", 1);
+    let login_node = rig.w.grant(rig.w.pool_key("p"), login_host, true);
+    rig.w.ready(login_node);
+
     for index in [2, 1] {
         let attempt = rig.run(index);
         assert!(rig.may_free_slots());
