@@ -188,6 +188,7 @@ fn add_prepared_members(assignment: &mut Assignment, prepared: Assignment) {
         owner_slots: _,
         logs_to_store: _,
         may_free_slots: _,
+        is_native: _,
     } = prepared;
 }
 
@@ -340,6 +341,7 @@ fn job_assignment(cluster: &Cluster, job: JobKey, node: NodeKey) -> Option<Assig
         private_tmp: pool.rules.private_tmp,
         reclaim_idle_s: pool.rules.reclaim_idle_s,
         gpus,
+        is_native,
         is_of_slurm: spec.slurm.is_some(),
         runs_once: spec.faults.runs_once,
         is_read_by_job: !is_native && (spec.uses_task_dependencies || spec.release.is_some()),

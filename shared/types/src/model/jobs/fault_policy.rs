@@ -226,6 +226,9 @@ pub struct Assignment {
     /// results.
     #[serde(skip_serializing_if = "is_default")]
     pub may_free_slots: bool,
+    /// See [`FaultRules::is_native`]. Leaders before version 18 do not say.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_native: bool,
 }
 
 /// How a task's output files are found and named.
