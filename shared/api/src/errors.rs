@@ -154,4 +154,6 @@ codes! {
     TooManyEnableAutoScaleRequests 503
         "Automatic scaling of the pool was enabled or changed less than 30 seconds ago."
     ServerBusy 503 "Server is currently unable to receive requests. Please retry your request."
+    JobPreparationTaskOrReleaseTaskNotSpecified 409
+        "The specified job has no job preparation task or job release task."
 }
