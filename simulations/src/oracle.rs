@@ -9,6 +9,7 @@ mod busy_tasks_stay;
 mod deletions_leave_no_rows;
 mod dependencies_run_in_order;
 pub(crate) mod disks_fail_no_task;
+pub(crate) mod finished_work_is_kept;
 mod gangs_start_together;
 mod gangs_succeed_whole;
 pub(crate) mod hints_follow_running_tasks;
@@ -38,6 +39,7 @@ use borrowers_give_way::BorrowerChecker;
 use busy_tasks_stay::IdleChecker;
 use deletions_leave_no_rows::RowChecker;
 use dependencies_run_in_order::DependencyChecker;
+use finished_work_is_kept::RetryChecker;
 use gangs_start_together::GangStartChecker;
 use gangs_succeed_whole::GangChecker;
 use jobs_wake_their_pool::WakeChecker;
@@ -89,6 +91,7 @@ pub struct Oracle {
     borrowers: BorrowerChecker,
     pub pauses: IdleChecker,
     pub(crate) outputs: OutputChecker,
+    pub(crate) retries: RetryChecker,
     pub(crate) start_tasks: StartTaskChecker,
     wakes: WakeChecker,
     /// The core quota that the user has set, until the user asks to lift it.
@@ -282,6 +285,12 @@ impl Oracle {
                 self.record_result(at_ms, "gangs_succeed_whole", self.whole_gangs.check_task(task));
                 self.record_result(at_ms, "busy_tasks_stay", self.pauses.check_task(task));
                 self.record_result(at_ms, "disks_fail_no_task", disks_fail_no_task::check(task));
+
+                // Only a workflow has results.
+                if self.rows.is_some() {
+                    let result = self.retries.check_task(task);
+                    self.record_result(at_ms, "finished_work_is_kept", result);
+                }
 
                 let result = self.outputs.check_task(cluster, task);
                 self.record_result(at_ms, "outputs_are_the_last_attempts", result);

@@ -119,6 +119,16 @@ bugs! { Sabotage:
     SkipDiskProbe in "workflow",
     /// A task of a stored job gives up its slots while its command still runs.
     FreeSlotsTooEarly in "workflow",
+    /// An upload fails at its fourth broken stream, although it makes progress.
+    CountBreaks in "workflow",
+    /// Bytes that an upload sends again count as progress.
+    ResentIsProgress in "workflow",
+    /// An upload is given up while its worker has no session.
+    StallWithoutSession in "workflow",
+    /// A stopping worker cancels its uploads at once.
+    StopCancelsUploads in "workflow",
+    /// A lost attempt counts as a failed command.
+    StallUsesRetry in "workflow",
 }
 
 /// An assignment of the first waiting task that fits on a node of the pool.
@@ -152,6 +162,13 @@ pub fn alter_command(bug: Option<Sabotage>, command: &Command) -> Command {
             let was_killed =
                 |end: &AttemptEnd| matches!(end.outcome, AttemptOutcome::Killed { .. });
             attempts.retain(|report| !report.end.as_ref().is_some_and(was_killed));
+        }
+        (Some(Sabotage::StallUsesRetry), Action::Report { attempts, .. }) => {
+            for end in attempts.iter_mut().filter_map(|report| report.end.as_mut()) {
+                if matches!(end.outcome, AttemptOutcome::Lost { .. }) {
+                    end.outcome = AttemptOutcome::Exited { exit_code: 1, upload: None };
+                }
+            }
         }
         (Some(Sabotage::WaitForNoHost), Action::LeaseExpired { host }) => {
             command.action = Action::HostLost { host: *host };

@@ -37,7 +37,7 @@ LARGE_RESULT = f"head -c {RESULT_BYTES} /dev/urandom"
 class OneSlot:
     """A cluster whose only worker has one GPU and one core, or as many as `cores` says."""
 
-    def __init__(self, cluster: LoteCluster, gate, cores: int = 1, disk_mib: int | None = None):
+    def __init__(self, cluster: LoteCluster, gate, cores: int = 1, disk_mib: int | None = None, options=()):
         self.cluster = cluster
         self.gate = gate
         self.folder = cluster.folder / "user"
@@ -45,9 +45,8 @@ class OneSlot:
 
         self.worker = cluster.new_worker()
         self.worker.cores = cores
-        self.worker.more = ["--gpus", "1"]
-        if disk_mib:
-            Disk(self.worker.data_dir, disk_mib)
+        self.worker.more = ["--gpus", "1", *options]
+        self.disk = Disk(self.worker.data_dir, disk_mib) if disk_mib else None
         self.worker.start(cluster.token("worker"))
         wait_for("the worker", lambda: cli.sessions(cluster.leader().status()), PATIENCE)
 
@@ -262,7 +261,7 @@ def test_a_disk_without_a_margin_keeps_the_slot(one_slot):
 
 
 def test_tasks_that_each_fill_most_of_the_disk_succeed(one_slot):
-    """Inputs and results also pass through the worker's cache, so each task needs 60 of the 100 MiB."""
+    """Inputs also pass through the worker's cache, so each task needs 60 of the 100 MiB."""
     rig = one_slot(disk_mib=100)
     for path in (rig.folder / "inputs").iterdir():
         path.write_bytes(os.urandom(26 * MIB))

@@ -16,6 +16,7 @@
 //! * [`stamped_inputs`]: checks that the inputs of a stored job have not changed since its launch.
 //! * [`redirect_output`]: redirects the output to files of the task's user.
 //! * [`upload`], [`pattern`]: upload the output files that match a pattern.
+//! * [`stall`]: when a transfer without progress is given up; pure.
 //! * [`transfer_timer`]: how long the attempt spends on its inputs and results; pure.
 //!
 //! Its process:
@@ -50,9 +51,10 @@ mod sent_files;
 mod site_variables;
 mod slurm_commands;
 mod slurm_notices;
+pub(crate) mod stall;
 mod stamped_inputs;
 pub mod state_machine;
-mod step_machine;
+pub(crate) mod step_machine;
 mod transfer_timer;
 mod unpack;
 pub mod upload;

@@ -24,18 +24,21 @@ use crate::users::{AccountGroups, TaskUsers};
 use actix::dev::ToEnvelope;
 use actix::{Addr, Handler, Message};
 use lote_keeper::client::KeeperLink;
+use lote_keeper::leftovers::StoppedWriter;
 use lote_keeper::versions::KeeperFeatures;
 use lote_keeper::wire::KeeperRequest;
 use lote_shared::ca_bundle;
 use lote_types::model::{BootId, MachineFault, PortRange};
 use lote_types::protocol::host::NodeGrant;
 use lote_types::spec::folder_snapshot::MOUNTS_LABEL;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
 /// The context that the host's actors share. It is created when the keeper connects, and dropped
 /// when any part of the host fails.
@@ -49,6 +52,11 @@ pub struct HostContext {
     pub clock: HostClock,
     pub keeper: KeeperLink,
     pub outgoing: HostOutbox,
+    pub(crate) has_session: AtomicBool,
+    /// Is cancelled when a stopping worker has no time left for uploads.
+    pub(crate) stop_deadline: CancellationToken,
+    /// What the keeper has reported ahead of each exit, until the attempt takes it.
+    pub(crate) stopped_writers: Mutex<BTreeMap<String, Vec<StoppedWriter>>>,
     pub(crate) ends: Arc<EndStore>,
     pub(crate) store: ClusterStore,
     pub retries: Retries,

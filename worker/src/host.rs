@@ -62,6 +62,7 @@ use actix::Addr;
 use futures::future::OptionFuture;
 use input_channels::{HostInput, HostInputs};
 use keeper_upgrade::{KeeperUpgrade, OldKeeper};
+use lote_keeper::leftovers::STOPPED_WRITERS_PROPERTY;
 use lote_keeper::wire::{self, AttemptExit, KeeperEvent, KeeperRequest};
 use lote_shared::network::Network;
 use lote_types::model::{
@@ -77,6 +78,7 @@ use reboot::Rebooter;
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -421,10 +423,15 @@ impl HostLoop {
                 if let Some((node, AttemptName::Task(attempt))) = parse_key(&key)
                     && let Some(node) = self.nodes.get(&node)
                 {
-                    signal(
-                        &node.actor,
-                        ToNode::Result { attempt, members: properties.as_str().into() },
-                    );
+                    let members = ExtraProperties::from(properties.as_str());
+                    // A process that has exited with 0 has no other property. The attempt decides
+                    // which of its files the user hears of.
+                    match members.get(STOPPED_WRITERS_PROPERTY) {
+                        Some(writers) => {
+                            _ = self.context.stopped_writers.lock().insert(key, writers)
+                        }
+                        None => signal(&node.actor, ToNode::Result { attempt, members }),
+                    }
                 }
                 return;
             }
@@ -461,7 +468,10 @@ impl HostLoop {
                 let hello = self.hello().await;
                 let _ = reply.send(hello);
             }
-            SessionEvent::Welcome { welcome, restarted } => self.on_welcome(*welcome, restarted),
+            SessionEvent::Welcome { welcome, restarted } => {
+                self.context.has_session.store(true, Ordering::Relaxed);
+                self.on_welcome(*welcome, restarted);
+            }
             SessionEvent::Message(LeaderMessage::RebootMachine(order)) => {
                 // The leader repeats the order, so a worker that is still busy can skip it.
                 if let Some(rebooter) = &self.rebooter
@@ -489,7 +499,7 @@ impl HostLoop {
                     signal(&node.actor, ToNode::Session { keep: Arc::default(), restarted: false });
                 }
             }
-            SessionEvent::Disconnected => {}
+            SessionEvent::Disconnected => self.context.has_session.store(false, Ordering::Relaxed),
         }
     }
 

@@ -83,6 +83,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
+use temporary::TemporaryHandle;
 use terminals::Terminals;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
@@ -93,6 +94,15 @@ use users::TaskUsers;
 
 #[doc(hidden)]
 pub use crate::released_paths::root::*;
+
+/// The private cores that the simulator drives. No release promises them, so they may change.
+#[doc(hidden)]
+pub mod for_simulator {
+    pub use crate::attempt::stall::StallRules;
+    pub use crate::attempt::step_machine::{AttemptStep, StepInput, StepMachine, StepPlan};
+    pub use crate::transfer::hint_queue::HintQueue;
+    pub use crate::transfer::progress::{Fault, TransferId, TransferProgress, Trouble};
+}
 
 /// The cap, in bytes, on the default disk reserve. The default is a tenth of the disk, which would
 /// be too much on a large shared disk.
@@ -190,7 +200,7 @@ pub struct WorkerConfig {
     pub kept_logs: Option<PathBuf>,
     pub hooks: hooks::Hooks,
     /// Makes this a worker that is meant to end.
-    pub temporary: Option<temporary::TemporaryHandle>,
+    pub temporary: Option<TemporaryHandle>,
     /// The only way to the coordinators, whichever addresses they have.
     pub gateway: Option<GatewayLookup>,
 }
@@ -207,6 +217,7 @@ pub struct Worker {
     _background: JoinSet<()>,
     identity_sockets: Vec<IdentitySocket>,
     snapshots: Arc<SnapshotStore>,
+    temporary: Option<TemporaryHandle>,
 }
 
 impl Worker {
@@ -292,6 +303,7 @@ impl Worker {
 
         // The supervisor holds these parts for the actors, and shares them with two servers.
         let (control, receiver) = mpsc::channel(1);
+        let temporary = config.temporary.clone();
         let supervisor = Supervisor {
             network: network.clone(),
             coordinators,
@@ -321,6 +333,7 @@ impl Worker {
             _background: background,
             identity_sockets,
             snapshots,
+            temporary,
         })
     }
 
@@ -329,8 +342,8 @@ impl Worker {
         self.network.peer()
     }
 
-    /// Ends every task within `grace` and stops the keeper. The tasks are reported as lost, so they
-    /// run again elsewhere without using up a retry.
+    /// Ends every task within `grace` and stops the keeper. A task that has stored its results by
+    /// then succeeds; the others run again elsewhere without using up a retry.
     pub async fn shutdown(mut self, grace: Duration) {
         let (done, stopped) = oneshot::channel();
         if self.control.send(Control::Stop { grace, done }).await.is_ok() {
@@ -346,7 +359,13 @@ impl Worker {
     /// cluster. Returns the results that the cluster does not have, after copying them to `target`.
     pub async fn leave(self, target: Option<RescueTarget>) -> Vec<UnsentResult> {
         let snapshots = Arc::clone(&self.snapshots);
-        self.stop_and_save(move || snapshots.rescue_results(target.as_ref())).await
+        let temporary = self.temporary.clone();
+        let save = move || {
+            let mut unsent = snapshots.rescue_results(target.as_ref());
+            unsent.extend(temporary.iter().flat_map(|it| it.handover.unstored_results()));
+            unsent
+        };
+        self.stop_and_save(save).await
     }
 
     /// Stops a temporary worker, and then runs `save` on a blocking thread.

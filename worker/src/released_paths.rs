@@ -128,6 +128,11 @@ pub mod attempt_packages {
     pub use crate::attempt::packages::install as deploy;
 }
 
+pub mod attempt_state_machine {
+    /// The former time limit for uploads, which are now limited only if they make no progress.
+    pub const UPLOAD_LIMIT_MS: u64 = 3_600_000;
+}
+
 pub mod attempt_upload {
     pub use crate::attempt::upload::ReadPermissions as Reader;
 }
@@ -214,8 +219,11 @@ mod methods {
     use crate::node_files::node_log::NodeLog;
     use crate::services::identity_socket::IdentitySocket;
     use crate::session::coordinators::KnownCoordinators;
+    use crate::snapshots::SnapshotStore;
+    use crate::snapshots::staging_folder::{Stage, StageRecord};
     use crate::terminals::TerminalView;
     use crate::terminals::Terminals;
+    use crate::transfer::Retries;
     use crate::transfer::cluster_store::ClusterStore;
     use crate::transfer::content_part::ContentPart;
     use crate::transfer::swarm::Bundle;
@@ -245,6 +253,8 @@ mod methods {
     use lote_types::protocol::host::HostMessage;
     use lote_types::protocol::host::TaskLaunch;
     use lote_types::protocol::members::Member;
+    use lote_types::protocol::snapshot_results::ResultKind;
+    use std::path::PathBuf;
     use std::sync::Arc;
 
     #[doc(hidden)]
@@ -405,6 +415,26 @@ mod methods {
     impl NodeMachine {
         pub fn on_said(&mut self, attempt: AttemptRef, line: String) {
             self.on_failure_line(attempt, line)
+        }
+    }
+
+    #[doc(hidden)]
+    impl crate::attempt::state_machine::AttemptMachine {
+        /// Does nothing, because uploads have no such limit any more.
+        pub fn double_upload_limit(&mut self) {}
+    }
+
+    #[doc(hidden)]
+    impl SnapshotStore {
+        pub async fn save(
+            self: Arc<Self>,
+            (stage, record): (Stage, StageRecord),
+            kind: ResultKind,
+            shown_at: PathBuf,
+            retries: Retries,
+        ) -> Result<(), String> {
+            let stored = self.store_or_set_aside(stage, record, kind, shown_at, retries).await;
+            stored.map_err(|not_stored| not_stored.reason)
         }
     }
 

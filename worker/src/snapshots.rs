@@ -36,6 +36,7 @@ mod upper_layer;
 mod uv_lock;
 
 pub(crate) use self::mounting::TaskAccess;
+pub(crate) use self::store_changes::NotStored;
 use crate::transfer::Retries;
 use crate::transfer::cluster_store::ClusterStore;
 use crate::users::TaskUser;

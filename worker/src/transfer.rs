@@ -13,10 +13,12 @@ pub(crate) mod content_part;
 pub(crate) mod hint_fetcher;
 pub(crate) mod hint_queue;
 pub mod http;
+pub(crate) mod progress;
 pub mod swarm;
 mod task_downloads;
 pub(crate) mod write_from_cache;
 
+use self::progress::Fault;
 use futures::future::BoxFuture;
 use lote_shared::chunks::Manifest;
 use lote_types::model::Producer;
@@ -69,6 +71,21 @@ impl Error {
             Error::TimedOut | Error::Away(_) | Error::Broken(_) => true,
             Error::Status(status) => matches!(status, 408 | 429 | 500..=599),
             _ => false,
+        }
+    }
+
+    /// Whose fault this error of the cluster's own storage is.
+    pub(crate) fn fault(&self) -> Fault {
+        match self {
+            Error::Away(_) => Fault::Refused,
+            Error::TimedOut | Error::Broken(_) | Error::Status(500..=599) => Fault::Lote,
+            Error::NotFound
+            | Error::Denied(..)
+            | Error::Conflict(_)
+            | Error::Status(_)
+            | Error::Refused(_) => Fault::User,
+            // The attempt then examines the disk, and runs again if that is to blame.
+            Error::Create(_) | Error::Write(_) | Error::Read(_) => Fault::User,
         }
     }
 
@@ -199,14 +216,15 @@ async fn open_for_upload(path: &Path) -> Result<Arc<File>, Error> {
     Ok(Arc::new(file.into_std().await))
 }
 
-/// The retry count and back-off for transient faults.
+/// The retry count and back-off for transient faults. The count does not limit an attempt's inputs
+/// and outputs in the cluster's own storage.
 #[derive(Debug, Clone, Copy)]
 pub struct Retries {
     pub count: u32,
     /// The delay before the first retry. It doubles each time, plus up to 50% jitter.
     pub first_delay: Duration,
-    /// The total time for which the cluster's own storage may be unavailable. A coordinator's
-    /// restart, election or full disk is temporary and should not fail a task.
+    /// How long the cluster's own storage may be unavailable, and an attempt's transfers may make
+    /// no progress. A coordinator's restart, election or full disk should not fail a task.
     pub patience: Duration,
 }
 
@@ -229,27 +247,42 @@ where
     F: Future<Output = Result<T, Error>>,
 {
     let mut retries_left = retries.count;
-    let mut delay = retries.first_delay;
-    let mut waited = Duration::ZERO;
+    let mut backoff = Backoff::new(retries.first_delay);
     loop {
         let error = match operation().await {
             Err(error) if error.is_transient() => error,
             other => return other,
         };
 
-        let is_outage = matches!(error, Error::Away(_)) && waited < retries.patience;
+        let is_outage = matches!(error, Error::Away(_)) && backoff.waited < retries.patience;
         if !is_outage {
             retries_left = match retries_left.checked_sub(1) {
                 Some(retries_left) => retries_left,
                 None => return Err(error),
             };
         }
+        backoff.pause(&error).await;
+    }
+}
 
+/// The growing pauses between the tries of one transfer.
+struct Backoff {
+    delay: Duration,
+    waited: Duration,
+}
+
+impl Backoff {
+    fn new(first_delay: Duration) -> Backoff {
+        Backoff { delay: first_delay, waited: Duration::ZERO }
+    }
+
+    async fn pause(&mut self, error: &Error) {
         tracing::debug!(%error, "a file transfer failed; trying again after a pause");
-        let pause = delay + delay.mul_f64(rand::rng().random_range(0.0..0.5));
+        let pause = self.delay + self.delay.mul_f64(rand::rng().random_range(0.0..0.5));
         tokio::time::sleep(pause).await;
-        waited += pause;
-        delay = (delay * 2).min(DELAY_MAX);
+
+        self.waited += pause;
+        self.delay = (self.delay * 2).min(DELAY_MAX);
     }
 }
 

@@ -9,16 +9,9 @@ mod attempts;
 mod details;
 mod disk_fault;
 mod download;
-#[path = "../../../worker/src/transfer/hint_queue.rs"]
-#[allow(dead_code, reason = "only the real worker checks the free space for its hints")]
-mod hint_queue;
 mod hints;
 mod idle_gpus;
 mod start_task;
-// The worker's crate keeps this module private, so that its enums can grow.
-#[path = "../../../worker/src/attempt/step_machine.rs"]
-#[allow(dead_code, reason = "only the real worker asks for some of the machine's facts")]
-mod step_machine;
 mod steps;
 mod upload;
 
@@ -26,9 +19,8 @@ pub use start_task::StartRun;
 pub use upload::Upload;
 
 use self::download::SimulatedDownload;
-use self::hint_queue::HintQueue;
 use self::hints::SimulatedHints;
-use self::step_machine::{StepInput, StepMachine};
+use self::upload::AttemptUploads;
 use super::keeper::KeeperExit;
 use super::{SavedNodeState, WorkerEnvironment};
 use crate::planted_bugs::Sabotage;
@@ -46,7 +38,8 @@ use lote_types::protocol::session::{
 };
 use lote_worker::attempt::assigned_attempt::AssignedAttempt;
 use lote_worker::attempt::idle_gpus::IdleWatch;
-use lote_worker::attempt::state_machine::{self, AttemptEvent, ProcessEnd};
+use lote_worker::attempt::state_machine::{AttemptEvent, ProcessEnd};
+use lote_worker::for_simulator::{HintQueue, StepInput, StepMachine};
 use lote_worker::machine::clock::HostTime;
 use lote_worker::node::state_machine::{JournalRecord, NodeEffect, NodeMachine};
 use lote_worker::session::leader_search::LeaderSearch;
@@ -89,8 +82,10 @@ pub enum WorkerTimer {
     LookAtSource(u64),
     /// The fetch with this number has brought the inputs of a hint.
     HintFetched(u64),
-    /// An output file is transferred, or no coordinator has confirmed it yet.
-    Commit(Box<Upload>),
+    /// A piece of an output file is transferred, or no coordinator has confirmed the file yet.
+    ContinueUpload(Box<Upload>),
+    /// A stopping worker has no time left for the attempt's upload.
+    StopDeadline(AttemptRef),
     Uploaded {
         upload: Box<Upload>,
         is_stored: bool,
@@ -141,8 +136,9 @@ struct WorkerAttempt {
     context: SimulatedAttemptContext,
     steps: StepMachine,
     idle: Option<IdleWatch>,
-    /// The indices of the output files that are not stored yet.
-    uploads: Vec<usize>,
+    /// Whether the command has exited with 0, and the worker has seen that.
+    has_succeeded: bool,
+    uploads: Option<AttemptUploads>,
 }
 
 /// The node and the finished attempts that one message reports; stored until the leader
@@ -166,6 +162,9 @@ pub struct SimulatedWorker {
     /// The number of handshake messages received.
     handshake_messages: u32,
     is_welcomed: bool,
+    /// When the current session began, and how long the earlier ones lasted together.
+    welcomed_ms: u64,
+    earlier_sessions_ms: u64,
     session: Session<EndedAttempts>,
     acks: DelayedAcks,
     lease: LeaseClock,
@@ -192,6 +191,8 @@ impl Default for SimulatedWorker {
             connection: None,
             handshake_messages: 0,
             is_welcomed: false,
+            welcomed_ms: 0,
+            earlier_sessions_ms: 0,
             session: Session::new(SessionLimits::default()),
             acks: DelayedAcks::default(),
             lease: LeaseClock::new(),
@@ -212,6 +213,12 @@ impl Default for SimulatedWorker {
 impl SimulatedWorker {
     pub fn connection(&self) -> Option<NetworkSessionId> {
         self.connection
+    }
+
+    /// The total time for which this worker has had a session.
+    fn session_ms(&self, environment: &WorkerEnvironment) -> u64 {
+        let current_ms = environment.clock_ms().saturating_sub(self.welcomed_ms);
+        self.earlier_sessions_ms + if self.is_welcomed { current_ms } else { 0 }
     }
 
     fn now(&self, environment: &WorkerEnvironment) -> HostTime {
@@ -324,6 +331,7 @@ impl SimulatedWorker {
     fn on_session_end(&mut self, environment: &mut WorkerEnvironment, reason: SessionEnd) {
         let peer = self.coordinator;
         self.connection = None;
+        self.earlier_sessions_ms = self.session_ms(environment);
 
         match reason {
             _ if std::mem::take(&mut self.is_welcomed) => {
@@ -443,10 +451,11 @@ impl SimulatedWorker {
         &mut self,
         environment: &mut WorkerEnvironment,
         session: NetworkSessionId,
-        on_welcome: Welcome,
+        welcome: Welcome,
     ) {
         self.is_welcomed = true;
-        self.lease_ms = on_welcome.lease_ms;
+        self.welcomed_ms = environment.clock_ms();
+        self.lease_ms = welcome.lease_ms;
         self.change_hints(environment, HintQueue::on_new_session);
 
         // Start the first lease at the time of the `Hello` message, as the leader does. Without
@@ -457,18 +466,18 @@ impl SimulatedWorker {
             environment,
             LeaseRenewal {
                 sent_ms: self.hello_ms,
-                lease_ms: on_welcome.lease_ms,
-                now: on_welcome.now,
+                lease_ms: welcome.lease_ms,
+                now: welcome.now,
             },
         );
 
         let now = self.now(environment);
-        let granted: BTreeSet<NodeKey> = on_welcome.grants.iter().map(|grant| grant.node).collect();
-        for grant in on_welcome.grants {
+        let granted: BTreeSet<NodeKey> = welcome.grants.iter().map(|grant| grant.node).collect();
+        for grant in welcome.grants {
             self.on_grant(environment, grant);
         }
 
-        let keep: BTreeSet<AttemptRef> = on_welcome.keep.into_iter().collect();
+        let keep: BTreeSet<AttemptRef> = welcome.keep.into_iter().collect();
         let forgets_reports = environment.world.has_bug(Sabotage::ForgetReports);
         for node in self.nodes.keys().copied().collect::<Vec<_>>() {
             self.with_node(environment, node, |machine, _| {
@@ -678,7 +687,8 @@ impl SimulatedWorker {
             WorkerTimer::Piece(token) => self.on_piece(environment, token),
             WorkerTimer::LookAtSource(pull) => self.check_source(environment, pull),
             WorkerTimer::HintFetched(number) => self.on_hint_fetched(environment, number),
-            WorkerTimer::Commit(upload) => self.commit(environment, *upload),
+            WorkerTimer::ContinueUpload(upload) => self.continue_upload(environment, *upload),
+            WorkerTimer::StopDeadline(attempt) => self.on_stop_deadline(environment, attempt),
             WorkerTimer::Uploaded { upload, is_stored } => {
                 self.on_uploaded(environment, *upload, is_stored)
             }
@@ -740,7 +750,14 @@ impl SimulatedWorker {
                     );
                 }
                 NodeEffect::HostStopping { attempt } => {
-                    self.on_attempt_input(environment, attempt, AttemptEvent::ShutDown)
+                    // In a workflow, the worker may also be a temporary one that leaves.
+                    let world = &mut *environment.world;
+                    let event = if world.scenario.workflow.is_some() && world.chance.coin() {
+                        AttemptEvent::HostStopping { grace_ms: GRACE_MS }
+                    } else {
+                        AttemptEvent::ShutDown
+                    };
+                    self.on_attempt_input(environment, attempt, event)
                 }
                 NodeEffect::Tell(message) => self.send_to_leader(environment, message),
                 NodeEffect::Remember(records) => {

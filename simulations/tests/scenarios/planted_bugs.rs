@@ -107,6 +107,12 @@ found! {
     a_core_beyond_the_quota: ExceedQuota in 1..=100 by "nodes_fit_the_quota";
     a_failure_without_a_probe: SkipDiskProbe in 1..=100 by "disks_fail_no_task";
     slots_that_are_freed_too_early: FreeSlotsTooEarly in 1..=30 by "one_live_attempt_per_task";
+    breaks_that_are_counted: CountBreaks in 1..=20 by "finished_work_is_kept";
+    resent_bytes_as_progress: ResentIsProgress in 1..=20 by "finished_work_is_kept";
+    a_stall_without_a_session: StallWithoutSession in 1..=100 by "finished_work_is_kept";
+    a_stop_that_cancels_uploads: StopCancelsUploads in 1..=100 by "finished_work_is_kept";
+    a_stall_that_uses_a_retry: StallUsesRetry in 1..=20
+        by "finished_work_is_kept" | "results_are_true";
     a_task_put_back_and_forgotten: ForgetPreempted in 1..=20
         by "everything_finishes" | "no_acknowledged_write_lost";
 }

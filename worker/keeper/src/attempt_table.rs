@@ -9,11 +9,14 @@
 //! [`AttemptTable::exited`] until the worker acknowledges it. If background processes may stay, the
 //! exit is stored while they run, and the entry remains as `Lingering`.
 //!
-//! Ending an attempt ([`AttemptEnding`]) is no phase, because it can begin in any of them.
+//! Ending an attempt ([`AttemptEnding`]) is no phase, because it can begin in any of them. In
+//! `MainExited`, a [`LeftoverWait`] may come first.
 
+use super::leftovers::{LeftoverView, LeftoverWait, STOPPED_WRITERS_PROPERTY};
 use super::process::ProcessSpec;
 use super::shutdown::{self, ShutdownReason};
 use super::wire::{AttemptExit, ExitCause, KeeperEvent, ListedAttempt, ProcessUsage, SpawnError};
+use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// The exit code that shells report after SIGKILL.
@@ -77,6 +80,9 @@ pub struct AttemptEntry {
     pub clean_up: Option<Box<ProcessSpec>>,
     /// Whether background processes may keep running after the main process exits.
     pub leave_children: bool,
+    /// Set if [`ProcessSpec::waits_for_leftovers`] is.
+    pub leftover_view: Option<std::sync::Arc<LeftoverView>>,
+    pub leftover_wait: Option<LeftoverWait>,
     /// The attempt's memory limit.
     pub memory_mib: Option<u64>,
     /// See [`ProcessSpec::spared_until_ms`].
@@ -116,6 +122,16 @@ impl AttemptEntry {
 
     pub fn is_lingering(&self) -> bool {
         self.phase == EntryPhase::Lingering
+    }
+
+    /// Lets the leftovers of a command that has succeeded run on, if the attempt wants that.
+    /// Returns whether they may.
+    pub fn begin_leftover_wait(&mut self, now_ms: u64) -> bool {
+        let has_succeeded =
+            matches!(self.phase, EntryPhase::MainExited { exit: MainExit { code: 0, .. }, .. });
+        let may_wait = has_succeeded && self.ending.is_none() && self.leftover_view.is_some();
+        self.leftover_wait = may_wait.then(|| LeftoverWait::begin(now_ms));
+        may_wait
     }
 
     fn on_spawned(&mut self, new_pid: u32) {
@@ -290,6 +306,7 @@ impl AttemptTable {
 
     /// Starts ending an attempt. A repeated call can only shorten the grace period.
     pub fn end(&mut self, key: &str, cause: ExitCause, grace_ms: u64) {
+        let cause = self.end_leftover_wait(key, cause);
         let Some(entry) = self.entries.get_mut(key) else { return };
         if let EntryPhase::CleaningUp { cause: ended_by, .. } = &mut entry.phase {
             if cause == ExitCause::Deadline {
@@ -307,6 +324,19 @@ impl AttemptTable {
             }
             none => *none = Some(AttemptEnding::new(cause, grace_ms)),
         }
+    }
+
+    /// Notes the files that the leftovers still write, and returns the cause of the attempt's end.
+    fn end_leftover_wait(&mut self, key: &str, cause: ExitCause) -> ExitCause {
+        let wait = self.entries.get_mut(key).and_then(|entry| entry.leftover_wait.take());
+        let Some(writers) = wait.and_then(LeftoverWait::into_writers) else { return cause };
+
+        // After exit code 0, the result has no other property.
+        if let Some(exit) = self.main_exits.get_mut(key).filter(|_| !writers.is_empty()) {
+            exit.result_properties = json!({ STOPPED_WRITERS_PROPERTY: writers }).to_string();
+        }
+        // The time limit acts as the wait's bound. After a shutdown, the task rather runs again.
+        if cause == ExitCause::Asked && self.shutdown.is_none() { ExitCause::Itself } else { cause }
     }
 
     /// Returns the clean-up command of a killed attempt whose processes are gone. The caller spawns

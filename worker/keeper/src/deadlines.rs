@@ -130,7 +130,7 @@ fn has_lost_directory(keeper: &Keeper) -> bool {
     (found.dev(), found.ino()) != keeper.lock_identity
 }
 
-/// Starts ending the attempts when the lease's deadline has passed or the keeper shuts down.
+/// Starts ending the attempts whose deadline has passed, or all if the keeper shuts down.
 fn begin_endings(state: &mut KeeperState, now_ms: u64) {
     let table = &mut state.table;
     if table.deadline_ms.is_some_and(|deadline| deadline <= now_ms) {
@@ -145,6 +145,15 @@ fn begin_endings(state: &mut KeeperState, now_ms: u64) {
         for key in fenced.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
             table.end(&key, ExitCause::Deadline, DEADLINE_GRACE_MS);
         }
+    }
+
+    // The thread that watches the leftovers may hang.
+    let is_overdue = |entry: &AttemptEntry| {
+        entry.leftover_wait.as_ref().is_some_and(|wait| wait.bound_ms() <= now_ms)
+    };
+    let overdue = table.entries.iter().filter(|(_, entry)| is_overdue(entry));
+    for key in overdue.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
+        table.end(&key, ExitCause::Itself, LEFTOVER_GRACE_MS);
     }
 
     if is_abandoned(table, now_ms) {

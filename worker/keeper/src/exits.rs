@@ -80,12 +80,15 @@ impl Keeper {
                 self.record_exit(state, &exit);
             }
         } else if has_orphans {
-            if let Some(entry) = state.table.entries.get_mut(key) {
+            let Some(entry) = state.table.entries.get_mut(key) else { return };
+            if entry.begin_leftover_wait(now_ms) {
+                self.wake_leftover_watch.notify_one();
+            } else {
                 entry.ending.get_or_insert_with(|| {
                     AttemptEnding::new(ExitCause::Itself, LEFTOVER_GRACE_MS)
                 });
+                self.wake_warden.notify_one();
             }
-            self.wake_warden.notify_one();
         } else {
             self.finish(state, key, 0, now_ms);
         }

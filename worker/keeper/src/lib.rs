@@ -28,7 +28,7 @@
 //! waits and one write. The second wait cheaply rules out leftover processes. Re-parented processes
 //! become children of the *main thread*, while main processes are children of the spawner threads,
 //! so one `waitid(__WNOTHREAD)` on the main thread detects leftovers. Only then is `/proc`
-//! searched.
+//! searched, and leftovers get time to finish their output ([`leftovers`]).
 
 mod attempt_table;
 mod deadlines;
@@ -36,6 +36,7 @@ mod exits;
 mod isolation;
 pub mod journal;
 mod launch;
+pub mod leftovers;
 mod log;
 mod monitoring;
 mod pid_records;
@@ -115,6 +116,7 @@ struct Keeper {
     wake_warden: Condvar,
     wake_reaper: Condvar,
     wake_memory_watch: Condvar,
+    wake_leftover_watch: Condvar,
     wake_core_mover: Condvar,
     wake_recorder: Condvar,
     /// Notified whenever the recorder has tried to write a batch.

@@ -173,6 +173,7 @@ fn open_keeper(directory: &Path, lock_file: File) -> Result<(Keeper, Recorder), 
         wake_warden: Condvar::new(),
         wake_reaper: Condvar::new(),
         wake_memory_watch: Condvar::new(),
+        wake_leftover_watch: Condvar::new(),
         wake_core_mover: Condvar::new(),
         wake_recorder: Condvar::new(),
         batch_recorded: Condvar::new(),
@@ -201,6 +202,7 @@ fn start_threads(keeper: &Arc<Keeper>, recorder: Recorder) -> Result<(), Error> 
     start_thread(keeper, "warden", deadlines::run)?;
     start_thread(keeper, "directory", deadlines::watch_directory)?;
     start_thread(keeper, "meter", memory_watch::run)?;
+    start_thread(keeper, "leftovers", crate::leftovers::run)?;
     start_thread(keeper, "mover", core_pinning::run_core_mover)?;
     start_thread(keeper, "signals", shutdown::watch_signals)?;
 

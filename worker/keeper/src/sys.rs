@@ -154,9 +154,14 @@ fn read_io_counters(pid: u32) -> ProcessUsage {
     usage
 }
 
-/// Reads a file with the file permissions of this user and group. Only the calling thread switches
-/// ids, and only for the read; without the privilege to switch, it reads with its own ids.
+/// Reads a file with the file permissions of this user and group.
 pub fn read_as(user: u32, group: u32, path: &str) -> io::Result<Vec<u8>> {
+    as_reader(user, group, || std::fs::read(path))
+}
+
+/// Runs `read` with the file permissions of this user and group. Only the calling thread switches
+/// ids; without the privilege to switch, it reads with its own ids.
+pub(crate) fn as_reader<T>(user: u32, group: u32, read: impl FnOnce() -> T) -> T {
     let become_reader = |user: u32, group: u32| {
         // SAFETY: plain system calls on numbers, which glibc makes for the calling thread alone.
         // Signals and `ptrace` are checked against other ids.
@@ -167,7 +172,7 @@ pub fn read_as(user: u32, group: u32, path: &str) -> io::Result<Vec<u8>> {
     };
 
     become_reader(user, group);
-    let contents = std::fs::read(path);
+    let contents = read();
     become_reader(geteuid().as_raw(), getegid().as_raw());
     contents
 }

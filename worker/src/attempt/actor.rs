@@ -24,6 +24,7 @@ mod reserve_resources;
 mod shares;
 mod slurm;
 mod snapshot;
+mod stopped_writers;
 mod storing;
 mod subject;
 mod subordinate_ids;
@@ -178,6 +179,8 @@ pub struct AttemptActor {
     transfer_timer: TransferTimer,
     /// Whether the task cannot enter its implied `HOME`. It is set while the directories are made.
     lacks_home: Arc<OnceLock<bool>>,
+    /// A result whose writer was stopped. It is set before the upload.
+    unfinished_file: Arc<OnceLock<String>>,
     /// Whether the attempt has its outcome, and is only cleaning up.
     is_done: bool,
 }
@@ -291,6 +294,7 @@ impl AttemptActor {
             overlap: None,
             transfer_timer: TransferTimer::default(),
             lacks_home: Arc::default(),
+            unfinished_file: Arc::default(),
             is_done: false,
         };
         actor.choose_system_user();
@@ -351,6 +355,8 @@ impl AttemptActor {
             }
             AttemptStep::CheckOverlap => self.check_overlap(ctx),
             AttemptStep::FreeSlots => self.free_slots(),
+            AttemptStep::CheckTransfers => self.check_transfers(ctx),
+            AttemptStep::AwaitStopDeadline => self.await_stop_deadline(ctx),
             AttemptStep::Diagnose(failure) => self.diagnose(failure, ctx),
             AttemptStep::FreeDirectory(event) => self.free_directory(event, ctx),
             AttemptStep::LogEvent(event) => logging::event(&event),

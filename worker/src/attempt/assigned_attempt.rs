@@ -12,6 +12,13 @@ pub struct AssignedAttempt {
 }
 
 impl AssignedAttempt {
+    /// Whether the attempt may run while another one stores its results. It has to be able to run
+    /// again, in case the two fill the disk.
+    pub(crate) fn tolerates_overlap(&self) -> bool {
+        let assignment = self.launch.spec.assignment.as_ref();
+        assignment.is_none_or(|task| task.restarts == 0 && !task.runs_once)
+    }
+
     /// Whether this is a job preparation or release task (a "chore"). Chores take no slot. The main
     /// command of a multi-node task takes none either, but is not a chore.
     pub fn is_chore(&self) -> bool {

@@ -22,6 +22,9 @@ const STDERR_TAIL_BYTES: usize = 2_048;
 /// The file in the working directory in which a process names the step of its setup that failed.
 pub const SETUP_MARKER_FILE: &str = ".lote-setup";
 
+pub const FULL_DURING_OVERLAP: &str =
+    "the node's disk filled up while an earlier task was still storing its results";
+
 /// The locations to examine after a failure.
 #[derive(Debug, Clone)]
 pub struct DiagnosisSources {
@@ -32,6 +35,7 @@ pub struct DiagnosisSources {
     pub reserved_disk_bytes: u64,
     /// Output files outside the task's directory, and their user if that is not the worker's.
     pub output: Option<(OutputTo, Option<TaskUser>)>,
+    pub is_excused_by_overlap: bool,
 }
 
 /// The findings about a failed attempt.
@@ -43,6 +47,7 @@ pub struct FailureFindings {
     reason: String,
     /// Set if the disk is nearly full: the disk, and the space that the task uses on it.
     low_disk: Option<(DiskStatus, DiskSpace)>,
+    is_excused_by_overlap: bool,
     pub failed_step: Option<SetupStep>,
 }
 
@@ -95,7 +100,8 @@ pub fn examine(sources: &DiagnosisSources) -> FailureFindings {
         .ok()
         .and_then(|()| SetupStep::from_letter(letter[0]));
 
-    FailureFindings { stderr, reason, low_disk, failed_step }
+    let is_excused_by_overlap = sources.is_excused_by_overlap;
+    FailureFindings { stderr, reason, low_disk, is_excused_by_overlap, failed_step }
 }
 
 impl FailureFindings {
@@ -120,11 +126,14 @@ impl FailureFindings {
             _ => false,
         };
 
-        let cause = self
-            .low_disk
-            .as_ref()
-            .filter(|(disk, _)| has_hit_full_disk(disk))
-            .map(|(disk, usage)| disk.cause(*usage));
+        let cause = self.low_disk.as_ref().filter(|(disk, _)| has_hit_full_disk(disk)).map(
+            |(disk, usage)| match disk.cause(*usage) {
+                DiskFullCause::Own(_) if self.is_excused_by_overlap => {
+                    DiskFullCause::Others(FULL_DURING_OVERLAP.to_owned())
+                }
+                cause => cause,
+            },
+        );
 
         match (cause, input) {
             (
@@ -170,6 +179,7 @@ mod tests {
             stage: PathBuf::new(),
             reserved_disk_bytes: 0,
             output: None,
+            is_excused_by_overlap: false,
         };
         assert_eq!(examine(&place).stderr, "own\n");
         let put: [&dyn Fn(); 4] = [
@@ -205,6 +215,7 @@ mod tests {
         let room = |bytes| DiskSpace { bytes, files: 0 };
         let traces = |free, own| FailureFindings {
             failed_step: None,
+            is_excused_by_overlap: false,
             stderr: String::new(),
             reason: "cannot write".to_owned(),
             low_disk: Some((DiskStatus { free: room(free), kept: room(1 << 30) }, room(own))),
@@ -220,6 +231,8 @@ mod tests {
             !is_again(&traces(1 << 29, 0), exited(ExitCause::Itself)),
             "there is room enough for a small file"
         );
+        let during_overlap = FailureFindings { is_excused_by_overlap: true, ..traces(0, 1 << 30) };
+        assert!(is_again(&during_overlap, exited(ExitCause::Itself)));
         let (input, said) = traces(0, 1 << 30).apply_to(exited(ExitCause::Itself));
         assert_eq!(input, exited(ExitCause::Itself));
         assert!(

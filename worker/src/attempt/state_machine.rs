@@ -15,15 +15,17 @@
 //! worker; the keeper holds the process and the attempt's saved data, and [`AttemptMachine::adopt`]
 //! starts again from these.
 
+use super::stall::Stall;
 use lote_keeper::wire::{ExitCause, LEASE_OVER, SpawnError};
 use lote_types::model::{AttemptOutcome, FailureInfo, RestartCause, UploadCondition};
 use lote_types::protocol::host::KillReason;
 use smallvec::{SmallVec, smallvec};
 
+#[doc(hidden)]
+pub use crate::released_paths::attempt_state_machine::*;
+
 /// The exit code that shells report after SIGKILL.
 const SIGKILL_EXIT_CODE: i32 = 128 + 9;
-/// The time limit for uploads, separate from the task's time limit (`task-execution.md` §10).
-pub const UPLOAD_LIMIT_MS: u64 = 3_600_000;
 
 /// The task settings that the state machine needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,8 +47,7 @@ pub struct AttemptSettings {
     pub warn_before_ms: Option<u64>,
     /// Whether the process also gets the warning signal before a requeue.
     pub warns_of_requeue: bool,
-    /// Whether the attempt keeps running after the host's lease expires. The attempt's uploads then
-    /// wait for a coordinator indefinitely.
+    /// Whether the attempt keeps running after the host's lease expires.
     pub outlives_lease: bool,
     /// Whether the attempt is one node's part of a multi-node task. Its outcome `Killed` confirms
     /// that it lived until it was asked to end.
@@ -124,7 +125,8 @@ pub enum AttemptEvent {
     },
     /// Updates whether a non-zero exit code is final.
     LastTry(bool),
-    /// The worker is shutting down. The task runs again elsewhere without using up a retry.
+    /// The worker is shutting down. The task runs again elsewhere without using up a retry, unless
+    /// only its uploads are left.
     HostStopping {
         grace_ms: u64,
     },
@@ -193,7 +195,7 @@ enum AttemptPhase {
     Preparing,
     Fetching,
     Running,
-    Uploading { result: ProcessResult, limit_ms: u64, survivors: u32 },
+    Uploading { result: ProcessResult, survivors: u32 },
     Done,
 }
 
@@ -260,12 +262,39 @@ impl AttemptMachine {
         self.phase = AttemptPhase::Admitting;
     }
 
-    /// Gives the running upload twice its usual time, for a node that uploads for twice as many
-    /// attempts as it runs.
-    pub fn double_upload_limit(&mut self) {
-        if let AttemptPhase::Uploading { limit_ms, .. } = &mut self.phase {
-            *limit_ms = limit_ms.saturating_add(UPLOAD_LIMIT_MS);
+    /// Ends an upload for which a stopping worker has no time left.
+    pub(super) fn interrupt_upload(&mut self) -> AttemptEffects {
+        if self.is_uploading() {
+            self.end(EndReason::HostStopping, 0)
+        } else {
+            AttemptEffects::new()
         }
+    }
+
+    /// Gives up a download or an upload. A command that has failed keeps its outcome.
+    pub(super) fn abandon_transfer(&mut self, stall: Stall) -> AttemptEffects {
+        let Stall { failure, may_run_again } = stall;
+        let (outcome, survivors) = match self.phase {
+            AttemptPhase::Fetching if may_run_again => (lost(failure.message), 0),
+            AttemptPhase::Fetching => (AttemptOutcome::NotStarted(failure.into()), 0),
+            AttemptPhase::Uploading { result: ProcessResult::Exited(0), survivors }
+                if may_run_again =>
+            {
+                (lost(failure.message), survivors)
+            }
+            AttemptPhase::Uploading { result, survivors } => {
+                (outcome_after_uploads(result, Some(failure)), survivors)
+            }
+            _ => return AttemptEffects::new(),
+        };
+
+        let mut effects = smallvec![AttemptEffect::CancelTransfer];
+        effects.extend(self.finish(outcome, survivors));
+        effects
+    }
+
+    pub(super) fn is_uploading(&self) -> bool {
+        matches!(self.phase, AttemptPhase::Uploading { .. })
     }
 
     /// Whether the attempt uploads its files, and none of its processes is left.
@@ -280,10 +309,7 @@ impl AttemptMachine {
     /// Returns when the next [`AttemptEvent::Tick`] is due.
     pub fn next_tick_ms(&self) -> Option<u64> {
         match self.phase {
-            AttemptPhase::Admitting | AttemptPhase::Done => None,
-            AttemptPhase::Uploading { limit_ms, .. } => {
-                Some(limit_ms).filter(|_| !self.settings.outlives_lease)
-            }
+            AttemptPhase::Admitting | AttemptPhase::Uploading { .. } | AttemptPhase::Done => None,
             AttemptPhase::Running if self.requeue_ms.is_some() => self.requeue_ms,
             _ if self.end_reason.is_some() || self.coordinated => None,
             _ => {
@@ -354,10 +380,13 @@ impl AttemptMachine {
                     if reason == KillReason::Fenced { 0 } else { self.settings.grace_ms };
                 self.end(EndReason::Killed, grace_ms)
             }
+            (
+                AttemptPhase::Uploading { .. },
+                AttemptEvent::HostStopping { .. } | AttemptEvent::ShutDown,
+            ) => AttemptEffects::new(),
             (_, AttemptEvent::HostStopping { grace_ms }) => {
                 self.end(EndReason::HostStopping, grace_ms)
             }
-            (AttemptPhase::Uploading { .. }, AttemptEvent::ShutDown) => AttemptEffects::new(),
             (_, AttemptEvent::ShutDown) => self.end(EndReason::ShutDown, self.settings.grace_ms),
             (AttemptPhase::Preparing, AttemptEvent::Prepared(Err(failure))) => {
                 self.finish_early(failure)
@@ -390,6 +419,7 @@ impl AttemptMachine {
             ) => {
                 let outcome = self
                     .end_reason
+                    .filter(|end_reason| *end_reason != EndReason::FillsDisk)
                     .map_or_else(|| lost(reason), |end_reason| outcome_for(end_reason, None));
                 self.finish(outcome, survivors)
             }
@@ -402,10 +432,7 @@ impl AttemptMachine {
                 self.coordinated = true;
                 smallvec![AttemptEffect::Coordinated]
             }
-            (
-                AttemptPhase::Uploading { result, survivors, .. },
-                AttemptEvent::Uploaded(failure),
-            ) => {
+            (AttemptPhase::Uploading { result, survivors }, AttemptEvent::Uploaded(failure)) => {
                 let outcome = outcome_after_uploads(*result, failure);
                 let survivors = *survivors;
                 self.finish(outcome, survivors)
@@ -450,14 +477,6 @@ impl AttemptMachine {
             return AttemptEffects::new();
         }
 
-        if let AttemptPhase::Uploading { result, survivors, .. } = self.phase {
-            let failure =
-                FailureInfo::server("FileUploadTimedOut", "the uploads took longer than an hour");
-            let mut effects = smallvec![AttemptEffect::CancelTransfer];
-            effects.extend(self.finish(outcome_after_uploads(result, Some(failure)), survivors));
-            return effects;
-        }
-
         if self.requeue_ms.is_some() {
             return self.end(EndReason::Killed, self.settings.grace_ms);
         }
@@ -490,7 +509,7 @@ impl AttemptMachine {
                 AttemptEffects::new()
             }
             AttemptPhase::Running => smallvec![AttemptEffect::EndProcess { grace_ms }],
-            AttemptPhase::Uploading { result, survivors, .. } => {
+            AttemptPhase::Uploading { result, survivors } => {
                 let exit_code = match result {
                     ProcessResult::Exited(exit_code) => Some(exit_code),
                     ProcessResult::WallClock(exit_code) => exit_code,
@@ -593,11 +612,7 @@ impl AttemptMachine {
             return self.finish(outcome_after_uploads(result, None), survivors);
         }
 
-        self.phase = AttemptPhase::Uploading {
-            result,
-            limit_ms: now_ms.saturating_add(UPLOAD_LIMIT_MS),
-            survivors,
-        };
+        self.phase = AttemptPhase::Uploading { result, survivors };
         smallvec![AttemptEffect::Upload(uploads)]
     }
 

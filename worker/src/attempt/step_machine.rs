@@ -9,19 +9,22 @@
 //! after Fetch        (VerifySentFiles), (MountSnapshot), (StartAzureProxy), WatchDisk, then Launch
 //! after Launch       WatchProcess
 //! after the process  (ReclaimFiles), StopDiskWatch, (CheckContainer or Diagnose)
-//! during an upload   (CheckOverlap, FreeSlots)
+//! during a transfer  CheckTransfers, again and again
+//! during an upload   (CheckOverlap, FreeSlots), (AwaitStopDeadline)
 //! after a failure    Diagnose, (FreeDirectory)
 //! ```
 //!
 //! The driver carries out the steps in order, and passes on their answers and all other events.
 //!
 //! The public enums of [`AttemptMachine`] are released and may not grow, so a new step belongs
-//! here. To keep this module private, the simulator compiles this file as a module of its own. The
-//! file must therefore use nothing of this crate but [`state_machine`](super::state_machine).
+//! here.
 
+use super::stall::{StallClock, StallRules};
 use super::state_machine::{
     AttemptEffect, AttemptEffects, AttemptEvent, AttemptMachine, AttemptSettings, ProcessEnd,
 };
+use super::transfer_timer::TransferPhase;
+use crate::transfer::progress::TransferReport;
 use lote_keeper::wire::ExitCause;
 use lote_types::model::AttemptOutcome;
 use lote_types::protocol::host::KillReason;
@@ -45,6 +48,7 @@ pub struct StepPlan {
     pub checks_container: bool,
     /// Whether the attempt may give up its slots while it uploads.
     pub frees_slots: bool,
+    pub stall_rules: StallRules,
 }
 
 /// What the driver has to do. A step that holds an event returns it in its answer.
@@ -86,6 +90,11 @@ pub enum AttemptStep {
     CheckOverlap,
     /// Release the attempt's cores, memory and GPUs, and offer its slots to the node.
     FreeSlots,
+    /// Answered by [`StepInput::TransfersChecked`].
+    CheckTransfers,
+    /// Wait until the stopping worker has no time left for uploads; answered by
+    /// [`StepInput::StopDeadlineReached`].
+    AwaitStopDeadline,
     /// Look for the cause of this failure; answered by [`StepInput::Examined`].
     Diagnose(AttemptEvent),
     /// Delete the attempt's files; answered by [`StepInput::DirectoryFreed`].
@@ -119,6 +128,11 @@ pub enum StepInput {
     OverlapChecked {
         is_safe: bool,
     },
+    TransfersChecked {
+        report: TransferReport,
+        has_session: bool,
+    },
+    StopDeadlineReached,
 }
 
 #[derive(Debug)]
@@ -142,6 +156,8 @@ pub struct StepMachine {
     kill_reason: Option<KillReason>,
     /// When [`AttemptStep::CheckOverlap`] is due.
     overlap_check_ms: Option<u64>,
+    /// Set while the attempt downloads or uploads.
+    stall_clock: Option<StallClock>,
 }
 
 impl StepMachine {
@@ -165,6 +181,7 @@ impl StepMachine {
             reclaims_files: plan.reclaims_files,
             checks_container: plan.checks_container,
             frees_slots: plan.frees_slots,
+            stall_rules: plan.stall_rules,
             ..StepPlan::default()
         };
         StepMachine::new(attempt, StepPhase::Adopted, remaining)
@@ -179,6 +196,7 @@ impl StepMachine {
             has_launched: false,
             kill_reason: None,
             overlap_check_ms: None,
+            stall_clock: None,
         }
     }
 
@@ -210,10 +228,16 @@ impl StepMachine {
     pub fn next_tick_ms(&self) -> Option<u64> {
         match self.phase {
             StepPhase::Active => {
-                self.attempt.next_tick_ms().into_iter().chain(self.overlap_check_ms).min()
+                let due =
+                    [self.attempt.next_tick_ms(), self.overlap_check_ms, self.stall_check_ms()];
+                due.into_iter().flatten().min()
             }
             StepPhase::New(_) | StepPhase::Adopted | StepPhase::Finished => None,
         }
+    }
+
+    fn stall_check_ms(&self) -> Option<u64> {
+        self.stall_clock.as_ref().map(StallClock::next_check_ms)
     }
 
     pub fn on(&mut self, now_ms: u64, input: StepInput) -> Vec<AttemptStep> {
@@ -223,11 +247,11 @@ impl StepMachine {
 
         match input {
             StepInput::Begin => vec![AttemptStep::CheckGpus],
-            StepInput::GpusChecked(Ok(())) => self.on_gpus_found(),
+            StepInput::GpusChecked(Ok(())) => self.on_gpus_found(now_ms),
             StepInput::GpusChecked(Err(outcome)) => {
-                self.steps_for([AttemptEffect::Finish { outcome, survivors: 0 }])
+                self.steps_for(now_ms, [AttemptEffect::Finish { outcome, survivors: 0 }])
             }
-            StepInput::UserKnown => self.activate(),
+            StepInput::UserKnown => self.activate(now_ms),
             StepInput::Event(event) => self.on_event(now_ms, event),
             StepInput::Launched => self.on_launched(),
             StepInput::FilesReclaimed(end) => vec![AttemptStep::StopDiskWatch(end)],
@@ -247,29 +271,39 @@ impl StepMachine {
             }
             StepInput::OverlapChecked { is_safe: true } => vec![AttemptStep::FreeSlots],
             StepInput::OverlapChecked { is_safe: false } => Vec::new(),
+            StepInput::TransfersChecked { report, has_session } => {
+                let clock = self.stall_clock.as_mut();
+                let stall = clock.and_then(|clock| clock.check(now_ms, &report, has_session));
+                let effects = stall.map(|stall| self.attempt.abandon_transfer(stall));
+                self.steps_for(now_ms, effects.unwrap_or_default())
+            }
+            StepInput::StopDeadlineReached => {
+                let effects = self.attempt.interrupt_upload();
+                self.steps_for(now_ms, effects)
+            }
         }
     }
 
-    fn on_gpus_found(&mut self) -> Vec<AttemptStep> {
+    fn on_gpus_found(&mut self, now_ms: u64) -> Vec<AttemptStep> {
         if matches!(self.phase, StepPhase::Adopted) {
-            return self.activate();
+            return self.activate(now_ms);
         }
 
         let mut steps = vec![AttemptStep::LogRestart];
         if self.plan.looks_up_user {
             steps.push(AttemptStep::LookUpUser);
         } else {
-            steps.extend(self.activate());
+            steps.extend(self.activate(now_ms));
         }
         steps
     }
 
     /// Lets the [`AttemptMachine`] begin or continue its work.
-    fn activate(&mut self) -> Vec<AttemptStep> {
+    fn activate(&mut self, now_ms: u64) -> Vec<AttemptStep> {
         match std::mem::replace(&mut self.phase, StepPhase::Active) {
             // The machine repeats its first effects when the attempt is admitted.
             StepPhase::New(_) if self.plan.needs_admission => vec![AttemptStep::Admit],
-            StepPhase::New(first_effects) => self.steps_for(first_effects),
+            StepPhase::New(first_effects) => self.steps_for(now_ms, first_effects),
             StepPhase::Adopted => {
                 self.has_launched = true;
                 vec![AttemptStep::WatchDisk, AttemptStep::WatchProcess]
@@ -287,6 +321,14 @@ impl StepMachine {
             AttemptEvent::Tick if self.overlap_check_ms.is_some_and(|due_ms| due_ms <= now_ms) => {
                 self.overlap_check_ms = None;
                 vec![AttemptStep::CheckOverlap]
+            }
+            AttemptEvent::Tick if self.stall_check_ms().is_some_and(|due_ms| due_ms <= now_ms) => {
+                vec![AttemptStep::CheckTransfers]
+            }
+            AttemptEvent::HostStopping { .. } if self.attempt.is_uploading() => {
+                let mut steps = self.deliver(now_ms, event);
+                steps.push(AttemptStep::AwaitStopDeadline);
+                steps
             }
             AttemptEvent::Fetched(Ok(())) => match self.take_next_preparation() {
                 Some(step) => vec![step],
@@ -347,19 +389,21 @@ impl StepMachine {
     fn deliver(&mut self, now_ms: u64, event: AttemptEvent) -> Vec<AttemptStep> {
         let mut steps = vec![AttemptStep::LogEvent(event.clone())];
         let effects = self.attempt.on(now_ms, event);
-        steps.extend(self.steps_for(effects));
+        steps.extend(self.steps_for(now_ms, effects));
 
         // A process that has survived may still hold a GPU.
         if self.attempt.only_uploads() && take(&mut self.plan.frees_slots) {
             self.overlap_check_ms = Some(now_ms + FREE_SLOTS_AFTER_MS);
-            // This upload may share the link with that of the attempt before or after it.
-            self.attempt.double_upload_limit();
         }
         steps
     }
 
     /// Returns the effects, each after the steps that have to precede it.
-    fn steps_for(&mut self, effects: impl IntoIterator<Item = AttemptEffect>) -> Vec<AttemptStep> {
+    fn steps_for(
+        &mut self,
+        now_ms: u64,
+        effects: impl IntoIterator<Item = AttemptEffect>,
+    ) -> Vec<AttemptStep> {
         let mut steps = Vec::new();
         for effect in effects {
             match effect {
@@ -371,7 +415,12 @@ impl StepMachine {
                         steps.push(AttemptStep::ReportStart);
                     }
                 }
-                AttemptEffect::Launch => steps.push(AttemptStep::WatchDisk),
+                AttemptEffect::Fetch => self.start_stall_clock(now_ms, TransferPhase::Inputs),
+                AttemptEffect::Launch => {
+                    self.stall_clock = None;
+                    steps.push(AttemptStep::WatchDisk);
+                }
+                AttemptEffect::Upload(_) => self.start_stall_clock(now_ms, TransferPhase::Results),
                 AttemptEffect::Finish { .. } => self.phase = StepPhase::Finished,
                 _ => {}
             }
@@ -379,229 +428,11 @@ impl StepMachine {
         }
         steps
     }
+
+    fn start_stall_clock(&mut self, now_ms: u64, phase: TransferPhase) {
+        self.stall_clock = Some(StallClock::start(self.plan.stall_rules, phase, now_ms));
+    }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::AttemptEffect::{CancelTransfer, Fetch, Launch, Prepare};
-    use super::AttemptStep::*;
-    use super::StepInput::*;
-    use super::*;
-    use lote_types::model::{FailureInfo, RestartCause, UploadCondition};
-
-    const PREPARED: StepInput = Event(AttemptEvent::Prepared(Ok(())));
-    const FETCHED: StepInput = Event(AttemptEvent::Fetched(Ok(())));
-    const EVERY_STEP: StepPlan = StepPlan {
-        looks_up_user: true,
-        needs_admission: true,
-        starts_with_process: false,
-        verifies_sent_files: true,
-        mounts_snapshot: true,
-        starts_azure_proxy: true,
-        reclaims_files: true,
-        checks_container: true,
-        frees_slots: true,
-    };
-
-    fn settings() -> AttemptSettings {
-        AttemptSettings {
-            has_resource_files: true,
-            uploads: Vec::new(),
-            wall_clock_ms: Some(60_000),
-            last_try: true,
-            has_more_memory_to_come: false,
-            grace_ms: 5_000,
-            warn_before_ms: None,
-            warns_of_requeue: false,
-            outlives_lease: false,
-            is_subtask: false,
-        }
-    }
-
-    /// Checks the steps that follow an input, apart from those that only log.
-    #[track_caller]
-    fn check(machine: &mut StepMachine, input: StepInput, expected: &[AttemptStep]) {
-        let mut steps = machine.on(100, input);
-        steps.retain(|step| !matches!(step, LogRestart | LogEvent(_)));
-        assert_eq!(steps, expected);
-    }
-
-    fn fetching(plan: StepPlan) -> StepMachine {
-        let mut machine = StepMachine::start(settings(), plan, 100);
-        check(&mut machine, GpusChecked(Ok(())), &[Effect(Prepare)]);
-        check(&mut machine, PREPARED, &[Effect(Fetch)]);
-        machine
-    }
-
-    fn adopted(plan: StepPlan) -> StepMachine {
-        let mut machine = StepMachine::adopt(settings(), plan, 0, 100);
-        check(&mut machine, GpusChecked(Ok(())), &[WatchDisk, WatchProcess]);
-        machine
-    }
-
-    fn exit(exit_code: i32) -> ProcessEnd {
-        ProcessEnd::Exited { exit_code, cause: ExitCause::Itself, survivors: 0 }
-    }
-
-    fn unblamed(end: ProcessEnd) -> StepInput {
-        DiskWatchStopped { end, has_filled_disk: false }
-    }
-
-    fn finish(outcome: AttemptOutcome) -> AttemptStep {
-        Effect(AttemptEffect::Finish { outcome, survivors: 0 })
-    }
-
-    fn finish_with_code(exit_code: i32) -> AttemptStep {
-        finish(AttemptOutcome::Exited { exit_code, upload: None })
-    }
-
-    #[test]
-    fn an_attempt_that_needs_every_step_takes_them_in_order() {
-        let machine = &mut StepMachine::start(settings(), EVERY_STEP, 100);
-        assert!(machine.defers_start());
-        check(machine, Begin, &[CheckGpus]);
-        check(machine, GpusChecked(Ok(())), &[LookUpUser]);
-        check(machine, UserKnown, &[Admit]);
-
-        let admitted = Event(AttemptEvent::Admitted(Ok(())));
-        check(machine, admitted, &[RecordAdmission, ReportStart, Effect(Prepare)]);
-        check(machine, PREPARED, &[Effect(Fetch)]);
-        check(machine, FETCHED, &[VerifySentFiles]);
-        check(machine, FETCHED, &[MountSnapshot]);
-        check(machine, FETCHED, &[StartAzureProxy]);
-        check(machine, FETCHED, &[WatchDisk, Effect(Launch)]);
-        assert!(!machine.has_launched());
-        check(machine, Launched, &[WatchProcess]);
-        assert!(machine.has_launched());
-
-        let ended = AttemptEvent::Process(exit(0));
-        check(machine, Event(ended.clone()), &[ReclaimFiles(exit(0))]);
-        check(machine, FilesReclaimed(exit(0)), &[StopDiskWatch(exit(0))]);
-        check(machine, unblamed(exit(0)), &[CheckContainer(exit(0))]);
-        check(machine, Examined(ended), &[finish_with_code(0)]);
-    }
-
-    #[test]
-    fn a_plain_attempt_takes_no_optional_step() {
-        let machine = &mut fetching(StepPlan::default());
-        check(machine, FETCHED, &[WatchDisk, Effect(Launch)]);
-        check(machine, Launched, &[WatchProcess]);
-        check(machine, Event(AttemptEvent::Process(exit(0))), &[StopDiskWatch(exit(0))]);
-        check(machine, unblamed(exit(0)), &[finish_with_code(0)]);
-    }
-
-    #[test]
-    fn a_task_that_runs_once_reports_its_start_with_its_process() {
-        let machine = &mut fetching(StepPlan { starts_with_process: true, ..StepPlan::default() });
-        check(machine, FETCHED, &[WatchDisk, Effect(Launch)]);
-        assert!(machine.defers_start());
-        check(machine, Launched, &[ReportStart, WatchProcess]);
-    }
-
-    #[test]
-    fn an_adopted_attempt_keeps_only_the_steps_after_its_process() {
-        let machine = &mut adopted(EVERY_STEP);
-        assert!(machine.has_launched());
-        assert!(!machine.defers_start());
-        assert!(!machine.lacks_admission());
-        check(machine, Event(AttemptEvent::Process(exit(0))), &[ReclaimFiles(exit(0))]);
-    }
-
-    /// An attempt whose upload has begun at 100 ms.
-    fn uploading(frees_slots: bool, survivors: u32) -> StepMachine {
-        let uploads = vec![UploadCondition::TaskSuccess];
-        let plan = StepPlan { frees_slots, ..StepPlan::default() };
-        let mut machine = StepMachine::adopt(AttemptSettings { uploads, ..settings() }, plan, 0, 0);
-        machine.on(0, GpusChecked(Ok(())));
-
-        let end = ProcessEnd::Exited { exit_code: 0, cause: ExitCause::Itself, survivors };
-        check(&mut machine, unblamed(end), &[Effect(AttemptEffect::Upload(vec![0]))]);
-        machine
-    }
-
-    #[test]
-    fn an_upload_that_lasts_frees_its_slots_if_that_is_safe_and_gets_twice_the_time() {
-        for (is_safe, expected) in [(true, vec![FreeSlots]), (false, Vec::new())] {
-            let machine = &mut uploading(true, 0);
-            assert_eq!(machine.next_tick_ms(), Some(200));
-            check(machine, Event(AttemptEvent::Tick), &[]);
-            assert_eq!(machine.on(200, Event(AttemptEvent::Tick)), [CheckOverlap]);
-            check(machine, OverlapChecked { is_safe }, &expected);
-            assert_eq!(machine.next_tick_ms(), Some(7_200_100));
-        }
-    }
-
-    #[test]
-    fn slots_are_kept_without_permission_or_if_a_process_has_survived() {
-        for machine in [uploading(false, 0), uploading(true, 1)] {
-            assert_eq!(machine.next_tick_ms(), Some(3_600_100));
-        }
-    }
-
-    #[test]
-    fn an_attempt_that_ends_during_the_check_frees_nothing_more() {
-        let machine = &mut uploading(true, 0);
-        machine.on(200, Event(AttemptEvent::Tick));
-        check(machine, Event(AttemptEvent::Uploaded(None)), &[finish_with_code(0)]);
-        check(machine, OverlapChecked { is_safe: true }, &[]);
-    }
-
-    #[test]
-    fn an_attempt_without_its_gpus_ends_at_once() {
-        let machine = &mut StepMachine::start(settings(), StepPlan::default(), 100);
-        let lost = AttemptOutcome::Lost { reason: "no GPU".to_owned() };
-        check(machine, GpusChecked(Err(lost.clone())), &[finish(lost)]);
-        assert_eq!(machine.next_tick_ms(), None);
-    }
-
-    #[test]
-    fn a_worker_that_stops_during_the_lookup_runs_no_prolog() {
-        let machine = &mut StepMachine::start(settings(), EVERY_STEP, 100);
-        check(machine, GpusChecked(Ok(())), &[LookUpUser]);
-
-        let cause = RestartCause::WorkerStopped;
-        let interrupted = finish(AttemptOutcome::Interrupted { exit_code: None, cause });
-        let stopping = Event(AttemptEvent::HostStopping { grace_ms: 0 });
-        check(machine, stopping, &[Effect(CancelTransfer), interrupted]);
-        check(machine, UserKnown, &[]);
-        assert!(machine.lacks_admission());
-    }
-
-    #[test]
-    fn a_kill_cancels_the_current_preparation_and_skips_the_others() {
-        let plan =
-            StepPlan { mounts_snapshot: true, starts_azure_proxy: true, ..StepPlan::default() };
-        let machine = &mut fetching(plan);
-        check(machine, FETCHED, &[MountSnapshot]);
-
-        let killed = finish(AttemptOutcome::Killed { exit_code: None });
-        let kill = Event(AttemptEvent::Kill(KillReason::Fenced));
-        check(machine, kill, &[Effect(CancelTransfer), killed]);
-        check(machine, FETCHED, &[]);
-        assert_eq!(machine.kill_reason(), Some(KillReason::Fenced));
-    }
-
-    #[test]
-    fn an_attempt_that_found_no_room_frees_its_directory_before_it_ends() {
-        let machine = &mut fetching(StepPlan { mounts_snapshot: true, ..StepPlan::default() });
-        let failed = AttemptEvent::Fetched(Err(FailureInfo::server("DiskFull", "no space")));
-        check(machine, Event(failed.clone()), &[Diagnose(failed)]);
-
-        let no_room = AttemptEvent::NoRoom { why: "full".to_owned(), survivors: 0 };
-        let lost = finish(AttemptOutcome::Lost { reason: "full".to_owned() });
-        check(machine, Examined(no_room.clone()), &[FreeDirectory(no_room.clone())]);
-        check(machine, DirectoryFreed(no_room), &[lost]);
-    }
-
-    #[test]
-    fn a_failed_process_is_diagnosed_unless_the_cause_is_known() {
-        let diagnose = Diagnose(AttemptEvent::Process(exit(1)));
-        check(&mut adopted(EVERY_STEP), unblamed(exit(1)), &[diagnose]);
-
-        let blamed = DiskWatchStopped { end: exit(1), has_filled_disk: true };
-        check(&mut adopted(EVERY_STEP), blamed, &[finish_with_code(1)]);
-
-        let steps = adopted(EVERY_STEP).on(100, unblamed(ProcessEnd::KeeperLost));
-        assert!(matches!(steps[..], [LogEvent(_), Effect(AttemptEffect::Finish { .. })]));
-    }
-}
+mod tests;

@@ -1,6 +1,7 @@
 //! Uploading output files (`files-and-storage.md` §5, codes §12): finds the matching files, names
 //! their blobs, sends them, and records the results in the task's upload logs.
 
+pub(super) mod cut_results;
 pub(super) mod input_record;
 pub(super) mod private_results;
 pub(super) mod project_links;

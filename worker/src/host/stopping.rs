@@ -31,7 +31,9 @@ impl HostLoop {
         done: oneshot::Sender<()>,
     ) -> GenerationEnd {
         self.notify_nodes(|| ToNode::HostStopping { grace_ms: milliseconds(grace) });
-        self.wind_down(grace + FINAL_ACK_TIMEOUT).await;
+        self.run_until_quiet(grace).await;
+        self.context.stop_deadline.cancel();
+        self.wind_down(FINAL_ACK_TIMEOUT).await;
         stop_keeper(&self.context.keeper, &mut self.inputs.events, grace).await;
         let _ = done.send(());
         GenerationEnd::Stopped

@@ -105,6 +105,7 @@ impl HostLoop {
     /// member, so that its tasks wait for the delivery.
     async fn leave(&mut self, handle: &TemporaryHandle, grace: Duration) {
         self.stop_nodes_if_ordered(handle);
+        self.context.stop_deadline.cancel();
         stop_keeper(&self.context.keeper, &mut self.inputs.events, grace).await;
 
         let activity = handle.activity();

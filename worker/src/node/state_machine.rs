@@ -104,6 +104,8 @@ struct RunningAttempt {
     /// The id of the container that the attempt runs in.
     container: Option<String>,
     is_chore: bool,
+    /// See [`AssignedAttempt::tolerates_overlap`].
+    tolerates_overlap: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -491,6 +493,7 @@ impl NodeMachine {
             clean: false,
             container: None,
             is_chore: work.is_chore(),
+            tolerates_overlap: work.tolerates_overlap(),
         };
         // Cancel any expiry that an earlier attempt set for this directory.
         self.retention.forget(&running.directory);
@@ -706,7 +709,7 @@ impl NodeMachine {
             let work = &self.queue[position];
             let slots = work.launch.slots;
             let exceeds_slots = self.slots_held + u32::from(slots) > u32::from(self.grant.slots);
-            if exceeds_slots || (is_full && slots > 0) || self.must_wait_for_previous_job(work) {
+            if exceeds_slots || (is_full && slots > 0) || self.must_wait_for_storing(work) {
                 break;
             }
 
@@ -739,6 +742,7 @@ impl NodeMachine {
                 clean: false,
                 container: None,
                 is_chore: work.is_chore(),
+                tolerates_overlap: work.tolerates_overlap(),
             };
             self.running.insert(attempt, running);
             self.note_last_task(&work);

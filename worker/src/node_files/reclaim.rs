@@ -56,7 +56,7 @@ pub(crate) struct Reclaimer {
     disk: WorkerDisk,
     wanted_free_bytes: u64,
     /// Only with less free space are files removed that a job may read.
-    essential_free_bytes: u64,
+    pub essential_free_bytes: u64,
     cache: ChunkStore,
     confirm: ConfirmFn,
     pub tasks: Arc<EndedTasks>,
@@ -141,12 +141,17 @@ impl Reclaimer {
     pub async fn make_room_for_download(&self, bytes: u64) -> bool {
         let has_removed = self.make_room(bytes).await;
         let has_room = self.lacking_bytes(self.essential_free_bytes.saturating_add(bytes)) == 0;
-        if has_room || self.overlaps.try_write().is_ok() {
+        if has_room || !self.has_overlap() {
             return has_removed;
         }
 
         drop(self.overlaps.write().await);
         self.make_room(bytes).await || has_removed
+    }
+
+    /// Whether an attempt that has given up its slots still uploads.
+    pub fn has_overlap(&self) -> bool {
+        self.overlaps.try_write().is_err()
     }
 
     /// Returns `None` while a download waits for room.

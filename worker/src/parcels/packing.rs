@@ -115,6 +115,7 @@ impl Packer {
             UnsentResult::Left { path, .. } => stages.iter().all(|stage| stage.upper(0) != *path),
             UnsentResult::Rescued(_) => true,
         });
+        unsent.extend(self.handover.unstored_results());
         Departure { parcel, unsent }
     }
 

@@ -4,6 +4,7 @@ use super::changes::{BaseFiles, StageChanges};
 use super::lower_layer::Layout;
 use super::staging_folder::{Stage, StageEnding, StageRecord};
 use super::{SnapshotStore, blocking, unsent_results};
+use crate::transfer::progress::Fault;
 use crate::transfer::{Error, Retries, retrying};
 use lote_shared::chunks::{CHUNK, Manifest};
 use lote_shared::protocol_io::data::DataRequest;
@@ -14,29 +15,41 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::{fs, io};
 
+/// Why an attempt's files are not in the cluster.
+#[derive(Debug)]
+pub(crate) struct NotStored {
+    pub fault: Fault,
+    pub reason: String,
+}
+
 impl SnapshotStore {
     /// Stores the files of an attempt that has ended. After an error they wait on this machine, and
     /// are visible at `shown_at`.
     ///
     /// `record` serves for a stage that a worker of release 7732dae made.
-    pub async fn save(
+    pub(crate) async fn store_or_set_aside(
         self: Arc<Self>,
-        (stage, record): (Stage, StageRecord),
+        stage: Stage,
+        record: StageRecord,
         kind: ResultKind,
         shown_at: PathBuf,
         retries: Retries,
-    ) -> Result<(), String> {
+    ) -> Result<(), NotStored> {
         let this = Arc::clone(&self);
         let ended_stage = stage.clone();
         let loaded = blocking(move || this.load_record(&ended_stage, record)).await;
-        let Some(record) = loaded.map_err(|error| error.to_string())? else { return Ok(()) };
+        let unloadable =
+            |error: io::Error| NotStored { fault: Fault::Lote, reason: error.to_string() };
+        let Some(record) = loaded.map_err(unloadable)? else { return Ok(()) };
 
-        let (ending, message) = match self.store_stage(&stage, &record, kind, retries).await {
+        let (ending, fault, reason) = match self.store_stage(&stage, &record, kind, retries).await {
             Ok(None) => return Ok(()),
-            Ok(Some(unreadable)) => {
-                (StageEnding::StoredInPart, format!("the worker cannot read {unreadable}"))
-            }
-            Err(error) => (StageEnding::Unsent(kind), error_text(&error)),
+            Ok(Some(unreadable)) => (
+                StageEnding::StoredInPart,
+                Fault::User,
+                format!("the worker cannot read {unreadable}"),
+            ),
+            Err(error) => (StageEnding::Unsent(kind), error.fault(), error_text(&error)),
         };
 
         let setting_aside = blocking(move || {
@@ -53,7 +66,7 @@ impl SnapshotStore {
                  are still stored on this worker"
             );
         }
-        Err(message)
+        Err(NotStored { fault, reason })
     }
 
     /// Returns `None` if the attempt has nothing to store.

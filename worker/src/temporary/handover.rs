@@ -4,6 +4,7 @@
 use crate::disk::layout::TaskLayout;
 use crate::node_files::open_below;
 use crate::node_files::task_history::copy_log_end;
+use crate::snapshots::rescue::UnsentResult;
 use crate::snapshots::staging_folder::Stage;
 use lote_types::model::{AttemptRef, Producer, Timestamp};
 use lote_types::protocol::host::SavedEnds;
@@ -19,6 +20,8 @@ use tokio_util::sync::CancellationToken;
 #[derive(Debug, Default)]
 pub(crate) struct Handover {
     uploading: Mutex<BTreeMap<AttemptRef, EndedAttempt>>,
+    /// The working directories with results of `--store` that the cluster lacks, by attempt.
+    unstored: Mutex<BTreeMap<String, PathBuf>>,
     is_requested: AtomicBool,
     uploads_cancelled: CancellationToken,
     /// The ends that no leader has acknowledged; `None` until the handover is complete.
@@ -64,6 +67,21 @@ impl Handover {
     /// The attempts whose uploads are not finished.
     pub fn attempts(&self) -> Vec<EndedAttempt> {
         self.uploading.lock().values().cloned().collect()
+    }
+
+    pub fn add_unstored(&self, attempt_key: String, working_dir: PathBuf) {
+        self.unstored.lock().insert(attempt_key, working_dir);
+    }
+
+    pub fn remove_unstored(&self, attempt_key: &str) {
+        self.unstored.lock().remove(attempt_key);
+    }
+
+    /// Leaves out the directories that were deleted with their job. Blocking.
+    pub fn unstored_results(&self) -> Vec<UnsentResult> {
+        let folders: Vec<PathBuf> = self.unstored.lock().values().cloned().collect();
+        let remaining = folders.into_iter().filter(|path| path.try_exists().unwrap_or(true));
+        remaining.map(|path| UnsentResult::Left { path, error: None }).collect()
     }
 
     /// Asks for a handover when the worker stops.

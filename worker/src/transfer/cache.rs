@@ -119,6 +119,14 @@ pub fn touch(cache: &ChunkStore, manifest: &Manifest) -> bool {
     walked.is_ok() && all_cached
 }
 
+/// The number of a file's chunks that are cached. Blocking.
+pub(super) fn count_chunks(cache: &ChunkStore, manifest: &Manifest) -> u64 {
+    let mut count = 0;
+    // The walk fails at the first list of chunks that is missing, which ends the count too.
+    let _ = read::references(cache, manifest, &mut |id| count += u64::from(cache.contains(id)));
+    count
+}
+
 pub(crate) async fn settle_periodically(cache: &ChunkStore) {
     let mut busy_checks = 0;
     loop {

@@ -1,5 +1,6 @@
 //! A task's file of which the cluster's storage has a copy, and the observer of such files.
 
+use super::cluster_store::TransferTracker;
 use futures::future::BoxFuture;
 use lote_shared::chunks::file_trailer::Seal;
 use lote_shared::chunks::hash_tree::OFFSET_MAX;
@@ -13,6 +14,11 @@ pub(crate) trait TransferObserver: Send + Sync {
     /// Tries to free so much space that `bytes` more leave the disk in a good state. Returns
     /// whether it has removed anything.
     fn make_room(&self, bytes: u64) -> BoxFuture<'_, bool>;
+
+    /// The space that a copy in the cache has to leave free.
+    fn reserved_bytes(&self) -> u64;
+
+    fn tracker(&self) -> &TransferTracker;
 
     /// The file at `path` has been downloaded from the cluster's storage, or uploaded to it.
     fn on_transferred(&self, path: PathBuf, copy: ClusterCopy);

@@ -4,11 +4,11 @@
 //! Coordinators name the storage endpoints in their `Welcome` messages. A URL below such an
 //! endpoint is resolved, with its signature, at the coordinator that sent the last `Welcome`, or at
 //! any reachable one. The blob's chunks go into the host's shared cache, from which the file is
-//! written, so later fetches transfer only missing chunks. Outputs are chunked in the same cache,
-//! and only chunks that the coordinator lacks are sent before the blob is committed. All other URLs
-//! use HTTP. A known endpoint never falls back to HTTP: an unreachable coordinator or a broken
-//! stream is a transient fault. Before the worker's first `Welcome`, when only adopted tasks run,
-//! downloads use HTTP and uploads wait.
+//! written, so later fetches transfer only missing chunks. Outputs stream from their files, and
+//! only chunks that the coordinator lacks are sent before the blob is committed. All other URLs use
+//! HTTP. A known endpoint never falls back to HTTP: an unreachable coordinator or a broken stream
+//! is a transient fault, after which an attempt tries again (`tracking`). Before the worker's first
+//! `Welcome`, when only adopted tasks run, downloads use HTTP and uploads wait.
 //!
 //! Small files bypass the cache, and take one round trip on a stream that is kept for the next one
 //! (`small_inputs`, `outputs`).
@@ -22,20 +22,28 @@
 //! The cache survives crashes, but nothing depends on it: a torn or missing chunk is noticed and
 //! fetched again.
 
+mod chunk_stream;
 mod coordinator_order;
+mod endpoints;
 mod hinted;
 mod observed;
 mod outputs;
 mod reader;
 mod results;
 mod small_inputs;
+mod tracking;
 
+pub use endpoints::StorageEndpoints;
 pub(crate) use observed::Confirmation;
 pub(crate) use reader::RunningDownload;
 pub(crate) use results::send_content;
+pub(crate) use tracking::TransferTracker;
 
 use self::coordinator_order::CoordinatorOrder;
+use self::endpoints::StorageRoute;
+use self::outputs::Output;
 use self::small_inputs::RecentInputs;
+use self::tracking::{FailedTry, TrackedTransfer};
 use super::cluster_copy::TransferObserver;
 use super::content_part::{ContentPart, LocalChunks};
 use super::http::HttpStore;
@@ -58,13 +66,11 @@ use lote_shared::protocol_io::data::{self, DataStreamError, LIST_MAX};
 use lote_types::model::Producer;
 use lote_types::protocol::swarm::SWARM_BYTES_MIN;
 use parking_lot::Mutex;
-use percent_encoding::percent_decode_str;
-use reqwest::Url;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Semaphore, SemaphorePermit, watch};
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// The maximum number of concurrent streams, half of a peer's limit; each holds a few chunks in
 /// memory.
@@ -74,114 +80,6 @@ const UNBUNDLED_FILES_MAX: usize = ((SWARM_BYTES_MIN - 1) / data::SMALL_FILE_BYT
 
 /// The connection timeout, after which the next coordinator is tried.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long an upload waits for the worker's first `Welcome` message from a coordinator before the
-/// upload is retried.
-const WELCOME_TIMEOUT: Duration = Duration::from_secs(60);
-/// The maximum number of storage endpoints to remember. A coordinator announces an endpoint per
-/// account and host name.
-const ENDPOINTS_MAX: usize = 1_024;
-
-/// The location of the cluster's own storage, from the coordinators' `Welcome` messages. Clones
-/// share their state.
-#[derive(Debug, Clone, Default)]
-pub struct StorageEndpoints {
-    routes: Arc<Mutex<Option<StorageRoutes>>>,
-    /// Whether a coordinator's `Welcome` message has announced the storage endpoints.
-    announced: Arc<watch::Sender<bool>>,
-}
-
-#[derive(Debug)]
-struct StorageRoutes {
-    /// The coordinator that most recently accepted a session with this host.
-    peer: PeerId,
-    /// The coordinators to try if `peer` is unreachable.
-    fallbacks: Vec<PeerId>,
-    /// The storage URLs, newest first. Old URLs stay while there is room: tasks from an earlier
-    /// leader still use them, and every coordinator serves every blob.
-    endpoints: Vec<String>,
-}
-
-impl StorageRoutes {
-    fn peers(&self) -> Vec<PeerId> {
-        std::iter::once(&self.peer)
-            .chain(self.fallbacks.iter().filter(|other| **other != self.peer))
-            .copied()
-            .collect()
-    }
-}
-
-impl StorageEndpoints {
-    /// Sets the fallback coordinators.
-    pub fn set_coordinators(&self, peers: Vec<PeerId>) {
-        if let Some(routes) = &mut *self.routes.lock() {
-            routes.fallbacks = peers;
-        }
-    }
-
-    /// Names the coordinators before the first `Welcome`, for transfers that need no URL.
-    pub fn introduce(&self, peer: PeerId, fallbacks: Vec<PeerId>) {
-        self.routes.lock().get_or_insert(StorageRoutes { peer, fallbacks, endpoints: Vec::new() });
-    }
-
-    pub fn has_coordinators(&self) -> bool {
-        self.routes.lock().is_some()
-    }
-
-    /// Records a coordinator and its storage endpoints, which are URLs without a trailing slash.
-    pub fn set(&self, peer: PeerId, mut endpoints: Vec<String>) {
-        let mut current = self.routes.lock();
-        let (previous, fallbacks) =
-            current.take().map(|routes| (routes.endpoints, routes.fallbacks)).unwrap_or_default();
-
-        let previous = previous
-            .into_iter()
-            .filter(|endpoint| !endpoints.contains(endpoint))
-            .collect::<Vec<_>>();
-        endpoints.extend(previous);
-        endpoints.truncate(ENDPOINTS_MAX);
-
-        *current = Some(StorageRoutes { peer, fallbacks, endpoints });
-        self.announced.send_replace(true);
-    }
-
-    /// Waits until a coordinator has named the storage endpoints; false on timeout.
-    async fn wait_until_announced(&self, timeout: Duration) -> bool {
-        // `self` holds the sender, so the channel cannot close.
-        tokio::time::timeout(timeout, self.announced.subscribe().wait_for(|announced| *announced))
-            .await
-            .is_ok()
-    }
-
-    /// All coordinators, in the order in which they are asked.
-    fn peers(&self) -> Vec<PeerId> {
-        self.routes.lock().iter().flat_map(StorageRoutes::peers).collect()
-    }
-
-    /// Returns `None` unless the URL is one of the cluster's own storage.
-    fn route(&self, url: &str) -> Option<StorageRoute> {
-        let url = String::from(Url::parse(url).ok()?);
-
-        let current = self.routes.lock();
-        let routes = current.as_ref()?;
-        let below = |endpoint: &String| url.strip_prefix(endpoint.as_str())?.strip_prefix('/');
-        // An endpoint with the account in its path lies below one with the account in its host.
-        let rest = routes.endpoints.iter().filter_map(below).min_by_key(|rest| rest.len())?;
-
-        let path = rest.split(['?', '#']).next().unwrap_or_default();
-        let blob = percent_decode_str(path).decode_utf8_lossy().into_owned();
-        Some(StorageRoute { peers: routes.peers(), url, blob })
-    }
-}
-
-/// The way to a blob or a container of the cluster's own storage.
-struct StorageRoute {
-    /// The coordinators, the leader first.
-    peers: Vec<PeerId>,
-    /// The normalised URL.
-    url: String,
-    /// The blob's name, as `container/name`.
-    blob: String,
-}
 
 /// A client of the cluster's own storage that uses HTTP for all other URLs. Cheap to clone.
 #[derive(Clone)]
@@ -298,8 +196,9 @@ impl ClusterStore {
             }
         }
 
-        let fetch =
-            async |client: &mut StorageClient| self.fetch_over(client, &content, part).await;
+        let fetch = async |client: &mut StorageClient| {
+            self.fetch_over(client, &content, part).await.map_err(convert_error)
+        };
         self.with_client(&peers, fetch).await
     }
 
@@ -309,9 +208,9 @@ impl ClusterStore {
         client: &mut StorageClient,
         content: &Manifest,
         part: &ContentPart,
-    ) -> Result<(), Error> {
+    ) -> Result<(), fetch::Error> {
         let mut fetcher = CoordinatorChunks { client, local: &self.swarm.local };
-        part.fetch(&self.cache, content, &mut fetcher).await.map_err(convert_error)
+        part.fetch(&self.cache, content, &mut fetcher).await
     }
 
     /// Opens a stream to the first reachable coordinator, since each serves every blob.
@@ -407,7 +306,11 @@ impl ClusterStore {
     /// Returns `None` for a file outside the cluster.
     pub(crate) async fn manifest_of(&self, file: &FileToFetch) -> Result<Option<Manifest>, Error> {
         match (file.content, self.endpoints.route(&file.url)) {
-            (None, Some(route)) => self.resolve(&route.peers, &route.url, 1).await.map(Some),
+            (None, Some(route)) => {
+                let resolve =
+                    || async { Ok(self.resolve(&self.endpoints.peers(), &route.url, 1).await?) };
+                self.track().persist_download(&route.blob, resolve).await.map(Some)
+            }
             (known, _) => Ok(known),
         }
     }
@@ -483,7 +386,22 @@ impl ClusterStore {
             let _download = self.task_downloads.begin();
             return self.http.fetch(file, target, mode).await;
         };
-        let manifest = match file.content {
+
+        let transfer = self.track();
+        let fetch = || self.try_fetch(&transfer, &route, file.content, target, mode);
+        transfer.persist_download(&route.blob, fetch).await
+    }
+
+    async fn try_fetch(
+        &self,
+        transfer: &TrackedTransfer<'_>,
+        route: &StorageRoute,
+        content: Option<Manifest>,
+        target: &Path,
+        mode: u32,
+    ) -> Result<u64, FailedTry> {
+        let route = self.endpoints.renew(route);
+        let manifest = match content {
             Some(manifest) => manifest,
             None => self.resolve(&route.peers, &route.url, 1).await?,
         };
@@ -499,8 +417,11 @@ impl ClusterStore {
         self.make_room(manifest.length.saturating_mul(copies)).await;
         let is_written =
             is_large && !is_missing && self.reuse_cached(&route, manifest, target, mode).await?;
-        if !is_written {
-            self.fetch_blob(&route, manifest, target, mode).await?;
+        if !is_written && let Err(failed) = self.fetch_blob(&route, manifest, target, mode).await {
+            let cache = self.cache.clone();
+            let count = blocking(move || Ok(cache::count_chunks(&cache, &manifest))).await?;
+            transfer.on_offset(None, count);
+            return Err(failed);
         }
         self.note_input(&route, manifest, target).await;
         Ok(manifest.length)
@@ -539,9 +460,9 @@ impl ClusterStore {
         manifest: Manifest,
         target: &Path,
         mode: u32,
-    ) -> Result<(), Error> {
+    ) -> Result<(), FailedTry> {
         if let Some(bytes) = self.recent_inputs.bytes_of(&manifest) {
-            return small_inputs::write(bytes, target, mode).await;
+            return Ok(small_inputs::write(bytes, target, mode).await?);
         }
 
         // A large file comes from the peer that the coordinator names.
@@ -554,18 +475,32 @@ impl ClusterStore {
         if !self.write_cached_file(manifest, target, mode, false).await? {
             // Fetch the rest from a coordinator: the file is too short for the swarm, peers did not
             // deliver every chunk, or the cache evicted a chunk.
-            let fetch = async |client: &mut StorageClient| {
-                self.fetch_over(client, &manifest, &ContentPart::Whole).await
-            };
-            if manifest.length < SWARM_BYTES_MIN {
-                self.with_reusable_client(&route.peers, fetch).await?;
-            } else {
-                self.with_client(&route.peers, fetch).await?;
-            }
+            self.fetch_from_coordinator(&route.peers, &manifest).await?;
             self.write_cached_file(manifest, target, mode, true).await?;
         }
 
         Ok(())
+    }
+
+    async fn fetch_from_coordinator(
+        &self,
+        peers: &[PeerId],
+        manifest: &Manifest,
+    ) -> Result<(), FailedTry> {
+        let mut is_lost = false;
+        let fetch = async |client: &mut StorageClient| {
+            let fetched = self.fetch_over(client, manifest, &ContentPart::Whole).await;
+            is_lost = matches!(fetched, Err(fetch::Error::Refused(data::Error::Missing(_))));
+            fetched.map_err(convert_error)
+        };
+        let fetched = if manifest.length < SWARM_BYTES_MIN {
+            self.with_reusable_client(peers, fetch).await
+        } else {
+            self.with_client(peers, fetch).await
+        };
+
+        // Waiting does not bring back a chunk that no coordinator has.
+        fetched.map_err(if is_lost { FailedTry::of_user } else { FailedTry::from })
     }
 
     /// Writes a file from the cache in one blocking call, as there may be thousands of small files.
@@ -739,9 +674,12 @@ impl DownloadSource for ClusterStore {
         marker: Option<&'a str>,
     ) -> BoxFuture<'a, Result<ContainerListPage, Error>> {
         match self.endpoints.route(container) {
-            Some(StorageRoute { peers, url, .. }) => {
-                Box::pin(async move { self.list_blobs(&peers, &url, prefix, marker).await })
-            }
+            Some(StorageRoute { url, blob, .. }) => Box::pin(async move {
+                let list = || async {
+                    Ok(self.list_blobs(&self.endpoints.peers(), &url, prefix, marker).await?)
+                };
+                self.track().persist_download(&blob, list).await
+            }),
             None => self.http.list(container, prefix, marker),
         }
     }
@@ -775,20 +713,9 @@ impl UploadSink for ClusterStore {
         producer: Option<Producer>,
     ) -> BoxFuture<'a, Result<u64, Error>> {
         Box::pin(async move {
-            // Wait for the storage endpoints: an adopted task may end before the worker has a
-            // session, and over HTTP the cluster could not refuse an outdated attempt's upload.
-            if producer.is_some() && !self.endpoints.wait_until_announced(WELCOME_TIMEOUT).await {
-                return Err(Error::Broken(
-                    "no coordinator has announced its storage address yet".into(),
-                ));
-            }
-
-            let route =
-                self.blob_url(container, name).ok().and_then(|url| self.endpoints.route(&url));
-            match route {
-                Some(route) => self.upload_file(&route, file, headers, producer).await,
-                None => self.http.upload_open(container, name, file, headers, producer).await,
-            }
+            let transfer = self.track();
+            let output = Output { container, name, file, headers, producer };
+            transfer.persist(name, || self.try_upload(&transfer, &output)).await
         })
     }
 }

@@ -11,7 +11,7 @@ use lote_types::protocol::input_hints::{
 const CACHE_SHARE_DIVISOR: u64 = 4;
 
 #[derive(Debug)]
-pub(crate) struct HintQueue {
+pub struct HintQueue {
     bytes_max: u64,
     /// The hints of all nodes, oldest first.
     hints: Vec<QueuedHint>,

@@ -22,6 +22,7 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::fs::{File, OpenOptions};
 use tokio::io::{AsyncWriteExt, BufWriter};
@@ -72,6 +73,8 @@ impl Default for HttpLimits {
 pub struct HttpStore {
     client: Client,
     limits: HttpLimits,
+    /// Counts the bytes of uploads as the connection takes them.
+    sent_bytes: Arc<AtomicU64>,
 }
 
 impl HttpStore {
@@ -103,7 +106,11 @@ impl HttpStore {
             .user_agent(concat!("lote/", env!("CARGO_PKG_VERSION")))
             .build()
             .map_err(convert_error)?;
-        Ok(HttpStore { client, limits })
+        Ok(HttpStore { client, limits, sent_bytes: Arc::default() })
+    }
+
+    pub(super) fn counting_into(&self, sent_bytes: Arc<AtomicU64>) -> HttpStore {
+        HttpStore { sent_bytes, ..self.clone() }
     }
 
     async fn get(&self, url: Url) -> Result<Response, Error> {
@@ -204,7 +211,10 @@ impl HttpStore {
         is_block: bool,
     ) -> Result<(), Error> {
         let length = range.end - range.start;
-        let body = read_range(Arc::clone(file), range.start, range.end);
+        let sent_bytes = Arc::clone(&self.sent_bytes);
+        let body = read_range(Arc::clone(file), range.start, range.end).inspect_ok(move |bytes| {
+            sent_bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+        });
 
         let mut request = self
             .client

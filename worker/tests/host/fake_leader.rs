@@ -114,6 +114,7 @@ pub async fn worker_with(
     // `tests/clients/test_users.py` tests the other modes.
     config.task_users = Some(TaskUsers::Worker);
     config.retries.first_delay = Duration::from_millis(5);
+    config.retries.patience = Duration::from_secs(2);
     Worker::start(config).await.unwrap()
 }
 

@@ -8,7 +8,7 @@ use fake_leader::{
     Leader, NODE, attempt, grant, keeper_command, launch, start_task, worker, worker_with,
 };
 use lote_shared::network::{PeerIdentity, Protocol};
-use lote_types::model::{AttemptOutcome, NodeKey, RestartCause};
+use lote_types::model::{Assignment, AttemptOutcome, ContainerDestination, NodeKey, OutputFile, RestartCause, UploadCondition};
 use lote_types::protocol::files::{NodeFileOperation, NodeFileRequest, NodeFileResponse};
 use lote_types::protocol::host::{
     HostMessage, KillReason, LeaderMessage, NodePhase, TaskDirectory,
@@ -408,6 +408,42 @@ async fn a_stopping_worker_hands_its_tasks_back() {
     }
     while rig.leader.turn().await {}
     stopping.await.unwrap();
+    rig.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stalled_upload_loses_a_native_task_and_fails_one_of_azure() {
+    // The kernel accepts the connections, and nothing answers on them.
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}/results", silent.local_addr().unwrap());
+    let storing = |task, is_native| {
+        let mut launch = launch(task, "touch out");
+        launch.spec.assignment = Some(Box::new(Assignment { is_native, ..Assignment::default() }));
+        launch.spec.output_files = vec![OutputFile {
+            pattern: "out".into(),
+            destination: ContainerDestination {
+                url: url.clone(),
+                path: String::new(),
+                headers: Vec::new(),
+            },
+            condition: UploadCondition::TaskSuccess,
+        }];
+        launch
+    };
+
+    let mut rig = Rig::new(2).await;
+    rig.leader.ready().await;
+    rig.leader.run(vec![storing(1, true), storing(2, false)]).await;
+
+    let native = rig.leader.outcome(1).await;
+    assert!(matches!(native, AttemptOutcome::Lost { .. }), "{native:?}");
+    let AttemptOutcome::Exited { exit_code: 0, upload: Some(failure) } =
+        rig.leader.outcome(2).await
+    else {
+        panic!("the task of Azure has not failed")
+    };
+    assert_eq!(failure.code, "FileUploadTimedOut");
+    assert!(rig.task(2).join("wd/out").exists());
     rig.stop().await;
 }
 

@@ -420,7 +420,8 @@ fn render_job_notes(job: &JobDetails, usage: Option<JobUse>) -> Vec<String> {
     if usage.as_ref().is_some_and(|usage| usage.waits_for_storage) {
         lines.push(WAITS_FOR_STORAGE_NOTE.to_owned());
     }
-    lines.extend(usage.iter().flat_map(|usage| &usage.idle).map(|warning| one_line(warning)));
+    let warnings = usage.iter().flat_map(|it| it.idle.iter().chain(&it.stopped_writer_warning));
+    lines.extend(warnings.map(|warning| one_line(warning)));
     lines.extend(usage.filter(|usage| usage.measured > 0).map(|usage| usage.to_string()));
     lines.extend(job.turn.clone());
     if let Some(stored) = job.results.as_ref().and_then(|report| report.last_round) {

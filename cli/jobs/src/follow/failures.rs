@@ -235,7 +235,7 @@ fn has_reached_time_limit(row: &FailureSummary) -> bool {
 }
 
 pub(crate) fn lacks_only_results(row: &FailureSummary) -> bool {
-    row.exit_code == Some(0) && row.code == "FileUploadMiscError"
+    row.exit_code == Some(0) && row.code == "FileUploadMiscError" && !row.is_server_error
 }
 
 pub(crate) fn time_limit_advice(job: &str) -> String {
@@ -358,6 +358,7 @@ mod tests {
         let others = [
             failed(1, 1, "FailureExitCode", None),
             failed(1, 143, "TaskEnded", Some(EndCause::Cancelled)),
+            FailureSummary { is_server_error: true, ..failed(1, 0, "FileUploadMiscError", None) },
         ];
         assert_eq!(explain("j", &others), Vec::<String>::new());
 

@@ -154,6 +154,9 @@ pub struct FailureSummary {
     /// Set with the code `TaskEnded`. Older coordinators do not send it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub end_cause: Option<EndCause>,
+    /// Whether the failure has the category `ServerError`. Older coordinators do not send it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_server_error: bool,
     /// The tasks' last output.
     pub said: String,
     /// The machine on which all of several tasks failed, although their pool has other machines.

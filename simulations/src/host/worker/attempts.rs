@@ -1,6 +1,5 @@
 //! Starts and adopts the attempts of tasks, and carries out their effects.
 
-use super::step_machine::{StepInput, StepMachine, StepPlan};
 use super::{
     GRACE_MS, ProcessContext, SimulatedAttemptContext, SimulatedWorker, WorkerAttempt,
     WorkerEnvironment, WorkerTimer,
@@ -8,12 +7,14 @@ use super::{
 use crate::host::keeper::KeeperExit;
 use crate::host::process::coordination_ms;
 use crate::planted_bugs::Sabotage;
+use lote_keeper::wire::ExitCause;
 use lote_types::model::{AttemptOutcome, AttemptRef, NodeKey};
 use lote_types::protocol::host::{AttemptRole, TaskLaunch};
 use lote_worker::attempt::assigned_attempt::AssignedAttempt;
 use lote_worker::attempt::state_machine::{
     AttemptEffect, AttemptEvent, AttemptSettings, ProcessEnd,
 };
+use lote_worker::for_simulator::{StepInput, StepMachine, StepPlan};
 use std::sync::Arc;
 
 fn attempt_settings(launch: &TaskLaunch, plan: StepPlan) -> AttemptSettings {
@@ -85,7 +86,8 @@ impl SimulatedWorker {
         steps: StepMachine,
     ) {
         let attempt = context.work.launch.attempt;
-        let running = WorkerAttempt { context, steps, idle: None, uploads: Vec::new() };
+        let running =
+            WorkerAttempt { context, steps, idle: None, has_succeeded: false, uploads: None };
         self.attempts.insert(attempt, Box::new(running));
         self.on_step_input(environment, attempt, StepInput::Begin);
     }
@@ -136,7 +138,11 @@ impl SimulatedWorker {
         }
     }
 
-    fn set_attempt_timer(&mut self, environment: &mut WorkerEnvironment, attempt: AttemptRef) {
+    pub(super) fn set_attempt_timer(
+        &mut self,
+        environment: &mut WorkerEnvironment,
+        attempt: AttemptRef,
+    ) {
         let due_ms = self.attempts.get(&attempt).and_then(|running| running.steps.next_tick_ms());
         if let Some(due_ms) = due_ms {
             environment.set_timer_at(due_ms, WorkerTimer::AttemptTick(attempt));
@@ -218,6 +224,10 @@ impl SimulatedWorker {
         let is_shutting_down =
             environment.host.keeper.as_ref().is_some_and(|keeper| keeper.is_shutting_down);
         let end = ProcessEnd::from_exit(exit_code, cause, 0, is_shutting_down);
+        if let Some(running) = self.attempts.get_mut(&attempt) {
+            running.has_succeeded =
+                exit_code == 0 && cause == ExitCause::Itself && !environment.is_disk_broken();
+        }
         self.on_attempt_input(environment, attempt, AttemptEvent::Process(end));
     }
 
@@ -228,6 +238,7 @@ impl SimulatedWorker {
         outcome: AttemptOutcome,
         survivors: u32,
     ) {
+        self.check_finished_work(environment, attempt, &outcome);
         let Some(running) = self.attempts.remove(&attempt) else { return };
         let outcome = self.review_outcome(environment, attempt, outcome);
         self.describe_attempt(environment, running.context.node, attempt, &outcome);

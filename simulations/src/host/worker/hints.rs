@@ -1,10 +1,10 @@
 //! Drives the worker's [`HintQueue`] as `lote_worker::transfer::hint_fetcher` does: one hint at a
 //! time, and only while no task downloads. A hint takes time, but none of the simulated links.
 
-use super::hint_queue::HintQueue;
 use super::{SimulatedWorker, WorkerEnvironment, WorkerTimer};
 use crate::world::TraceSource;
 use lote_types::model::TaskKey;
+use lote_worker::for_simulator::HintQueue;
 
 /// Two hints fit into their share of this cache, so a further one has to wait.
 const CACHE_BYTES: u64 = 64 << 20;

@@ -1,12 +1,12 @@
 //! Runs the start tasks of nodes. As in the real worker, each run has a [`StepMachine`], and its
 //! process belongs to the keeper.
 
-use super::step_machine::{StepInput, StepMachine, StepPlan};
 use super::{GRACE_MS, ProcessContext, SimulatedWorker, WorkerEnvironment, WorkerTimer};
 use crate::host::process::ProcessBehaviour;
 use lote_types::model::{Attempt, AttemptRef, NodeKey, TaskKey};
 use lote_types::protocol::host::KillReason;
 use lote_worker::attempt::state_machine::{AttemptEffect, AttemptEvent, AttemptSettings};
+use lote_worker::for_simulator::{StepInput, StepMachine, StepPlan};
 
 /// One run of a node's start task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -3,11 +3,13 @@
 //! In a workflow, each task needs a random choice of the optional steps, and the steps that wait
 //! for a disk or a script take time. Kills and faults then arrive between these steps.
 
-use super::step_machine::{AttemptStep, StepInput, StepMachine, StepPlan};
-use super::{SimulatedWorker, StartRun, WorkerEnvironment, WorkerTimer};
+use super::{GRACE_MS, SimulatedWorker, StartRun, WorkerEnvironment, WorkerTimer};
+use crate::oracle::finished_work_is_kept::STALL_LIMIT_MS;
+use crate::planted_bugs::Sabotage;
 use lote_types::model::AttemptRef;
 use lote_types::protocol::host::TaskLaunch;
 use lote_worker::attempt::state_machine::AttemptEvent;
+use lote_worker::for_simulator::{AttemptStep, StallRules, StepInput, StepMachine, StepPlan};
 
 const STEP_MS_MAX: u64 = 200;
 /// One in this many tasks needs a given optional step.
@@ -40,6 +42,11 @@ impl WorkerEnvironment<'_> {
             reclaims_files: is_needed(),
             checks_container: is_needed(),
             frees_slots: launch.spec.assignment.as_ref().is_some_and(|task| task.may_free_slots),
+            stall_rules: StallRules {
+                limit_ms: STALL_LIMIT_MS,
+                may_run_again: true,
+                waits_for_storage: launch.spec.outlives_lease(),
+            },
         }
     }
 }
@@ -116,10 +123,23 @@ impl SimulatedWorker {
                 self.on_step_input(environment, attempt, examined);
             }
             AttemptStep::CheckOverlap => {
+                self.set_attempt_timer(environment, attempt);
                 let is_safe = environment.world.chance.below(CHECKS_PER_REFUSED_OVERLAP) > 0;
                 self.answer_later(environment, attempt, StepInput::OverlapChecked { is_safe });
             }
             AttemptStep::FreeSlots => self.offer_slots(environment, attempt),
+            AttemptStep::CheckTransfers => {
+                self.check_transfers(environment, attempt);
+                self.set_attempt_timer(environment, attempt);
+            }
+            AttemptStep::AwaitStopDeadline
+                if environment.world.has_bug(Sabotage::StopCancelsUploads) =>
+            {
+                self.on_step_input(environment, attempt, StepInput::StopDeadlineReached);
+            }
+            AttemptStep::AwaitStopDeadline => {
+                environment.set_timer_in(GRACE_MS, WorkerTimer::StopDeadline(attempt));
+            }
             AttemptStep::Diagnose(failure) => {
                 self.answer_later(environment, attempt, StepInput::Examined(failure));
             }

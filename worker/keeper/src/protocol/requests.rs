@@ -2,6 +2,7 @@
 
 use super::versions::greeting;
 use super::wire::{self, ExitCause, KeeperEvent, KeeperRequest, SpawnError};
+use crate::leftovers::LeftoverView;
 use crate::process::ProcessSpec;
 use crate::shutdown::ShutdownReason;
 use crate::spawn::{ProcessHandles, SpawnFailure, launch_failure};
@@ -117,6 +118,7 @@ impl Keeper {
             entry.memory_mib = spec.memory_mib;
             entry.memory_grace_ms = spec.memory_grace_ms;
             entry.memory_mark.clone_from(&spec.memory_mark);
+            entry.leftover_view = spec.waits_for_leftovers.then(|| LeftoverView::of(spec).into());
             entry.spared_until_ms = spec.spared_until_ms;
             entry.shutdown_grace_ms = spec.shutdown_grace_ms;
             entry.shared_cores = spec.shares_cores.then(|| spec.cores.clone());

@@ -29,6 +29,8 @@ const PROCESS_SPEC_LEVEL: u32 = 2;
 const SYSTEM_LEVEL: u32 = 3;
 /// The first level whose keepers check that an overlay's upper layer belongs to the task's user.
 const LAYER_OWNER_LEVEL: u32 = 4;
+/// The first level whose keepers let leftover processes finish their output.
+const LEFTOVERS_LEVEL: u32 = 6;
 
 /// The settings of a process that a keeper supports.
 #[derive(Debug, Clone, Copy, Default)]
@@ -63,6 +65,10 @@ impl KeeperFeatures {
 
     pub fn checks_layer_owner(self) -> bool {
         self.level >= LAYER_OWNER_LEVEL
+    }
+
+    pub fn waits_for_leftovers(self) -> bool {
+        self.level >= LEFTOVERS_LEVEL
     }
 
     /// Notes the feature that an event announces, if any.

@@ -2,11 +2,12 @@
 //! worker may remove them to make room ([`crate::node_files::reclaim`]).
 
 use super::{AttemptActor, AttemptName, AttemptProgress, AttemptSubject};
+use crate::attempt::step_machine::StepInput;
 use crate::node_files::cluster_files::{RecordedFile, TaskRecords};
 use crate::node_files::reclaim::Reclaimer;
 use crate::transfer::cluster_copy::{ClusterCopy, TransferObserver};
-use crate::transfer::cluster_store::ClusterStore;
-use actix::Recipient;
+use crate::transfer::cluster_store::{ClusterStore, TransferTracker};
+use actix::{Context, Recipient};
 use futures::future::BoxFuture;
 use lote_types::model::{AttemptOutcome, AttemptRef};
 use lote_types::protocol::files::REMOVED_FILES_PROTOCOL;
@@ -27,6 +28,7 @@ pub(super) struct AttemptTransfers {
     reclaimer: Arc<Reclaimer>,
     /// An upload must not wait for storing tasks, because it may be one of them.
     is_uploading: AtomicBool,
+    tracker: TransferTracker,
     files: Mutex<Vec<(PathBuf, ClusterCopy)>>,
     /// Whom to tell, once, that the attempt waits for the cluster's storage.
     waiting_report: Mutex<Option<(Recipient<AttemptProgress>, AttemptRef)>>,
@@ -39,6 +41,14 @@ impl TransferObserver for AttemptTransfers {
         } else {
             Box::pin(self.reclaimer.make_room_for_download(bytes))
         }
+    }
+
+    fn reserved_bytes(&self) -> u64 {
+        self.reclaimer.essential_free_bytes
+    }
+
+    fn tracker(&self) -> &TransferTracker {
+        &self.tracker
     }
 
     fn on_transferred(&self, path: PathBuf, copy: ClusterCopy) {
@@ -67,12 +77,19 @@ impl AttemptActor {
             Arc::new(AttemptTransfers {
                 reclaimer: Arc::clone(&self.host.reclaimer),
                 is_uploading: AtomicBool::new(false),
+                tracker: TransferTracker::default(),
                 files: Mutex::default(),
                 waiting_report: Mutex::new(waiting_report),
             })
         });
         transfers.is_uploading.store(self.steps.has_launched(), Ordering::Relaxed);
         self.host.store.observed_by(Arc::<AttemptTransfers>::clone(transfers))
+    }
+
+    pub(super) fn check_transfers(&mut self, ctx: &mut Context<Self>) {
+        let report = self.transfers.as_ref().map(|it| it.tracker.report()).unwrap_or_default();
+        let has_session = self.host.has_session.load(Ordering::Relaxed);
+        self.on_input(StepInput::TransfersChecked { report, has_session }, ctx);
     }
 
     fn task_records(&self) -> Option<TaskRecords> {

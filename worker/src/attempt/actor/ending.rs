@@ -11,7 +11,8 @@ use crate::temporary::handover::EndedAttempt;
 use actix::{ActorContext, ActorFutureExt, AsyncContext, Context, WrapFuture};
 use futures::future::OptionFuture;
 use lote_types::model::{
-    AttemptOutcome, ExtraProperties, FailureInfo, InaccessibleResource, SetupFailure, TransferTimes,
+    AttemptOutcome, ExtraProperties, FailureInfo, InaccessibleResource, STOPPED_WRITER_PROPERTY,
+    SetupFailure, TransferTimes,
 };
 use lote_types::protocol::host::AttemptRole;
 
@@ -42,6 +43,7 @@ impl AttemptActor {
         let outcome = self.classify_setup_failure(outcome);
         let outcome = self.remote_over_memory_outcome(&outcome).unwrap_or(outcome);
 
+        self.release_results(&outcome);
         let removing = self.remove_helper_files();
         let closing = self.close_slurm_job(&outcome);
         let epilog = self.epilog();
@@ -199,6 +201,9 @@ impl AttemptActor {
         let attempt_ms = self.host.clock.now().ms.saturating_sub(self.started.ms);
         if let Some(times) = self.transfer_timer.report(attempt_ms) {
             result.get_or_insert_default().set(TransferTimes::MEMBER, serde_json::json!(times));
+        }
+        if let Some(file) = self.file_of_stopped_writer() {
+            result.get_or_insert_default().set(STOPPED_WRITER_PROPERTY, file.into());
         }
 
         let failure_line = match outcome {

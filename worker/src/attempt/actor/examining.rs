@@ -19,6 +19,7 @@ impl AttemptActor {
             stage: self.stage().0,
             reserved_disk_bytes: self.host.reserved_disk_bytes,
             output: self.written_output().map(|to| (to, self.user.clone().ok().flatten())),
+            is_excused_by_overlap: self.is_excused_by_overlap(),
         };
 
         let diagnosis = crate::spans::spawn_blocking(move || diagnose::examine(&sources));

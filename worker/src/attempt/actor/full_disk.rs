@@ -1,9 +1,11 @@
 //! Stops an attempt that fills the disk.
 
-use super::AttemptActor;
+use super::{AttemptActor, AttemptSubject};
+use crate::attempt::diagnose::FULL_DURING_OVERLAP;
 use crate::attempt::state_machine::{AttemptEvent, ProcessEnd};
 use crate::attempt::step_machine::StepInput;
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
+use lote_keeper::wire::ExitCause;
 use lote_types::model::OutputTo;
 use std::sync::Arc;
 
@@ -24,10 +26,24 @@ impl AttemptActor {
     pub(super) fn stop_disk_watch(&mut self, end: ProcessEnd, ctx: &mut Context<Self>) {
         let verdict = self.watched.take().and_then(|task| task.verdict.get().cloned());
         let has_filled_disk = verdict.is_some();
+        if let ProcessEnd::Exited { cause: ExitCause::Asked, survivors, .. } = end
+            && has_filled_disk
+            && self.is_excused_by_overlap()
+        {
+            let no_room = AttemptEvent::NoRoom { why: FULL_DURING_OVERLAP.to_owned(), survivors };
+            return self.on_input(StepInput::Examined(no_room), ctx);
+        }
+
         if let Some(verdict) = verdict {
             self.failure_line = verdict;
         }
         self.on_input(StepInput::DiskWatchStopped { end, has_filled_disk }, ctx);
+    }
+
+    /// Whether the task may have filled the disk only because an earlier one still stores.
+    pub(super) fn is_excused_by_overlap(&self) -> bool {
+        matches!(&self.subject, AttemptSubject::Task(work) if work.tolerates_overlap())
+            && self.host.reclaimer.has_overlap()
     }
 
     /// The worker touches no path that another user has named. In a snapshot, the output counts as

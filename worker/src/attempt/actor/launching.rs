@@ -65,6 +65,7 @@ impl AttemptActor {
             private_tmp: self.private_tmp()?,
             snapshot_mounts: self.mounts.clone(),
             leave_children: matches!(self.subject, AttemptSubject::Start { .. }),
+            waits_for_leftovers: self.waits_for_leftovers(),
             spared_until_ms: self.spared_until_ms(),
             shutdown_grace_ms: Some(self.steps.attempt().grace_ms()),
             ..ProcessSpec::default()

@@ -2,6 +2,7 @@
 
 use super::AttemptSubject;
 use super::subordinate_ids::reclaims_files_at_end;
+use crate::attempt::stall::StallRules;
 use crate::attempt::state_machine::AttemptSettings;
 use crate::attempt::step_machine::StepPlan;
 use crate::context::{HostContext, NodeContext};
@@ -27,6 +28,19 @@ pub(super) fn step_plan(
         reclaims_files: reclaims_files_at_end(node, subject),
         checks_container: subject.container().is_some(),
         frees_slots: may_free_slots(host, subject),
+        stall_rules: stall_rules(host, subject),
+    }
+}
+
+fn stall_rules(host: &HostContext, subject: &AttemptSubject) -> StallRules {
+    let runs_once = subject.assignment().is_some_and(|task| task.runs_once);
+    StallRules {
+        limit_ms: u64::try_from(host.retries.patience.as_millis()).unwrap_or(u64::MAX),
+        may_run_again: subject.follows_own_rules() && !runs_once,
+        waits_for_storage: matches!(
+            subject,
+            AttemptSubject::Task(work) if work.launch.spec.outlives_lease()
+        ),
     }
 }
 

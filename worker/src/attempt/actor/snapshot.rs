@@ -6,7 +6,8 @@ use crate::attempt::fetch::local_failure;
 use crate::attempt::state_machine::AttemptEvent;
 use crate::snapshots::project::{InputCollision, ScratchLayer};
 use crate::snapshots::staging_folder::{Stage, StageRecord};
-use crate::snapshots::{TaskAccess, blocking};
+use crate::snapshots::{NotStored, TaskAccess, blocking};
+use crate::transfer::progress::Fault;
 use crate::users::output_files::as_user;
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use futures::future::OptionFuture;
@@ -296,20 +297,22 @@ impl AttemptActor {
         };
 
         let kind = result_kind(outcome, self.steps.kill_reason());
-        let saving = Arc::clone(&self.host.folders).save(
-            (self.stage(), record),
+        let saving = Arc::clone(&self.host.folders).store_or_set_aside(
+            self.stage(),
+            record,
             kind,
             unsaved_dir,
             self.upload_retries(),
         );
 
         Some(async move {
-            let message = format!(
-                "the task's files could not be copied back ({remedy}): {}",
-                saving.await.err()?
-            );
+            let NotStored { fault, reason } = saving.await.err()?;
+            let message = format!("the task's files could not be copied back ({remedy}): {reason}");
             tracing::warn!(%attempt, "{message}");
-            Some(FailureInfo::user(NOT_STORED, message))
+            Some(match fault {
+                Fault::User => FailureInfo::user(NOT_STORED, message),
+                Fault::Refused | Fault::Lote => FailureInfo::server(NOT_STORED, message),
+            })
         })
     }
 }

@@ -4,7 +4,8 @@ use super::{AttemptActor, AttemptName};
 use crate::attempt::assigned_attempt::AssignedAttempt;
 use lote_types::model::azure_names::AzureRoute;
 use lote_types::model::{
-    Assignment, Container, OutputTo, Owner, Producer, ResourceFile, UserIdentity, WarnBefore,
+    Assignment, Container, OutputTo, Owner, Producer, ResourceFile, StoreRules, UserIdentity,
+    WarnBefore,
 };
 use lote_types::protocol::host::AttemptRole;
 use lote_types::spec::StartTask;
@@ -39,6 +40,14 @@ impl AttemptSubject {
 
     pub(super) fn is_slurm_job(&self) -> bool {
         self.assignment().is_some_and(|assignment| assignment.is_of_slurm)
+    }
+
+    /// Whether the task follows Lote's rules where they differ from Azure's. Leaders before
+    /// version 18 reveal that only for stored jobs.
+    pub(super) fn follows_own_rules(&self) -> bool {
+        self.assignment().is_some_and(|task| {
+            task.is_native || matches!(task.store_rules, StoreRules::Stamped(_))
+        })
     }
 
     pub(super) fn job_owner(&self) -> Option<&Owner> {

@@ -261,19 +261,12 @@ fn the_wall_clock_covers_downloads_and_not_uploads() {
             (1101, exited(0, ExitCause::Itself), finish(exit(0))),
         ],
     );
-    let late = AttemptOutcome::Exited {
-        exit_code: 0,
-        upload: Some(
-            FailureInfo::server("FileUploadTimedOut", "the uploads took longer than an hour")
-                .into(),
-        ),
-    };
+    // The time limit does not cover the uploads.
     check_running(
         plan(),
         &[
             (200, exited(0, ExitCause::Itself), vec![AttemptEffect::Upload(vec![0, 2])]),
-            (200 + UPLOAD_LIMIT_MS - 1, AttemptEvent::Tick, vec![]),
-            (200 + UPLOAD_LIMIT_MS, AttemptEvent::Tick, cancelled(late)),
+            (100_000_000, AttemptEvent::Tick, vec![]),
         ],
     );
 }

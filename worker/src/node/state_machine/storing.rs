@@ -8,6 +8,9 @@
 //! A node may serve as a queue in which each job reads the results of the previous one, so the
 //! leader lets a job's last task keep its slots. The next job also has to wait for the earlier
 //! tasks, whose uploads may outlast that one.
+//!
+//! A task that fills the disk beside a storing attempt runs again. It then shares the node with no
+//! such attempt, so that it is blamed only for its own files.
 
 use super::{NodeEffect, NodeMachine, RunningAttempt};
 use crate::attempt::assigned_attempt::AssignedAttempt;
@@ -79,7 +82,15 @@ impl NodeMachine {
     fn may_store_another(&self, now: HostTime) -> bool {
         let holder_count = self.running.values().filter(|running| running.slots > 0).count();
         let is_recent = |since_ms: &u64| now.ms.saturating_sub(*since_ms) < STORING_AGE_MAX_MS;
-        self.storing.freed.len() < holder_count && self.storing.freed.values().all(is_recent)
+        let is_tolerant = |(attempt, running): (&AttemptRef, &RunningAttempt)| {
+            running.tolerates_overlap
+                || running.slots == 0
+                || self.storing.offered.contains(attempt)
+        };
+
+        self.storing.freed.len() < holder_count
+            && self.storing.freed.values().all(is_recent)
+            && self.running.iter().all(is_tolerant)
     }
 
     /// Takes note of a start. If the task may not free its slots although its job's earlier tasks
@@ -95,12 +106,13 @@ impl NodeMachine {
         self.storing.before_last_task.extend(earlier);
     }
 
-    /// Whether a task has to wait for the results of the previous job. If another task runs, the
-    /// node does not run one job after the other.
-    pub(super) fn must_wait_for_previous_job(&self, work: &AssignedAttempt) -> bool {
-        self.slots_held == 0
-            && work.launch.slots > 0
-            && self.storing.before_last_task.iter().any(|other| !self.has_job(*other, work))
+    /// Whether a task has to wait until attempts have stored their results.
+    pub(super) fn must_wait_for_storing(&self, work: &AssignedAttempt) -> bool {
+        let avoids_overlap = !work.tolerates_overlap() && !self.storing.freed.is_empty();
+        // If another task runs, the node does not run one job after the other.
+        let follows_storing_job = self.slots_held == 0
+            && self.storing.before_last_task.iter().any(|other| !self.has_job(*other, work));
+        work.launch.slots > 0 && (avoids_overlap || follows_storing_job)
     }
 
     fn has_job(&self, attempt: AttemptRef, work: &AssignedAttempt) -> bool {

@@ -33,7 +33,8 @@ pub(crate) enum Confirmation {
 impl ClusterStore {
     /// Returns the store for the transfers of one attempt.
     pub(crate) fn observed_by(&self, observer: Arc<dyn TransferObserver>) -> ClusterStore {
-        ClusterStore { observer: Some(observer), ..self.clone() }
+        let http = self.http.counting_into(Arc::clone(&observer.tracker().outside_bytes));
+        ClusterStore { observer: Some(observer), http, ..self.clone() }
     }
 
     pub(super) async fn make_room(&self, bytes: u64) -> bool {

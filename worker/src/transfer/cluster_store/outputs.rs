@@ -1,13 +1,16 @@
 //! Uploads a file as a blob. A small file is sent from memory, together with its commit. A larger
-//! one is split into chunks in the cache, and the coordinator gets those that it lacks.
+//! one streams from its file, and the coordinator gets the chunks that it lacks. So a later try
+//! resumes, and a result needs its size on the disk only once.
 //!
 //! A coordinator that is busy or full is passed over. For a while after such a refusal, uploads ask
 //! for room first, so that a result which does not fit is not sent again and again.
 
+use super::chunk_stream::{CacheCopy, ChunkStream};
+use super::tracking::{FailedTry, TrackedTransfer};
 use super::{ClusterStore, StorageClient, StorageRoute, blocking, convert_error};
-use crate::transfer::Error;
+use crate::transfer::{DownloadSource, Error, UploadSink};
 use base64::Engine;
-use lote_shared::chunks::{self, ChunkId, ChunkLayout, ChunkStore, FileWriter, Manifest};
+use lote_shared::chunks::{CHUNK, ChunkId, ChunkLayout, Manifest};
 use lote_shared::clock::monotonic_ms;
 use lote_shared::network::{PeerId, PeerStream, Protocol};
 use lote_shared::protocol_io::data::{BlobHeaders, DataRequest, SMALL_FILE_BYTES_MAX};
@@ -19,7 +22,20 @@ use rustix::io::{ReadWriteFlags, preadv2};
 use std::fs::File;
 use std::io::{self, IoSliceMut, Read};
 use std::os::unix::fs::FileExt;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long one try of an upload waits for the worker's first `Welcome` message.
+const WELCOME_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A file to upload; see [`UploadSink::upload_open`].
+pub(super) struct Output<'a> {
+    pub container: &'a str,
+    pub name: &'a str,
+    pub file: Arc<File>,
+    pub headers: &'a [(String, String)],
+    pub producer: Option<Producer>,
+}
 
 /// A blob that is ready to be sent.
 struct PreparedOutput<'a> {
@@ -31,21 +47,38 @@ struct PreparedOutput<'a> {
 }
 
 impl ClusterStore {
-    pub(super) async fn upload_file(
+    pub(super) async fn try_upload(
         &self,
-        route: &StorageRoute,
-        file: Arc<File>,
-        headers: &[(String, String)],
-        producer: Option<Producer>,
-    ) -> Result<u64, Error> {
-        let uploaded = self.upload_to_places(route, &file, headers, producer).await;
+        transfer: &TrackedTransfer<'_>,
+        output: &Output<'_>,
+    ) -> Result<u64, FailedTry> {
+        let Output { container, name, ref file, headers, producer } = *output;
+
+        // Wait for the storage endpoints: an adopted task may end before the worker has a session,
+        // and over HTTP the cluster could not refuse an outdated attempt's upload.
+        if producer.is_some() && !self.endpoints.wait_until_announced(WELCOME_TIMEOUT).await {
+            let reason = "no coordinator has announced its storage address yet";
+            return Err(Error::Broken(reason.to_owned()).into());
+        }
+
+        let url = self.blob_url(container, name).ok();
+        let Some(route) = url.and_then(|url| self.endpoints.route(&url)) else {
+            let upload =
+                self.http.upload_open(container, name, Arc::clone(file), headers, producer);
+            return upload.await.map_err(FailedTry::of_user);
+        };
+
+        let uploaded = self.upload_to_places(transfer, &route, output).await;
         if let (Err(Error::Away(_)), Some(observer)) = (&uploaded, &self.observer) {
             observer.on_upload_put_off();
         }
         let content = uploaded?;
 
-        self.note_output(route, content, &file);
-        if let Some(leader) = route.peers.first().filter(|_| content.length >= SWARM_BYTES_MIN) {
+        self.note_output(&route, content, file);
+        if let Some(leader) = route.peers.first()
+            && content.length >= SWARM_BYTES_MIN
+            && self.touch_cached(content).await
+        {
             self.swarm.announce(*leader, &content).await;
         }
         Ok(content.length)
@@ -53,39 +86,27 @@ impl ClusterStore {
 
     async fn upload_to_places(
         &self,
+        transfer: &TrackedTransfer<'_>,
         route: &StorageRoute,
-        file: &Arc<File>,
-        headers: &[(String, String)],
-        producer: Option<Producer>,
+        output: &Output<'_>,
     ) -> Result<Manifest, Error> {
-        let (mut headers, metadata) = blob_headers(headers)?;
-        let caller = Arc::new(());
-        let caller_alive = Arc::downgrade(&caller);
-        let reader = CancellableFile { file: Arc::clone(file), offset: 0, caller_alive };
-
-        let (length, small_content) = examine(reader.clone()).await?;
+        let (headers, metadata) = blob_headers(output.headers)?;
+        let content = examine(&output.file).await?;
+        let length = content.length();
 
         let mut peers = self.places(&route.peers, &route.blob, length);
         let was_refused = self.order.lock().was_refused_lately(monotonic_ms());
         if was_refused {
-            self.skip_full(&mut peers, &route.url, length).await?;
+            self.skip_full(transfer, &mut peers, &route.url, length).await?;
         }
-
         self.make_room(length).await;
-        let _hold = self.cache.hold();
-        let cache = self.cache.clone();
-        let (content, md5) = match small_content {
-            Some(bytes) => OutputContent::from_bytes(bytes),
-            None => blocking(move || OutputContent::read_into_cache(reader, &cache)).await?,
-        };
-        headers.content_md5.get_or_insert(md5);
 
+        let producer = output.producer;
         let output = PreparedOutput { url: &route.url, content, headers, metadata, producer };
         loop {
-            let (peer, error) = match self.send_output(&peers, &output).await {
-                (_, Ok(())) => return Ok(output.content.manifest()),
-                (None, Err(error)) => return Err(error),
+            let (peer, error) = match self.send_output(transfer, &peers, &output).await {
                 (Some(peer), Err(error)) => (peer, error),
+                (_, sent) => return sent,
             };
             if matches!(error, Error::TimedOut | Error::Broken(_)) {
                 self.note_unreachable(peer);
@@ -93,17 +114,18 @@ impl ClusterStore {
             if !matches!(error, Error::Away(_)) || !self.pass_over(&mut peers, peer) {
                 return Err(error);
             }
-            self.skip_full(&mut peers, &route.url, length).await?;
+            self.skip_full(transfer, &mut peers, &route.url, length).await?;
         }
     }
 
     /// Sends the output to the first of `peers` that can be reached, and also returns that one.
     async fn send_output(
         &self,
+        transfer: &TrackedTransfer<'_>,
         peers: &[PeerId],
         output: &PreparedOutput<'_>,
-    ) -> (Option<PeerId>, Result<(), Error>) {
-        let _permit = match self.acquire_stream_permit().await {
+    ) -> (Option<PeerId>, Result<Manifest, Error>) {
+        let _permit = match transfer.queue(self.acquire_stream_permit()).await {
             Ok(permit) => permit,
             Err(error) => return (None, Err(error)),
         };
@@ -116,29 +138,62 @@ impl ClusterStore {
         };
 
         let url = output.url;
-        let headers = output.headers.clone();
+        let mut headers = output.headers.clone();
         let metadata = output.metadata.clone();
-        let send = async |client: &mut StorageClient| {
-            let committed = match &output.content {
-                OutputContent::InMemory(bytes) => {
-                    client.commit_bytes(url, bytes.clone(), headers, metadata, producer).await
-                }
-                OutputContent::Cached(manifest) => {
-                    client.give(&self.cache, manifest).await.map_err(convert_error)?;
-                    client.commit(url, manifest, headers, metadata, producer).await
-                }
-            };
-            committed.map(drop).map_err(convert_error)
+        let send = async |client: &mut StorageClient| match &output.content {
+            OutputContent::InMemory(bytes) => {
+                headers.content_md5.get_or_insert_with(|| Md5Hasher::digest(bytes));
+                let commit = client.commit_bytes(url, bytes.clone(), headers, metadata, producer);
+                commit.await.map_err(convert_error)?;
+                Ok(manifest_of_chunk(bytes))
+            }
+            OutputContent::InFile { file, length } => {
+                let chunks = self.stream_file(Arc::clone(file), *length);
+                let on_sent = |offset| transfer.on_offset(peer, offset);
+                let (manifest, md5) = chunks.send(client, self.idle_timeout, on_sent).await?;
+
+                headers.content_md5.get_or_insert(md5);
+                let commit = client.commit(url, &manifest, headers, metadata, producer);
+                commit.await.map_err(convert_error)?;
+                Ok(manifest)
+            }
         };
         (peer, self.with_client_on(stream, send).await)
     }
 
+    /// Begins to read a file. The stream also yields its MD5 hash.
+    fn stream_file(&self, file: Arc<File>, length: u64) -> ChunkStream<[u8; 16]> {
+        let reserved_bytes = self.observer.as_ref().map_or(0, |observer| observer.reserved_bytes());
+        let copy = CacheCopy::new(&self.cache, length, reserved_bytes);
+
+        let write = move |writer: &mut dyn io::Write| {
+            let mut reader = SharedFile { file, offset: 0 };
+            let mut md5 = Md5Hasher::default();
+            let mut buffer = vec![0; CHUNK];
+            loop {
+                let count = reader.read(&mut buffer)?;
+                if count == 0 {
+                    return Ok(md5.finish());
+                }
+                md5.update(&buffer[..count]);
+                writer.write_all(&buffer[..count])?;
+            }
+        };
+        ChunkStream::start(write, Some(copy))
+    }
+
     /// Removes coordinators from the front of `peers` until one does not deny having room. Fails if
     /// none is left.
-    async fn skip_full(&self, peers: &mut Vec<PeerId>, url: &str, bytes: u64) -> Result<(), Error> {
+    async fn skip_full(
+        &self,
+        transfer: &TrackedTransfer<'_>,
+        peers: &mut Vec<PeerId>,
+        url: &str,
+        bytes: u64,
+    ) -> Result<(), Error> {
         let request = DataRequest::HasRoom { url: url.to_owned(), bytes };
         loop {
-            let _permit = self.acquire_stream_permit().await?;
+            let _permit = transfer.queue(self.acquire_stream_permit()).await?;
             let stream = self.open(peers, &[Protocol::ReusableData, Protocol::Data]).await;
             let peer = stream.as_ref().ok().map(PeerStream::peer);
             let ask = async |client: &mut StorageClient| {
@@ -165,24 +220,26 @@ impl ClusterStore {
     }
 }
 
-/// Returns the length of a file, and its bytes if it is small.
-async fn examine(reader: CancellableFile) -> Result<(u64, Option<Vec<u8>>), Error> {
-    if let Some(bytes) = read_from_page_cache(&reader.file) {
-        return Ok((bytes.len() as u64, Some(bytes)));
+/// Reads a file if it is small.
+async fn examine(file: &Arc<File>) -> Result<OutputContent, Error> {
+    if let Some(bytes) = read_from_page_cache(file) {
+        return Ok(OutputContent::InMemory(bytes));
     }
 
     // The file may be on a server that hangs.
+    let file = Arc::clone(file);
     let read = move || {
-        let length = reader.file.metadata().map_err(Error::Read)?.len();
-        if length > SMALL_FILE_BYTES_MAX {
-            return Ok((length, None));
+        let length = file.metadata().map_err(Error::Read)?.len();
+        if length <= SMALL_FILE_BYTES_MAX {
+            // The file may have grown since.
+            let reader = SharedFile { file: Arc::clone(&file), offset: 0 };
+            let mut bytes = Vec::with_capacity(length as usize);
+            reader.take(SMALL_FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(Error::Read)?;
+            if bytes.len() as u64 <= SMALL_FILE_BYTES_MAX {
+                return Ok(OutputContent::InMemory(bytes));
+            }
         }
-
-        // The file may have grown since.
-        let mut bytes = Vec::with_capacity(length as usize);
-        reader.take(SMALL_FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(Error::Read)?;
-        let is_small = bytes.len() as u64 <= SMALL_FILE_BYTES_MAX;
-        Ok((length, is_small.then_some(bytes)))
+        Ok(OutputContent::InFile { file, length })
     };
     blocking(read).await
 }
@@ -200,36 +257,21 @@ fn read_from_page_cache(file: &File) -> Option<Vec<u8>> {
     is_whole.then_some(bytes)
 }
 
-enum OutputContent {
-    InMemory(Vec<u8>),
-    Cached(Manifest),
+fn manifest_of_chunk(bytes: &[u8]) -> Manifest {
+    let root = ChunkId(*blake3::hash(bytes).as_bytes());
+    Manifest { length: bytes.len() as u64, root, tree: ChunkLayout::Chunk }
 }
 
-type ContentAndMd5 = (OutputContent, [u8; 16]);
+enum OutputContent {
+    InMemory(Vec<u8>),
+    InFile { file: Arc<File>, length: u64 },
+}
 
 impl OutputContent {
-    fn from_bytes(bytes: Vec<u8>) -> ContentAndMd5 {
-        let md5 = Md5Hasher::digest(&bytes);
-        (OutputContent::InMemory(bytes), md5)
-    }
-
-    /// Splits a whole file into chunks. Blocks.
-    fn read_into_cache(file: impl Read, cache: &ChunkStore) -> Result<ContentAndMd5, Error> {
-        match FileWriter::cached(cache, Md5Hasher::default()).copy_from(file) {
-            Ok((manifest, hasher)) => Ok((OutputContent::Cached(manifest), hasher.finish())),
-            Err(chunks::Error::Io { source, .. }) => Err(Error::Read(source)),
-            Err(error) => Err(Error::Broken(error.to_string())),
-        }
-    }
-
-    fn manifest(&self) -> Manifest {
+    fn length(&self) -> u64 {
         match self {
-            OutputContent::InMemory(bytes) => Manifest {
-                length: bytes.len() as u64,
-                root: ChunkId(*blake3::hash(bytes).as_bytes()),
-                tree: ChunkLayout::Chunk,
-            },
-            OutputContent::Cached(manifest) => *manifest,
+            OutputContent::InMemory(bytes) => bytes.len() as u64,
+            OutputContent::InFile { length, .. } => *length,
         }
     }
 
@@ -240,27 +282,19 @@ impl OutputContent {
             OutputContent::InMemory(_) => {
                 &[Protocol::ReusableData, Protocol::Output, Protocol::Data]
             }
-            OutputContent::Cached(_) => &[Protocol::Output, Protocol::Data],
+            OutputContent::InFile { .. } => &[Protocol::Output, Protocol::Data],
         }
     }
 }
 
-/// A file whose reads fail once the caller stops waiting. A blocking thread cannot be cancelled,
-/// and would delay the worker's exit.
-#[derive(Clone)]
-struct CancellableFile {
+/// Reads a file at an offset of its own, because the tries of an upload share the descriptor.
+struct SharedFile {
     file: Arc<File>,
-    /// Each try of an upload has its own offset, because they share the descriptor.
     offset: u64,
-    caller_alive: Weak<()>,
 }
 
-impl io::Read for CancellableFile {
+impl io::Read for SharedFile {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.caller_alive.strong_count() == 0 {
-            return Err(io::Error::other("the upload was cancelled"));
-        }
-
         let count = self.file.read_at(buffer, self.offset)?;
         self.offset += count as u64;
         Ok(count)
@@ -310,7 +344,6 @@ mod tests {
 
     #[tokio::test]
     async fn a_small_file_is_read_whole_even_if_its_end_has_left_the_page_cache() {
-        let caller = Arc::new(());
         for length in [0, 20_000, SMALL_FILE_BYTES_MAX, SMALL_FILE_BYTES_MAX + 1] {
             let bytes: Vec<u8> = (0..length).map(|index| (index % 251) as u8).collect();
             let file = Arc::new(tempfile::tempfile().unwrap());
@@ -318,21 +351,14 @@ mod tests {
             file.sync_all().unwrap();
 
             let expected = (length, (length <= SMALL_FILE_BYTES_MAX).then_some(bytes));
-            let reader = CancellableFile { file, offset: 0, caller_alive: Arc::downgrade(&caller) };
             for cached_bytes in [length, 16_384, 0] {
-                fadvise(&reader.file, cached_bytes, None, Advice::DontNeed).unwrap();
-                assert_eq!(examine(reader.clone()).await.unwrap(), expected);
+                fadvise(&file, cached_bytes, None, Advice::DontNeed).unwrap();
+                let found = match examine(&file).await.unwrap() {
+                    OutputContent::InMemory(bytes) => (bytes.len() as u64, Some(bytes)),
+                    OutputContent::InFile { length, .. } => (length, None),
+                };
+                assert_eq!(found, expected);
             }
         }
-    }
-
-    #[test]
-    fn what_nobody_waits_for_is_not_read_on() {
-        let wanted = Arc::new(());
-        let file = Arc::new(File::open("/dev/zero").unwrap());
-        let mut reader = CancellableFile { file, offset: 0, caller_alive: Arc::downgrade(&wanted) };
-        assert_eq!(reader.read(&mut [1; 8]).unwrap(), 8);
-        drop(wanted);
-        assert!(reader.read(&mut [1; 8]).is_err());
     }
 }

@@ -1,21 +1,17 @@
 //! Streams the results of tasks that run in a snapshot to a coordinator. No copy of a result
 //! touches this machine's disk.
 
+use super::chunk_stream::ChunkStream;
 use super::{ClusterStore, Protocol, StorageClient, convert_error};
 use crate::transfer::Error;
-use lote_shared::chunks::fetch::upload::{ChunkUpload, SealedChunk};
-use lote_shared::chunks::file_trailer::Seal;
-use lote_shared::chunks::write::{ChunkSink, ChunkWriter};
-use lote_shared::chunks::{self, ChunkId, ChunkPosition, Manifest};
+use lote_shared::chunks::Manifest;
 use lote_shared::clock::monotonic_ms;
 use lote_shared::network::PeerStream;
 use lote_shared::protocol_io::data::DataRequest;
 use lote_types::protocol::snapshot_results::ResultTicket;
 use std::io;
 use std::time::Duration;
-use tokio::sync::mpsc;
 
-const CHUNKS_AHEAD: usize = 2;
 const TICKET_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 impl ClusterStore {
@@ -74,36 +70,8 @@ pub(crate) async fn send_content<T: Send + 'static>(
     pack: impl FnOnce(&mut dyn io::Write) -> io::Result<T> + Send + 'static,
     commit: impl FnOnce(Manifest) -> DataRequest,
 ) -> Result<(Manifest, T), Error> {
-    let (sender, mut chunks) = mpsc::channel(CHUNKS_AHEAD);
-    let packing = tokio::task::spawn_blocking(move || {
-        let mut writer = ChunkWriter::new(ChunkSender(sender));
-        let packed = pack(&mut writer)?;
-        writer.finish().map(|content| (content, packed)).map_err(io::Error::other)
-    });
-
-    let mut upload = ChunkUpload::new(client);
-    while let Some(chunk) = chunks.recv().await {
-        upload.offer(chunk).await.map_err(convert_error)?;
-    }
-    upload.finish().await.map_err(convert_error)?;
-
     let (content, packed) =
-        packing.await.map_err(io::Error::from).flatten().map_err(Error::Read)?;
+        ChunkStream::start(pack, None).send(client, Duration::MAX, drop).await?;
     client.send_acknowledged(&commit(content)).await.map_err(convert_error)?;
     Ok((content, packed))
-}
-
-struct ChunkSender(mpsc::Sender<SealedChunk>);
-
-impl ChunkSink for ChunkSender {
-    fn add(&mut self, chunk: &[u8], position: ChunkPosition) -> Result<ChunkId, chunks::Error> {
-        let (id, seal) = Seal::of(chunk, position);
-        let sealed = SealedChunk { id, bytes: chunk.to_vec(), seal };
-        self.0.blocking_send(sealed).map_err(|_| chunks::Error::Stopped)?;
-        Ok(id)
-    }
-
-    fn commit(&mut self) -> Result<(), chunks::Error> {
-        Ok(())
-    }
 }

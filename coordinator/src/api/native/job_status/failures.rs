@@ -8,8 +8,8 @@ use crate::auth::rights::Right;
 use actix_web::web;
 use lote_api::jobs::{FailedTasks, FailureGroupList, FailureSummary};
 use lote_api::routes;
-use lote_core::state::Cluster;
-use lote_types::model::{AccountId, JobId, JobKey, TaskKey};
+use lote_core::state::{Cluster, TaskRecord};
+use lote_types::model::{AccountId, FailureCategory, JobId, JobKey, TaskKey};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 
@@ -39,6 +39,7 @@ fn summarize_failures(cluster: &Cluster, job: JobKey) -> FailureGroupList {
             exit_code: group.exit_code,
             code: group.code.clone(),
             end_cause: tasks.first().and_then(|task| task.failure.as_ref()?.end_cause()),
+            is_server_error: tasks.first().is_some_and(|task| has_server_error(task)),
             said: group.line.clone(),
             machine: cluster.machine_of_failure_group(job, number).map(str::to_owned),
             tasks: tasks.iter().map(|task| task.id.as_str().to_owned()).collect(),
@@ -71,6 +72,7 @@ fn summarize_ungrouped(cluster: &Cluster, job: JobKey) -> Vec<FailureSummary> {
             exit_code: task.exit_code,
             code: failure.code.clone(),
             end_cause: failure.end_cause(),
+            is_server_error: has_server_error(task),
             said: failure.message.clone(),
             ..FailureSummary::default()
         });
@@ -81,6 +83,10 @@ fn summarize_ungrouped(cluster: &Cluster, job: JobKey) -> Vec<FailureSummary> {
         }
     }
     by_cause.into_values().collect()
+}
+
+fn has_server_error(task: &TaskRecord) -> bool {
+    task.failure.as_ref().is_some_and(|failure| failure.category == FailureCategory::ServerError)
 }
 
 fn find_job(api: &BatchApi, account: AccountId, job: &str) -> Result<JobKey, Error> {

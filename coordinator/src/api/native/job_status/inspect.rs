@@ -32,8 +32,8 @@ use lote_core::state::{
     PoolRecord, ROW_VERSION, TaskPlace, TaskRecord, keys,
 };
 use lote_types::model::{
-    Attempt, ExtraProperties, JobId, JobState, Mib, NodeKey, PoolId, PoolKey, ResizeError, TaskId,
-    TaskKey, TaskResult,
+    Attempt, ExtraProperties, JobId, JobState, Mib, NodeKey, PoolId, PoolKey, ResizeError,
+    STOPPED_WRITER_PROPERTY, TaskId, TaskKey, TaskResult,
 };
 use lote_types::protocol::codec;
 use lote_types::protocol::results_delivery::ResultsReport;
@@ -161,6 +161,10 @@ pub(in crate::api::native) fn list_attempts(
             // Hide the Slurm steps: everyone may call this route, and step names reveal the job's
             // programs.
             properties.set(lote_types::spec::slurm::steps::ReportedSteps::MEMBER, Value::Null);
+            // The same goes for the name of a file.
+            if properties.get::<String>(STOPPED_WRITER_PROPERTY).is_some() {
+                properties.set(STOPPED_WRITER_PROPERTY, true.into());
+            }
             add_result(details, &properties);
         }
     }

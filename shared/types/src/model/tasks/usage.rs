@@ -46,6 +46,9 @@ pub const GPU_PERCENT_PROPERTY: &str = "gpuPercent";
 pub const SEES_NO_GPU_PROPERTY: &str = "seesNoGpu";
 /// The property of a result that says that the cluster's storage has put off an upload.
 pub const WAITED_FOR_STORAGE_PROPERTY: &str = "waitedForStorage";
+/// The property of a result that names a file that a background process had open for writing when
+/// it was stopped.
+pub const STOPPED_WRITER_PROPERTY: &str = "stoppedWriter";
 
 /// How long an attempt held its slot for its files, including any wait for the link. A time is
 /// missing if there were no such files, or if the worker has restarted since.

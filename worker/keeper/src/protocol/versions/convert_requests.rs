@@ -187,5 +187,6 @@ fn join_spec(base: BaseSpawn, options: StartOptions) -> ProcessSpec {
         wrapped_program: options.wrapped,
         shutdown_grace_ms: None,
         system: None,
+        waits_for_leftovers: false,
     }
 }

@@ -90,6 +90,29 @@ fn the_next_job_waits_for_an_upload_that_outlasts_the_last_task() {
 }
 
 #[test]
+fn a_task_that_cannot_run_again_shares_the_node_with_no_storing_attempt() {
+    let restarted = Assignment { restarts: 1, ..Assignment::default() };
+    for assignment in [restarted, Assignment { runs_once: true, ..Assignment::default() }] {
+        let mut second = launch(2, 1);
+        second.spec.assignment = Some(Box::new(assignment));
+
+        let mut bench = with_tasks(1, 1);
+        bench.check_attempts(300, NodeMachine::on_time, &["report 1+"]);
+        bench.offers(500, 1, &["storing 1"]);
+        let job = SharedJobData { job_id: "j".into(), environment: vec![] };
+        let chunk = TaskChunk { node: NODE, jobs: vec![job], tasks: vec![second] };
+        bench.check_attempts(510, |m, now| m.on_chunk(now, chunk.clone()), &[]);
+        bench.has_stored(600, 1, &["start 2", "report 1=0"]);
+
+        let mut bench = with_tasks(2, 1);
+        bench.check_attempts(10, |m, now| m.on_chunk(now, chunk), &["start 2"]);
+        bench.check_attempts(300, NodeMachine::on_time, &["report 1+ 2+"]);
+        bench.offers(500, 1, &[]);
+        bench.offers(600, 2, &["storing 1"]);
+    }
+}
+
+#[test]
 fn no_slots_are_freed_while_an_upload_is_ten_minutes_old() {
     let mut bench = with_tasks(2, 4);
     bench.check_attempts(300, NodeMachine::on_time, &["report 1+ 2+"]);

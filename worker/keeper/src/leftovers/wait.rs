@@ -1,0 +1,224 @@
+//! Decides how long the leftovers of a successful command may run. Pure.
+//!
+//! They may run while they have output and work. They have output if one of them writes a file, or
+//! reads a pipe that none of them writes, because it may then open its file later.
+
+use super::StoppedWriter;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// How long leftovers may rest, or be busy without output.
+const REST_MS: u64 = 200;
+/// How long they may rest while one has the rest of a pipe to work through.
+const PIPE_REST_MS: u64 = 5_000;
+const BOUND_MS: u64 = 60_000;
+const WRITERS_MAX: usize = 256;
+
+/// What one look shows of a process.
+#[derive(Debug, Clone, Default)]
+pub struct Leftover {
+    pub pid: u32,
+    pub parent: u32,
+    /// Includes the children that it has waited for.
+    pub cpu_ms: u64,
+    /// Whether a thread is runnable, or waits for a disk.
+    pub is_busy: bool,
+    /// The inode of its standard input, if that is a pipe.
+    pub input_pipe: Option<u64>,
+    pub written_pipes: Vec<u64>,
+    /// Without the task's logs, and without files to which it appends.
+    pub written_files: Vec<WrittenFile>,
+}
+
+#[derive(Debug, Clone)]
+pub enum WrittenFile {
+    Named(String),
+    Deleted,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Activity {
+    cpu_ms: u64,
+    worked_ms: Option<u64>,
+}
+
+#[derive(Debug)]
+pub struct LeftoverWait {
+    began_ms: u64,
+    /// When a leftover was last seen to work; `None` before the first look.
+    worked_ms: Option<u64>,
+    activities: BTreeMap<u32, Activity>,
+    has_seen_file: bool,
+    has_seen_pipe: bool,
+    writers: Vec<StoppedWriter>,
+}
+
+impl LeftoverWait {
+    pub fn begin(now_ms: u64) -> LeftoverWait {
+        LeftoverWait {
+            began_ms: now_ms,
+            worked_ms: None,
+            activities: BTreeMap::new(),
+            has_seen_file: false,
+            has_seen_pipe: false,
+            writers: Vec::new(),
+        }
+    }
+
+    pub fn bound_ms(&self) -> u64 {
+        self.began_ms + BOUND_MS
+    }
+
+    /// The files that a stop would leave open; `None` before the first look.
+    pub fn into_writers(self) -> Option<Vec<StoppedWriter>> {
+        self.worked_ms.map(|_| self.writers)
+    }
+
+    pub fn keeps_waiting(&mut self, now_ms: u64, leftovers: &[Leftover]) -> bool {
+        let worked_ms = self.note_work(now_ms, leftovers);
+        let readers = readers_of_ended_pipes(leftovers);
+        self.has_seen_pipe |= !readers.is_empty();
+        self.has_seen_file |= leftovers.iter().any(|leftover| !leftover.written_files.is_empty());
+        self.writers = self.list_writers(now_ms, leftovers, &readers);
+
+        if !self.has_seen_file && !self.has_seen_pipe {
+            // A busy process may be about to open its output.
+            let is_busy = leftovers.iter().any(|leftover| leftover.is_busy);
+            return is_busy && now_ms < self.began_ms + REST_MS;
+        }
+        let rest_ms = if self.has_seen_pipe { PIPE_REST_MS } else { REST_MS };
+        now_ms < worked_ms + rest_ms && now_ms < self.bound_ms()
+    }
+
+    /// Returns when a leftover last worked. The first look counts as work.
+    fn note_work(&mut self, now_ms: u64, leftovers: &[Leftover]) -> u64 {
+        let earlier = std::mem::take(&mut self.activities);
+        let mut worked_ms = self.worked_ms.unwrap_or(now_ms);
+
+        for &Leftover { pid, cpu_ms, is_busy, .. } in leftovers {
+            // The time that a process had used before the first look is no sign of work.
+            let cpu_before_ms = if self.worked_ms.is_none() { cpu_ms } else { 0 };
+            let unknown = Activity { cpu_ms: cpu_before_ms, worked_ms: None };
+            let mut activity = earlier.get(&pid).copied().unwrap_or(unknown);
+
+            if is_busy || cpu_ms > activity.cpu_ms {
+                activity = Activity { cpu_ms, worked_ms: Some(now_ms) };
+                worked_ms = now_ms;
+            }
+            self.activities.insert(pid, activity);
+        }
+
+        self.worked_ms = Some(worked_ms);
+        worked_ms
+    }
+
+    /// A file is cut if its writer is or descends from one of `readers`, and that family works.
+    fn list_writers(
+        &self,
+        now_ms: u64,
+        leftovers: &[Leftover],
+        readers: &BTreeSet<u32>,
+    ) -> Vec<StoppedWriter> {
+        let parents: BTreeMap<u32, u32> = leftovers.iter().map(|it| (it.pid, it.parent)).collect();
+        let readers_above = |pid: u32| {
+            let lineage = std::iter::successors(Some(pid), |pid| parents.get(pid).copied());
+            lineage.take(parents.len()).filter(|pid| readers.contains(pid))
+        };
+
+        let is_working = |activity: &Activity| {
+            activity.worked_ms.is_some_and(|worked_ms| now_ms < worked_ms + PIPE_REST_MS)
+        };
+        let working = self.activities.iter().filter(|(_, activity)| is_working(activity));
+        let working_readers: BTreeSet<u32> =
+            working.flat_map(|(pid, _)| readers_above(*pid)).collect();
+
+        let mut files: BTreeMap<&str, bool> = BTreeMap::new();
+        for leftover in leftovers {
+            let is_cut = readers_above(leftover.pid).any(|pid| working_readers.contains(&pid));
+            for file in &leftover.written_files {
+                if let WrittenFile::Named(path) = file {
+                    *files.entry(path).or_default() |= is_cut;
+                }
+            }
+        }
+
+        let to_writer = |(path, is_cut): (&str, bool)| StoppedWriter { path: path.into(), is_cut };
+        let mut writers: Vec<StoppedWriter> = files.into_iter().map(to_writer).collect();
+        writers.sort_by_key(|writer| !writer.is_cut);
+        writers.truncate(WRITERS_MAX);
+        writers
+    }
+}
+
+/// The processes whose standard input is a pipe that no leftover writes.
+fn readers_of_ended_pipes(leftovers: &[Leftover]) -> BTreeSet<u32> {
+    let written: BTreeSet<&u64> = leftovers.iter().flat_map(|it| &it.written_pipes).collect();
+    let has_ended_pipe =
+        |it: &&Leftover| it.input_pipe.is_some_and(|pipe| !written.contains(&pipe));
+    leftovers.iter().filter(has_ended_pipe).map(|leftover| leftover.pid).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn process(pid: u32, parent: u32) -> Leftover {
+        Leftover { pid, parent, cpu_ms: 500, ..Leftover::default() }
+    }
+
+    fn writing(path: &str, leftover: Leftover) -> Leftover {
+        Leftover { written_files: vec![WrittenFile::Named(path.to_owned())], ..leftover }
+    }
+
+    fn piped(leftover: Leftover) -> Leftover {
+        Leftover { input_pipe: Some(7), ..leftover }
+    }
+
+    fn busy(leftover: Leftover) -> Leftover {
+        Leftover { is_busy: true, ..leftover }
+    }
+
+    /// Checks when the wait ends, and its writers. A cut file has a `!`.
+    #[track_caller]
+    fn check(look: impl Fn(u64) -> Vec<Leftover>, ends_ms: u64, expected: &[&str]) {
+        let mut wait = LeftoverWait::begin(0);
+        let ended_ms =
+            (0..).step_by(20).find(|now_ms| !wait.keeps_waiting(*now_ms, &look(*now_ms)));
+
+        let describe = |it: StoppedWriter| if it.is_cut { it.path + "!" } else { it.path };
+        let writers: Vec<String> = wait.into_writers().unwrap().into_iter().map(describe).collect();
+        assert_eq!(ended_ms, Some(ends_ms));
+        assert_eq!(writers, expected);
+    }
+
+    #[test]
+    fn a_daemon_waits_only_for_what_it_might_write() {
+        check(|_| vec![process(2, 1)], 0, &[]);
+        check(|_| vec![busy(process(2, 1))], REST_MS, &[]);
+        check(|_| vec![writing("log", process(2, 1))], REST_MS, &["log"]);
+        check(|_| vec![piped(writing("log", process(2, 1)))], PIPE_REST_MS, &["log"]);
+
+        let feeder = Leftover { written_pipes: vec![7], ..process(3, 1) };
+        check(|_| vec![piped(process(2, 1)), feeder.clone()], 0, &[]);
+    }
+
+    #[test]
+    fn rising_processor_time_is_work() {
+        let until_two_seconds = |now_ms: u64| {
+            vec![Leftover { cpu_ms: now_ms.min(2_000), ..writing("a", process(2, 1)) }]
+        };
+        check(until_two_seconds, 2_000 + REST_MS, &["a"]);
+    }
+
+    #[test]
+    fn at_the_bound_only_the_files_of_a_working_reader_are_cut() {
+        let monitor = || busy(writing("log", process(5, 1)));
+        check(|_| vec![monitor()], BOUND_MS, &["log"]);
+
+        // A shell holds the pipe, `sort` works, and `gzip` waits for it.
+        let family = [piped(process(2, 1)), busy(process(3, 2)), writing("z.gz", process(4, 2))];
+        check(|_| [&family[..], &[monitor()]].concat(), BOUND_MS, &["z.gz!", "log"]);
+
+        let idle_reader = piped(writing("z", process(2, 1)));
+        check(|_| vec![idle_reader.clone(), monitor()], BOUND_MS, &["log", "z"]);
+    }
+}
