@@ -32,6 +32,17 @@ groups:
           summary: No majority of the coordinators answers, so nothing can be written
           description: "Start the coordinators that are down, or repair the network between them: `lote status` names them."
 
+      - alert: LoteLogDisksFull
+        expr: >-
+          sum(lote_disk_state{disk="log", state="full"}) > 0
+          and sum(lote_disk_state{disk="log", state="good"}) * 2 <= count(up{job="lote"})
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: No majority of the coordinators has room for its log, so nothing can be written
+          description: "Free up space on the coordinators' disks: `lote status` names them."
+
       - alert: LoteDiskFault
         expr: max(lote_problems_by_kind{kind="disk_fault"}) > 0
         for: 1m

@@ -12,6 +12,7 @@ pub use self::probe::{MARKER_FILE, MeasuredSpace};
 
 use self::probe::{DiskProbe, RequiredFile};
 use self::verdict::{DiskVerdict, TICK};
+use crate::clock;
 use lote_types::protocol::disk_health::{DiskFault, DiskState};
 use parking_lot::Mutex;
 use std::path::{Path, PathBuf};
@@ -25,6 +26,9 @@ use tokio::sync::watch;
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// Limits the rate of probes during a burst of errors.
 const PROBE_PAUSE_MIN: Duration = Duration::from_millis(20);
+/// For how long a folder counts as shared after a sign of it. Not every probe finds one, because
+/// two probes may run between two writes of the other process.
+const SHARED_FOR: Duration = Duration::from_secs(3 * PROBE_INTERVAL.as_secs());
 
 /// A handle to the monitor of one folder. It is cheap to clone, and its methods do not block
 /// unless they say so.
@@ -40,14 +44,15 @@ struct WatchedDisk {
     verdict: watch::Sender<DiskVerdict>,
     space: Mutex<Option<MeasuredSpace>>,
     required_file: Mutex<Option<Arc<RequiredFile>>>,
+    /// By the monotonic clock.
+    shared_until: Mutex<Duration>,
     is_idle: AtomicBool,
     /// Whether the owner has written since the last probe began.
     was_written: AtomicBool,
 }
 
 impl DiskMonitor {
-    /// Starts to watch an existing folder, which must have no other monitor. Blocks for the first
-    /// measurement.
+    /// Starts to watch an existing folder. Blocks for the first measurement.
     pub fn start(folder: &Path) -> io::Result<DiskMonitor> {
         let probe = DiskProbe::new(folder)?;
         let disk = Arc::new(WatchedDisk {
@@ -55,6 +60,7 @@ impl DiskMonitor {
             verdict: watch::Sender::default(),
             space: Mutex::default(),
             required_file: Mutex::default(),
+            shared_until: Mutex::default(),
             is_idle: AtomicBool::new(false),
             was_written: AtomicBool::new(false),
         });
@@ -85,6 +91,12 @@ impl DiskMonitor {
             folder: self.disk.folder.display().to_string(),
             cause: verdict.cause.clone(),
         })
+    }
+
+    /// Whether another monitor watches the same folder, perhaps from another machine. This is no
+    /// fault of the disk.
+    pub fn is_shared(&self) -> bool {
+        clock::monotonic() < *self.disk.shared_until.lock()
     }
 
     /// How often the disk has become unreadable.
@@ -174,6 +186,9 @@ impl WatchedDisk {
             if should_write && result.is_ok() {
                 result = probe.write_and_read();
             }
+            if probe.take_other_writer() {
+                *self.shared_until.lock() = clock::monotonic() + SHARED_FOR;
+            }
             self.update(|verdict| verdict.on_probe_finished(&result));
 
             thread::sleep(PROBE_PAUSE_MIN);
@@ -233,6 +248,24 @@ fn repeat_every_tick(
 mod tests {
     use super::*;
     use std::fs;
+
+    #[tokio::test]
+    async fn a_second_monitor_is_noticed_but_an_earlier_one_or_damage_is_not() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut earlier = DiskProbe::new(folder.path()).unwrap();
+        earlier.write_and_read().unwrap();
+
+        let monitor = DiskMonitor::start(folder.path()).unwrap();
+        monitor.probe_now().await;
+        fs::write(folder.path().join(MARKER_FILE), [0; 4096]).unwrap();
+        monitor.probe_now().await;
+        assert!(!monitor.is_shared());
+
+        earlier.write_and_read().unwrap();
+        monitor.probe_now().await;
+        assert!(monitor.is_shared());
+        assert_eq!(monitor.probe_now().await, DiskState::Good);
+    }
 
     #[tokio::test]
     async fn a_replaced_folder_is_a_fault_but_a_deleted_marker_is_not() {

@@ -17,6 +17,9 @@
 //!   again with jitter.
 //! * A broken connection is re-established by the next [`Network::open`]; nothing here redials by
 //!   itself.
+//! * Large files travel to and from a coordinator on a second connection (`driver/bulk.rs`).
+//! * A connection ends when nothing arrives on it (`silence.rs`). The first connection between two
+//!   coordinators also ends when its pings are not answered.
 //! * After a failed dial, a coordinator is also tried at loopback. With
 //!   [`NetworkConfig::discover`], one that stays away is searched for (`discovery.rs`).
 //! * Everything is bounded: queues, streams per peer and protocol, handshakes, connections, frames.
@@ -41,6 +44,7 @@ mod idle_timeout;
 pub mod in_memory_network;
 mod muxer;
 pub mod rate_limit;
+mod silence;
 mod stream;
 mod stream_pool;
 mod stream_protocols;
@@ -66,6 +70,7 @@ pub use stream_protocols::{PeerRole, Protocol};
 use libp2p::multiaddr::Protocol as MultiaddrProtocol;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
+use std::sync::atomic::AtomicBool;
 use tokio_util::sync::CancellationToken;
 
 /// A peer's first connection came up, or its last went down.
@@ -84,6 +89,8 @@ struct NetworkShared {
     dial_failures: Mutex<dial_failures::DialFailures>,
     listen_addresses: Mutex<Vec<Multiaddr>>,
     connected: Mutex<BTreeSet<PeerId>>,
+    /// Whether the remaining connections are reserved for members that have none.
+    refuses_bulk: AtomicBool,
     /// Fires when the driver has ended.
     stopped: CancellationToken,
 }

@@ -228,6 +228,11 @@ def add_recipes(user: User) -> None:
     user.lote(f"submit --pool slots --id pairs --resume --wait {files} --shell", command, ":::", "a", "b")
 
 
+def add_stages(user: User) -> None:
+    user.lote("make sizes --pool slots --each lote:files/*.txt --store {.}.size", "wc -c < {} > {.}.size")
+    user.lote("make total --pool slots --input lote:sizes/ --store total", "cat *.size > total")
+
+
 # What each release stores beyond the earlier ones, oldest first.
 ADDITIONS = {
     "07d097f": add_azure_resources,
@@ -239,6 +244,7 @@ ADDITIONS = {
     "c1bbbf64": add_systems_and_azure_names,
     "a6ab4321": add_stored_jobs_and_quotas,
     "d3852c45": add_recipes,
+    "2086a74e": add_stages,
 }
 
 
@@ -290,6 +296,9 @@ def read_contents(user: User, release: str) -> dict:
         del contents["account list"]["resources"]["lote"]
     if "d3852c45" in releases_up_to(release):
         paths = ["/lote/jobs/pairs/files", "/lote/storage/provenance/pairs%2Fwords-a.sum"]
+        contents |= {path: user.get(path) for path in paths}
+    if "2086a74e" in releases_up_to(release):
+        paths = ["/lote/jobs/sizes/files", "/lote/jobs/total/files", "/lote/storage/provenance/total%2Ftotal"]
         contents |= {path: user.get(path) for path in paths}
     return without_transient(contents)
 

@@ -476,6 +476,19 @@ def recipes_of_d3852c45(c: Calls):
     c.lote("storage cp --delete mirrored lote:mirror")
 
 
+def stages_of_2086a74e(c: Calls):
+    first = "make sizes --pool main --each lote:files/*.txt --store {{.}}.size"
+    c.lote(f"{first} -- 'wc -c <{{{{}}}} >{{{{.}}}}.size'")
+    c.lote("make total --pool main --input lote:sizes/ --store total -- 'cat *.size >total'")
+
+    # A changed input makes both stages outdated.
+    (c.folder / "changed.txt").write_text("changed")
+    c.lote("storage cp changed.txt lote:files/in.txt")
+    c.lote("show total")
+    c.route("GET /lote/jobs/total/files")
+    c.route("GET /lote/status?ticket=new")
+
+
 PARTS_OF_8974E15 = (
     hosts,
     pools,
@@ -499,6 +512,7 @@ PARTS_OF_5A9D32BD = (*PARTS_OF_7732DAE, jobs_of_5a9d32bd, operating_of_5a9d32bd)
 PARTS_OF_DA4D1C04 = (*PARTS_OF_5A9D32BD, jobs_of_da4d1c04, operating_of_da4d1c04)
 PARTS_OF_C1BBBF64 = (*PARTS_OF_DA4D1C04, packages_of_c1bbbf64)
 PARTS_OF_A6AB4321 = (*PARTS_OF_C1BBBF64, stored_jobs_of_a6ab4321, teams_of_a6ab4321)
+PARTS_OF_D3852C45 = (*PARTS_OF_A6AB4321, recipes_of_d3852c45)
 PARTS = {
     "8974e15": PARTS_OF_8974E15,
     "7732dae": PARTS_OF_7732DAE,
@@ -506,5 +520,6 @@ PARTS = {
     "da4d1c04": PARTS_OF_DA4D1C04,
     "c1bbbf64": PARTS_OF_C1BBBF64,
     "a6ab4321": PARTS_OF_A6AB4321,
-    "d3852c45": (*PARTS_OF_A6AB4321, recipes_of_d3852c45),
+    "d3852c45": PARTS_OF_D3852C45,
+    "2086a74e": (*PARTS_OF_D3852C45, stages_of_2086a74e),
 }

@@ -159,7 +159,7 @@ def visit_machines(endpoints: Endpoints) -> str:
 def test_an_older_cluster_keeps_the_operators_pool_of_the_same_name(own_cluster, tmp_path, monkeypatch):
     cluster = own_cluster("older", workers=1)
     operator = typed(cluster.data_dir, tmp_path)
-    released_command = [release("c1bbbf64", tmp_path), *cluster.command()[1:]]
+    released_command = [release("da4d1c04", tmp_path), *cluster.command()[1:]]
 
     def expect_refusal():
         assert "needs cluster version 15" in operator("pool", "delete", "p", "--account", "vfx")[2]

@@ -8,6 +8,7 @@ import os
 import shutil
 import urllib.request
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timedelta, timezone
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -116,6 +117,46 @@ def test_a_disk_that_lacks_chunks_is_safe_only_once_they_are_back(members):
         chunk.unlink()
     cluster.wait_until_safe("c3")
     cluster.assert_two_copies()
+
+
+def test_empty_files_and_a_shared_folder_are_no_copies(members):
+    cluster = StockedCluster(members, 3)
+
+    # This is what `cp -a` leaves on a full disk.
+    members.kill("c2")
+    for chunk in cluster.chunks("c2")[:5]:
+        chunk.write_bytes(b"")
+    members.coordinator("c2")
+    cluster.wait_until_safe("c1")
+    cluster.assert_two_copies()
+    assert all(chunk.stat().st_size for chunk in cluster.chunks(*cluster.names))
+
+    members.kill("c3")
+    own_folder = cluster.store("c3").rename(members.home / "own-folder")
+    cluster.store("c3").symlink_to(cluster.store("c2"))
+    members.coordinator("c3")
+
+    def names_the_shared_folder() -> bool:
+        code, said = cluster.run("c1", "status", "--wait", "--time-limit=3s")
+        assert code == 1, said
+        return "shares its storage folder" in said
+
+    wait_for("the reason", names_the_shared_folder)
+
+    members.kill("c3")
+    cluster.store("c3").unlink()
+    own_folder.rename(cluster.store("c3"))
+    members.coordinator("c3")
+    cluster.wait_until_safe("c1")
+
+
+def test_waiting_may_begin_before_the_coordinator_has_a_folder(members):
+    waiting = ["status", "--wait", "--data-dir", str(members.data("c1"))]
+    with ThreadPoolExecutor() as threads:
+        outcome = threads.submit(members.run, *waiting, "--time-limit=50s")
+        members.found()
+        code, said = outcome.result()
+    assert code == 0 and "this is the only coordinator" in said, said
 
 
 def test_an_upload_from_before_a_restart_delays_maintenance_without_an_alarm(members):

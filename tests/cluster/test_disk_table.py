@@ -203,7 +203,9 @@ def check_coordinator(lab: DiskLab, name: str, row: Row, fault: Fault) -> None:
 def check_storage(lab: DiskLab, row: Row, fault: Fault) -> None:
     if STATES[fault] in ("failed", "stalled"):
         assert not lab.storage(row.observer)["areWhole"]
-        assert lab.run(row.observer, "storage", "verify").returncode == 1
+        # A pass that hangs on the disk must not make the next command wait.
+        for operation in ("verify", "verify", "free", "free"):
+            assert lab.run(row.observer, "storage", operation).returncode == 1, operation
     assert lab.storage(row.observer)["lost"] == 0
 
     if STATES[fault] == "failed" and not row.keeps_working:

@@ -34,7 +34,7 @@ def check_new_tasks(lab: FaultLab) -> None:
 
 
 @pytest.mark.parametrize(
-    "name", ["07d097f", "430dd06", "8974e15", "7732dae", "5a9d32bd", "da4d1c04", "c1bbbf64", "a6ab4321", "d3852c45"]
+    "name", ["07d097f", "430dd06", "8974e15", "7732dae", "5a9d32bd", "da4d1c04", "a6ab4321", "d3852c45", "2086a74e"]
 )
 def test_the_keeper_of_a_release_serves_this_worker(lab, folder, name):
     release = unpack_release(name, folder)

@@ -135,7 +135,7 @@ def test_every_disk_and_then_every_coordinator_is_replaced_without_a_pause(lote_
 @pytest.mark.parametrize("asked_build", ["new", "old"])
 def test_the_manuals_script_upgrades_the_last_release(lote_cluster, folder, monkeypatch, asked_build):
     """The manual advises asking an upgraded coordinator, but an earlier script may ask any."""
-    released = unpack_release("d3852c45", folder)
+    released = unpack_release("2086a74e", folder)
     with monkeypatch.context() as before:
         before.setenv("LOTE_BIN", str(released))
         cluster = lote_cluster(coordinators=3, workers=0)
@@ -148,7 +148,7 @@ def test_the_manuals_script_upgrades_the_last_release(lote_cluster, folder, monk
             coordinator.change_build(None)
             done = status(coordinator if asked_build == "new" else coordinators[-1], "--wait", "--time-limit=120s")
             assert done.returncode == 0, done.stderr
-        wait_for("the next version", lambda: (now := coordinators[0].status()) and cli.version(now) > 16)
+        wait_for("the next version", lambda: (now := coordinators[0].status()) and cli.version(now) > 17)
         uploads.wait_for_more()
 
     uploads.assert_all_intact()

@@ -13,7 +13,7 @@ import pytest
 RELEASES = Path(__file__).parents[2] / os.environ.get("LOTE_COMPAT", "target/compat")
 
 
-@pytest.fixture(params=["430dd06", "8974e15", "7732dae", "5a9d32bd", "da4d1c04", "c1bbbf64", "a6ab4321", "d3852c45"])
+@pytest.fixture(params=["430dd06", "8974e15", "7732dae", "5a9d32bd", "da4d1c04", "a6ab4321", "d3852c45", "2086a74e"])
 def released(folder, request) -> Path:
     return unpack_release(request.param, folder)
 

@@ -47,5 +47,6 @@ include!("da4d1c04/rust-paths.in");
 include!("c1bbbf64/rust-paths.in");
 include!("a6ab4321/rust-paths.in");
 include!("d3852c45/rust-paths.in");
+include!("2086a74e/rust-paths.in");
 
 fn main() {}

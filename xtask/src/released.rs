@@ -190,7 +190,7 @@ const EMULATED_LAB: (&str, &str) = (
 );
 
 /// All releases, oldest first.
-const RELEASES: [ReleasedBuild; 9] = [
+const RELEASES: [ReleasedBuild; 10] = [
     ReleasedBuild {
         commit: "07d097f",
         is_before_task_users: true,
@@ -344,6 +344,7 @@ const RELEASES: [ReleasedBuild; 9] = [
     ReleasedBuild { commit: "c1bbbf64", is_before_task_users: false, skipped_tests: &CUT_LOGS },
     ReleasedBuild { commit: "a6ab4321", is_before_task_users: false, skipped_tests: &[] },
     ReleasedBuild { commit: "d3852c45", is_before_task_users: false, skipped_tests: &NO_CONSENT },
+    ReleasedBuild { commit: "2086a74e", is_before_task_users: false, skipped_tests: &[] },
 ];
 
 /// The commits of all releases, oldest first.

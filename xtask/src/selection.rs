@@ -35,7 +35,7 @@ pub const SHORT_CLIENT_TESTS: &[&str] = &[
     "test_service.py::test_one_command_for_each_machine",
     "test_restart.py::test_tasks_run_on_while_the_service_is_away",
     "test_backup.py::test_backup_under_load_and_restore",
-    "test_released_data.py::test_the_folder_of_a_release_opens_whole[d3852c45]",
+    "test_released_data.py::test_the_folder_of_a_release_opens_whole[2086a74e]",
 ];
 
 /// The tests of `tests/cluster` in the short suite.
@@ -50,7 +50,7 @@ pub const CI_CLUSTER_TESTS_ALONE: &[&str] = &[
     "test_user_isolation.py",
     "test_disk.py::test_the_only_disk_is_full",
     "test_kills.py::test_any_process_is_killed_at_random[3-4-10]",
-    "test_upgrade.py::test_upgrade_from_the_last_release_under_load[d3852c45]",
+    "test_upgrade.py::test_upgrade_from_the_last_release_under_load[2086a74e]",
 ];
 
 /// The other tests of `tests/cluster` that CI adds. They mostly wait, so they run side by side.

@@ -4,7 +4,7 @@ use crate::invocation::{EarlyExit, SlurmCommand};
 use crate::reference_docs::COMMANDS;
 use lote_jobs::submit::getopt::ValueKind;
 
-const RELEASES: [&str; 7] = [
+const RELEASES: [&str; 8] = [
     include_str!("../../tests/release-8974e15-slurm.txt"),
     include_str!("../../tests/release-7732dae-slurm.txt"),
     include_str!("../../tests/release-5a9d32bd-slurm.txt"),
@@ -12,6 +12,7 @@ const RELEASES: [&str; 7] = [
     include_str!("../../tests/release-c1bbbf64-slurm.txt"),
     include_str!("../../tests/release-a6ab4321-slurm.txt"),
     include_str!("../../tests/release-d3852c45-slurm.txt"),
+    include_str!("../../tests/release-2086a74e-slurm.txt"),
 ];
 
 /// Whether the command reads this word as an option, and does not refuse it. A word that ends with

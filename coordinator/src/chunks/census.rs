@@ -314,6 +314,13 @@ impl Census {
         Ticket { process: self.process, count, index: committed_index }
     }
 
+    /// Keeps the next question from inheriting a count that has ended. It still joins a running
+    /// one.
+    pub(crate) fn forget_ended_question(&mut self) {
+        let last_ended = self.last_count().map_or(0, |count| count.start.number);
+        self.question.take_if(|open| open.count <= last_ended);
+    }
+
     /// Records that a voter may be missing entries now. A question often begins just as a voter
     /// stops, so its index would not cover anything that the voter has to catch up on.
     pub fn note_absent_voter(&mut self) {
@@ -427,5 +434,24 @@ mod tests {
             ticket.count
         });
         assert_eq!(counts, [1, 2, 2, 3, 3]);
+    }
+
+    #[test]
+    fn a_fresh_question_joins_a_running_count_but_never_an_ended_one() {
+        let mut census = Census::new(1);
+        let ask_fresh = |census: &mut Census| {
+            census.forget_ended_question();
+            census.ticket(None, 40, 0).count
+        };
+
+        census.ticket(None, 40, 0);
+        census.begin_count(CountBasis::default(), false);
+        census.end_count(Findings::default());
+        census.ticket(None, 40, 0);
+        census.begin_count(CountBasis::default(), false);
+        assert_eq!(ask_fresh(&mut census), 2);
+
+        census.end_count(Findings::default());
+        assert_eq!(ask_fresh(&mut census), 3);
     }
 }

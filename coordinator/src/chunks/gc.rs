@@ -29,9 +29,10 @@ use std::ops::RangeInclusive;
 /// Maximum number of chunks scheduled for removal (condemned) at a time; the list then takes about
 /// 24 MiB. Further chunks wait for a later pass.
 pub const CONDEMNED_MAX: usize = 512 * 1024;
-/// The shortened grace period, used when disk space is needed now. It is safe because a stalled
-/// connection is closed after 20 s, so a finished write's proposal reaches the log within this time
-/// or never.
+/// The shortened grace period, used when disk space is needed now. It is safe because a connection
+/// between coordinators that answers no ping is closed after 20 s, so a finished write's proposal
+/// reaches the log within this time or never. A bulk connection may lag for longer, but carries no
+/// proposals, and a write whose chunks it carries still holds the store.
 pub const SHORT_GRACE_MS: u64 = 30_000;
 /// Safety margin for file timestamps, which may be this much earlier than the write because kernels
 /// use a coarse clock.

@@ -79,7 +79,8 @@ impl PeerRequestError {
 #[derive(Clone)]
 pub struct ReplicaClient {
     network: Network,
-    streams: StreamPool,
+    small_file_streams: StreamPool,
+    large_file_streams: StreamPool,
     peers: PeerCoordinatorsFn,
     send_permits: Arc<Semaphore>,
     fetch_permits: Arc<Semaphore>,
@@ -103,7 +104,8 @@ impl ReplicaClient {
         let new_permits = || Arc::new(Semaphore::new(REQUESTS_MAX));
         ReplicaClient {
             network,
-            streams: StreamPool::default(),
+            small_file_streams: StreamPool::default(),
+            large_file_streams: StreamPool::for_large_files(),
             peers,
             send_permits: new_permits(),
             fetch_permits: new_permits(),
@@ -263,21 +265,27 @@ impl ReplicaClient {
         store: &ChunkStore,
         content: &Manifest,
     ) -> Result<(), PeerRequestError> {
-        let mut client = self.open(peer).await?;
-        if is_small_file(content) {
+        let is_small = is_small_file(content);
+        let streams = if is_small { &self.small_file_streams } else { &self.large_file_streams };
+
+        let mut client = self.open(streams, peer).await?;
+        if is_small {
             client.keep_small_file(store, content.root).await?;
         } else {
             client.give(store, content).await?;
             client.keep().await?;
         }
 
-        client.release(&self.streams).await;
+        client.release(streams).await;
         Ok(())
     }
 
-    async fn open(&self, peer: PeerId) -> Result<DataClient<IdleTimeoutStream>, PeerRequestError> {
-        let open =
-            self.streams.open(&self.network, peer, &[Protocol::ReusableData, Protocol::Data]);
+    async fn open(
+        &self,
+        streams: &StreamPool,
+        peer: PeerId,
+    ) -> Result<DataClient<IdleTimeoutStream>, PeerRequestError> {
+        let open = streams.open(&self.network, peer, &[Protocol::ReusableData, Protocol::Data]);
         let stream =
             tokio::time::timeout(OPEN_TIMEOUT, open).await.unwrap_or(Err(OpenError::Timeout))?;
         Ok(DataClient::new(IdleTimeoutStream::new(stream, IDLE_TIMEOUT)))
@@ -288,9 +296,10 @@ impl ReplicaClient {
         let _permit = self.fetch_permits.acquire().await.ok()?;
         for peer in self.sort_by_reachability((self.peers)().all()) {
             let request = async {
-                let mut client = self.open(peer).await?;
+                // An id does not tell the size of its chunk.
+                let mut client = self.open(&self.large_file_streams, peer).await?;
                 let chunk = client.chunk(id).await?;
-                client.release(&self.streams).await;
+                client.release(&self.large_file_streams).await;
                 Ok::<_, PeerRequestError>(chunk)
             };
             let result = request.await;

@@ -51,6 +51,8 @@ pub(crate) struct HealthReport {
     pub store: Option<StoreReport>,
     /// The workers that the coordinator has found slow, by peer id.
     pub slow_links: BTreeMap<String, SlowLink>,
+    /// See [`OwnHealth::is_folder_shared`]. Builds before version 18 do not send it.
+    pub is_folder_shared: bool,
 }
 
 /// Checks this coordinator's own health. Cheap to clone.
@@ -91,6 +93,11 @@ impl OwnHealth {
 
     pub(crate) fn disk_faults(&self) -> CoordinatorDiskFaults {
         self.disks.as_ref().map(OwnDisks::faults).unwrap_or_default()
+    }
+
+    /// Whether another process uses this coordinator's folder of chunks too.
+    pub(crate) fn is_folder_shared(&self) -> bool {
+        self.disks.as_ref().is_some_and(|disks| disks.storage.is_shared())
     }
 
     pub(crate) fn copies(&self) -> &CopiesStatus {
@@ -164,7 +171,8 @@ pub async fn serve(mut incoming: IncomingStreams, health: OwnHealth) {
                     stream.send(&health.condition()).await?;
                     stream.send(&health.disk_faults()).await?;
                     stream.send(&health.store_report()).await?;
-                    stream.send(&health.slow_links()).await
+                    stream.send(&health.slow_links()).await?;
+                    stream.send(&health.is_folder_shared()).await
                 };
                 if let Err(error) = send.await {
                     tracing::debug!(
@@ -194,7 +202,8 @@ pub(crate) async fn fetch_report(network: &Network, peer: PeerId) -> Option<Heal
             let disk_faults = stream.receive().await.ok()?.unwrap_or_default();
             let store = stream.receive().await.ok()?;
             let slow_links = stream.receive().await.ok()?.unwrap_or_default();
-            Some(HealthReport { condition, disk_faults, store, slow_links })
+            let is_folder_shared = stream.receive().await.ok()?.unwrap_or_default();
+            Some(HealthReport { condition, disk_faults, store, slow_links, is_folder_shared })
         }
         Err(OpenError::NotServed) => Some(HealthReport::default()),
         Err(error) => {

@@ -148,6 +148,7 @@ pub(crate) struct PeerPoll {
     pub recent_damage: u64,
     /// The workers that the coordinator has found slow, by peer id.
     pub slow_links: BTreeMap<String, SlowLink>,
+    pub is_folder_shared: bool,
 }
 
 impl PeerPoll {
@@ -159,7 +160,8 @@ impl PeerPoll {
         answer: Option<(CoordinatorBuild, HealthReport)>,
     ) -> PeerPoll {
         let (build, report) = answer.unzip();
-        let HealthReport { disk_faults, store, slow_links, .. } = report.unwrap_or_default();
+        let HealthReport { disk_faults, store, slow_links, is_folder_shared, .. } =
+            report.unwrap_or_default();
 
         let is_readable = build.is_some()
             && disk_faults.storage.as_ref().is_none_or(|fault| fault.state.is_readable());
@@ -178,7 +180,16 @@ impl PeerPoll {
             VoterProgress::after_report(earlier, store.applied, own_applied, asked_ms)
         });
         let recent_damage = store.map_or(0, |store| store.recent_damage);
-        PeerPoll { asked_at, build, disk_faults, epoch, progress, recent_damage, slow_links }
+        PeerPoll {
+            asked_at,
+            build,
+            disk_faults,
+            epoch,
+            progress,
+            recent_damage,
+            slow_links,
+            is_folder_shared,
+        }
     }
 
     /// A build before version 17 tells no epoch, so it is given one that lasts for as long as it

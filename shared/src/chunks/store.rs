@@ -220,6 +220,11 @@ impl ChunkStore {
         self.gate.check_readable()
     }
 
+    /// Has the disk's monitor look at the folder now. Does not block.
+    pub fn request_probe(&self) {
+        self.gate.request_probe();
+    }
+
     /// Awaits `work`, but fails once the disk has stalled, because its thread may never return.
     pub async fn unless_stalled<T>(&self, work: impl Future<Output = T>) -> Result<T, Error> {
         tokio::select! {

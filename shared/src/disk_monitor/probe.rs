@@ -10,6 +10,8 @@ use std::time::SystemTime;
 /// The file that a monitor keeps in its folder.
 pub const MARKER_FILE: &str = ".disk-probe";
 const BLOCK_BYTES: usize = 4096;
+/// A marker repeats a random number of this length, which tells it from damaged data.
+const NUMBER_BYTES: usize = 16;
 
 /// The size of a file system, and how much of it an unprivileged user can still use.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -78,6 +80,17 @@ pub(super) struct DiskProbe {
     /// The marker's content. It is random, because an earlier process may have left a marker
     /// underneath the mount point.
     block: Vec<u8>,
+    /// Whether another probe has overwritten the marker since [`DiskProbe::take_other_writer`].
+    has_other_writer: bool,
+}
+
+/// What the marker file holds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum MarkerContent {
+    Own,
+    /// Another probe has written it after this one.
+    Overwritten,
+    Unknown,
 }
 
 impl DiskProbe {
@@ -86,7 +99,8 @@ impl DiskProbe {
             folder: folder.to_owned(),
             identity: Some(FolderIdentity::of(folder)?),
             has_seen_marker: false,
-            block: (0..BLOCK_BYTES).map(|_| rand::random()).collect(),
+            block: rand::random::<[u8; NUMBER_BYTES]>().repeat(BLOCK_BYTES / NUMBER_BYTES),
+            has_other_writer: false,
         })
     }
 
@@ -94,18 +108,19 @@ impl DiskProbe {
     /// device number, and a user can delete the marker, so either of the two is proof enough.
     pub fn check_folder(&mut self) -> io::Result<()> {
         let identity = FolderIdentity::of(&self.folder)?;
-        let has_marker = match self.open_marker(File::options().read(true)) {
-            Ok(marker) => self.matches(&marker)?,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => false,
+        let content = match self.open_marker(File::options().read(true)) {
+            Ok(marker) => self.read_marker(&marker)?,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => MarkerContent::Unknown,
             Err(error) => return Err(error),
         };
-        if !has_marker && Some(identity) != self.identity {
+        if content != MarkerContent::Own && Some(identity) != self.identity {
             // A disk that has been away may come back empty.
             self.identity.take_if(|_| self.has_seen_marker);
             return Err(io::Error::other("the folder was unmounted or replaced"));
         }
 
         self.identity = Some(identity);
+        self.has_other_writer |= content == MarkerContent::Overwritten;
         Ok(())
     }
 
@@ -118,12 +133,19 @@ impl DiskProbe {
 
         // If the file system rejects this advice, the read only tests the page cache.
         let _ = rustix::fs::fadvise(&marker, 0, None, Advice::DontNeed);
-        if !self.matches(&marker)? {
-            return Err(io::Error::other("the disk did not return the data that was written"));
+        match self.read_marker(&marker)? {
+            MarkerContent::Own => self.has_seen_marker = true,
+            MarkerContent::Overwritten => self.has_other_writer = true,
+            MarkerContent::Unknown => {
+                return Err(io::Error::other("the disk did not return the data that was written"));
+            }
         }
-
-        self.has_seen_marker = true;
         Ok(())
+    }
+
+    /// Whether another process has been found to watch the same folder since the last call.
+    pub fn take_other_writer(&mut self) -> bool {
+        std::mem::take(&mut self.has_other_writer)
     }
 
     fn open_marker(&self, options: &mut OpenOptions) -> io::Result<File> {
@@ -131,9 +153,22 @@ impl DiskProbe {
         options.mode(0o600).custom_flags(no_follow).open(self.folder.join(MARKER_FILE))
     }
 
-    fn matches(&self, marker: &File) -> io::Result<bool> {
+    fn read_marker(&self, marker: &File) -> io::Result<MarkerContent> {
         let mut content = Vec::with_capacity(BLOCK_BYTES);
         marker.take(BLOCK_BYTES as u64).read_to_end(&mut content)?;
-        Ok(content == self.block)
+
+        Ok(if content == self.block {
+            MarkerContent::Own
+        } else if self.has_seen_marker && is_marker(&content) {
+            MarkerContent::Overwritten
+        } else {
+            MarkerContent::Unknown
+        })
     }
+}
+
+/// A damaged file often holds one byte throughout, which is no random number.
+fn is_marker(content: &[u8]) -> bool {
+    let repeats_after = |length: usize| content[length..] == content[..BLOCK_BYTES - length];
+    content.len() == BLOCK_BYTES && repeats_after(NUMBER_BYTES) && !repeats_after(1)
 }

@@ -56,6 +56,11 @@ impl Acceptors {
         }
     }
 
+    /// Whether this member is a coordinator, which its allow-list need not say.
+    pub(super) fn is_coordinator(&self) -> bool {
+        self.get(Protocol::Engine).is_some()
+    }
+
     fn get(&self, protocol: Protocol) -> Option<mpsc::Sender<AcceptedStream>> {
         self.0[protocol.index()].lock().clone()
     }

@@ -21,7 +21,8 @@ pub struct NetworkConfig {
     pub handshakes_max: u32,
     /// The interval of the pings that detect dead connections; must be above zero.
     pub ping_interval: Duration,
-    /// A peer that leaves a ping unanswered this long is cut off, up to two intervals later.
+    /// A peer that sends nothing for this long is cut off, up to two intervals later. Between
+    /// coordinators, the same holds for a ping that is not answered.
     pub ping_timeout: Duration,
     /// The timeout of one attempt to connect, handshakes included.
     pub connect_timeout: Duration,

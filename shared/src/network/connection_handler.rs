@@ -7,7 +7,7 @@
 use super::NetworkShared;
 use super::admission::answer_inbound;
 use super::error::OpenError;
-use super::stream_protocols::Protocol;
+use super::stream_protocols::{Protocol, Traffic};
 use super::stream_transport::StreamTransport;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
@@ -24,13 +24,19 @@ use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::future::{Ready, ready};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
+use std::time::Duration;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// The maximum number of inbound streams per connection that wait for their answer byte. Further
 /// streams are reset, which the opener treats as "busy".
 const UNANSWERED_MAX: usize = 64;
+/// How long a first connection stays open without a new stream. This is long, since closing idle
+/// connections between members saves nothing.
+const KEEP_ALIVE: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The channel for the opened stream or the error.
 pub(super) type OpenReply = oneshot::Sender<Result<OpenedStream, OpenError>>;
@@ -46,15 +52,34 @@ pub(super) struct OpenedStream {
 #[derive(Debug)]
 pub(super) struct OpenStreamRequest {
     pub(super) protocol: Protocol,
+    pub(super) traffic: Traffic,
     pub(super) reply: OpenReply,
+}
+
+/// A request to open a stream on one connection.
+#[derive(Debug)]
+pub(super) struct NegotiationRequest {
+    pub(super) name: StreamName,
+    pub(super) reply: OpenReply,
+}
+
+impl From<OpenStreamRequest> for NegotiationRequest {
+    fn from(request: OpenStreamRequest) -> NegotiationRequest {
+        NegotiationRequest { name: StreamName::Protocol(request.protocol), reply: request.reply }
+    }
 }
 
 pub(super) struct StreamHandler {
     peer: PeerId,
     shared: Arc<NetworkShared>,
     cancel: CancellationToken,
-    requests: VecDeque<OpenStreamRequest>,
+    requests: VecDeque<NegotiationRequest>,
     unanswered: FuturesUnordered<BoxFuture<'static, ()>>,
+    /// What the connection is for, which its first stream shows.
+    purpose: Option<Traffic>,
+    /// The purpose, if the peer has shown it and the behaviour does not know it yet.
+    unreported_purpose: Option<Traffic>,
+    last_stream_at: Instant,
 }
 
 impl StreamHandler {
@@ -65,10 +90,24 @@ impl StreamHandler {
             cancel,
             requests: VecDeque::new(),
             unanswered: FuturesUnordered::new(),
+            purpose: None,
+            unreported_purpose: None,
+            last_stream_at: Instant::now(),
         }
     }
 
-    fn on_inbound(&mut self, stream: Stream, protocol: Protocol) {
+    fn note_stream(&mut self, name: StreamName) {
+        self.purpose.get_or_insert(name.connection_purpose());
+        self.last_stream_at = Instant::now();
+    }
+
+    fn on_inbound(&mut self, stream: Stream, name: StreamName) {
+        if self.purpose.is_none() || name == StreamName::BulkMark {
+            self.unreported_purpose = Some(name.connection_purpose());
+        }
+        self.note_stream(name);
+
+        let StreamName::Protocol(protocol) = name else { return };
         if self.unanswered.len() >= UNANSWERED_MAX {
             tracing::debug!(
                 peer = %self.peer,
@@ -96,8 +135,8 @@ impl StreamHandler {
 }
 
 impl ConnectionHandler for StreamHandler {
-    type FromBehaviour = OpenStreamRequest;
-    type ToBehaviour = Infallible;
+    type FromBehaviour = NegotiationRequest;
+    type ToBehaviour = Traffic;
     type InboundProtocol = Negotiation;
     type OutboundProtocol = Negotiation;
     type InboundOpenInfo = ();
@@ -106,50 +145,41 @@ impl ConnectionHandler for StreamHandler {
     fn listen_protocol(&self) -> SubstreamProtocol<Negotiation, ()> {
         // Offer every protocol to every role: the answer byte says why a stream is refused, a
         // failed negotiation does not.
-        SubstreamProtocol::new(Negotiation(&Protocol::ALL), ())
+        let grants_bulk = !self.shared.refuses_bulk.load(Ordering::Relaxed);
+        SubstreamProtocol::new(Negotiation::All { grants_bulk }, ())
+    }
+
+    fn connection_keep_alive(&self) -> bool {
+        self.purpose != Some(Traffic::Bulk) && self.last_stream_at.elapsed() < KEEP_ALIVE
     }
 
     fn poll(
         &mut self,
         cx: &mut Context<'_>,
-    ) -> Poll<ConnectionHandlerEvent<Negotiation, OpenReply, Infallible>> {
+    ) -> Poll<ConnectionHandlerEvent<Negotiation, OpenReply, Traffic>> {
+        if let Some(purpose) = self.unreported_purpose.take() {
+            return Poll::Ready(ConnectionHandlerEvent::NotifyBehaviour(purpose));
+        }
+
         while let Poll::Ready(Some(())) = self.unanswered.poll_next_unpin(cx) {}
 
         // The connection polls again after each request it is given, so no waker is needed for this
         // queue.
-        while let Some(OpenStreamRequest { protocol, reply }) = self.requests.pop_front() {
+        while let Some(NegotiationRequest { name, reply }) = self.requests.pop_front() {
             if reply.is_closed() {
                 continue;
             }
 
-            let offer = match protocol {
-                Protocol::Session => &[Protocol::Session],
-                Protocol::Files => &[Protocol::Files],
-                Protocol::Data => &[Protocol::Data],
-                Protocol::Raft => &[Protocol::Raft],
-                Protocol::Snapshot => &[Protocol::Snapshot],
-                Protocol::Engine => &[Protocol::Engine],
-                Protocol::Build => &[Protocol::Build],
-                Protocol::Output => &[Protocol::Output],
-                Protocol::Swarm => &[Protocol::Swarm],
-                Protocol::Storage => &[Protocol::Storage],
-                Protocol::Condition => &[Protocol::Condition],
-                Protocol::Tunnel => &[Protocol::Tunnel],
-                Protocol::People => &[Protocol::People],
-                Protocol::Ends => &[Protocol::Ends],
-                Protocol::WorkerDisk => &[Protocol::WorkerDisk],
-                Protocol::CompressedSwarm => &[Protocol::CompressedSwarm],
-                Protocol::ReusableData => &[Protocol::ReusableData],
-            };
+            self.note_stream(name);
             return Poll::Ready(ConnectionHandlerEvent::OutboundSubstreamRequest {
-                protocol: SubstreamProtocol::new(Negotiation(offer), reply),
+                protocol: SubstreamProtocol::new(Negotiation::Only(name), reply),
             });
         }
 
         Poll::Pending
     }
 
-    fn on_behaviour_event(&mut self, request: OpenStreamRequest) {
+    fn on_behaviour_event(&mut self, request: NegotiationRequest) {
         self.requests.push_back(request);
     }
 
@@ -159,9 +189,9 @@ impl ConnectionHandler for StreamHandler {
     ) {
         match event {
             ConnectionEvent::FullyNegotiatedInbound(FullyNegotiatedInbound {
-                protocol: (stream, protocol),
+                protocol: (stream, name),
                 ..
-            }) => self.on_inbound(stream, protocol),
+            }) => self.on_inbound(stream, name),
             ConnectionEvent::FullyNegotiatedOutbound(FullyNegotiatedOutbound {
                 protocol: (stream, _),
                 info: reply,
@@ -187,44 +217,75 @@ impl ConnectionHandler for StreamHandler {
     }
 }
 
-/// Negotiates one of these protocols and returns the raw stream.
-pub(super) struct Negotiation(&'static [Protocol]);
+/// What a stream is opened for. The two streams that set up a bulk connection carry no data: the
+/// result of their negotiation is the answer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum StreamName {
+    Protocol(Protocol),
+    /// Asks whether a bulk connection may be dialled.
+    BulkRequest,
+    /// The first stream of a bulk connection.
+    BulkMark,
+}
 
-/// Provides a protocol's name for libp2p's negotiation.
-#[derive(Clone, Copy)]
-pub(super) struct ProtocolName(Protocol);
-
-impl AsRef<str> for ProtocolName {
-    fn as_ref(&self) -> &str {
-        self.0.name()
+impl StreamName {
+    /// What a connection is for if this is its first stream.
+    fn connection_purpose(self) -> Traffic {
+        match self {
+            StreamName::Protocol(_) | StreamName::BulkRequest => Traffic::Control,
+            StreamName::BulkMark => Traffic::Bulk,
+        }
     }
 }
 
-impl UpgradeInfo for Negotiation {
-    type Info = ProtocolName;
-    type InfoIter = std::vec::IntoIter<ProtocolName>;
+impl AsRef<str> for StreamName {
+    fn as_ref(&self) -> &str {
+        match self {
+            StreamName::Protocol(protocol) => protocol.name(),
+            StreamName::BulkRequest => "/lote/bulk/1",
+            StreamName::BulkMark => "/lote/bulk-mark/1",
+        }
+    }
+}
 
-    fn protocol_info(&self) -> Self::InfoIter {
-        self.0.iter().copied().map(ProtocolName).collect::<Vec<_>>().into_iter()
+/// Negotiates one of these names and returns the raw stream.
+pub(super) enum Negotiation {
+    Only(StreamName),
+    All { grants_bulk: bool },
+}
+
+impl UpgradeInfo for Negotiation {
+    type Info = StreamName;
+    type InfoIter = Vec<StreamName>;
+
+    fn protocol_info(&self) -> Vec<StreamName> {
+        match *self {
+            Negotiation::Only(name) => vec![name],
+            Negotiation::All { grants_bulk } => {
+                let protocols = Protocol::ALL.into_iter().map(StreamName::Protocol);
+                let request = grants_bulk.then_some(StreamName::BulkRequest);
+                protocols.chain([StreamName::BulkMark]).chain(request).collect()
+            }
+        }
     }
 }
 
 impl InboundUpgrade<Stream> for Negotiation {
-    type Output = (Stream, Protocol);
+    type Output = (Stream, StreamName);
     type Error = Infallible;
     type Future = Ready<Result<Self::Output, Infallible>>;
 
-    fn upgrade_inbound(self, stream: Stream, name: ProtocolName) -> Self::Future {
-        ready(Ok((stream, name.0)))
+    fn upgrade_inbound(self, stream: Stream, name: StreamName) -> Self::Future {
+        ready(Ok((stream, name)))
     }
 }
 
 impl OutboundUpgrade<Stream> for Negotiation {
-    type Output = (Stream, Protocol);
+    type Output = (Stream, StreamName);
     type Error = Infallible;
     type Future = Ready<Result<Self::Output, Infallible>>;
 
-    fn upgrade_outbound(self, stream: Stream, name: ProtocolName) -> Self::Future {
-        ready(Ok((stream, name.0)))
+    fn upgrade_outbound(self, stream: Stream, name: StreamName) -> Self::Future {
+        ready(Ok((stream, name)))
     }
 }

@@ -1,12 +1,18 @@
 //! The one task that owns the swarm. It selects between the swarm's events and a bounded queue of
 //! commands, and awaits nothing else.
 
+mod bulk;
+
+pub(super) use bulk::BulkDials;
+
 use super::addresses::{
     at_loopback, is_loopback, need_resolving, resolve, resolve_gateway, strip_peer_id,
 };
 use super::behaviour::{Behaviour, BehaviourEvent};
 use super::connection_handler::OpenStreamRequest;
 use super::error::OpenError;
+use super::silence::SilenceLimit;
+use super::stream_protocols::Traffic;
 use super::{ConnectionEvent, NetworkShared, PeerRole};
 use futures::StreamExt as _;
 use libp2p::core::transport::ListenerId;
@@ -16,10 +22,10 @@ use libp2p::{Multiaddr, PeerId, Swarm, ping};
 use std::collections::{BTreeMap, HashMap};
 use std::num::NonZeroU8;
 use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::Ordering;
 use tokio::sync::{broadcast, mpsc, oneshot};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, MissedTickBehavior};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// The maximum number of requests that may wait for a connection to one peer.
@@ -44,10 +50,10 @@ pub(super) struct NetworkDriver {
     pub(super) dials: BTreeMap<PeerId, PendingDial>,
     pub(super) resolving: JoinSet<(PeerId, Vec<Multiaddr>)>,
     pub(super) stop: CancellationToken,
-    /// The interval between pings, and between checks for silent connections.
-    pub(super) check_interval: Duration,
-    /// The number of checks for which a connection may stay silent.
-    pub(super) silent_checks_max: u32,
+    pub(super) bulk: BulkDials,
+    /// With more connections than this, no further bulk connection is granted.
+    pub(super) bulk_refused_above: u32,
+    pub(super) silence: SilenceLimit,
 }
 
 /// An attempt to connect to a peer, and the requests that wait for it.
@@ -67,8 +73,7 @@ impl NetworkDriver {
         // Signal `stopped` even after a panic or a runtime shutdown, so that no caller waits for
         // ever.
         let _stopped = self.shared.stopped.clone().drop_guard();
-        let mut check = tokio::time::interval(self.check_interval);
-        check.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut checks = self.silence.checks();
 
         loop {
             tokio::select! {
@@ -76,7 +81,9 @@ impl NetworkDriver {
                 () = self.shared.members.changed.notified() => self.close_non_members(),
                 Some(Ok((peer, addresses))) = self.resolving.join_next() =>
                     self.on_resolved(peer, addresses),
-                _ = check.tick() => self.close_silent(),
+                Some(Ok((first, step))) = self.bulk.steps.join_next() =>
+                    self.on_bulk_step(first, step),
+                _ = checks.tick() => self.close_stalled_coordinators(),
                 event = self.swarm.select_next_some() => self.on_swarm_event(event),
                 command = self.commands.recv() => match command {
                     Some(NetworkCommand::Open { peer, request }) => self.open(peer, request),
@@ -93,10 +100,11 @@ impl NetworkDriver {
     }
 
     fn open(&mut self, peer: PeerId, request: OpenStreamRequest) {
-        let streams = &mut self.swarm.behaviour_mut().streams;
-        if streams.is_connected(&peer) {
-            if let Err(request) = streams.open(peer, request) {
-                request.reply.send(Err(OpenError::Busy)).ok();
+        if let Some(first) = self.swarm.behaviour_mut().streams.choose_connection(&peer) {
+            if request.traffic == Traffic::Bulk && self.may_dial_bulk(&peer) {
+                self.open_bulk(peer, first, request);
+            } else {
+                self.swarm.behaviour_mut().streams.open(peer, first, request.into());
             }
             return;
         }
@@ -153,18 +161,7 @@ impl NetworkDriver {
     fn dial(&mut self, peer: PeerId, mut dial: PendingDial, addresses: Vec<Multiaddr>) {
         dial.addresses.clone_from(&addresses);
 
-        // libp2p leaves out duplicates, and the addresses on which this member listens.
-        let options = DialOpts::peer_id(peer)
-            // Always dial: the driver has already decided that a dial is needed, from the same
-            // events that libp2p would use.
-            .condition(PeerCondition::Always)
-            .addresses(addresses)
-            .override_dial_concurrency_factor(CONCURRENT_ADDRESSES_MAX)
-            // Use a new port: two members that dial each other from their listening ports would
-            // collide.
-            .allocate_new_port()
-            .build();
-
+        let options = dial_options(peer, addresses);
         dial.connection = Some(options.connection_id());
         match self.swarm.dial(options) {
             Ok(()) => {
@@ -232,6 +229,11 @@ impl NetworkDriver {
     fn on_swarm_event(&mut self, event: SwarmEvent<BehaviourEvent>) {
         match event {
             SwarmEvent::Behaviour(BehaviourEvent::Streams(event)) => self.on_connection(event),
+            SwarmEvent::ConnectionEstablished { .. } => self.count_connections(),
+            SwarmEvent::ConnectionClosed { connection_id, .. } => {
+                self.bulk.forget(connection_id);
+                self.count_connections();
+            }
             SwarmEvent::OutgoingConnectionError { peer_id: Some(peer), connection_id, error } => {
                 tracing::debug!(%peer, %error, "dial failed");
                 self.on_dial_failed(peer, connection_id, &error);
@@ -282,7 +284,7 @@ impl NetworkDriver {
             })) => {
                 match result {
                     Ok(_) => self.swarm.behaviour_mut().streams.on_ping_answered(peer, connection),
-                    // Only log: the periodic silence check closes dead connections, because libp2p
+                    // Only log: the periodic checks close dead connections, because libp2p
                     // reports some failures late or never.
                     Err(error) => tracing::debug!(%peer, %error, "ping failed"),
                 }
@@ -291,10 +293,21 @@ impl NetworkDriver {
         }
     }
 
-    fn close_silent(&mut self) {
-        for (peer, connection) in
-            self.swarm.behaviour_mut().streams.abandon_silent(self.silent_checks_max)
-        {
+    fn count_connections(&self) {
+        let established = self.swarm.network_info().connection_counters().num_established();
+        self.shared.refuses_bulk.store(established > self.bulk_refused_above, Ordering::Relaxed);
+    }
+
+    /// Closes the first connections between coordinators on which pings are not answered, even if
+    /// bytes arrive. They carry proposals, and the collection of chunks relies on a proposal
+    /// arriving within this time or never.
+    fn close_stalled_coordinators(&mut self) {
+        if !self.shared.acceptors.is_coordinator() {
+            return;
+        }
+
+        let streams = &mut self.swarm.behaviour_mut().streams;
+        for (peer, connection) in streams.abandon_stalled_coordinators(self.silence.checks_max) {
             tracing::info!(%peer, "closed the connection to a peer that does not answer pings");
             self.swarm.close_connection(connection);
         }
@@ -324,6 +337,20 @@ impl PendingDial {
             request.reply.send(Err(error.clone())).ok();
         }
     }
+}
+
+/// libp2p leaves out duplicate addresses, and those on which this member listens.
+fn dial_options(peer: PeerId, addresses: Vec<Multiaddr>) -> DialOpts {
+    DialOpts::peer_id(peer)
+        // Always dial: the driver has already decided that a dial is needed, from the same events
+        // that libp2p would use.
+        .condition(PeerCondition::Always)
+        .addresses(addresses)
+        .override_dial_concurrency_factor(CONCURRENT_ADDRESSES_MAX)
+        // Use a new port: two members that dial each other from their listening ports would
+        // collide.
+        .allocate_new_port()
+        .build()
 }
 
 fn open_error(peer: PeerId, error: &DialError) -> OpenError {

@@ -5,15 +5,18 @@ use super::behaviour::Behaviour;
 use super::config::NetworkConfig;
 use super::connection_handler::{OpenStreamRequest, OpenedStream};
 use super::discovery::Discovery;
-use super::driver::{NetworkCommand, NetworkDriver};
+use super::driver::{BulkDials, NetworkCommand, NetworkDriver};
 use super::error::{Error, OpenError};
 use super::handshake_limit::HandshakeLimit;
+use super::muxer::MuxerConfig;
+use super::silence::SilenceLimit;
 use super::stream::{PeerStream, StreamOrigin};
-use super::stream_protocols::{PeerRole, Protocol};
-use super::{ConnectionEvent, GatewayLookup, MultiaddrProtocol, NetworkShared, muxer};
+use super::stream_protocols::{PeerRole, Protocol, Traffic};
+use super::{ConnectionEvent, GatewayLookup, MultiaddrProtocol, NetworkShared};
 use futures::future::BoxFuture;
 use libp2p::connection_limits::ConnectionLimits;
-use libp2p::{Multiaddr, PeerId, SwarmBuilder, noise, ping, tcp};
+use libp2p::core::upgrade::Version;
+use libp2p::{Multiaddr, PeerId, SwarmBuilder, Transport as _, noise, ping, tcp};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::{IpAddr, TcpListener};
 use std::sync::Arc;
@@ -30,9 +33,9 @@ const COMMANDS_MAX: usize = 1_024;
 const CONNECTION_EVENTS_MAX: usize = 1_024;
 /// The maximum number of streams per connection, over both directions and all protocols.
 const STREAMS_PER_CONNECTION_MAX: usize = 256 + Protocol::Tunnel.streams_per_peer_max();
-/// How long an idle connection stays open. The timeout is long, since closing idle connections
-/// between members saves nothing.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
+/// For how many ping intervals an idle bulk connection stays open, which is a minute by default.
+/// The handlers keep the other connections open for longer.
+const IDLE_INTERVALS: u32 = 12;
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The maximum number of tries per `open` if the peer is busy or the connection breaks.
@@ -91,13 +94,25 @@ impl Network {
         let ping = ping::Config::new()
             .with_interval(config.ping_interval)
             .with_timeout(config.ping_timeout);
-        let multiplexer = || muxer::MuxerConfig::new(STREAMS_PER_CONNECTION_MAX);
         let behaviour_shared = shared.clone();
+
+        let silence = SilenceLimit::new(config.ping_interval, config.ping_timeout);
+        let idle_timeout = silence.check_interval.saturating_mul(IDLE_INTERVALS);
+        let encryption = noise::Config::new(config.identity.keypair())
+            .map_err(|error| Error::Transport(error.to_string()))?;
+        let transport = tcp::tokio::Transport::new(tcp::Config::default().nodelay(true))
+            .upgrade(Version::V1Lazy)
+            .authenticate(encryption)
+            .multiplex_ext(move |peer, _| MuxerConfig {
+                peer: *peer,
+                streams_max: STREAMS_PER_CONNECTION_MAX,
+                silence,
+            });
 
         let handshakes_per_address_max = (config.handshakes_max as usize / 2).max(1);
         let mut swarm = SwarmBuilder::with_existing_identity(config.identity.keypair().clone())
             .with_tokio()
-            .with_tcp(tcp::Config::default().nodelay(true), noise::Config::new, multiplexer)
+            .with_other_transport(|_| transport)
             .map_err(|error| Error::Transport(error.to_string()))?
             .with_behaviour(|_| {
                 Behaviour::new(
@@ -108,7 +123,7 @@ impl Network {
                 )
             })
             .map_err(|error| Error::Transport(error.to_string()))?
-            .with_swarm_config(|swarm| swarm.with_idle_connection_timeout(IDLE_TIMEOUT))
+            .with_swarm_config(|swarm| swarm.with_idle_connection_timeout(idle_timeout))
             .with_connection_timeout(config.connect_timeout)
             .build();
 
@@ -138,8 +153,9 @@ impl Network {
             dials: BTreeMap::new(),
             resolving: JoinSet::new(),
             stop: stop.clone(),
-            check_interval: config.ping_interval.max(Duration::from_millis(1)),
-            silent_checks_max: silent_checks_max(config.ping_interval, config.ping_timeout),
+            bulk: BulkDials::default(),
+            bulk_refused_above: config.connections_max / 2,
+            silence,
         };
         tokio::spawn(driver.run());
 
@@ -240,11 +256,17 @@ impl Network {
     /// stream, so an error means that no handler at the peer saw it. Retries a few times if the
     /// peer is busy or the connection breaks.
     pub async fn open(&self, peer: PeerId, protocol: Protocol) -> Result<PeerStream, OpenError> {
-        match tokio::time::timeout(self.open_timeout, self.open_with_retries(peer, protocol)).await
-        {
-            Ok(result) => result,
-            Err(_) => Err(OpenError::Timeout),
-        }
+        self.open_for(peer, protocol, protocol.traffic()).await
+    }
+
+    pub(super) async fn open_for(
+        &self,
+        peer: PeerId,
+        protocol: Protocol,
+        traffic: Traffic,
+    ) -> Result<PeerStream, OpenError> {
+        let opening = self.open_with_retries(peer, protocol, traffic);
+        tokio::time::timeout(self.open_timeout, opening).await.unwrap_or(Err(OpenError::Timeout))
     }
 
     /// Subscribes to connection events. Per peer: `Connected` with the first connection,
@@ -268,10 +290,11 @@ impl Network {
         &self,
         peer: PeerId,
         protocol: Protocol,
+        traffic: Traffic,
     ) -> Result<PeerStream, OpenError> {
         let mut tries = 1;
         loop {
-            match self.try_open(peer, protocol).await {
+            match self.try_open(peer, protocol, traffic).await {
                 Err(OpenError::Busy | OpenError::ConnectionLost) if tries < TRIES_MAX => {
                     let delay_ms = RETRY_DELAY_MS << tries;
                     let jittered_ms = delay_ms / 2 + self.draw() % (delay_ms + 1);
@@ -283,7 +306,12 @@ impl Network {
         }
     }
 
-    async fn try_open(&self, peer: PeerId, protocol: Protocol) -> Result<PeerStream, OpenError> {
+    async fn try_open(
+        &self,
+        peer: PeerId,
+        protocol: Protocol,
+        traffic: Traffic,
+    ) -> Result<PeerStream, OpenError> {
         if peer == self.peer {
             return Err(OpenError::ToSelf);
         }
@@ -298,7 +326,7 @@ impl Network {
         // multiplexer closes a connection that has too many streams.
         let _permit = member.acquire_open_permit().await;
         let (reply, answer) = oneshot::channel();
-        let request = OpenStreamRequest { protocol, reply };
+        let request = OpenStreamRequest { protocol, traffic, reply };
         let command = NetworkCommand::Open { peer, request };
         self.commands.send(command).await.map_err(|_| OpenError::ShutDown)?;
         // If the request was dropped, its connection closed before it could be handled.
@@ -333,12 +361,6 @@ impl Network {
             _ => Err(OpenError::ConnectionLost),
         }
     }
-}
-
-/// The number of checks that cover the timeout plus one ping interval.
-fn silent_checks_max(interval: Duration, timeout: Duration) -> u32 {
-    let checks = timeout.as_millis().div_ceil(interval.as_millis().max(1)) + 1;
-    u32::try_from(checks).unwrap_or(u32::MAX)
 }
 
 /// Fails if somebody listens at this address already. libp2p listens with `SO_REUSEPORT`, by which

@@ -163,7 +163,7 @@ impl MemoryNetwork {
     }
 
     async fn open(self, from: PeerId, to: PeerId, request: OpenStreamRequest) {
-        let OpenStreamRequest { protocol, reply } = request;
+        let OpenStreamRequest { protocol, reply, .. } = request;
         let opened = match self.connect(from, to).await {
             Ok((host, cancel)) => {
                 let (near, near_end) = tokio::io::duplex(BUFFER_BYTES);

@@ -2,9 +2,12 @@
 //!
 //! libp2p's own adapter leaves yamux at frames of 16 KiB, and each frame costs a queue, a buffer, a
 //! flush. With larger frames, bulk transfers take a fifth less CPU
-//! (`docs/development/decisions/0009-swarm.md`). Other streams wait for no more than one frame.
+//! (`docs/development/decisions/0009-swarm.md`). Yamux has no priorities: a frame waits behind one
+//! frame of each busy stream, and behind the kernel's send buffer.
 
+use super::silence::{SilenceLimit, WatchedSocket};
 use futures::{AsyncRead, AsyncWrite};
+use libp2p::PeerId;
 use libp2p::core::muxing::{StreamMuxer, StreamMuxerEvent};
 use libp2p::core::upgrade::{InboundConnectionUpgrade, OutboundConnectionUpgrade, UpgradeInfo};
 use std::collections::VecDeque;
@@ -20,16 +23,12 @@ const FRAME_BYTES_MAX: usize = 80 * 1024;
 /// some are acknowledged.
 const BACKLOG_MAX: usize = 256;
 
-/// How connections are multiplexed.
+/// How a connection is multiplexed.
 #[derive(Debug, Clone)]
-pub(super) struct MuxerConfig(yamux::Config);
-
-impl MuxerConfig {
-    pub(super) fn new(streams_max: usize) -> MuxerConfig {
-        let mut config = yamux::Config::default();
-        config.set_max_num_streams(streams_max).set_split_send_size(FRAME_BYTES_MAX);
-        MuxerConfig(config)
-    }
+pub(super) struct MuxerConfig {
+    pub(super) peer: PeerId,
+    pub(super) streams_max: usize,
+    pub(super) silence: SilenceLimit,
 }
 
 impl UpgradeInfo for MuxerConfig {
@@ -47,7 +46,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> InboundConnectionUpgrade<C> for MuxerCon
     type Future = Ready<io::Result<Muxer<C>>>;
 
     fn upgrade_inbound(self, socket: C, _: &'static str) -> Self::Future {
-        ready(Ok(Muxer::new(Connection::new(socket, self.0, Mode::Server))))
+        ready(Ok(Muxer::new(socket, &self, Mode::Server)))
     }
 }
 
@@ -57,20 +56,25 @@ impl<C: AsyncRead + AsyncWrite + Unpin> OutboundConnectionUpgrade<C> for MuxerCo
     type Future = Ready<io::Result<Muxer<C>>>;
 
     fn upgrade_outbound(self, socket: C, _: &'static str) -> Self::Future {
-        ready(Ok(Muxer::new(Connection::new(socket, self.0, Mode::Client))))
+        ready(Ok(Muxer::new(socket, &self, Mode::Client)))
     }
 }
 
 /// A connection. Yamux makes progress only while it is polled for inbound streams, so this adapter
 /// always polls for them, and buffers the streams that arrive.
 pub(super) struct Muxer<C> {
-    connection: Connection<C>,
+    connection: Connection<WatchedSocket<C>>,
     backlog: VecDeque<yamux::Stream>,
     accept_waker: Option<Waker>,
 }
 
 impl<C: AsyncRead + AsyncWrite + Unpin> Muxer<C> {
-    fn new(connection: Connection<C>) -> Muxer<C> {
+    fn new(socket: C, config: &MuxerConfig, mode: Mode) -> Muxer<C> {
+        let mut settings = yamux::Config::default();
+        settings.set_max_num_streams(config.streams_max).set_split_send_size(FRAME_BYTES_MAX);
+
+        let socket = WatchedSocket::new(socket, config.peer, config.silence);
+        let connection = Connection::new(socket, settings, mode);
         Muxer { connection, backlog: VecDeque::new(), accept_waker: None }
     }
 

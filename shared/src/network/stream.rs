@@ -117,6 +117,11 @@ impl PeerStream {
         self.send.io.origin.protocol
     }
 
+    #[cfg(test)]
+    pub(super) fn shares_connection_with(&self, other: &PeerStream) -> bool {
+        self.send.io.origin.cancel == other.send.io.origin.cancel
+    }
+
     /// See [`SendHalf::send`].
     pub async fn send<T: Serialize>(&mut self, value: &T) -> Result<(), PeerStreamError> {
         self.send.send(value).await

@@ -1,6 +1,7 @@
 //! Keeps streams of [`Protocol::ReusableData`] between transfers, because opening one takes a round
 //! trip.
 
+use super::stream_protocols::Traffic;
 use super::{Network, OpenError, PeerId, PeerStream, Protocol};
 use futures::FutureExt;
 use parking_lot::Mutex;
@@ -18,7 +19,11 @@ const IDLE_MAX: Duration = Duration::from_millis(200);
 /// A stream is opened only if there is none to take, so the caller's limit of concurrent transfers
 /// also limits the streams to each peer.
 #[derive(Clone, Default)]
-pub struct StreamPool(Arc<Mutex<Vec<IdleStream>>>);
+pub struct StreamPool {
+    idle: Arc<Mutex<Vec<IdleStream>>>,
+    /// Overrides what each protocol usually carries.
+    traffic: Option<Traffic>,
+}
 
 struct IdleStream {
     stream: PeerStream,
@@ -26,6 +31,11 @@ struct IdleStream {
 }
 
 impl StreamPool {
+    /// A pool whose streams use the connection for large files, whatever their protocol.
+    pub fn for_large_files() -> StreamPool {
+        StreamPool { idle: Arc::default(), traffic: Some(Traffic::Bulk) }
+    }
+
     /// Returns a stream of the first of these protocols that the peer serves.
     pub async fn open(
         &self,
@@ -40,7 +50,8 @@ impl StreamPool {
                 return Ok(stream);
             }
 
-            match network.open(peer, protocol).await {
+            let traffic = self.traffic.unwrap_or(protocol.traffic());
+            match network.open_for(peer, protocol, traffic).await {
                 Err(OpenError::NotServed) => {}
                 opened => return opened,
             }
@@ -50,7 +61,7 @@ impl StreamPool {
 
     /// Takes the stream to this peer that was used last, and drops those that are too old.
     fn take(&self, peer: PeerId) -> Option<PeerStream> {
-        let mut streams = self.0.lock();
+        let mut streams = self.idle.lock();
         streams.retain(|idle| idle.since.elapsed() < IDLE_MAX);
 
         loop {
@@ -66,6 +77,6 @@ impl StreamPool {
     /// Keeps a stream on which every answer has been read.
     pub(crate) fn put(&self, stream: PeerStream) {
         debug_assert_eq!(stream.protocol(), Protocol::ReusableData);
-        self.0.lock().push(IdleStream { stream, since: Instant::now() });
+        self.idle.lock().push(IdleStream { stream, since: Instant::now() });
     }
 }

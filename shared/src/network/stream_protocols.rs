@@ -49,6 +49,15 @@ pub enum Protocol {
     WorkerDisk,
 }
 
+/// What a stream carries, which decides the connection that it uses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Traffic {
+    /// Messages and small files, on the first connection.
+    Control,
+    /// Large files, on a bulk connection if there is one.
+    Bulk,
+}
+
 impl Protocol {
     /// Every protocol, in the order of [`Protocol::index`].
     pub const ALL: [Protocol; 17] = [
@@ -139,6 +148,28 @@ impl Protocol {
             | Protocol::Swarm
             | Protocol::CompressedSwarm
             | Protocol::Tunnel => true,
+        }
+    }
+
+    /// What such a stream usually carries.
+    pub(super) const fn traffic(self) -> Traffic {
+        match self {
+            Protocol::Data | Protocol::Output | Protocol::CompressedSwarm | Protocol::Snapshot => {
+                Traffic::Bulk
+            }
+            Protocol::Session
+            | Protocol::Files
+            | Protocol::Raft
+            | Protocol::Engine
+            | Protocol::Build
+            | Protocol::Swarm
+            | Protocol::Storage
+            | Protocol::Condition
+            | Protocol::Tunnel
+            | Protocol::People
+            | Protocol::Ends
+            | Protocol::ReusableData
+            | Protocol::WorkerDisk => Traffic::Control,
         }
     }
 

@@ -1,5 +1,6 @@
 //! Networks in one process, over real loopback sockets.
 
+mod bulk_connections;
 mod idle_connections;
 mod lost_peers;
 mod moved_coordinators;

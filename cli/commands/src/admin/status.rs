@@ -7,12 +7,13 @@ use lote_api::remotes::RemoteStatus;
 use lote_api::routes;
 use lote_api::states::MemberState;
 use lote_api::status::{
-    ClusterStatus, CoordinatorReport, HostStatusReport, MemberReport, NEW_TICKET, PoolReport,
-    TICKET_PARAMETER,
+    ClusterStatus, CoordinatorReport, FRESH_TICKET, HostStatusReport, MemberReport, NEW_TICKET,
+    PoolReport, TICKET_PARAMETER,
 };
 use lote_client::Client;
 use lote_client::common_options::stdout_is_terminal;
 use lote_client::jobs::labels;
+use lote_shared::clock;
 use lote_terminal::output::{OutputFormat, TableColumn, one_line, or_dash, table};
 use lote_terminal::{note, outln, say};
 use lote_types::format;
@@ -29,6 +30,9 @@ use std::time::Duration;
 /// `--wait` doubles its pause between these limits, because a small cluster is counted at once.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(100);
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
+/// How long `--wait` says nothing about a coordinator that cannot be asked. One that was just
+/// started may not even have its data folder yet.
+const START_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, clap::Args)]
 pub struct StatusArguments {
@@ -85,13 +89,22 @@ pub fn main(arguments: StatusArguments) -> anyhow::Result<ExitCode> {
             for warning in status.health.wait.iter().flat_map(|wait| &wait.warnings) {
                 note!("warning: {}", one_line(warning));
             }
-            outln!("the next coordinator can be stopped or replaced");
+            outln!("{}", describe_end_of_wait(&status));
         }
         OutputFormat::Text => print_status(&client, &status),
     }
 
     let is_unhealthy = check && status.health.is_good == Some(false);
     Ok(if is_unhealthy { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+}
+
+fn describe_end_of_wait(status: &ClusterStatus) -> &'static str {
+    if status.coordinators().count() == 1 {
+        "this is the only coordinator, so no copies were counted; check its files with `lote \
+         storage verify`"
+    } else {
+        "the next coordinator can be stopped or replaced"
+    }
 }
 
 fn warn_of_refused_uploads(status: &ClusterStatus) {
@@ -103,20 +116,19 @@ fn warn_of_refused_uploads(status: &ClusterStatus) {
 
 /// Polls until maintenance is safe, and prints the reason for waiting whenever it changes.
 async fn wait_until_safe(data_dir: &Path, limit: Option<Seconds>) -> anyhow::Result<FetchedStatus> {
-    // Fail early only if there is no data folder. A starting coordinator has a folder but has not
-    // yet written its addresses.
-    if !data_dir.exists() || lote_client::data_dir::is_unavailable(data_dir) {
-        Client::for_own_coordinator(data_dir)?;
-    }
-
+    let started_at = clock::monotonic();
     let mut last_reason = String::new();
     let waiting = async {
-        let mut ticket = NEW_TICKET.to_owned();
+        let mut printed_reason = String::new();
+        // Only a time limit that is shorter than a count needs the result of an earlier command.
+        let mut ticket = if limit.is_some() { NEW_TICKET } else { FRESH_TICKET }.to_owned();
         let mut pause = POLL_INTERVAL_MIN;
         loop {
             // A coordinator without tickets ignores the parameter.
             let fetched = fetch_status(data_dir, Some(&ticket)).await;
-            let waits_for = match fetched {
+            let may_be_starting =
+                fetched.is_err() && clock::monotonic() < started_at + START_TIMEOUT;
+            last_reason = match fetched {
                 Ok(fetched) => {
                     let Some(blocker) = maintenance_blocker(&fetched.status)? else {
                         return Ok(fetched);
@@ -131,9 +143,10 @@ async fn wait_until_safe(data_dir: &Path, limit: Option<Seconds>) -> anyhow::Res
                 Err(error) => format!("{error:#}"),
             };
 
-            if last_reason != waits_for {
-                note!("waiting: {waits_for}");
-                last_reason = waits_for;
+            if !may_be_starting && printed_reason != last_reason {
+                require_cluster(data_dir)?;
+                note!("waiting: {last_reason}");
+                printed_reason.clone_from(&last_reason);
             }
             tokio::time::sleep(pause).await;
             pause = POLL_INTERVAL_MAX.min(2 * pause);
@@ -144,12 +157,22 @@ async fn wait_until_safe(data_dir: &Path, limit: Option<Seconds>) -> anyhow::Res
     match tokio::time::timeout(Duration::from_secs(seconds), waiting).await {
         Ok(status) => status,
         Err(_) => {
+            require_cluster(data_dir)?;
             bail!(
                 "after {seconds} s, it is still not safe to stop or replace a coordinator: \
                  {last_reason}"
             )
         }
     }
+}
+
+/// Fails only without a data folder or another way to a cluster. A starting coordinator has a
+/// folder long before it writes its addresses.
+fn require_cluster(data_dir: &Path) -> anyhow::Result<()> {
+    if !data_dir.exists() || lote_client::data_dir::is_unavailable(data_dir) {
+        Client::for_own_coordinator(data_dir)?;
+    }
+    Ok(())
 }
 
 /// Returns the reason why the next step of maintenance has to wait, if there is one.
@@ -415,6 +438,14 @@ mod tests {
         let older =
             maintenance_blocker(&read(json!({ "health": { "isGood": true, "problems": [] } })));
         assert!(older.unwrap_err().to_string().contains("an older build"));
+    }
+
+    #[test]
+    fn a_sole_coordinator_is_not_called_replaceable() {
+        let members = [json!({ "name": "a", "member": 1 }), json!({ "name": "b", "member": 2 })];
+        let end = |count| describe_end_of_wait(&read(json!({ "members": members[..count] })));
+        assert!(end(1).starts_with("this is the only coordinator"));
+        assert!(end(2).ends_with("can be stopped or replaced"));
     }
 
     #[test]

@@ -43,6 +43,14 @@ impl StorageOperation {
         })
     }
 
+    /// Whether the coordinator's last pass has failed, and it still cannot read its disk. A pass
+    /// that hangs on that disk keeps the next one from starting.
+    fn is_blocked(self, coordinator: &CoordinatorStorage, status: &StorageStatus) -> bool {
+        let has_failed = |pass: &MaintenancePass| !pass.running && pass.trouble.is_some();
+        self.progress_at(coordinator).is_some_and(has_failed)
+            && has_unreadable_disk(coordinator, status)
+    }
+
     /// Whether the command need not wait for this coordinator any more. `before` is the answer to
     /// the request.
     fn is_finished(self, coordinator: &CoordinatorStorage, before: &StorageStatus) -> bool {
@@ -96,7 +104,10 @@ pub async fn run(options: &ClientOptions, operation: StorageOperation) -> anyhow
              folder `coordinator/chunks`, and verify again before you delete any lost file"
         );
     }
-    let failure = repair_failure(&status).filter(|_| operation != StorageOperation::Free);
+    let failure = match operation {
+        StorageOperation::Verify | StorageOperation::Repair => repair_failure(&status),
+        StorageOperation::Free => collection_failure(&status),
+    };
     if let Some(failure) = failure {
         note!("{failure}");
     }
@@ -128,12 +139,7 @@ fn repair_failure(status: &StorageStatus) -> Option<&'static str> {
     let do_all_answer = status.silent_coordinators.is_empty()
         && status.coordinators.iter().all(|coordinator| coordinator.storage.is_some());
 
-    let has_unreadable_disk = |coordinator: &CoordinatorStorage| {
-        coordinator.storage.is_some()
-            && status.silent_coordinators.contains(&coordinator_name(coordinator))
-    };
-
-    if status.coordinators.iter().any(has_unreadable_disk) {
+    if status.coordinators.iter().any(|coordinator| has_unreadable_disk(coordinator, status)) {
         Some("could not count the copies on a coordinator that answers; see `lote status`")
     } else if status.has_count_failed {
         Some("could not count all copies of the stored files; see `lote status`, and try again")
@@ -145,6 +151,18 @@ fn repair_failure(status: &StorageStatus) -> Option<&'static str> {
     } else {
         None
     }
+}
+
+fn collection_failure(status: &StorageStatus) -> Option<&'static str> {
+    let is_blocked = |coordinator| StorageOperation::Free.is_blocked(coordinator, status);
+    status.coordinators.iter().any(is_blocked).then_some(
+        "could not free space on a coordinator that cannot read its storage disk; see `lote status`",
+    )
+}
+
+fn has_unreadable_disk(coordinator: &CoordinatorStorage, status: &StorageStatus) -> bool {
+    coordinator.storage.is_some()
+        && status.silent_coordinators.contains(&coordinator_name(coordinator))
 }
 
 /// The names of the coordinators whose verification has failed, and of those that answer at the end
@@ -188,7 +206,7 @@ fn collected_bytes(status: &StorageStatus) -> u64 {
         .sum()
 }
 
-/// Waits until every reachable coordinator has finished, and returns the last answer.
+/// Waits until every coordinator that can work has finished, and returns the last answer.
 async fn wait_until_finished(
     client: &Client,
     operation: StorageOperation,
@@ -212,8 +230,12 @@ async fn wait_until_finished(
         };
         failures = 0;
 
-        let StorageStatus { coordinators, .. } = StorageStatus::deserialize(&response)?;
-        if coordinators.iter().all(|coordinator| operation.is_finished(coordinator, before)) {
+        let status = StorageStatus::deserialize(&response)?;
+        let coordinators = &status.coordinators;
+        let has_ended = |coordinator| {
+            operation.is_finished(coordinator, before) || operation.is_blocked(coordinator, &status)
+        };
+        if coordinators.iter().all(has_ended) {
             bar.finish_and_clear();
             return Ok(response);
         }
@@ -377,6 +399,20 @@ mod tests {
         assert_eq!(unverified_coordinators(&done, &restarted, &restarted), ["b"]);
         assert_eq!(unverified_coordinators(&done, &silent, &done), ["b"]);
         assert_eq!(unverified_coordinators(&silent, &done, &done), ["b"]);
+    }
+
+    #[test]
+    fn only_a_failed_pass_on_a_disk_that_is_still_unreadable_is_blocked() {
+        let failure = |is_running: bool, silent: &[&str]| {
+            let collection = json!({ "running": is_running, "trouble": "the disk hangs" });
+            let coordinator = json!({ "peer": "b", "storage": { "collection": collection } });
+            let status = json!({ "coordinators": [coordinator], "silentCoordinators": silent });
+            collection_failure(&StorageStatus::deserialize(status).unwrap())
+        };
+
+        assert!(failure(false, &["b"]).is_some());
+        assert!(failure(false, &[]).is_none());
+        assert!(failure(true, &["b"]).is_none());
     }
 
     #[test]

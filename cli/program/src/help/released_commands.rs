@@ -5,7 +5,7 @@
 
 use clap::{Arg, Command, CommandFactory};
 
-const RELEASES: [&str; 9] = [
+const RELEASES: [&str; 10] = [
     include_str!("../../../tests/release-07d097f.txt"),
     include_str!("../../../tests/release-430dd06.txt"),
     include_str!("../../../tests/release-8974e15.txt"),
@@ -15,6 +15,7 @@ const RELEASES: [&str; 9] = [
     include_str!("../../../tests/release-c1bbbf64.txt"),
     include_str!("../../../tests/release-a6ab4321.txt"),
     include_str!("../../../tests/release-d3852c45.txt"),
+    include_str!("../../../tests/release-2086a74e.txt"),
 ];
 
 /// One line for this command and for each subcommand, in the format that [`find_missing`] reads.

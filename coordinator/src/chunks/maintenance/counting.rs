@@ -28,6 +28,11 @@ impl ChunkMaintenance {
     }
 
     pub(super) async fn begin_count(&self, basis: CountBasis) {
+        if basis.epochs.len() > 1 {
+            // The count is wrong if another holder uses the same folder.
+            self.inner.storage.chunks.request_probe();
+        }
+
         let has_old_writes = self.has_old_writes(&basis).await;
         self.inner.copies.census().begin_count(basis, has_old_writes);
     }

@@ -130,6 +130,8 @@ async fn serve_stream(mut stream: PeerStream, maintenance: &ChunkMaintenance) ->
                 StorageResponse::Begun
             }
             StorageRequest::OldestHold => {
+                // A count is beginning, which is wrong if this folder is also another's.
+                store.request_probe();
                 let age = store.oldest_hold();
                 StorageResponse::OldestHold(age.map(|age| age.as_millis() as u64))
             }

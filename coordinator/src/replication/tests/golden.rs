@@ -53,9 +53,9 @@ const ENTRY_BYTES: usize = 1024 * 1024;
 /// The newest version that has a recorded log.
 const RECORDED: ClusterVersion = ClusterVersion::V17;
 /// Commits of the builds that users have.
-const RELEASES: [&str; 9] = [
+const RELEASES: [&str; 10] = [
     "07d097f", "430dd06", "8974e15", "7732dae", "5a9d32bd", "da4d1c04", "c1bbbf64", "a6ab4321",
-    "d3852c45",
+    "d3852c45", "2086a74e",
 ];
 
 fn folder(version: u32) -> PathBuf {

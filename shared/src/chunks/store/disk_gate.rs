@@ -75,6 +75,12 @@ impl DiskGate {
         }
     }
 
+    pub fn request_probe(&self) {
+        if let Some(disk) = &self.0 {
+            disk.monitor.request_probe();
+        }
+    }
+
     pub fn outages(&self) -> u64 {
         self.0.as_ref().map_or(0, |disk| disk.monitor.outages())
     }

@@ -14,6 +14,8 @@ use std::sync::atomic::Ordering;
 
 /// Further unreadable chunks are not remembered, and so still count as stored.
 const UNREADABLE_MAX: usize = 1 << 20;
+/// A copy that runs out of space leaves files that are empty, or end at a multiple of this.
+const DISK_BLOCK_BYTES: u64 = 512;
 
 /// The cause inside an [`Error::Io`] that makes a chunk count as lacking.
 #[derive(Debug, thiserror::Error)]
@@ -51,15 +53,21 @@ impl ChunkStore {
     pub fn holds_each(&self, ids: &[ChunkId]) -> Result<Vec<bool>, Error> {
         self.check_readable()?;
 
-        let holds = |id: &ChunkId| {
-            let find = || fs::metadata(self.path(*id)).map_err(Error::io("looking for a chunk"));
-            match self.read_locally(*id, find) {
-                Ok(metadata) => Ok(metadata.is_file() && !self.is_unreadable(*id)),
-                Err(error) if error.lacking_chunk().is_some() => Ok(false),
-                Err(error) => Err(error),
-            }
+        let holds = |id: &ChunkId| match self.read_locally(*id, || self.has_whole_file(*id)) {
+            Ok(has_file) => Ok(has_file && !self.is_unreadable(*id)),
+            Err(error) if error.lacking_chunk().is_some() => Ok(false),
+            Err(error) => Err(error),
         };
         ids.iter().map(holds).collect()
+    }
+
+    /// Reading every trailer would slow a count down, so only files that may be cut are opened.
+    fn has_whole_file(&self, id: ChunkId) -> Result<bool, Error> {
+        let metadata = fs::metadata(self.path(id)).map_err(Error::io("looking for a chunk"))?;
+        if metadata.is_file() && metadata.len().is_multiple_of(DISK_BLOCK_BYTES) {
+            self.read_seal(id, &self.open_chunk(id)?)?;
+        }
+        Ok(metadata.is_file())
     }
 
     /// Runs `read`, and blames its I/O error on the chunk only if the disk as a whole works.
@@ -206,4 +214,28 @@ fn read_if_intact(id: ChunkId, path: &Path) -> io::Result<Option<(Vec<u8>, Seal)
     let mut bytes = vec![0; length as usize];
     read_at(&file, &mut bytes, 0)?;
     Ok(Seal::of_intact_file(id, &bytes).map(|seal| (bytes, seal)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::chunks::ChunkPosition;
+
+    #[test]
+    fn an_empty_or_cut_file_is_no_copy() {
+        let folder = tempfile::tempdir().unwrap();
+        let store = ChunkStore::open(folder.path()).unwrap();
+        // The last of these files ends at a block's end by chance.
+        let mut group = store.group();
+        let ids = [5_000, 5_001, 5_002, 4_096 - file_trailer::FIXED]
+            .map(|length| group.add(&vec![7; length], ChunkPosition::Whole).unwrap());
+        group.commit().unwrap();
+
+        for (id, length) in [(ids[0], 0), (ids[1], 4_096)] {
+            File::options().write(true).open(store.path(id)).unwrap().set_len(length).unwrap();
+        }
+
+        assert_eq!(store.holds_each(&ids).unwrap(), [false, false, true, true]);
+        assert_eq!(store.damaged_count(), 2);
+    }
 }

@@ -20,7 +20,9 @@ use crate::replaced_coordinators::OldCoordinator;
 use crate::replication::{CLOCK_OFF_MS, ClockStep, MemberId, MemberStatus};
 use lote_api::status::{ClusterHealth, WaitProgress};
 use lote_core::state::blobs::COPIES_DEFAULT;
-use lote_core::state::{BackupFault, BlockedWorker, Cluster, HostRecord, HostState, PoolRecord};
+use lote_core::state::{
+    BackupFault, BlockedWorker, Cluster, HostRecord, HostState, MemberRecord, PoolRecord,
+};
 use lote_types::model::{FullWorkerDisk, NodeError, Timestamp};
 use lote_types::protocol::coordinator_health::CoordinatorCondition;
 use lote_types::protocol::disk_health::{CoordinatorDiskFaults, DiskFault};
@@ -150,6 +152,8 @@ impl Assessment {
 pub(super) struct SafetyQuestion {
     /// The ticket from the answer to the previous request.
     pub ticket: Option<Ticket>,
+    /// Whether a count that has already ended is too old for it.
+    pub is_fresh: bool,
 }
 
 /// The health-related facts about one coordinator.
@@ -198,6 +202,8 @@ pub struct HealthInputs {
     coordinators: Vec<CoordinatorHealth>,
     /// The coordinators that this one has replaced, and that run nevertheless.
     replaced_coordinators: Vec<OldCoordinator>,
+    /// Names of the coordinators whose folder of chunks is also used by another process.
+    shared_folders: Vec<String>,
     /// Whether this coordinator has the newest state.
     is_current: bool,
     /// How far the cluster's time is ahead of this coordinator's clock, if that clock agrees with
@@ -298,6 +304,9 @@ pub(super) async fn assess(
 
     let copies = sources.own.copies();
     let mut census = copies.census();
+    if question.is_fresh {
+        census.forget_ended_question();
+    }
     let assessment = inputs.answer(request, &mut census);
     if census.is_count_requested() {
         copies.ticket_issued().notify_one();
@@ -407,6 +416,7 @@ fn gather_inputs(sources: &StatusSources, viewer: StatusViewer) -> HealthInputs 
         HealthInputs {
             coordinators,
             replaced_coordinators: sources.own.replaced().running(),
+            shared_folders: reports.shared_folders(cluster),
             is_current: true,
             clock_step: if is_clock_wrong { None } else { sources.engine.clock_step() },
             unconfirmed_steps_ms: cluster.unconfirmed_steps_ms(),
@@ -554,6 +564,7 @@ struct CoordinatorReports {
     own: CoordinatorCondition,
     own_disk_faults: CoordinatorDiskFaults,
     own_recent_damage: u64,
+    is_own_folder_shared: bool,
     peers: BTreeMap<String, PeerPoll>,
     raft: BTreeMap<MemberId, MemberStatus>,
 }
@@ -565,6 +576,7 @@ impl CoordinatorReports {
             own: sources.own.condition(),
             own_disk_faults: sources.own.disk_faults(),
             own_recent_damage: sources.own.copies().recent_damage(),
+            is_own_folder_shared: sources.own.is_folder_shared(),
             peers: sources.versions.peers().polls(),
             raft: sources.replica.members(),
         }
@@ -585,6 +597,17 @@ impl CoordinatorReports {
             health.asked_at = Some(poll.asked_at);
         }
         health
+    }
+
+    fn shared_folders(&self, cluster: &Cluster) -> Vec<String> {
+        let is_shared = |record: &&MemberRecord| {
+            if record.member == Some(self.own_id) {
+                self.is_own_folder_shared
+            } else {
+                self.peers.get(&record.peer).is_some_and(|poll| poll.is_folder_shared)
+            }
+        };
+        cluster.coordinators().filter(is_shared).map(|record| record.name.clone()).collect()
     }
 
     /// The coordinators in the cluster state that are not leaving, plus all voters: a replaced

@@ -21,7 +21,7 @@ use lote_api::jobs::JobSummary;
 use lote_api::members::{Drain, LoadSummary};
 use lote_api::routes;
 use lote_api::states::MemberState;
-use lote_api::status::{self as view, ClusterStatus, TICKET_PARAMETER};
+use lote_api::status::{self as view, ClusterStatus, FRESH_TICKET, TICKET_PARAMETER};
 use lote_core::leader::HostSessionStatus;
 use lote_core::scheduling::{Forecast, NodeTotals};
 use lote_core::state::{Cluster, HostRecord, HostState, JobRecord, MemberRecord, cluster_version};
@@ -74,7 +74,8 @@ async fn get(
     let viewer = StatusViewer { account: Some(caller.account), is_operator };
     // A count is costly, so only operators start one.
     let shown_ticket = query.get(TICKET_PARAMETER).filter(|_| is_operator);
-    let question = shown_ticket.map(|text| SafetyQuestion { ticket: Ticket::parse(text) });
+    let question = shown_ticket
+        .map(|text| SafetyQuestion { ticket: Ticket::parse(text), is_fresh: text == FRESH_TICKET });
     let assessment = health::assess(&sources, viewer, question).await;
 
     let mut body = describe_cluster(&sources, caller.account, is_operator, assessment).await;

@@ -30,6 +30,7 @@ pub(super) fn diagnose(inputs: &HealthInputs) -> Assessment {
     diagnosis.check_replaced_coordinators();
     diagnosis.check_coordinators();
     diagnosis.check_coordinator_disks();
+    diagnosis.check_shared_folders();
     diagnosis.check_quorum();
     diagnosis.check_voter_progress();
     diagnosis.check_clocks();
@@ -168,6 +169,16 @@ impl Diagnosis<'_> {
                 );
                 self.report(ProblemKind::DiskFault, false, text);
             }
+        }
+    }
+
+    fn check_shared_folders(&mut self) {
+        for name in &self.inputs.shared_folders {
+            let text = format!(
+                "coordinator {name} shares its storage folder with another coordinator, so one \
+                 file may count as two copies; give each its own folder `coordinator/chunks`"
+            );
+            self.report(ProblemKind::DiskFault, true, text);
         }
     }
 
