@@ -24,15 +24,15 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use host_requests::{LogUploadRequest, NodeFileAccess, NodeFileContent, NodeFileListRequest};
-use lote_core::state::HostState;
+use lote_core::state::{Cluster, ClusterVersion, HostState};
 use lote_shared::chunks::{self, ChunkStore};
 use lote_shared::network::{
     IncomingStreams, Network, PeerId, PeerStream, PeerStreamError, Protocol,
 };
 use lote_types::model::{AttemptRef, HostKey, LiveUsage, NodeKey, TaskKey};
 use lote_types::protocol::files::{
-    AttemptRecord, Error, LoginChange, NodeFileEntry, NodeFileOperation, NodeFileProperties,
-    NodeFileRequest, NodeFileResponse, RemovedFile,
+    AttemptRecord, Error, FileQuery, LoginChange, NodeFileEntry, NodeFileOperation,
+    NodeFileProperties, NodeFileRequest, NodeFileResponse, OWNER_QUERY_PROTOCOL, RemovedFile,
 };
 use lote_types::protocol::folder;
 use std::io;
@@ -71,6 +71,8 @@ pub struct HostFiles {
     builder: MessageBuilder,
     /// Holds the logs that temporary workers have stored, and the files that nodes have removed.
     chunks: Option<ChunkStore>,
+    /// See [`NodeFileAccess::for_owner`].
+    is_for_owner: bool,
     pub tunnels: Arc<OpenTunnels>,
 }
 
@@ -81,7 +83,15 @@ impl HostFiles {
         leadership: watch::Receiver<Leadership>,
         builder: MessageBuilder,
     ) -> HostFiles {
-        HostFiles { engine, network, leadership, builder, chunks: None, tunnels: Arc::default() }
+        HostFiles {
+            engine,
+            network,
+            leadership,
+            builder,
+            chunks: None,
+            is_for_owner: false,
+            tunnels: Arc::default(),
+        }
     }
 
     #[must_use]
@@ -161,6 +171,26 @@ impl HostFiles {
         let request = NodeFileRequest { node, operation };
         let peer = self.target_peer(&request).ok_or(Error::NodeUnavailable)?;
         exchange(self.open(peer, Protocol::Files).await?, &request).await
+    }
+
+    /// Says that the owner asks only if the host, and any coordinator that relays, can read that.
+    async fn send_query(
+        &self,
+        node: NodeKey,
+        query: FileQuery,
+    ) -> Result<(NodeFileResponse, PeerStream), Error> {
+        let is_understood = |cluster: &Cluster| {
+            let host = cluster.node(node).map(|node| node.host);
+            cluster.version() >= ClusterVersion::V18
+                && host.is_some_and(|host| cluster.host_speaks(host, OWNER_QUERY_PROTOCOL))
+        };
+
+        let operation = if self.is_for_owner && self.engine.read(is_understood) {
+            NodeFileOperation::ForOwner(query)
+        } else {
+            query.into()
+        };
+        self.send_request(node, operation).await
     }
 
     /// Reads a file that its node has removed from the file's blob, if that still has the same
@@ -343,7 +373,7 @@ fn unexpected_response() -> Error {
 #[async_trait]
 impl NodeFileAccess for HostFiles {
     async fn stat(&self, node: NodeKey, path: &str) -> Result<NodeFileProperties, Error> {
-        match self.send_request(node, NodeFileOperation::Stat { path: path.to_owned() }).await?.0 {
+        match self.send_query(node, FileQuery::Stat { path: path.to_owned() }).await?.0 {
             NodeFileResponse::Properties(properties) => Ok(properties),
             _ => Err(unexpected_response()),
         }
@@ -356,8 +386,8 @@ impl NodeFileAccess for HostFiles {
         start: u64,
         end: Option<u64>,
     ) -> Result<NodeFileContent, Error> {
-        let operation = NodeFileOperation::Read { path: path.to_owned(), start, end };
-        let (response, stream) = match self.send_request(node, operation).await {
+        let query = FileQuery::Read { path: path.to_owned(), start, end };
+        let (response, stream) = match self.send_query(node, query).await {
             Err(Error::Removed(file)) => return self.read_removed(file, start, end),
             answer => answer?,
         };
@@ -376,11 +406,8 @@ impl NodeFileAccess for HostFiles {
         listing: NodeFileListRequest,
     ) -> Result<(Vec<NodeFileEntry>, bool), Error> {
         let NodeFileListRequest { path, prefix, recursive, after, max } = listing;
-        match self
-            .send_request(node, NodeFileOperation::List { path, prefix, recursive, after, max })
-            .await?
-            .0
-        {
+        let query = FileQuery::List { path, prefix, recursive, after, max };
+        match self.send_query(node, query).await?.0 {
             NodeFileResponse::Entries { entries, more } => Ok((entries, more)),
             _ => Err(unexpected_response()),
         }
@@ -395,6 +422,10 @@ impl NodeFileAccess for HostFiles {
             NodeFileResponse::Deleted => Ok(()),
             _ => Err(unexpected_response()),
         }
+    }
+
+    fn for_owner(&self) -> Option<Arc<dyn NodeFileAccess>> {
+        Some(Arc::new(HostFiles { is_for_owner: true, ..self.clone() }))
     }
 
     async fn stored_log(

@@ -142,8 +142,8 @@ def podman_of(who: str) -> Iterator[Podman]:
             podman.close()
 
 
-def busybox(name: str) -> bytes:
-    """The files of a tiny system, which has `name` in `/etc/system`."""
+def busybox(name: str, scripts: dict[str, str] | None = None) -> bytes:
+    """The files of a tiny system, which has `name` in `/etc/system`, and `scripts` in `/bin`."""
     program = shutil.which("busybox")
     applets = subprocess.run([program, "--list"], capture_output=True, text=True, check=True).stdout.split()
 
@@ -161,21 +161,29 @@ def busybox(name: str) -> bytes:
         add("bin/busybox", Path(program).read_bytes(), mode=0o755)
         for applet in set(applets) - {"busybox"}:
             add(f"bin/{applet}", type=tarfile.SYMTYPE, linkname="busybox")
+        for script, text in (scripts or {}).items():
+            add(f"bin/{script}", f"#!/bin/sh\n{text}\n".encode(), mode=0o755)
         add("etc/system", f"{name}\n".encode())
         add("etc/passwd", b"root:x:0:0::/:/bin/sh\n_azbatch:x:1000:1000::/:/bin/sh\n")
     return archive.getvalue()
+
+
+def debian_base() -> bytes:
+    """The files of a minimal Debian 12."""
+    if not shutil.which("mmdebstrap"):
+        pytest.skip("needs mmdebstrap")
+
+    bootstrap = ["mmdebstrap", "--quiet", "--variant=apt", "--skip=output/dev", "bookworm", "-"]
+    return subprocess.run(bootstrap, stdout=subprocess.PIPE, check=True).stdout
 
 
 def debian() -> bytes:
     """The files of `deploy/node/Containerfile` on Debian. The first call takes minutes."""
     if DEBIAN.exists():
         return DEBIAN.read_bytes()
-    if not shutil.which("mmdebstrap"):
-        pytest.skip("needs mmdebstrap")
 
     with podman_of("root") as podman:
-        bootstrap = ["mmdebstrap", "--quiet", "--variant=apt", "--skip=output/dev", "bookworm", "-"]
-        podman.add_image("debian", subprocess.run(bootstrap, stdout=subprocess.PIPE, check=True).stdout)
+        podman.add_image("debian", debian_base())
         options = ["--pull-never", "--network=host", "--build-arg=BASE=localhost/debian", "--tag=node"]
         podman.call("build", *options, str(REPOSITORY / "deploy/node"))
 

@@ -6,6 +6,7 @@ import subprocess
 
 import pytest
 
+from azure_cli import az_variables
 from conftest import new_id
 from lote_cluster import wait_for
 
@@ -19,15 +20,13 @@ pytestmark = [
 
 
 @pytest.fixture
-def az(cluster, tmp_path):
+def az(cluster, az_variables):
     """Runs `az` on the cluster, with what `lote.env` says and nothing else; gives what it printed."""
     endpoints = cluster.endpoints
     environment = {
         **os.environ,
         **{name: getattr(endpoints, field) for field, name in endpoints.NAMES.items()},
-        "AZURE_CONFIG_DIR": str(tmp_path / "az"),
-        "AZURE_CORE_COLLECT_TELEMETRY": "false",
-        "NO_PROXY": "127.0.0.1",
+        **az_variables,
     }
 
     def run(command, *more, expect=0):

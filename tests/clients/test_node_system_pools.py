@@ -4,65 +4,22 @@ from __future__ import annotations
 
 import json
 import os
-import shutil
-import subprocess
 
 import pytest
 import sdk as sdk_module
 from blobs import Blobs
 from harness.mounts import mounted_by_rclone, node_in_state
-from jobs import Job, ready_nodes, shell
-from lote_cluster import Endpoints, binary, wait_for
+from jobs import Job, ready_nodes
+from lote_cluster import wait_for
 from manual import lines_of
 from sdk import Output
-from system_images import Podman, busybox, debian, podman_of
+from system_images import debian
+from system_queue import UP, admin_start_task, ann
 
+__all__ = ["ann"]
 pytestmark = [pytest.mark.once, pytest.mark.skipif(os.geteuid() != 0, reason="runs workers as root and as a new user")]
 
-UP = "lote up --detach --batch-port 0 --blob-port 0 --cores 8"
 INSTALL = 'printf "#!/bin/sh\\ntr a-z A-Z" > /bin/shout && chmod 755 /bin/shout'
-
-
-class Queue:
-    """The personal queue of an ordinary user who has the image `tiny`."""
-
-    def __init__(self, podman: Podman):
-        self.podman = podman
-        podman.add_image("tiny", busybox("tiny"))
-        shutil.copy(binary(), podman.folder / "lote")
-
-    def __call__(self, line: str, code: int = 0) -> str:
-        podman = self.podman
-        command = podman.command("sh", "-ec", f"exec 2>&1; PATH={podman.folder}:$PATH; {line}")
-        done = subprocess.run(
-            command,
-            env=podman.environment,
-            cwd=podman.home,
-            input="",
-            capture_output=True,
-            text=True,
-            timeout=100,
-            check=False,
-        )
-        assert done.returncode == code, f"{line}: {done.stdout}{done.stderr}"
-        return done.stdout
-
-    def endpoints(self) -> Endpoints:
-        return Endpoints.read(next(self.podman.home.glob(".local/state/lote/*/lote.env")))
-
-
-@pytest.fixture
-def ann():
-    with podman_of("user") as podman:
-        queue = Queue(podman)
-        yield queue
-        queue("lote down")
-
-
-def admin_start_task(sdk, script: str):
-    task = sdk.start_task(shell(script))
-    task.user_identity = sdk.identity(elevation="admin")
-    return task
 
 
 def test_a_program_for_azure_installs_its_tool_and_converts_files(ann):
@@ -95,8 +52,8 @@ def test_a_program_for_azure_installs_its_tool_and_converts_files(ann):
 @pytest.mark.timeout(900)
 def test_the_commands_of_the_guide(ann):
     # `debian` builds the guide's Containerfile, on a base that needs no registry.
-    ann.podman.add_image("lote-ubuntu", debian())
-    _, up = lines_of("docs/guides/node-systems.md", "podman build")
+    ann.podman.add_image("lote-node:ubuntu-22.04", debian())
+    (up,) = lines_of("docs/guides/node-systems.md", "--node-image auto")
     ann(f"{up} --batch-port 0 --blob-port 0; echo 1,2 > data.csv")
 
     for line in lines_of("docs/guides/node-systems.md", "--os"):
@@ -176,4 +133,5 @@ def test_a_start_task_that_did_not_get_root_says_so(own_cluster):
     sdk.create_pool(sdk.pool("p", nodes=1, start_task=admin_start_task(sdk, "test -w /etc/passwd")))
 
     node = node_in_state(sdk, "p", "starttaskfailed")
-    assert "did not run as root" in cluster.lote("inspect", "node", "p", node.id)
+    described = cluster.lote("inspect", "node", "p", node.id)
+    assert "did not run as root" in described and "`--node-image auto`" in described

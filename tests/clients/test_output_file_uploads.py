@@ -9,6 +9,7 @@ import sys
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
+from blobs import Blobs
 from jobs import failure_of, shell
 from sdk import Output
 
@@ -124,6 +125,19 @@ def test_an_upload_gets_its_tags_and_ignores_unknown_headers(job, container):
         blob = container.client.get_blob_client(name)
         assert blob.get_blob_tags() == {"stage": "first draft", "run": "7"}
         assert blob.get_blob_properties().metadata == {"by": "ann"}
+
+
+def test_small_and_large_files_get_their_properties_in_other_storage(job, own_cluster):
+    headers = {"Content-Type": "text/csv", "Content-Language": "de", "Cache-Control": "no-store"}
+    script = "echo a >small.csv; head -c 17M /dev/zero >large.csv"
+
+    with Blobs(own_cluster("outside", workers=1).start()).new_container("results") as outside:
+        add_with_headers(job, script, Output("*.csv", outside.url("rcw")), headers)
+        job.succeeded(job.completed("t"))
+
+        for name in ("small.csv", "large.csv"):
+            stored = outside.client.get_blob_client(name).get_blob_properties().content_settings
+            assert [stored.content_type, stored.content_language, stored.cache_control] == list(headers.values())
 
 
 def test_an_ignored_header_is_not_sent_to_other_storage(job):

@@ -14,9 +14,12 @@ from azure.batch import BatchClient
 from azure.core.exceptions import ClientAuthenticationError, HttpResponseError
 from azure.identity import ClientSecretCredential
 from azure.storage.blob import BlobServiceClient
+from azure_cli import az_variables
 from harness.promises import RIGHTS_ARE_KEPT, promise
 from lote_cluster import binary
 from typed import typed
+
+__all__ = ["az_variables"]
 
 HERE = Path(__file__).parent
 JS = os.environ.get("LOTE_JS")
@@ -63,9 +66,9 @@ def test_a_program_in_javascript_signs_in():
 
 
 @pytest.mark.skipif(AZ is None, reason="LOTE_AZ names no az (pip install azure-cli)")
-def test_az_logs_in(tmp_path, monkeypatch):
-    monkeypatch.setenv("AZURE_CONFIG_DIR", str(tmp_path))
-    done = with_a_cluster("sh", "-c", AZ_LOGIN)
+def test_az_logs_in(az_variables):
+    settings = [f"{name}={value}" for name, value in az_variables.items()]
+    done = with_a_cluster("env", *settings, "sh", "-c", AZ_LOGIN)
     assert (done.returncode, done.stdout) == (0, "lote\nlocal\n"), done.stderr
 
 

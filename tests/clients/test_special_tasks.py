@@ -95,7 +95,7 @@ def test_spec_e_pr5_tasks_need_not_wait(sdk, make_job, own_pool, gate):
 
 
 def test_spec_e_pr14_status_of_a_job_without_preparation(sdk, job):
-    with sdk.refused(409, "JobPreparationTaskNotSpecified"):
+    with sdk.refused(409, "JobPreparationTaskOrReleaseTaskNotSpecified"):
         sdk.preparation_status(job.id)
 
 

@@ -4,12 +4,8 @@ from __future__ import annotations
 
 import os
 import re
-import shlex
-import sqlite3
-from contextlib import closing
 
 import pytest
-from harness.promises import RIGHTS_ARE_KEPT, promise
 from harness.separate_workers import Project
 from lote_cluster import binary, wait_for
 
@@ -41,35 +37,14 @@ def project(members):
     return project
 
 
-def test_a_file_that_a_task_only_opens_is_not_served(project, gate):
-    with closing(sqlite3.connect(project.path / "people.db")) as database:
-        database.execute("create table people(name)")
-    project("mkdir models; echo same | tee rewritten.db named.db >models/old")
-    script = (
-        '/usr/bin/python3 -c \'import sqlite3; sqlite3.connect("people.db").execute("select * from people")\'; '
-        "chmod -R g+w .; echo same >rewritten.db; touch models/new; echo opened; "
-        f"{gate.wait}"
-    )
-    store = "--store 're*.db' --store '*/new' --store version --store-in lote:out"
-    project(f"lote submit -n --id query --share --with . {store} --shell {shlex.quote(script)}")
-
-    def served() -> list[str]:
-        return re.findall(r"wd/(\S+\.db)", project("lote job files query"))
-
-    wait_for("the query", lambda: "opened" in project("lote job cat query || true"))
-    with promise(RIGHTS_ARE_KEPT):
-        assert served() == ["rewritten.db"]
-        project("lote job cat query --file wd/people.db", 1)
-
-    gate.open()
-    project("lote job wait query; lote storage cp lote:out ../out")
-    stored = project("cd ../out; find . -type f | sort").split()
-    assert stored == ["./models/new", "./rewritten.db", "./version"]
+def test_the_owner_collects_a_result_that_equals_the_projects_file(project):
+    project("echo 1,2 >table.csv; touch -d 2020-01-01 table.csv; tar cf table.tar table.csv")
+    unpack = "--store done --store-in lote:out --shell 'tar xf table.tar; touch done'"
+    project(f"{SUBMIT} --id unpack {unpack}")
 
     node = project.members.data("near") / "nodes"
-    wait_for("the copy's removal", lambda: not list(node.glob("*/history/workitems/query/*/*/project")))
-    with promise(RIGHTS_ARE_KEPT):
-        assert served() == ["rewritten.db"] and not list(node.rglob("people.db"))
+    wait_for("the list of copies", lambda: list(node.glob("*/history/workitems/unpack/*/*/project-copies")))
+    assert project("mkdir ../got; cd ../got; lote job collect unpack table.csv >../said 2>&1; cat table.csv") == "1,2\n"
 
 
 def test_results_of_a_local_run_are_stored_or_named(project):

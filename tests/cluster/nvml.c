@@ -1,4 +1,5 @@
-/* A stand-in for NVIDIA's library with two GPUs. Files in $STAND_IN say how they are doing: `load-N`, `lost-N` and `process-N`.
+/* A stand-in for NVIDIA's library with two GPUs. Files in $STAND_IN say how they are doing: `load-N`, `lost-N`, `process-N`
+ * and `transient-N`, which turns persistence mode off.
  * `init` has the error code of the driver; with `crash` the library aborts, and with `hang` it waits.
  * Preloaded, it also adds the seconds in `later` to the clock of the worker's thread that reads the GPUs. */
 #include <stdio.h>
@@ -40,6 +41,7 @@ int nvmlDeviceGetHandleByIndex_v2(unsigned index, long *gpu) {
 /* No real GPU has these numbers. */
 int nvmlDeviceGetMinorNumber(long gpu, unsigned *minor) { *minor = 202 - gpu; return SUCCESS; }
 int nvmlDeviceGetUtilizationRates(long gpu, unsigned *rates) { rates[0] = value("load", gpu); return SUCCESS; }
+int nvmlDeviceGetPersistenceMode(long gpu, unsigned *mode) { *mode = !value("transient", gpu); return SUCCESS; }
 
 int nvmlDeviceGetMemoryInfo_v2(long gpu, struct memory *memory) {
     memory->total = 80ULL << 30;

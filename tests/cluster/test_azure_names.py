@@ -135,6 +135,16 @@ def test_secrets_and_tokens_stay_where_they_belong(operator):
     assert time.time() < int(secret.split(".")[3]) <= time.time() + 24 * 3600
 
 
+def test_the_users_own_switch_for_node_is_kept(operator):
+    assert operator.run("azure", "printenv", "NODE_USE_ENV_PROXY", NODE_USE_ENV_PROXY="0").stdout == "0\n"
+
+    operator.run("pool", "create", "farm", "--nodes", "1", "--wait")
+    script = "printenv NODE_USE_ENV_PROXY"
+    operator.add_job("usual", script)
+    operator.add_job("own", script, environmentSettings=[{"name": "NODE_USE_ENV_PROXY", "value": "0"}])
+    assert [operator.output_of(job) for job in ("usual", "own")] == ["1\n", "0\n"]
+
+
 def test_the_command_keeps_its_exit_code_and_its_jobs_get_the_earlier_variables(operator):
     operator.run("azure", "--", "sh", "-c", "exit 7", code=7)
     assert "could not start `missing`" in operator.run("azure", "missing", code=127).stderr
@@ -224,6 +234,16 @@ def test_a_program_learns_why_its_tasks_wait_or_are_rejected(operator):
     assert "pool farm: its tasks are waiting" in said and "formula does not run again until 20" in said, said
 
 
+def test_a_request_to_create_what_exists_is_answered_like_a_read(operator):
+    group = "https://management.azure.com/subscriptions/0/resourceGroups/team"
+    for url in (group, f"{group}/providers/Microsoft.Storage/storageAccounts/lote"):
+        read = operator.send_without_tunnel("GET", url)
+        assert read[0] == 200 and operator.send_without_tunnel("PUT", url) == read
+        assert operator.send_without_tunnel("DELETE", url)[0] == 501
+
+    assert operator.send_without_tunnel("PUT", f"{group}/providers/Microsoft.Network/virtualNetworks/lab")[0] == 501
+
+
 def test_management_resources_answer_head_and_list_the_programs_subscription(operator):
     subscriptions = "https://management.azure.com/subscriptions"
     group = f"{subscriptions}/0/resourceGroups/team"
@@ -248,6 +268,14 @@ def test_az_uses_the_scripts_subscription_and_finds_any_group(operator):
     variables = {"AZURE_SUBSCRIPTION_ID": SUBSCRIPTION, "AZURE_CORE_COLLECT_TELEMETRY": "false"}
     exists, account = operator.run("azure", "sh", "-ec", script, **variables).stdout.split()
     assert exists == "true" and account.startswith(f"/subscriptions/{SUBSCRIPTION}/")
+
+
+@pytest.mark.timeout(400)
+@pytest.mark.skipif(AZ is None, reason="LOTE_AZ names no az (pip install azure-cli)")
+def test_an_az_script_creates_its_group_and_accounts(operator):
+    variables = {"AZ": AZ, "ACCOUNT": "lote", "AZURE_CORE_COLLECT_TELEMETRY": "false"}
+    operator.run("azure", "sh", "-e", PROGRAMS / "from_scratch.sh", **variables)
+    assert operator.output_of("greet") == "hello\n"
 
 
 @pytest.mark.skipif(NODE is None, reason="LOTE_NODE names no Node.js 24 or later")

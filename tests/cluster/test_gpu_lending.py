@@ -127,6 +127,22 @@ def test_a_forgotten_shell_is_warned_and_ended_for_a_waiting_job(lab, gate):
     wait_for("the reason", lambda: "left its GPUs idle while another job waited" in screen.read_text())
 
 
+def test_the_status_names_cards_without_persistence_mode_only_if_gpus_are_reclaimed(lab):
+    def is_named() -> bool:
+        return "persistence mode is off for GPU 1," in lab.operate("lote status")
+
+    lab.operate("lote pool set main --reclaim-idle 2h")
+    (lab.gpus / "transient-1").write_text("1")
+    wait_for("the note", is_named, PATIENCE)
+
+    lab.operate("lote pool set main --reclaim-idle none")
+    assert not is_named()
+
+    lab.operate("lote pool set main --reclaim-idle 2h")
+    (lab.gpus / "transient-1").unlink()
+    wait_for("the end of the note", lambda: not is_named(), PATIENCE)
+
+
 def test_a_task_that_copies_data_or_serves_a_tunnel_is_not_idle(lab):
     def is_warned(job: str) -> bool:
         return "has left its GPUs idle" in lab.ok("anna", f"lote job show {job}")

@@ -176,6 +176,34 @@ def test_a_project_stays_private_and_outlives_its_worker(lab, person, gate):
     assert person("lote storage cp lote:private ../out; cat ../out/out").endswith("classified\n")
 
 
+def test_a_file_that_a_task_only_opens_is_not_shared(lab, person, folder, gate):
+    person("echo same | tee opened.db >rewritten.db; mkdir models; touch models/old")
+    script = f": <>opened.db; chmod -R g+w .; echo same >rewritten.db; touch models/new; echo opened; {gate.wait}"
+    store = "--store 're*.db' --store '*/new' --store-in lote:query"
+    person(f"lote submit --id query --share --with . {store} --shell '{script}'")
+
+    def check_readers() -> None:
+        assert re.findall(r"wd/(\S+\.db)", person("lote job files query")) == ["opened.db", "rewritten.db"]
+        assert person("lote job cat query --file wd/opened.db 2>/dev/null") == "same\n"
+        with promise(RIGHTS_ARE_KEPT):
+            assert re.findall(r"wd/(\S+\.db)", lab.person("ben", "lote job files query")[1]) == ["rewritten.db"]
+            assert lab.person("ben", "lote job cat query --file wd/opened.db")[:2] == (1, "")
+
+    wait_for("the query", lambda: "opened" in person("lote job cat query || true"), 60)
+    check_readers()
+
+    gate.open()
+    person("lote job wait query; lote storage cp lote:query ../query")
+    assert person("cd ../query; find . -type f | sort").split() == ["./models/new", "./rewritten.db"]
+
+    history = "w-*/nodes/*/history/workitems/query/*/*"
+    wait_for(
+        "the list to replace the link",
+        lambda: [path.name for path in folder.glob(f"{history}/project*")] == ["project-copies"],
+    )
+    check_readers()
+
+
 def test_each_machine_unpacks_a_project_once(anna, folder):
     script = "echo $LOTE_HOST $(stat -c %i,%z code) >{}"
     anna(f"touch code; {SUBMIT} --id many --array 1-200 --store '{{}}' --store-in lote:many --shell '{script}'")

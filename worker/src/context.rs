@@ -9,6 +9,7 @@ use crate::machine::MachineResources;
 use crate::machine::address::AnnouncedAddress;
 use crate::machine::clock::HostClock;
 use crate::machine::known_folders::KnownFolders;
+use crate::node::image_builder::ImageBuilder;
 use crate::node_files::reclaim::Reclaimer;
 use crate::node_files::usage_recorder::UsageRecorder;
 use crate::session::outbox::HostOutbox;
@@ -79,6 +80,7 @@ pub struct HostContext {
     pub(crate) external_faults: watch::Receiver<Vec<MachineFault>>,
     /// Why an image of `--node-image` cannot be used.
     pub(crate) image_fault: watch::Sender<Option<MachineFault>>,
+    pub(crate) image_builder: Arc<ImageBuilder>,
     pub trust: ClusterCaFile,
     pub(crate) azure_proxies: TaskProxies,
     pub reserved_disk_bytes: u64,

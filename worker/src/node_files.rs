@@ -4,7 +4,8 @@
 //! The open itself refuses `..`, absolute paths and symlinks that lead out, whatever a task does to
 //! the tree concurrently. Other symlinks are followed, but a task's symlinks must stay in its own
 //! directory, where only files that the task could read are served. Deletion never follows a final
-//! symlink. The files of a task's project are not served, even if the overlay has copied them up.
+//! symlink. The files of a task's project are not served. If the overlay has copied them up, they
+//! are served only to the job's owner.
 //!
 //! A file that is not on the disk may be in a [pack](packs), and is then served from there. Or it
 //! was removed to make room (`reclaim`), and is still listed (`removed_view`).
@@ -28,7 +29,7 @@ pub use packs::Packs;
 use crate::attempt::container::podman;
 use crate::disk::layout::{NODE_DIRECTORIES, TASK_DEPTH, TaskLayout};
 use crate::disk::safe_open::open_beneath;
-use crate::snapshots::copied_up::ProjectBeneath;
+use crate::snapshots::copied_up::CopyFinder;
 use crate::users::permissions::{self, acting_as};
 use cluster_files::{RemovedFiles, TaskRecords};
 use listing::{FileListQuery, Listings};
@@ -119,10 +120,22 @@ fn execute(
     operation: NodeFileOperation,
     listings: &Listings,
 ) -> Result<(NodeFileResponse, Option<File>), Error> {
-    let files = NodeFileView::open(packs)?;
+    execute_in(NodeFileView::open(packs)?, node, operation, listings)
+}
+
+fn execute_in(
+    mut files: NodeFileView<'_>,
+    node: NodeKey,
+    operation: NodeFileOperation,
+    listings: &Listings,
+) -> Result<(NodeFileResponse, Option<File>), Error> {
     let without_file = |response| Ok((response, None));
 
     match operation {
+        NodeFileOperation::ForOwner(query) => {
+            files.root.hidden_copies = None;
+            execute_in(files, node, query.into(), listings)
+        }
         NodeFileOperation::Stat { path } => {
             without_file(NodeFileResponse::Properties(files.properties(&path)?))
         }
@@ -285,11 +298,17 @@ impl<'a> NodeFileView<'a> {
 struct NodeRoot {
     directory: OwnedFd,
     path: PathBuf,
+    /// `None` if the copies of projects' files are served too.
+    hidden_copies: Option<CopyFinder>,
 }
 
 impl NodeRoot {
     fn at(root: &Path) -> io::Result<NodeRoot> {
-        Ok(NodeRoot { directory: File::open(root)?.into(), path: root.to_owned() })
+        Ok(NodeRoot {
+            directory: File::open(root)?.into(),
+            path: root.to_owned(),
+            hidden_copies: Some(CopyFinder::default()),
+        })
     }
 
     fn open(&self, path: &str, flags: OFlags) -> Result<OwnedFd, Error> {
@@ -333,11 +352,14 @@ impl NodeRoot {
         // A task's symlinks must not reach another task's files.
         let task = open(&self.directory, task, OFlags::PATH | OFlags::DIRECTORY)?;
 
-        // The project is looked up first, because its record goes when the task has ended.
-        let project = ProjectBeneath::of(&layout).map_err(io_error)?;
+        // The copies are looked up first, because their records go with the task's directory.
+        let copies = match &self.hidden_copies {
+            Some(finder) => finder.copies_of(&layout).map_err(io_error)?,
+            None => None,
+        };
         let file = open(&task, rest, flags)?;
-        if let Some(project) = project
-            && project.may_be_copy(file.as_fd()).map_err(io_error)?
+        if let Some(copies) = copies
+            && copies.may_include(file.as_fd()).map_err(io_error)?
         {
             return Err(Error::NotFound);
         }

@@ -227,6 +227,9 @@ impl TestTools {
                  terraform)",
             );
         }
+        if std::env::var_os("LOTE_AZ").is_none() {
+            steps.note("the tests with az were NOT RUN: LOTE_AZ is not set (PyPI: azure-cli)");
+        }
 
         let rust = steps.run_for_value("build of the client in Rust", rust_client);
         let slurm = steps.run_for_value("packages of programs for Slurm", || environment("slurm"));

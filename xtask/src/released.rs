@@ -145,6 +145,18 @@ const FAILURES_UNLIKE_AZURE: [(&str, &str); 2] = [
     ),
 ];
 
+/// Tests of the releases up to 2086a74e whose results were corrected in version 18.
+const CORRECTED_IN_18: [(&str, &str); 2] = [
+    (
+        "test_special_tasks.py::test_spec_e_pr14_status_of_a_job_without_preparation",
+        "its result was wrong: Azure's code is `JobPreparationTaskOrReleaseTaskNotSpecified`",
+    ),
+    (
+        "test_stored_project_files.py::test_a_file_that_a_task_only_opens_is_not_served",
+        "its result was wrong: a job's owner gets the results that equal the project's files",
+    ),
+];
+
 /// A test, in both files that have had it, that needs a task to fill the coordinator's disk.
 const TASK_LOCKS_QUEUE: [(&str, &str); 2] = [
     ("test_disk_faults.py::test_a_full_disk_is_named_and_can_be_emptied", RUNAWAY_REASON),
@@ -449,6 +461,7 @@ pub fn client_tests(
 
         let mut skipped_tests = release.skipped_tests.to_vec();
         skipped_tests.extend(FAILURES_UNLIKE_AZURE);
+        skipped_tests.extend(CORRECTED_IN_18);
         skipped_tests.extend(TASK_LOCKS_QUEUE);
         skipped_tests.push(KILLED_BEFORE_ACKNOWLEDGEMENT);
         skipped_tests.extend([LINKS_TO_RUNS, EMULATED_LAB, FORM_WITHOUT_PREFIX, EXACT_LISTING]);

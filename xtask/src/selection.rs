@@ -75,6 +75,7 @@ pub const CI_CLUSTER_TESTS: &[&str] = &[
     "test_folder_snapshots.py",
     "test_stored_projects.py::test_tasks_see_only_the_project_and_change_nothing_in_it",
     "test_stored_projects.py::test_a_project_stays_private_and_outlives_its_worker",
+    "test_stored_projects.py::test_a_file_that_a_task_only_opens_is_not_shared",
     "test_stored_projects.py::test_code_outside_a_project_is_sent_or_named",
     "test_stored_projects.py::test_a_merge_warns_about_project_files_among_its_inputs",
     "test_stored_transfers.py::test_a_cancelled_download_does_not_block_the_tasks_that_share_it",
@@ -128,6 +129,8 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     // This test submits a job more than 100 times.
     "test_current_results.py::test_a_job_is_resumed_every_night",
     // These tests each start a queue whose nodes are containers.
+    "test_node_image_builds.py::test_a_start_task_installs",
+    "test_node_image_builds.py::test_two_workers_take_turns",
     "test_node_system_pools.py::test_a_new_image_changes",
     "test_node_system_pools.py::test_a_pool_waits_for_its_system",
     "test_node_system_pools.py::test_a_system_sees_the_pools_share",

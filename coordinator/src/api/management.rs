@@ -8,10 +8,11 @@
 //! ```
 //! This interface is a stateless adapter on the Azure Batch API: [`pool_json_mapping`] translates bodies, and
 //! each action is an operation of that interface. Any subscription and resource group will do.
-//! Accounts are made by the operator, never here.
+//! Accounts are made by the operator, never here ([`creation`]).
 
 mod accounts;
 mod applications;
+mod creation;
 mod endpoint_discovery;
 mod pool_json_mapping;
 mod pools;
@@ -212,7 +213,10 @@ async fn dispatch(
     let lower: Vec<String> = segments.iter().map(|part| part.to_ascii_lowercase()).collect();
     let batch_index = lower.iter().position(|part| part == "microsoft.batch");
     let provider_index = batch_index.or_else(|| {
-        lower.windows(2).position(|parts| parts == ["microsoft.storage", "storageaccounts"])
+        lower.windows(2).position(|parts| {
+            parts[0] == "microsoft.storage"
+                && ["storageaccounts", "checknameavailability"].contains(&parts[1].as_str())
+        })
     });
     let rest = provider_index
         .map_or(&segments[segments.len()..], |provider_index| &segments[provider_index + 1..]);
@@ -238,20 +242,29 @@ async fn dispatch(
     if let ["batchaccounts" | "storageaccounts", _, ..] = lower[..]
         && !rest[1].eq_ignore_ascii_case(&call.caller.name)
     {
-        let reason =
-            format!("There is no account `{}`, or the token belongs to another account.", rest[1]);
-        return Err(Error::new(Code::ResourceNotFound).because(reason));
+        return Err(creation::other_account(rest[1], &call.caller.name));
     }
 
     let method = if call.is_read() { "GET" } else { request.method().as_str() };
     match (method, &lower[..]) {
         ("GET", []) => accounts::subscriptions(&call, &segments),
+        ("PUT", []) if accounts::is_resource_group(&segments) => {
+            accounts::subscriptions(&call, &segments)
+        }
+        ("POST", ["checknameavailability"] | ["locations", _, "checknameavailability"]) => {
+            creation::name_availability(&call.body, &call.caller.name).map(ManagementResponse::ok)
+        }
         // Accept the registration as a no-op: clients register providers before they use them.
         ("POST", ["register"]) => Ok(ManagementResponse::ok(accounts::provider(&call.scope))),
         ("GET", ["batchaccounts"]) => {
             Ok(ManagementResponse::ok(json!({ "value": [accounts::render(&call)] })))
         }
         ("GET", ["batchaccounts", _]) => Ok(ManagementResponse::ok(accounts::render(&call))),
+        // Scripts link the storage account with PATCH, after they have created both accounts.
+        ("PUT" | "PATCH", ["batchaccounts", _]) => {
+            creation::check_batch_account(&call.body, &call.caller.name)?;
+            Ok(ManagementResponse::ok(accounts::render(&call)))
+        }
         ("POST", ["batchaccounts", _, "listkeys"]) => accounts::keys(&call),
         (method, ["storageaccounts", names @ ..]) => storage_accounts::route(&call, method, names),
         ("GET", ["locations", _, "quotas"]) => {
@@ -277,8 +290,8 @@ async fn dispatch(
 fn unsupported(code: Code, request: &HttpRequest) -> Error {
     Error::new(code).because(format!(
         "`{} {}` is not implemented by this service: Lote answered instead of Azure, and manages \
-         only Batch pools and applications. To create an account, use `lote account`. You do not \
-         need to create resource groups, because Lote accepts any resource group name.",
+         only Batch pools and applications. To add or remove an account, use `lote account`. Every \
+         resource group exists already, and none can be deleted.",
         request.method(),
         request.path()
     ))

@@ -9,6 +9,7 @@ use lote_types::model::{AttemptRef, NodeKey, Timestamp};
 use lote_types::protocol::files::{
     AttemptRecord, Error, LoginChange, NodeFileEntry, NodeFileProperties,
 };
+use std::sync::Arc;
 
 #[doc(hidden)]
 pub use crate::released_paths::node_files_interface::*;
@@ -55,6 +56,11 @@ pub trait NodeFileAccess: Send + Sync + 'static {
     ) -> Result<(Vec<NodeFileEntry>, bool), Error>;
 
     async fn delete(&self, node: NodeKey, path: &str, recursive: bool) -> Result<(), Error>;
+
+    /// The access for a caller who could read a job even if it were not shared, if that differs.
+    fn for_owner(&self) -> Option<Arc<dyn NodeFileAccess>> {
+        None
+    }
 
     /// Reads the end of a log that a temporary worker has stored in the cluster.
     async fn stored_log(

@@ -29,6 +29,18 @@ pub fn proxy_variables(url: &str, exempt_hosts: &str) -> Vec<(&'static str, Stri
     proxy.into_iter().chain(no_proxy).chain([switch]).collect()
 }
 
+/// Like [`proxy_variables`], but leaves Node.js to a user who has set its switch. The switch also
+/// makes Node.js obey `http_proxy`, which some programs must not.
+pub fn proxy_variables_for_user(
+    url: &str,
+    exempt_hosts: &str,
+    user_has_set: impl Fn(&str) -> bool,
+) -> Vec<(&'static str, String)> {
+    let mut variables = proxy_variables(url, exempt_hosts);
+    variables.retain(|(name, _)| *name != NODE_PROXY_SWITCH || !user_has_set(name));
+    variables
+}
+
 /// Whether this value of `NO_PROXY` makes programs bypass the proxy for `host`.
 pub fn is_exempt(host: &str, exempt_hosts: &str) -> bool {
     let rules = Matcher::builder().https("http://proxy").no(exempt_hosts).build_lossy();

@@ -51,7 +51,9 @@ pub use fault_policy::{
 pub use file::{ContainerDestination, OutputFile, ResourceFile, ResourceSource, UploadCondition};
 pub use host_choice::HostChoice;
 pub use host_health::{GpuProblem, HostHealth};
-pub use host_survey::{FaultSubject, HostSurvey, MachineFault, SURVEY_PROTOCOL};
+pub use host_survey::{
+    FaultSubject, HostSurvey, MachineFault, SURVEY_NOTES_PROTOCOL, SURVEY_PROTOCOL,
+};
 pub use idle_gpus::{IdleQuestion, IdleReport, IdleSpan};
 pub use ids::*;
 pub use job::{

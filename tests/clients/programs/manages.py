@@ -35,6 +35,29 @@ def account() -> None:
         raise AssertionError("there is one account")
 
 
+def creation() -> None:
+    """A request to create the account that exists changes nothing."""
+
+    def create(name: str, **properties: Any) -> models.BatchAccount:
+        body = {"location": "westeurope", "tags": {"team": "lab"}, "properties": properties}
+        return client.batch_account.begin_create(PLACE[0], name, body).result(60)
+
+    before = client.batch_account.get(*PLACE)
+    assert create(PLACE[1]) == before == client.batch_account.get(*PLACE)
+
+    for request, expected in [
+        (lambda: create("another"), f"Use the name `{PLACE[1]}`"),
+        (lambda: create(PLACE[1], publicNetworkAccess="Disabled"), "`publicNetworkAccess`"),
+        (lambda: client.batch_account.begin_delete(*PLACE), "not implemented"),
+    ]:
+        try:
+            request()
+        except HttpResponseError as error:
+            assert expected in str(error), error
+        else:
+            raise AssertionError(f"no refusal with {expected}")
+
+
 def surroundings() -> None:
     """What Terraform and `az` look at first."""
     endpoint = os.environ["AZURE_BATCH_ENDPOINT"]
@@ -189,6 +212,7 @@ def pool() -> None:
 
 
 account()
+creation()
 surroundings()
 package()
 names()

@@ -76,8 +76,14 @@ def main() -> None:
     assert not Path("two.begun").exists()
     Path("gate").touch()
     end(first)
+    said = second.communicate(timeout=90)[0]
+    # The second gives up if it looks while the first has cleared the lock's metadata, but still holds the lease.
+    if second.returncode != 0 and '"terraformlockid" was empty' in " ".join(said.split()):
+        said = end(start("two", *apply("two")))
+    else:
+        assert second.returncode == 0, said
     # It knows what the first has done.
-    assert "1 added, 0 changed, 1 destroyed" in end(second)
+    assert "1 added, 0 changed, 1 destroyed" in said, said
     end(start("one", "destroy", "-auto-approve", "-input=false", "-var=text=two"))
     (state,) = container.list_blobs()
     assert state.lease.state == "available"

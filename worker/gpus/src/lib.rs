@@ -41,6 +41,10 @@ pub struct Card {
     pub is_built_in: bool,
     /// Whether the GPU is divided with MIG.
     pub is_partitioned: bool,
+    /// Whether NVIDIA's driver says that persistence mode is off. Each probe then initialises an
+    /// unused card, and may measure the load of that.
+    #[serde(default)]
+    pub lacks_persistence: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

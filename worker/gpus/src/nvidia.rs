@@ -89,6 +89,7 @@ fn read_card(nvml: &Nvml, index: u32) -> (Card, GpuReading) {
     let card = Card {
         uuid: gpu.uuid().ok(),
         is_partitioned: gpu.mig_mode().is_ok_and(|mode| mode.current != 0),
+        lacks_persistence: gpu.is_in_persistent_mode().is_ok_and(|is_on| !is_on),
         ..gpu.minor_number().map_or(unknown, |number| card_from_device_file(index, number))
     };
 

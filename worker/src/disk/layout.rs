@@ -59,6 +59,11 @@ impl TaskLayout {
         let task_path = self.directory.strip_prefix(node_root).unwrap_or(Path::new(""));
         history_directory(node_root, task_path).join(PROJECT_LINK)
     }
+
+    /// The list of the files in the working directory that equal the project's.
+    pub(crate) fn project_copies(&self) -> PathBuf {
+        self.project_link().with_file_name("project-copies")
+    }
 }
 
 impl NodeLayout {

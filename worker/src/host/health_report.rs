@@ -5,7 +5,7 @@ use crate::context::HostContext;
 use crate::node_files::ServedNodes;
 use crate::users::{TaskUsers, ids};
 use lote_keeper::wire::KeeperRequest;
-use lote_types::model::{HostHealth, HostSurvey};
+use lote_types::model::{FaultSubject, HostHealth, HostSurvey};
 use lote_types::protocol::host::HostMessage;
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,6 +34,8 @@ pub fn survey(host: &HostContext) -> HostSurvey {
         host.machine.faults().into_iter().chain(host.address.fault()).chain(ids::fault()).collect();
     faults.extend_from_slice(&host.external_faults.borrow());
     faults.extend(host.image_fault.borrow().clone());
+    faults.extend(host.image_builder.progress_note());
+    faults.extend(host.machine.gpus().persistence_fault());
 
     let gpu_model = host.machine.gpus().model().map(str::to_owned);
     HostSurvey { faults, gpu_model, step_ports: host.step_ports }
@@ -52,7 +54,12 @@ pub async fn report(host: Arc<HostContext>, roots: ServedNodes) {
 
         let survey = survey(&host);
         for fault in survey.faults.iter().filter(|fault| !last_survey.faults.contains(fault)) {
-            tracing::warn!("{}", fault.message);
+            match fault.subject {
+                FaultSubject::GpuPersistence | FaultSubject::NodeImageBuild => {
+                    tracing::info!("{}", fault.message)
+                }
+                _ => tracing::warn!("{}", fault.message),
+            }
         }
         // The first report is always sent: a fault that the leader heard of at the welcome may have
         // ended since.

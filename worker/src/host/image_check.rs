@@ -3,7 +3,7 @@
 
 use crate::attempt::container::podman;
 use crate::context::HostContext;
-use lote_types::model::node_system::NodeImage;
+use lote_types::model::node_system::{AutoImage, NodeImage};
 use lote_types::model::{FaultSubject, MachineFault};
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +25,12 @@ pub(super) async fn run(host: Arc<HostContext>, offers: Vec<NodeImage>) {
     host.image_fault.send_replace(None);
 }
 
-async fn find(image: String) -> std::io::Result<String> {
+async fn find(image: String) -> std::io::Result<()> {
+    // The worker builds such an image when a node needs it.
+    if AutoImage::named(&image).is_some() {
+        return podman::program().map(drop);
+    }
+
     let inspect = move || {
         podman::call(&["image", "inspect", "--format={{.Id}}", &image]).map_err(|error| {
             match podman::describe_store() {
@@ -34,5 +39,5 @@ async fn find(image: String) -> std::io::Result<String> {
             }
         })
     };
-    tokio::task::spawn_blocking(inspect).await?
+    tokio::task::spawn_blocking(inspect).await?.map(drop)
 }

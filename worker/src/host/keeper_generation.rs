@@ -17,6 +17,7 @@ use crate::disk::runaway::DiskWatch;
 use crate::hooks::HookRunner;
 use crate::machine::clock::HostClock;
 use crate::machine::known_folders::KnownFolders;
+use crate::node::image_builder::ImageBuilder;
 use crate::node_files::usage_recorder::UsageRecorder;
 use crate::session::outbox::HostOutbox;
 use crate::session::saved_ends::EndStore;
@@ -197,6 +198,7 @@ impl Supervisor {
             address: config.address.clone(),
             external_faults: config.external_faults.clone(),
             image_fault: tokio::sync::watch::Sender::new(None),
+            image_builder: ImageBuilder::new(&config.node_images, &config.data_dir),
             trust: ClusterCaFile::new(&config.data_dir),
             azure_proxies: TaskProxies::new(&config.data_dir, keeper_process, self.task_users()),
             reserved_disk_bytes: config.reserved_disk_bytes,

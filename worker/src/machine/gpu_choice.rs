@@ -5,6 +5,9 @@ use super::gpus::VISIBLE_GPUS;
 use lote_gpus::{AMD_GPUS, Card, GpuReading};
 use serde::{Deserialize, Serialize};
 
+/// The start of the UUID of an instance of a divided card.
+pub(super) const MIG_PREFIX: &str = "MIG-";
+
 /// The operator's choice of GPUs.
 #[derive(Debug, Clone, Default)]
 pub(super) struct GpuChoice {
@@ -118,8 +121,9 @@ fn is_number(text: &str) -> bool {
 /// Parses the list as CUDA does, stopping at the first invalid name. So `-1` and `NoDevFiles` hide
 /// all GPUs.
 fn parse_visible_gpus(list: &str) -> Vec<String> {
-    let is_gpu =
-        |name: &&str| is_number(name) || ["GPU-", "MIG-"].iter().any(|kind| name.starts_with(kind));
+    let is_gpu = |name: &&str| {
+        is_number(name) || ["GPU-", MIG_PREFIX].iter().any(|kind| name.starts_with(kind))
+    };
     list.split(',').map(str::trim).take_while(is_gpu).map(str::to_owned).collect()
 }
 

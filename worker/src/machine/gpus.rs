@@ -67,6 +67,10 @@ impl Gpu {
         self.card.as_ref()?.device
     }
 
+    fn is_mig_instance(&self) -> bool {
+        self.name.starts_with(gpu_choice::MIG_PREFIX)
+    }
+
     fn record_reading(&mut self, reading: GpuReading, now_ms: u64) {
         self.read_ms = self.read_ms.max(now_ms);
 
@@ -172,6 +176,25 @@ impl GpuAllocator {
             );
             Some(MachineFault::warning(FaultSubject::Gpus, &message))
         })
+    }
+
+    /// Names the offered cards that may look busy only because each probe initialises them.
+    pub fn persistence_fault(&self) -> Option<MachineFault> {
+        let lacks_persistence =
+            |gpu: &&Gpu| gpu.card.as_ref().is_some_and(|card| card.lacks_persistence);
+        let names: Vec<&str> =
+            self.working().filter(lacks_persistence).map(|gpu| gpu.name.as_str()).collect();
+        let which = match names[..] {
+            [] => return None,
+            [name] => format!("GPU {name}"),
+            [first, ..] => format!("GPU {first} and {} more", names.len() - 1),
+        };
+
+        let message = format!(
+            "persistence mode is off for {which}, so an unused card may look busy to \
+             --reclaim-idle; start nvidia-persistenced, or run `nvidia-smi -pm 1`"
+        );
+        Some(MachineFault::warning(FaultSubject::GpuPersistence, &message))
     }
 
     /// Fails if the worker's own list of visible GPUs is shorter than `--gpus`.
@@ -304,11 +327,18 @@ impl GpuAllocator {
 
     /// The Unix groups that a process needs to open the offered GPUs.
     pub fn groups(&self) -> BTreeSet<u32> {
-        self.offered
-            .iter()
-            .flat_map(|gpu| &gpu.card)
-            .flat_map(|card| card.groups.iter().copied())
-            .collect()
+        // The probe does not say on which of the divided cards an instance is.
+        let offers_instances = self.offered.iter().any(Gpu::is_mig_instance);
+        let divided = self.cards.iter().filter(|card| offers_instances && card.is_partitioned);
+
+        let whole = self.offered.iter().flat_map(|gpu| &gpu.card);
+        whole.chain(divided).flat_map(|card| card.groups.iter().copied()).collect()
+    }
+
+    /// Whether the driver has found the cards of these GPUs, so that their maker is known.
+    pub fn are_found(&self, names: &[String]) -> bool {
+        let is_found = |gpu: &Gpu| gpu.card.is_some() || gpu.is_mig_instance();
+        !self.cards.is_empty() && self.named(names).all(is_found)
     }
 
     /// The UUIDs of these GPUs, if the driver has named all of them.
@@ -461,6 +491,35 @@ mod tests {
             let mut gpus = three(false, named);
             gpus.update(look, 0);
             assert_eq!(gpus.fault().is_some(), is_reported);
+        }
+    }
+
+    #[test]
+    fn an_instance_counts_as_found_and_has_the_groups_of_its_card() {
+        let mut look = look_at(&[0, 1, 2]);
+        look.cards[0].0.is_partitioned = true;
+        look.cards[0].0.groups = vec![44];
+        let mut gpus = three(false, Some("MIG-a,7"));
+        gpus.update(look, 0);
+
+        assert!(gpus.are_found(&["MIG-a".to_owned()]));
+        assert!(!gpus.are_found(&["7".to_owned()]));
+        assert_eq!(gpus.groups(), BTreeSet::from([44]));
+    }
+
+    #[test]
+    fn only_offered_cards_without_persistence_mode_are_reported() {
+        for (named, expected) in
+            [("0,1,2", Some("GPU 1 and 1 more,")), ("0,2", Some("GPU 2,")), ("0", None)]
+        {
+            let mut look = look_at(&[0, 1, 2]);
+            look.cards[1..].iter_mut().for_each(|(card, _)| card.lacks_persistence = true);
+            let mut gpus = three(false, Some(named));
+            gpus.update(look, 0);
+
+            let message = gpus.persistence_fault().map(|fault| fault.message);
+            assert_eq!(message.is_some(), expected.is_some(), "{named}");
+            assert!(message.unwrap_or_default().contains(expected.unwrap_or_default()), "{named}");
         }
     }
 

@@ -11,7 +11,9 @@ use lote_types::spec::StartTask;
 const BACK_OFF_FIRST_MS: u64 = 1_000;
 const BACK_OFF_MAX_MS: u64 = 60_000;
 const ROOT_WITHHELD_HINT: &str = "This start task asked for an administrator, but did not run as \
-                                  root. To install software, see `lote docs node-systems`";
+                                  root. To let it install software on Ubuntu or Debian, restart \
+                                  `lote up` or `lote worker` with `--node-image auto`, and reimage \
+                                  the node (see `lote docs node-systems`)";
 
 /// The decision after a run of the start task has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -60,11 +60,26 @@ pub(super) fn start(host: &HostContext, grant: &NodeGrant) -> Result<SystemConta
     });
 
     let started = started.and_then(|found| found.ok_or(io::ErrorKind::NotFound.into()));
-    started.map_err(|error| NodeError {
+    started.map_err(|error| start_error(host, &error.to_string()))
+}
+
+fn start_error(host: &HostContext, reason: &str) -> NodeError {
+    NodeError {
         code: "NodeSystemFailed".into(),
-        message: format!("the node's operating system cannot start on {}: {error}", host.name),
+        message: format!("the node's operating system cannot start on {}: {reason}", host.name),
         details: Vec::new(),
-    })
+    }
+}
+
+/// The error of a node whose image could not be built. Podman cannot unpack one without ids.
+pub(super) fn build_error(host: &HostContext, grant: &NodeGrant, reason: &str) -> NodeError {
+    let retry = || {
+        format!(
+            "{reason}; to try again, run `lote node reboot {} {}`",
+            grant.pool_id, grant.node_id
+        )
+    };
+    start_error(host, &find_missing_ids(host).unwrap_or_else(retry))
 }
 
 /// Runs `work` if the node has a system. Only one such call runs for a node at a time.
@@ -195,23 +210,30 @@ fn create(container: &SystemContainer) -> io::Result<()> {
     }
 }
 
-/// Explains a failed start by something that the operator has to add, if anything is missing.
-fn find_missing(host: &HostContext, container: &SystemContainer) -> Option<String> {
+fn find_missing_ids(host: &HostContext) -> Option<String> {
     let user = &host.user;
     let lacks_ids = || match podman::call(&["unshare", "cat", "/proc/self/uid_map"]) {
         Ok(map) => !user_namespace::covers(&map, &(0..BLOCK_SIZE)),
         Err(error) => error.to_string().contains("newuidmap"),
     };
-    if !geteuid().is_root() && lacks_ids() {
-        return Some(format!(
+    (!geteuid().is_root() && lacks_ids()).then(|| {
+        format!(
             "{user} needs the package uidmap, and {BLOCK_SIZE} subordinate ids in /etc/subuid and \
              /etc/subgid; add them, run `podman system migrate`, and reboot the node"
-        ));
+        )
+    })
+}
+
+/// Explains a failed start by something that the operator has to add, if anything is missing.
+fn find_missing(host: &HostContext, container: &SystemContainer) -> Option<String> {
+    if let Some(advice) = find_missing_ids(host) {
+        return Some(advice);
     }
 
+    let user = &host.user;
     let image = &container.system.image;
     let store = podman::describe_store().ok()?;
-    podman::call(&["image", "exists", image]).is_err().then(|| {
+    (!podman::has_image(image).ok()?).then(|| {
         format!(
             "podman has no image `{image}`; build or pull it as {user}, and reboot the node, or \
              correct --node-image and reimage the node ({store})"

@@ -6,6 +6,7 @@
 //!                              removed-files   a line of JSON for each removal
 //!                              placeholder     a dangling link, if the job may read the files
 //!                              project         see `snapshots::copied_up`
+//!                              project-copies  see `snapshots::copied_up`
 //! ```
 //!
 //! The list is not synced, because its loss only keeps the files. A removal is durable before its

@@ -8,7 +8,7 @@
 use super::saved_ends::EndStore;
 use lote_types::model::{
     AttemptRef, BootReport, FAULTS_PROTOCOL, HOOKS_PROTOCOL, HookReport, NodeKey, REBOOT_PROTOCOL,
-    SURVEY_PROTOCOL,
+    SURVEY_NOTES_PROTOCOL, SURVEY_PROTOCOL,
 };
 use lote_types::protocol::host::{HostMessage, STORING_PROTOCOL, SessionFrame};
 use lote_types::protocol::session::{
@@ -117,9 +117,12 @@ impl HostOutbox {
                 message @ HostMessage::Boot(_),
             ) => message,
             (
-                LeaderBuild::Current { protocol: SURVEY_PROTOCOL.. },
+                LeaderBuild::Current { protocol: SURVEY_NOTES_PROTOCOL.. },
                 message @ HostMessage::Survey(_),
             ) => message,
+            (LeaderBuild::Current { protocol: SURVEY_PROTOCOL.. }, HostMessage::Survey(survey)) => {
+                HostMessage::Survey(survey.without_notes())
+            }
             (
                 LeaderBuild::Current { protocol: STORING_PROTOCOL.. },
                 message @ HostMessage::Storing { .. },

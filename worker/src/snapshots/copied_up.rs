@@ -3,30 +3,138 @@
 //!
 //! The overlay copies a file up as soon as a task opens it for writing, as SQLite does for a query,
 //! or changes its mode. Such a copy keeps the file's time, which even a write of equal bytes
-//! changes. `--share` must not expose it. `--store` treats it like any other file, because a result
-//! that `tar` or `cp -p` has written looks the same.
+//! changes. `--share` must not expose it. But a result that `tar` or `cp -p` has written looks the
+//! same, so the file stays, the job's owner can read it, and `--store` treats it like any other.
 //!
 //! While the task runs, a link in its history folder leads to the unpacked project, so that the
-//! copies can be hidden. When it has ended, the copies are removed, and then the link.
+//! copies can be hidden. When it has ended, a durable list of the copies takes the link's place. If
+//! that fails, the link stays, and so the copies stay hidden.
 
 use super::staging_folder::Stage;
 use super::upper_layer::{LayerEntry, UpperLayer, is_unreadable};
 use crate::disk::layout::TaskLayout;
-use lote_shared::snapshots::index::{EntryContent, as_path, join, split};
-use rustix::fs::{AtFlags, OFlags, unlinkat};
+use lote_shared::snapshots::index::{EntryContent, join};
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File, Metadata};
-use std::io::{self, ErrorKind, Read};
+use std::io::{self, ErrorKind, Read, Write};
 use std::os::fd::{AsRawFd, BorrowedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, symlink};
 use std::path::Path;
+use std::sync::Arc;
+use tempfile::NamedTempFile;
 
 /// The stage's link to the unpacked project. The task's link leads through it, and so says to which
 /// attempt it belongs.
 const STAGE_LINK: &str = "project";
+const LIST_BYTES_MAX: u64 = 256 << 20;
+
+/// The results of [`list_entry`] for all copies of a task. On the disk, each ends with a zero byte.
+type CopyList = BTreeSet<Vec<u8>>;
+
+/// Reads what is known about the copies of tasks. Serves one request.
+#[derive(Default)]
+pub(crate) struct CopyFinder {
+    /// A listing asks about the same task many times in a row.
+    last_list: Mutex<Option<(TaskLayout, Arc<CopyList>)>>,
+}
+
+impl CopyFinder {
+    /// Returns `None` if the task's scratch folder has no copies.
+    pub fn copies_of(&self, task: &TaskLayout) -> io::Result<Option<TaskCopies>> {
+        // The link goes only after the list has been written, so it is looked up first.
+        let evidence = match ProjectBeneath::of(task)? {
+            Some(project) => Some(CopyEvidence::Project(Box::new(project))),
+            None => self.list_of(task)?.map(CopyEvidence::List),
+        };
+        Ok(evidence.map(|evidence| TaskCopies { task: task.clone(), evidence }))
+    }
+
+    fn list_of(&self, task: &TaskLayout) -> io::Result<Option<Arc<CopyList>>> {
+        let mut last_list = self.last_list.lock();
+        if let Some((_, list)) = last_list.as_ref().filter(|(listed, _)| listed == task) {
+            return Ok(Some(Arc::clone(list)));
+        }
+
+        let Some(list) = if_exists(read_list(&task.project_copies()))? else { return Ok(None) };
+        let list = Arc::new(list);
+        *last_list = Some((task.clone(), Arc::clone(&list)));
+        Ok(Some(list))
+    }
+}
+
+/// The copies in one task's scratch folder.
+pub(crate) struct TaskCopies {
+    task: TaskLayout,
+    evidence: CopyEvidence,
+}
+
+enum CopyEvidence {
+    Project(Box<ProjectBeneath>),
+    List(Arc<CopyList>),
+}
+
+impl TaskCopies {
+    /// Whether an open file of the task has to be hidden.
+    pub fn may_include(&self, file: BorrowedFd<'_>) -> io::Result<bool> {
+        // The requested path may have led through links.
+        let path = fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd()))?;
+        let working_dir = TaskLayout { directory: self.task.directory.canonicalize()? }.working();
+        let Ok(relative) = path.strip_prefix(working_dir) else { return Ok(false) };
+
+        let file = File::from(file.try_clone_to_owned()?).metadata()?;
+        if !file.is_file() {
+            return Ok(false);
+        }
+        // A copy that has just been removed no longer has its path.
+        if file.nlink() == 0 {
+            return Ok(true);
+        }
+
+        let relative = relative.as_os_str().as_bytes();
+        match &self.evidence {
+            CopyEvidence::Project(project) => project.may_have(relative, &file),
+            CopyEvidence::List(list) => Ok(list.contains(&list_entry(relative, &file))),
+        }
+    }
+}
+
+/// The time keeps a list from hiding what a later attempt writes under the same name.
+fn list_entry(path: &[u8], file: &Metadata) -> Vec<u8> {
+    [format!("{}.{:09} ", file.mtime(), file.mtime_nsec()).as_bytes(), path].concat()
+}
+
+fn read_list(path: &Path) -> io::Result<CopyList> {
+    let mut bytes = Vec::new();
+    File::open(path)?.take(LIST_BYTES_MAX + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > LIST_BYTES_MAX {
+        return Err(ErrorKind::FileTooLarge.into());
+    }
+    Ok(bytes.split(|byte| *byte == 0).map(<[u8]>::to_vec).collect())
+}
+
+/// Most tasks have no copies, and need no list.
+fn write_list(path: &Path, list: &CopyList) -> io::Result<()> {
+    if list.is_empty() {
+        return if_exists(fs::remove_file(path)).map(drop);
+    }
+
+    let bytes: Vec<u8> = list.iter().flat_map(|entry| entry.iter().copied().chain([0])).collect();
+    if bytes.len() as u64 > LIST_BYTES_MAX {
+        return Err(ErrorKind::FileTooLarge.into());
+    }
+
+    let folder = path.with_file_name("");
+    let mut draft = NamedTempFile::new_in(&folder)?;
+    draft.write_all(&bytes)?;
+    draft.as_file().sync_all()?;
+    draft.persist(path)?;
+    File::open(folder)?.sync_all()
+}
 
 /// The project beneath a task's scratch folder.
-pub(crate) struct ProjectBeneath {
+pub(super) struct ProjectBeneath {
     task: TaskLayout,
     link: Metadata,
     /// `None` if the project is gone although copies may remain, as after a power failure.
@@ -43,8 +151,8 @@ impl ProjectBeneath {
         replace_link(&stage.0.join(STAGE_LINK), &link)
     }
 
-    /// Returns `None` if the scratch folder can have no copies.
-    pub fn of(task: &TaskLayout) -> io::Result<Option<ProjectBeneath>> {
+    /// Returns `None` if the task has no project, or if its copies have been listed.
+    fn of(task: &TaskLayout) -> io::Result<Option<ProjectBeneath>> {
         let path = task.project_link();
         let Some(link) = if_exists(path.symlink_metadata())? else { return Ok(None) };
 
@@ -52,32 +160,18 @@ impl ProjectBeneath {
         Ok(Some(ProjectBeneath { task: task.clone(), link, files }))
     }
 
-    /// Whether an open file of the task has to be hidden. Its bytes are not compared, because a
-    /// listing asks about every file; a file that differs appears when the task has ended.
-    pub fn may_be_copy(&self, file: BorrowedFd<'_>) -> io::Result<bool> {
-        // The requested path may have led through links.
-        let path = fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd()))?;
-        let working_dir = TaskLayout { directory: self.task.directory.canonicalize()? }.working();
-        let Ok(relative) = path.strip_prefix(working_dir) else { return Ok(false) };
-
-        let file = File::from(file.try_clone_to_owned()?).metadata()?;
-        if !file.is_file() {
-            return Ok(false);
-        }
-        // A copy that has just been removed no longer has its path.
-        if file.nlink() == 0 {
-            return Ok(true);
-        }
-
+    /// Does not compare the bytes, because a listing asks about every file. A file that differs
+    /// appears when the task has ended.
+    fn may_have(&self, path: &[u8], file: &Metadata) -> io::Result<bool> {
         let Some(project) = &self.files else {
             return Ok(file.modified()? < self.link.modified()?);
         };
-        let original = project.look_up(relative.as_os_str().as_bytes());
-        Ok(matches!(original, Ok(LayerEntry::Upper(original)) if looks_equal(&file, &original)))
+        let original = project.look_up(path);
+        Ok(matches!(original, Ok(LayerEntry::Upper(original)) if looks_equal(file, &original)))
     }
 
-    /// Removes the copies of an ended attempt, unless a later attempt has taken over its directory.
-    pub(super) fn remove_copies(task: &TaskLayout, stage: &Stage) -> io::Result<()> {
+    /// Lists the copies of an ended attempt, unless a later attempt has taken over its directory.
+    pub(super) fn list_copies(task: &TaskLayout, stage: &Stage) -> io::Result<()> {
         let link = task.project_link();
         let is_own = || fs::read_link(&link).is_ok_and(|to| to == stage.0.join(STAGE_LINK));
         let Some(project) = ProjectBeneath::of(task)? else { return Ok(()) };
@@ -86,9 +180,9 @@ impl ProjectBeneath {
             return Ok(());
         }
 
-        for path in project.find_in(&scratch)? {
-            let (folder, name) = split(&path);
-            unlinkat(scratch.open(folder, OFlags::DIRECTORY)?, as_path(name), AtFlags::empty())?;
+        let copies = project.find_in(&scratch)?;
+        if is_own() {
+            write_list(&task.project_copies(), &copies)?;
         }
         if is_own() { fs::remove_file(&link) } else { Ok(()) }
     }
@@ -99,9 +193,9 @@ impl ProjectBeneath {
     }
 
     /// Enters only the folders that both sides have, and so follows no link.
-    fn find_in(&self, scratch: &UpperLayer) -> io::Result<Vec<Vec<u8>>> {
+    fn find_in(&self, scratch: &UpperLayer) -> io::Result<CopyList> {
         let project = self.files.as_ref().ok_or(ErrorKind::NotFound)?;
-        let mut copies = Vec::new();
+        let mut copies = CopyList::new();
         let mut pending = vec![Vec::new()];
 
         while let Some(folder) = pending.pop() {
@@ -117,7 +211,7 @@ impl ProjectBeneath {
                         EntryContent::of_file(layer.file(&path)?.take(original.len() + 1))
                     };
                     if if_readable(content(scratch))? == Some(content(project)?) {
-                        copies.push(path);
+                        copies.insert(list_entry(&path, &entry));
                     }
                 }
             }
@@ -194,10 +288,10 @@ mod tests {
         }
 
         fn served(&self) -> Vec<&'static str> {
-            let project = ProjectBeneath::of(&self.task).unwrap();
+            let copies = CopyFinder::default().copies_of(&self.task).unwrap().unwrap();
             let is_served = |name: &&str| {
                 let Ok(file) = File::open(self.task.working().join(name)) else { return false };
-                project.as_ref().is_none_or(|project| !project.may_be_copy(file.as_fd()).unwrap())
+                !copies.may_include(file.as_fd()).unwrap()
             };
             NAMES.into_iter().filter(is_served).collect()
         }
@@ -206,12 +300,15 @@ mod tests {
     #[test]
     fn a_copy_has_the_time_and_the_bytes_of_the_projects_file() {
         let started = StartedTask::new();
-        let project = ProjectBeneath::of(&started.task).unwrap().unwrap();
-        assert_eq!(project.find_in(&project.open_scratch().unwrap()).unwrap(), [b"db/copy"]);
         assert_eq!(started.served(), ["rewritten", "new"]);
 
-        ProjectBeneath::remove_copies(&started.task, &started.stage).unwrap();
+        ProjectBeneath::list_copies(&started.task, &started.stage).unwrap();
+        started.stage.remove();
         assert_eq!(started.served(), ["edited", "rewritten", "new"]);
+        assert!(started.task.working().join("db/copy").exists());
+
+        write(&started.task.working().join("db/copy"), "a later attempt's", false);
+        assert_eq!(started.served(), NAMES);
     }
 
     #[test]
@@ -219,21 +316,31 @@ mod tests {
         let started = StartedTask::new();
         started.stage.remove();
 
-        assert!(ProjectBeneath::remove_copies(&started.task, &started.stage).is_err());
+        assert!(ProjectBeneath::list_copies(&started.task, &started.stage).is_err());
         assert_eq!(started.served(), ["rewritten", "new"]);
     }
 
     #[test]
-    fn only_the_attempts_own_scratch_folder_loses_files() {
+    fn copies_stay_hidden_if_their_list_cannot_be_written() {
+        let started = StartedTask::new();
+        fs::create_dir(started.task.project_copies()).unwrap();
+
+        assert!(ProjectBeneath::list_copies(&started.task, &started.stage).is_err());
+        started.stage.remove();
+        assert_eq!(started.served(), ["rewritten", "new"]);
+    }
+
+    #[test]
+    fn only_the_attempts_own_scratch_folder_is_listed() {
         let started = StartedTask::new();
         let earlier = Stage(started.base.path().join("earlier"));
-        ProjectBeneath::remove_copies(&started.task, &earlier).unwrap();
-        assert!(started.task.working().join("db/copy").exists());
+        ProjectBeneath::list_copies(&started.task, &earlier).unwrap();
+        assert!(started.task.project_link().is_symlink());
 
         let users_folder = started.base.path().join("home");
         fs::rename(started.task.working(), &users_folder).unwrap();
         symlink(&users_folder, started.task.working()).unwrap();
-        assert!(ProjectBeneath::remove_copies(&started.task, &started.stage).is_err());
-        assert!(users_folder.join("db/copy").exists());
+        assert!(ProjectBeneath::list_copies(&started.task, &started.stage).is_err());
+        assert!(!started.task.project_copies().exists());
     }
 }

@@ -86,11 +86,11 @@ impl SnapshotStore {
     /// Blocking.
     pub(crate) fn remove_project_stage(&self, stage: &Stage, scratch: Option<&ScratchLayer>) {
         if let Some(scratch) = scratch {
-            if let Err(error) = ProjectBeneath::remove_copies(&scratch.task(), stage) {
+            if let Err(error) = ProjectBeneath::list_copies(&scratch.task(), stage) {
                 tracing::warn!(
                     %error,
-                    "could not remove a project's files from a task's folder, so the files there \
-                     that are older than the task stay hidden"
+                    "could not list a project's files in a task's folder, so the files there that \
+                     are older than the task are served only to the job's owner"
                 );
             }
             remove(&scratch.work);

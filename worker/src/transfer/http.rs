@@ -42,6 +42,12 @@ const BUFFER_BYTES: usize = 128 * 1024;
 /// The maximum number of concurrent block uploads per file.
 const CONCURRENT_BLOCKS_MAX: usize = 3;
 
+/// The headers that describe a blob. Put Block List would take them for those of its own body.
+const BLOB_PROPERTY_HEADERS: [&str; 4] =
+    ["content-type", "content-encoding", "content-language", "cache-control"];
+/// The only header of an upload that its blocks need too.
+const ENCRYPTION_SCOPE_HEADER: &str = "x-ms-encryption-scope";
+
 /// The characters to percent-encode in a URL path: all but the unreserved characters and `/`.
 const PATH_ENCODE_SET: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
@@ -224,7 +230,9 @@ impl HttpStore {
             .body(reqwest::Body::wrap_stream(body));
         if !is_block {
             request = request.header("x-ms-blob-type", "BlockBlob");
-            for (name, value) in headers {
+        }
+        for (name, value) in headers {
+            if !is_block || name == ENCRYPTION_SCOPE_HEADER {
                 request = request.header(name, value);
             }
         }
@@ -241,6 +249,7 @@ impl HttpStore {
         headers: &[(String, String)],
     ) -> Result<u64, Error> {
         let url = parse_url(&self.blob_url(container, name)?)?;
+        let headers = &in_blob_form(headers);
         let measured = Arc::clone(&file);
         let metadata = tokio::task::spawn_blocking(move || measured.metadata()).await;
         let length = metadata.map_err(io::Error::from).flatten().map_err(Error::Read)?.len();
@@ -263,7 +272,8 @@ impl HttpStore {
             })
             .collect();
 
-        let blocks = blocks.into_iter().map(|(url, range)| self.put(url, &file, range, &[], true));
+        let blocks =
+            blocks.into_iter().map(|(url, range)| self.put(url, &file, range, headers, true));
         stream::iter(blocks).buffer_unordered(CONCURRENT_BLOCKS_MAX).try_collect::<()>().await?;
 
         let list: String = ids.iter().map(|id| format!("<Latest>{id}</Latest>")).collect();
@@ -345,6 +355,24 @@ impl UploadSink for HttpStore {
     ) -> BoxFuture<'a, Result<u64, Error>> {
         Box::pin(self.upload_file(container, name, file, headers))
     }
+}
+
+/// Returns the headers in lower case, and with the `x-ms-blob-` names that mean the same for small
+/// and large files. If a header is given in both forms, that form wins, as in Put Blob.
+fn in_blob_form(headers: &[(String, String)]) -> Vec<(String, String)> {
+    let is_given = |name: &str| headers.iter().any(|(given, _)| given.eq_ignore_ascii_case(name));
+
+    let mut converted = Vec::new();
+    for (name, value) in headers {
+        let name = name.to_ascii_lowercase();
+        let blob_name = format!("x-ms-blob-{name}");
+        if !BLOB_PROPERTY_HEADERS.contains(&name.as_str()) {
+            converted.push((name, value.clone()));
+        } else if !is_given(&blob_name) {
+            converted.push((blob_name, value.clone()));
+        }
+    }
+    converted
 }
 
 /// Streams a part of a file without using the descriptor's offset, which concurrent blocks share.
@@ -467,6 +495,24 @@ fn parse_list(xml: &[u8]) -> Result<ContainerListPage, Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_blobs_properties_get_the_names_that_large_uploads_need() {
+        for (given, expected) in [
+            (
+                "Content-Type:a Cache-Control:b",
+                "x-ms-blob-content-type:a x-ms-blob-cache-control:b",
+            ),
+            ("content-encoding:a X-MS-Blob-Content-Encoding:b", "x-ms-blob-content-encoding:b"),
+            ("X-MS-Tags:A x-ms-meta-Run:B", "x-ms-tags:A x-ms-meta-run:B"),
+        ] {
+            let parse = |text: &str| -> Vec<(String, String)> {
+                let pairs = text.split(' ').filter_map(|header| header.split_once(':'));
+                pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+            };
+            assert_eq!(in_blob_form(&parse(given)), parse(expected), "{given}");
+        }
+    }
 
     #[test]
     fn blob_urls_are_made_in_both_styles() {

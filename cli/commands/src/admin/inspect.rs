@@ -621,6 +621,7 @@ fn render_node(node: &NodeDetails) -> String {
 
     let mut lines = align_pairs(&pairs);
     lines.extend(node.failure.as_deref().map(plain_sentence));
+    lines.extend(node.delay.as_deref().map(plain_sentence));
     for error in node.errors.iter().filter(|error| Some(*error) != node.failure.as_ref()) {
         lines.push(format!("error: {}", one_line(error)));
     }

@@ -157,6 +157,7 @@ fn find_problems(pool: &PoolDetails) -> Vec<PoolProblem> {
     }
     reasons.extend(pool.share_warning().map(str::to_owned));
     reasons.extend(find_missing_shares(pool));
+    reasons.extend(pool.nodes.iter().filter_map(|node| node.delay.clone()));
 
     let of_pool = reasons.into_iter().map(|text| PoolProblem { cause: text.clone(), text });
     let of_nodes = pool.nodes.iter().filter_map(|node| {

@@ -59,7 +59,8 @@ pub(super) fn prepare(
         // Terraform then asks the cluster which services exist.
         ("ARM_METADATA_HOSTNAME", MANAGEMENT_HOST.to_owned()),
     ];
-    settings.extend(client_settings::proxy_variables(&proxy.url(), &exempt_hosts));
+    let is_set = |name: &str| env::var_os(name).is_some();
+    settings.extend(client_settings::proxy_variables_for_user(&proxy.url(), &exempt_hosts, is_set));
     settings.extend(trust.variables());
     settings.extend(az_extensions_variable());
     settings.extend(java::prepare(command, proxy.address(), &trust.bundle)?);

@@ -159,9 +159,9 @@ pub struct UpArguments {
     )]
     pub node_users: Option<u16>,
     /// Give the nodes of pools that ask for this operating system a podman container of this image,
-    /// e.g. 'ubuntu 22.04=lote-ubuntu'; may be repeated. An image without a system serves all other
-    /// systems (see `lote docs node-systems`). A personal queue remembers the values; pass `none`
-    /// to reset them
+    /// e.g. 'ubuntu 22.04=lote-ubuntu'; may be repeated. `auto` builds images of Ubuntu and Debian,
+    /// and an image without a system serves all other systems (see `lote docs node-systems`). A
+    /// personal queue remembers the values; pass `none` to reset them
     #[arg(long, env = NODE_IMAGE_VARIABLE, value_name = "[SYSTEM=]IMAGE", value_delimiter = ',')]
     pub node_image: Vec<String>,
     /// TCP ports that the machines of a job use to connect to each other, for `srun` and MPI

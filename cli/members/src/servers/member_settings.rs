@@ -199,8 +199,8 @@ pub struct WorkerArguments {
     )]
     pub node_users: Option<u16>,
     /// Give the nodes of pools that ask for this operating system a podman container of this image,
-    /// e.g. 'ubuntu 22.04=lote-ubuntu'; may be repeated. An image without a system serves all other
-    /// systems (see `lote docs node-systems`)
+    /// e.g. 'ubuntu 22.04=lote-ubuntu'; may be repeated. `auto` builds images of Ubuntu and Debian,
+    /// and an image without a system serves all other systems (see `lote docs node-systems`)
     #[arg(long, env = up_settings::NODE_IMAGE_VARIABLE)]
     #[arg(value_name = "[SYSTEM=]IMAGE", value_delimiter = ',')]
     pub node_image: Vec<String>,

@@ -195,6 +195,9 @@ fn condition_action(cluster: &Cluster, host: HostKey, condition: HostHealth) -> 
 }
 
 fn survey_action(cluster: &Cluster, host: HostKey, survey: HostSurvey) -> Option<Action> {
+    let knows_notes = cluster.version() >= ClusterVersion::V18;
+    let survey = if knows_notes { survey } else { survey.without_notes() };
+
     let has_changed = cluster.host_survey(host) != Some(&survey);
     let should_record =
         has_changed && survey.is_bounded() && cluster.version() >= ClusterVersion::V12;

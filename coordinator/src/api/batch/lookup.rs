@@ -460,7 +460,8 @@ pub fn preparation_statuses(
     filter: Option<&ODataFilter>,
 ) -> Result<ListSlice<PreparationStatusView>, Error> {
     let job = job_record(cluster, account, id)?;
-    let preparation = job.spec.preparation.as_ref().ok_or(Code::JobPreparationTaskNotSpecified)?;
+    let preparation =
+        job.spec.preparation.as_ref().ok_or(Code::JobPreparationTaskOrReleaseTaskNotSpecified)?;
     let release = job.spec.release.as_ref();
     let cursor = cursor
         .map(|text| text.parse().map(NodeKey).map_err(|_| invalid_skip_token()))

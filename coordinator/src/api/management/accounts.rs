@@ -1,7 +1,8 @@
 //! Management routes for accounts, their keys, and the capabilities of a location.
 
 use super::{
-    ManagementCall, ManagementResponse, is_behind_azure_proxy, storage_accounts, unsupported,
+    ManagementCall, ManagementResponse, creation, is_behind_azure_proxy, storage_accounts,
+    unsupported,
 };
 use crate::api::batch;
 use crate::api::batch::request_context::Query;
@@ -44,7 +45,12 @@ pub fn subscriptions(
         [_, subscription, resources] if resources.eq_ignore_ascii_case("resources") => {
             list_resources(context, subscription)
         }
-        [_, subscription, groups, group] if groups.eq_ignore_ascii_case("resourcegroups") => {
+        // `az` looks up a location whose name has a space, and passes on one that is not listed.
+        [_, _, locations] if locations.eq_ignore_ascii_case("locations") => {
+            let location = json!({ "name": LOCATION, "displayName": LOCATION });
+            Ok(ManagementResponse::ok(json!({ "value": [location] })))
+        }
+        [_, subscription, _, group] if is_resource_group(path) => {
             Ok(ManagementResponse::ok(json!({
                 "id": format!("/subscriptions/{subscription}/resourceGroups/{group}"),
                 "name": group,
@@ -66,6 +72,10 @@ pub fn subscriptions(
         }
         _ => Err(unsupported(Code::InvalidUri, context.request)),
     }
+}
+
+pub(super) fn is_resource_group(path: &[String]) -> bool {
+    matches!(path, [_, _, groups, _] if groups.eq_ignore_ascii_case("resourcegroups"))
 }
 
 /// The subscriptions in the program's settings, and then the placeholder. `az` accepts only listed
@@ -159,7 +169,7 @@ pub fn render(context: &ManagementCall<'_>) -> Value {
             "provisioningState": "Succeeded",
             "poolAllocationMode": "BatchService",
             "publicNetworkAccess": "Enabled",
-            "allowedAuthenticationModes": ["SharedKey", "AAD", "TaskAuthenticationToken"],
+            "allowedAuthenticationModes": creation::AUTHENTICATION_MODES,
             "dedicatedCoreQuota": core_quota,
             "poolQuota": POOLS_MAX,
             "activeJobAndJobScheduleQuota": context.api.engine.read(Cluster::jobs_active_max),

@@ -1,7 +1,7 @@
 //! The storage account that is linked to a Batch account. In Lote, the two are one account, with
 //! the same name and keys.
 
-use super::{ManagementCall, ManagementResponse, accounts, unsupported};
+use super::{ManagementCall, ManagementResponse, accounts, blob_endpoint, creation, unsupported};
 use crate::api::error::{Code, Error};
 use serde_json::{Value, json};
 
@@ -16,10 +16,20 @@ pub(super) fn route(
     let body = match (method, names) {
         ("GET", []) => json!({ "value": [render(context)] }),
         ("GET", [_]) => render(context),
+        ("PUT", [_]) => {
+            creation::check_storage_account(&context.body, is_http_reachable(context))?;
+            render(context)
+        }
         ("POST", [_, "listkeys"]) => keys(context)?,
         _ => return Err(unsupported(Code::NotImplemented, context.request)),
     };
     Ok(ManagementResponse::ok(body))
+}
+
+/// Whether other machines can reach the blobs without TLS.
+fn is_http_reachable(context: &ManagementCall<'_>) -> bool {
+    let endpoint = blob_endpoint(context.request, context.api);
+    !context.api.is_alone && !endpoint.is_some_and(|url| url.starts_with("https://"))
 }
 
 /// The `autoStorage` of the Batch account.

@@ -119,6 +119,9 @@ pub struct NodeSummary {
     pub scheduling: Reported<SchedulingState>,
     pub takes_tasks: bool,
     pub failure: Option<String>,
+    /// Why the node is still starting, if that is known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub delay: Option<String>,
     /// `None` if the node uses the machine's own system.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub system: Option<NodeSystem>,
@@ -137,6 +140,9 @@ pub struct NodeDetails {
     pub takes_tasks: bool,
     pub scheduling: Reported<SchedulingState>,
     pub failure: Option<String>,
+    /// Why the node is still starting, if that is known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub delay: Option<String>,
     /// `None` if the node uses the machine's own system.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub system: Option<NodeSystem>,

@@ -22,6 +22,8 @@ pub const LOGINS_LABEL: &str = "lote.logins";
 pub const HISTORY_PROTOCOL: u32 = 13;
 /// The first version of the hosts' protocol that has [`Error::Removed`].
 pub const REMOVED_FILES_PROTOCOL: u32 = 15;
+/// The first version of the hosts' protocol that has [`NodeFileOperation::ForOwner`].
+pub const OWNER_QUERY_PROTOCOL: u32 = 18;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeFileRequest {
@@ -89,6 +91,29 @@ pub enum NodeFileOperation {
         directory: String,
         record: AttemptRecord,
     },
+    /// A query of a caller who could read the job even if it were not shared. Unlike the plain
+    /// operation, it also finds the files that equal those of the job's project. Since protocol 18.
+    ForOwner(FileQuery),
+}
+
+/// The operations whose answer depends on who asks; see those of [`NodeFileOperation`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FileQuery {
+    Stat { path: String },
+    Read { path: String, start: u64, end: Option<u64> },
+    List { path: String, prefix: String, recursive: bool, after: Option<String>, max: u32 },
+}
+
+impl From<FileQuery> for NodeFileOperation {
+    fn from(query: FileQuery) -> NodeFileOperation {
+        match query {
+            FileQuery::Stat { path } => NodeFileOperation::Stat { path },
+            FileQuery::Read { path, start, end } => NodeFileOperation::Read { path, start, end },
+            FileQuery::List { path, prefix, recursive, after, max } => {
+                NodeFileOperation::List { path, prefix, recursive, after, max }
+            }
+        }
+    }
 }
 
 /// Something that a node keeps of an attempt, even after the task has started again.

@@ -5,7 +5,9 @@ use crate::attempt::container;
 use crate::attempt::state_machine::AttemptEvent;
 use crate::snapshots::blocking;
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
-use lote_azure_proxy::client_settings::{NO_PROXY_VARIABLES, PROXY_VARIABLES, proxy_variables};
+use lote_azure_proxy::client_settings::{
+    NO_PROXY_VARIABLES, PROXY_VARIABLES, proxy_variables_for_user,
+};
 use lote_types::model::FailureInfo;
 use lote_types::model::azure_names::AzureRoute;
 use std::collections::BTreeMap;
@@ -52,7 +54,9 @@ impl AttemptActor {
         }
 
         let exempt_hosts = NO_PROXY_VARIABLES.iter().find_map(|name| variables.get(*name));
-        for (name, value) in proxy_variables(&proxy.url, exempt_hosts.map_or("", String::as_str)) {
+        let exempt_hosts = exempt_hosts.map_or("", String::as_str);
+        let is_set = |name: &str| variables.contains_key(name);
+        for (name, value) in proxy_variables_for_user(&proxy.url, exempt_hosts, is_set) {
             variables.insert(name.to_owned(), value);
         }
 

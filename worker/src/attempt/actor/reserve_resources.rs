@@ -203,7 +203,7 @@ impl AttemptActor {
             cores: self.cores(),
             gpus: restricts_gpus.then(|| GpuAccess {
                 names: self.gpus().to_vec(),
-                are_found: gpus.can_be_filtered(),
+                are_found: gpus.are_found(self.gpus()),
                 amd_files: gpus.amd_files(self.gpus()),
                 groups,
             }),

@@ -5,12 +5,12 @@ use super::{runtime, runtime_environment};
 use lote_keeper::remove_tree::remove_tree;
 use std::io;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
-use std::process::Command;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
 use walkdir::WalkDir;
 
-/// The first container of an image may need a copy of all its files.
-const TIMEOUT: &str = "10m";
+/// The options of `timeout`. The first container of an image may need a copy of all its files.
+const TIME_LIMIT: [&str; 3] = ["-s", "KILL", "10m"];
 
 pub(crate) fn program() -> io::Result<&'static Path> {
     runtime().filter(|path| path.ends_with("podman")).ok_or_else(|| {
@@ -26,31 +26,48 @@ pub(crate) fn is_rootless() -> bool {
 /// Says where the worker's podman looks for images. The user's shell may have other variables, and
 /// so another store.
 pub(crate) fn describe_store() -> io::Result<String> {
-    let store = call(&["info", "--format={{.Store.GraphRoot}}"])?;
-    Ok(format!("the worker's podman keeps its images in {store}"))
+    Ok(format!("the worker's podman keeps its images in {}", store()?.display()))
+}
+
+pub(crate) fn store() -> io::Result<PathBuf> {
+    call(&["info", "--format={{.Store.GraphRoot}}"]).map(PathBuf::from)
+}
+
+pub(crate) fn has_image(image: &str) -> io::Result<bool> {
+    let arguments = ["image", "exists", image];
+    let output = command(&TIME_LIMIT, &arguments)?.output()?;
+    match output.status.code() {
+        Some(0) => Ok(true),
+        Some(1) => Ok(false),
+        _ => Err(failure(&arguments, &output)),
+    }
 }
 
 /// Returns podman's output, or an error with its last message.
 pub(crate) fn call(arguments: &[&str]) -> io::Result<String> {
-    let output = Command::new("timeout")
-        .args(["-s", "KILL", TIMEOUT])
-        .arg(program()?)
-        .args(arguments)
-        .env_clear()
-        .envs(runtime_environment())
-        .current_dir("/")
-        .output()?;
-    if output.status.success() {
-        return Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned());
+    let output = command(&TIME_LIMIT, arguments)?.output()?;
+    if !output.status.success() {
+        return Err(failure(arguments, &output));
     }
+    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+}
 
+/// The command that runs podman under `timeout`, which gets the options in `time_limit`.
+pub(crate) fn command(time_limit: &[&str], arguments: &[&str]) -> io::Result<Command> {
+    let mut command = Command::new("timeout");
+    command.args(time_limit).arg(program()?).args(arguments);
+    command.env_clear().envs(runtime_environment()).current_dir("/");
+    Ok(command)
+}
+
+fn failure(arguments: &[&str], output: &Output) -> io::Error {
     let command = arguments.first().unwrap_or(&"");
     let stderr = String::from_utf8_lossy(&output.stderr);
     let reason = match stderr.trim().lines().last() {
         Some(line) => line.trim_start_matches("Error: ").to_owned(),
         None => output.status.to_string(),
     };
-    Err(io::Error::other(format!("`podman {command}` failed: {reason}")))
+    io::Error::other(format!("`podman {command}` failed: {reason}"))
 }
 
 /// Gives an ordinary user the files that subordinate ids have made in a tree, so that the worker

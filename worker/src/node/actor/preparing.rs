@@ -15,6 +15,8 @@ use lote_types::model::NodeError;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::task::JoinError;
+use tokio_util::task::TaskTracker;
 
 pub(super) const SYSTEM_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -22,9 +24,7 @@ impl NodeActor {
     pub(super) fn prepare(&mut self, ctx: &mut Context<Self>) {
         let host = Arc::clone(&self.host);
         let node = Arc::clone(&self.context);
-        let work = self
-            .background
-            .spawn_blocking(crate::spans::in_current(move || prepare_node(&host, &node)));
+        let work = prepare_with_image(host, node, self.background.clone());
 
         let adopted = std::mem::take(&mut self.adopted);
         self.adopt(adopted, ctx);
@@ -99,6 +99,35 @@ impl NodeActor {
             let grant = self.latest_grant.clone();
             self.step(ctx, |machine, now| machine.on_system_lost(now, grant));
         }
+    }
+}
+
+/// Waits for an image that the worker has to build, and then prepares the node. The build is no
+/// part of `background`, because the node's removal waits for that.
+async fn prepare_with_image(
+    host: Arc<HostContext>,
+    node: Arc<NodeContext>,
+    background: TaskTracker,
+) -> Result<Result<Option<SystemContainer>, NodeError>, JoinError> {
+    let wait = needed_image(&node).and_then(|image| host.image_builder.provide(image));
+    let provided = match wait {
+        Some(wait) => wait.await,
+        None => Ok(()),
+    };
+
+    let work = move || {
+        provided.map_err(|reason| system::build_error(&host, &node.grant, &reason))?;
+        prepare_node(&host, &node)
+    };
+    background.spawn_blocking(crate::spans::in_current(work)).await
+}
+
+/// The image of the node's system, unless that is running already.
+fn needed_image(node: &NodeContext) -> Option<&str> {
+    match &node.system {
+        Some(container) if container.process.is_some() => None,
+        Some(container) => Some(&container.system.image),
+        None => Some(&node.grant.system()?.image),
     }
 }
 

@@ -6,6 +6,7 @@
 use super::unchanged_file::{UnchangedFile, WhyKept};
 use crate::disk::layout::job_path;
 use crate::node_files::cluster_files::{self, RecordedFile, RemovalLine, TaskRecords};
+use crate::snapshots::copied_up::CopyFinder;
 use crate::transfer::cluster_copy::FileRole;
 use lote_shared::chunks::ChunkStore;
 use lote_types::protocol::files::RemovedFile;
@@ -206,6 +207,7 @@ impl EndedTasks {
         cache: &ChunkStore,
         cancel: &CancellationToken,
     ) -> bool {
+        let finder = CopyFinder::default();
         let mut verified = Vec::new();
         let mut removals = Vec::new();
         for (index, recorded) in files {
@@ -214,7 +216,7 @@ impl EndedTasks {
                 continue;
             }
 
-            match UnchangedFile::verify(&task.records, &recorded, cache, cancel) {
+            match UnchangedFile::verify(&task.records, &recorded, &finder, cache, cancel) {
                 Ok(file) => {
                     let RecordedFile { path, copy } = recorded;
                     let properties = file.properties();

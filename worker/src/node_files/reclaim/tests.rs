@@ -311,8 +311,14 @@ fn a_file_that_is_replaced_after_its_verification_stays() {
     let worker = TestWorker::new(None);
     let recorded = worker.transfer(0, "wd/a", FileRole::Input, b"bytes");
     let cancel = CancellationToken::new();
-    let file =
-        UnchangedFile::verify(&worker.records(0), &recorded, &worker.cache, &cancel).unwrap();
+    let file = UnchangedFile::verify(
+        &worker.records(0),
+        &recorded,
+        &Default::default(),
+        &worker.cache,
+        &cancel,
+    )
+    .unwrap();
 
     let path = worker.root().join(path_of(0, "wd/a"));
     fs::remove_file(&path).unwrap();

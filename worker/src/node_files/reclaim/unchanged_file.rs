@@ -3,10 +3,11 @@
 //! The file must be inside its task's own directory, with no link and no other file system on the
 //! way. Its bytes are compared, because a task can restore a file's size and times.
 
-use crate::disk::layout::safe_relative_path;
+use crate::disk::layout::{TaskLayout, safe_relative_path};
 use crate::disk::safe_open::open_beneath;
 use crate::node_files::cluster_files::{PLACEHOLDER_TARGET, RecordedFile, TaskRecords};
 use crate::node_files::{READ_FLAGS, properties};
+use crate::snapshots::copied_up::CopyFinder;
 use lote_shared::chunks::ChunkStore;
 use lote_shared::snapshots::open_writers::is_open_elsewhere;
 use lote_types::protocol::files::NodeFileProperties;
@@ -54,6 +55,7 @@ impl UnchangedFile {
     pub fn verify(
         task: &TaskRecords,
         recorded: &RecordedFile,
+        finder: &CopyFinder,
         cache: &ChunkStore,
         cancel: &CancellationToken,
     ) -> Result<UnchangedFile, WhyKept> {
@@ -63,6 +65,14 @@ impl UnchangedFile {
         // Another name would keep the bytes on the disk, and shows that they are still wanted.
         let has_length = u64::try_from(found.stat.st_size) == Ok(recorded.copy.content.length);
         if !has_length || found.stat.st_nlink != 1 {
+            return Err(WhyKept::ForGood);
+        }
+
+        // A removed file is served to all readers of its job, which a project's file must not be.
+        let layout = TaskLayout { directory: task.node_root.join(&task.task_path) };
+        if let Some(copies) = finder.copies_of(&layout).map_err(|_| WhyKept::ForNow)?
+            && copies.may_include(found.file.as_fd()).map_err(|_| WhyKept::ForNow)?
+        {
             return Err(WhyKept::ForGood);
         }
 

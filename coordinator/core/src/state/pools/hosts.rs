@@ -9,8 +9,8 @@ use crate::state::members::worker_history::HostEvent;
 use crate::state::records::{HostRecord, HostState};
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
 use lote_types::model::{
-    BootId, HostCapacity, HostHealth, HostKey, HostSurvey, Machine, MachineFault, MachineLoad,
-    NodeKey, SURVEY_PROTOCOL,
+    BootId, FaultSubject, HostCapacity, HostHealth, HostKey, HostSurvey, Machine, MachineFault,
+    MachineLoad, NodeKey, SURVEY_PROTOCOL,
 };
 use lote_types::protocol::host::PROTOCOL_LABEL;
 
@@ -230,6 +230,18 @@ impl Cluster {
     pub fn machine_faults(&self, key: HostKey) -> &[MachineFault] {
         let host = self.hosts.get(&key).filter(|host| host.record.state == HostState::Joined);
         host.and_then(|host| host.survey.as_ref()).map_or(&[], |survey| &survey.faults)
+    }
+
+    /// Those of [`Cluster::machine_faults`] that matter for the host's pools.
+    pub fn relevant_machine_faults(&self, key: HostKey) -> impl Iterator<Item = &MachineFault> {
+        let reclaims_idle_gpus = move || {
+            let mut pools = self.nodes_on_host(key).filter_map(|node| self.pool(node.pool));
+            pools.any(|pool| pool.spec.rules.reclaim_idle_s.is_some())
+        };
+        let faults = self.machine_faults(key).iter();
+        faults.filter(move |fault| {
+            fault.subject != FaultSubject::GpuPersistence || reclaims_idle_gpus()
+        })
     }
 
     /// The host's last reported condition; `None` if it has not reported any or does not answer.

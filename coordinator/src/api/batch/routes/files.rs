@@ -11,8 +11,9 @@ use crate::api::batch::request_context::BatchCall;
 use crate::api::batch::requests::common::stays_inside;
 use crate::api::batch::responses::file as answers;
 use crate::api::odata::{FilterField, FilterFieldKind, FilterOperators};
+use crate::auth::rights::{Right, is_allowed};
 use crate::node_files::StoredLog;
-use crate::node_files::host_requests::NodeFileContent;
+use crate::node_files::host_requests::{NodeFileAccess, NodeFileContent};
 use futures::StreamExt;
 use lote_core::state::{Cluster, TaskPlace};
 use lote_types::model::{AttemptRef, NodeKey, TaskState, task_directory};
@@ -20,6 +21,7 @@ use lote_types::protocol::files::{
     AttemptRecord, Error as FileError, NodeFileEntry, NodeFileProperties,
 };
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use std::sync::Arc;
 
 const FILTER_FIELDS: [FilterField; 1] =
     [field("name", FilterFieldKind::Text, FilterOperators::Prefix)];
@@ -132,6 +134,16 @@ fn collapse_separators(path: &str, separators: &[char]) -> String {
     parts.collect::<Vec<_>>().join("/")
 }
 
+/// Sharing a job does not share its project, so only a caller who does not depend on the sharing
+/// gets the files that equal the project's.
+fn files_for_caller(call: &BatchCall<'_>) -> Arc<dyn NodeFileAccess> {
+    let files = &call.api.files;
+    let has_owners_right = is_allowed(&call.who, Right::Read, call.subject.owner.as_ref(), false);
+
+    let for_owner = if has_owners_right { files.for_owner() } else { None };
+    for_owner.unwrap_or_else(|| Arc::clone(files))
+}
+
 impl FileLocation {
     /// The requested file's path below the node's root. The base directory itself does not count as
     /// a file.
@@ -158,7 +170,8 @@ impl FileLocation {
     }
 
     async fn stat(&self, call: &BatchCall<'_>) -> Result<NodeFileProperties, Error> {
-        match self.ask(async |path| call.api.files.stat(self.node, &path).await).await {
+        let files = files_for_caller(call);
+        match self.ask(async |path| files.stat(self.node, &path).await).await {
             Err(error) => Ok(self.stored_log(call, &self.path, error).await?.properties()),
             properties => properties,
         }
@@ -170,7 +183,8 @@ impl FileLocation {
         start: u64,
         end: Option<u64>,
     ) -> Result<NodeFileContent, Error> {
-        match self.ask(async |path| call.api.files.read(self.node, &path, start, end).await).await {
+        let files = files_for_caller(call);
+        match self.ask(async |path| files.read(self.node, &path, start, end).await).await {
             Err(error) => {
                 let log = self.stored_log(call, &self.path, error).await?;
                 log.read(start, end).map_err(|error| self.to_api_error(error))
@@ -400,7 +414,7 @@ pub async fn list(call: &BatchCall<'_>, location: &FileLocation) -> Result<Batch
         max: u32::try_from(limit).unwrap_or(u32::MAX),
     };
 
-    let (entries, has_more) = match call.api.files.list(location.node, listing).await {
+    let (entries, has_more) = match files_for_caller(call).list(location.node, listing).await {
         Ok(page) => page,
         // Return an empty list if the prefix names a missing directory.
         Err(FileError::NotFound) if !subdirectory.is_empty() => (Vec::new(), false),

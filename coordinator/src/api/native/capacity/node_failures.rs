@@ -3,7 +3,9 @@
 
 use crate::api::batch::BatchCaller;
 use lote_core::state::{Cluster, JobRecord, NodeRecord};
-use lote_types::model::{FailureInfo, NodeState, task_directory};
+use lote_types::model::node_system::AutoImage;
+use lote_types::model::{FailureInfo, FaultSubject, NodeState, task_directory};
+use lote_types::protocol::host::NodePhase;
 
 /// Why a node cannot run tasks, if something has failed there.
 pub(crate) fn node_failure(
@@ -31,6 +33,18 @@ pub(crate) fn node_failure(
         .first()
         .filter(|_| has_failed)
         .map(|error| format!("{}: {}", error.code, error.message))
+}
+
+/// The worker's note about its builds, for a starting node whose image the worker builds.
+pub(crate) fn start_delay(cluster: &Cluster, node: &NodeRecord) -> Option<String> {
+    let is_starting = node.phase.is_none_or(|phase| phase == NodePhase::Starting);
+    if !is_starting || AutoImage::named(&cluster.node_system(node.key)?.image).is_none() {
+        return None;
+    }
+
+    let mut faults = cluster.machine_faults(node.host).iter();
+    let note = faults.find(|fault| fault.subject == FaultSubject::NodeImageBuild)?;
+    Some(note.message.clone())
 }
 
 /// The first node failure in a job's pool.

@@ -270,7 +270,9 @@ pub(in crate::api::native) fn member_views(
             }),
             kernel_limits: condition.map(|condition| condition.has_kernel_limits),
             gpu_filter: condition.map(|condition| condition.has_gpu_filter),
-            faults: host.map(|host| cluster.machine_faults(host.key).to_vec()).unwrap_or_default(),
+            faults: host
+                .map(|host| cluster.relevant_machine_faults(host.key).cloned().collect())
+                .unwrap_or_default(),
             no_snapshots: host.and_then(|host| host.capacity.mount_obstacle()).map(str::to_owned),
             load: host.and_then(|host| cluster.machine_load(host.key)).map(LoadSummary::from),
         };

@@ -597,6 +597,7 @@ fn node_summary(cluster: &Cluster, caller: &BatchCaller, node: &NodeRecord) -> N
         scheduling: node.scheduling.into(),
         takes_tasks: cluster.node_accepts(node.key),
         failure: node_failures::node_failure(cluster, caller, node),
+        delay: node_failures::start_delay(cluster, node),
         system: cluster.node_system(node.key).cloned(),
     }
 }
@@ -691,6 +692,7 @@ pub fn node_details(
         takes_tasks: cluster.node_accepts(node.key),
         scheduling: node.scheduling.into(),
         failure: node_failures::node_failure(cluster, caller, node),
+        delay: node_failures::start_delay(cluster, node),
         system: cluster.node_system(node.key).cloned(),
         leaving: node.leaving.is_some() && !cluster.has_transition(node.key),
         errors: node

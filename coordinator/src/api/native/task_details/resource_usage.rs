@@ -320,7 +320,8 @@ pub fn status_notes(cluster: &Cluster, caller: &BatchCaller) -> Vec<String> {
         }
 
         if is_operator {
-            let warnings = cluster.machine_faults(host.key).iter().filter(|fault| !fault.is_fatal);
+            let warnings =
+                cluster.relevant_machine_faults(host.key).filter(|fault| !fault.is_fatal);
             notes.extend(warnings.map(|fault| format!("worker {name}: {}", fault.message)));
         }
 

@@ -12,6 +12,8 @@ use std::str::FromStr;
 pub const NODE_AGENT_PREFIX: &str = "batch.node.";
 /// The value of `--node-image` that offers no image.
 pub const NO_IMAGES: &str = "none";
+/// The value of `--node-image` that offers every [`AutoImage`].
+const AUTO_IMAGES: &str = "auto";
 /// The start of the host labels that offer images. The name of the system follows, if there is one.
 const IMAGE_LABEL_PREFIX: &str = "lote.image.";
 const NAME_CHARS_MAX: usize = 64;
@@ -53,7 +55,50 @@ pub fn system_name(text: &str) -> String {
     name.chars().filter(|character| !character.is_control()).take(NAME_CHARS_MAX).collect()
 }
 
-/// An image that a worker offers: one value of `--node-image`.
+/// An image that a worker builds itself. Its names come only from [`AutoImage::ALL`], so no text of
+/// a pool reaches podman.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct AutoImage {
+    distribution: &'static str,
+    version: &'static str,
+}
+
+impl AutoImage {
+    pub const ALL: &[AutoImage] = &[
+        AutoImage { distribution: "ubuntu", version: "16.04" },
+        AutoImage { distribution: "ubuntu", version: "18.04" },
+        AutoImage { distribution: "ubuntu", version: "20.04" },
+        AutoImage { distribution: "ubuntu", version: "22.04" },
+        AutoImage { distribution: "ubuntu", version: "24.04" },
+        AutoImage { distribution: "debian", version: "11" },
+        AutoImage { distribution: "debian", version: "12" },
+        AutoImage { distribution: "debian", version: "13" },
+    ];
+
+    /// Finds the image that has this [`AutoImage::name`].
+    pub fn named(name: &str) -> Option<AutoImage> {
+        AutoImage::ALL.iter().copied().find(|image| image.name() == name)
+    }
+
+    pub fn system(self) -> String {
+        format!("{} {}", self.distribution, self.version)
+    }
+
+    pub fn tag(self) -> String {
+        format!("{}-{}", self.distribution, self.version)
+    }
+
+    pub fn name(self) -> String {
+        format!("localhost/lote-node:{}", self.tag())
+    }
+
+    /// The image to build on. A short name could lead to any registry.
+    pub fn base(self) -> String {
+        format!("docker.io/library/{}:{}", self.distribution, self.version)
+    }
+}
+
+/// An image that a worker offers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeImage {
     /// `None` serves every system that has no image of its own.
@@ -62,7 +107,8 @@ pub struct NodeImage {
 }
 
 impl NodeImage {
-    /// Parses all values of `--node-image`.
+    /// Parses all values of `--node-image`. `auto` stands for each [`AutoImage`] whose system has no
+    /// image of its own.
     pub fn parse_list(values: &[String]) -> Result<Vec<NodeImage>, String> {
         if values == [NO_IMAGES] {
             return Ok(Vec::new());
@@ -71,8 +117,9 @@ impl NodeImage {
             return Err(format!("--node-image can be given at most {IMAGES_MAX} times"));
         }
 
+        let is_auto = |value: &String| value.trim() == AUTO_IMAGES;
         let mut images: Vec<NodeImage> = Vec::new();
-        for value in values {
+        for value in values.iter().filter(|value| !is_auto(value)) {
             let image: NodeImage = value.parse()?;
             if let Some(earlier) = images.iter().find(|earlier| earlier.system == image.system) {
                 return Err(format!(
@@ -80,6 +127,15 @@ impl NodeImage {
                 ));
             }
             images.push(image);
+        }
+
+        if values.iter().any(is_auto) {
+            for auto in AutoImage::ALL {
+                let system = Some(auto.system());
+                if images.iter().all(|given| given.system != system) {
+                    images.push(NodeImage { system, image: auto.name() });
+                }
+            }
         }
         Ok(images)
     }
@@ -106,8 +162,8 @@ impl FromStr for NodeImage {
             && image != NO_IMAGES;
         if !is_image || system.as_deref() == Some("") {
             return Err(format!(
-                "invalid --node-image `{text}`: expected IMAGE or SYSTEM=IMAGE, such as \
-                 'ubuntu 22.04=lote-ubuntu', or `{NO_IMAGES}` alone"
+                "invalid --node-image `{text}`: expected `{AUTO_IMAGES}`, IMAGE or SYSTEM=IMAGE, \
+                 such as 'ubuntu 22.04=lote-ubuntu', or `{NO_IMAGES}` alone"
             ));
         }
         Ok(NodeImage { system, image: image.to_owned() })
@@ -157,6 +213,24 @@ mod tests {
             let host = HostCapacity { cores: 1, memory_mib: 1, disk_mib: 1, labels };
             let image = host.offered_system("el 9").map(|system| system.image);
             assert_eq!(image.as_deref(), expected, "{values}");
+        }
+    }
+
+    #[test]
+    fn auto_offers_only_known_systems_that_have_no_image_of_their_own() {
+        for (values, system, expected) in [
+            ("auto", "debian 12", Some("localhost/lote-node:debian-12")),
+            ("plain,auto", "ubuntu 22.04", Some("localhost/lote-node:ubuntu-22.04")),
+            ("auto,debian 12=own", "debian 12", Some("own")),
+            ("auto,plain", "el 9", Some("plain")),
+            ("auto", "el 9", None),
+            ("auto", "debian 12 --privileged", None),
+            ("auto", "ubuntu latest", None),
+        ] {
+            let labels = parse(values).unwrap().iter().map(NodeImage::label).collect();
+            let host = HostCapacity { cores: 1, memory_mib: 1, disk_mib: 1, labels };
+            let image = host.offered_system(system).map(|system| system.image);
+            assert_eq!(image.as_deref(), expected, "{values} for {system}");
         }
     }
 
