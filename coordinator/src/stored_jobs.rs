@@ -5,12 +5,14 @@
 //! A folder may hold millions of files, so it is read in batches, between which the state can
 //! change. All functions that read a folder block.
 
+pub(crate) mod aside;
 pub(crate) mod collisions;
 pub(crate) mod division;
 pub(crate) mod earlier_stages;
 pub(crate) mod fingerprint;
 pub(crate) mod health;
 pub mod pipeline;
+pub(crate) mod private_containers;
 pub(crate) mod problem;
 pub(crate) mod recipes;
 pub(crate) mod report;

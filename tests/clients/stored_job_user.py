@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import html
 import json
+import os
 import re
 import shlex
+import subprocess
 import tempfile
 import urllib.request
 from pathlib import Path
@@ -14,7 +16,7 @@ from urllib.parse import quote, urlencode
 import pytest
 from harness.signed_in import Person, link
 from harness.unix_users import new_user_id
-from lote_cluster import Cluster, wait_for
+from lote_cluster import Cluster, binary, wait_for
 
 NAMES = ["a b.txt", "2025/$HOME [1]*.txt", "写真/50% #1?.txt", "it's {}.txt"]
 
@@ -58,7 +60,30 @@ class User:
     def files(self, container: str) -> dict[str, str]:
         copy = Path(tempfile.mkdtemp(dir=self.folder))
         self(f"storage cp lote:{container} {copy}")
-        return {str(path.relative_to(copy)): path.read_text() for path in copy.rglob("*") if path.is_file()}
+        return self.read(copy)
+
+    def write(self, files: dict[str, str]) -> None:
+        """Writes files below the user's current folder."""
+        for name, text in files.items():
+            (self.folder / name).parent.mkdir(parents=True, exist_ok=True)
+            (self.folder / name).write_text(text)
+
+    def read(self, folder: str | Path) -> dict[str, str]:
+        root = self.folder / folder
+        return {str(path.relative_to(root)): path.read_text() for path in root.rglob("*") if path.is_file()}
+
+    def start_shell(self, line: str) -> subprocess.Popen:
+        """Starts a line of shell as this user."""
+        own = {"HOME": str(self.folder), "XDG_CONFIG_HOME": str(self.folder / "config")}
+        variables = os.environ | own | {"PATH": f"{binary().parent}:{os.environ['PATH']}"}
+        command = ["bash", "-c", line.replace("@@", str(self.id))]
+        return subprocess.Popen(command, cwd=self.folder, env=variables, stdin=subprocess.DEVNULL)
+
+    def paste_remedy(self, said: str) -> None:
+        """Runs the last line of a failed `lote make`."""
+        last_line = said.splitlines()[-1]
+        assert last_line.startswith("  "), said
+        assert self.start_shell(last_line).wait(120) == 0, last_line
 
     def show(self, subject: str) -> dict:
         """What `lote show` says about a job or a file."""

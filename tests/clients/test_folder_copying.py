@@ -76,6 +76,18 @@ def test_a_resume_warns_if_it_keeps_tasks_that_may_be_stale(project):
     assert project("cat a.out") == "newer\n"
 
 
+def test_a_retry_warns_if_it_mixes_two_versions_of_a_script(project):
+    project("echo 'test $1 = a' >fit.sh; lote submit -n --id mixed --wait sh fit.sh {} ::: a b || true")
+    assert "warning" not in project("lote retry mixed --wait || true")
+    assert "submitted before `fit.sh` was changed" in project("echo true >fit.sh; lote retry mixed --wait")
+
+
+def test_a_job_names_its_files_that_are_ignored(project):
+    project("mkdir data; touch data/a data/b data/c; echo '/data/*' >.loteignore")
+    said = project("lote submit -n --hold --shell 'cat data/c {}' ::: data/a version")
+    assert "names data/a, data/c, which .loteignore leaves out" in said, said
+
+
 def test_submitting_warns_of_what_a_snapshot_lacks(project):
     sbatch = "lote slurm sbatch --hold"
     project("mkdir ../data; echo 7 >../data/n; echo \"open('../data/n')\" >fit.py")

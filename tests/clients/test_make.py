@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import json
+import re
 import shlex
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import stored_job_user
 from harness import gates, workstation
-from harness.promises import NOTHING_IS_LOST, promise
+from harness.promises import NOTHING_IS_LOST, RIGHTS_ARE_KEPT, promise
 from harness.releases import release
 from lote_cluster import Cluster, wait_for
 from stored_job_user import User
@@ -48,11 +49,7 @@ def earliest(user: User, command: str) -> tuple[str, str]:
 
 
 def paste_remedy(user: User, command: str) -> None:
-    """Runs the commands on the last line of a failed `lote make`."""
-    last_line = user(command, 1).splitlines()[-1]
-    assert last_line.startswith("  lote "), last_line
-    for remedy in last_line.split(" && "):
-        user(remedy.strip().removeprefix("lote "))
+    user.paste_remedy(user(command, 1))
 
 
 def make_book(user: User) -> str:
@@ -116,48 +113,160 @@ def test_a_stage_that_has_stored_nothing_is_found_by_its_folder(user, gate):
     user("show merge@@", 1)
 
 
-def test_the_remedies_for_leftover_files_work(user):
-    user.upload("texts@@", {name: f"{name}\n" for name in "abcde"})
+def test_the_remedies_keep_what_a_user_has_written(user):
+    user.upload("texts@@", {name: f"{name}\n" for name in "abc"})
     make_book(user)
 
-    user("storage rm lote:texts@@/e")
-    assert earliest(user, BOOK) == earliest(user, LOUD) == ("obsolete", "loud@@")
-    paste_remedy(user, BOOK)
-    assert make_book(user) == "A\nB\nC\nD\n"
-
-    user("storage rm lote:texts@@/d")
-    user(with_options(LOUD, "--prune"))
-    assert make_book(user) == "A\nB\nC\n"
+    user("storage rm lote:texts@@/c")
+    assert earliest(user, BOOK) == ("obsolete", "loud@@")
+    assert "repeat the `lote make` of `loud@@`" in user(BOOK, 1)
+    assert make_book(user) == "A\nB\n"
 
     user.edit("loud@@/a.out", "edited\n")
     assert earliest(user, BOOK) == ("edited", "loud@@")
     paste_remedy(user, LOUD)
-    assert make_book(user) == "A\nB\nC\n"
+    assert make_book(user) == "A\nB\n"
 
-    user.upload("loud@@", {"mine.out": "mine\n"})
-    assert "choose another name" in user(LOUD, 1) and "storage rm" not in user(LOUD, 1)
-    assert earliest(user, LOUD) == earliest(user, BOOK) == ("foreign", "loud@@")
-    paste_remedy(user, BOOK)
-    assert make_book(user) == "A\nB\nC\n"
+    user.upload("loud@@", {"a.out": "overwritten\n"})
+    assert earliest(user, LOUD) == ("foreign", "loud@@")
+    paste_remedy(user, LOUD)
+    assert make_book(user) == "A\nB\n"
+    with promise(NOTHING_IS_LOST):
+        assert {path.read_text() for path in user.folder.glob("saved-*/a.out")} == {"edited\n", "overwritten\n"}
 
-    narrowed = LOUD.replace("lote:texts@@/", "lote:texts@@/[ab]")
-    assert earliest(user, narrowed) == ("unselected", "loud@@")
-    paste_remedy(user, narrowed)
-    user(narrowed)
-    user(BOOK)
-    assert user.files("book@@") == {"book": "A\nB\n"}
+    assert "storage rm" not in user("make texts@@ --store out 'touch out'", 1)
+    assert "inside that of job `loud@@`" in user("make inner@@ --store-in lote:loud@@/in --store o 'touch o'", 1)
+    assert "job delete loud@@" in user(LOUD.replace("lote:texts@@/", "lote:texts@@/*.pdf"), 1)
+    assert make_book(user) == "A\nB\n"
 
 
-def test_fewer_seeds_are_not_current_until_their_results_are_deleted(user):
+def test_a_quick_test_with_fewer_seeds_destroys_no_result(user):
     seeds = "make seeds@@ --prune --store {}.txt --array 1-%d 'echo {} >{}.txt'"
+    copies = "make copies@@ --prune --each lote:seeds@@/ --store {}.copy 'cp {} {}.copy'"
     user(seeds % 4)
-    [problem] = report(user, seeds % 3)["problems"]
-    assert (problem["kind"], problem["count"], problem["example"]) == ("unselected", 1, "lote:seeds@@/4.txt")
-    assert "0 to run" in user(seeds % 4)
+    user(copies)
 
-    paste_remedy(user, seeds % 3)
-    user(seeds % 3)
+    assert "would set aside 1 file" in user(with_options(seeds % 3, "--dry-run"))
+    assert len(user.files("seeds@@")) == 4
+    assert "3 succeeded" in user(seeds % 3) and "3 succeeded" in user(copies)
     assert set(user.files("seeds@@")) == {"1.txt", "2.txt", "3.txt"}
+    assert len(user.files("copies@@")) == 3
+
+    with promise(NOTHING_IS_LOST):
+        assert "0 to run" in user(seeds % 4) and "0 to run" in user(copies)
+    assert len(user.files("copies@@")) == 4
+
+    # Deleting the results still asks for a fresh run.
+    user(seeds % 2)
+    user("storage rm lote:seeds@@/1.txt lote:seeds@@/2.txt")
+    assert "2 to run" in user(seeds % 2)
+    assert "2 to run" in user(seeds % 4)
+
+
+def test_pruning_frees_the_results_of_removed_inputs(user):
+    user.upload("texts@@", {name: f"{name}\n" for name in "abcde"})
+    user(LOUD)
+
+    user("storage rm lote:texts@@/e")
+    (aside,) = re.findall(r"storage rm lote:(\S+)", user(LOUD))
+    assert list(user.files(aside).values()) == ["E\n"]
+    assert "deleted the obsolete result" in user(with_options(LOUD, "--prune"))
+
+    user("storage rm lote:texts@@/b lote:texts@@/c lote:texts@@/d")
+    assert "--prune keeps" in user(with_options(LOUD, "--prune"))
+    assert set(user.files("loud@@")) == {"a.out"}
+    with promise(NOTHING_IS_LOST):
+        assert sorted(user.files(aside).values()) == ["B\n", "C\n", "D\n"]
+
+
+def test_local_inputs_reach_only_their_own_tasks_and_user(user, lab, tmp_path):
+    user.write({"reads/a.fq": "a", "reads/b.fq": "b", "reads/.hidden": "", "ref": "r", "scans/x/1": "1"})
+    stage = "make found@@ --each reads/*.fq --input ./ref --store {/.}.list 'ls ref reads/* >{/.}.list'"
+    assert "ls ref" in user(with_options(stage, "--dry-run")) and "lote-inputs" not in user("storage ls")
+    user(stage)
+    assert user.files("found@@") == {"a.list": "reads/a.fq\nref\n", "b.list": "reads/b.fq\nref\n"}
+
+    user.write({"reads/b.fq": "changed"})
+    assert re.findall(r"(\w).list  # (.*)", user(with_options(stage, "--dry-run"))) == [("b", "input changed")]
+    (user.folder / "reads/b.fq").unlink()
+    user(stage)
+
+    colleague = User(lab, tmp_path)
+    private = re.findall(r"lote-(?:inputs|aside)-[\w@-]+", user("storage ls"))
+    assert [len(user.files(name)) for name in sorted(private)] == [1, 2]
+    with promise(RIGHTS_ARE_KEPT):
+        for name in private:
+            colleague(f"storage cp lote:{name.replace('@@', str(user.id))} theirs", 1)
+
+    user("make scans@@ --each-folder scans --store {/}.all 'cat {}/* >{/}.all'")
+    user("make named@@ --input ./{} --store {/}.copy 'cp {} {/}.copy' ::: reads/a.fq")
+    assert user.files("scans@@") | user.files("named@@") == {"x.all": "1", "a.fq.copy": "a"}
+    assert "selects nothing" in user(stage.replace("*.fq", "*.typo"), 1)
+    assert "ln -s" in user("make outside@@ --input ./{} --store o 'touch o' ::: ../x", 1)
+
+
+def test_a_local_folder_of_results_keeps_the_users_files(user):
+    def stage(names: str, code: int = 0) -> str:
+        line = "mkdir -p {//}; echo new >{}"
+        return user(f"make notes@@ --store {{}} --store-in ./out '{line}' ::: {names}", code)
+
+    stage("a/b c d")
+    user.write({"out/c": "edited", "out/mine": "mine", "out/e": "in the way"})
+    refusal = stage("a d e", 1)
+    assert "./out is not current" in refusal and "`./out/e`" in refusal
+
+    user.paste_remedy(refusal)
+    stage("a d e")
+    found = user.read("out")
+    assert json.loads(found.pop(".lote-stage"))["files"].keys() == {"a", "d", "e"}
+    with promise(NOTHING_IS_LOST):
+        kept = {"c": "edited", "mine": "mine", "e.edited-1": "in the way", ".lote-removed/1/a/b": "new\n"}
+        assert found == kept | dict.fromkeys("ade", "new\n")
+    assert "stage `notes@@`" in user("make other@@ --store o --store-in ./out 'touch o'", 1)
+
+
+def test_a_lost_result_is_made_again(own_cluster, tmp_path):
+    cluster = own_cluster("lost", workers=1)
+    cluster.start()
+    cluster.lote("pool", "create", "p", "--nodes", "1", "--wait")
+    user = User(cluster, tmp_path)
+    stage = "make rare@@ --store out 'echo unique | rev >out'"
+    user(stage)
+
+    chunks = (cluster.data_dir / "coordinator").glob("**/chunks/??/*")
+    (result,) = [chunk for chunk in chunks if b"euqinu" in chunk.read_bytes()]
+    result.unlink()
+    user("storage cp lote:rare@@/out .", 1)
+    wait_for("the count of the loss", lambda: user.show("lote:rare@@/out")["state"] == "outdated")
+
+    assert "result missing: 1" in user(stage)
+    assert user.files("rare@@") == {"out": "euqinu\n"}
+
+
+def test_a_stage_keeps_its_locale_and_notices_its_programs(ann):
+    ann("lote up --detach")
+    stage = "lote make numbers --array 1-%d --store-in ./out --store {} 'echo $LANG >{}'"
+    assert "--env HOME" in ann(f"LANG=C {stage % 1}")
+    assert "locale of its first run" in ann(f"LANG=POSIX {stage % 2}")
+    assert ann("cat out/1 out/2").split() == ["C", "C"]
+
+    # The tool replaces itself while it runs, as a `git checkout` might.
+    ann("""printf '#!/bin/sh\\ntouch $1; if rm %s/switch; then echo >>$0; fi\\n' ~ >tool; chmod +x tool""")
+    changing = 'lote make changing --store o "$PWD/tool o"'
+    assert "tool` has changed while" in ann(f"cp tool original; touch ~/switch; {changing}", 1)
+    assert "1 to run" in ann(f"cp original tool; {changing}")
+    assert re.search("the program `.*/tool`", ann(f"echo >>tool; {changing}"))
+
+
+def test_the_console_shows_a_repaired_stage_as_it_is(user):
+    user.upload("texts@@", {"a": "bad\n", "b": "bad\n"})
+    user(LOUD, 1)
+    assert "2 tasks failed" in user.open_page("/")
+
+    user.upload("texts@@", {"a": "a\n", "b": "b\n"})
+    user(LOUD)
+    page = user.open_page("/")
+    assert "2 tasks failed" not in page and LOUD_LINE in page and "pipefail" not in page
 
 
 def test_inputs_with_one_path_are_refused(user):
@@ -210,6 +319,8 @@ def test_mistakes_in_the_line_are_explained(user):
     for line in ["make -j4", "make all", "make"]:
         assert "`lote run make`" in user(line, 2)
     assert "write `--` after its files" in user("make sent@@ --store out --file data 'cp data out'", 2)
+
+    assert "at most 250000 tasks" in user("make wide@@ --array 0-250000 --store {} 'touch {}'", 1)
 
     script = user.folder / "shard.sh"
     script.write_text('#!/bin/sh\n#SBATCH --array=1-2\necho "$SLURM_ARRAY_TASK_ID" >"$SLURM_ARRAY_TASK_ID.part"\n')

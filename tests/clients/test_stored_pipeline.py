@@ -390,13 +390,13 @@ class MadePipeline(Pipeline):
         self.put(name, self.new_text(4))
         assert self.make("pages")
         self.put(name, self.new_text(2))
-        self.assert_not_current()
+        assert not self.make("pages-joined")
         return {name}
 
     def resume_one_file(self) -> set[str]:
         [name] = self.change_input()
-        self.user(self.split("pages", name, "--prune"), 1)
-        assert not self.make("pages-book")
+        self.user(self.split("pages", name, "--prune"))
+        assert not self.make("pages-book") and self.make("pages")
         return {name}
 
     def edit_result(self) -> set[str]:
@@ -421,7 +421,7 @@ class MadePipeline(Pipeline):
     def delete_input(self) -> set[str]:
         del self.texts[self.any_name()]
         self.mirror("--yes")
-        self.assert_not_current()
+        assert not self.make("pages-book")
         return self.add_input()
 
     def delete_result(self) -> set[str]:
@@ -536,6 +536,21 @@ def test_a_resumed_pipeline_equals_a_fresh_one(user, seed):
 @pytest.mark.parametrize("seed", SEEDS)
 def test_make_exits_with_0_only_if_its_results_equal_a_local_computation(user, seed):
     check_all_changes(MadePipeline, user, seed)
+
+
+def test_pruning_refuses_a_conflict_that_it_may_not_resolve(user):
+    job = "submit --id one@@ --resume --wait --prune --each lote:in@@/ --store {.}.*.o --store-in lote:one@@ "
+    job += "--shell 'cp {} {.}.$(cat {}).o'"
+    user.upload("in@@", {"b.txt": "1", "b.csv": "2"})
+    user(job)
+
+    user.upload("in@@", {"b.md": "1"})
+    user("storage rm lote:in@@/b.txt lote:in@@/b.csv")
+    refusal = user(job, 1)
+    assert "FileUploadConflict" not in refusal
+    user.follow_advice(refusal)
+    user(job)
+    assert set(user.files("one@@")) == {"b.1.o"}
 
 
 def test_pruning_most_results_needs_a_yes(lab, user):

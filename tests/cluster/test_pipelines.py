@@ -23,15 +23,12 @@ pytestmark = [pytest.mark.cluster, pytest.mark.timeout(900)]
 #: `--label fast` chooses the machine that lacks the user's folder.
 ALIGNMENT = """
 set -e
-lote storage cp --delete --yes ref lote:ref
-lote storage cp --delete --yes reads lote:reads
-lote make index --input lote:ref/ --store 'genome.fa.*' 'bwa index genome.fa'
-lote make bams --label fast --table samples.csv --input lote:index/ --input 'lote:reads/{sample}_1.fq.gz' \\
-    --input 'lote:reads/{sample}_2.fq.gz' --store '{sample}.bam' \\
-    'gzip -t *.gz; bwa mem genome.fa {sample}_1.fq.gz {sample}_2.fq.gz | samtools sort -o {sample}.bam'
-lote make stats --prune --each lote:bams/ --store '{.}.stats' 'sh stats.sh {} > {.}.stats'
-lote make summary --label fast --input lote:stats/ --store summary.txt 'grep -H . *.stats > summary.txt'
-lote storage cp lote:summary/summary.txt .
+lote make index --input ./ref/ --store 'genome.fa.*' 'bwa index -p genome.fa ref/genome.fa'
+lote make bams --label fast --table samples.csv --input lote:index/ --input './reads/{sample}_1.fq.gz' \\
+    --input './reads/{sample}_2.fq.gz' --store '{sample}.bam' \\
+    'gzip -t reads/*; bwa mem genome.fa reads/* | samtools sort -o {sample}.bam'
+lote make stats --each lote:bams/ --store '{.}.stats' 'sh stats.sh {} > {.}.stats'
+lote make summary --label fast --input lote:stats/ --store summary.txt --store-in ./out 'grep -H . *.stats > summary.txt'
 """
 LOCAL_ALIGNMENT = """
 rm -rf ../local; cp -r ref ../local; cp reads/* stats.sh ../local; samples=$(tail -n +2 samples.csv); cd ../local
@@ -45,10 +42,8 @@ grep -H . *.stats
 SCORING = """
 set -e
 . .venv/bin/activate
-lote storage cp --delete --yes data lote:data
-lote make scores --label fast --with . --prune --each lote:data/ --store '{.}.score' 'python score.py {} > {.}.score'
-lote make ranking --input lote:scores/ --store ranking.txt 'grep -H . *.score > ranking.txt'
-lote storage cp lote:ranking/ranking.txt ..
+lote make scores --label fast --with . --each data/ --store '{/.}.score' 'python score.py {} > {/.}.score'
+lote make ranking --input lote:scores/ --store ranking.txt --store-in ./out 'grep -H . *.score > ranking.txt'
 """
 LOCAL_SCORING = """
 for file in data/*; do echo "$(basename $file .txt).score:$(.venv/bin/python score.py $file)"; done
@@ -124,20 +119,20 @@ def test_two_users_run_the_guides_script_at_once(lab, person):
             list(threads.map(run_script, ["anna", "ben"], [text] * 2))
 
     for name, other in [("anna", "ben"), ("ben", "anna")]:
-        assert as_user(name, "cat report.txt")[1].split() == ["a.count:", "1", name, "b.count:", "1", name]
+        assert as_user(name, "cat out/report.txt")[1].split() == ["a.count:", "1", name, "b.count:", "1", name]
         report = f"u{person.machine.ids[other]}-words-report"
         with promise(RIGHTS_ARE_KEPT):
             assert report not in as_user(name, "lote storage ls")[1]
             for command in [
                 f"lote storage cp lote:{report}/report.txt theirs",
-                f"lote storage cp report.txt lote:{report}/report.txt",
+                f"lote storage cp out/report.txt lote:{report}/report.txt",
                 f"lote make {report} --store report.txt 'touch report.txt'",
             ]:
                 assert as_user(name, command)[0] == 1, command
 
     for name in ("anna", "ben"):
         assert tasks_run(run_script(name, "b")) == [0, 0, 0]
-        assert as_user(name, "cat report.txt")[1].count(name) == 2
+        assert as_user(name, "cat out/report.txt")[1].count(name) == 2
 
 
 @pytest.mark.skipif(not (shutil.which("bwa") and shutil.which("samtools")), reason="bwa or samtools is missing")
@@ -150,7 +145,7 @@ def test_an_alignment_follows_its_samples(anna):
 
     def run_and_compare() -> list[int]:
         said = anna("sh run.sh")
-        assert anna.read("summary.txt") == anna(LOCAL_ALIGNMENT) != ""
+        assert anna.read("out/summary.txt") == anna(LOCAL_ALIGNMENT) != ""
         return tasks_run(said)
 
     run_and_compare()
@@ -160,9 +155,7 @@ def test_an_alignment_follows_its_samples(anna):
     anna("echo d >>samples.csv")
     assert run_and_compare() == [0, 1, 1, 1]
 
-    # A removed row keeps its result, until the user pastes the command that deletes it.
-    refusal = anna("sed -i /^b/d samples.csv; rm reads/b_*; sh run.sh", 1)
-    anna(remedy_in(refusal))
+    anna("sed -i /^b/d samples.csv; rm reads/b_*")
     assert run_and_compare() == [0, 0, 0, 1]
 
     # After a corrupt sample, not even the last stage by itself may replace the summary.
@@ -182,7 +175,7 @@ def test_an_alignment_follows_its_samples(anna):
 
 def test_a_python_project_follows_its_code_and_data(anna):
     create_virtualenv(anna, anna.project / ".venv", "numpy")
-    anna("mkdir data; printf '/data\\n/run.sh\\n' >.loteignore")
+    anna("mkdir data; echo /run.sh >.loteignore")
     anna(f"""
         printf %s {shlex.quote(SCORING)} >run.sh; echo WEIGHT = 2 >model.py
         echo 'import sys, numpy, model; print(numpy.loadtxt(sys.argv[1]).mean() * model.WEIGHT)' >score.py
@@ -191,7 +184,7 @@ def test_a_python_project_follows_its_code_and_data(anna):
 
     def run_and_compare(change: str) -> list[int]:
         said = anna(f"{change}; sh run.sh")
-        assert anna.read("../ranking.txt") == anna(LOCAL_SCORING) != ""
+        assert anna.read("out/ranking.txt") == anna(LOCAL_SCORING) != ""
         return tasks_run(said)
 
     run_and_compare("true")

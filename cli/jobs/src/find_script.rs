@@ -17,7 +17,11 @@ pub fn find_script(command: &[String]) -> Option<&Path> {
     let is_interpreter = INTERPRETERS.contains(&name) || name.starts_with(PYTHON);
 
     let script = if is_interpreter {
-        arguments.iter().find(|word| !word.starts_with('-'))
+        let takes_value = |option: &str| name.starts_with(PYTHON) && ["-W", "-X"].contains(&option);
+        let mut words = command.iter().zip(arguments);
+        let script =
+            words.find(|(previous, word)| !word.starts_with('-') && !takes_value(previous));
+        script.map(|(_, word)| word)
     } else {
         Some(program).filter(|program| program.contains('/'))
     };

@@ -16,6 +16,7 @@ pub mod local_programs;
 pub mod local_time;
 mod piped;
 mod released_paths;
+mod result_folder;
 pub mod sent_files;
 pub mod shell;
 pub mod snapshot;

@@ -4,7 +4,7 @@
 mod base_python;
 pub mod cancelled_files;
 pub mod doctor_folder;
-mod hash_cache;
+pub(crate) mod hash_cache;
 mod ignore_rules;
 pub(crate) mod missing_program;
 mod needed_libc;

@@ -18,12 +18,14 @@ mod stored_job;
 use self::checks::{common_inputs, dry_run, file_warnings, sweep_checks};
 use self::expansion::{column_names, command_source, task_command, task_set};
 pub use self::expansion::{lists, stdin, table, table_rows};
+pub use self::options::availability::SubmittingCommand;
 pub use self::options::{
     env_file, getopt, output, resources, slurm, slurm_settings, start_conditions,
 };
 use self::options::{job_kind, remote_option, script_options, store_option, typed_options};
 use self::placement::script_variables;
 pub use self::placement::{default_pool, workdir_and_env};
+pub use self::resume::warn_about_newer_script;
 
 use crate::follow::progress::StoredResume;
 use crate::sent_files::origin_record::FileOrigins;
@@ -35,7 +37,6 @@ use clap::builder::TypedValueParser;
 use job_kind::JobKind;
 use lote_api::applications::parse_reference;
 use lote_api::errors::Code;
-use lote_api::stored_jobs::local_facts::StageOrigin;
 use lote_api::submission::{Submission, SubmissionReceipt};
 use lote_client::common_options::{ClientOptions, choose_wording, client, print_json_value};
 use lote_client::jobs::{labels, reference};
@@ -61,7 +62,7 @@ use std::process::ExitCode;
 use std::sync::OnceLock;
 use stored_job::PendingJob;
 use task_set::TasksToSubmit;
-use typed_options::OptionsWithBraces;
+use typed_options::TypedOptions;
 use workdir_and_env::PlaceArguments;
 
 #[doc(hidden)]
@@ -75,7 +76,7 @@ const ID_PREFIX_MAX: usize = 48;
 pub struct SubmitArguments {
     // This field is the first, because clap removes each value that it stores in a field.
     #[command(flatten)]
-    options_with_braces: OptionsWithBraces,
+    typed: TypedOptions,
     /// Pool to run the job in, which does not have to exist yet [default: the pool marked with
     /// `lote pool set --default`, or else the oldest that a user created]
     #[arg(long)]
@@ -232,7 +233,7 @@ pub struct SubmitArguments {
     kind: OnceLock<JobKind>,
     /// Set by `lote make`.
     #[arg(skip)]
-    origin: Option<StageOrigin>,
+    stage: Option<make::StageSettings>,
     /// Set by other commands that submit jobs.
     #[arg(skip)]
     pub batch: Option<SlurmSettings>,

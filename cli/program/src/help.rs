@@ -12,6 +12,7 @@ mod short_help;
 use crate::account_option;
 use clap::builder::{StyledStr, Styles};
 use clap::{Arg, ArgAction, Command, CommandFactory};
+use lote_jobs::submit::SubmittingCommand;
 use lote_terminal::output::terminal_width;
 use std::ffi::OsString;
 use std::fmt::Write;
@@ -99,55 +100,6 @@ const OPTION_GROUPS: [(&str, &[&str]); 10] = [
     ),
 ];
 
-/// Options that `lote schedule create` does not support.
-const HIDDEN_IN_SCHEDULE: [&str; 26] = [
-    "after_any",
-    "hold",
-    "begin",
-    "preemptible",
-    "bring",
-    "with",
-    "sync",
-    "resume",
-    "prune",
-    "header",
-    "id",
-    "array",
-    "each",
-    "each_folder",
-    "colsep",
-    "after",
-    "table",
-    "null",
-    "dry_run",
-    "max_parallel",
-    "max_failures",
-    "patterns",
-    "store_in",
-    "collect",
-    "wait",
-    "no_stdin",
-];
-
-/// Options that `lote run` refuses or implies.
-const HIDDEN_IN_RUN: [&str; 12] = [
-    "resume",
-    "prune",
-    "array",
-    "each",
-    "each_folder",
-    "table",
-    "null",
-    "colsep",
-    "header",
-    "max_parallel",
-    "max_failures",
-    "wait",
-];
-
-/// Options that make no sense for `lote shell`.
-const HIDDEN_IN_SHELL: [&str; 6] = ["dry_run", "image", "collect", "stdin", "no_stdin", "retries"];
-
 const SHELL_COMMAND_HELP: &str =
     "Command and arguments [default: the shell of the user that the task runs as]";
 const RUN_COMMAND_HELP: &str =
@@ -180,8 +132,8 @@ lote submit --time-limit 2h --after prepare < fit.sh",
     ),
     (
         "make",
-        "lote make loud --each lote:texts/ --store '{.}.out' 'tr a-z A-Z <{} >{.}.out'
-lote make book --input lote:loud/ --store book.txt 'cat *.out >book.txt'
+        "lote make loud --each texts/ --store '{/.}.out' 'tr a-z A-Z <{} >{/.}.out'
+lote make book --input lote:loud/ --store book.txt --store-in ./out 'cat *.out >book.txt'
 lote make sims --with . --array 1-100 --store '{}.csv' 'python3 sim.py {} >{}.csv'",
     ),
     (
@@ -292,13 +244,17 @@ fn with_help(command: Command, path: &str) -> Command {
     // For a coordinator or worker, the data folder is a main option and not a general one.
     let is_client = command.get_arguments().any(|arg| arg.get_id().as_str() == "output");
 
+    let submitting = match path {
+        "run" => Some(SubmittingCommand::Run),
+        "shell" => Some(SubmittingCommand::Shell),
+        "schedule create" => Some(SubmittingCommand::Schedule),
+        _ => None,
+    };
+
     let mut command = command.mut_args(|arg| {
         let id = arg.get_id().as_str();
         let group = OPTION_GROUPS.iter().find(|(_, ids)| takes_command && ids.contains(&id));
-        let is_single_task = ["run", "shell"].contains(&path);
-        let is_hidden = is_single_task && HIDDEN_IN_RUN.contains(&id)
-            || path == "shell" && HIDDEN_IN_SHELL.contains(&id)
-            || path == "schedule create" && HIDDEN_IN_SCHEDULE.contains(&id);
+        let is_hidden = submitting.is_some_and(|command| command.hides(id));
 
         match group {
             _ if is_hidden => arg.hide(true),
@@ -470,11 +426,8 @@ mod tests {
             let end = text.find("Examples:").unwrap_or(text.len());
             assert!(!text[last..end].contains("--wait"), "{text}");
         }
-        let ids: Vec<&str> = OPTION_GROUPS
-            .iter()
-            .flat_map(|(_, ids)| ids.iter().copied())
-            .chain(HIDDEN_IN_RUN)
-            .collect();
+        let ids: Vec<&str> =
+            OPTION_GROUPS.iter().flat_map(|(_, ids)| ids.iter().copied()).collect();
         let root = command();
         let submit = root.find_subcommand("submit").unwrap();
         let known = |id: &&str| submit.get_arguments().any(|arg| arg.get_id().as_str() == *id);

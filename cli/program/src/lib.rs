@@ -130,7 +130,7 @@ enum LoteCommand {
     Forward(forward::ForwardArguments),
     /// Submit a job that runs a command once, or once for each input.
     Submit(submit::SubmitArguments),
-    /// Make a stage of a pipeline: run only the tasks whose stored results are missing or outdated,
+    /// Make a stage of a pipeline: run only the tasks whose results are missing or outdated,
     /// and exit with 0 only if all results are current.
     Make(submit::make::MakeArguments),
     /// Manage application packages for pools and tasks.

@@ -220,7 +220,7 @@ fn is_of_other_user(reader: &StageReader<'_>, stage: &StageId) -> bool {
 }
 
 /// The stages that a stage builds on directly.
-pub(super) fn direct_stages(reader: &StageReader<'_>, stage: &Stage) -> Vec<StageId> {
+pub(crate) fn direct_stages(reader: &StageReader<'_>, stage: &Stage) -> Vec<StageId> {
     let links = links_of(reader, stage, Evidence::StampsAndFolders);
     links.into_iter().map(|link| link.stage).collect()
 }
@@ -295,7 +295,7 @@ fn find_by_folder(reader: &StageReader<'_>, stage: &Stage) -> Vec<StageId> {
 }
 
 /// Whether the stage's job exists, and was last submitted with this folder.
-fn stores_there_today(reader: &StageReader<'_>, stage: &StageId) -> bool {
+pub(super) fn stores_there_today(reader: &StageReader<'_>, stage: &StageId) -> bool {
     reader.storage.engine.read(|cluster| {
         let job = recipes::find_job(cluster, reader.storage.account, &stage.job);
         let latest = job.and_then(|job| retries::parts(cluster, job.key).next_back());

@@ -1,11 +1,13 @@
 //! Gathers all that keeps the results of one stage from being current: the state of its job, and
 //! the verdict on its files.
 
-use super::problem::{Cause, StageProblem};
+use super::earlier_stages::stores_there_today;
+use super::problem::{Cause, SAVED_FILES_MAX, StageProblem, UserFile};
 use super::report::StageReport;
 use super::stage::{Stage, StageReader};
 use super::{collisions, division, recipes, stamp_of};
 use lote_api::stored_jobs::problems::Problem;
+use lote_api::stored_jobs::recipe::StageId;
 use lote_api::stored_jobs::state::Verdict;
 use lote_types::model::JobState;
 use std::collections::BTreeSet;
@@ -17,6 +19,8 @@ pub(crate) struct StageHealth {
     file_problems: Vec<StageProblem>,
     /// Whether the stage lacks current results, or may still replace some.
     pub is_incomplete: bool,
+    /// Whether the stage comes from a `lote make` that sets leftovers aside.
+    sets_aside: bool,
 }
 
 /// All members are zero for a job that has been deleted.
@@ -51,7 +55,8 @@ impl StageHealth {
         let mut file_problems = report.problems();
         file_problems.extend(other_division);
         file_problems.extend(report.leftover_problems());
-        StageHealth { job: job.id.clone(), progress, file_problems, is_incomplete }
+        let sets_aside = stage.recipe.aside.is_some();
+        StageHealth { job: job.id.clone(), progress, file_problems, is_incomplete, sets_aside }
     }
 
     /// The problem to fix first comes last.
@@ -66,7 +71,9 @@ impl StageHealth {
         let is_explained =
             |problem: &StageProblem| failed_tasks > 0 && matches!(problem.cause, Cause::Due { .. });
         let unexplained = self.file_problems.iter().filter(|problem| !is_explained(problem));
-        let mut problems: Vec<Problem> = unexplained.map(StageProblem::to_value).collect();
+        let to_value =
+            if self.sets_aside { StageProblem::to_value_for_make } else { StageProblem::to_value };
+        let mut problems: Vec<Problem> = unexplained.map(to_value).collect();
         if failed_tasks > 0 {
             problems.push(about_job(Cause::FailedTasks { count: failed_tasks }));
         }
@@ -98,11 +105,41 @@ fn foreign_files(reader: &StageReader<'_>, stage: &Stage) -> Option<StageProblem
     }
 
     let folder = job.results.as_ref()?;
-    let mut path = None;
+    let mut files = Vec::new();
+    let mut is_shared = stage.results.index.iter().next().is_none();
     reader.storage.visit_folder(folder, &mut |name, blob| {
-        if path.is_none() && stamp_of(blob).is_none_or(|stamp| stamp.task.job != job.id) {
-            path = Some(folder.path_of(name));
+        let owner = stamp_of(blob).map(|stamp| stamp.task.job);
+        if files.len() < SAVED_FILES_MAX && owner.as_ref() != Some(&job.id) {
+            is_shared |= owner.is_some();
+            files.push(UserFile { path: folder.path_of(name), serial: blob.version.etag });
         }
     });
-    Some(StageProblem::new(&job.id, Cause::ForeignFiles { count, path: path? }))
+
+    let path = files.first()?.path.clone();
+    let strays = if is_shared { Vec::new() } else { files };
+    Some(StageProblem::new(&job.id, Cause::ForeignFiles { count, path, strays }))
+}
+
+/// Finds a stage of `lote make` whose folder contains that of a new stage. It would count the new
+/// results as foreign files from then on. Blocks.
+pub(crate) fn find_outer_stage(reader: &StageReader<'_>, stage: &Stage) -> Option<Problem> {
+    let job = &stage.recipe.job;
+    let folder =
+        job.results.as_ref().filter(|folder| reader.storage.can_read(&folder.container))?;
+
+    let is_around = |other: &StageId| {
+        let outer = other.folder.as_ref();
+        other.job != job.id
+            && outer
+                .is_some_and(|outer| outer != folder && folder.prefix.starts_with(&outer.prefix))
+    };
+    let is_made = |other: &StageId| {
+        let saved = recipes::load(&reader.storage, reader.chunks, other);
+        saved.is_ok_and(|saved| saved.is_some_and(|saved| saved.recipe.origin.is_some()))
+    };
+
+    let mut stages = recipes::list_in_container(&reader.storage, &folder.container).into_iter();
+    let outer = stages
+        .find(|other| is_around(other) && stores_there_today(reader, other) && is_made(other))?;
+    Some(StageProblem::new(&job.id, Cause::InsideStage { outer: outer.job }).to_value())
 }

@@ -4,12 +4,19 @@
 //! `lote submit`, whose text scripts may match, and as a typed [`Problem`] with a remedy.
 
 use super::stage::Unchecked;
-use lote_api::job_files::{COMMAND_PATHS_MAX, StoredResults, count_files, removal_line};
+use lote_api::job_files::{
+    COMMAND_LINE_START, COMMAND_PATHS_MAX, StoredResults, count_files, removal_command,
+    removal_line,
+};
 use lote_api::stored_jobs::problems::{Problem, ProblemKind};
 use lote_api::stored_jobs::resume::RunReason;
 use lote_api::stored_jobs::state::{OldStartNode, ResultState};
+use lote_types::parse::shell;
 use lote_types::spec::stored_job::STORAGE_PREFIX;
 use std::fmt;
+
+/// The most files that one remedy downloads.
+pub(crate) const SAVED_FILES_MAX: usize = 20;
 
 #[derive(Debug)]
 pub(crate) struct StageProblem {
@@ -54,7 +61,7 @@ pub(crate) enum Cause {
     },
     /// Results were changed or renamed.
     Edited {
-        paths: Vec<String>,
+        files: Vec<UserFile>,
     },
     /// Tasks had another share of the work than a fresh run would give them. A variable with the
     /// value `fresh_value` makes all tasks run again.
@@ -81,6 +88,13 @@ pub(crate) enum Cause {
     ForeignFiles {
         count: u64,
         path: String,
+        /// The first of them, unless the folder seems to have another purpose: it has results of
+        /// another job, or none of this one.
+        strays: Vec<UserFile>,
+    },
+    /// The folder of the results is inside that of the job `outer`.
+    InsideStage {
+        outer: String,
     },
     FailedTasks {
         count: u64,
@@ -97,6 +111,13 @@ pub(crate) enum Cause {
     },
     /// The stage cannot be judged.
     Unchecked(Unchecked),
+}
+
+/// A stored file that may be the only copy of what a user wrote.
+#[derive(Debug)]
+pub(crate) struct UserFile {
+    pub path: String,
+    pub serial: u64,
 }
 
 /// Files that a fresh run would not make.
@@ -124,6 +145,15 @@ impl StageProblem {
             message: self.describe(),
             remedy: self.remedy(),
         }
+    }
+
+    /// Like [`StageProblem::to_value`], for a stage whose command sets its leftovers aside.
+    pub fn to_value_for_make(&self) -> Problem {
+        let mut problem = self.to_value();
+        if self.cause.is_leftover() {
+            problem.remedy = format!("repeat the `lote make` of `{}`", self.job);
+        }
+        problem
     }
 
     /// Says what is wrong, without advice.
@@ -193,6 +223,10 @@ impl StageProblem {
             Cause::ForeignFiles { .. } => {
                 format!("the folder of job `{job}` has {files} from elsewhere, such as `{example}`")
             }
+            Cause::InsideStage { outer } => format!(
+                "the folder of job `{job}` is inside that of job `{outer}`, which may contain only \
+                 its own results"
+            ),
             Cause::FailedTasks { .. } => format!("job `{job}` has failed tasks"),
             Cause::OpenTasks { .. } => {
                 format!("job `{job}` has not finished {count} of its tasks yet")
@@ -230,9 +264,10 @@ impl StageProblem {
                 removal(paths)
             ),
             Cause::InputsGone { .. } => format!("restore the inputs, or {repeat} with --prune"),
-            Cause::Edited { paths } => {
-                format!("save your changes, run this, and {repeat}:{}", removal(paths))
-            }
+            Cause::Edited { files } => format!(
+                "run this, which saves your changes in the current folder, and {repeat}:{}",
+                download_and_removal(files)
+            ),
             Cause::OtherDivision { uses_list_numbers, fresh_value, .. } => {
                 let deletion = format!("run `lote job delete {job}`, ");
                 let first_step = if *uses_list_numbers { deletion.as_str() } else { "" };
@@ -258,7 +293,15 @@ impl StageProblem {
                 "if you have another copy, or do not need it, run:{}",
                 removal(std::slice::from_ref(path))
             ),
-            Cause::ForeignFiles { .. } => "choose another name, or another --store-in".to_owned(),
+            Cause::ForeignFiles { strays, .. } if strays.is_empty() => {
+                "choose another name, or another --store-in".to_owned()
+            }
+            Cause::ForeignFiles { strays, .. } => format!(
+                "choose another name. Or run this, which moves such files into the current folder, \
+                 and {repeat}:{}",
+                download_and_removal(strays)
+            ),
+            Cause::InsideStage { .. } => "choose another --store-in, or omit it".to_owned(),
             Cause::FailedTasks { .. } => format!(
                 "`lote logs {job} --failed` shows their output. Fix the cause, and {repeat}"
             ),
@@ -277,6 +320,17 @@ impl StageProblem {
 }
 
 impl Cause {
+    /// Whether it is about results that the stage's last command does not make.
+    pub fn is_leftover(&self) -> bool {
+        matches!(
+            self,
+            Cause::LeftOut { .. }
+                | Cause::InputsGone { .. }
+                | Cause::Orphaned(_)
+                | Cause::Outdated(_)
+        )
+    }
+
     fn kind(&self) -> ProblemKind {
         match self {
             Cause::Due { .. }
@@ -291,7 +345,9 @@ impl Cause {
                 ProblemKind::of_leftover(files.state)
             }
             Cause::Collision { .. } => ProblemKind::Collision,
-            Cause::ForeignInput { .. } | Cause::ForeignFiles { .. } => ProblemKind::Foreign,
+            Cause::ForeignInput { .. } | Cause::ForeignFiles { .. } | Cause::InsideStage { .. } => {
+                ProblemKind::Foreign
+            }
             Cause::FailedTasks { .. } => ProblemKind::Failed,
             Cause::OpenTasks { .. } => ProblemKind::Running,
             Cause::Resubmitted => ProblemKind::Resubmitted,
@@ -306,10 +362,12 @@ impl Cause {
             | Cause::LeftOut { count, task, .. }
             | Cause::OtherDivision { count, task, .. } => (*count, Some(task.clone())),
             Cause::NewInputs { count, input } => (*count, Some(format!("{STORAGE_PREFIX}{input}"))),
-            Cause::InputsGone { count, path } | Cause::ForeignFiles { count, path } => {
+            Cause::InputsGone { count, path } | Cause::ForeignFiles { count, path, .. } => {
                 (*count, Some(path.clone()))
             }
-            Cause::Edited { paths } => (paths.len() as u64, paths.first().cloned()),
+            Cause::Edited { files } => {
+                (files.len() as u64, files.first().map(|file| file.path.clone()))
+            }
             Cause::Orphaned(files) | Cause::Outdated(files) => {
                 (files.paths.len() as u64, files.paths.first().cloned())
             }
@@ -318,6 +376,7 @@ impl Cause {
             | Cause::FailedTasks { count }
             | Cause::OpenTasks { count } => (*count, None),
             Cause::ReplacedPackage { .. }
+            | Cause::InsideStage { .. }
             | Cause::Resubmitted
             | Cause::TooManyStages { .. }
             | Cause::Unchecked(_) => (1, None),
@@ -328,6 +387,20 @@ impl Cause {
 /// A line with the command that deletes these files, or as many as fit into one.
 fn removal(paths: &[String]) -> String {
     removal_line(&paths[..paths.len().min(COMMAND_PATHS_MAX)])
+}
+
+/// A line with the commands that move these files to the user's machine. Each gets a folder of its
+/// own, so that it replaces no file that was saved before.
+fn download_and_removal(files: &[UserFile]) -> String {
+    let files = &files[..files.len().min(SAVED_FILES_MAX)];
+    let paths: Vec<String> = files.iter().map(|file| file.path.clone()).collect();
+
+    let mut line = COMMAND_LINE_START.to_owned();
+    for UserFile { path, serial } in files {
+        let path = shell::quote_on_one_line(std::slice::from_ref(path));
+        line += &format!("lote storage cp {path} ./saved-{serial}/ && ");
+    }
+    line + &removal_command(&paths)
 }
 
 impl From<StageProblem> for String {
@@ -396,6 +469,7 @@ impl fmt::Display for StageProblem {
             }
             Cause::Collision { .. }
             | Cause::ForeignFiles { .. }
+            | Cause::InsideStage { .. }
             | Cause::OpenTasks { .. }
             | Cause::Resubmitted
             | Cause::Unchecked(Unchecked::Moved) => write!(f, "{problem}; {}", self.remedy()),

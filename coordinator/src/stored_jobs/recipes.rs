@@ -3,6 +3,7 @@
 //! They are blobs of an internal container of the operator's account, which no request can name,
 //! and which backups include. A blob is named `ACCOUNT/CONTAINER/JOB/FOLDER`, after its results.
 
+use super::private_containers::PrivateContainer;
 use super::{BATCH_BLOBS, StorageReader, stamp_of};
 use crate::api::error::{Code, Error};
 use crate::chunks::storage::FileStorage;
@@ -182,7 +183,7 @@ pub(crate) async fn save(
     }
 }
 
-/// Deletes the recipes whose jobs and results are gone.
+/// Deletes the recipes whose jobs and results are gone, and the mirrors of their local inputs.
 pub(crate) async fn sweep(engine: &Engine) -> Result<(), Unavailable> {
     let Some(operator) = engine.read(Cluster::operator) else { return Ok(()) };
 
@@ -198,11 +199,35 @@ pub(crate) async fn sweep(engine: &Engine) -> Result<(), Unavailable> {
                 condition: Precondition { if_match, ..Precondition::default() },
             };
             // A refusal means that the job has just been submitted again.
-            engine.propose(operator, Action::Blob(Box::new(delete))).await.map(drop)?;
+            if engine.propose(operator, Action::Blob(Box::new(delete))).await?.is_ok() {
+                delete_mirrors(&StorageReader { engine, account, person: None }, &stage.job)
+                    .await?;
+            }
         }
 
         previous = name;
         tokio::task::yield_now().await;
+    }
+    Ok(())
+}
+
+/// Deletes the mirrors of a job that is gone, unless it has a recipe for another folder.
+async fn delete_mirrors(storage: &StorageReader<'_>, job: &str) -> Result<(), Unavailable> {
+    let mirror = PrivateContainer::Mirror;
+    let names: Vec<String> = storage.engine.read(|cluster| {
+        let containers = cluster.blobs().containers_with(storage.account, mirror.prefix());
+        let own =
+            containers.filter(|found| *found.name == mirror.name(job, found.owner().as_ref()));
+        own.map(|container| container.name.to_string()).collect()
+    });
+    if names.is_empty() || list(storage, usize::MAX).iter().any(|stage| stage.job == job) {
+        return Ok(());
+    }
+
+    for name in names {
+        let delete = BlobAction::ContainerDelete { name, condition: Precondition::default() };
+        // A refusal means that the user has just deleted or leased it.
+        storage.engine.propose(storage.account, Action::Blob(Box::new(delete))).await.map(drop)?;
     }
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! Turns the verdict on a stage into counts, lists of leftover files, and problems. Pure.
 
-use super::problem::{Cause, Leftovers, StageProblem};
+use super::problem::{Cause, Leftovers, StageProblem, UserFile};
 use lote_api::job_files::{StoredResults, count_files};
 use lote_api::stored_jobs::pruning::is_prunable;
 use lote_api::stored_jobs::state::{Finding, JudgedFile, OldStartNode, ResultState, Verdict};
@@ -100,9 +100,12 @@ impl StageReport<'_> {
         if let Some((path, count)) = self.find(|judged| judged.finding == Finding::InputGoneLater) {
             causes.push(Cause::InputsGone { count, path });
         }
-        let paths = self.paths_with(Finding::Edited);
-        if !paths.is_empty() {
-            causes.push(Cause::Edited { paths });
+        let edited = self.verdict.files.iter().filter(|judged| judged.finding == Finding::Edited);
+        let files: Vec<UserFile> = edited
+            .map(|judged| UserFile { path: self.path(judged), serial: judged.file.serial })
+            .collect();
+        if !files.is_empty() {
+            causes.push(Cause::Edited { files });
         }
         causes.into_iter().map(|cause| StageProblem::new(&self.job.id, cause)).collect()
     }

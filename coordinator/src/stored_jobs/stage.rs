@@ -1,27 +1,29 @@
 //! Gathers what [`judge`] needs for one stage of a pipeline: its recipe, today's inputs, and its
 //! results. Fingerprints use the owner's key, but files are read with the caller's rights.
 
-use super::StorageReader;
 use super::fingerprint::{InputHasher, InputSources, ResolvedPackages};
 use super::problem::{Cause, StageProblem};
 use super::recipes::{self, SavedRecipe};
+use super::{StorageReader, stamp_of};
 use crate::api::batch::BatchCaller;
 use crate::api::error::{Code, Error};
 use crate::api::retries;
 use crate::auth::rights::{Right, is_allowed};
+use crate::chunks::lost_files::LossReport;
 use crate::chunks::storage::FileStorage;
 use crate::engine::Engine;
 use lote_api::stored_jobs::recipe::{Recipe, RecipeTask, StageId};
+use lote_api::stored_jobs::results::ResultIndex;
 use lote_api::stored_jobs::state::{
     EachInput, Finding, JudgedFile, OldStartNode, StageInputs, StageResults, TaskInputs, Verdict,
     judge,
 };
 use lote_core::state::Cluster;
-use lote_shared::chunks::ChunkStore;
+use lote_shared::chunks::{ChunkStore, Manifest, read};
 use lote_shared::file_selection::FileSelection;
 use lote_types::model::PoolId;
 use lote_types::model::result_stamp::{Digest, Fingerprint};
-use lote_types::spec::stored_job::{InputPath, STORAGE_PREFIX, StoredFolder};
+use lote_types::spec::stored_job::{InputPath, STORAGE_PREFIX, StoredFolder, StoredJob};
 use std::collections::BTreeSet;
 
 pub(crate) struct Stage {
@@ -91,12 +93,13 @@ pub(crate) async fn read_stages<T: Send + 'static>(
 ) -> Result<T, Error> {
     let engine = engine.clone();
     let chunks = files.chunks.clone();
+    let losses = files.losses.get();
     let caller = caller.clone();
 
     let read = move || {
         let person = engine.read(|cluster| caller.who(cluster).person().cloned());
         let storage = StorageReader { engine: &engine, account: caller.account, person };
-        work(&StageReader { storage, chunks: &chunks, caller: &caller })
+        work(&StageReader { storage, chunks: &chunks, losses: &losses, caller: &caller })
     };
     tokio::task::spawn_blocking(read).await.unwrap_or_else(|_| Err(Code::InternalError.into()))
 }
@@ -105,6 +108,7 @@ pub(crate) async fn read_stages<T: Send + 'static>(
 pub(crate) struct StageReader<'a> {
     pub storage: StorageReader<'a>,
     pub chunks: &'a ChunkStore,
+    losses: &'a LossReport,
     pub caller: &'a BatchCaller,
 }
 
@@ -127,9 +131,49 @@ impl<'a> StageReader<'a> {
             return Err(Unchecked::Container(name.to_owned()));
         }
 
-        let results = self.storage.results(&saved.recipe.job);
+        let results = self.results(&saved.recipe.job);
         let stage = self.observe(saved.recipe, results).ok_or(Unchecked::NoRecipe)?;
         Ok(Stage { serial: saved.serial, ..stage })
+    }
+
+    /// Reads the folder of a job's results, in which a lost file counts as missing.
+    pub fn results(&self, job: &StoredJob) -> StageResults {
+        let mut results = self.storage.results(job);
+        if let Some(folder) = &job.results {
+            self.mark_lost(folder, &mut results.index);
+        }
+        results
+    }
+
+    /// Marks the lost files among those that `index` has from this folder.
+    pub fn mark_lost(&self, folder: &StoredFolder, index: &mut ResultIndex) {
+        if self.losses.file_count == 0 {
+            return;
+        }
+
+        let mut suspects = Vec::new();
+        self.storage.visit_folder(folder, &mut |_, blob| {
+            if !self.losses.is_intact(&blob.content)
+                && let Some(stamp) = stamp_of(blob)
+            {
+                suspects.push((stamp.task.value, blob.version.etag, blob.content));
+            }
+        });
+        for (value, serial, content) in suspects {
+            if self.is_still_lost(&content) {
+                index.mark_lost(value, serial);
+            }
+        }
+    }
+
+    /// The report of losses lags behind a task that has just stored the same content again.
+    fn is_still_lost(&self, content: &Manifest) -> bool {
+        let mut is_lost = false;
+        let walked = read::references(self.chunks, content, &mut |id| {
+            is_lost =
+                is_lost || (self.losses.chunks.contains(&id) && self.chunks.read(id).is_err());
+        });
+        is_lost || walked.is_err()
     }
 
     /// A recipe has the readers of its job. Sharing ends with the job's deletion.

@@ -6,6 +6,7 @@
 //!            stamps of the results ─┘              └─► the results that may be pruned
 //! ```
 
+pub mod aside;
 pub mod checks;
 pub mod local_facts;
 pub mod pairing;
@@ -17,6 +18,7 @@ pub mod recipe;
 pub mod results;
 pub mod resume;
 pub mod selection;
+pub mod stage_setup;
 pub mod state;
 pub mod submitting;
 
@@ -26,6 +28,9 @@ use lote_types::model::result_stamp::Digest;
 use lote_types::spec::stored_job::{InputPath, STORAGE_PREFIX, StoredFolder};
 use results::ResultFile;
 use serde::{Deserialize, Serialize};
+
+/// What `lote make` puts before a line for bash. Fingerprints cover it, so it must never change.
+pub const BASH_PREFIX: &str = "set -eo pipefail; ";
 
 /// Takes one of the pages of a submission, and answers with today's fingerprint of each of its
 /// tasks, or with `null` for a task that lacks an input.

@@ -11,7 +11,7 @@ use lote_client::jobs::retry::{plan, run};
 use lote_client::jobs::{labels, python_calls, reference};
 use lote_client::{Client, encode_segment, hints};
 use lote_jobs::sent_files::origin_record::{CollectRecord, FileChanges};
-use lote_jobs::submit::table_rows;
+use lote_jobs::submit::{table_rows, warn_about_newer_script};
 use lote_jobs::{follow, local_programs, sent_files};
 use lote_terminal::output::OutputFormat;
 use lote_terminal::{Output, note, output, say};
@@ -110,6 +110,9 @@ pub async fn main(arguments: &RetryArguments) -> anyhow::Result<ExitCode> {
         );
     }
 
+    if arguments.tasks.is_none() {
+        warn_about_newer_script(&client, name).await;
+    }
     let has_changed_programs = local_programs::warn_if_changed(&client, name).await;
     let request = RetryRequest { has_changed_programs, ..request };
     let RetryResponse { job, tasks, waiting_again, .. } = if plan.parts.is_empty() {

@@ -106,7 +106,7 @@ async fn wait_and_report(
     resume: Option<&StoredResume>,
     earlier_runs: &EndedRuns,
 ) -> anyhow::Result<WaitOutcome> {
-    let Some(ended) = EndedJob::wait_for(client, job, earlier_runs).await? else {
+    let Some(ended) = EndedJob::wait_for(client, job, earlier_runs, None).await? else {
         return Ok(WaitOutcome::Interrupted);
     };
     match output {
@@ -139,17 +139,31 @@ async fn wait_and_report(
 /// A job that a command has followed to its end.
 pub(crate) struct EndedJob {
     counts: ReportedTaskCounts,
+    /// See [`of_last_submission`].
+    own_tasks: Option<u64>,
     has_reached_max_failures: bool,
     /// The rows of the table of failures.
     pub failures: Vec<FailureSummary>,
 }
 
 impl EndedJob {
+    /// Waits for a stage of `lote make`, and shows only the `tasks` that it has today. Returns
+    /// `None` after Ctrl-C.
+    pub async fn wait_for_stage(
+        client: &Client,
+        job: &str,
+        tasks: u64,
+    ) -> anyhow::Result<Option<EndedJob>> {
+        // A stored job copies nothing back, so its earlier runs do not matter.
+        EndedJob::wait_for(client, job, &EndedRuns::default(), Some(tasks)).await
+    }
+
     /// Shows the job's progress, and pulls its results. Returns `None` after Ctrl-C.
-    pub async fn wait_for(
+    async fn wait_for(
         client: &Client,
         job: &str,
         earlier_runs: &EndedRuns,
+        own_tasks: Option<u64>,
     ) -> anyhow::Result<Option<EndedJob>> {
         labels::look_up(client, job).await;
         let style =
@@ -157,7 +171,7 @@ impl EndedJob {
         let bar = ProgressBar::new(0).with_style(style).with_prefix(labels::label(job));
 
         let completion = async {
-            let ended = poll_until_complete(client, job, &bar).await;
+            let ended = poll_until_complete(client, job, own_tasks, &bar).await;
             // Pull the results even if the job was cancelled; skip them only after a transient
             // error.
             if !ended.as_ref().is_err_and(lote_client::is_transient) {
@@ -183,7 +197,7 @@ impl EndedJob {
         } else {
             Vec::new()
         };
-        Ok(Some(EndedJob { counts, has_reached_max_failures, failures }))
+        Ok(Some(EndedJob { counts, own_tasks, has_reached_max_failures, failures }))
     }
 
     pub fn has_succeeded(&self) -> bool {
@@ -201,7 +215,8 @@ impl EndedJob {
 
     /// Prints the counts, and why tasks have failed.
     pub async fn print(&self, client: &Client, job: &str) {
-        let ReportedTaskCounts { active, succeeded, failed, .. } = self.counts;
+        let ReportedTaskCounts { active, succeeded, failed, .. } =
+            of_last_submission(self.counts, self.own_tasks);
         let not_run = if active > 0 { format!(", {active} not run") } else { String::new() };
         outln!("job {}: {succeeded} succeeded, {failed} failed{not_run}", labels::label(job));
         usage_summary::print(client, job).await;
@@ -215,6 +230,14 @@ impl EndedJob {
             note!("{line}");
         }
     }
+}
+
+/// Leaves out the tasks that only earlier submissions had, if the last one has `own_tasks`. Those
+/// have all succeeded, because a resume deletes the others.
+fn of_last_submission(counts: ReportedTaskCounts, own_tasks: Option<u64>) -> ReportedTaskCounts {
+    let unsuccessful = counts.active + counts.running + counts.failed;
+    let succeeded = own_tasks.map_or(counts.succeeded, |tasks| tasks.saturating_sub(unsuccessful));
+    ReportedTaskCounts { succeeded, ..counts }
 }
 
 /// Suggests what to do about the failed tasks of a job.
@@ -303,6 +326,7 @@ async fn fetch_progress(client: &Client, job: &str) -> anyhow::Result<JobProgres
 async fn poll_until_complete(
     client: &Client,
     job: &str,
+    own_tasks: Option<u64>,
     bar: &ProgressBar,
 ) -> anyhow::Result<CompletedJob> {
     let mut idle_polls = 0;
@@ -313,7 +337,7 @@ async fn poll_until_complete(
     loop {
         let JobProgressReport { run, state, terminate_reason, counts } =
             fetch_progress(client, job).await.context("could not read the job's progress")?;
-        let completed = counts.succeeded + counts.failed;
+        let completed = of_last_submission(counts, own_tasks).succeeded + counts.failed;
         let total = counts.active + counts.running + completed;
         // A stored job has no task if all its results were up to date.
         ensure!(

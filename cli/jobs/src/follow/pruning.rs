@@ -26,42 +26,42 @@ impl Pruning {
     /// Call this when the job has ended.
     pub async fn run(&self, client: &Client) -> anyhow::Result<()> {
         let Some(folder) = &self.request.stage.folder else { return Ok(()) };
-        let Some((mut files, kept)) = self.fetch_obsolete(client).await? else { return Ok(()) };
+        let fetch = async || {
+            let request = routes::PLAN_PRUNING.body(&self.request)?;
+            with_retries(|| client.call(request.clone())).await.context("--prune")?.read()
+        };
+        self.apply(client, folder, fetch().await?, fetch).await.map(drop)
+    }
 
-        if !files.is_empty() && needs_confirmation(self.results_before, kept) {
-            if !self.confirm(kept)? {
-                return Ok(());
+    /// Deletes the files of a plan from `folder`, and returns their number.
+    pub async fn apply(
+        &self,
+        client: &Client,
+        folder: &StoredFolder,
+        plan: PrunePlan,
+        fetch_again: impl AsyncFnOnce() -> anyhow::Result<PrunePlan>,
+    ) -> anyhow::Result<u64> {
+        let Some((mut files, kept)) = read_plan(plan) else { return Ok(0) };
+
+        // An earlier command may have set the files aside.
+        let is_aside = self.request.stage.folder.as_ref() != Some(folder);
+        let with_aside = if is_aside { kept + files.len() as u64 } else { 0 };
+        let before = self.results_before.max(with_aside);
+
+        if !files.is_empty() && needs_confirmation(before, kept) {
+            if !Pruning::confirm(before, kept)? {
+                return Ok(0);
             }
 
             // Much may have happened while the question was open.
-            let Some((still_obsolete, _)) = self.fetch_obsolete(client).await? else {
-                return Ok(());
-            };
+            let Some((still_obsolete, _)) = read_plan(fetch_again().await?) else { return Ok(0) };
             let still_obsolete = BTreeSet::from_iter(still_obsolete);
             files.retain(|file| still_obsolete.contains(file));
         }
-        delete(client, folder, &files).await
+        delete(client, folder, &files).await.map(|()| files.len() as u64)
     }
 
-    /// Returns the files and the number of other results, or warns that nothing may be deleted.
-    async fn fetch_obsolete(
-        &self,
-        client: &Client,
-    ) -> anyhow::Result<Option<(Vec<ObsoleteFile>, u64)>> {
-        let request = routes::PLAN_PRUNING.body(&self.request)?;
-        let answer = with_retries(|| client.call(request.clone())).await;
-
-        match answer.context("--prune")?.read()? {
-            PrunePlan::Delete { files, kept } => Ok(Some((files, kept))),
-            PrunePlan::Refuse(obstacle) => {
-                note!("warning: --prune keeps the obsolete results, because {obstacle}");
-                Ok(None)
-            }
-        }
-    }
-
-    fn confirm(&self, kept: u64) -> anyhow::Result<bool> {
-        let before = self.results_before;
+    fn confirm(before: u64, kept: u64) -> anyhow::Result<bool> {
         let loss = format!("the job had {before} results, and would keep only {kept}");
         if std::io::stdin().is_terminal() && Output::Stderr.is_terminal() {
             return confirmation::ask(&format!("lote: {loss}; delete the obsolete ones?"));
@@ -72,6 +72,17 @@ impl Pruning {
              deleted on purpose, repeat the command in a terminal and confirm"
         );
         Ok(false)
+    }
+}
+
+/// Returns the files and the number of other results, or warns that nothing may be deleted.
+fn read_plan(plan: PrunePlan) -> Option<(Vec<ObsoleteFile>, u64)> {
+    match plan {
+        PrunePlan::Delete { files, kept } => Some((files, kept)),
+        PrunePlan::Refuse(obstacle) => {
+            note!("warning: --prune keeps the obsolete results, because {obstacle}");
+            None
+        }
     }
 }
 

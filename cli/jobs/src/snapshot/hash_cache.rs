@@ -4,6 +4,8 @@
 use lote_shared::clock;
 use lote_shared::snapshots::index::{BYTES_MAX, EntryContent};
 use lote_types::protocol::codec;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File, Metadata};
 use std::io::{self, Read};
@@ -33,10 +35,10 @@ pub fn is_recent(metadata: &Metadata) -> bool {
 
 /// The hash cache of a folder. Its lock excludes the user's other commands that send the same
 /// folder. If the cache is not writable, all files are read each time.
-pub struct HashCache {
+pub struct HashCache<T = EntryContent> {
     file: Option<File>,
-    known: BTreeMap<FileStamp, EntryContent>,
-    used: BTreeMap<FileStamp, EntryContent>,
+    known: BTreeMap<FileStamp, T>,
+    used: BTreeMap<FileStamp, T>,
 }
 
 fn cache_path(folder: &Path) -> Option<PathBuf> {
@@ -84,7 +86,13 @@ fn open_locked(path: &Path) -> Option<File> {
 }
 
 impl HashCache {
-    pub fn open(folder: &Path) -> HashCache {
+    pub fn content(&mut self, path: &Path, metadata: &Metadata) -> io::Result<EntryContent> {
+        self.get_or_read(metadata, || EntryContent::of_file(File::open(path)?.take(metadata.len())))
+    }
+}
+
+impl<T: Clone + PartialEq + Serialize + DeserializeOwned> HashCache<T> {
+    pub fn open(folder: &Path) -> HashCache<T> {
         let file = cache_path(folder).and_then(|path| open_locked(&path));
         let mut bytes = Vec::new();
         file.iter().for_each(|file| _ = file.take(BYTES_MAX).read_to_end(&mut bytes));
@@ -96,11 +104,15 @@ impl HashCache {
         HashCache { file, known: known.unwrap_or_default(), used: BTreeMap::new() }
     }
 
-    pub fn content(&mut self, path: &Path, metadata: &Metadata) -> io::Result<EntryContent> {
+    pub fn get_or_read<E>(
+        &mut self,
+        metadata: &Metadata,
+        read: impl FnOnce() -> Result<T, E>,
+    ) -> Result<T, E> {
         let is_recent = is_recent(metadata);
         let content = match self.known.get(&file_stamp(metadata)) {
             Some(cached) => cached.clone(),
-            None => EntryContent::of_file(File::open(path)?.take(metadata.len()))?,
+            None => read()?,
         };
 
         self.used.extend((!is_recent).then(|| (file_stamp(metadata), content.clone())));

@@ -2,12 +2,14 @@
 //! Lote's own files, and the by-products in a stored job's project. Blocking.
 
 use super::{display_path, python_environments};
+use crate::result_folder;
 use anyhow::Context;
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
 use lote_client::text_encoding;
 use lote_shared::snapshots::write_back::DRAFT_PREFIX;
 use lote_shared::snapshots::{PRIVATE_NAMES, is_conflicts_folder};
 use lote_types::protocol::folder::MARKER_PREFIX;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 pub const IGNORE_FILE: &str = ".loteignore";
@@ -34,6 +36,8 @@ pub enum Exclusion {
 pub struct ProjectRules {
     /// The files from which the job reads its tasks.
     pub lists: Vec<PathBuf>,
+    /// The local inputs of a stage, and the links that lead to them. Each task gets only its own.
+    pub inputs: BTreeSet<PathBuf>,
     /// The folder in which the user works. In other trees, `*.log` may be the job's data.
     pub current_folder: PathBuf,
 }
@@ -51,9 +55,15 @@ impl ProjectRules {
             return Some(Exclusion::Internal);
         }
 
+        if !is_folder && self.inputs.contains(path) {
+            return Some(Exclusion::Internal);
+        }
+
         let is_hidden = name.starts_with('.');
         let is_by_product = if is_folder {
-            name == BYTECODE_FOLDER || (is_hidden && !python_environments::is_installation(path))
+            name == BYTECODE_FOLDER
+                || (is_hidden && !python_environments::is_installation(path))
+                || result_folder::is_marked(path)
         } else {
             let is_swap_file =
                 is_hidden && name.rsplit_once(".sw").is_some_and(|(_, end)| end.len() == 1);

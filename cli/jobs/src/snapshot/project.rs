@@ -39,13 +39,14 @@ pub struct ProjectListing {
 }
 
 impl ProjectListing {
-    /// `named_paths` are the paths that the job mentions, and `lists` the files from which it reads
-    /// its tasks. Blocking.
+    /// `named_paths` are the paths that the job mentions, `lists` the files from which it reads its
+    /// tasks, and `inputs` its local inputs, relative to the current folder. Blocking.
     pub fn new(
         options: &SnapshotArguments,
         program: Option<&str>,
         named_paths: &[PathBuf],
         lists: &[&Path],
+        inputs: &[&Path],
     ) -> anyhow::Result<ProjectListing> {
         let current = std::env::current_dir().context("could not find the current folder")?;
         let is_current = |folder: &PathBuf| folder.canonicalize().is_ok_and(|real| real == current);
@@ -59,6 +60,11 @@ impl ProjectListing {
             mount == ProjectMount::BeneathScratch && options.policy()? != SnapshotPolicy::Always;
         let rules = ProjectRules {
             lists: lists.iter().map(|list| normalize(list)).collect(),
+            inputs: inputs
+                .iter()
+                .flat_map(|input| input.ancestors())
+                .map(|path| current.join(path))
+                .collect(),
             current_folder: current.clone(),
         };
         let listing = SnapshotListing::new(

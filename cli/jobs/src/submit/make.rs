@@ -1,177 +1,330 @@
 //! `lote make`: submits one stage of a pipeline as `lote submit --resume --wait` would, and exits
-//! with 0 only if the stage's results equal those of a fresh run.
+//! with 0 only if the stage holds exactly the results of this command's tasks.
 //!
 //! ```text
-//!   options ─► plan ─► any problem? ─► submit ─► wait ─► prune ─► any problem? ─► exit code 0
-//!                       └► refuse, and change nothing              └► exit code 1
+//!   options ─► mirror the local inputs ─► plan ─► any problem? ─► refuse
+//!                                                      ▼
+//!   set results aside ─► submit ─► wait ─► free space ─► any problem? ─► exit code 1
+//!                                                             ▼
+//!                                                  deliver to a local folder ─► exit code 0
 //! ```
 //!
 //! The coordinator finds the problems ([`lote_api::stored_jobs::problems`]). Whatever keeps this
 //! command from getting that answer is a failure too.
 
+mod checksums;
+mod deliver;
+mod finish;
+mod local_inputs;
+mod mirror;
+mod moves;
 mod options;
 mod outcome;
 mod shell_line;
 
 pub use options::MakeArguments;
 
-use super::stored_job::PendingJob;
-use super::{CreatedJob, SubmitArguments, dry_run, script_options};
-use crate::follow::progress::{EndedJob, INTERRUPTED_EXIT_CODE};
-use crate::follow::stored_files;
-use crate::local_programs;
-use crate::snapshot::pull::EndedRuns;
-use anyhow::{Context, bail, ensure};
-use lote_api::job_files::JobFiles;
+use super::prepare::SubmitDestination;
+use super::stored_job::{EmptySelection, PendingJob, StoredSubmission};
+use super::{SubmitArguments, TasksToSubmit, dry_run, script_options};
+use anyhow::{anyhow, bail, ensure};
+use deliver::LocalFolder;
+use finish::SubmittedStage;
+use local_inputs::InputOptions;
+use lote_api::job_files::removal_line;
+use lote_api::routes;
+use lote_api::stored_jobs::local_facts::{Locale, StageOrigin};
 use lote_api::stored_jobs::plan::{RECIPE_TASKS_MAX, REQUEST_BYTES_MAX};
-use lote_api::stored_jobs::problems::{Problem, ProblemKind, StageCheck};
+use lote_api::stored_jobs::problems::{Problem, StageCheck};
+use lote_api::stored_jobs::recipe::StageId;
+use lote_api::stored_jobs::stage_setup::{SetupRequest, StageSetup};
 use lote_api::stored_jobs::submitting::PlannedJob;
-use lote_client::Client;
 use lote_client::common_options::client;
+use lote_client::{Client, is_unknown_route};
 use lote_terminal::note;
-use lote_terminal::output::OutputFormat;
-use lote_types::model::result_stamp::Digest;
+use lote_types::spec::stored_job::{StoredFolder, split_path};
+use mirror::MirrorUpdate;
 use outcome::MakeOutcome;
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::ExitCode;
 
-pub async fn main(arguments: MakeArguments) -> anyhow::Result<ExitCode> {
-    let mut arguments = arguments.into_submit_arguments()?;
-    arguments.take_input()?;
-    script_options::apply_directives(&mut arguments)?;
-    ensure!(
-        arguments.after.is_empty() && !arguments.when.hold,
-        "`lote make` starts its job at once; remove the script's #SBATCH lines for --dependency \
-         and --hold, or use `lote submit`"
-    );
-
-    let client = client(&arguments.common)?;
-    arguments.resolve_jobs(&client).await?;
-    if arguments.dry_run {
-        return dry_run::print(&arguments).await;
-    }
-
-    let mut pending = PendingJob::plan(&client, &arguments).await?;
-    let folder = pending.planned.results().map(ToString::to_string).unwrap_or_default();
-    let check = check_plan(&arguments, &mut pending.planned)?;
-    if !check.problems.is_empty() {
-        let job = arguments.id.clone().unwrap_or_default();
-        let outcome = MakeOutcome { job, folder, ended: None, check };
-        return outcome.report(&client, arguments.common.output).await;
-    }
-
-    let created = pending.submit(&client, &arguments).await?;
-    follow(&client, created, folder, arguments.common.output).await
+/// What `lote make` adds to the options of a job.
+#[derive(Debug, Clone)]
+pub(super) struct StageSettings {
+    pub origin: StageOrigin,
+    /// The locale of the stage's first run.
+    pub locale: Option<Locale>,
+    /// The files of the current folder that reach the tasks through the mirror.
+    pub local_inputs: BTreeSet<String>,
 }
 
-/// Tells a dry run why the real command would submit nothing.
-pub(super) fn warn_about_refusal(
-    arguments: &SubmitArguments,
-    planned: &mut PlannedJob,
-) -> anyhow::Result<()> {
-    if let Some(problem) = check_plan(arguments, planned)?.problems.last() {
-        note!(
-            "warning: the job would be refused now, because {}; {}",
-            problem.message,
-            problem.remedy
-        );
+pub async fn main(arguments: MakeArguments) -> anyhow::Result<ExitCode> {
+    let options::ResolvedOptions { mut arguments, origin, local_folder } = arguments.resolve()?;
+    let client = client(&arguments.common)?;
+    arguments.resolve_jobs(&client).await?;
+
+    let mut stage = Stage::open(&client, &arguments, origin, local_folder).await?;
+    stage.complete_options(&mut arguments)?;
+    let (mut stored, task_set) = stage.read_tasks(&arguments).await?;
+
+    let inputs = if stage.has_local_inputs { task_set.inputs_by_task() } else { Vec::new() };
+    let update = stage.compare_mirror(&inputs).await?;
+    arguments.stage = Some(stage.settings(update.as_ref()));
+    let update = update.filter(|update| !update.is_empty());
+    let name_conflict = update.as_ref().and_then(|_| stage.find_name_conflict());
+
+    if arguments.dry_run {
+        if let Some(update) = update {
+            note!("would upload {}; some checks have to wait for that", update.describe_uploads());
+            stored.unsent_changes = inputs.iter().map(|inputs| update.reason_for(inputs)).collect();
+        }
+        return stage.preview(&arguments, stored, task_set, name_conflict).await;
     }
+
+    if let Some(problem) = name_conflict {
+        let check = StageCheck { problems: vec![problem], unchecked: Vec::new() };
+        return stage.refuse(&arguments, check).await;
+    }
+    if let Some(update) = update {
+        fetch_setup(&client, &stage.id, true).await?;
+        update.apply(&client).await?;
+    }
+
+    let mut pending = PendingJob::plan_tasks(&client, &arguments, stored, task_set).await?;
+    let check = stage.check_plan(&arguments, &mut pending.planned)?;
+    if !check.problems.is_empty() {
+        return stage.refuse(&arguments, check).await;
+    }
+
+    let submitted = SubmittedStage::submit(&client, &arguments, stage.id, pending).await?;
+    submitted.finish(&client, stage.local_folder.as_ref(), arguments.common.output).await
+}
+
+/// Refuses a stage that is too large for a recipe, without which its results cannot be checked.
+/// `bytes` may be a lower bound of the size of its tasks.
+pub(super) fn check_size(tasks: u64, bytes: u64) -> anyhow::Result<()> {
+    ensure!(
+        tasks <= RECIPE_TASKS_MAX && bytes <= REQUEST_BYTES_MAX as u64,
+        "a stage of `lote make` can have at most {RECIPE_TASKS_MAX} tasks and {} MiB of commands, \
+         and this one has {tasks} tasks with at least {} MiB; split it, or use `lote submit`",
+        REQUEST_BYTES_MAX >> 20,
+        bytes >> 20
+    );
     Ok(())
 }
 
-/// Returns the problems that forbid the submission. Lets the job adopt its name if the folder from
-/// which it was made is gone.
-fn check_plan(arguments: &SubmitArguments, planned: &mut PlannedJob) -> anyhow::Result<StageCheck> {
-    shell_line::check_array_variables(arguments, &planned.selected.environment)?;
-    ensure!(
-        planned.has_recipe(),
-        "`lote make` cannot check this job's results, so it has submitted nothing. It needs \
-         cluster version 17 (see `lote upgrade status`), and a job with at most \
-         {RECIPE_TASKS_MAX} tasks and {} MiB of commands; split a larger job, or use `lote \
-         submit`",
-        REQUEST_BYTES_MAX >> 20
-    );
-    let Some(mut check) = planned.plan.check.take() else {
-        bail!(
-            "`lote make` needs cluster version 17 (see `lote upgrade status`); until then, use \
-             `lote submit --id NAME --resume --wait`"
+/// A stage before its submission.
+struct Stage<'a> {
+    client: &'a Client,
+    id: StageId,
+    /// The job's id as it was typed.
+    job: String,
+    origin: StageOrigin,
+    local_folder: Option<LocalFolder>,
+    /// `None` below cluster version 18.
+    setup: Option<StageSetup>,
+    has_local_inputs: bool,
+}
+
+impl<'a> Stage<'a> {
+    async fn open(
+        client: &'a Client,
+        arguments: &SubmitArguments,
+        origin: StageOrigin,
+        local_folder: Option<LocalFolder>,
+    ) -> anyhow::Result<Stage<'a>> {
+        let job = arguments.id.clone().unwrap_or_default();
+        let folder = arguments.store.store_in.as_deref().map(StoredFolder::parse);
+        let id = StageId { job: job.to_ascii_lowercase(), folder };
+
+        let setup = fetch_setup(client, &id, false).await?;
+        Ok(Stage { client, id, job, origin, local_folder, setup, has_local_inputs: false })
+    }
+
+    /// Turns local paths into stored ones, and applies the `#SBATCH` lines of a script.
+    fn complete_options(&mut self, arguments: &mut SubmitArguments) -> anyhow::Result<()> {
+        let SubmitArguments { each, each_folder, files, .. } = arguments;
+        let mirror = self.setup.as_ref().map(|setup| setup.mirror.as_str());
+        self.has_local_inputs =
+            local_inputs::rewrite(InputOptions { each, each_folder, files }, mirror)?;
+        arguments.stage = Some(self.settings(None));
+
+        arguments.take_input()?;
+        script_options::apply_directives(arguments)?;
+        ensure!(
+            arguments.after.is_empty() && !arguments.when.hold,
+            "`lote make` starts its job at once; remove the script's #SBATCH lines for \
+             --dependency and --hold, or use `lote submit`"
         );
-    };
-
-    if let Some(claim) = planned.plan.name_claim.take() {
-        let is_from_this_machine =
-            arguments.origin.as_ref().is_some_and(|here| here.machine == claim.origin.machine);
-        // A folder that cannot be looked at may still exist.
-        let is_gone = Path::new(&claim.origin.folder).try_exists().is_ok_and(|exists| !exists);
-        if is_from_this_machine && is_gone {
-            planned.adopt_name();
-        } else {
-            check.problems.extend(claim.conflict);
-        }
+        arguments.array.iter().try_for_each(|numbers| check_size(numbers.count(), 0))
     }
-    Ok(check)
-}
 
-/// Waits for the submitted job, prunes if that was asked for, and has the results checked.
-async fn follow(
-    client: &Client,
-    created: CreatedJob,
-    folder: String,
-    output: OutputFormat,
-) -> anyhow::Result<ExitCode> {
-    let CreatedJob { id: job, resume, .. } = created;
-    // A stored job copies nothing back, so its earlier runs do not matter.
-    let Some(ended) = EndedJob::wait_for(client, &job, &EndedRuns::default()).await? else {
-        return Ok(ExitCode::from(INTERRUPTED_EXIT_CODE));
-    };
-    if output == OutputFormat::Text {
-        ended.print(client, &job).await;
-        for hint in shell_line::explain_failures(&ended.failures) {
-            note!("{hint}");
+    fn settings(&self, mirror: Option<&MirrorUpdate>) -> StageSettings {
+        StageSettings {
+            origin: self.origin.clone(),
+            locale: self.setup.as_ref().and_then(|setup| setup.locale.clone()),
+            local_inputs: mirror.map(|mirror| mirror.files.clone()).unwrap_or_default(),
         }
     }
 
-    if let Some(pruning) = resume.as_ref().and_then(|resume| resume.pruning.as_ref()) {
-        pruning.run(client).await?;
+    async fn read_tasks(
+        &self,
+        arguments: &SubmitArguments,
+    ) -> anyhow::Result<(StoredSubmission, TasksToSubmit)> {
+        let local_pattern =
+            arguments.stored_selection().map(split_path).and_then(|(container, pattern)| {
+                (container == self.setup.as_ref()?.mirror).then_some(pattern)
+            });
+        let local_files = match arguments.file_selection().zip(local_pattern) {
+            Some((selection, pattern)) => Some(local_inputs::list_candidates(selection, pattern)?),
+            None => None,
+        };
+
+        match StoredSubmission::begin_with(self.client, arguments, local_files).await {
+            Err(error) if error.is::<EmptySelection>() => {
+                Err(self.explain_empty_selection(error, local_pattern))
+            }
+            begun => begun,
+        }
     }
 
-    // No recipe has the serial 0, so a job whose recipe was not saved has a problem.
-    let serial = resume.and_then(|resume| resume.recipe_serial).unwrap_or_default();
-    let JobFiles { results, warnings, notes, check, local_programs, .. } =
-        stored_files::fetch_for_make(client, &job, serial)
-            .await
-            .context("could not check the job's results")?;
-    if let Some(results) = &results {
-        note!("{}", stored_files::summarize(results));
-    }
-    stored_files::print_remarks(&warnings, &notes);
+    /// An empty selection resembles a typo or an unmounted disk, so it removes no result.
+    fn explain_empty_selection(
+        &self,
+        error: anyhow::Error,
+        local_pattern: Option<&str>,
+    ) -> anyhow::Error {
+        let reason = match local_pattern {
+            Some(pattern) => format!(
+                "`./{pattern}` selects nothing; --each takes the files that are not hidden, and \
+                 --each-folder the folders that have files"
+            ),
+            None => error.to_string(),
+        };
+        if self.setup.as_ref().is_none_or(|setup| setup.origin.is_none()) {
+            return anyhow!(reason);
+        }
 
-    let mut check = check.with_context(|| {
-        format!(
-            "could not check the results of job `{job}`, because the job or {folder} has been \
-             deleted; repeat this command"
+        anyhow!(
+            "{reason}. The stage keeps its results. If its inputs are gone for good, remove it \
+             from the commands of later stages, and delete it:{} && lote job delete {}",
+            removal_line(&[self.results()]),
+            self.job
         )
-    })?;
-    if let Some(problem) = find_changed_program(&job, local_programs) {
-        check.problems.insert(0, problem);
     }
-    MakeOutcome { job, folder, ended: Some(ended), check }.report(client, output).await
+
+    async fn compare_mirror(&self, inputs: &[Vec<String>]) -> anyhow::Result<Option<MirrorUpdate>> {
+        let setup = match &self.setup {
+            // A stage that no longer has local inputs drops their copies.
+            Some(setup) if self.has_local_inputs || setup.mirrored_files > 0 => setup,
+            _ => return Ok(None),
+        };
+
+        let update = MirrorUpdate::find(self.client, &self.id.job, setup, inputs).await?;
+        if let Some(folder) = &self.local_folder {
+            folder.check_inputs(&update.files)?;
+        }
+        Ok(Some(update))
+    }
+
+    /// Only the place to which the stage's name belongs may change its mirror.
+    fn find_name_conflict(&self) -> Option<Problem> {
+        let claimed = self.setup.as_ref()?.origin.as_ref()?;
+        (*claimed != self.origin && !self.is_gone(claimed))
+            .then(|| Problem::name_in_use(&self.id.job, claimed, "with other local inputs"))
+    }
+
+    /// A folder that cannot be looked at may still exist.
+    fn is_gone(&self, place: &StageOrigin) -> bool {
+        place.machine == self.origin.machine
+            && Path::new(&place.folder).try_exists().is_ok_and(|exists| !exists)
+    }
+
+    /// Returns the problems that forbid the submission. Lets the job adopt its name if the folder
+    /// from which it was made is gone.
+    fn check_plan(
+        &self,
+        arguments: &SubmitArguments,
+        planned: &mut PlannedJob,
+    ) -> anyhow::Result<StageCheck> {
+        shell_line::check_scripts(arguments, &planned.selected.environment)?;
+        ensure!(
+            planned.has_recipe(),
+            "`lote make` cannot check this job's results, so it has submitted nothing. It needs \
+             cluster version 17 (see `lote upgrade status`), and a job with at most \
+             {RECIPE_TASKS_MAX} tasks and {} MiB of commands; split a larger job, or use `lote \
+             submit`",
+            REQUEST_BYTES_MAX >> 20
+        );
+        let Some(mut check) = planned.plan.check.take() else {
+            bail!(
+                "`lote make` needs cluster version 17 (see `lote upgrade status`); until then, use \
+                 `lote submit --id NAME --resume --wait`"
+            );
+        };
+
+        if let Some(claim) = planned.plan.name_claim.take() {
+            if self.is_gone(&claim.origin) {
+                planned.adopt_name();
+            } else {
+                check.problems.extend(claim.conflict);
+            }
+        }
+        Ok(check)
+    }
+
+    /// The dry run. It also says why the real command would submit nothing.
+    async fn preview(
+        &self,
+        arguments: &SubmitArguments,
+        stored: StoredSubmission,
+        task_set: TasksToSubmit,
+        name_conflict: Option<Problem>,
+    ) -> anyhow::Result<ExitCode> {
+        let destination = SubmitDestination::find(self.client, arguments, None).await?;
+        let (mut planned, _) =
+            stored.plan(self.client, arguments, task_set.clone(), &destination).await?;
+        dry_run::print_effects(&planned);
+        if let Some(plan) = &planned.plan.moves {
+            moves::print(plan, true);
+        }
+
+        if let Some(problem) =
+            name_conflict.or(self.check_plan(arguments, &mut planned)?.problems.pop())
+        {
+            note!(
+                "warning: the job would be refused now, because {}; {}",
+                problem.message,
+                problem.remedy
+            );
+        }
+        dry_run::print_planned(arguments, task_set, planned)
+    }
+
+    async fn refuse(
+        &self,
+        arguments: &SubmitArguments,
+        check: StageCheck,
+    ) -> anyhow::Result<ExitCode> {
+        let outcome = MakeOutcome::refused(self.job.clone(), self.results(), check);
+        outcome.report(self.client, arguments.common.output).await
+    }
+
+    fn results(&self) -> String {
+        self.id.folder.as_ref().map(ToString::to_string).unwrap_or_default()
+    }
 }
 
-/// Tasks run the submitter's programs in place, so some may have run another version than others.
-fn find_changed_program(job: &str, programs: BTreeMap<String, Option<Digest>>) -> Option<Problem> {
-    // A program that was recorded and cannot be found now has changed too.
-    let (program, _) = programs.into_iter().find(|(path, recorded)| {
-        recorded.is_some() && local_programs::differs(path, *recorded) != Some(false)
-    })?;
-
-    Some(Problem {
-        kind: ProblemKind::Outdated,
-        job: job.to_owned(),
-        count: 1,
-        message: format!("`{program}` has changed while job `{job}` ran"),
-        example: Some(program),
-        remedy: "repeat this command".to_owned(),
-    })
+/// Returns `None` below cluster version 18.
+async fn fetch_setup(
+    client: &Client,
+    stage: &StageId,
+    creates_mirror: bool,
+) -> anyhow::Result<Option<StageSetup>> {
+    let request = SetupRequest { stage: stage.clone(), creates_mirror };
+    match client.ask_patiently(routes::SET_UP_STAGE.body(&request)?).await {
+        Err(error) if is_unknown_route(&error) => Ok(None),
+        answer => answer,
+    }
 }

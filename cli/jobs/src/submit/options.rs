@@ -1,5 +1,6 @@
 //! The first step of a submission: reads its options, from the command line and from scripts.
 
+pub(super) mod availability;
 pub mod env_file;
 pub mod getopt;
 pub(super) mod job_kind;

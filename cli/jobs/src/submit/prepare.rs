@@ -6,6 +6,7 @@ use super::output::{self, PatternValues};
 use super::stored_job::local_digest::{self, LocalDigest, LocalFiles};
 use super::stored_job::warn_about_widened_input;
 use super::task_command::CommandWithFiles;
+use super::task_set::list_entries;
 use super::workdir_and_env::PlaceArguments;
 use super::{
     SubmitArguments, TasksToSubmit, default_pool, file_warnings, job_id_from_name, new_job_id,
@@ -222,7 +223,8 @@ impl PreparedJob {
         process.implied_variables = place.find_implied(&environment);
         let code = command_texts(arguments, &command, &tasks);
         let local = if arguments.is_stored_job() {
-            local_digest::prepare(arguments, place, &code, &mut environment, &mut program)?
+            let values: Vec<&str> = list_entries(&tasks).iter().map(|entry| &*entry.name).collect();
+            local_digest::prepare(arguments, place, &code, &values, &mut environment, &mut program)?
         } else {
             LocalDigest::default()
         };
@@ -251,7 +253,7 @@ impl PreparedJob {
         let mut submission = Submission {
             is_person_optional: !place.is_here() && process.output.is_none(),
             command: program.command,
-            has_files_per_entry: has_files_per_entry(&tasks),
+            has_files_per_entry: list_entries(&tasks).iter().any(|entry| entry.files.is_some()),
             tasks,
             has_output_per_entry,
             process: ProcessSettings { functions, ..process },
@@ -324,11 +326,6 @@ fn from_options(
         share: arguments.share,
         ..Submission::default()
     })
-}
-
-fn has_files_per_entry(tasks: &SubmissionTasks) -> bool {
-    let SubmissionTasks::List { entries, .. } = tasks else { return false };
-    entries.iter().any(|entry| entry.files.is_some())
 }
 
 /// Refuses a submission that cannot work, and prints the warnings about its files.

@@ -6,6 +6,9 @@ mod kept_results;
 #[cfg(test)]
 mod tests;
 
+pub use kept_results::warn_about_newer_script;
+
+use super::task_set::list_entries;
 use super::{SubmitArguments, TasksToSubmit};
 use anyhow::{Context, ensure};
 use earlier_stages::EarlierStage;
@@ -44,7 +47,7 @@ impl ResumedJob {
         let Some(run) = fetch_next_run(client, job).await? else { return Ok(None) };
 
         let rows = latest_runs::fetch_task_rows(client, job).await?;
-        let has_table = list_entries(task_set).iter().any(|entry| entry.table_row.is_some());
+        let has_table = list_entries(&task_set.tasks).iter().any(|entry| entry.table_row.is_some());
         let stages = if has_table {
             EarlierStage::fetch_all(client, &arguments.after).await?
         } else {
@@ -79,7 +82,7 @@ impl ResumedJob {
             );
         }
 
-        let entries = list_entries(task_set);
+        let entries = list_entries(&task_set.tasks);
         let dependencies =
             stages.iter().flat_map(|stage| stage.dependencies(entries, &ids)).collect();
         let resume = ResumeTarget { job: job.to_owned(), ids };
@@ -112,13 +115,6 @@ pub(super) async fn fetch_next_run(client: &Client, job: &str) -> anyhow::Result
     match client.ask(routes::NEXT_RUN.at([job])).await {
         Err(error) if has_code(&error, Code::JobNotFound) => Ok(None),
         response => response.map(Some),
-    }
-}
-
-fn list_entries(task_set: &TasksToSubmit) -> &[SweepEntry] {
-    match &task_set.tasks {
-        SubmissionTasks::List { entries, .. } => entries,
-        SubmissionTasks::One | SubmissionTasks::Numbers { .. } => &[],
     }
 }
 

@@ -1,7 +1,7 @@
 //! `lote shell`: submits a task that is attached to the local terminal.
 
 use super::run::submit_and_await_start;
-use super::{SubmitArguments, job_id_from_name};
+use super::{SubmitArguments, SubmittingCommand, job_id_from_name};
 use crate::follow;
 use crate::shell::{OnHangup, SHELL_TASK_ID, attach_terminal};
 use anyhow::ensure;
@@ -36,11 +36,7 @@ pub struct ShellArguments {
 
 pub async fn main(arguments: ShellArguments) -> anyhow::Result<ExitCode> {
     let ShellArguments { attach, mut submit } = arguments;
-    ensure!(
-        submit.image.is_none(),
-        "`lote shell` cannot open a terminal in a container; use `lote run --image` to run a \
-         command in a container"
-    );
+    SubmittingCommand::Shell.check(&submit.typed)?;
     LocalTerminal::look()?;
 
     let client = client(&submit.common)?;

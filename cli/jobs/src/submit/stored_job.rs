@@ -11,17 +11,17 @@ use super::common_inputs::note_large_copies;
 use super::prepare::{PreparedJob, SubmitDestination};
 use super::start_conditions::AfterSpec;
 use super::task_set::WidenedInput;
-use super::{CreatedJob, SentRun, SubmitArguments, TasksToSubmit, lists};
+use super::{CreatedJob, SentRun, SubmitArguments, TasksToSubmit, lists, make};
 use crate::follow::progress::StoredResume;
 use crate::follow::pruning::Pruning;
 use crate::follow::stored_files;
 use crate::sent_files::origin_record::FileOrigins;
 use crate::snapshot::project::ComparedFiles;
-use anyhow::{Context, anyhow, bail, ensure};
+use anyhow::{Context, bail, ensure};
 use lote_api::job_files::count_files;
 use lote_api::size_limits::LIST_TASKS_MAX;
 use lote_api::stored_jobs::local_facts::LocalFacts;
-use lote_api::stored_jobs::plan::PlanRequest;
+use lote_api::stored_jobs::plan::{PlanRequest, SubmissionPlan};
 use lote_api::stored_jobs::pruning::PruneRequest;
 use lote_api::stored_jobs::recipe::StageId;
 use lote_api::stored_jobs::resume::{ResumePlan, RunReason};
@@ -78,13 +78,30 @@ pub(super) fn from_options(
 }
 
 /// Refuses a list that is too large for a stored job, before its tasks take time and memory.
-pub(super) fn check_list_size(job: &StoredJob, prunes: bool, tasks: u64) -> anyhow::Result<()> {
+pub(super) fn check_list_size(
+    job: &StoredJob,
+    arguments: &SubmitArguments,
+    tasks: u64,
+) -> anyhow::Result<()> {
     // Each task has at least the text around the command's placeholders.
     let fixed_bytes = |word: &String| {
         word.len().saturating_sub(placeholders(word).map(|(text, _)| text.len()).sum())
     };
     let bytes_per_task: usize = job.command.iter().map(fixed_bytes).sum();
-    Ok(check_size(job, prunes, tasks, tasks.saturating_mul(bytes_per_task as u64))?)
+    let bytes = tasks.saturating_mul(bytes_per_task as u64);
+
+    if arguments.stage.is_some() {
+        return make::check_size(tasks, bytes);
+    }
+    Ok(check_size(job, arguments.prune, tasks, bytes)?)
+}
+
+/// The error for an `--each` or `--each-folder` that selects no input.
+#[derive(Debug, thiserror::Error)]
+#[error("{option}: {reason}")]
+pub(super) struct EmptySelection {
+    option: &'static str,
+    reason: String,
 }
 
 /// A stored job that has been planned, but not submitted.
@@ -98,6 +115,16 @@ impl PendingJob {
     /// Sends the job's files, and shows its plan.
     pub async fn plan(client: &Client, arguments: &SubmitArguments) -> anyhow::Result<PendingJob> {
         let (stored, task_set) = StoredSubmission::begin(client, arguments).await?;
+        PendingJob::plan_tasks(client, arguments, stored, task_set).await
+    }
+
+    /// Like [`PendingJob::plan`], after [`StoredSubmission::begin`].
+    pub async fn plan_tasks(
+        client: &Client,
+        arguments: &SubmitArguments,
+        stored: StoredSubmission,
+        task_set: TasksToSubmit,
+    ) -> anyhow::Result<PendingJob> {
         let earlier_remotes = stored.next_run.as_ref().and_then(|run| run.remotes.as_ref());
         let destination = SubmitDestination::for_job(client, arguments, earlier_remotes).await?;
         let (planned, origin) = stored.plan(client, arguments, task_set, &destination).await?;
@@ -148,6 +175,9 @@ pub(super) struct StoredSubmission {
     next_run: Option<NextRun>,
     /// What the jobs of `--after` have left behind. A plan has better warnings.
     orphan_warnings: Vec<String>,
+    /// In a dry run whose local inputs the cluster has not seen yet, why each task would run
+    /// because of them. Otherwise it is empty.
+    pub unsent_changes: Vec<Option<RunReason>>,
 }
 
 impl StoredSubmission {
@@ -155,6 +185,15 @@ impl StoredSubmission {
     pub async fn begin(
         client: &Client,
         arguments: &SubmitArguments,
+    ) -> anyhow::Result<(StoredSubmission, TasksToSubmit)> {
+        StoredSubmission::begin_with(client, arguments, None).await
+    }
+
+    /// Like [`StoredSubmission::begin`]. `--each` selects among `local_files`, if they are given.
+    pub async fn begin_with(
+        client: &Client,
+        arguments: &SubmitArguments,
+        local_files: Option<Vec<String>>,
     ) -> anyhow::Result<(StoredSubmission, TasksToSubmit)> {
         let selection = arguments.file_selection();
         if selection.is_some() || arguments.resume {
@@ -166,17 +205,22 @@ impl StoredSubmission {
         }
 
         let option = if arguments.each_folder.is_some() { "--each-folder" } else { "--each" };
-        let rows = match selection {
-            Some(selection) => Some(list_files(client, selection, option).await?),
-            None => None,
-        };
+        let mut rows = None;
+        if let Some(selection) = selection {
+            // A length only tells an empty file from the marker of a stored folder.
+            let lengths = match local_files {
+                Some(names) => names.into_iter().map(|name| (name, 1)).collect(),
+                None => list_files(client, selection, option).await?,
+            };
+            rows = Some(select_rows(selection, lengths, option)?);
+        }
         let next_run = match &arguments.id {
             Some(job) if arguments.resume => super::resume::fetch_next_run(client, job).await?,
             _ => None,
         };
 
         let task_set = TasksToSubmit::read(arguments, rows)?;
-        Ok((StoredSubmission { next_run, orphan_warnings }, task_set))
+        Ok((StoredSubmission { next_run, orphan_warnings, unsent_changes: Vec::new() }, task_set))
     }
 
     /// Builds the job, has it planned, and shows the plan. Also returns where the job's sent files
@@ -200,10 +244,15 @@ impl StoredSubmission {
             waits: arguments.wait && !arguments.store.is_empty(),
             is_table: arguments.table.is_some(),
             sent_files: local_files.sent,
-            local: LocalFacts { origin: arguments.origin.clone(), ..local_files.facts },
+            local: LocalFacts {
+                origin: arguments.stage.as_ref().map(|stage| stage.origin.clone()),
+                sets_aside: arguments.stage.is_some(),
+                ..local_files.facts
+            },
         };
         let cluster = RemoteCluster { client, after: &arguments.after };
-        let planned = PlannedJob::new(&cluster, request).await?;
+        let mut planned = PlannedJob::new(&cluster, request).await?;
+        self.add_unsent_changes(&mut planned.plan);
 
         let plan = &planned.plan;
         if let Some(resume) = &plan.resume
@@ -224,6 +273,19 @@ impl StoredSubmission {
         }
         note_large_copies(client, &planned.selected).await;
         Ok((planned, origin))
+    }
+
+    /// Corrects a plan that was made with the old inputs, and drops its warnings about those.
+    fn add_unsent_changes(&self, plan: &mut SubmissionPlan) {
+        if self.unsent_changes.is_empty() {
+            return;
+        }
+
+        plan.warnings.clear();
+        plan.unmatched_inputs.clear();
+        if let Some(resume) = &mut plan.resume {
+            resume.revise(|index, reason| self.unsent_changes[index].or(reason));
+        }
     }
 
     async fn name_changed_files(
@@ -307,7 +369,7 @@ async fn list_files(
     client: &Client,
     selection: FileSelection<'_>,
     option: &'static str,
-) -> anyhow::Result<Vec<Vec<String>>> {
+) -> anyhow::Result<Vec<(String, u64)>> {
     let container = selection.container;
     let listing = with_retries(|| client.blobs_from(container, selection.prefix())).await;
     let blobs = match listing {
@@ -321,7 +383,14 @@ async fn list_files(
         )
     })?;
 
-    let lengths = Vec::from_iter(blobs.into_iter().map(|(name, (length, _))| (name, length)));
+    Ok(blobs.into_iter().map(|(name, (length, _))| (name, length)).collect())
+}
+
+fn select_rows(
+    selection: FileSelection<'_>,
+    lengths: Vec<(String, u64)>,
+    option: &'static str,
+) -> anyhow::Result<Vec<Vec<String>>> {
     if let Some(name) = selection.missed_by_case(lengths.iter().map(|(name, _)| name.as_str())) {
         note!("warning: {}", one_line(&warnings::missed_by_case(name)));
     }
@@ -334,7 +403,7 @@ async fn list_files(
         );
     }
 
-    let rows = selection.rows(lengths).map_err(|reason| anyhow!("{option}: {reason}"))?;
+    let rows = selection.rows(lengths).map_err(|reason| EmptySelection { option, reason })?;
     ensure!(
         rows.len() <= LIST_TASKS_MAX,
         "{option} selects {} inputs, but a job may have at most {LIST_TASKS_MAX} tasks; choose a \

@@ -87,8 +87,13 @@ impl JobProblems {
             let next = JobId::new(&retries::retry_id(id, 1)).ok();
             next.is_some_and(|next| cluster.job_by_id(job.account, &next).is_some())
         };
+        let is_repaired = || {
+            let first_run = cluster.job(job.first_run()).unwrap_or(job);
+            cluster.latest_counts(first_run).failed == 0
+        };
         if let Some((number, group, tasks)) = groups.max_by_key(|(.., tasks)| *tasks)
             && !is_retried()
+            && !is_repaired()
         {
             let line = if group.line.is_empty() {
                 result_text(group)

@@ -5,9 +5,13 @@ use crate::page_url::link;
 use crate::task_attempts::TaskAttempts;
 use crate::{PageRequest, task, task_charts, task_files};
 use lote_api::job_overview::JobOverview;
+use lote_api::stored_jobs::BASH_PREFIX;
 use lote_coordinator::api::native::{job_overview, resource_usage};
+use lote_core::state::Cluster;
 use lote_types::model::{JobKey, TaskKey, TaskState};
 use maud::{Markup, html};
+
+const LINE_BYTES_MAX: usize = 1_000;
 
 /// Reads a job's overview, with the secrets in its URLs hidden. It is empty if the job has just
 /// been deleted.
@@ -15,12 +19,30 @@ pub fn read(request: &PageRequest, job: JobKey) -> JobOverview {
     let mut job_overview =
         job_overview::with_silent_machine(&request.console.api, &request.visitor.caller, job)
             .unwrap_or_default();
+    // A visitor who may not read the job gets no command.
+    if job_overview.command.is_some()
+        && let Some(line) = request.console.api.engine.read(|cluster| stage_line(cluster, job))
+    {
+        job_overview.command_template = Some(line);
+    }
+
     let redaction = SpecRedaction::for_job(request, job);
     let JobOverview { command, command_template, last_error, .. } = &mut job_overview;
     for text in [command, command_template, last_error].into_iter().flatten() {
         *text = redaction.redact(text).into_owned();
     }
     job_overview
+}
+
+/// The line of a stage as it was last given to `lote make`, unless it is too long to show whole.
+fn stage_line(cluster: &Cluster, job: JobKey) -> Option<String> {
+    let submissions = cluster.runs(job).filter(|run| run.key == job || run.spec.is_resumed);
+    let [shell, _, text] = &submissions.last()?.spec.stored.as_ref()?.command[..] else {
+        return None;
+    };
+
+    let line = text.strip_prefix(BASH_PREFIX)?;
+    (shell == "bash" && line.len() <= LINE_BYTES_MAX).then(|| line.to_owned())
 }
 
 /// Renders the overview. A job of several tasks shows only what they share: its tables have the

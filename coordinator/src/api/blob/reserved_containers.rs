@@ -4,6 +4,7 @@
 //! files.
 
 use crate::auth::pool_identity::RESERVED_PREFIX as PREFIX;
+use crate::stored_jobs::private_containers::PrivateContainer;
 use lote_core::state::blobs::BlobCatalog;
 pub use lote_core::state::blobs::owners::SNAPSHOTS;
 use lote_types::model::file::FILES_PREFIX;
@@ -33,9 +34,14 @@ pub fn applications_container(user: Option<u32>) -> String {
     )
 }
 
-/// Whether Lote fills this container itself, with packages, snapshots or the files sent with a job.
+/// Whether Lote fills this container itself, with packages, snapshots, the files sent with a job,
+/// or the private files of a stage.
 pub fn is_internal(name: &str) -> bool {
-    [APPLICATIONS_CONTAINER, SNAPSHOTS, FILES_PREFIX].iter().any(|prefix| name.starts_with(prefix))
+    let [aside, mirror] =
+        [PrivateContainer::Aside, PrivateContainer::Mirror].map(PrivateContainer::prefix);
+    [APPLICATIONS_CONTAINER, SNAPSHOTS, FILES_PREFIX, aside, mirror]
+        .iter()
+        .any(|prefix| name.starts_with(prefix))
 }
 
 /// Returns the container that `person` uses in place of `usual`, which is named by a user id.

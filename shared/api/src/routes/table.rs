@@ -43,9 +43,11 @@ use crate::schedule::{ScheduleReceipt, ScheduleSubmission};
 use crate::slurm_options::SlurmOptionChange;
 use crate::status::ClusterStatus;
 use crate::storage::{LinkRequest, SetCopiesRequest, SignedLink, StorageStatus};
+use crate::stored_jobs::aside::{AsideReport, MoveRequest};
 use crate::stored_jobs::plan::{PlanRequest, SubmissionPlan};
 use crate::stored_jobs::provenance::Provenance;
 use crate::stored_jobs::pruning::{PrunePlan, PruneRequest};
+use crate::stored_jobs::stage_setup::{SetupRequest, StageSetup};
 use crate::stored_jobs::{StampsPage, StampsRequest};
 use crate::submission::{NextRun, StoreGrant, StoreRequest, Submission, SubmissionReceipt};
 use crate::submitter_folder::{FolderProbe, FolderProbeResults, FolderResults};
@@ -181,6 +183,10 @@ routes! {
         PlanRequest => Option<SubmissionPlan>, Repeatable;
     SAVE_RECIPE: Post "/lote/submissions/recipe", PlanRequest => Option<u64>, Repeatable;
     PLAN_PRUNING: Post "/lote/submissions/obsolete", PruneRequest => PrunePlan, Repeatable;
+    SET_UP_STAGE: Post "/lote/submissions/stage", SetupRequest => Option<StageSetup>, Repeatable;
+    MOVE_RESULTS: Post "/lote/submissions/moves", MoveRequest => (), Repeatable;
+    /// The answer is `null` if the stage cannot be judged.
+    JUDGE_ASIDE: Post "/lote/submissions/aside", PruneRequest => Option<AsideReport>, Repeatable;
     NEXT_RUN: Get "/lote/jobs/{job}/resume", () => NextRun, Repeatable;
     RETRY_JOB: Post "/lote/jobs/{job}/retry", Vouchable<RetryRequest> => RetryResponse, Once;
     CHANGE_START: Post "/lote/jobs/{job}/start", StartChange => StartConditions, Once;

@@ -20,7 +20,19 @@ pub struct LocalFacts {
     pub origin: Option<StageOrigin>,
     /// Whether `origin` replaces the one that the job has, because that folder is gone.
     pub adopts_name: bool,
+    /// Whether the client performs the moves of [`super::aside`]. This and the following members
+    /// come only from `lote make`, since version 18.
+    pub sets_aside: bool,
+    /// In the request that saves the recipe, the `cutoff` of the plan's moves.
+    pub aside_cutoff: u64,
+    /// Like `programs`, for those of the system. They only let a rerun name its cause.
+    pub system_programs: LocalPrograms,
+    /// Set if the tasks inherit a locale.
+    pub locale: Option<Locale>,
 }
+
+/// The values of `LANG`, `LANGUAGE` and the variables that begin with `LC_`.
+pub type Locale = BTreeMap<String, String>;
 
 /// Where `lote make` was run. A job's name belongs to that place for as long as the job exists.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

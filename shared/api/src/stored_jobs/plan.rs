@@ -1,13 +1,14 @@
 //! How a stored job is submitted since cluster version 16:
 //!
 //! 1. The coordinator plans the whole submission, and checks it. That changes nothing.
-//! 2. The client deletes what the plan has found in the way.
+//! 2. The client deletes what the plan has found in the way. `lote make` has it moved instead.
 //! 3. The client submits the tasks that have to run.
 //! 4. The coordinator saves the recipe.
 //!
 //! A client that dies before the last step leaves a job that is reported as unchecked.
 //! [`super::submitting`] has the client's side.
 
+use super::aside::MovePlan;
 use super::local_facts::LocalFacts;
 use super::problems::{NameClaim, StageCheck};
 use super::pruning::ObsoleteFile;
@@ -63,6 +64,8 @@ pub struct SubmissionPlan {
     pub abandoned_tasks: u64,
     /// The obsolete results to delete before the submission.
     pub in_the_way: Vec<ObsoleteFile>,
+    /// For `lote make` since cluster version 18, this replaces `in_the_way`.
+    pub moves: Option<MovePlan>,
     /// In a dry run, the names of all results that are known to be pruned.
     pub prunable: Vec<String>,
     /// In a dry run, the inputs that a receipt would report.

@@ -1,5 +1,5 @@
-//! Why the results of a stage may differ from those of a fresh run, as values that programs can
-//! read. `lote make` takes its exit code from them. Since cluster version 17.
+//! Why the results of a stage are not current, as values that programs can read. `lote make` takes
+//! its exit code from them. Since cluster version 17.
 
 use super::local_facts::StageOrigin;
 use super::state::ResultState;
@@ -28,6 +28,24 @@ pub struct Problem {
     pub message: String,
     /// What to do about it. A command to paste has the last line to itself.
     pub remedy: String,
+}
+
+impl Problem {
+    /// `difference` says how this command differs from the one that was run at `origin`.
+    pub fn name_in_use(job: &str, origin: &StageOrigin, difference: &str) -> Problem {
+        let StageOrigin { machine, folder } = origin;
+        Problem {
+            kind: ProblemKind::NameInUse,
+            job: job.to_owned(),
+            count: 1,
+            example: None,
+            message: format!("job `{job}` was made from `{folder}` on {machine}, {difference}"),
+            remedy: format!(
+                "if that is another project, choose another name. Otherwise run this, which keeps \
+                 the results, and repeat your command:\n  lote job delete {job}"
+            ),
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -105,6 +105,23 @@ pub fn find_in_the_way<'v, 'a>(
     has_own_patterns: bool,
     named: &BTreeSet<String>,
 ) -> Vec<&'v JudgedFile<'a>> {
+    find_predecessors(verdict, tasks, has_own_patterns, named).deletable
+}
+
+/// The results whose names new tasks are expected to need.
+pub struct Predecessors<'v, 'a> {
+    /// See [`find_in_the_way`].
+    pub deletable: Vec<&'v JudgedFile<'a>>,
+    /// The others, which only the user may delete.
+    pub unconfirmed: Vec<&'v JudgedFile<'a>>,
+}
+
+pub fn find_predecessors<'v, 'a>(
+    verdict: &'v Verdict<'a>,
+    tasks: &[RecipeTask],
+    has_own_patterns: bool,
+    named: &BTreeSet<String>,
+) -> Predecessors<'v, 'a> {
     let selected = tasks.iter().filter(|task| !task.is_unselected);
     let successors = unique(selected.map(|task| (task.patterns, task.value)));
     let due: BTreeSet<Digest> = verdict.due.iter().map(|(task, _)| task.value).collect();
@@ -128,10 +145,10 @@ pub fn find_in_the_way<'v, 'a>(
     let total = verdict.files.len();
     let may_guess = !needs_confirmation(total as u64, (total - lost) as u64);
 
-    prunable.retain(|judged| {
-        is_replaced(judged) || (may_guess && judged.task.is_some_and(has_successor))
-    });
-    prunable
+    prunable.retain(|judged| is_replaced(judged) || judged.task.is_some_and(has_successor));
+    let (deletable, unconfirmed) =
+        prunable.into_iter().partition(|judged| may_guess || is_replaced(judged));
+    Predecessors { deletable, unconfirmed }
 }
 
 #[cfg(test)]

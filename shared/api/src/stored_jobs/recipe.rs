@@ -1,7 +1,8 @@
 //! The recipe of a stored job: all that is needed to judge its results, even after the job has been
 //! deleted. It is stored as JSON, so new members need defaults. Since cluster version 16.
 
-use super::local_facts::{Division, LocalPrograms, StageOrigin};
+use super::aside::AsideRecord;
+use super::local_facts::{Division, LocalPrograms, Locale, StageOrigin};
 use lote_types::model::result_stamp::Digest;
 use lote_types::model::{Owner, PackageReference, PoolId};
 use lote_types::parse::parallel_placeholders::placeholders;
@@ -30,6 +31,14 @@ pub struct Recipe {
     pub division: Option<Division>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<StageOrigin>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub system_programs: LocalPrograms,
+    /// The inherited locale of the first `lote make`, which later ones keep.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub locale: Option<Locale>,
+    /// Set once `lote make` has submitted the stage to a cluster of version 18.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub aside: Option<AsideRecord>,
     /// The selected tasks come first, in the order of the submission.
     pub tasks: Vec<RecipeTask>,
 }
@@ -82,6 +91,11 @@ impl RecipeTask {
 impl Recipe {
     pub fn selected(&self) -> impl Iterator<Item = &RecipeTask> {
         self.tasks.iter().filter(|task| !task.is_unselected)
+    }
+
+    /// The tasks of which only results that are set aside remain.
+    pub fn tasks_aside(&self) -> impl Iterator<Item = &RecipeTask> {
+        self.aside.iter().flat_map(|aside| &aside.tasks)
     }
 
     /// Whether the patterns of `--store` can tell tasks apart.

@@ -2,7 +2,7 @@
 
 use lote_types::model::result_stamp::{Digest, ResultStamp};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A blob with a stamp.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,12 +26,20 @@ impl ResultIndex {
     pub fn iter(&self) -> impl Iterator<Item = (Digest, &TaskResults)> {
         self.0.iter().map(|(value, results)| (*value, results))
     }
+
+    /// Records that the storage has lost the content of a file, so that its run is incomplete.
+    pub fn mark_lost(&mut self, value: Digest, serial: u64) {
+        if let Some(results) = self.0.get_mut(&value) {
+            results.lost.insert(serial);
+        }
+    }
 }
 
 impl Extend<ResultFile> for ResultIndex {
     fn extend<I: IntoIterator<Item = ResultFile>>(&mut self, files: I) {
         for file in files {
-            let empty = || TaskResults { files: Vec::with_capacity(1), newest: 0 };
+            let empty =
+                || TaskResults { files: Vec::with_capacity(1), newest: 0, lost: BTreeSet::new() };
             let results = self.0.entry(file.stamp.task.value).or_insert_with(empty);
 
             if results.files.get(results.newest).is_some_and(|newest| newest.serial < file.serial) {
@@ -48,6 +56,8 @@ pub struct TaskResults {
     files: Vec<ResultFile>,
     /// The index of the file that was written last.
     newest: usize,
+    /// The serials of the files whose content is lost.
+    lost: BTreeSet<u64>,
 }
 
 impl TaskResults {
@@ -58,6 +68,11 @@ impl TaskResults {
 
     pub fn all(&self) -> &[ResultFile] {
         &self.files
+    }
+
+    /// The files that are not lost.
+    pub(super) fn intact(&self) -> impl Iterator<Item = &ResultFile> {
+        self.files.iter().filter(|file| !self.lost.contains(&file.serial))
     }
 
     /// The files of the last run.

@@ -127,6 +127,17 @@ impl ResumePlan {
         self.ids.len() as u64
     }
 
+    /// Replaces the reason of each task, which `revise` gets with the task's index.
+    pub fn revise(&mut self, revise: impl Fn(usize, Option<RunReason>) -> Option<RunReason>) {
+        let mut old_ids = std::mem::take(&mut self.ids).into_iter();
+        for (index, reason) in self.reasons.iter_mut().enumerate() {
+            // Only a dry run adds tasks, so these need no real id.
+            let id = reason.and_then(|_| old_ids.next()).unwrap_or(0);
+            *reason = revise(index, *reason);
+            self.ids.extend(reason.map(|_| id));
+        }
+    }
+
     /// Leaves only the tasks that have to run. `next_run` is `None` if the job does not exist.
     pub(super) fn apply(&self, submission: &mut Submission, next_run: Option<String>) {
         submission.tasks.retain(|index| self.reasons[index].is_some());

@@ -179,7 +179,7 @@ impl StageResults {
 pub struct LatestRun<'a> {
     /// One of the run's files.
     pub file: &'a ResultFile,
-    /// Whether all of its files exist.
+    /// Whether all of its files exist, and none is lost.
     pub is_complete: bool,
 }
 
@@ -188,13 +188,13 @@ impl<'a> LatestRun<'a> {
     /// properties raises its serial too.
     pub fn find(results: &'a TaskResults, today: Option<Fingerprint>) -> Option<LatestRun<'a>> {
         let mut file_counts: BTreeMap<Digest, u64> = BTreeMap::new();
-        for file in results.all() {
+        for file in results.intact() {
             *file_counts.entry(file.stamp.run).or_default() += 1;
         }
 
         let runs = results.all().iter().map(|file| LatestRun {
             file,
-            is_complete: file_counts[&file.stamp.run] == file.stamp.files,
+            is_complete: file_counts.get(&file.stamp.run) == Some(&file.stamp.files),
         });
         runs.max_by_key(|run| (run.why_outdated(today).is_none(), run.file.serial))
     }

@@ -114,6 +114,7 @@ impl PlannedJob {
         plan.identify_rows(&mut identified.submission);
         let selected = plan.apply(identified);
         request.local.task_divisions.clone_from(&plan.task_divisions);
+        request.local.aside_cutoff = plan.moves.as_ref().map_or(0, |moves| moves.cutoff);
         Ok(PlannedJob { plan, selected, request, has_recipe: true })
     }
 
@@ -144,6 +145,11 @@ impl PlannedJob {
     /// Whether the job exists already.
     pub fn is_resumed(&self) -> bool {
         self.request.next_run.is_some()
+    }
+
+    /// The id of the run that resumes the job; `None` if the job is new.
+    pub fn next_run(&self) -> Option<&str> {
+        self.request.next_run.as_deref()
     }
 
     pub fn has_recipe(&self) -> bool {

@@ -23,8 +23,11 @@ fn by_products_are_left_out_except_in_environments() {
     let root = project.path();
     fs::write(root.join(".loteignore"), "!kept.log\n!.config\ntest/").unwrap();
 
-    let rules =
-        ProjectRules { lists: vec![root.join("rows.csv")], current_folder: root.to_owned() };
+    let rules = ProjectRules {
+        lists: vec![root.join("rows.csv")],
+        current_folder: root.to_owned(),
+        ..ProjectRules::default()
+    };
     let scan = |folder: &Path| {
         FolderScan::with_rules(folder, ScanPurpose::Snapshot, Vec::new(), Some(&rules)).unwrap()
     };

@@ -5,7 +5,7 @@ use crate::submit::prepare::SubmitDestination;
 use crate::submit::resume::ResumedJob;
 use crate::submit::send::warn_about_inputs;
 use crate::submit::stored_job::StoredSubmission;
-use crate::submit::{SubmitArguments, TasksToSubmit, make};
+use crate::submit::{SubmitArguments, TasksToSubmit};
 use lote_api::stored_jobs::resume::RunReason;
 use lote_api::stored_jobs::submitting::PlannedJob;
 use lote_api::submission::{Submission, SubmissionTasks};
@@ -23,15 +23,46 @@ use std::process::ExitCode;
 
 /// Needs a cluster only with `--resume` or `lote:` paths.
 pub async fn print(arguments: &SubmitArguments) -> anyhow::Result<ExitCode> {
-    let (mut task_set, reasons) = select_tasks(arguments).await?;
+    if arguments.is_stored_job() {
+        let client = client(&arguments.common)?;
+        let (stored, task_set) = StoredSubmission::begin(&client, arguments).await?;
+        let destination = SubmitDestination::find(&client, arguments, None).await?;
+        let (planned, _) = stored.plan(&client, arguments, task_set.clone(), &destination).await?;
+        print_effects(&planned);
+        return print_planned(arguments, task_set, planned);
+    }
+
+    let mut task_set = TasksToSubmit::from_arguments(arguments)?;
     let resumed = match &arguments.id {
-        Some(job) if arguments.resume && !arguments.is_stored_job() => {
+        Some(job) if arguments.resume => {
             ResumedJob::find(&client(&arguments.common)?, job, arguments, &mut task_set).await?
         }
         _ => None,
     };
+    print_commands(arguments, &task_set, resumed.as_ref(), Vec::new())
+}
 
-    let TasksToSubmit { tasks, command, .. } = &task_set;
+/// Of a stored job that is resumed, prints only the tasks that have to run, each with its reason.
+pub(in crate::submit) fn print_planned(
+    arguments: &SubmitArguments,
+    mut task_set: TasksToSubmit,
+    planned: PlannedJob,
+) -> anyhow::Result<ExitCode> {
+    let mut reasons = Vec::new();
+    if let Some(plan) = planned.plan.resume {
+        task_set.tasks.retain(|index| plan.reasons[index].is_some());
+        reasons.extend(plan.reasons.into_iter().flatten());
+    }
+    print_commands(arguments, &task_set, None, reasons)
+}
+
+fn print_commands(
+    arguments: &SubmitArguments,
+    task_set: &TasksToSubmit,
+    resumed: Option<&ResumedJob>,
+    reasons: Vec<RunReason>,
+) -> anyhow::Result<ExitCode> {
+    let TasksToSubmit { tasks, command, .. } = task_set;
     let output = arguments.output.templates();
     let lines: Box<dyn Iterator<Item = String>> = match tasks {
         SubmissionTasks::One => {
@@ -45,7 +76,7 @@ pub async fn print(arguments: &SubmitArguments) -> anyhow::Result<ExitCode> {
             }))
         }
         SubmissionTasks::List { first, entries } => {
-            let ids = resumed.iter().flat_map(ResumedJob::task_ids).copied().chain(*first..);
+            let ids = resumed.into_iter().flat_map(ResumedJob::task_ids).copied().chain(*first..);
             Box::new(ids.zip(entries).map(|(id, entry)| {
                 command_line(
                     arguments,
@@ -69,31 +100,8 @@ pub async fn print(arguments: &SubmitArguments) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Reads the tasks. Of a stored job that is resumed, returns only those that have to run, each with
-/// its reason.
-async fn select_tasks(
-    arguments: &SubmitArguments,
-) -> anyhow::Result<(TasksToSubmit, Vec<RunReason>)> {
-    if !arguments.is_stored_job() {
-        return Ok((TasksToSubmit::from_arguments(arguments)?, Vec::new()));
-    }
-
-    let client = client(&arguments.common)?;
-    let (stored, mut task_set) = StoredSubmission::begin(&client, arguments).await?;
-    let destination = SubmitDestination::find(&client, arguments, None).await?;
-    let (mut planned, _) = stored.plan(&client, arguments, task_set.clone(), &destination).await?;
-    print_effects(&planned);
-    if arguments.origin.is_some() {
-        make::warn_about_refusal(arguments, &mut planned)?;
-    }
-
-    let Some(plan) = planned.plan.resume else { return Ok((task_set, Vec::new())) };
-    task_set.tasks.retain(|index| plan.reasons[index].is_some());
-    Ok((task_set, plan.reasons.into_iter().flatten().collect()))
-}
-
 /// Prints what the commands of a stored job do not show.
-fn print_effects(planned: &PlannedJob) {
+pub(in crate::submit) fn print_effects(planned: &PlannedJob) {
     let plan = &planned.plan;
     warn_about_inputs(&plan.unmatched_inputs, true);
     if let Some(warning) = planned.foreign_files_warning() {

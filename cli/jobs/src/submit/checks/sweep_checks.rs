@@ -16,6 +16,7 @@ use anyhow::ensure;
 use lote_types::model::OutputTo;
 use lote_types::parse::parallel_placeholders::{fill, fill_path, fill_plain};
 use lote_types::parse::script::ShellLine;
+pub(in crate::submit) use shell_syntax::SHELLS;
 use shell_syntax::find_shell_script;
 use std::collections::BTreeSet;
 

@@ -63,12 +63,8 @@ impl CommandWithFiles {
             );
         }
 
-        let is_local = program.starts_with("./") && Path::new(program).is_file();
-        if is_local && text_encoding::has_crlf_shebang(Path::new(program)) {
-            note!(
-                "`{program}` has Windows line endings, so the interpreter in its first line will \
-                 not be found; fix it with: sed -i 's/\\r$//' {program}"
-            );
+        if program.starts_with("./") && Path::new(program).is_file() {
+            note_windows_line_endings(Path::new(program));
         }
 
         if !place.is_shared() && arguments.files.earlier().is_none() {
@@ -132,6 +128,16 @@ impl CommandWithFiles {
             process.sums = Some(self.files.add_sums()?);
         }
         Ok(())
+    }
+}
+
+pub(in crate::submit) fn note_windows_line_endings(program: &Path) {
+    if text_encoding::has_crlf_shebang(program) {
+        note!(
+            "`{0}` has Windows line endings, so the interpreter in its first line will not be \
+             found; fix it with: sed -i 's/\\r$//' {0}",
+            program.display()
+        );
     }
 }
 

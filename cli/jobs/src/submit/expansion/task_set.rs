@@ -12,7 +12,7 @@ use lote_terminal::output::one_line;
 use lote_terminal::{Output, note};
 use lote_types::model::OutputTo;
 use lote_types::parse::file_templates::{FileTemplates, RowSource};
-use lote_types::parse::parallel_placeholders::{SweepEntry, fill_path, placeholders};
+use lote_types::parse::parallel_placeholders::{SweepEntry, fill_path, fill_plain, placeholders};
 use lote_types::parse::script::ShellLine;
 use lote_types::spec::stored_job::{split_path, without_prefix};
 use lote_types::spec::table_row::TableVersion;
@@ -63,11 +63,7 @@ impl TasksToSubmit {
         if let Some(mut sweep) = Sweep::read(arguments, stored_rows)? {
             if arguments.is_stored_job() {
                 let job = stored_job::from_options(arguments, &sweep.list.command, &sweep.files);
-                stored_job::check_list_size(
-                    &job,
-                    arguments.prune,
-                    sweep.list.entries.len() as u64,
-                )?;
+                stored_job::check_list_size(&job, arguments, sweep.list.entries.len() as u64)?;
             }
 
             print_warnings(&sweep_checks::check_list(arguments, &sweep)?);
@@ -99,6 +95,32 @@ impl TasksToSubmit {
         };
         let files = file_templates(arguments);
         Ok(TasksToSubmit { tasks, command: arguments.command.clone(), files, widened_input: None })
+    }
+
+    /// The stored inputs of each task of a stored job, with their placeholders filled.
+    pub fn inputs_by_task(&self) -> Vec<Vec<String>> {
+        let templates = &self.files.inputs;
+        match &self.tasks {
+            SubmissionTasks::One => vec![templates.clone()],
+            SubmissionTasks::Numbers { ranges, width } => {
+                let numbers = ranges.iter().flat_map(|range| range.numbers());
+                let ids = numbers.map(|number| format!("{number:0width$}", width = *width));
+                ids.map(|id| templates.iter().map(|input| fill_plain(input, &id)).collect())
+                    .collect()
+            }
+            SubmissionTasks::List { entries, .. } => {
+                let files = entries.iter().filter_map(|entry| entry.files.as_ref());
+                files.map(|files| files.inputs.clone()).collect()
+            }
+        }
+    }
+}
+
+/// It is empty unless the tasks come from a list.
+pub(in crate::submit) fn list_entries(tasks: &SubmissionTasks) -> &[SweepEntry] {
+    match tasks {
+        SubmissionTasks::List { entries, .. } => entries,
+        SubmissionTasks::One | SubmissionTasks::Numbers { .. } => &[],
     }
 }
 

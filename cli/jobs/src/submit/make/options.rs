@@ -1,35 +1,17 @@
 //! The options of `lote make`, and the options of `lote submit` that they stand for.
 
+use super::deliver::LocalFolder;
+use super::local_inputs::is_local_path;
 use super::shell_line;
-use crate::submit::{SubmitArguments, lists};
+use crate::submit::{SubmitArguments, SubmittingCommand, lists};
 use anyhow::{Context, bail, ensure};
-use clap::Arg;
 use clap::builder::Resettable;
+use clap::{Arg, value_parser};
 use lote_api::stored_jobs::local_facts::StageOrigin;
 use lote_shared::machine_id;
 use lote_types::spec::stored_job::{STORAGE_PREFIX, is_container_name};
+use std::path::PathBuf;
 
-/// The ids of the options that `lote make` implies or refuses, or that a stored job cannot use.
-const HIDDEN_OPTIONS: [&str; 18] = [
-    "after",
-    "after_any",
-    "append",
-    "begin",
-    "collect",
-    "cwd",
-    "here",
-    "hold",
-    "id",
-    "name",
-    "no_stdin",
-    "resume",
-    "shell",
-    "stderr",
-    "stdin",
-    "stdout",
-    "sync",
-    "wait",
-];
 /// The length of the longest name of a container.
 const NAME_BYTES_MAX: usize = 63;
 
@@ -41,12 +23,15 @@ pub struct MakeArguments {
     stage: String,
     #[command(flatten)]
     submit: SubmitArguments,
+    // This is the dry run of make and Snakemake, so it must not be taken for --no-stdin.
+    #[arg(short = 'n', hide = true)]
+    asks_for_dry_run: bool,
 }
 
 /// Fits an option of `lote submit` to `lote make`.
 fn adapt_option(option: Arg) -> Arg {
     let id = option.get_id().to_string();
-    let option = if HIDDEN_OPTIONS.contains(&id.as_str()) { option.hide(true) } else { option };
+    let option = if SubmittingCommand::Make.hides(&id) { option.hide(true) } else { option };
     match id.as_str() {
         "command" => option.required(true).value_name("LINE").help(
             "Command line for bash, in single quotes. A task fails at the first command that \
@@ -56,81 +41,74 @@ fn adapt_option(option: Arg) -> Arg {
             "Store the matching files or folders that a task makes, e.g. `{.}.png`, `out/*.csv` or \
              `tables/`; can be repeated. A task fails if it has none",
         ),
-        "store_in" => option.help(
-            "Where the results are stored; the container is created if necessary [default: \
-             lote:NAME]",
+        "each" => option.value_name("PATH").help(
+            "Run one task for each file in this folder, or for each that wildcards match: \
+             `texts/`, 'reads/*.fq' or `lote:STAGE/`. The file's path replaces `{}` in the line. \
+             A local file or `-` is a list, with a task for each line",
         ),
+        "each_folder" => option.value_name("FOLDER").value_parser(value_parser!(PathBuf)).help(
+            "Run one task for each subfolder of this local or stored folder, or for each folder \
+             that wildcards match. The task gets all files of its folder, whose path replaces `{}`",
+        ),
+        "inputs" => option.value_name("./PATH|lote:PATH").help(
+            "Give each task a local or stored file or folder, e.g. `./ref.fa`, \
+             './reads/{sample}.fq' or `lote:STAGE/`; can be repeated. `ref=lote:genome/` places \
+             the files in the folder `ref`",
+        ),
+        "store_in" => option.value_name("./FOLDER|lote:PATH").help(
+            "Also download the results into this local folder, or store them in another container \
+             [default: lote:NAME]",
+        ),
+        "no_stdin" => option.short(None),
         "prune" => option.requires(Resettable::<clap::Id>::Reset).help(
-            "When all tasks have succeeded, delete the obsolete results: those whose stored inputs \
-             are gone, and those that a task no longer makes",
+            "When all tasks have succeeded, delete the results whose inputs are gone, instead of \
+             only setting them aside",
         ),
         "resume" => option.requires(Resettable::<clap::Id>::Reset),
         _ => option,
     }
 }
 
+/// A stage as the `lote submit` that submits the same job, and what that command lacks.
+#[derive(Debug)]
+pub(super) struct ResolvedOptions {
+    pub arguments: SubmitArguments,
+    pub origin: StageOrigin,
+    pub local_folder: Option<LocalFolder>,
+}
+
 impl MakeArguments {
-    /// Returns the arguments of the `lote submit` that submits the same job.
-    pub(super) fn into_submit_arguments(self) -> anyhow::Result<SubmitArguments> {
-        let MakeArguments { stage: name, mut submit } = self;
-        refuse_options(&submit)?;
+    pub(super) fn resolve(self) -> anyhow::Result<ResolvedOptions> {
+        let MakeArguments { stage: name, asks_for_dry_run, mut submit } = self;
+        ensure!(!asks_for_dry_run, "`lote make` has no -n; --dry-run shows what would run");
+        SubmittingCommand::Make.check(&submit.typed)?;
 
         let line = take_line(&mut submit.command)?;
         submit.shell = Some(shell_line::with_error_checks(&line, submit.image.is_some())?);
-        match &submit.store.store_in {
+
+        let store_in = &mut submit.store.store_in;
+        let local_path = store_in.take_if(|folder| is_local_path(folder));
+        match store_in {
             Some(folder) => ensure!(
                 folder.starts_with(STORAGE_PREFIX),
-                "--store-in names a stored folder; write --store-in {STORAGE_PREFIX}{folder}"
+                "write --store-in ./{folder} for a local folder, or --store-in \
+                 {STORAGE_PREFIX}{folder} for a stored one"
             ),
             None => {
                 check_name(&name)?;
-                submit.store.store_in = Some(format!("{STORAGE_PREFIX}{name}"));
+                *store_in = Some(format!("{STORAGE_PREFIX}{name}"));
             }
         }
+        let local_folder = local_path.map(|path| LocalFolder::new(&path, &name)).transpose()?;
 
         let folder = std::env::current_dir().context("could not find the current folder")?;
         let origin = StageOrigin {
             machine: machine_id::name(),
             folder: folder.to_string_lossy().into_owned(),
         };
-        Ok(SubmitArguments {
-            id: Some(name),
-            resume: true,
-            wait: true,
-            no_stdin: true,
-            origin: Some(origin),
-            ..submit
-        })
-    }
-}
-
-/// Refuses the hidden options that a stored job of `lote submit` would accept.
-fn refuse_options(submit: &SubmitArguments) -> anyhow::Result<()> {
-    let start = &submit.when;
-    let refusals = [
-        (
-            !submit.after.is_empty() || start.after_any,
-            "`lote make` has no --after, because it finds the earlier stages by their results; run \
-             their commands first",
-        ),
-        (
-            start.hold || start.begin.is_some(),
-            "`lote make` starts its job at once, so it has no --hold and no --begin",
-        ),
-        (
-            submit.id.is_some() || submit.name.is_some(),
-            "`lote make` has no --id and no --name; its first argument names the job",
-        ),
-        (submit.shell.is_some(), "`lote make` has no --shell; write the line after the options"),
-        (submit.stdin, "`lote make` does not send standard input; send a file with --file"),
-        (
-            !submit.collect.is_empty(),
-            "`lote make` has no --collect; download the results with `lote storage cp`",
-        ),
-    ];
-    match refusals.into_iter().find(|(is_refused, _)| *is_refused) {
-        Some((_, reason)) => bail!(reason),
-        None => Ok(()),
+        let arguments =
+            SubmitArguments { id: Some(name), resume: true, wait: true, no_stdin: true, ..submit };
+        Ok(ResolvedOptions { arguments, origin, local_folder })
     }
 }
 
@@ -156,7 +134,7 @@ fn check_name(name: &str) -> anyhow::Result<()> {
     ensure!(
         is_container_name(name) && !name.starts_with('$'),
         "`{name}` cannot name the container of the results, which takes 3 to {NAME_BYTES_MAX} \
-         lowercase letters, digits and single hyphens; name the stage `{}`, or add --store-in",
+         lowercase letters, digits and single hyphens; name the stage `{}`",
         suggest_name(name)
     );
     Ok(())
@@ -178,7 +156,7 @@ fn suggest_name(name: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::{CommandFactory, Parser};
+    use clap::Parser;
 
     #[derive(Debug, Parser)]
     struct Typed {
@@ -188,12 +166,13 @@ mod tests {
 
     fn convert(typed: &str) -> anyhow::Result<SubmitArguments> {
         let words = shell_words::split(&format!("make {typed}"))?;
-        Typed::try_parse_from(words)?.make.into_submit_arguments()
+        Ok(Typed::try_parse_from(words)?.make.resolve()?.arguments)
     }
 
     #[test]
     fn a_stage_is_a_stored_job_that_is_resumed_and_waited_for() {
-        let submit = convert("loud --prune --store '{}.out' 'echo {} >{}.out' ::: a b").unwrap();
+        let submit =
+            convert("loud --prune --no-stdin --store '{}.out' 'echo {} >{}.out' ::: a b").unwrap();
         assert!(submit.resume && submit.wait && submit.no_stdin && submit.prune);
         assert_eq!(submit.id.as_deref(), Some("loud"));
         assert_eq!(submit.store.store_in.as_deref(), Some("lote:loud"));
@@ -215,21 +194,15 @@ mod tests {
             ("loud --store o --after x 'touch o'", "has no --after"),
             ("loud --store o --hold 'touch o'", "no --hold"),
             ("loud --store o --store-in out 'touch o'", "--store-in lote:out"),
+            ("loud -n --store o 'touch o'", "--dry-run"),
+            ("loud --store o --store-in . 'touch o'", "a folder of its own"),
+            ("loud --store o --store-in ./src 'touch o'", "new or empty folder"),
             ("qc --store o 'touch o'", "`qc-results`"),
             ("Align__reads. --store o 'touch o'", "`align-reads`"),
             ("_ --store o 'touch o'", "`results`"),
         ] {
             let refusal = convert(typed).unwrap_err().to_string();
             assert!(refusal.contains(expected), "{typed}: {refusal}");
-        }
-    }
-
-    #[test]
-    fn every_hidden_option_exists() {
-        let command = Typed::command();
-        for id in HIDDEN_OPTIONS {
-            let option = command.get_arguments().find(|option| option.get_id() == id);
-            assert!(option.is_some_and(Arg::is_hide_set), "{id}");
         }
     }
 }

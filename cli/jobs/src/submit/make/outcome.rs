@@ -2,29 +2,49 @@
 
 use crate::follow::progress::{EndedJob, batch_counts};
 use lote_api::jobs::ReportedTaskCounts;
-use lote_api::stored_jobs::problems::StageCheck;
+use lote_api::stored_jobs::problems::{Problem, StageCheck};
 use lote_client::Client;
 use lote_client::common_options::print_json_value;
 use lote_terminal::note;
 use lote_terminal::output::{OutputFormat, one_line};
 use serde_json::json;
+use std::path::Path;
 use std::process::ExitCode;
 
 pub(super) struct MakeOutcome {
-    pub job: String,
+    job: String,
     /// The folder of the results, as users type it.
-    pub folder: String,
+    folder: String,
     /// `None` if the job was refused.
-    pub ended: Option<EndedJob>,
-    pub check: StageCheck,
+    ended: Option<EndedJob>,
+    check: StageCheck,
+    /// What a problem prevents, as a clause.
+    verdict: String,
 }
 
 impl MakeOutcome {
-    pub async fn report(&self, client: &Client, output: OutputFormat) -> anyhow::Result<ExitCode> {
+    pub fn refused(job: String, folder: String, check: StageCheck) -> MakeOutcome {
+        MakeOutcome { job, folder, ended: None, check, verdict: "nothing was submitted".to_owned() }
+    }
+
+    pub fn ended(job: String, folder: String, ended: EndedJob, check: StageCheck) -> MakeOutcome {
+        let verdict = format!("{folder} is not current");
+        MakeOutcome { job, folder, ended: Some(ended), check, verdict }
+    }
+
+    pub fn add_local_problem(&mut self, folder: &Path, problem: Problem) {
+        self.verdict = format!("{} is not current", folder.display());
+        self.check.problems.push(problem);
+    }
+
+    pub fn is_current(&self) -> bool {
         // Another command may have retried the failed tasks before the results were checked.
         let has_succeeded = self.ended.as_ref().is_some_and(EndedJob::has_succeeded);
-        let is_current = has_succeeded && self.check.problems.is_empty();
+        has_succeeded && self.check.problems.is_empty()
+    }
 
+    pub async fn report(&self, client: &Client, output: OutputFormat) -> anyhow::Result<ExitCode> {
+        let is_current = self.is_current();
         if output == OutputFormat::Json {
             let mut report = match &self.ended {
                 Some(ended) => ended.to_json(client, &self.job).await?,
@@ -56,10 +76,6 @@ impl MakeOutcome {
             note!("{}", one_line(&problem.message));
         }
 
-        let verdict = match self.ended {
-            Some(_) => format!("{} is not current", self.folder),
-            None => "nothing was submitted".to_owned(),
-        };
-        note!("{verdict}, because {}; {}", one_line(&earliest.message), earliest.remedy);
+        note!("{}, because {}; {}", self.verdict, one_line(&earliest.message), earliest.remedy);
     }
 }

@@ -4,23 +4,29 @@
 //! After a change, every stage would run again.
 
 use crate::follow::failures::lacks_only_results;
+use crate::snapshot::missing_program::is_executable;
 use crate::submit::command_source::is_empty_command;
 use crate::submit::script_options::SCRIPT_BYTES_MAX;
+use crate::submit::slurm::parse_directives;
 use crate::submit::stored_job::local_digest::find_programs;
+use crate::submit::sweep_checks::SHELLS;
+use crate::submit::task_command::note_windows_line_endings;
 use crate::submit::{SubmitArguments, script_variables};
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use lote_api::jobs::FailureSummary;
+use lote_api::stored_jobs::BASH_PREFIX;
 use lote_terminal::note;
 use lote_types::model::EnvironmentSetting;
 use lote_types::parse::script::ShellLine;
 use lote_types::spec::folder_snapshot::is_sendable_folder;
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 
-const BASH_PREFIX: &str = "set -eo pipefail; ";
 /// A container runs `/bin/sh`, which may end at an option that it does not know.
 const IMAGE_PREFIX: &str = "set -e; (set -o pipefail) 2>/dev/null && set -o pipefail; ";
+const SHELL_EXTENSIONS: [&str; 4] = ["bash", "sbatch", "sh", "slurm"];
 /// The exit code of a command that wrote to a pipe without a reader.
 const CLOSED_PIPE_EXIT_CODE: i32 = 141;
 
@@ -44,43 +50,102 @@ pub(super) fn with_error_checks(line: &str, has_image: bool) -> anyhow::Result<S
     Ok(format!("{IMAGE_PREFIX}{line}"))
 }
 
-/// Refuses a line that needs Slurm's array variables, because only a script that is the whole line
-/// gets them. Without them, all tasks would do the same work. `environment` is that of the tasks.
-pub(super) fn check_array_variables(
+/// Checks the line, and the user's own scripts that it names. `environment` is that of the tasks.
+pub(super) fn check_scripts(
     arguments: &SubmitArguments,
     environment: &[EnvironmentSetting],
 ) -> anyhow::Result<()> {
-    let (None, Some(line)) = (&arguments.script, &arguments.shell) else { return Ok(()) };
-    let value_of = |name: &str| {
-        let setting = environment.iter().find(|setting| setting.name == name);
-        setting.map(|setting| setting.value.as_str())
-    };
+    let Some(line) = &arguments.shell else { return Ok(()) };
+    let search_path = environment.iter().find(|setting| setting.name == "PATH");
 
-    let mut sources = vec![("the line".to_owned(), line.clone())];
-    for program in find_programs([line.as_str()].into_iter(), value_of("PATH")) {
+    let mut scripts = Vec::new();
+    for path in find_programs([line.as_str()].into_iter(), search_path.map(|path| &*path.value)) {
         let is_users_own =
-            program.is_relative() || (arguments.image.is_none() && is_sendable_folder(&program));
-        if is_users_own && let Some(text) = read_script(&program)? {
-            sources.push((format!("`{}`", program.display()), text));
+            path.is_relative() || (arguments.image.is_none() && is_sendable_folder(&path));
+        if is_users_own && let Some(text) = read_script(&path)? {
+            if path.starts_with(".") && is_executable(&path) {
+                note_windows_line_endings(&path);
+            }
+            let is_shell = is_shell_script(&path, &text);
+            scripts.push(NamedCode { name: format!("`{}`", path.display()), text, is_shell });
         }
     }
 
-    for (source, text) in &sources {
-        let is_set = |name: &str| {
-            let assignment = format!("{name}=");
-            value_of(name).is_some() || line.contains(&assignment) || text.contains(&assignment)
-        };
-        if let Some(name) =
-            script_variables::needed_array_variables(text).find(|name| !is_set(name))
-        {
-            bail!(
-                "{source} reads {name}, but tasks get that only if the whole line is a script's \
-                 name, such as `./fit.sh`; otherwise pass the task's value as an argument, with \
-                 `{{}}`"
-            );
-        }
+    // A script that is the whole line gets Slurm's variables, and its `#SBATCH` lines count.
+    if arguments.script.is_some() {
+        return Ok(());
+    }
+    for warning in check_slurm_features(line, scripts, environment)? {
+        note!("warning: {warning}");
     }
     Ok(())
+}
+
+/// The line, or a script that it names.
+struct NamedCode {
+    name: String,
+    text: String,
+    is_shell: bool,
+}
+
+fn is_shell_script(path: &Path, text: &str) -> bool {
+    match text.lines().next().filter(|first| first.starts_with("#!")) {
+        Some(shebang) => shebang.split([' ', '/']).any(|word| SHELLS.contains(&word)),
+        None => {
+            path.extension().is_none_or(|end| SHELL_EXTENSIONS.iter().any(|shell| end == *shell))
+        }
+    }
+}
+
+/// Refuses shell code that needs Slurm's array variables, because all tasks would do the same work.
+/// Returns a warning for every other mention of them, and for `#SBATCH` lines.
+fn check_slurm_features(
+    line: &str,
+    scripts: Vec<NamedCode>,
+    environment: &[EnvironmentSetting],
+) -> anyhow::Result<Vec<String>> {
+    const CONDITION: &str = "only if the whole line is a script's name, such as `./fit.sh`";
+    let is_passed = |name: &str| environment.iter().any(|setting| setting.name == name);
+    let own = NamedCode { name: "the line".to_owned(), text: line.to_owned(), is_shell: true };
+
+    let mut warnings = Vec::new();
+    for NamedCode { name: source, text, is_shell } in [own].into_iter().chain(scripts) {
+        let mut unset = BTreeSet::new();
+        for (name, has_default) in script_variables::array_variables(&text) {
+            let assignment = format!("{name}=");
+            let may_be_set =
+                is_passed(name) || line.contains(&assignment) || text.contains(&assignment);
+            ensure!(
+                !is_shell || has_default || may_be_set,
+                "{source} reads {name}, but tasks get that {CONDITION}; otherwise pass the task's \
+                 value as an argument, with `{{}}`"
+            );
+            if !is_passed(name) && !sets_variable(line, name) {
+                unset.insert(name);
+            }
+        }
+
+        if !unset.is_empty() {
+            warnings.push(format!(
+                "{source} mentions {}, which tasks get {CONDITION}; if they need such a variable, \
+                 set it in the line, as in 'SLURM_ARRAY_TASK_ID={{}} COMMAND'",
+                Vec::from_iter(unset).join(", ")
+            ));
+        }
+        if !parse_directives(&text).is_empty() {
+            warnings
+                .push(format!("the #SBATCH lines of {source} are ignored; they count {CONDITION}"));
+        }
+    }
+    Ok(warnings)
+}
+
+/// Whether a word of the line assigns the variable, and does not merely print its value.
+fn sets_variable(line: &str, name: &str) -> bool {
+    line.split([' ', '\t', '\n', ';', '(', '&', '|']).any(|word| {
+        let value = word.strip_prefix(name).and_then(|rest| rest.strip_prefix('='));
+        value.is_some_and(|value| !value.contains(name))
+    })
 }
 
 /// Returns `None` for a compiled program.
@@ -132,22 +197,23 @@ mod tests {
     }
 
     #[test]
-    fn array_variables_must_be_set_or_have_a_default() {
-        let folder = tempfile::tempdir().unwrap();
-        let script = folder.path().join("fit.sh");
-        std::fs::write(&script, "echo $SLURM_ARRAY_TASK_ID").unwrap();
-        let script = script.to_str().unwrap();
-        assert_eq!(with_error_checks(script, false).unwrap(), script);
-
-        for (line, is_refused) in [
-            ("echo $SLURM_ARRAY_TASK_COUNT".to_owned(), true),
-            ("echo ${SLURM_ARRAY_TASK_COUNT:-1} $SLURM_JOB_ID".to_owned(), false),
-            (format!("bash {script} >out"), true),
-            (format!("SLURM_ARRAY_TASK_ID={{}} bash {script} >out"), false),
+    fn no_mention_of_an_array_variable_passes_in_silence() {
+        const REFUSED: Option<usize> = None;
+        for (line, path, text, warnings) in [
+            ("echo $SLURM_ARRAY_TASK_COUNT", "a", "", REFUSED),
+            ("bash a.sh", "a.sh", "echo $SLURM_ARRAY_TASK_ID", REFUSED),
+            ("./a", "a", "#!/usr/bin/env bash\necho $SLURM_ARRAY_TASK_ID", REFUSED),
+            ("echo ${SLURM_ARRAY_TASK_COUNT:-1} $SLURM_JOB_ID", "a", "", Some(1)),
+            ("echo SLURM_ARRAY_TASK_ID=$SLURM_ARRAY_TASK_ID", "a", "", Some(1)),
+            ("bash a.sh", "a.sh", "echo $((SLURM_ARRAY_TASK_ID+1))", Some(1)),
+            ("python3 a.py {}", "a.py", "os.environ.get('SLURM_ARRAY_TASK_ID')", Some(1)),
+            ("./a -v", "a", "#!/bin/sh\n#SBATCH --mem=1G", Some(1)),
+            ("SLURM_ARRAY_TASK_ID={} bash a.sh", "a.sh", "echo $SLURM_ARRAY_TASK_ID", Some(0)),
         ] {
-            let arguments = SubmitArguments { shell: Some(line), ..SubmitArguments::default() };
-            let checked = check_array_variables(&arguments, &[]);
-            assert_eq!(checked.is_err(), is_refused, "{:?}", arguments.shell);
+            let is_shell = is_shell_script(Path::new(path), text);
+            let script = NamedCode { name: path.to_owned(), text: text.to_owned(), is_shell };
+            let found = check_slurm_features(line, vec![script], &[]);
+            assert_eq!(found.ok().map(|found| found.len()), warnings, "{line}: {text}");
         }
     }
 }

@@ -5,14 +5,22 @@ use crate::submit::SubmitArguments;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 
-/// The id and the value of each argument on the command line that has a `{`.
 #[derive(Debug, Default)]
-pub(in crate::submit) struct OptionsWithBraces(Vec<(String, String)>);
+pub(in crate::submit) struct TypedOptions {
+    /// The ids of the arguments on the command line.
+    ids: Vec<String>,
+    /// The id and the value of each of them that has a `{`.
+    with_braces: Vec<(String, String)>,
+}
 
-impl OptionsWithBraces {
-    /// The long name and the value of each such option.
-    pub fn by_long_name(&self) -> Vec<(String, &str)> {
-        if self.0.is_empty() {
+impl TypedOptions {
+    pub fn has(&self, id: &str) -> bool {
+        self.ids.iter().any(|typed| typed == id)
+    }
+
+    /// The long name and the value of each option that has a `{`.
+    pub fn with_braces(&self) -> Vec<(String, &str)> {
+        if self.with_braces.is_empty() {
             return Vec::new();
         }
 
@@ -21,13 +29,16 @@ impl OptionsWithBraces {
             let argument = definition.get_arguments().find(|argument| argument.get_id() == id)?;
             argument.get_long().map(str::to_owned)
         };
-        self.0.iter().filter_map(|(id, value)| Some((long_name(id)?, value.as_str()))).collect()
+        self.with_braces
+            .iter()
+            .filter_map(|(id, value)| Some((long_name(id)?, value.as_str())))
+            .collect()
     }
 }
 
-impl FromArgMatches for OptionsWithBraces {
-    fn from_arg_matches(matches: &ArgMatches) -> Result<OptionsWithBraces, clap::Error> {
-        let mut options = Vec::new();
+impl FromArgMatches for TypedOptions {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<TypedOptions, clap::Error> {
+        let mut options = TypedOptions::default();
         for id in matches.ids().map(clap::Id::as_str) {
             // The global options of other commands are listed too, but cannot be read here.
             let Ok(Some(values)) = matches.try_get_raw(id) else { continue };
@@ -37,18 +48,19 @@ impl FromArgMatches for OptionsWithBraces {
 
             let texts = values.filter_map(|value| value.to_str());
             let with_braces = texts.filter(|text| text.contains('{'));
-            options.extend(with_braces.map(|text| (id.to_owned(), text.to_owned())));
+            options.ids.push(id.to_owned());
+            options.with_braces.extend(with_braces.map(|text| (id.to_owned(), text.to_owned())));
         }
-        Ok(OptionsWithBraces(options))
+        Ok(options)
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        *self = OptionsWithBraces::from_arg_matches(matches)?;
+        *self = TypedOptions::from_arg_matches(matches)?;
         Ok(())
     }
 }
 
-impl Args for OptionsWithBraces {
+impl Args for TypedOptions {
     fn augment_args(command: Command) -> Command {
         command
     }

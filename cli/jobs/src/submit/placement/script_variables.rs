@@ -121,6 +121,7 @@ fn is_plain_message(line: &str) -> bool {
     let prints = ["echo ", "printf '", "printf \""].iter().any(|start| command.starts_with(start));
     let does_more = command.contains(['|', '&', ';', '>', '`'])
         || command.contains("$(")
+        || command.contains(":=")
         || command.ends_with('\\');
     prints && !does_more
 }
@@ -171,10 +172,9 @@ fn slurm_variables(
     Ok(variables::request_variables(&slurm_options, job))
 }
 
-/// The array variables that a script reads without a default.
-pub(in crate::submit) fn needed_array_variables(script: &str) -> impl Iterator<Item = &str> {
-    let needed = find_mentions(script).filter(|(_, has_default)| !has_default);
-    needed.map(|(name, _)| name).filter(|name| name.starts_with("SLURM_ARRAY_"))
+/// Like [`find_mentions`], for the variables of an array.
+pub(in crate::submit) fn array_variables(script: &str) -> impl Iterator<Item = (&str, bool)> {
+    find_mentions(script).filter(|(name, _)| name.starts_with("SLURM_ARRAY_"))
 }
 
 /// The Slurm variables that a script names, each with whether a default follows it, as in

@@ -119,6 +119,15 @@ impl PlaceArguments {
         form_digest(variables.into_iter(), std::iter::empty())
     }
 
+    pub(in crate::submit) fn exports_all(&self) -> bool {
+        self.export_all
+    }
+
+    /// Whether a stored job gets `PATH` and the locale without asking for them.
+    pub(in crate::submit) fn inherits_path(&self) -> bool {
+        self.is_path_implied
+    }
+
     pub(in crate::submit) fn prefers_export_all(&self) -> bool {
         self.prefer_export_all
     }

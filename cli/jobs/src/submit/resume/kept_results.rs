@@ -1,18 +1,21 @@
 //! Warns if the successful tasks that a resume keeps may be stale. Without `lote:` paths only the
 //! commands are compared, so these warnings rest on folders and times.
 
-use super::command_words;
+use super::{command_words, fetch_next_run};
 use crate::snapshot::python_environments::normalize;
 use crate::submit::SubmitArguments;
 use crate::submit::start_conditions::AfterSpec;
 use crate::submit::stored_job::local_digest::find_programs;
 use anyhow::Context;
+use lote_api::routes;
 use lote_api::submission::{NextRun, SuccessfulRun};
-use lote_api::task_table::TaskRow;
+use lote_api::task_table::{TaskRow, TaskStatus};
 use lote_client::api_error::format_error;
 use lote_client::batch_types::{BatchJob, JobTaskCounts};
 use lote_client::jobs::latest_runs;
 use lote_client::{Client, encode_segment, error_status};
+use lote_terminal::note;
+use lote_terminal::output::one_line;
 use lote_types::model::Timestamp;
 use lote_types::spec::DependencyEvent;
 use lote_types::spec::folder_snapshot::is_sendable_folder;
@@ -39,9 +42,17 @@ pub(super) async fn warnings(
 
     let mut findings = Vec::new();
     let folder = normalize(arguments.place.cwd.as_deref().unwrap_or(Path::new(".")));
+    let is_tasks_own = |program: &Path| {
+        if program.is_absolute() {
+            // A container has the programs of its image.
+            arguments.image.is_none() && is_sendable_folder(program)
+        } else {
+            folder == normalize(".".as_ref())
+        }
+    };
     if let Some(other) = find_other_folder(&runs, &folder) {
         findings.push(format!("that ran in another folder, `{other}`"));
-    } else if let Some(program) = find_newer_program(arguments, &runs, kept) {
+    } else if let Some(program) = find_newer_program(&runs, kept, is_tasks_own) {
         findings.push(format!("that were submitted before `{}` was changed", program.display()));
     }
 
@@ -63,6 +74,43 @@ pub(super) async fn warnings(
     findings.iter().map(|finding| format!("--resume keeps tasks {finding}; {ADVICE}")).collect()
 }
 
+/// Warns before a retry if tasks of a plain job have succeeded in the current folder with an older
+/// version of their script. The job's first tasks stand for all.
+pub async fn warn_about_newer_script(client: &Client, job: &str) {
+    match find_newer_script(client, job).await {
+        Ok(None) => {}
+        Ok(Some(program)) => note!(
+            "warning: the retry keeps tasks that were submitted before `{}` was changed; to run \
+             those again too, name them with --tasks. `lote make` compares programs, and runs the \
+             affected tasks again",
+            one_line(&program.to_string_lossy())
+        ),
+        // The cluster describes only the runs of a job that the caller could resume.
+        Err(error) if matches!(error_status(&error), Some(400..500)) => {}
+        Err(error) => note!(
+            "warning: could not check whether the job's script has changed: {}",
+            format_error(&error)
+        ),
+    }
+}
+
+async fn find_newer_script(client: &Client, job: &str) -> anyhow::Result<Option<PathBuf>> {
+    let successes = fetch_next_run(client, job).await?.map(|run| run.successes).unwrap_or_default();
+    let here = normalize(".".as_ref());
+    let ran_here =
+        |run: &&SuccessfulRun| run.folder.is_some() && find_other_folder(&[run], &here).is_none();
+    let runs: Vec<&SuccessfulRun> = successes.iter().filter(ran_here).collect();
+    if runs.is_empty() {
+        return Ok(None);
+    }
+
+    let tasks = client.ask(routes::TASK_TABLE.at([job])).await?.tasks;
+    let kept: Vec<&TaskRow> = tasks.iter().filter(|task| task.status == TaskStatus::Done).collect();
+    Ok(find_newer_program(&runs, &kept, |program| {
+        program.is_relative() || is_sendable_folder(program)
+    }))
+}
+
 fn find_other_folder<'r>(runs: &[&'r SuccessfulRun], today: &Path) -> Option<&'r str> {
     let resolve = |path: &Path| path.canonicalize().unwrap_or_else(|_| normalize(path));
     let mut folders = runs.iter().filter_map(|run| run.folder.as_deref());
@@ -72,20 +120,11 @@ fn find_other_folder<'r>(runs: &[&'r SuccessfulRun], today: &Path) -> Option<&'r
 /// Finds a script or program of the kept tasks that has changed since their run. Other files that
 /// a command names may be its outputs.
 fn find_newer_program(
-    arguments: &SubmitArguments,
     runs: &[&SuccessfulRun],
     kept: &[&TaskRow],
+    is_tasks_own: impl Fn(&Path) -> bool,
 ) -> Option<PathBuf> {
     let search_path = std::env::var("PATH").ok();
-    let is_tasks_own = |program: &Path| {
-        if program.is_absolute() {
-            // A container has the programs of its image.
-            arguments.image.is_none() && is_sendable_folder(program)
-        } else {
-            arguments.place.cwd.as_ref().is_none_or(|cwd| normalize(cwd) == normalize(".".as_ref()))
-        }
-    };
-
     runs.iter().find_map(|run| {
         let tasks = kept.iter().filter(|task| task.run == run.id).take(SEARCHED_TASKS_MAX);
         let words: Vec<String> = tasks.flat_map(|task| command_words(task)).collect();

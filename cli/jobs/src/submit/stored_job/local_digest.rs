@@ -12,11 +12,14 @@ use crate::sent_files::FileSource;
 use crate::snapshot::missing_program::is_executable;
 use crate::snapshot::project::{ComparedFiles, ProjectListing};
 use crate::snapshot::python_environments::normalize;
+use crate::submit::make::StageSettings;
 use crate::submit::task_command::CommandWithFiles;
 use crate::submit::workdir_and_env::PlaceArguments;
 use crate::submit::{SubmitArguments, lists};
-use lote_api::stored_jobs::local_facts::LocalFacts;
+use lote_api::stored_jobs::local_facts::{LocalFacts, Locale};
 use lote_api::stored_jobs::recipe::SentFiles;
+use lote_terminal::note;
+use lote_terminal::output::one_line;
 use lote_types::model::result_stamp::{Digest, DigestHasher};
 use lote_types::parse::shell;
 use lote_types::spec::folder_snapshot::is_sendable_folder;
@@ -116,20 +119,20 @@ pub(in crate::submit) struct LocalFiles {
 }
 
 /// Returns the job's digest. Adds the variables that the job inherits to those that the user has
-/// passed, and the programs that have to be sent to the other files. Blocks.
+/// passed, and the programs that have to be sent to the other files. `values` are those of the
+/// tasks of a list. Blocks.
 pub(in crate::submit) fn prepare(
     arguments: &SubmitArguments,
     place: &PlaceArguments,
     code: &[String],
+    values: &[&str],
     environment: &mut BTreeMap<String, String>,
     command: &mut CommandWithFiles,
 ) -> anyhow::Result<LocalDigest> {
     let mut hasher = DigestHasher::default();
     hasher.add_digest(Digest::of(environment.iter().flat_map(|(name, value)| [name, value])));
     let form_digest = place.form_digest(environment);
-    for (name, value) in place.implied_variables() {
-        environment.entry(name).or_insert(value);
-    }
+    let locale = inherit_variables(place, arguments.stage.as_ref(), environment);
 
     let project = list_project(arguments, code, environment, command)?;
     if let Some(project) = &project {
@@ -162,6 +165,7 @@ pub(in crate::submit) fn prepare(
         || !programs.absolute.is_empty();
     let mut facts = LocalFacts {
         form_digest: (!has_local_code).then_some(form_digest),
+        locale,
         ..LocalFacts::default()
     };
 
@@ -174,9 +178,15 @@ pub(in crate::submit) fn prepare(
         let checksum = local_programs::checksum(program)?;
         hasher.add(&checksum);
         // Other machines rightly have other versions of the system's programs.
-        if let Some(path) = program.to_str().filter(|_| is_sendable_folder(program)) {
+        let Some(path) = program.to_str() else { continue };
+        if is_sendable_folder(program) {
             facts.programs.insert(path.to_owned(), Digest::of([checksum]));
+        } else if arguments.stage.is_some() {
+            facts.system_programs.insert(path.to_owned(), Digest::of([checksum]));
         }
+    }
+    if arguments.stage.is_some() {
+        note_programs(arguments, &programs, search_path.is_some());
     }
 
     let sent_paths = command.files.by_name.values().filter_map(|source| match source {
@@ -184,7 +194,8 @@ pub(in crate::submit) fn prepare(
         FileSource::Text(_) | FileSource::Sent(..) => None,
     });
     let compared: Vec<&PathBuf> = sent_paths.chain(&programs.absolute).collect();
-    let mut unsent = UnsentFiles::find(arguments, code, environment, &compared, project.as_ref());
+    let mut unsent =
+        UnsentFiles::find(arguments, code, environment, values, &compared, project.as_ref());
     if let Some(project) = &project {
         let named = programs.relative.iter().flat_map(|script| project.outside_paths(script));
         unsent.outside_project.extend(named);
@@ -193,6 +204,59 @@ pub(in crate::submit) fn prepare(
     let sent = checksums.into_iter().map(|(name, md5)| (name, Digest::of([md5]))).collect();
     let files = LocalFiles { sent, unsent, project: None, facts };
     Ok(LocalDigest { digest: hasher.finish(), files, project })
+}
+
+/// Adds `PATH` and the locale, unless the user has passed them. Returns the locale that a stage
+/// inherits: that of its first run, so that cron and ssh neither run it again nor mix two locales.
+fn inherit_variables(
+    place: &PlaceArguments,
+    stage: Option<&StageSettings>,
+    environment: &mut BTreeMap<String, String>,
+) -> Option<Locale> {
+    if !place.inherits_path() {
+        return None;
+    }
+
+    let mut own: Locale = place.implied_variables().collect();
+    let search_path = own.remove_entry("PATH");
+    let locale = stage.and_then(|stage| stage.locale.clone()).unwrap_or_else(|| own.clone());
+    if locale != own && !environment.contains_key("LC_ALL") {
+        let settings = Vec::from_iter(locale.iter().map(|(name, value)| format!("{name}={value}")));
+        let kept = if settings.is_empty() { "none".to_owned() } else { settings.join(" ") };
+        note!(
+            "the stage keeps the locale of its first run ({kept}), which differs from yours; --env \
+             LC_ALL=… changes it, and runs all tasks again"
+        );
+    }
+
+    for (name, value) in locale.clone().into_iter().chain(search_path) {
+        environment.entry(name).or_insert(value);
+    }
+    stage.map(|_| locale)
+}
+
+/// Names the programs that a stage compares, or else those that a user may expect it to compare.
+fn note_programs(arguments: &SubmitArguments, programs: &LocalPrograms, has_search_path: bool) {
+    let list = |paths: Vec<&PathBuf>| {
+        one_line(&Vec::from_iter(paths.iter().map(|path| path.to_string_lossy())).join(", "))
+    };
+    // A container has the programs of its image.
+    let has_image = arguments.image.is_some();
+
+    if arguments.dry_run {
+        let absolute = programs.absolute.iter().filter(|_| !has_image);
+        let compared = list(programs.relative.iter().chain(absolute).collect());
+        note!("compared programs: {}", if compared.is_empty() { "none" } else { &compared });
+    }
+    if !has_search_path && !has_image {
+        let own_path = std::env::var("PATH").ok();
+        let named =
+            LocalPrograms::find(arguments.shell.as_deref().into_iter(), own_path.as_deref());
+        let others = list(named.absolute.difference(&programs.absolute).collect());
+        if !others.is_empty() {
+            note!("tasks use their machine's PATH, so Lote does not notice a change of {others}");
+        }
+    }
 }
 
 fn list_project(
@@ -212,7 +276,10 @@ fn list_project(
 
     let lists = lists::list_files(&arguments.command).map(Path::new).chain(arguments.list_file());
     let lists: Vec<&Path> = lists.collect();
-    ProjectListing::new(&arguments.snapshot, program.map(String::as_str), &named, &lists).map(Some)
+    let inputs = arguments.stage.iter().flat_map(|stage| &stage.local_inputs);
+    let inputs: Vec<&Path> = inputs.map(Path::new).collect();
+    ProjectListing::new(&arguments.snapshot, program.map(String::as_str), &named, &lists, &inputs)
+        .map(Some)
 }
 
 #[cfg(test)]

@@ -12,6 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 const PATHS_SHOWN_MAX: usize = 3;
+/// The search looks up each word on the disk, and the values of a list mostly resemble each other.
+const SEARCHED_VALUES_MAX: usize = 200;
 /// A command that names one of these does not depend on all of its content.
 const TEMPORARY_FOLDERS: [&str; 2] = ["/tmp", "/var/tmp"];
 
@@ -37,6 +39,7 @@ impl UnsentFiles {
         arguments: &SubmitArguments,
         code: &[String],
         variables: &BTreeMap<String, String>,
+        values: &[&str],
         compared: &[&PathBuf],
         project: Option<&ProjectListing>,
     ) -> UnsentFiles {
@@ -56,6 +59,13 @@ impl UnsentFiles {
         };
 
         let mut named = named_paths::find(code, variables);
+        if arguments.stage.is_some() {
+            let words = values
+                .iter()
+                .take(SEARCHED_VALUES_MAX)
+                .flat_map(|value| value.split(' ').chain([*value]));
+            named.extend(words.map(PathBuf::from).filter(|path| path.is_absolute()));
+        }
         if arguments.image.is_some() {
             // A container has the files and the Python of its image.
             named.retain(|path| path.is_relative());

@@ -214,7 +214,8 @@ fn judge_results(
     if stored.results.as_ref().is_some_and(|folder| !storage.can_read(&folder.container)) {
         return Ok(());
     }
-    if job.tasks > stored.values {
+    // `lote make` counts only its own tasks.
+    if job.tasks > stored.values && query.recipe.is_none() {
         files.notes.push(format!(
             "the job's counts include tasks of earlier submissions; the last submission has {} \
              of its own. The others had inputs or values that it lacks, and are not run again",

@@ -73,6 +73,33 @@ pub async fn grant(
     })
 }
 
+/// Creates a container with a name that Lote has derived from the caller, unless it exists.
+pub(in crate::api::native) async fn open_private(
+    api: &BatchApi,
+    caller: &BatchCaller,
+    name: &str,
+) -> Result<(), Error> {
+    if api.engine.read(|cluster| cluster.blobs().container(caller.account, name).is_err()) {
+        create_container(api, caller, name).await?;
+    }
+    check_existing(api, caller, name)
+}
+
+/// Refuses a container that the caller may not change, or that does not exist.
+pub(in crate::api::native) fn check_existing(
+    api: &BatchApi,
+    caller: &BatchCaller,
+    name: &str,
+) -> Result<(), Error> {
+    api.engine.read(|cluster| {
+        if !is_container_name(name) || cluster.blobs().container(caller.account, name).is_err() {
+            let reason = format!("There is no storage container `{name}`.");
+            return Err(Error::new(Code::InvalidPropertyValue).because(reason));
+        }
+        check_container_access(cluster, caller, name)
+    })
+}
+
 /// Creates a container that belongs to the caller, unless the container exists.
 pub(in crate::api::native) async fn create_container(
     api: &BatchApi,

@@ -8,6 +8,7 @@
 
 mod draft_recipe;
 pub mod input_and_store;
+mod moves;
 mod name_claim;
 mod node_systems;
 mod obsolete;
@@ -17,6 +18,7 @@ pub(crate) mod remotes;
 pub mod resume;
 pub mod schedule;
 pub mod specs;
+mod stage_setup;
 pub mod stored;
 mod template;
 mod unmatched_inputs;
@@ -74,6 +76,9 @@ pub fn service(config: &mut web::ServiceConfig) {
     config.serve(routes::PLAN_SUBMISSION, RouteAccess::May(Right::Add), plan::post_plan);
     config.serve(routes::SAVE_RECIPE, RouteAccess::May(Right::Add), plan::post_recipe);
     config.serve(routes::PLAN_PRUNING, RouteAccess::May(Right::Add), obsolete::post);
+    config.serve(routes::SET_UP_STAGE, RouteAccess::May(Right::Add), stage_setup::post);
+    config.serve(routes::MOVE_RESULTS, RouteAccess::May(Right::Add), moves::post);
+    config.serve(routes::JUDGE_ASIDE, RouteAccess::May(Right::Add), obsolete::post_aside);
 }
 
 async fn post(

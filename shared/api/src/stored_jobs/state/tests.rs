@@ -112,6 +112,13 @@ fn a_new_run_counts_even_if_one_of_its_files_was_deleted() {
 }
 
 #[test]
+fn a_lost_result_is_missing() {
+    let mut stage = current();
+    stage.results.index.mark_lost(Digest(0), 0);
+    assert_eq!(stage.verdict().due, [(&stage.tasks[0], RunReason::MissingResult)]);
+}
+
+#[test]
 fn every_existing_input_needs_a_current_result() {
     assert!(!current().verdict().lacks_results());
     assert!(!current().selected("b", EachInput::Gone).verdict().lacks_results());

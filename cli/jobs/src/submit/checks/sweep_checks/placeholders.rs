@@ -233,7 +233,7 @@ fn check_script(arguments: &SubmitArguments, variable: &str) -> Option<String> {
 /// Checks every option that takes a value. `names` are the columns of `--table`.
 fn check_options(arguments: &SubmitArguments, names: &[String]) -> Vec<String> {
     let mut warnings = Vec::new();
-    for (option, value) in arguments.options_with_braces.by_long_name() {
+    for (option, value) in arguments.typed.with_braces() {
         let is_json = value.contains("{\"");
         if is_json || OPTIONS_WITH_OWN_RULES.contains(&option.as_str()) {
             continue;

@@ -3,13 +3,15 @@
 use super::specs::{ENTRY_VARIABLE, SubmissionSpecs};
 use crate::api::error::{Code, Error};
 use crate::api::retries;
+use crate::stored_jobs::aside::AsideFolder;
 use crate::stored_jobs::fingerprint::{Fingerprinter, input_path};
 use crate::stored_jobs::recipes::{self, SavedRecipe};
 use crate::stored_jobs::stage::{Stage, StageReader};
 use lote_api::stored_jobs::plan::PlanRequest;
 use lote_api::stored_jobs::recipe::{Recipe, RecipeTask, StageId, identify_rows};
+use lote_api::stored_jobs::results::ResultIndex;
 use lote_api::stored_jobs::state::StageResults;
-use lote_core::state::{Cluster, JobRecord};
+use lote_core::state::{Cluster, ClusterVersion, JobRecord};
 use lote_shared::file_selection::FileSelection;
 use lote_types::model::AccountId;
 use lote_types::model::result_stamp::Digest;
@@ -24,6 +26,8 @@ pub(super) struct DraftRecipe {
     pub earlier: std::io::Result<Option<SavedRecipe>>,
     /// The console's digest, if the job keeps it in place of the submitted one.
     pub kept_digest: Option<Digest>,
+    /// The results that are set aside; `None` unless the submission may move results.
+    pub aside_files: Option<ResultIndex>,
 }
 
 pub(super) fn build(reader: &StageReader<'_>, request: &PlanRequest) -> Result<DraftRecipe, Error> {
@@ -37,16 +41,29 @@ pub(super) fn build(reader: &StageReader<'_>, request: &PlanRequest) -> Result<D
     let recorded = earlier.iter().flatten().next().map(|saved| saved.recipe.job.digest);
     let kept_digest = request.local.form_digest.filter(|digest| recorded == Some(*digest));
     let mut recipe = from_submission(reader, request, kept_digest.unwrap_or(submitted.digest))?;
-    let results = storage.results(&recipe.job);
+    let results = reader.results(&recipe.job);
+
+    let sets_aside = request.local.sets_aside && storage.engine.version() >= ClusterVersion::V18;
+    let aside_files =
+        match AsideFolder::of(&StageId::of(&recipe.job), reader.caller.person.as_ref()) {
+            Some(aside) if sets_aside => Some(aside.read(reader).index),
+            _ => None,
+        };
 
     if let Ok(Some(earlier)) = &earlier {
         if request.is_table {
             let has_own_patterns = recipe.has_named_result_per_task();
-            identify_rows(&mut recipe.tasks, &earlier.recipe.tasks, has_own_patterns);
+            let known = earlier.recipe.tasks.iter().chain(earlier.recipe.tasks_aside());
+            identify_rows(&mut recipe.tasks, &Vec::from_iter(known.cloned()), has_own_patterns);
         }
         keep_origin(reader, &mut recipe, earlier, request);
         carry_over_local_facts(&mut recipe, &earlier.recipe, request);
-        carry_over(reader, &mut recipe, earlier, &results);
+        carry_over(reader, &mut recipe, earlier, &results, sets_aside);
+        carry_over_aside(&mut recipe, &earlier.recipe, aside_files.as_ref());
+    }
+    if aside_files.is_some() {
+        let aside = recipe.aside.get_or_insert_default();
+        aside.cutoff = aside.cutoff.max(request.local.aside_cutoff);
     }
     for (task, division) in recipe.tasks.iter_mut().zip(&request.local.task_divisions) {
         task.division = Some(*division);
@@ -54,14 +71,14 @@ pub(super) fn build(reader: &StageReader<'_>, request: &PlanRequest) -> Result<D
     list_unknown_results(reader, &mut recipe, &results);
 
     let mut stage = reader.observe(recipe, results).ok_or(Code::InternalError)?;
-    stage.recipe.job.is_narrowed = leaves_out_unfinished_task(&stage);
+    stage.recipe.job.is_narrowed = !sets_aside && leaves_out_unfinished_task(&stage);
     stage.recipe.versions.insert(stage.packages.versions, stage.packages.names.clone());
     for (task, inputs) in stage.recipe.tasks.iter_mut().zip(&stage.inputs.tasks) {
         if !task.is_unselected {
             task.submitted_inputs = inputs.today.map(|today| today.inputs);
         }
     }
-    Ok(DraftRecipe { stage, earlier, kept_digest })
+    Ok(DraftRecipe { stage, earlier, kept_digest, aside_files })
 }
 
 fn leaves_out_unfinished_task(stage: &Stage) -> bool {
@@ -104,6 +121,9 @@ fn from_submission(
             programs: request.local.programs.clone(),
             division: request.local.division,
             origin: request.local.origin.clone(),
+            system_programs: request.local.system_programs.clone(),
+            locale: request.local.locale.clone(),
+            aside: None,
             tasks: Vec::new(),
         });
         for task in specs.single_tasks(true) {
@@ -188,6 +208,12 @@ fn carry_over_local_facts(recipe: &mut Recipe, earlier: &Recipe, request: &PlanR
         recipe.programs.clone_from(&earlier.programs);
         recipe.division = earlier.division;
     }
+    if recipe.job.digest == earlier.job.digest && recipe.system_programs.is_empty() {
+        recipe.system_programs.clone_from(&earlier.system_programs);
+    }
+    if earlier.locale.is_some() {
+        recipe.locale.clone_from(&earlier.locale);
+    }
 
     let divided = earlier.tasks.iter().filter_map(|task| Some((task.value, task.division?)));
     let divisions: BTreeMap<Digest, Digest> = divided.collect();
@@ -202,11 +228,13 @@ fn carry_over(
     recipe: &mut Recipe,
     earlier: &SavedRecipe,
     results: &StageResults,
+    sets_aside: bool,
 ) {
-    // Deleting the job is how users narrow it for good.
+    // `lote make` narrows a stage for good. With `lote submit`, deleting the job does that.
     let is_same_job = reader.storage.engine.read(|cluster| cluster.job(earlier.job).is_some());
     let selected: BTreeSet<&str> = recipe.tasks.iter().filter_map(RecipeTask::each_input).collect();
-    let is_left_out = |input| is_same_job && !selected.contains(input) && reader.exists(input);
+    let is_left_out =
+        |input| is_same_job && !sets_aside && !selected.contains(input) && reader.exists(input);
 
     let tasks = earlier.recipe.tasks.iter().filter(|task| {
         results.index.get(task.value).is_some() || task.each_input().is_some_and(is_left_out)
@@ -218,6 +246,23 @@ fn carry_over(
     let in_use: BTreeSet<Digest> = files.map(|file| file.stamp.task.fingerprint.versions).collect();
     recipe.versions.clone_from(&earlier.recipe.versions);
     recipe.versions.retain(|versions, _| in_use.contains(versions));
+}
+
+/// Keeps the tasks whose results are set aside, so that `--prune` can judge those. `aside_files` is
+/// `None` if they have not been read.
+fn carry_over_aside(recipe: &mut Recipe, earlier: &Recipe, aside_files: Option<&ResultIndex>) {
+    recipe.aside.clone_from(&earlier.aside);
+    if let Some(files) = aside_files {
+        let known = earlier.tasks.iter().chain(earlier.tasks_aside());
+        let with_files = known.filter(|task| files.get(task.value).is_some());
+        recipe.aside.get_or_insert_default().tasks =
+            with_files.map(|task| RecipeTask { is_unselected: true, ..task.clone() }).collect();
+    }
+
+    if let Some(aside) = &mut recipe.aside {
+        let listed: BTreeSet<Digest> = recipe.tasks.iter().map(|task| task.value).collect();
+        aside.tasks.retain(|task| !listed.contains(&task.value));
+    }
 }
 
 /// Finds the files behind results that no recipe lists, such as those of version 15. Otherwise a

@@ -3,12 +3,13 @@
 
 use super::draft_recipe::DraftRecipe;
 use crate::api::retries;
-use crate::stored_jobs::recipes;
 use crate::stored_jobs::stage::StageReader;
+use crate::stored_jobs::{StorageReader, recipes};
 use lote_api::stored_jobs::local_facts::StageOrigin;
 use lote_api::stored_jobs::problems::{NameClaim, Problem, ProblemKind};
 use lote_api::stored_jobs::recipe::{Recipe, StageId};
 use lote_api::stored_jobs::state::{Finding, Verdict};
+use lote_types::model::JobKey;
 
 /// Returns `None` unless the job exists, and was made from another place than `here`. Fails with
 /// the problem to report if the job's recipe, which names that place, cannot be read.
@@ -20,12 +21,7 @@ pub(super) fn find(
 ) -> Result<Option<NameClaim>, Problem> {
     let storage = &reader.storage;
     let recipe = &draft.stage.recipe;
-    let existing = storage.engine.read(|cluster| {
-        let job = recipes::find_job_of(cluster, storage.account, recipe)?;
-        let stored = retries::parts(cluster, job.key).next_back()?.spec.stored.as_deref()?;
-        Some((job.key, StageId::of(stored)))
-    });
-    let Some((job, last_stage)) = existing else { return Ok(None) };
+    let Some((job, last_stage)) = find_last_stage(storage, &recipe.job.id) else { return Ok(None) };
 
     let of_other_folder;
     let loaded = if last_stage.folder == recipe.job.results {
@@ -40,6 +36,15 @@ pub(super) fn find(
         let origin = saved.recipe.origin.clone().filter(|origin| origin != here)?;
         Some(NameClaim { origin, conflict: find_conflict(&saved.recipe, recipe, verdict, here) })
     }))
+}
+
+/// The caller's job with this id, and the stage that it was last submitted for.
+pub(super) fn find_last_stage(storage: &StorageReader<'_>, id: &str) -> Option<(JobKey, StageId)> {
+    storage.engine.read(|cluster| {
+        let job = recipes::find_job(cluster, storage.account, id)?;
+        let stored = retries::parts(cluster, job.key).next_back()?.spec.stored.as_deref()?;
+        (job.spec.owner() == storage.person).then(|| (job.key, StageId::of(stored)))
+    })
 }
 
 fn unknown_origin(job: &str, error: &std::io::Error) -> Problem {
@@ -67,25 +72,14 @@ fn find_conflict(
     verdict: &Verdict<'_>,
     here: &StageOrigin,
 ) -> Option<Problem> {
-    let StageOrigin { machine, folder } = old.origin.as_ref()?;
-    let job = &new.job.id;
-    let problem = |difference: &str| Problem {
-        kind: ProblemKind::NameInUse,
-        job: job.clone(),
-        count: 1,
-        example: None,
-        message: format!("job `{job}` was made from `{folder}` on {machine}, {difference}"),
-        remedy: format!(
-            "if that is another project, choose another name. Otherwise run this, which keeps the \
-             results, and repeat your command:\n  lote job delete {job}"
-        ),
-    };
+    let origin = old.origin.as_ref()?;
+    let problem = |difference: &str| Problem::name_in_use(&new.job.id, origin, difference);
 
     if old.job.results != new.job.results {
         return Some(problem("with another --store-in"));
     }
     // Programs and variables rightly differ between machines, and the folder cannot be looked for.
-    if *machine != here.machine {
+    if origin.machine != here.machine {
         let is_same = old.job.command == new.job.command
             && old.job.each == new.job.each
             && old.job.inputs == new.job.inputs;

@@ -3,19 +3,26 @@
 use super::specs::SubmissionSpecs;
 use super::stored;
 use crate::api::batch::{BatchApi, BatchCaller, SignedJson};
-use crate::api::error::Error;
+use crate::api::error::{Code, Error};
 use crate::chunks::storage::FileStorage;
-use crate::stored_jobs::earlier_stages::EarlierStages;
+use crate::stored_jobs::aside::AsideFolder;
+use crate::stored_jobs::earlier_stages::{EarlierStages, direct_stages};
 use crate::stored_jobs::stage::{Stage, StageReader, read_stages};
 use actix_web::web;
+use lote_api::job_files::{COMMAND_PATHS_MAX, count_files, removal_line};
+use lote_api::stored_jobs::aside::{AsideReport, find_replaced};
+use lote_api::stored_jobs::plan::SubmissionPlan;
 use lote_api::stored_jobs::pruning::{
-    ObsoleteFile, PruneConditions, PruneObstacle, PrunePlan, PruneRequest, find_in_the_way,
+    ObsoleteFile, PruneConditions, PruneObstacle, PrunePlan, PruneRequest, find_predecessors,
     is_prunable,
 };
+use lote_api::stored_jobs::recipe::RecipeTask;
+use lote_api::stored_jobs::results::ResultFile;
 use lote_api::stored_jobs::state::{JudgedFile, Verdict};
 use lote_api::submission::Submission;
 use lote_core::state::reply::RecordVersion;
 use lote_types::model::Timestamp;
+use lote_types::spec::stored_job::is_folder;
 use std::collections::BTreeSet;
 
 pub(super) async fn post(
@@ -28,6 +35,16 @@ pub(super) async fn post(
     read_stages(&api.engine, &files, &caller, move |reader| Ok(plan(reader, &request))).await
 }
 
+pub(super) async fn post_aside(
+    caller: BatchCaller,
+    api: web::Data<BatchApi>,
+    files: web::Data<FileStorage>,
+    SignedJson(request): SignedJson<PruneRequest>,
+) -> Result<Option<AsideReport>, Error> {
+    api.engine.linearize().await?;
+    read_stages(&api.engine, &files, &caller, move |reader| Ok(judge_aside(reader, &request))).await
+}
+
 /// The files to delete after the job has ended.
 fn plan(reader: &StageReader<'_>, request: &PruneRequest) -> PrunePlan {
     // The job's summary gives the reason.
@@ -38,28 +55,93 @@ fn plan(reader: &StageReader<'_>, request: &PruneRequest) -> PrunePlan {
     let prunable = verdict.files.iter().filter(|judged| is_prunable(judged));
     let files: Vec<ObsoleteFile> = prunable.map(obsolete_file).collect();
 
+    let kept = (verdict.files.len() - files.len()) as u64;
+    check_conditions(reader, &stage, request, files, kept)
+}
+
+/// Like [`plan`], for the results that `lote make` has set aside.
+fn judge_aside(reader: &StageReader<'_>, request: &PruneRequest) -> Option<AsideReport> {
+    let aside = AsideFolder::of(&request.stage, reader.caller.person.as_ref())?;
+    let stage = reader.load(&request.stage).ok()?;
+    let verdict = stage.verdict();
+
+    let mut recipe = stage.recipe.clone();
+    recipe.keep_listing(stage.recipe.tasks_aside());
+    let stage_aside = reader.observe(recipe, aside.read(reader))?;
+    let verdict_aside = stage_aside.verdict();
+    let to_delete = |file: &ResultFile| ObsoleteFile {
+        name: aside.blob_name(file.stamp.run, &file.name),
+        etag: etag_of(file),
+    };
+
+    let mut prunable = verdict_aside.files.clone();
+    prunable.retain(|judged| !judged.is_selected() && is_prunable(judged));
+    if !prunable.is_empty() {
+        // An input that an earlier stage has only set aside is not gone.
+        let inputs_aside = list_inputs_aside(reader, &stage);
+        let may_come_back = |input: &str| {
+            let next = inputs_aside.range(input.to_owned()..).next();
+            next.is_some_and(|path| path == input || (is_folder(input) && path.starts_with(input)))
+        };
+        prunable.retain(|judged| {
+            !judged.task.and_then(RecipeTask::each_input).is_some_and(may_come_back)
+        });
+    }
+    let prunable = prunable.iter().map(|judged| to_delete(judged.file)).collect();
+
+    Some(AsideReport {
+        files: verdict_aside.files.len() as u64 + stage_aside.results.foreign_files,
+        replaced: find_replaced(&verdict, &verdict_aside).into_iter().map(to_delete).collect(),
+        obsolete: check_conditions(reader, &stage, request, prunable, verdict.files.len() as u64),
+        folder: aside.folder,
+    })
+}
+
+/// What the stages before this one have set aside, as `CONTAINER/NAME`.
+fn list_inputs_aside(reader: &StageReader<'_>, stage: &Stage) -> BTreeSet<String> {
+    let mut paths = BTreeSet::new();
+    for earlier in direct_stages(reader, stage) {
+        let Some(aside) = AsideFolder::of(&earlier, reader.caller.person.as_ref()) else {
+            continue;
+        };
+        let results = aside.read(reader);
+        let files = results.index.iter().flat_map(|(_, task)| task.all());
+        paths.extend(files.map(|file| format!("{}/{}", aside.results.container, file.name)));
+    }
+    paths
+}
+
+fn check_conditions(
+    reader: &StageReader<'_>,
+    stage: &Stage,
+    request: &PruneRequest,
+    files: Vec<ObsoleteFile>,
+    kept: u64,
+) -> PrunePlan {
     if !files.is_empty() {
         let conditions = PruneConditions {
             is_latest_submission: stage.serial == request.recipe_serial,
             has_succeeded: reader.has_succeeded(&request.stage.job),
-            are_earlier_stages_complete: !EarlierStages::judge(reader, &stage, true).is_incomplete,
+            are_earlier_stages_complete: !EarlierStages::judge(reader, stage, true).is_incomplete,
         };
         if let Some(obstacle) = conditions.obstacle() {
             return PrunePlan::Refuse(obstacle);
         }
     }
-    PrunePlan::Delete { kept: (verdict.files.len() - files.len()) as u64, files }
+    PrunePlan::Delete { files, kept }
 }
 
-/// The files to delete before the tasks of `submission` can run.
-pub(super) fn in_the_way(
+/// Lists the files to delete before the tasks of `submission` can run. Refuses the submission if a
+/// task would fail because of a file that only the user may delete.
+pub(super) fn clear_the_way(
     reader: &StageReader<'_>,
     stage: &Stage,
     verdict: &Verdict<'_>,
     submission: &Submission,
-) -> Result<Vec<ObsoleteFile>, Error> {
+    plan: &mut SubmissionPlan,
+) -> Result<(), Error> {
     if !verdict.files.iter().any(is_prunable) {
-        return Ok(Vec::new());
+        return Ok(());
     }
 
     let recipe = &stage.recipe;
@@ -70,11 +152,33 @@ pub(super) fn in_the_way(
         named.extend(stored::find_conflicts(&reader.storage, &specs, &recipe.job).into_keys());
     }
 
-    let files = find_in_the_way(verdict, &recipe.tasks, recipe.has_patterns_per_task(), &named);
-    Ok(files.into_iter().map(obsolete_file).collect())
+    let files = find_predecessors(verdict, &recipe.tasks, recipe.has_patterns_per_task(), &named);
+    plan.in_the_way = files.deletable.into_iter().map(obsolete_file).collect();
+
+    let Some(folder) = &recipe.job.results else { return Ok(()) };
+    let shown = files.unconfirmed.iter().take(COMMAND_PATHS_MAX);
+    let paths: Vec<String> = shown.map(|judged| folder.path_of(&judged.file.name)).collect();
+    let Some(first) = paths.first() else { return Ok(()) };
+
+    let reason = format!(
+        "A new task has the same --store patterns as several tasks whose inputs are gone, so it \
+         may need the names of their results, such as `{first}`. These are most of the job's \
+         results, so --prune does not delete them in advance. If the inputs were deleted on \
+         purpose, delete {} with this command, and repeat yours:{}",
+        count_files(paths.len() as u64),
+        removal_line(&paths)
+    );
+    if !submission.dry_run {
+        return Err(Error::new(Code::OperationInvalidForCurrentState).because(reason));
+    }
+    plan.warnings.push(format!("the job would be refused now. {reason}"));
+    Ok(())
 }
 
 fn obsolete_file(judged: &JudgedFile<'_>) -> ObsoleteFile {
-    let version = RecordVersion { etag: judged.file.serial, modified: Timestamp(0) };
-    ObsoleteFile { name: judged.file.name.clone(), etag: version.etag_text() }
+    ObsoleteFile { name: judged.file.name.clone(), etag: etag_of(judged.file) }
+}
+
+fn etag_of(file: &ResultFile) -> String {
+    RecordVersion { etag: file.serial, modified: Timestamp(0) }.etag_text()
 }

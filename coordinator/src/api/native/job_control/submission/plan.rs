@@ -2,20 +2,21 @@
 //! planning it, and saving its recipe.
 
 use super::draft_recipe::{self, DraftRecipe};
-use super::{name_claim, obsolete, stored};
+use super::{moves, name_claim, obsolete, stored};
 use crate::api::batch::{BatchApi, BatchCaller};
 use crate::api::error::{Code, Error};
 use crate::api::native::{results_container, task_table};
 use crate::api::retries;
 use crate::chunks::storage::FileStorage;
 use crate::stored_jobs::earlier_stages::EarlierStages;
-use crate::stored_jobs::health::setup_problems;
-use crate::stored_jobs::problem::old_start_advice;
+use crate::stored_jobs::health::{find_outer_stage, setup_problems};
+use crate::stored_jobs::problem::{StageProblem, old_start_advice};
 use crate::stored_jobs::recipes::{self, SavedRecipe};
 use crate::stored_jobs::report::StageReport;
 use crate::stored_jobs::stage::{Stage, StageReader, fingerprints_to_keep, read_stages};
 use crate::stored_jobs::{collisions, division};
 use actix_web::web;
+use lote_api::stored_jobs::aside::MoveKind;
 use lote_api::stored_jobs::pairing;
 use lote_api::stored_jobs::plan::{
     PlanRequest, RECIPE_TASKS_MAX, REQUEST_BYTES_MAX, SubmissionPlan,
@@ -102,9 +103,11 @@ pub async fn plan(
 
     // Nothing may be deleted for a submission that is then refused.
     let is_refused = plan.check.as_ref().is_some_and(|check| !check.problems.is_empty());
-    let deletes = plan.abandoned_tasks > 0 || !plan.in_the_way.is_empty();
+    let deletes = plan.abandoned_tasks > 0 || !plan.in_the_way.is_empty() || has_moves(&plan);
     if !is_refused && (submission.dry_run || deletes) {
-        let pruned: BTreeSet<&str> = plan.in_the_way.iter().map(|file| &*file.name).collect();
+        let set_aside = plan.moves.iter().flat_map(|moves| moves.names(MoveKind::SetAside));
+        let pruned: BTreeSet<&str> =
+            plan.in_the_way.iter().map(|file| &*file.name).chain(set_aside).collect();
         let is_dry_run = submission.dry_run;
         for page in (Submission { dry_run: true, ..submission }).into_requests() {
             match super::submit_over(api, caller, &page, None, &pruned).await {
@@ -119,6 +122,10 @@ pub async fn plan(
         }
     }
     Ok(Some(plan))
+}
+
+fn has_moves(plan: &SubmissionPlan) -> bool {
+    plan.moves.as_ref().is_some_and(|planned| !planned.moves.is_empty())
 }
 
 /// Returns the plan, and the submission that the client will send.
@@ -144,13 +151,17 @@ fn decide(
     if request.resumes {
         plan_resume(reader, &request, stage, verdict, &mut plan)?;
     }
-    compare_with_earlier_recipe(reader, &draft, &mut plan);
-    if request.resumes {
-        plan.notes.extend(describe_other_folder(reader, &stage.recipe));
+    if let Some(resume) = &mut plan.resume {
+        plan.moves = moves::plan(reader, &request, &draft, verdict, resume);
     }
 
     let has_make = reader.storage.engine.version() >= ClusterVersion::V17;
     let is_make = has_make && request.local.origin.is_some();
+    compare_with_earlier_recipe(reader, &draft, is_make, &mut plan);
+    if request.resumes {
+        plan.notes.extend(describe_other_folder(reader, &stage.recipe, is_make));
+    }
+
     if is_make && let Some(origin) = &request.local.origin {
         plan.check = Some(StageCheck::default());
         match name_claim::find(reader, &draft, verdict, origin) {
@@ -178,7 +189,7 @@ fn decide(
     }
 
     let is_earlier_stage_incomplete = if is_make {
-        check_for_make(reader, stage, &mut plan)
+        check_for_make(reader, &draft, &mut plan)
     } else {
         warn_about_inputs(reader, stage, &mut plan)
     };
@@ -186,21 +197,25 @@ fn decide(
         plan.notes.extend(verdict.old_start_node.map(old_start_advice));
     }
 
-    if prunes && !is_earlier_stage_incomplete {
-        plan.in_the_way = obsolete::in_the_way(reader, stage, verdict, &submission)?;
+    let sets_aside = plan.moves.is_some();
+    if prunes && !sets_aside && !is_earlier_stage_incomplete {
+        obsolete::clear_the_way(reader, stage, verdict, &submission, &mut plan)?;
     }
     if !reports_later {
         let unfinished = &verdict.due.iter().map(|(task, _)| task.value).collect();
         let report = StageReport { job: &stage.recipe.job, verdict, unfinished };
         let other_division = division::foresee_problem(&stage.recipe, &plan.task_divisions);
-        plan.warnings.extend(report.problems().into_iter().chain(other_division).map(String::from));
-
+        let mut problems = Vec::from_iter(report.problems().into_iter().chain(other_division));
         if !prunes {
-            plan.warnings.extend(report.leftover_problems().into_iter().map(String::from));
-        } else if is_earlier_stage_incomplete {
+            problems.extend(report.leftover_problems());
+        }
+        let remains = |problem: &StageProblem| !(sets_aside && problem.cause.is_leftover());
+        plan.warnings.extend(problems.into_iter().filter(remains).map(String::from));
+
+        if prunes && is_earlier_stage_incomplete {
             let obstacle = PruneObstacle::EarlierStage;
             plan.warnings.push(format!("--prune would delete nothing, because {obstacle}"));
-        } else {
+        } else if prunes {
             let prunable = verdict.files.iter().filter(|judged| is_prunable(judged));
             plan.prunable = prunable.map(|judged| judged.file.name.clone()).collect();
         }
@@ -209,9 +224,19 @@ fn decide(
 }
 
 /// Adds the problems that forbid the submission. Returns whether an earlier stage is incomplete.
-fn check_for_make(reader: &StageReader<'_>, stage: &Stage, plan: &mut SubmissionPlan) -> bool {
+fn check_for_make(
+    reader: &StageReader<'_>,
+    draft: &DraftRecipe,
+    plan: &mut SubmissionPlan,
+) -> bool {
+    let stage = &draft.stage;
+    let mut problems = setup_problems(reader, stage);
+    if matches!(draft.earlier, Ok(None)) {
+        problems.extend(find_outer_stage(reader, stage));
+    }
+
     let mut earlier = EarlierStages::judge_strictly(reader, stage);
-    earlier.check.problems.splice(..0, setup_problems(reader, stage));
+    earlier.check.problems.splice(..0, problems);
     plan.check = Some(earlier.check);
     earlier.is_incomplete
 }
@@ -307,6 +332,7 @@ fn task_rows(reader: &StageReader<'_>, job: &str) -> Result<Vec<TaskRow>, Error>
 fn compare_with_earlier_recipe(
     reader: &StageReader<'_>,
     draft: &DraftRecipe,
+    is_make: bool,
     plan: &mut SubmissionPlan,
 ) {
     if let Err(error) = &draft.earlier {
@@ -322,17 +348,26 @@ fn compare_with_earlier_recipe(
         .storage
         .engine
         .read(|cluster| retries::parts(cluster, earlier.job).next_back().map(|run| run.key));
-    if resume.to_run() == 0 && latest_run == Some(earlier.run) && earlier.recipe == *recipe {
+    if resume.to_run() == 0
+        && !has_moves(plan)
+        && latest_run == Some(earlier.run)
+        && earlier.recipe == *recipe
+    {
         plan.recipe_serial = Some(earlier.serial);
     }
     if resume.reasons.contains(&Some(RunReason::CommandChanged)) {
-        plan.notes.extend(describe_change(&earlier.recipe, recipe));
+        let program = if is_make { find_changed_program(&earlier.recipe, recipe) } else { None };
+        plan.notes.extend(describe_change(&earlier.recipe, recipe, program));
     }
 }
 
 /// Notices that the resumed job has stored its results elsewhere, as it has if another project
 /// uses the same id.
-fn describe_other_folder(reader: &StageReader<'_>, recipe: &Recipe) -> Option<String> {
+fn describe_other_folder(
+    reader: &StageReader<'_>,
+    recipe: &Recipe,
+    is_make: bool,
+) -> Option<String> {
     let id = &recipe.job.id;
     let earlier_folder = reader.storage.engine.read(|cluster| {
         let job = cluster.job_by_id(reader.caller.account, &JobId::new(id).ok()?)?;
@@ -342,14 +377,23 @@ fn describe_other_folder(reader: &StageReader<'_>, recipe: &Recipe) -> Option<St
     })?;
 
     let folder = recipe.job.results.as_ref().filter(|folder| **folder != earlier_folder)?;
+    let name = if is_make { "name" } else { "--id" };
     Some(format!(
         "the job `{id}` already exists, and last stored its results in {earlier_folder}, not in \
-         {folder}; if that was another project, give this job another --id"
+         {folder}; if that was another project, give this job another {name}"
     ))
 }
 
+fn find_changed_program<'r>(old: &Recipe, new: &'r Recipe) -> Option<&'r str> {
+    let (path, _) = new.programs.iter().chain(&new.system_programs).find(|(path, checksum)| {
+        let recorded = old.programs.get(*path).or_else(|| old.system_programs.get(*path));
+        recorded.is_some_and(|recorded| recorded != *checksum)
+    })?;
+    Some(path)
+}
+
 /// Says which part of the tasks' commands has changed since the last submission.
-fn describe_change(old: &Recipe, new: &Recipe) -> Option<String> {
+fn describe_change(old: &Recipe, new: &Recipe, program: Option<&str>) -> Option<String> {
     let names: BTreeSet<&String> = old.sent_files.keys().chain(new.sent_files.keys()).collect();
     let has_changed = |name: &&String| old.sent_files.get(*name) != new.sent_files.get(*name);
     let changed: Vec<&str> = names.into_iter().filter(has_changed).map(String::as_str).collect();
@@ -365,6 +409,8 @@ fn describe_change(old: &Recipe, new: &Recipe) -> Option<String> {
         "a file in the folders of --with, or the active virtualenv or conda environment; list \
          files that do not affect the results in .loteignore"
             .to_owned()
+    } else if let Some(program) = program {
+        format!("the program `{program}`")
     } else if old.job.digest != new.job.digest {
         "a variable, or a program on your machine that the command names".to_owned()
     } else {

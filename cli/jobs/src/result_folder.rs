@@ -1,0 +1,20 @@
+//! The names that Lote keeps for itself in a local folder of results (`--store-in ./out`).
+//! Projects and inputs skip them, so that results never run their own stage again.
+
+use std::path::Path;
+
+/// Names the folder's stage, and lists the files that Lote has delivered.
+pub const RECORD_FILE: &str = ".lote-stage";
+/// Receives the delivered files that are no longer results.
+pub const REMOVED_FOLDER: &str = ".lote-removed";
+/// Has the files that are still being written.
+pub const PARTIAL_FOLDER: &str = ".lote-partial";
+
+pub fn is_reserved(name: &str) -> bool {
+    [RECORD_FILE, REMOVED_FOLDER, PARTIAL_FOLDER].contains(&name)
+}
+
+/// Whether a stage delivers its results into this folder. Blocks.
+pub fn is_marked(folder: &Path) -> bool {
+    folder.join(RECORD_FILE).is_file()
+}

@@ -1,0 +1,40 @@
+//! Compares local files with stored ones, and reads only those that have changed. Blocks.
+
+use crate::sent_files::fingerprint_file;
+use crate::snapshot::hash_cache::HashCache;
+use indicatif::{ProgressBar, ProgressStyle};
+use lote_client::BlobFingerprint;
+use std::fs::Metadata;
+use std::path::Path;
+
+/// Small files that travel together share the syncs of the cluster's log.
+pub(super) const CONCURRENT_TRANSFERS_MAX: usize = 32;
+
+pub(super) struct Checksums(HashCache<(u64, [u8; 16])>);
+
+impl Checksums {
+    /// Opens the cache for one kind of files of a stage that is made in the current folder.
+    pub fn open(job: &str, kind: &str) -> std::io::Result<Checksums> {
+        // A cache is named by a path, and no real one has this character.
+        let name = std::env::current_dir()?.join(format!("\0{kind}/{job}"));
+        Ok(Checksums(HashCache::open(&name)))
+    }
+
+    pub fn of(&mut self, path: &Path, metadata: &Metadata) -> anyhow::Result<BlobFingerprint> {
+        let read = || fingerprint_file(path).map(|content| (content.length, content.md5));
+        let (length, md5) = self.0.get_or_read(metadata, read)?;
+        Ok(BlobFingerprint { length, md5 })
+    }
+
+    pub fn save(mut self) {
+        self.0.save();
+    }
+}
+
+/// Shows how many of these bytes have been `done`, such as "uploaded".
+pub(super) fn progress_bar(bytes: u64, done: &'static str) -> anyhow::Result<ProgressBar> {
+    let template = "{bar:40} {binary_bytes} of {binary_total_bytes} {msg}, {eta} left";
+    Ok(ProgressBar::new(bytes)
+        .with_style(ProgressStyle::with_template(template)?)
+        .with_message(done))
+}

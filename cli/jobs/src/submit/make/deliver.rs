@@ -1,0 +1,466 @@
+//! `--store-in ./out`: makes a local folder follow a stage's results.
+//!
+//! **Lote replaces or moves only a file that has bytes which it has delivered there, and deletes no
+//! file.** The [`DeliveryRecord`] says which bytes those are. It lists a new version before that is
+//! renamed into place, and forgets the old one only afterwards, so the next command can complete a
+//! delivery that was killed at any moment.
+
+use super::checksums::{CONCURRENT_TRANSFERS_MAX, Checksums, progress_bar};
+use crate::result_folder::{self, PARTIAL_FOLDER, RECORD_FILE, REMOVED_FOLDER};
+use crate::sent_files::keep_attributes;
+use crate::snapshot::hash_cache::file_stamp;
+use anyhow::{Context, bail, ensure};
+use futures::{StreamExt, TryStreamExt, stream};
+use lote_api::job_files::{COMMAND_LINE_START, count_files};
+use lote_api::stored_jobs::problems::{Problem, ProblemKind};
+use lote_client::outage_retry::with_retries;
+use lote_client::personal_queue::is_on_local_disk;
+use lote_client::{BlobFingerprint, Client, FileTransfers};
+use lote_terminal::note;
+use lote_terminal::output::one_line;
+use lote_types::parse::shell;
+use lote_types::spec::stored_job::StoredFolder;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File, Metadata, TryLockError};
+use std::io::{self, ErrorKind, Read, Write};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use walkdir::{DirEntry, WalkDir};
+
+const RECORD_BYTES_MAX: u64 = 1 << 30;
+const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The most files that one remedy renames.
+const RENAMED_FILES_MAX: usize = 20;
+
+/// The content of [`RECORD_FILE`]. It is a stored format.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct DeliveryRecord {
+    stage: String,
+    /// The MD5 of each version that Lote may have put under a name.
+    files: BTreeMap<String, BTreeSet<String>>,
+}
+
+impl DeliveryRecord {
+    fn has(&self, name: &str, content: BlobFingerprint) -> bool {
+        self.files.get(name).is_some_and(|versions| versions.contains(&checksum_text(content)))
+    }
+}
+
+fn checksum_text(content: BlobFingerprint) -> String {
+    format!("{:032x}", u128::from_be_bytes(content.md5))
+}
+
+/// What a folder has under a name.
+enum LocalEntry {
+    Absent,
+    File(BlobFingerprint, Metadata),
+    /// A folder or a link, or a file in the place of a parent folder.
+    Other,
+}
+
+/// A result that the folder lacks.
+struct Download<'a> {
+    name: &'a str,
+    content: BlobFingerprint,
+    /// The delivered file that it replaces.
+    replaces: Option<Metadata>,
+}
+
+/// The folder of `--store-in`, as it was typed.
+#[derive(Debug)]
+pub(super) struct LocalFolder {
+    pub path: PathBuf,
+    job: String,
+}
+
+impl LocalFolder {
+    /// Refuses a folder that is not new, empty, or this stage's. Changes nothing.
+    pub fn new(path: &str, job: &str) -> anyhow::Result<LocalFolder> {
+        let current = std::env::current_dir().context("could not find the current folder")?;
+        ensure!(
+            !Path::new(path).canonicalize().is_ok_and(|real| current.starts_with(real)),
+            "--store-in needs a folder of its own, such as ./{job}"
+        );
+
+        let folder = LocalFolder { path: path.into(), job: job.to_owned() };
+        folder.read_record()?;
+        Ok(folder)
+    }
+
+    /// Refuses an input that this stage would replace by its own result.
+    pub fn check_inputs(&self, inputs: &BTreeSet<String>) -> anyhow::Result<()> {
+        let Ok(real) = self.path.canonicalize() else { return Ok(()) };
+        let folders: BTreeSet<&Path> =
+            inputs.iter().filter_map(|name| Path::new(name).parent()).collect();
+
+        for folder in folders.into_iter().map(|folder| Path::new(".").join(folder)) {
+            ensure!(
+                !folder.canonicalize().is_ok_and(|folder| folder.starts_with(&real)),
+                "the results in {} would be mixed with the inputs in {}; choose another --store-in",
+                self.path.display(),
+                folder.display()
+            );
+        }
+        Ok(())
+    }
+
+    /// Returns `None` for a folder that is new or empty.
+    fn read_record(&self) -> anyhow::Result<Option<DeliveryRecord>> {
+        let folder = self.path.display();
+        let entries = match fs::read_dir(&self.path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            entries => entries.with_context(|| format!("--store-in {folder}"))?,
+        };
+        if !result_folder::is_marked(&self.path) {
+            for entry in entries {
+                ensure!(
+                    entry?.file_name() == PARTIAL_FOLDER,
+                    "{folder} has files that `lote make {}` did not put there; give --store-in a \
+                     new or empty folder",
+                    self.job
+                );
+            }
+            return Ok(None);
+        }
+
+        let path = self.path.join(RECORD_FILE);
+        let read = || {
+            let text = io::BufReader::new(File::open(&path)?.take(RECORD_BYTES_MAX));
+            anyhow::Ok(serde_json::from_reader::<_, DeliveryRecord>(text)?)
+        };
+        let record = read().with_context(|| {
+            format!("could not read {}; give --store-in a new folder", path.display())
+        })?;
+        ensure!(
+            record.stage == self.job,
+            "{folder} has the results of the stage `{}`; give each stage a folder of its own",
+            record.stage
+        );
+        Ok(Some(record))
+    }
+
+    /// Waits for other deliveries to this folder, and lists the results. Check that these are
+    /// current before you finish the delivery.
+    pub async fn begin_delivery<'a>(
+        &'a self,
+        client: &'a Client,
+        results: &'a StoredFolder,
+    ) -> anyhow::Result<Delivery<'a>> {
+        let context = || format!("could not open {}", self.path.display());
+        fs::create_dir_all(&self.path).with_context(context)?;
+        let lock = File::open(&self.path).with_context(context)?;
+        // Some network file systems cannot lock a folder. Each file is still checked before it is
+        // replaced.
+        while matches!(lock.try_lock(), Err(TryLockError::WouldBlock)) {
+            tokio::time::sleep(LOCK_POLL_INTERVAL).await;
+        }
+
+        let listing = with_retries(|| client.blobs_from(&results.container, "")).await;
+        let mut files = BTreeMap::new();
+        for (name, (_, content)) in
+            listing.context("could not list the results")?.unwrap_or_default()
+        {
+            let content = match content {
+                Some(content) => content,
+                None => client.hash_blob(&results.container, &name).await?,
+            };
+            files.insert(name, content);
+        }
+        Ok(Delivery { folder: self, client, container: &results.container, files, _lock: lock })
+    }
+
+    fn save_record(&self, record: &DeliveryRecord) -> anyhow::Result<()> {
+        let path = self.path.join(RECORD_FILE);
+        let save = || {
+            let draft_path = self.partial_folder()?.join(RECORD_FILE);
+            let mut draft = File::create(&draft_path)?;
+            draft.write_all(&serde_json::to_vec(record)?)?;
+            draft.sync_all()?;
+            fs::rename(draft_path, &path)
+        };
+        save().with_context(|| format!("could not write {}", path.display()))
+    }
+
+    fn partial_folder(&self) -> io::Result<PathBuf> {
+        let folder = self.path.join(PARTIAL_FOLDER);
+        fs::create_dir_all(&folder).map(|()| folder)
+    }
+
+    fn inspect(&self, name: &str, checksums: &mut Checksums) -> anyhow::Result<LocalEntry> {
+        let path = self.path.join(name);
+        Ok(match path.symlink_metadata() {
+            Ok(metadata) if metadata.is_file() => {
+                LocalEntry::File(checksums.of(&path, &metadata)?, metadata)
+            }
+            Ok(_) => LocalEntry::Other,
+            Err(error) if error.kind() == ErrorKind::NotFound => LocalEntry::Absent,
+            Err(error) if error.kind() == ErrorKind::NotADirectory => LocalEntry::Other,
+            Err(error) => return Err(error).context(format!("could not read {}", path.display())),
+        })
+    }
+
+    /// Moves files into a new subfolder of [`REMOVED_FOLDER`], and returns that.
+    fn move_to_removed(&self, names: &[&String]) -> io::Result<PathBuf> {
+        let parent = self.path.join(REMOVED_FOLDER);
+        fs::create_dir_all(&parent)?;
+        let mut number = 1;
+        while parent.join(number.to_string()).symlink_metadata().is_ok() {
+            number += 1;
+        }
+        let removed = parent.join(number.to_string());
+        fs::create_dir(&removed)?;
+
+        for name in names {
+            let target = removed.join(name);
+            fs::create_dir_all(target.parent().unwrap_or(&removed))?;
+            fs::rename(self.path.join(name), target)?;
+        }
+        Ok(removed)
+    }
+
+    /// Removes the folders above a former result that have become empty.
+    fn remove_empty_folders(&self, name: &str) {
+        for (end, _) in name.rmatch_indices('/') {
+            // This fails for every folder that is still in use.
+            let _ = fs::remove_dir(self.path.join(&name[..end]));
+        }
+    }
+}
+
+pub(super) struct Delivery<'a> {
+    folder: &'a LocalFolder,
+    client: &'a Client,
+    container: &'a str,
+    /// The results.
+    files: BTreeMap<String, BlobFingerprint>,
+    _lock: File,
+}
+
+impl Delivery<'_> {
+    /// Updates the folder. Returns a problem if the user's own files have the names of results.
+    pub async fn finish(self) -> anyhow::Result<Option<Problem>> {
+        let folder = self.folder;
+        let saved = folder.read_record()?;
+        let mut record = saved.clone().unwrap_or_else(|| DeliveryRecord {
+            stage: folder.job.clone(),
+            ..DeliveryRecord::default()
+        });
+        self.files.keys().chain(record.files.keys()).try_for_each(|name| check_name(name))?;
+
+        let mut checksums = Checksums::open(&folder.job, "results")?;
+        self.remove_former_results(&mut record, &mut checksums)?;
+
+        let mut downloads = Vec::new();
+        let mut occupied = BTreeSet::new();
+        for (name, &content) in &self.files {
+            match folder.inspect(name, &mut checksums)? {
+                LocalEntry::File(local, _) if local == content => {}
+                LocalEntry::File(local, metadata) if record.has(name, local) => {
+                    downloads.push(Download { name, content, replaces: Some(metadata) });
+                }
+                LocalEntry::Absent => downloads.push(Download { name, content, replaces: None }),
+                LocalEntry::File(..) | LocalEntry::Other => _ = occupied.insert(name.as_str()),
+            }
+        }
+        checksums.save();
+
+        if !downloads.is_empty() {
+            for Download { name, content, .. } in &downloads {
+                record.files.entry((*name).to_owned()).or_default().insert(checksum_text(*content));
+            }
+            folder.save_record(&record)?;
+            occupied.extend(self.download_all(&downloads).await?);
+        }
+
+        for (name, content) in
+            self.files.iter().filter(|(name, _)| !occupied.contains(name.as_str()))
+        {
+            record.files.insert(name.clone(), [checksum_text(*content)].into());
+        }
+        if !downloads.is_empty() || saved.as_ref() != Some(&record) {
+            folder.save_record(&record)?;
+        }
+
+        match fs::remove_dir_all(folder.path.join(PARTIAL_FOLDER)) {
+            Err(error) if error.kind() != ErrorKind::NotFound => return Err(error.into()),
+            _ => self.note_other_files(),
+        }
+        Ok(self.describe_occupied(&occupied))
+    }
+
+    /// A former result that the user has edited stays, as a file of the user's.
+    fn remove_former_results(
+        &self,
+        record: &mut DeliveryRecord,
+        checksums: &mut Checksums,
+    ) -> anyhow::Result<()> {
+        let folder = self.folder;
+        let former =
+            Vec::from_iter(record.files.keys().filter(|name| !self.files.contains_key(*name)));
+        let mut unedited = Vec::new();
+        for name in &former {
+            if let LocalEntry::File(local, _) = folder.inspect(name, checksums)?
+                && record.has(name, local)
+            {
+                unedited.push(*name);
+            }
+        }
+
+        if !unedited.is_empty() {
+            let removed = folder.move_to_removed(&unedited).with_context(|| {
+                format!("could not move the former results in {}", folder.path.display())
+            })?;
+            let files = count_files(unedited.len() as u64);
+            note!("moved {files} that the stage no longer makes to {}/", removed.display());
+        }
+
+        for name in former {
+            folder.remove_empty_folders(name);
+        }
+        record.files.retain(|name, _| self.files.contains_key(name));
+        Ok(())
+    }
+
+    /// Returns the names under which the user has written a file in the meantime.
+    async fn download_all<'d>(&self, downloads: &[Download<'d>]) -> anyhow::Result<Vec<&'d str>> {
+        let bytes = downloads.iter().map(|download| download.content.length).sum();
+        let bar = progress_bar(bytes, "downloaded")?;
+        let transfers = &FileTransfers::new(self.client, self.container, &bar);
+
+        let outcomes = stream::iter(downloads).map(|download| async move {
+            let target = self.folder.path.join(download.name);
+            let placed = self.download(transfers, download, &target).await;
+            let is_placed =
+                placed.with_context(|| format!("could not download {}", target.display()))?;
+            anyhow::Ok((!is_placed).then_some(download.name))
+        });
+        let outcomes: Vec<_> =
+            outcomes.buffer_unordered(CONCURRENT_TRANSFERS_MAX).try_collect().await?;
+        bar.finish_and_clear();
+
+        let occupied = Vec::from_iter(outcomes.into_iter().flatten());
+        let files = count_files((downloads.len() - occupied.len()) as u64);
+        note!("downloaded {files} into {}", self.folder.path.display());
+        Ok(occupied)
+    }
+
+    /// Returns false if the target has changed since it was inspected.
+    async fn download(
+        &self,
+        transfers: &FileTransfers<'_>,
+        Download { name, content, replaces }: &Download<'_>,
+        target: &Path,
+    ) -> anyhow::Result<bool> {
+        // The name covers the content, so a download resumes only with the start of the same file.
+        let key = blake3::hash(&[&content.md5[..], name.as_bytes()].concat());
+        let partial = self.folder.partial_folder()?.join(key.to_hex().as_str());
+        let file =
+            File::options().create(true).read(true).write(true).truncate(false).open(&partial)?;
+        if file.metadata()?.len() >= content.length {
+            file.set_len(0)?;
+        }
+        if let Some(old) = replaces {
+            keep_private(&file, old)?;
+        }
+
+        if transfers.download(name, file.try_clone()?, content.length).await? != *content {
+            fs::remove_file(&partial)?;
+            bail!("the result has changed, or was damaged on its way; repeat this command");
+        }
+        // A network file system reports a full disk only when the data reaches its server.
+        if !is_on_local_disk(&partial) {
+            file.sync_data()?;
+        }
+
+        fs::create_dir_all(target.parent().unwrap_or(&self.folder.path))?;
+        let now = target.symlink_metadata().ok();
+        if now.as_ref().map(file_stamp) != replaces.as_ref().map(file_stamp) {
+            return Ok(false);
+        }
+        if let Some(old) = replaces {
+            keep_attributes::inherit(&file, old)?;
+        }
+        fs::rename(&partial, target)?;
+        Ok(true)
+    }
+
+    fn note_other_files(&self) {
+        let root = &self.folder.path;
+        let is_searched = |entry: &DirEntry| {
+            let is_other_stage =
+                entry.file_type().is_dir() && result_folder::is_marked(entry.path());
+            !is_other_stage && !result_folder::is_reserved(&entry.file_name().to_string_lossy())
+        };
+        let is_result = |entry: &DirEntry| {
+            let name = entry.path().strip_prefix(root).ok().and_then(Path::to_str);
+            name.is_some_and(|name| self.files.contains_key(name))
+        };
+
+        let entries =
+            WalkDir::new(root).min_depth(1).into_iter().filter_entry(is_searched).flatten();
+        let mut others = entries.filter(|entry| !entry.file_type().is_dir() && !is_result(entry));
+        if let Some(first) = others.next() {
+            note!(
+                "besides the results, {} has {} of your own, such as `{}`",
+                root.display(),
+                count_files(1 + others.count() as u64),
+                one_line(&first.path().to_string_lossy())
+            );
+        }
+    }
+
+    fn describe_occupied(&self, occupied: &BTreeSet<&str>) -> Option<Problem> {
+        let obstacle = |name: &&str| {
+            let path = self.folder.path.join(name);
+            let existing = path.ancestors().find(|path| path.symlink_metadata().is_ok());
+            existing
+                .filter(|found| *found == path || !found.is_dir())
+                .unwrap_or(&path)
+                .to_string_lossy()
+                .into_owned()
+        };
+        let paths: BTreeSet<String> =
+            occupied.iter().take(RENAMED_FILES_MAX).map(obstacle).collect();
+        let first = paths.first()?;
+
+        let rename = |path: &String| {
+            let mut new_names = (1..).map(|number| format!("{path}.edited-{number}"));
+            let free = new_names.find(|name| Path::new(name).symlink_metadata().is_err());
+            format!("mv {}", shell::quote_on_one_line(&[path.clone(), free.unwrap_or_default()]))
+        };
+        Some(Problem {
+            kind: ProblemKind::Edited,
+            job: self.folder.job.clone(),
+            count: occupied.len() as u64,
+            example: Some(first.clone()),
+            message: format!(
+                "Lote does not replace what you have written or edited, and so has not delivered \
+                 {}, such as `{first}`",
+                count_files(occupied.len() as u64)
+            ),
+            remedy: format!(
+                "run this, which keeps your version under another name, and repeat your command:\
+                 {COMMAND_LINE_START}{}",
+                Vec::from_iter(paths.iter().map(rename)).join(" && ")
+            ),
+        })
+    }
+}
+
+/// Lets only those read a partial file who may read the file that it replaces.
+fn keep_private(partial: &File, old: &Metadata) -> io::Result<()> {
+    partial.set_permissions(fs::Permissions::from_mode(old.permissions().mode() & 0o777 | 0o600))
+}
+
+fn check_name(name: &str) -> anyhow::Result<()> {
+    let is_usable =
+        |part: &str| !["", ".", ".."].contains(&part) && !result_folder::is_reserved(part);
+    ensure!(
+        name.split('/').all(is_usable),
+        "a local folder of results cannot have a file named `{}`; leave it out of --store",
+        one_line(name)
+    );
+    Ok(())
+}

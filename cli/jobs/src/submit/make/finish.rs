@@ -1,0 +1,211 @@
+//! Submits a stage whose plan has no problem, and follows it to its checked and delivered results.
+
+use super::deliver::LocalFolder;
+use super::outcome::MakeOutcome;
+use super::{moves, shell_line};
+use crate::follow::progress::{EndedJob, INTERRUPTED_EXIT_CODE};
+use crate::follow::pruning::Pruning;
+use crate::follow::stored_files;
+use crate::local_programs;
+use crate::submit::stored_job::PendingJob;
+use crate::submit::{CreatedJob, SubmitArguments};
+use anyhow::Context;
+use lote_api::job_files::JobFiles;
+use lote_api::stored_jobs::aside::{MoveKind, MovePlan};
+use lote_api::stored_jobs::problems::{Problem, ProblemKind, StageCheck};
+use lote_api::stored_jobs::pruning::PruneRequest;
+use lote_api::stored_jobs::recipe::StageId;
+use lote_api::stored_jobs::task_values;
+use lote_client::{Client, interrupts};
+use lote_terminal::note;
+use lote_terminal::output::OutputFormat;
+use lote_types::model::result_stamp::Digest;
+use std::collections::{BTreeMap, BTreeSet};
+use std::process::ExitCode;
+
+const VARIABLES_NOTE: &str = "tasks do not get your variables, and HOME is their scratch folder; \
+                              pass those that they need, as in --env HOME";
+
+pub(super) struct SubmittedStage {
+    /// The job's id as it was typed.
+    job: String,
+    request: PruneRequest,
+    pruning: Option<Pruning>,
+    /// `None` below cluster version 18.
+    moves: Option<MovePlan>,
+    /// The number of the command's tasks, including those that are done.
+    tasks: u64,
+    /// The values of the tasks that this command waits for; `None` if any task may be among them.
+    awaited: Option<BTreeSet<Digest>>,
+    /// Whether a failure should point out that the tasks lack the user's variables.
+    explains_variables: bool,
+}
+
+impl SubmittedStage {
+    pub async fn submit(
+        client: &Client,
+        arguments: &SubmitArguments,
+        stage: StageId,
+        mut pending: PendingJob,
+    ) -> anyhow::Result<SubmittedStage> {
+        let planned = &mut pending.planned;
+        let moves = planned.plan.moves.take();
+        if let Some(plan) = &moves {
+            moves::perform(client, &stage, planned.next_run(), &plan.moves).await?;
+            moves::print(plan, false);
+        }
+
+        let open = planned.plan.resume.as_ref().map_or(0, |resume| resume.open);
+        if open > 0 {
+            note!(
+                "the tasks that are waiting or running keep the options with which they were \
+                 submitted; to change those, run `lote cancel {}`, and repeat this command",
+                stage.job
+            );
+        }
+        let lacks_variables = !arguments.place.exports_all();
+        let is_first_run = !planned.is_resumed();
+        if lacks_variables && is_first_run {
+            note!("{VARIABLES_NOTE}");
+        }
+
+        let tasks = planned.selected.stored.as_ref().map_or(0, |job| job.values);
+        let awaited =
+            (open == 0).then(|| task_values(&planned.selected.tasks).into_iter().collect());
+        let CreatedJob { id: job, resume, .. } = pending.submit(client, arguments).await?;
+
+        // No recipe has the serial 0, so a job whose recipe was not saved has a problem.
+        let recipe_serial = resume.as_ref().and_then(|resume| resume.recipe_serial).unwrap_or(0);
+        Ok(SubmittedStage {
+            job,
+            request: PruneRequest { stage, recipe_serial },
+            pruning: resume.and_then(|resume| resume.pruning),
+            moves,
+            tasks,
+            awaited,
+            explains_variables: lacks_variables && !is_first_run,
+        })
+    }
+
+    pub async fn finish(
+        self,
+        client: &Client,
+        local_folder: Option<&LocalFolder>,
+        output: OutputFormat,
+    ) -> anyhow::Result<ExitCode> {
+        let Some(ended) = EndedJob::wait_for_stage(client, &self.job, self.tasks).await? else {
+            return Ok(ExitCode::from(INTERRUPTED_EXIT_CODE));
+        };
+        if output == OutputFormat::Text {
+            ended.print(client, &self.job).await;
+            for hint in shell_line::explain_failures(&ended.failures) {
+                note!("{hint}");
+            }
+            if self.explains_variables && !ended.has_succeeded() {
+                note!("{VARIABLES_NOTE}");
+            }
+        }
+
+        // The wait has replaced the default action of Ctrl-C, and a download may take long.
+        tokio::select! {
+            outcome = self.conclude(client, ended, local_folder) => {
+                outcome?.report(client, output).await
+            }
+            caught = interrupts::ctrl_c() => {
+                caught?;
+                Ok(ExitCode::from(INTERRUPTED_EXIT_CODE))
+            }
+        }
+    }
+
+    async fn conclude(
+        self,
+        client: &Client,
+        ended: EndedJob,
+        local_folder: Option<&LocalFolder>,
+    ) -> anyhow::Result<MakeOutcome> {
+        self.free_space(client).await?;
+
+        // The check comes after the listing, so that it covers the listed files.
+        let results = self.request.stage.folder.clone().unwrap_or_default();
+        let delivery = match local_folder.filter(|_| ended.has_succeeded()) {
+            Some(folder) => Some(folder.begin_delivery(client, &results).await?),
+            None => None,
+        };
+        let check = self.check(client).await?;
+
+        let mut outcome = MakeOutcome::ended(self.job, results.to_string(), ended, check);
+        if let Some((delivery, folder)) = delivery.zip(local_folder)
+            && outcome.is_current()
+            && let Some(problem) = delivery.finish().await?
+        {
+            outcome.add_local_problem(&folder.path, problem);
+        }
+        Ok(outcome)
+    }
+
+    async fn free_space(&self, client: &Client) -> anyhow::Result<()> {
+        let Some(plan) = &self.moves else {
+            return match &self.pruning {
+                Some(pruning) => pruning.run(client).await,
+                None => Ok(()),
+            };
+        };
+
+        let has_set_aside = plan.names(MoveKind::SetAside).next().is_some();
+        if has_set_aside || plan.has_files_aside {
+            let remaining = moves::free_space(client, &self.request, self.pruning.as_ref()).await?;
+            if has_set_aside && let Some(text) = remaining {
+                note!("{text}");
+            }
+        }
+        Ok(())
+    }
+
+    async fn check(&self, client: &Client) -> anyhow::Result<StageCheck> {
+        let job = &self.job;
+        let JobFiles { results, warnings, notes, check, local_programs, .. } =
+            stored_files::fetch_for_make(client, job, self.request.recipe_serial)
+                .await
+                .context("could not check the job's results")?;
+        if let Some(results) = &results {
+            note!("{}", stored_files::summarize(results));
+        }
+        stored_files::print_remarks(&warnings, &notes);
+
+        let mut check = check.with_context(|| {
+            format!(
+                "could not check the results of job `{job}`, because the job or its folder has \
+                 been deleted; repeat this command"
+            )
+        })?;
+        let Some(problem) = find_changed_program(job, local_programs) else { return Ok(check) };
+
+        // Otherwise these results would count as current once the change is undone.
+        let is_own = check.problems.iter().all(|other| other.kind != ProblemKind::Resubmitted);
+        if is_own && self.moves.is_some() {
+            let has_run =
+                |value| self.awaited.as_ref().is_none_or(|values| values.contains(&value));
+            moves::withdraw(client, &self.request.stage, has_run).await?;
+        }
+        check.problems.insert(0, problem);
+        Ok(check)
+    }
+}
+
+/// Tasks run the submitter's programs in place, so some may have run another version than others.
+fn find_changed_program(job: &str, programs: BTreeMap<String, Option<Digest>>) -> Option<Problem> {
+    // A program that was recorded and cannot be found now has changed too.
+    let (program, _) = programs.into_iter().find(|(path, recorded)| {
+        recorded.is_some() && local_programs::differs(path, *recorded) != Some(false)
+    })?;
+
+    Some(Problem {
+        kind: ProblemKind::Outdated,
+        job: job.to_owned(),
+        count: 1,
+        message: format!("`{program}` has changed while job `{job}` ran"),
+        example: Some(program),
+        remedy: "repeat this command".to_owned(),
+    })
+}

@@ -1,0 +1,214 @@
+//! Lets `--each`, `--each-folder` and `--input` name local files, by rewriting them to paths in the
+//! stage's [mirror](super::mirror). A file has the same name there, in the current folder, and in
+//! its task's folder. Blocks.
+
+use crate::result_folder;
+use crate::sent_files::FileOptions;
+use anyhow::{Context, bail, ensure};
+use lote_client::withhold_credentials;
+use lote_shared::file_selection::FileSelection;
+use lote_types::spec::stored_job::{InputPath, STORAGE_PREFIX, is_folder, split_path};
+use std::path::{Path, PathBuf};
+use walkdir::{DirEntry, WalkDir};
+
+const WILDCARDS: [char; 3] = ['*', '?', '['];
+
+/// The options that may name local files.
+pub(super) struct InputOptions<'a> {
+    pub each: &'a mut Option<PathBuf>,
+    pub each_folder: &'a mut Option<PathBuf>,
+    pub files: &'a mut FileOptions,
+}
+
+/// Rewrites the options that name local files. `mirror` is `None` if the cluster has no mirrors.
+/// Returns whether there is such an option.
+pub(super) fn rewrite(options: InputOptions<'_>, mirror: Option<&str>) -> anyhow::Result<bool> {
+    let mut has_local_inputs = false;
+    let mut to_stored = |option: &str, typed: &str| {
+        let name = to_name(typed).with_context(|| format!("{option} {typed}"))?;
+        let mirror = mirror.context(
+            "local inputs need cluster version 18 (see `lote upgrade status`); until then, upload \
+             them with `lote storage cp`, and name them with `lote:`",
+        )?;
+        has_local_inputs = true;
+        anyhow::Ok(format!("{STORAGE_PREFIX}{mirror}/{name}"))
+    };
+
+    let each = options.each.as_mut().filter(|path| names_local_files(path));
+    let each_folder = options.each_folder.as_mut().filter(|path| !is_stored(path));
+    for (option, path) in [("--each", each), ("--each-folder", each_folder)] {
+        let Some(path) = path else { continue };
+        let typed = path.to_str().with_context(|| format!("{option}: the path is not UTF-8"))?;
+        *path = to_stored(option, typed)?.into();
+    }
+
+    for input in &mut options.files.inputs {
+        let path_start = match input.find('=') {
+            Some(sign) if !input[..sign].contains('/') => sign + 1,
+            _ => 0,
+        };
+        let (placement, path) = input.split_at(path_start);
+        if !InputPath::is_stored(input) && is_local_path(path) {
+            *input = format!("{placement}{}", to_stored("--input", path)?);
+        }
+    }
+    Ok(has_local_inputs)
+}
+
+/// Whether a path cannot begin with the name of a container.
+pub(super) fn is_local_path(path: &str) -> bool {
+    ["", ".", ".."].contains(&split_path(path).0) && !path.is_empty()
+}
+
+fn is_stored(path: &Path) -> bool {
+    path.to_string_lossy().starts_with(STORAGE_PREFIX)
+}
+
+/// Any existing file is a list of values, as in `lote submit`.
+fn names_local_files(each: &Path) -> bool {
+    let text = each.to_string_lossy();
+    let is_pattern = (text.contains(WILDCARDS) || text.ends_with('/')) && !text.contains("://");
+    !is_stored(each) && (each.is_dir() || (is_pattern && !each.exists()))
+}
+
+/// The name of a typed path in the mirror. That of a folder ends in `/`, or is empty.
+fn to_name(typed: &str) -> anyhow::Result<String> {
+    check_below_current_folder(typed)?;
+
+    let parts = typed.split('/').filter(|part| !["", "."].contains(part));
+    let mut name = Vec::from_iter(parts).join("/");
+    if !name.is_empty() && (typed.ends_with('/') || Path::new(typed).is_dir()) {
+        name.push('/');
+    }
+    Ok(name)
+}
+
+fn check_below_current_folder(path: &str) -> anyhow::Result<()> {
+    ensure!(
+        !path.starts_with('/') && !path.split('/').any(|part| part == ".."),
+        "a local input must be a relative path without `..`, because tasks find it under the same \
+         path; link its folder into the current one with `ln -s`, and name the link"
+    );
+    Ok(())
+}
+
+/// The names of the local files that a selection may select, in order.
+pub(super) fn list_candidates(
+    selection: FileSelection<'_>,
+    pattern: &str,
+) -> anyhow::Result<Vec<String>> {
+    // A name such as `[2025] trip` is first taken as it is.
+    if is_folder(pattern) && as_path(pattern).is_dir() {
+        return list_files(pattern, |folder| {
+            selection.may_select_below(folder) && is_visible(pattern, folder)
+        });
+    }
+
+    let root = selection.prefix().trim_end_matches(|letter| letter != '/');
+    if !as_path(root).is_dir() {
+        bail!(
+            "there is no folder `{root}` here; for stored files, write `{STORAGE_PREFIX}{pattern}`"
+        );
+    }
+    let names_hidden_folder = pattern[root.len()..].split('/').any(|part| part.starts_with('.'));
+    list_files(root, |folder| {
+        selection.may_select_below(folder) && (names_hidden_folder || is_visible(root, folder))
+    })
+}
+
+/// Whether a folder below `root` is not hidden, given that its parent is not.
+fn is_visible(root: &str, folder: &str) -> bool {
+    !folder[root.len()..].split('/').any(|part| part.starts_with('.'))
+}
+
+/// The names of the files that an input gives its task.
+pub(super) fn expand(input: &str) -> anyhow::Result<Vec<String>> {
+    let context = || format!("the input `./{input}`");
+    check_below_current_folder(input).with_context(context)?;
+    ensure!(
+        !input.split_terminator('/').any(|part| ["", "."].contains(&part)),
+        "{} has an empty part or a `.` in its path; remove that",
+        context()
+    );
+    if !is_folder(input) {
+        return Ok(vec![input.to_owned()]);
+    }
+
+    let files = list_files(input, |_| true)?;
+    ensure!(!files.is_empty(), "{} has no files", context());
+    Ok(files)
+}
+
+fn as_path(folder: &str) -> &Path {
+    Path::new(if folder.is_empty() { "." } else { folder })
+}
+
+/// Lists a folder and the subfolders that `enters` accepts. Both have names that end in `/`.
+fn list_files(root: &str, enters: impl Fn(&str) -> bool) -> anyhow::Result<Vec<String>> {
+    let root_path = as_path(root);
+    withhold_credentials::refuse_key_folder(root_path, "name the files that you need one by one")?;
+    let name_of = |path: &Path| {
+        let rest = path.strip_prefix(root_path).ok().and_then(Path::to_str);
+        rest.map(|rest| format!("{root}{rest}")).with_context(|| {
+            format!("the name of {} is not valid UTF-8; rename it", path.display())
+        })
+    };
+    let is_wanted = |entry: &DirEntry| {
+        let is_skipped_folder = entry.file_type().is_dir()
+            && (name_of(entry.path()).is_ok_and(|name| !enters(&format!("{name}/")))
+                || result_folder::is_marked(entry.path()));
+        !is_skipped_folder
+            && !result_folder::is_reserved(&entry.file_name().to_string_lossy())
+            && !withhold_credentials::should_withhold(entry)
+    };
+
+    let mut names = Vec::new();
+    let walk = WalkDir::new(root_path).min_depth(1).follow_links(true);
+    for entry in walk.into_iter().filter_entry(is_wanted) {
+        match entry {
+            Ok(entry) if entry.file_type().is_file() => names.push(name_of(entry.path())?),
+            Ok(_) => {}
+            Err(error) => match error.path() {
+                // A dangling link is an error only if a task gets it.
+                Some(link) if link.is_symlink() && !link.exists() => names.push(name_of(link)?),
+                _ => return Err(error).context(format!("could not read ./{root}")),
+            },
+        }
+    }
+
+    names.sort();
+    Ok(names)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Unit tests run in the crate's folder.
+    fn rewritten(each: &str, input: &str) -> anyhow::Result<String> {
+        let mut each = Some(PathBuf::from(each));
+        let mut files = FileOptions { inputs: vec![input.to_owned()], ..FileOptions::default() };
+        let options = InputOptions { each: &mut each, each_folder: &mut None, files: &mut files };
+
+        rewrite(options, Some("m"))?;
+        Ok(format!("{} {}", each.unwrap().display(), files.inputs[0]))
+    }
+
+    #[test]
+    fn only_local_paths_are_rewritten() {
+        for (each, input, expected) in [
+            ("src", "./src", "lote:m/src/ lote:m/src/"),
+            ("./src//*.rs", "./Cargo.toml", "lote:m/src/*.rs lote:m/Cargo.toml"),
+            (".", "ref=./{r1}", "lote:m/ ref=lote:m/{r1}"),
+            ("Cargo.toml", "src/lib.rs", "Cargo.toml src/lib.rs"),
+            ("lote:a/*", ".=lote:b/{}", "lote:a/* .=lote:b/{}"),
+            ("-", "./a=b", "- lote:m/a=b"),
+        ] {
+            assert_eq!(rewritten(each, input).unwrap(), expected);
+        }
+
+        for (each, input) in [("../jobs/", "lote:a"), ("-", "/etc/hosts"), ("-", "./a/../../b")] {
+            assert!(format!("{:#}", rewritten(each, input).unwrap_err()).contains("ln -s"));
+        }
+    }
+}

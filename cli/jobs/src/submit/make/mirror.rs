@@ -1,0 +1,151 @@
+//! Keeps a stage's private container equal to its local inputs. It is no backup: a copy goes when
+//! its original does.
+
+use super::checksums::{CONCURRENT_TRANSFERS_MAX, Checksums, progress_bar};
+use super::local_inputs;
+use crate::snapshot::hash_cache::{FileStamp, file_stamp};
+use anyhow::{Context, ensure};
+use futures::{StreamExt, TryStreamExt, stream};
+use indicatif::BinaryBytes;
+use lote_api::job_files::count_files;
+use lote_api::stored_jobs::resume::RunReason;
+use lote_api::stored_jobs::stage_setup::StageSetup;
+use lote_client::outage_retry::with_retries;
+use lote_client::{Client, FileTransfers};
+use lote_terminal::note;
+use lote_types::spec::stored_job::{InputPath, is_folder};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::Path;
+
+/// How a mirror differs from the local inputs.
+pub(super) struct MirrorUpdate {
+    container: String,
+    /// The names of all local inputs.
+    pub files: BTreeSet<String>,
+    uploads: BTreeMap<String, Upload>,
+    /// The copies whose originals are no longer inputs.
+    extra: BTreeSet<String>,
+}
+
+struct Upload {
+    length: u64,
+    /// From before the file was compared.
+    stamp: FileStamp,
+    is_new: bool,
+}
+
+impl MirrorUpdate {
+    /// `inputs` has those of all tasks, local or not. Changes nothing.
+    pub async fn find(
+        client: &Client,
+        job: &str,
+        setup: &StageSetup,
+        inputs: &[Vec<String>],
+    ) -> anyhow::Result<MirrorUpdate> {
+        let container = setup.mirror.clone();
+        let named: BTreeSet<&str> =
+            inputs.iter().flat_map(|own| names_in(&container, own)).collect();
+        let mut files = BTreeSet::new();
+        for input in named {
+            files.extend(local_inputs::expand(input)?);
+        }
+
+        let listing = with_retries(|| client.intact_blobs_from(&container, "")).await;
+        let intact =
+            listing.context("could not list the copies of the inputs")?.unwrap_or_default();
+        let mut extra: BTreeSet<String> = intact.keys().cloned().collect();
+        if intact.len() as u64 != setup.mirrored_files {
+            let with_lost = with_retries(|| client.blobs_from(&container, "")).await?;
+            extra.extend(with_lost.unwrap_or_default().into_keys());
+        }
+        extra.retain(|name| !files.contains(name));
+
+        let mut checksums = Checksums::open(job, "inputs")?;
+        let mut uploads = BTreeMap::new();
+        for name in &files {
+            let metadata = read_metadata(name)?;
+            let content = checksums.of(Path::new(name), &metadata)?;
+            let copy = intact.get(name);
+            if copy.and_then(|(_, fingerprint)| *fingerprint) != Some(content) {
+                let stamp = file_stamp(&metadata);
+                uploads.insert(
+                    name.clone(),
+                    Upload { length: content.length, stamp, is_new: copy.is_none() },
+                );
+            }
+        }
+        checksums.save();
+        Ok(MirrorUpdate { container, files, uploads, extra })
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.uploads.is_empty() && self.extra.is_empty()
+    }
+
+    /// Why a task with these inputs has to run after the update, if that is the cause.
+    pub fn reason_for(&self, inputs: &[String]) -> Option<RunReason> {
+        names_in(&self.container, inputs).find_map(|name| {
+            if !is_folder(name) {
+                let is_new = self.uploads.get(name)?.is_new;
+                return Some(if is_new { RunReason::New } else { RunReason::InputChanged });
+            }
+
+            let next_upload = self.uploads.range(name.to_owned()..).next().map(|(path, _)| path);
+            let next_extra = self.extra.range(name.to_owned()..).next();
+            let mut nearest = next_upload.into_iter().chain(next_extra);
+            nearest.any(|path| path.starts_with(name)).then_some(RunReason::InputChanged)
+        })
+    }
+
+    pub fn describe_uploads(&self) -> String {
+        let files = count_files(self.uploads.len() as u64);
+        format!("{files} ({}) of the local inputs", BinaryBytes(self.bytes()))
+    }
+
+    fn bytes(&self) -> u64 {
+        self.uploads.values().map(|upload| upload.length).sum()
+    }
+
+    /// The container has to exist.
+    pub async fn apply(&self, client: &Client) -> anyhow::Result<()> {
+        let bar = progress_bar(self.bytes(), "uploaded")?;
+        let transfers = &FileTransfers::new(client, &self.container, &bar);
+        let uploads = stream::iter(&self.uploads).map(|(name, upload)| async move {
+            let uploaded = transfers.upload(name, Path::new(name), upload.length).await;
+            uploaded.with_context(|| format!("could not upload ./{name}"))?;
+            ensure!(
+                file_stamp(&read_metadata(name)?) == upload.stamp,
+                "./{name} changed during its upload; repeat this command once the writing has \
+                 finished"
+            );
+            Ok(())
+        });
+        uploads.buffer_unordered(CONCURRENT_TRANSFERS_MAX).try_collect::<()>().await?;
+        bar.finish_and_clear();
+
+        let deletions = stream::iter(&self.extra).map(|name| async move {
+            let deleted = client.delete_blob_if_unchanged(&self.container, name, "*").await;
+            deleted.map(drop).with_context(|| format!("could not delete the copy of ./{name}"))
+        });
+        deletions.buffer_unordered(CONCURRENT_TRANSFERS_MAX).try_collect::<()>().await?;
+
+        if !self.uploads.is_empty() {
+            note!("uploaded {}", self.describe_uploads());
+        }
+        Ok(())
+    }
+}
+
+fn names_in<'i>(container: &str, inputs: &'i [String]) -> impl Iterator<Item = &'i str> {
+    let paths = inputs.iter().map(|input| InputPath::parse(input));
+    paths.filter(move |path| path.container == container).map(|path| path.name)
+}
+
+fn read_metadata(name: &str) -> anyhow::Result<fs::Metadata> {
+    let metadata =
+        fs::metadata(name).with_context(|| format!("could not read the input ./{name}"))?;
+    ensure!(!metadata.is_dir(), "the input ./{name} is a folder; end its path in --input with `/`");
+    ensure!(metadata.is_file(), "the input ./{name} is not a regular file; copy it into one");
+    Ok(metadata)
+}

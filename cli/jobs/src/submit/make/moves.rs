@@ -1,0 +1,114 @@
+//! The command's part in setting results aside ([`lote_api::stored_jobs::aside`]).
+
+use crate::follow::pruning::Pruning;
+use crate::submit::resume::fetch_next_run;
+use anyhow::Context;
+use futures::{StreamExt, TryStreamExt, stream};
+use lote_api::job_files::{count_files, removal_line};
+use lote_api::routes;
+use lote_api::stored_jobs::StampsRequest;
+use lote_api::stored_jobs::aside::{
+    AsideReport, MOVES_MAX, MoveKind, MovePlan, MoveRequest, ResultMove,
+};
+use lote_api::stored_jobs::pruning::{PrunePlan, PruneRequest};
+use lote_api::stored_jobs::recipe::StageId;
+use lote_client::Client;
+use lote_client::outage_retry::with_retries;
+use lote_terminal::note;
+use lote_terminal::output::one_line;
+use lote_types::model::result_stamp::Digest;
+
+const CONCURRENT_DELETIONS_MAX: usize = 64;
+
+/// Performs the moves in their order. `next_run` is the run with which they were planned.
+pub(super) async fn perform(
+    client: &Client,
+    stage: &StageId,
+    next_run: Option<&str>,
+    moves: &[ResultMove],
+) -> anyhow::Result<()> {
+    let kinds = moves.chunk_by(|one, next| one.kind == next.kind);
+    for page in kinds.flat_map(|moves| moves.chunks(MOVES_MAX)) {
+        let next_run = next_run.map(str::to_owned);
+        let request = MoveRequest { stage: stage.clone(), next_run, moves: page.to_vec() };
+        let request = routes::MOVE_RESULTS.body(&request)?;
+        with_retries(|| client.call(request.clone())).await.context("could not move results")?;
+    }
+    Ok(())
+}
+
+pub(super) fn print(plan: &MovePlan, is_dry_run: bool) {
+    let verbs = if is_dry_run {
+        ["would set aside", "would bring back"]
+    } else {
+        ["set aside", "brought back"]
+    };
+    for (kind, verb) in [MoveKind::SetAside, MoveKind::BringBack].into_iter().zip(verbs) {
+        let mut names = plan.names(kind);
+        if let Some(first) = names.next() {
+            let files = count_files(1 + names.count() as u64);
+            let first = one_line(first);
+            note!("{verb} {files} of earlier runs, such as `{first}`");
+        }
+    }
+}
+
+/// Sets aside, without their stamps, the results of the tasks whose values `has_run` accepts.
+pub(super) async fn withdraw(
+    client: &Client,
+    stage: &StageId,
+    has_run: impl Fn(Digest) -> bool,
+) -> anyhow::Result<()> {
+    let next_run = fetch_next_run(client, &stage.job).await?.map(|run| run.id);
+
+    let mut moves = Vec::new();
+    let mut next = Some(String::new());
+    while let Some((folder, from)) = stage.folder.clone().zip(next) {
+        let request = StampsRequest { job: stage.job.clone(), folder, from };
+        let page = client.ask_patiently(routes::STAMPS.body(&request)?).await?;
+        let files = page.results.iter().filter(|file| has_run(file.stamp.task.value));
+        moves.extend(files.map(|file| ResultMove::new(MoveKind::Withdraw, file)));
+        next = page.next;
+    }
+    perform(client, stage, next_run.as_deref(), &moves).await
+}
+
+/// Deletes the files that their own tasks have replaced, and with `pruning` the obsolete ones. Call
+/// this when the job has ended. Returns the note about the files that remain.
+pub(super) async fn free_space(
+    client: &Client,
+    request: &PruneRequest,
+    pruning: Option<&Pruning>,
+) -> anyhow::Result<Option<String>> {
+    let fetch = async || {
+        let answer = client.ask_patiently(routes::JUDGE_ASIDE.body(request)?).await;
+        answer.context("could not list the results that are set aside")
+    };
+    // The check of the stage says why it cannot be judged.
+    let Some(AsideReport { folder, files, replaced, obsolete }) = fetch().await? else {
+        return Ok(None);
+    };
+
+    let deletions = stream::iter(&replaced)
+        .map(|file| client.delete_blob_if_unchanged(&folder.container, &file.name, &file.etag));
+    let deleted =
+        deletions.buffer_unordered(CONCURRENT_DELETIONS_MAX).try_collect::<Vec<bool>>().await;
+    deleted.context("could not delete the replaced results")?;
+
+    let mut remaining = files.saturating_sub(replaced.len() as u64);
+    if let Some(pruning) = pruning {
+        let nothing = PrunePlan::Delete { files: Vec::new(), kept: 0 };
+        let fetch_again = async || Ok(fetch().await?.map_or(nothing, |report| report.obsolete));
+        remaining =
+            remaining.saturating_sub(pruning.apply(client, &folder, obsolete, fetch_again).await?);
+    }
+
+    Ok((remaining > 0).then(|| {
+        format!(
+            "{folder} has {} that this stage has set aside, in case you go back; to free the \
+             space, run:{}",
+            count_files(remaining),
+            removal_line(&[folder.to_string()])
+        )
+    }))
+}

@@ -1,0 +1,56 @@
+//! Answers [`lote_api::stored_jobs::stage_setup`].
+
+use super::name_claim;
+use crate::api::batch::{BatchApi, BatchCaller, SignedJson};
+use crate::api::error::Error;
+use crate::api::native::results_container;
+use crate::chunks::storage::FileStorage;
+use crate::stored_jobs::private_containers::PrivateContainer;
+use crate::stored_jobs::recipes;
+use crate::stored_jobs::stage::{StageReader, read_stages};
+use actix_web::web;
+use lote_api::stored_jobs::recipe::StageId;
+use lote_api::stored_jobs::stage_setup::{SetupRequest, StageSetup};
+use lote_core::state::ClusterVersion;
+use lote_types::spec::stored_job::StoredFolder;
+
+/// Answers with `None` below cluster version 18.
+pub(super) async fn post(
+    caller: BatchCaller,
+    api: web::Data<BatchApi>,
+    files: web::Data<FileStorage>,
+    SignedJson(request): SignedJson<SetupRequest>,
+) -> Result<Option<StageSetup>, Error> {
+    if api.engine.version() < ClusterVersion::V18 {
+        return Ok(None);
+    }
+
+    api.engine.linearize().await?;
+    let mirror = PrivateContainer::Mirror.name(&request.stage.job, caller.person.as_ref());
+    if request.creates_mirror {
+        results_container::open_private(&api, &caller, &mirror).await?;
+    }
+
+    let read = move |reader: &StageReader<'_>| Ok(Some(describe(reader, &request.stage, mirror)));
+    read_stages(&api.engine, &files, &caller, read).await
+}
+
+fn describe(reader: &StageReader<'_>, stage: &StageId, mirror: String) -> StageSetup {
+    let storage = &reader.storage;
+    let mut mirrored_files = 0;
+    storage.visit_folder(&StoredFolder::parse(&mirror), &mut |_, _| mirrored_files += 1);
+
+    // The plan reports a recipe that cannot be read.
+    let load = |stage: &StageId| {
+        let saved = recipes::load(storage, reader.chunks, stage).ok()??;
+        (saved.recipe.owner == storage.person).then_some(saved)
+    };
+    let own = load(stage);
+    let locale = own.as_ref().and_then(|saved| saved.recipe.locale.clone());
+
+    let origin = name_claim::find_last_stage(storage, &stage.job).and_then(|(job, last_stage)| {
+        let saved = if last_stage == *stage { own } else { load(&last_stage) };
+        saved.filter(|saved| saved.job == job)?.recipe.origin
+    });
+    StageSetup { mirror, mirrored_files, origin, locale }
+}

@@ -1,0 +1,26 @@
+//! What `lote make` has to know about a stage before it sends any file. Since cluster version 18.
+
+use super::local_facts::{Locale, StageOrigin};
+use super::recipe::StageId;
+use serde::{Deserialize, Serialize};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct SetupRequest {
+    pub stage: StageId,
+    /// Without this, the request changes nothing.
+    pub creates_mirror: bool,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct StageSetup {
+    /// The caller's private container for copies of the stage's local inputs.
+    pub mirror: String,
+    /// The number of its files, including lost ones.
+    pub mirrored_files: u64,
+    /// The place to which the job's name belongs.
+    pub origin: Option<StageOrigin>,
+    /// The locale of the stage's first run.
+    pub locale: Option<Locale>,
+}
