@@ -46,7 +46,7 @@ use tokio_util::io::ReaderStream;
 pub use crate::released_paths::node_files::*;
 
 /// Timeout for opening a stream to the leader. Together with [`OPEN_TIMEOUT`], it lets the API
-/// report unavailable files within 2 s (`ARCHITECTURE.md`, hosts and leases).
+/// report unavailable files within 2 s.
 const RELAY_TIMEOUT: Duration = Duration::from_millis(500);
 /// Timeout for opening a stream to the host.
 pub const OPEN_TIMEOUT: Duration = Duration::from_millis(1_300);

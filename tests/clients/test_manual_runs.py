@@ -14,7 +14,6 @@ import pytest
 from lote_cluster import Cluster, binary, free_ports, wait_for
 from manual import PROJECT, lab_set_up, lines_of
 from member_processes import Members, voters
-from transcript import follow
 
 pytestmark = pytest.mark.once
 
@@ -80,22 +79,6 @@ def with_newest_sdk(install: str, variables: dict[str, str]) -> dict[str, str]:
     return variables | {"PATH": f"{Path(sys.prefix).with_name(NEWEST_SDK)}/bin:{variables['PATH']}"}
 
 
-def try_the_other_interfaces(clone: Path, variables: dict[str, str]) -> None:
-    """The tests' own virtualenv has the dependencies of the package that the README installs."""
-    virtualenv = {
-        "PATH": f"{Path(sys.executable).parent}:{variables['PATH']}",
-        "PYTHONPATH": str(PROJECT / "deploy/python"),
-        "PYTHONDONTWRITEBYTECODE": "1",
-    }
-    type_in = shell(clone, variables | virtualenv)
-    _, sbatch, python, simulation = lines_of("README.md", "lote sim run")
-
-    type_in(sbatch)
-    assert (clone / "hello.out").read_text() == "hello\n"
-    assert type_in(python) == "1 2\n"
-    assert "leader-storm" in type_in(simulation)
-
-
 @pytest.mark.timeout(300)
 def test_the_first_screen(tmp_path):
     """In the terminal of a user who has Rust and a clone, and has never had Lote."""
@@ -112,10 +95,11 @@ def test_the_first_screen(tmp_path):
     path = f"{programs}:/usr/local/bin:/usr/bin:/bin"
     fresh = {"HOME": str(tmp_path / "home"), "PATH": path, "LANG": "C.UTF-8"}
     first = shell(clone, fresh)
-    (demo,) = lines_of("README.md", "-- demo")
+    demo, _ = lines_of("README.md", "-- demo")
     alias, up, *workflow = lines_of("README.md", "alias lote=")
     install, unalias, up_again, submit, queue = lines_of("README.md", "lote queue")
-    install_sdk, azure = lines_of("README.md", "lote azure")
+    install_sdk, azure, sbatch = lines_of("README.md", "lote azure")
+    (simulation,) = lines_of("README.md", "lote sim run")
     with_alias = f"shopt -s expand_aliases\n{alias}\n"
     # Other tests have the usual ports.
     any_ports = "LOTE_BATCH_PORT=0 LOTE_BLOB_PORT=0"
@@ -134,8 +118,9 @@ def test_the_first_screen(tmp_path):
         wait_for("the job's end", lambda: "done" in first(queue).splitlines()[1])
         assert (clone / "fitted").exists()
         assert shell(clone, with_newest_sdk(install_sdk, fresh))(azure) == SORTED_TEXTS
-        follow("README.md", first)
-        try_the_other_interfaces(clone, fresh)
+        first(sbatch)
+        assert (clone / "hello.out").read_text() == "hello\n"
+        assert "leader-storm" in first(simulation)
         _, planned, _, changed, _ = [
             first(line) for line in lines_of("docs/concepts/dependencies-and-retries.md", "schedule create")
         ]

@@ -105,13 +105,8 @@ impl MachineResources {
         }
     }
 
-    /// Like [`MachineResources::detect`], but also finds and monitors the GPUs, and fails if `gpus`
-    /// exceeds the number that the worker may use.
-    pub fn with_gpus(gpus: Option<u32>) -> Result<MachineResources, String> {
-        MachineResources::with_listed_gpus(gpus, VisibleGpuLists::from_environment())
-    }
-
-    /// Like [`MachineResources::with_gpus`], but `lists` replaces the lists of the environment.
+    /// Like [`MachineResources::detect`], but also finds and monitors the GPUs that `lists` allow,
+    /// and fails if `gpus` exceeds their number.
     pub fn with_listed_gpus(
         gpus: Option<u32>,
         lists: VisibleGpuLists,
@@ -344,7 +339,7 @@ mod tests {
     const HOLDER: ReservationHolder = (NodeKey(1), TaskKey(1));
 
     #[test]
-    fn nobody_shares_a_number_or_a_gpu() {
+    fn no_two_tasks_share_a_number_or_a_gpu() {
         let machine = MachineResources::detect(Some(2));
         assert_eq!(machine.has().gpus, 2);
         let one = Resources { gpus: 1, cores: 1, ..Resources::default() };
@@ -371,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn a_worker_that_was_started_anew_knows_who_has_what() {
+    fn a_restarted_worker_restores_its_reservations() {
         let kept = MachineResources::detect(Some(2))
             .reserve(HOLDER, &Resources { gpus: 1, ..Resources::default() })
             .settings();

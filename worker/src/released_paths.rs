@@ -375,6 +375,10 @@ mod methods {
             Self::detect(gpus)
         }
 
+        pub fn with_gpus(gpus: Option<u32>) -> Result<MachineResources, String> {
+            Self::with_listed_gpus(gpus, crate::machine::VisibleGpuLists::from_environment())
+        }
+
         pub fn seat(&self, holder: ReservationHolder, wanted: &Resources) -> ResourceReservation {
             self.reserve(holder, wanted)
         }

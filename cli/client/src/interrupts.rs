@@ -21,15 +21,11 @@ pub struct Interrupts(Vec<(Signal, u8)>);
 
 impl Interrupts {
     pub fn listen() -> anyhow::Result<Interrupts> {
-        let status = std::fs::read_to_string("/proc/self/status")
-            .context("could not check which signals are ignored")?;
-        let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
         let ignored =
-            ignored.and_then(|bits| u64::from_str_radix(bits.trim(), 16).ok()).unwrap_or(0);
+            IgnoredSignals::read().context("could not check which signals are ignored")?;
 
         let kinds = [SignalKind::hangup(), SignalKind::interrupt(), SignalKind::terminate()];
-        let signals =
-            kinds.into_iter().filter(|kind| (ignored >> (kind.as_raw_value() - 1)) & 1 == 0);
+        let signals = kinds.into_iter().filter(|kind| !ignored.contains(*kind));
         let exit_code =
             |kind: SignalKind| u8::try_from(128 + kind.as_raw_value()).unwrap_or(u8::MAX);
         let signals = signals.map(|kind| anyhow::Ok((listen(kind)?, exit_code(kind))));
@@ -46,6 +42,26 @@ impl Interrupts {
             received.map_or(Poll::Pending, Poll::Ready)
         })
         .await
+    }
+}
+
+/// The signals that this process ignores. Read them before listening, which replaces the setting.
+#[derive(Debug, Clone, Copy)]
+pub struct IgnoredSignals {
+    /// Signal number 1 is the lowest bit.
+    mask: u64,
+}
+
+impl IgnoredSignals {
+    pub fn read() -> std::io::Result<IgnoredSignals> {
+        let status = std::fs::read_to_string("/proc/self/status")?;
+        let digits = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+        let mask = digits.and_then(|digits| u64::from_str_radix(digits.trim(), 16).ok());
+        Ok(IgnoredSignals { mask: mask.unwrap_or(0) })
+    }
+
+    pub fn contains(self, kind: SignalKind) -> bool {
+        self.mask & (1 << (kind.as_raw_value() - 1)) != 0
     }
 }
 

@@ -1,8 +1,8 @@
 //! Entry points to the option parsers for `tests/fuzz`.
 
-use crate::sbatch::{self, JobDraft};
+use crate::commands::sbatch::{self, JobDraft};
+use crate::commands::srun;
 use crate::selection::JobSelection;
-use crate::srun;
 use lote_steps::placement::JobNode;
 use lote_steps::request::StepRequest;
 

@@ -21,15 +21,6 @@ mod released_options;
 mod released_paths;
 mod selection;
 
-use self::commands::{
-    install_links, interactive, reports, sacct, sbatch, scancel, scontrol, scontrol_update, sinfo,
-    squeue, srun,
-};
-use self::formats::{
-    accounting_table, format_columns, job_rows, job_states, json, machine_as_node, step_rows,
-    times, user_names,
-};
-
 #[cfg(feature = "fuzzing")]
 pub use lote_steps::mpi::pmi;
 
@@ -59,20 +50,20 @@ pub fn main(arguments: &[OsString]) -> Option<ExitCode> {
     }
 
     Some(match Path::new(name).file_name()?.to_str()? {
-        "install" => install_links::main(&arguments),
-        "sacct" => sacct::main(&arguments),
-        "salloc" => interactive::salloc(&arguments),
-        "sbatch" => sbatch::main(&arguments),
-        "scancel" => scancel::main(&arguments),
-        "scontrol" => scontrol::main(&arguments),
-        "sinfo" => sinfo::main(&arguments),
-        "squeue" => squeue::main(&arguments),
-        "srun" => srun::main(&arguments),
-        "sacctmgr" => reports::sacctmgr::main(&arguments),
-        "seff" => reports::seff::main(&arguments),
-        "sprio" => reports::sprio::main(&arguments),
-        "sshare" => reports::sshare::main(&arguments),
-        "sstat" => reports::sstat::main(&arguments),
+        "install" => commands::install_links::main(&arguments),
+        "sacct" => commands::sacct::main(&arguments),
+        "salloc" => commands::interactive::salloc(&arguments),
+        "sbatch" => commands::sbatch::main(&arguments),
+        "scancel" => commands::scancel::main(&arguments),
+        "scontrol" => commands::scontrol::main(&arguments),
+        "sinfo" => commands::sinfo::main(&arguments),
+        "squeue" => commands::squeue::main(&arguments),
+        "srun" => commands::srun::main(&arguments),
+        "sacctmgr" => commands::reports::sacctmgr::main(&arguments),
+        "seff" => commands::reports::seff::main(&arguments),
+        "sprio" => commands::reports::sprio::main(&arguments),
+        "sshare" => commands::reports::sshare::main(&arguments),
+        "sstat" => commands::reports::sstat::main(&arguments),
         _ => return None,
     })
 }

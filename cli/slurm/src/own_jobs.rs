@@ -3,8 +3,8 @@
 //! In a personal queue the account owns every job, and only Slurm's commands record who called
 //! them. The other jobs are the same user's, so `squeue --me` and `scancel -u` must find them too.
 
-use crate::job_rows::FetchedJobs;
-use crate::user_names;
+use crate::formats::job_rows::FetchedJobs;
+use crate::formats::user_names;
 use lote_api::job_filter::{JobQuery, QueueFilter};
 use lote_api::job_views::JobList;
 use lote_client::common_options::ClientOptions;

@@ -148,7 +148,7 @@ pub fn find_shortfall(
 #[cfg(test)]
 pub mod tests {
     use super::*;
-    use crate::machine_as_node::SlurmNode;
+    use crate::formats::machine_as_node::SlurmNode;
     use serde_json::json;
 
     pub fn partitions() -> Partitions {

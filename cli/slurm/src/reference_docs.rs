@@ -1,8 +1,9 @@
 //! Writes `docs/reference/slurm.md` from the tables of options: `cargo xtask docs`.
 
+use crate::VERSION;
+use crate::commands::reports::{sacctmgr, seff, sprio, sshare, sstat};
+use crate::commands::{interactive, sacct, sbatch, scancel, scontrol, sinfo, squeue, srun};
 use crate::invocation::{SlurmCommand, option_syntax};
-use crate::reports::{sacctmgr, seff, sprio, sshare, sstat};
-use crate::{VERSION, interactive, sacct, sbatch, scancel, scontrol, sinfo, squeue, srun};
 use lote_jobs::submit::getopt::{OptionSpec, OptionSupport};
 use std::fmt::Write;
 

@@ -1,8 +1,8 @@
 //! The jobs, tasks and steps that the ids and options of a command select.
 
+use crate::formats::job_rows::{FetchedJobs, JobRow, RowScope};
+use crate::formats::job_states::SlurmState;
 use crate::invocation::SlurmInvocation;
-use crate::job_rows::{FetchedJobs, JobRow, RowScope};
-use crate::job_states::SlurmState;
 use crate::{array_elements, hostlist, own_jobs};
 use anyhow::{Context, anyhow};
 use lote_api::job_filter::{QueueFilter, TaskDetail};
@@ -124,7 +124,7 @@ impl JobSelection {
         let users = invocation
             .get_all("user")
             .iter()
-            .map(|name| crate::user_names::resolve_name(name))
+            .map(|name| crate::formats::user_names::resolve_name(name))
             .collect();
 
         Ok(JobSelection {
@@ -248,7 +248,7 @@ impl JobSelection {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::job_rows::tests::{array, queue};
+    use crate::formats::job_rows::tests::{array, queue};
 
     #[test]
     fn tasks_are_named_as_squeue_shows_them() {

@@ -91,8 +91,9 @@ pub use temporary_worker::{
 pub use terminal::{Terminal, TerminalSize};
 pub use time::Timestamp;
 pub use usage::{
-    GPU_PERCENT_PROPERTY, GpuUsage, LiveUsage, NOTABLE_RUN_MS, SEES_NO_GPU_PROPERTY,
-    STOPPED_WRITER_PROPERTY, TransferTimes, Usage, WAITED_FOR_STORAGE_PROPERTY,
+    BYTES_FROM_WORKERS_PROPERTY, GPU_PERCENT_PROPERTY, GpuUsage, LiveUsage, NOTABLE_RUN_MS,
+    SEES_NO_GPU_PROPERTY, STOPPED_WRITER_PROPERTY, TransferTimes, Usage,
+    WAITED_FOR_STORAGE_PROPERTY,
 };
 pub use usage_series::{UsageLevel, UsagePoint, UsageSample, UsageSeries};
 pub use user::{

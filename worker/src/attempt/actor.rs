@@ -63,6 +63,7 @@ use futures::FutureExt;
 use lote_keeper::wire::KeeperRequest;
 use lote_types::model::{AttemptOutcome, AttemptRef, ExtraProperties, FailureInfo, signal_number};
 use std::panic::AssertUnwindSafe;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -177,6 +178,7 @@ pub struct AttemptActor {
     /// Set once the attempt has offered its slots.
     overlap: Option<OverlapGuard>,
     transfer_timer: TransferTimer,
+    bytes_from_workers: Arc<AtomicU64>,
     /// Whether the task cannot enter its implied `HOME`. It is set while the directories are made.
     lacks_home: Arc<OnceLock<bool>>,
     /// A result whose writer was stopped. It is set before the upload.
@@ -293,6 +295,7 @@ impl AttemptActor {
             transfers: None,
             overlap: None,
             transfer_timer: TransferTimer::default(),
+            bytes_from_workers: Arc::default(),
             lacks_home: Arc::default(),
             unfinished_file: Arc::default(),
             is_done: false,

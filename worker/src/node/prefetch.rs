@@ -1,7 +1,7 @@
-//! Computes how many tasks a node requests (`ARCHITECTURE.md`, pull): enough for its slots, plus a
-//! prefetch based on recent task durations. About 50 ms of very short tasks are prefetched, which
-//! hides the round trip to the leader. Long tasks are not prefetched, so that no task waits here
-//! while another node is free.
+//! Computes how many tasks a node requests (`ARCHITECTURE.md`, "Workers pull their tasks"): enough
+//! for its slots, plus a prefetch based on recent task durations. About 50 ms of very short tasks
+//! are prefetched, which hides the round trip to the leader. Long tasks are not prefetched, so that
+//! no task waits here while another node is free.
 
 #[doc(hidden)]
 pub use crate::released_paths::node_prefetch::*;

@@ -31,6 +31,7 @@ use lote_types::protocol::swarm::{
 };
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::{OwnedMutexGuard, Semaphore, SemaphorePermit};
@@ -82,6 +83,9 @@ pub struct HostSwarm {
     bundle_permits: Arc<Semaphore>,
     pull_permits: Arc<Semaphore>,
     downloads: Arc<KeyedLock<ChunkId>>,
+    /// Adds up what the finished downloads have pulled from other workers. An attempt's clone has a
+    /// counter of its own.
+    pub(super) bytes_from_workers: Arc<AtomicU64>,
 }
 
 impl Rates {
@@ -111,6 +115,7 @@ impl HostSwarm {
             bundle_permits: Arc::new(Semaphore::new(DOWNLOADS_MAX)),
             pull_permits: Arc::new(Semaphore::new(PULLS_MAX)),
             downloads: Arc::default(),
+            bytes_from_workers: Arc::default(),
         }
     }
 
@@ -432,6 +437,7 @@ impl DownloadPermit<'_> {
         fetch_chunks(&mut download).await.map_err(convert_error)?;
 
         let DownloadedBytes { from_workers, from_coordinator } = download.downloaded;
+        swarm.bytes_from_workers.fetch_add(from_workers, Ordering::Relaxed);
         tracing::debug!(
             target: DOWNLOAD_LOG_TARGET,
             content = %wanted.content,

@@ -21,7 +21,7 @@ use lote_client::{Client, encode_segment, is_unknown_route};
 use lote_jobs::follow::{failures, stored_files};
 use lote_terminal::output::{OutputFormat, one_line, or_dash, plain, print_result, table};
 use lote_terminal::{errln, note, outln, say};
-use lote_types::format::duration;
+use lote_types::format::{duration, size};
 use lote_types::model::{JobLabel, JobState};
 use lote_types::spec::stored_job::STORAGE_PREFIX;
 use serde::Deserialize;
@@ -265,6 +265,7 @@ async fn print_task(
     let attempts = &task_details.attempts;
     let mut notes: Vec<String> = attempts.iter().filter_map(describe_machine).collect();
     notes.extend(attempts.iter().filter_map(describe_transfers));
+    notes.extend(attempts.iter().filter_map(describe_peer_downloads));
     let text = render_task(task_details, &command, &machines);
 
     response["command"] = command.command_line.into();
@@ -289,6 +290,11 @@ fn describe_transfers(attempt: &AttemptDetails) -> Option<String> {
     let parts: Vec<String> = inputs.into_iter().chain(results).collect();
     (!parts.is_empty())
         .then(|| format!("attempt {} spent {}", attempt.attempt, parts.join(" and ")))
+}
+
+fn describe_peer_downloads(attempt: &AttemptDetails) -> Option<String> {
+    let pulled = size(attempt.bytes_from_workers()?);
+    Some(format!("attempt {} pulled {pulled} of its files from other workers", attempt.attempt))
 }
 
 /// Gives a job the counts that `lote job list` shows, and the wait reasons of its current run.

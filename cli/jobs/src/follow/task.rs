@@ -1,4 +1,7 @@
 //! Follows one task: waits for its start or its end, and prints its output.
+//!
+//! The logic works on [`BatchTask`]. The public functions pass the task as JSON only because their
+//! signatures are released.
 
 use super::silence::SilenceWatch;
 use anyhow::{bail, ensure};
@@ -59,12 +62,13 @@ async fn may_still_run(client: &Client, job: &str, task: &str) -> bool {
 
 /// Waits until a task has started or ended, and prints why it waits. Returns the task.
 pub async fn wait_until_started(client: &Client, job: &str, task: &str) -> anyhow::Result<Value> {
-    wait_for_state(client, job, task, &[TaskState::Running, TaskState::Completed]).await
+    let states = [TaskState::Running, TaskState::Completed];
+    Ok(wait_for_state(client, job, task, &states).await?.json)
 }
 
 /// Waits until a task has ended, and returns it.
 pub async fn wait_until_ended(client: &Client, job: &str, task: &str) -> anyhow::Result<Value> {
-    wait_for_state(client, job, task, &[TaskState::Completed]).await
+    Ok(wait_for_state(client, job, task, &[TaskState::Completed]).await?.json)
 }
 
 async fn wait_for_state(
@@ -72,7 +76,7 @@ async fn wait_for_state(
     job: &str,
     task: &str,
     states: &[TaskState],
-) -> anyhow::Result<Value> {
+) -> anyhow::Result<WithJson<BatchTask>> {
     let path = format!("/jobs/{}/tasks/{}", encode_segment(job), encode_segment(task));
     let mut events = TaskEventPoller::new(client, job);
     let mut reporter = WaitReporter::default();
@@ -80,7 +84,7 @@ async fn wait_for_state(
     loop {
         let current: WithJson<BatchTask> = client.fetch_patiently(&path).await?;
         if states.iter().any(|state| current.state == *state) {
-            return Ok(current.json);
+            return Ok(current);
         }
 
         reporter.report_reason(client, job, task, &current).await?;
@@ -101,11 +105,10 @@ pub async fn print_output(client: &Client, job: &str, task: &str) -> anyhow::Res
         FollowedFile::new(file_path("stderr.txt"), &mut stderr),
     ];
 
-    let (task, read_error) = match stream_output(client, job, task, &mut streams).await {
+    let end = match copy_until_completed(client, job, task, &mut streams).await {
         Err(closed) if Output::is_closed_pipe(&closed) => {
-            let ended =
-                tokio::time::timeout(CLOSED_PIPE_PATIENCE, wait_until_ended(client, job, task))
-                    .await;
+            let ending = wait_for_state(client, job, task, &[TaskState::Completed]);
+            let ended = tokio::time::timeout(CLOSED_PIPE_PATIENCE, ending).await;
             let task = ended.map_err(|_| closed)??;
 
             // The other stream may still have a reader.
@@ -114,25 +117,30 @@ pub async fn print_output(client: &Client, job: &str, task: &str) -> anyhow::Res
                 let error = stream.copy_new_output(client).await.err();
                 read_error = read_error.or(error.filter(|error| !Output::is_closed_pipe(error)));
             }
-            (task, read_error)
+            OutputEnd { task, read_error }
         }
-        streamed => streamed?,
+        copied => copied?,
     };
 
-    match read_error {
+    if let Some(error) = end.read_error {
         // A task that never started has no files.
-        Some(error) if !has_any_code(&error, &[Code::FileNotFound, Code::TaskFilesUnavailable]) => {
-            Err(error)
+        if !has_any_code(&error, &[Code::FileNotFound, Code::TaskFilesUnavailable]) {
+            return Err(error);
         }
-        Some(error)
-            if has_code(&error, Code::TaskFilesUnavailable)
-                && batch_types::read::<BatchTask>(&task)?.execution_info.exit_code.is_some() =>
-        {
+
+        let has_run = end.task.execution_info.exit_code.is_some();
+        if has_run && has_code(&error, Code::TaskFilesUnavailable) {
             note!("the end of the output may be missing: {error}");
-            Ok(task)
         }
-        _ => Ok(task),
     }
+    Ok(end.task.json)
+}
+
+/// A completed task whose output has been copied.
+struct OutputEnd {
+    task: WithJson<BatchTask>,
+    /// Why the last read of the output failed.
+    read_error: Option<anyhow::Error>,
 }
 
 /// A file of a task, and how much of it has been printed.
@@ -170,6 +178,16 @@ pub async fn stream_output(
     task: &str,
     streams: &mut [FollowedFile<'_>],
 ) -> anyhow::Result<(Value, Option<anyhow::Error>)> {
+    let end = copy_until_completed(client, job, task, streams).await?;
+    Ok((end.task.json, end.read_error))
+}
+
+async fn copy_until_completed(
+    client: &Client,
+    job: &str,
+    task: &str,
+    streams: &mut [FollowedFile<'_>],
+) -> anyhow::Result<OutputEnd> {
     let path = format!("/jobs/{}/tasks/{}", encode_segment(job), encode_segment(task));
     let mut attempt_start = None;
     let mut last_reads = 0;
@@ -217,7 +235,7 @@ pub async fn stream_output(
                 Some(error)
                     if last_reads < LAST_READS_MAX
                         && may_become_readable(client, &current, error).await => {}
-                _ => return Ok((current.json, read_error)),
+                _ => return Ok(OutputEnd { task: current, read_error }),
             }
         }
 

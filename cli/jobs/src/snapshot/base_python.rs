@@ -7,7 +7,7 @@
 use super::home_dir;
 use super::python_environments::{self, list_folder, site_packages};
 use super::scan::FolderScan;
-use super::warnings::{expand_home, script_and_arguments, split_words};
+use super::warnings::{expand_home, script_and_arguments, uncommented_words};
 use lote_api::submission::Submission;
 use std::path::{Path, PathBuf};
 
@@ -18,7 +18,7 @@ pub fn paths_named_by(submission: &Submission, folder: &Path) -> Vec<PathBuf> {
 
     let (script, arguments) = script_and_arguments(submission, folder);
     let texts = arguments.iter().chain(&script);
-    let words = texts.flat_map(|text| split_words(text.strip_prefix("#!").unwrap_or(text)));
+    let words = texts.flat_map(|text| uncommented_words(text.strip_prefix("#!").unwrap_or(text)));
     let home = home_dir();
     let from_command =
         words.map(|word| expand_home(word, home.as_deref()).unwrap_or_else(|| word.into()));

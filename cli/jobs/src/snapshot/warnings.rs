@@ -130,7 +130,7 @@ fn ignored_files_warning(submission: &Submission, listing: &SnapshotListing) -> 
 }
 
 /// The words of a command or script, without its comments.
-pub fn split_words(text: &str) -> impl Iterator<Item = &str> {
+pub fn uncommented_words(text: &str) -> impl Iterator<Item = &str> {
     let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
     lines.flat_map(|line| line.split(|c: char| c.is_whitespace() || SEPARATORS.contains(c)))
 }
@@ -145,7 +145,7 @@ pub fn expand_home(word: &str, home: Option<&Path>) -> Option<PathBuf> {
 pub(super) fn named_paths(text: &str, folder: &Path, home: Option<&Path>) -> Vec<PathBuf> {
     let mut paths = Vec::new();
     let mut has_changed_folder = false;
-    for word in split_words(text) {
+    for word in uncommented_words(text) {
         has_changed_folder |= ["cd", "pushd"].contains(&word);
         if let Some(path) = expand_home(word, home) {
             paths.push(path);
@@ -222,7 +222,7 @@ fn git_warning(submission: &Submission, listing: &SnapshotListing) -> Option<Str
 
 /// Whether a command or script calls git for more than a repository that it creates itself.
 fn reads_repository(text: &str) -> bool {
-    let words: Vec<&str> = split_words(text).filter(|word| !word.is_empty()).collect();
+    let words: Vec<&str> = uncommented_words(text).filter(|word| !word.is_empty()).collect();
     let first_call = words.windows(2).find(|pair| pair[0] == "git");
     first_call.is_some_and(|call| !["clone", "init"].contains(&call[1]))
 }

@@ -122,7 +122,7 @@ impl Gateway {
             }
             Request::DeliverParcels { workers } => {
                 let mut delivery = self.delivery.lock().await;
-                let state = delivery.advance(self.folder.outbox(), workers).await?;
+                let state = delivery.start_and_report(self.folder.outbox(), workers).await?;
                 Ok(serde_json::to_value(state)?)
             }
             Request::InspectFolder => self.in_folder(Gateway::inspect_folder).await,

@@ -1,6 +1,7 @@
 //! Handles the signals that stop a process.
 
 use futures::future::OptionFuture;
+use lote_client::interrupts::IgnoredSignals;
 use tokio::signal::unix::{Signal, SignalKind, signal as listen};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,7 +45,9 @@ pub(crate) struct StopSignalsAndHangup {
 
 impl StopSignalsAndHangup {
     pub fn listen() -> anyhow::Result<StopSignalsAndHangup> {
-        let hangup = if is_hangup_ignored() { None } else { Some(listen(SignalKind::hangup())?) };
+        let kind = SignalKind::hangup();
+        let is_ignored = IgnoredSignals::read().is_ok_and(|ignored| ignored.contains(kind));
+        let hangup = if is_ignored { None } else { Some(listen(kind)?) };
         Ok(StopSignalsAndHangup { signals: StopSignals::listen()?, hangup })
     }
 
@@ -55,13 +58,4 @@ impl StopSignalsAndHangup {
             Some(_) = hangup => StopSignal::Terminate,
         }
     }
-}
-
-fn is_hangup_ignored() -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let mask = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
-
-    let bit = 1 << (SignalKind::hangup().as_raw_value() - 1);
-    mask.is_some_and(|mask| mask & bit != 0)
 }

@@ -24,7 +24,7 @@ use lote_keeper::systemd_scope::is_machine_stopping;
 use lote_shared::network::{PeerId, PeerIdentity, multiaddr};
 use lote_types::model::{HostCapacity, MemberRole};
 use lote_worker::machine::address::AnnouncedAddress;
-use lote_worker::machine::{MachineResources, memory_mib};
+use lote_worker::machine::{MachineResources, VisibleGpuLists, memory_mib};
 use lote_worker::session::coordinators;
 use lote_worker::transfer::swarm::Rates;
 use lote_worker::users::TaskUsers;
@@ -87,7 +87,9 @@ impl MachineSetup {
             note!("warning: {warning}");
         }
 
-        let resources = MachineResources::with_gpus(settings.gpus).map_err(anyhow::Error::msg)?;
+        let gpu_lists = VisibleGpuLists::from_environment();
+        let resources = MachineResources::with_listed_gpus(settings.gpus, gpu_lists)
+            .map_err(anyhow::Error::msg)?;
         let capacity = host_capacity(settings, folder.path())?;
         let resources = resources.offering(capacity.cores, capacity.memory_mib);
 

@@ -4,9 +4,9 @@
 //! The command given to `salloc` runs on the job's host, like the shell with Slurm's
 //! `use_interactive_step`.
 
+use crate::commands::sbatch::{self, JobScript, SubmitMode};
+use crate::commands::srun::{request, take_input};
 use crate::invocation::{self, EarlyExit, SlurmCommand, SlurmInvocation};
-use crate::sbatch::{self, JobScript, SubmitMode};
-use crate::srun::{request, take_input};
 use lote_client::Client;
 use lote_jobs::follow::task::task_exit_code;
 use lote_jobs::submit::SubmitArguments;

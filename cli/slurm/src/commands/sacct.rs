@@ -1,14 +1,14 @@
 //! `sacct`: the history of jobs. There is no accounting database, so it shows only the jobs that
 //! the cluster still keeps.
 
-use crate::accounting_table::{self, AccountingTable, ColumnWidths};
+use crate::commands::squeue::{ValueStyle, features, tres, uid};
+use crate::formats::accounting_table::{self, AccountingTable, ColumnWidths};
+use crate::formats::job_rows::JobRow;
+use crate::formats::job_states::SlurmState;
+use crate::formats::step_rows::{self, CpuTime, JobStep};
+use crate::formats::{json, times, user_names};
 use crate::invocation::{self, SlurmCommand, SlurmInvocation};
-use crate::job_rows::JobRow;
-use crate::job_states::SlurmState;
 use crate::selection::JobSelection;
-use crate::squeue::{ValueStyle, features, tres, uid};
-use crate::step_rows::{self, CpuTime, JobStep};
-use crate::{json, times, user_names};
 use anyhow::Context;
 use lote_api::job_filter::TaskDetail;
 use lote_jobs::submit::getopt::ValueKind::{Maybe, Nothing, Value};
@@ -338,7 +338,7 @@ fn job_cell(row: &JobRow, steps: &[JobStep], name: &str, style: &ValueStyle) -> 
         "WorkDir" => slurm_options.work_dir.clone(),
         "SubmitLine" => slurm_options.command.clone(),
         "StdIn" | "StdOut" | "StdErr" => {
-            crate::squeue::field_value(row, &name.to_lowercase(), style)
+            crate::commands::squeue::field_value(row, &name.to_lowercase(), style)
         }
         _ => shared_cell(row, name, row.elapsed(), row.cpus(), step_rows::cpu_time(row, steps)),
     }
@@ -389,7 +389,7 @@ fn step_cell(row: &JobRow, step: &JobStep, name: &str, style: &ValueStyle) -> St
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::job_rows::tests::{array, queue};
+    use crate::formats::job_rows::tests::{array, queue};
     use serde_json::json;
 
     /// Returns the output of `sacct` with these options for a sample array.

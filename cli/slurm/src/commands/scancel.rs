@@ -1,10 +1,10 @@
 //! `scancel`: ends jobs, tasks of arrays and steps, or sends them a signal.
 
+use crate::formats::job_rows::{JobRow, RowScope};
+use crate::formats::job_states::SlurmState;
+use crate::formats::user_names;
 use crate::invocation::{self, SlurmCommand, SlurmInvocation};
-use crate::job_rows::{JobRow, RowScope};
-use crate::job_states::SlurmState;
 use crate::selection::{JobSelection, StepId};
-use crate::user_names;
 use anyhow::{anyhow, bail, ensure};
 use lote_api::errors::Code;
 use lote_api::job_filter::{QueueFilter, TaskDetail};

@@ -2,15 +2,17 @@
 
 mod nodes;
 
-use crate::accounting_table::MemoryUnits;
-use crate::invocation::{self, EarlyExit, SlurmCommand, SlurmInvocation};
-use crate::job_rows::{JobRow, RowScope};
-use crate::selection::{JobSelection, split_ids};
-use crate::squeue::{
+use crate::commands::scontrol_update;
+use crate::commands::squeue::{
     MIN_JOB_AGE_MS, ValueStyle, features, fetch_jobs, field_value, includes_task, tres, uid,
 };
-use crate::times::{self, TimeFormat};
-use crate::{VERSION, array_elements, hostlist, json, partitions, scontrol_update, step_rows};
+use crate::formats::accounting_table::MemoryUnits;
+use crate::formats::job_rows::{JobRow, RowScope};
+use crate::formats::times::{self, TimeFormat};
+use crate::formats::{json, step_rows};
+use crate::invocation::{self, EarlyExit, SlurmCommand, SlurmInvocation};
+use crate::selection::{JobSelection, split_ids};
+use crate::{VERSION, array_elements, hostlist, partitions};
 use lote_api::errors::Code;
 use lote_api::job_filter::{JobQuery, TaskDetail};
 use lote_api::retry::{RetryRequest, RetrySelection};
@@ -646,7 +648,7 @@ async fn hold_release_or_requeue(verb: &str, ids: Vec<String>) -> Result<String,
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::job_rows::tests::{array, queue};
+    use crate::formats::job_rows::tests::{array, queue};
 
     fn said(arguments: &[&str]) -> String {
         let arguments: Vec<String> = arguments.iter().map(|word| (*word).to_owned()).collect();

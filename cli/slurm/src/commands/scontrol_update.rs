@@ -1,10 +1,10 @@
 //! `scontrol update JobId=N NAME=VALUE…`: changes a job that waits or runs. With `NodeName=` it
 //! drains or resumes hosts.
 
+use crate::commands::squeue::{fetch_jobs, includes_task};
+use crate::formats::job_rows::{JobRow, RowScope};
+use crate::formats::job_states::SlurmState;
 use crate::invocation::EarlyExit;
-use crate::job_rows::{JobRow, RowScope};
-use crate::job_states::SlurmState;
-use crate::squeue::{fetch_jobs, includes_task};
 use crate::{array_elements, partitions};
 use lote_api::change_resources::{GpuRequest, NeedsChange, TaskNeeds};
 use lote_api::job_filter::JobQuery;

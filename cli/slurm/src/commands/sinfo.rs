@@ -1,11 +1,12 @@
 //! `sinfo`: partitions and their nodes.
 
-use crate::format_columns::{self, FormatPiece};
+use crate::formats::format_columns::{self, FormatPiece};
+use crate::formats::json;
+use crate::formats::machine_as_node::{AllocationTally, SlurmNode};
+use crate::formats::times::{self, TimeFormat};
 use crate::invocation::{self, EarlyExit, SlurmCommand, SlurmInvocation};
-use crate::machine_as_node::{AllocationTally, SlurmNode};
 use crate::selection::admits;
-use crate::times::{self, TimeFormat};
-use crate::{hostlist, json, partitions};
+use crate::{hostlist, partitions};
 use lote_api::partitions::{Partition, PartitionHost, Partitions};
 use lote_jobs::submit::getopt::ValueKind::{Maybe, Nothing, Value};
 use lote_jobs::submit::getopt::{OptionSpec, ignored, refused, works};

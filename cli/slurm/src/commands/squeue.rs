@@ -2,14 +2,14 @@
 
 mod step_table;
 
-use crate::accounting_table::MemoryUnits;
-use crate::format_columns::{self, FormatPiece};
+use crate::formats::accounting_table::MemoryUnits;
+use crate::formats::format_columns::{self, FormatPiece};
+use crate::formats::job_rows::{FetchedJobs, JobRow};
+use crate::formats::job_states::SlurmState;
+use crate::formats::times::{self, TimeFormat};
+use crate::formats::{json, machine_as_node, step_rows, user_names};
 use crate::invocation::{self, EarlyExit, SlurmCommand, SlurmInvocation};
-use crate::job_rows::{FetchedJobs, JobRow};
-use crate::job_states::SlurmState;
 use crate::selection::{JobSelection, admits};
-use crate::times::{self, TimeFormat};
-use crate::{json, machine_as_node, step_rows, user_names};
 use lote_api::job_filter::{JobQuery, TaskDetail};
 use lote_client::Client;
 use lote_jobs::submit::getopt::ValueKind::{Maybe, Nothing, Value};
@@ -535,7 +535,7 @@ pub fn tres(row: &JobRow, units: MemoryUnits) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::job_rows::tests::{array, queue};
+    use crate::formats::job_rows::tests::{array, queue};
     use dependency::parse_job_and_index;
     use serde_json::json;
 

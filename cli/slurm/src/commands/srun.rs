@@ -42,7 +42,7 @@ fn run(invocation: SlurmInvocation) -> Result<ExitCode, EarlyExit> {
 
     let request = request::parse_step_request(invocation.clone(), variable).map_err(failure)?;
     let job_id = invocation.get("jobid").map(str::to_owned).or_else(|| variable("SLURM_JOB_ID"));
-    let enclosing_job = EnclosingJob::find(crate::user_names::current().1)
+    let enclosing_job = EnclosingJob::find(crate::formats::user_names::current().1)
         .map_err(failure)?
         .filter(|job| job_id.as_ref().is_none_or(|id| job.has_id(id)));
 

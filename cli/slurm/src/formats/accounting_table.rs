@@ -1,6 +1,6 @@
 //! The tables of `sacct` and the other commands of Slurm's accounting. Pure.
 
-use crate::format_columns::fit;
+use crate::formats::format_columns::fit;
 use crate::invocation::SlurmInvocation;
 use anyhow::Context;
 use lote_terminal::output::one_line;

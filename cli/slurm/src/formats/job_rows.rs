@@ -1,7 +1,7 @@
 //! Converts the cluster's job records into the rows that Slurm's commands print. Pure.
 
+use crate::formats::job_states::{SlurmState, StateReason};
 use crate::hostlist;
-use crate::job_states::{SlurmState, StateReason};
 use lote_api::job_views::{JobList, JobView, WaitingTasks};
 use lote_client::encode_segment;
 use lote_types::model::{JobState, Resources};
@@ -83,7 +83,11 @@ impl SlurmJob {
             Resources { cores: view.cores, memory_mib: view.memory_mib, gpus: view.gpus };
         let slurm_options = view.slurm.take().unwrap_or_else(|| SlurmJobOptions {
             array: view.array.take().map(Box::new),
-            gid: view.owner.as_deref().and_then(crate::user_names::find_gid).unwrap_or_default(),
+            gid: view
+                .owner
+                .as_deref()
+                .and_then(crate::formats::user_names::find_gid)
+                .unwrap_or_default(),
             ..SlurmJobOptions::of_other_job(resources)
         });
         SlurmJob { view, slurm_options }

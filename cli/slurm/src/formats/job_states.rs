@@ -1,7 +1,7 @@
 //! Slurm's job states and reasons. Lote adds none of its own, because programs fail on unknown
 //! values.
 
-use crate::job_rows::{SlurmJob, Task};
+use crate::formats::job_rows::{SlurmJob, Task};
 use lote_api::job_views::{FailureCause, JobStatus, JobView, WaitCause, WaitDetail};
 use lote_types::model::TaskState;
 

@@ -1,6 +1,6 @@
 //! Presents machines as the nodes of `sinfo` and `scontrol show`. Pure.
 
-use crate::accounting_table::MemoryUnits;
+use crate::formats::accounting_table::MemoryUnits;
 use lote_api::hosts::RebootPhase;
 use lote_api::partitions::PartitionHost;
 use lote_api::states::MemberState;

@@ -1,9 +1,9 @@
 //! The steps of jobs as `sacct` and `squeue --steps` show them: from the job's machine while the
 //! job runs, and from the cluster after the job has ended.
 
-use crate::accounting_table::MemoryUnits;
-use crate::job_rows::JobRow;
-use crate::job_states::SlurmState;
+use crate::formats::accounting_table::MemoryUnits;
+use crate::formats::job_rows::JobRow;
+use crate::formats::job_states::SlurmState;
 use crate::selection::{JobSelection, StepId};
 use futures::{StreamExt, stream};
 use lote_api::errors::Code;

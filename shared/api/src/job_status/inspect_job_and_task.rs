@@ -3,7 +3,9 @@
 use crate::jobs::{JobSummary, ReportedTaskCounts};
 use crate::states::Reported;
 use crate::task_table::TaskStatus;
-use lote_types::model::{JobState, RemoteChoice, TaskState, TransferTimes};
+use lote_types::model::{
+    BYTES_FROM_WORKERS_PROPERTY, JobState, RemoteChoice, TaskState, TransferTimes,
+};
 use lote_types::protocol::results_delivery::ResultsReport;
 use lote_types::spec::StartConditions;
 use serde::de::DeserializeOwned;
@@ -112,6 +114,11 @@ impl AttemptDetails {
     pub fn transfer_times(&self) -> TransferTimes {
         let reported = self.result.get(TransferTimes::MEMBER);
         reported.and_then(|times| TransferTimes::deserialize(times).ok()).unwrap_or_default()
+    }
+
+    /// See [`BYTES_FROM_WORKERS_PROPERTY`].
+    pub fn bytes_from_workers(&self) -> Option<u64> {
+        self.result.get(BYTES_FROM_WORKERS_PROPERTY)?.as_u64()
     }
 }
 

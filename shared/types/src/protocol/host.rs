@@ -1,4 +1,4 @@
-//! The messages of the session between a host and the leader (`ARCHITECTURE.md`, hosts and leases).
+//! The messages of the session between a host and the leader (decision 0002).
 //!
 //! The leader sends a host either *desired state* (the nodes to run) or numbered task *attempts*,
 //! whose numbers expose stale ones. So a lost message does no harm: after a reconnect both sides

@@ -83,7 +83,9 @@ impl AttemptActor {
             })
         });
         transfers.is_uploading.store(self.steps.has_launched(), Ordering::Relaxed);
-        self.host.store.observed_by(Arc::<AttemptTransfers>::clone(transfers))
+
+        let store = self.host.store.observed_by(Arc::<AttemptTransfers>::clone(transfers));
+        store.counting_into(Arc::clone(&self.bytes_from_workers))
     }
 
     pub(super) fn check_transfers(&mut self, ctx: &mut Context<Self>) {

@@ -11,10 +11,11 @@ use crate::temporary::handover::EndedAttempt;
 use actix::{ActorContext, ActorFutureExt, AsyncContext, Context, WrapFuture};
 use futures::future::OptionFuture;
 use lote_types::model::{
-    AttemptOutcome, ExtraProperties, FailureInfo, InaccessibleResource, STOPPED_WRITER_PROPERTY,
-    SetupFailure, TransferTimes,
+    AttemptOutcome, BYTES_FROM_WORKERS_PROPERTY, ExtraProperties, FailureInfo,
+    InaccessibleResource, STOPPED_WRITER_PROPERTY, SetupFailure, TransferTimes,
 };
 use lote_types::protocol::host::AttemptRole;
+use std::sync::atomic::Ordering;
 
 impl AttemptActor {
     pub(super) fn finish(
@@ -204,6 +205,9 @@ impl AttemptActor {
         }
         if let Some(file) = self.file_of_stopped_writer() {
             result.get_or_insert_default().set(STOPPED_WRITER_PROPERTY, file.into());
+        }
+        if let bytes @ 1.. = self.bytes_from_workers.load(Ordering::Relaxed) {
+            result.get_or_insert_default().set(BYTES_FROM_WORKERS_PROPERTY, bytes.into());
         }
 
         let failure_line = match outcome {

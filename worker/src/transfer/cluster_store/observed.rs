@@ -11,6 +11,7 @@ use std::fs::{self, File};
 use std::os::fd::AsRawFd;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 /// Removing a shorter file would gain less than one block of the disk.
@@ -35,6 +36,12 @@ impl ClusterStore {
     pub(crate) fn observed_by(&self, observer: Arc<dyn TransferObserver>) -> ClusterStore {
         let http = self.http.counting_into(Arc::clone(&observer.tracker().outside_bytes));
         ClusterStore { observer: Some(observer), http, ..self.clone() }
+    }
+
+    /// Adds the bytes that this clone pulls from other workers to `counter`.
+    pub(crate) fn counting_into(mut self, counter: Arc<AtomicU64>) -> ClusterStore {
+        self.swarm.bytes_from_workers = counter;
+        self
     }
 
     pub(super) async fn make_room(&self, bytes: u64) -> bool {

@@ -1,4 +1,8 @@
-//! Works through the remote's outbox in the background, one parcel after the other.
+//! Sends the cluster the results that workers have left on the remote, in the background.
+//!
+//! A worker that has to leave before it could upload everything packs the rest into a folder, a
+//! [`Parcel`]. The cluster accepts it only while it still lists that worker. Otherwise, the tasks'
+//! files are moved to the remote's folder of rescued results.
 
 use crate::remote::protocol::OutboxState;
 use anyhow::Context;
@@ -14,58 +18,62 @@ const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(5);
 pub struct ParcelDelivery {
     /// The gateway's own port, once it listens. A delivery connects to it as a worker would.
     pub port: Option<u16>,
-    /// The running pass through the outbox, which yields its failures.
-    pass: Option<JoinHandle<Vec<String>>>,
-    /// Those of the last pass.
-    failures: Vec<String>,
+    /// The running task, which tries each parcel once and returns a message for each failure.
+    sending: Option<JoinHandle<Vec<String>>>,
+    /// The messages of the last such task that has finished.
+    last_failures: Vec<String>,
 }
 
 impl ParcelDelivery {
-    /// Starts a pass unless one is running. `workers` are those that the coordinator lists.
-    pub async fn advance(
+    /// Starts sending unless that is already in progress, and reports what is left to send.
+    pub async fn start_and_report(
         &mut self,
         outbox: Outbox,
-        workers: Vec<String>,
+        listed_workers: Vec<String>,
     ) -> anyhow::Result<OutboxState> {
         let port = self.port.context("internal error: the gateway does not listen")?;
-        if let Some(pass) = self.pass.take_if(|pass| pass.is_finished()) {
-            self.failures = pass.await?;
+        if let Some(finished) = self.sending.take_if(|task| task.is_finished()) {
+            self.last_failures = finished.await?;
         }
 
-        let (opened, parcels) = blocking(move || Ok((outbox.open(), outbox.parcels()?))).await?;
-        let mut warnings = self.failures.clone();
-        if let Err(error) = opened {
+        let (created, parcels) = blocking(move || Ok((outbox.open(), outbox.parcels()?))).await?;
+        let mut warnings = self.last_failures.clone();
+        if let Err(error) = created {
             warnings.push(format!("could not create the folder for unsent results: {error}"));
         }
 
-        let (mut awaited, orphans): (Vec<Parcel>, Vec<Parcel>) =
-            parcels.into_iter().partition(|parcel| workers.contains(&parcel.worker));
-        awaited.retain(Parcel::is_ready);
-        let waiting = awaited.iter().map(|parcel| parcel.worker.clone()).collect();
+        let (mut deliverable, undeliverable): (Vec<Parcel>, Vec<Parcel>) =
+            parcels.into_iter().partition(|parcel| listed_workers.contains(&parcel.worker));
+        deliverable.retain(Parcel::is_ready);
+        let waiting = deliverable.iter().map(|parcel| parcel.worker.clone()).collect();
 
-        if self.pass.is_none() {
-            self.pass = Some(tokio::spawn(run_pass(awaited, orphans, port)));
+        if self.sending.is_none() {
+            self.sending = Some(tokio::spawn(try_each_parcel(deliverable, undeliverable, port)));
         }
         Ok(OutboxState { waiting, warnings })
     }
 
     pub fn stop(&mut self) {
-        if let Some(pass) = self.pass.take() {
-            pass.abort();
+        if let Some(task) = self.sending.take() {
+            task.abort();
         }
     }
 }
 
-async fn run_pass(awaited: Vec<Parcel>, orphans: Vec<Parcel>, port: u16) -> Vec<String> {
+async fn try_each_parcel(
+    deliverable: Vec<Parcel>,
+    undeliverable: Vec<Parcel>,
+    port: u16,
+) -> Vec<String> {
     let mut failures = Vec::new();
-    for parcel in orphans {
+    for parcel in undeliverable {
         let path = parcel.path();
         if let Err(error) = blocking(move || parcel.rescue()).await {
             failures.push(format!("could not move the results in {}: {error}", path.display()));
         }
     }
 
-    for parcel in awaited {
+    for parcel in deliverable {
         let path = parcel.path();
         if let Err(error) = parcel.deliver(multiaddr("127.0.0.1", port)).await {
             failures.push(format!("could not deliver {} yet: {error}", path.display()));

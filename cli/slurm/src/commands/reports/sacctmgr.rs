@@ -2,10 +2,11 @@
 //! accounts that their jobs have named.
 
 use super::{HELP, NO_HEADER, PARSABLE, PARSABLE_2, VERSION};
-use crate::accounting_table::{AccountingTable, ColumnWidths};
+use crate::formats::accounting_table::{AccountingTable, ColumnWidths};
+use crate::formats::user_names;
 use crate::invocation::{self, SlurmCommand, SlurmInvocation};
+use crate::partitions;
 use crate::selection::admits;
-use crate::{partitions, user_names};
 use anyhow::{Context, bail};
 use lote_api::job_filter::{QueueFilter, TaskDetail};
 use lote_client::Client;

@@ -1,11 +1,11 @@
 //! `seff`: how much of its cores and memory an ended job has used.
 
 use super::{HELP, VERSION};
+use crate::formats::job_rows::JobRow;
+use crate::formats::step_rows::{self, JobStep};
+use crate::formats::{times, user_names};
 use crate::invocation::{self, SlurmCommand, SlurmInvocation};
-use crate::job_rows::JobRow;
 use crate::selection::JobSelection;
-use crate::step_rows::{self, JobStep};
-use crate::{times, user_names};
 use anyhow::ensure;
 use lote_api::job_filter::TaskDetail;
 use lote_terminal::output::one_line;

@@ -2,12 +2,12 @@
 //! order.
 
 use super::{FairShareUsage, HELP, VERSION};
-use crate::format_columns;
+use crate::commands::squeue::{ValueStyle, field_value};
+use crate::formats::format_columns;
+use crate::formats::job_rows::JobRow;
+use crate::formats::job_states::SlurmState;
 use crate::invocation::{self, SlurmCommand, SlurmInvocation};
-use crate::job_rows::JobRow;
-use crate::job_states::SlurmState;
 use crate::selection::JobSelection;
-use crate::squeue::{ValueStyle, field_value};
 use anyhow::anyhow;
 use lote_api::job_filter::TaskDetail;
 use lote_jobs::submit::getopt::ValueKind::{Nothing, Value};

@@ -1,9 +1,9 @@
 //! `sshare`: each person's recent usage, which decides their position in the queue.
 
 use super::{FORMAT, FairShareUsage, HELP, NO_HEADER, PARSABLE, PARSABLE_2, VERSION};
-use crate::accounting_table::{AccountingTable, ColumnWidths};
+use crate::formats::accounting_table::{AccountingTable, ColumnWidths};
+use crate::formats::user_names;
 use crate::invocation::{self, SlurmCommand, SlurmInvocation};
-use crate::user_names;
 use lote_jobs::submit::getopt::ValueKind::{Nothing, Value};
 use lote_jobs::submit::getopt::{ignored, refused, works};
 use std::collections::BTreeSet;

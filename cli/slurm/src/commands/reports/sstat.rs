@@ -2,11 +2,11 @@
 //! one line covers all of its steps.
 
 use super::{FORMAT, HELP, NO_HEADER, PARSABLE, PARSABLE_2, VERSION};
-use crate::accounting_table::{self, AccountingTable, ColumnWidths, MemoryUnits};
+use crate::formats::accounting_table::{self, AccountingTable, ColumnWidths, MemoryUnits};
+use crate::formats::job_states::SlurmState;
+use crate::formats::times;
 use crate::invocation::{self, SlurmCommand, SlurmInvocation};
-use crate::job_states::SlurmState;
 use crate::selection::{JobSelection, StepId};
-use crate::times;
 use anyhow::{Context, ensure};
 use lote_api::job_filter::TaskDetail;
 use lote_api::routes;

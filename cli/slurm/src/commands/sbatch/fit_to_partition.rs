@@ -2,8 +2,10 @@
 
 use super::clusters_option::{self, ClusterChoice};
 use super::{COMMAND, JobScript, dependency_problem, failure, submission_failure};
+use crate::commands::srun;
+use crate::formats::user_names;
 use crate::invocation::{self, EarlyExit};
-use crate::{array_elements, partitions, srun, user_names};
+use crate::{array_elements, partitions};
 use lote_api::change_resources::HOW_TO_SHARE_GPUS;
 use lote_api::partitions::{Partition, Partitions};
 use lote_client::Client;

@@ -1,9 +1,9 @@
 //! `sbatch --wait`: polls a job until all its tasks have ended.
 
+use crate::commands::squeue::fetch_jobs;
+use crate::formats::job_rows::{FetchedJobs, JobRow};
+use crate::formats::job_states::SlurmState;
 use crate::invocation::EarlyExit;
-use crate::job_rows::{FetchedJobs, JobRow};
-use crate::job_states::SlurmState;
-use crate::squeue::fetch_jobs;
 use lote_api::job_filter::{JobQuery, TaskDetail};
 use lote_client::Client;
 use std::time::Duration;

@@ -1,10 +1,11 @@
 //! `scontrol show node`, `show partition` and `reboot`.
 
 use super::{ShowFormat, connect, expand_hostlist, failure, render_block};
+use crate::formats::json;
+use crate::formats::machine_as_node::SlurmNode;
+use crate::formats::times::{self, TimeFormat};
 use crate::invocation::{self, EarlyExit};
-use crate::machine_as_node::SlurmNode;
-use crate::times::{self, TimeFormat};
-use crate::{VERSION, hostlist, json, partitions};
+use crate::{VERSION, hostlist, partitions};
 use lote_api::partitions::{Partition, PartitionHost};
 use lote_client::common_options::ClientOptions;
 use lote_types::model::PoolState;

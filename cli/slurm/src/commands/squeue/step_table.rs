@@ -1,11 +1,11 @@
 //! `squeue --steps`: a line for each running step.
 
 use super::{Field, ValueStyle, field_value};
-use crate::format_columns::{self, FormatPiece};
+use crate::formats::format_columns::{self, FormatPiece};
+use crate::formats::job_rows::JobRow;
+use crate::formats::step_rows::JobStep;
+use crate::formats::times;
 use crate::invocation::SlurmInvocation;
-use crate::job_rows::JobRow;
-use crate::step_rows::JobStep;
-use crate::times;
 
 pub const DEFAULT_FORMAT: &str = "%.15i %.8j %.9P %.8u %.9M %N";
 

@@ -2,9 +2,9 @@
 //! code.
 
 use super::{COMMAND, failure};
-use crate::interactive::{AttachMode, InteractiveAllocation};
+use crate::commands::interactive::{AttachMode, InteractiveAllocation};
+use crate::commands::sbatch::JobScript;
 use crate::invocation::{EarlyExit, SlurmInvocation};
-use crate::sbatch::JobScript;
 use lote_jobs::submit::stdin::{self, StdinOwnership};
 use lote_steps::inherited_environment::variable;
 use lote_steps::launcher::terminal_size;

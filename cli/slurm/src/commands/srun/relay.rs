@@ -1,8 +1,8 @@
 //! Delegates a step to an `srun` on the job's first machine, and forwards our streams, terminal and
 //! signals to it.
 
+use crate::formats::job_states::SlurmState;
 use crate::invocation::{self, SlurmInvocation};
-use crate::job_states::SlurmState;
 use crate::selection::JobSelection;
 use anyhow::{Context, anyhow, bail};
 use lote_api::job_filter::TaskDetail;

@@ -198,7 +198,7 @@ mod tests {
     fn read(words: &str) -> Result<StepRequest, String> {
         let words: Vec<String> = words.split_whitespace().map(str::to_owned).collect();
         let invocation =
-            crate::srun::COMMAND.parse(&words, true).map_err(|end| format!("{end:?}"))?;
+            crate::commands::srun::COMMAND.parse(&words, true).map_err(|end| format!("{end:?}"))?;
         super::parse_step_request(invocation, |name| {
             (name == "SLURM_NTASKS").then(|| "6".to_owned())
         })

@@ -2,9 +2,9 @@
 
 use super::jobs::{ArrayPosition, expanded_streams, field, memory_per_node};
 use super::{exit_code, merge, number, optional, plain_time, time, time_limit};
+use crate::formats::job_rows::JobRow;
+use crate::formats::step_rows::{self, CpuTime, JobStep};
 use crate::hostlist;
-use crate::job_rows::JobRow;
-use crate::step_rows::{self, CpuTime, JobStep};
 use lote_jobs::submit::slurm::rare_options::PRIORITY_BASE;
 use serde_json::{Value, json};
 

@@ -1,10 +1,10 @@
 //! Jobs and running steps as `squeue` and `scontrol show` print them.
 
 use super::{document, exit_code, merge, number, optional, text_or_empty, time, time_limit};
-use crate::job_rows::{JobRow, RowScope};
-use crate::machine_as_node::gres;
-use crate::squeue::{ValueStyle, field_value, uid};
-use crate::step_rows::JobStep;
+use crate::commands::squeue::{ValueStyle, field_value, uid};
+use crate::formats::job_rows::{JobRow, RowScope};
+use crate::formats::machine_as_node::gres;
+use crate::formats::step_rows::JobStep;
 use lote_jobs::submit::slurm::rare_options::PRIORITY_BASE;
 use serde_json::{Value, json};
 

@@ -1,7 +1,7 @@
 //! Nodes and partitions as `scontrol show` and `sinfo` print them.
 
 use super::{infinite, merge, number, optional, plain_time, text_or_empty, time, time_limit};
-use crate::machine_as_node::{AllocationTally, SlurmNode};
+use crate::formats::machine_as_node::{AllocationTally, SlurmNode};
 use crate::{VERSION, hostlist};
 use lote_api::partitions::{Partition, PartitionHost};
 use lote_types::model::PoolState;

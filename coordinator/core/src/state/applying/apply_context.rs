@@ -18,8 +18,8 @@ use std::collections::BTreeMap;
 /// The format version byte of rows without specs (see [`crate::state::spec_rows`] for the others).
 /// Add variants to stored enums only at the end.
 pub const ROW_VERSION: u8 = 1;
-/// Maximum records that one command may touch (`ARCHITECTURE.md`, replicated state). Larger
-/// operations continue in later log entries.
+/// Maximum records that one command may touch (`ARCHITECTURE.md`, invariants). Larger operations
+/// continue in later log entries.
 pub const RECORDS_MAX: usize = 1_000;
 
 pub(in crate::state) struct ApplyContext<'a> {

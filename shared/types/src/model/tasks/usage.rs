@@ -49,6 +49,9 @@ pub const WAITED_FOR_STORAGE_PROPERTY: &str = "waitedForStorage";
 /// The property of a result that names a file that a background process had open for writing when
 /// it was stopped.
 pub const STOPPED_WRITER_PROPERTY: &str = "stoppedWriter";
+/// The property of an attempt's result that says how many bytes of its inputs and packages it has
+/// pulled from other workers. It is missing if there were none.
+pub const BYTES_FROM_WORKERS_PROPERTY: &str = "bytesFromWorkers";
 
 /// How long an attempt held its slot for its files, including any wait for the link. A time is
 /// missing if there were no such files, or if the worker has restarted since.
