@@ -22,7 +22,10 @@ pub use self::options::availability::SubmittingCommand;
 pub use self::options::{
     env_file, getopt, output, resources, slurm, slurm_settings, start_conditions,
 };
-use self::options::{job_kind, remote_option, script_options, store_option, typed_options};
+use self::options::{
+    job_kind, list_options, remote_option, resolved_job, script_options, store_option,
+    typed_options,
+};
 use self::placement::script_variables;
 pub use self::placement::{default_pool, workdir_and_env};
 pub use self::resume::warn_about_newer_script;
@@ -34,32 +37,31 @@ use crate::snapshot::pull::EndedRuns;
 use crate::{follow, local_time, piped, snapshot};
 use anyhow::ensure;
 use clap::builder::TypedValueParser;
-use job_kind::JobKind;
+use list_options::ListArguments;
 use lote_api::applications::parse_reference;
 use lote_api::errors::Code;
 use lote_api::submission::{Submission, SubmissionReceipt};
 use lote_client::common_options::{ClientOptions, choose_wording, client, print_json_value};
-use lote_client::jobs::{labels, reference};
-use lote_client::outage_retry::with_retries;
+use lote_client::jobs::labels;
 use lote_client::{Client, has_code, hints};
 use lote_shared::clock;
 use lote_terminal::output::OutputFormat;
 use lote_terminal::{note, say};
-use lote_types::model::{JobLabel, PackageReference, Terminal};
+use lote_types::model::{JobLabel, PackageReference};
 use lote_types::parse::array_ranges::TaskNumbers;
 use lote_types::parse::duration::Seconds;
 use prepare::{PreparedJob, SubmitDestination};
+use resolved_job::{ResolvedJob, TaskTemplate};
 use resources::ResourceArguments;
 use resume::ResumedJob;
-use script_options::SubmittedScript;
+use script_options::DirectiveUse;
 use serde_json::json;
 use slurm::JobRequest;
 use slurm_settings::SlurmSettings;
 use start_conditions::AfterSpec;
 use std::num::NonZeroU32;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitCode;
-use std::sync::OnceLock;
 use stored_job::PendingJob;
 use task_set::TasksToSubmit;
 use typed_options::TypedOptions;
@@ -111,33 +113,8 @@ pub struct SubmitArguments {
     /// replaces `{}` in the command, and is also in LOTE_ARRAY_INDEX
     #[arg(long)]
     pub array: Option<TaskNumbers>,
-    /// Run one task for each stored file, e.g. 'lote:photos/**/*.jpg', or for each line of this
-    /// local file or of standard input (`-`). The file's name or the line replaces `{}` in the
-    /// command, and is also in LOTE_ENTRY
-    #[arg(long, value_name = "FILE", group = "rows", conflicts_with = "array")]
-    each: Option<PathBuf>,
-    /// Run one task for each subfolder of this stored folder, or for each folder that wildcards
-    /// match, e.g. 'lote:run/barcode*'. The task gets all files of its folder, whose name replaces
-    /// `{}` in the command
-    #[arg(long, value_name = "lote:CONTAINER[/FOLDER]", group = "rows", conflicts_with = "array")]
-    #[arg(value_parser = stored_job::parse_stored_folder)]
-    each_folder: Option<PathBuf>,
-    /// Run one task for each row of this CSV or TSV file. In the command, `{sample}` stands for the
-    /// column named sample, and `{2}` for the second column
-    #[arg(long, value_name = "FILE", group = "rows", conflicts_with = "array")]
-    table: Option<PathBuf>,
-    /// Run one task for each NUL-terminated value, as printed by `find -print0`. The values are
-    /// read from standard input, or from the files of --each and `::::`
-    #[arg(short = '0', long, conflicts_with_all = ["array", "table", "colsep", "header"])]
-    null: bool,
-    /// Split the lines of --each or --table at this separator into the columns `{1}`, `{2}` and so
-    /// on. Cells may be quoted as in CSV, and '\t' means a tab
-    #[arg(long, value_name = "TEXT", requires = "rows")]
-    colsep: Option<String>,
-    /// Skip the header line of the --each or --table file, and any title lines above it. With
-    /// --header=N, skip exactly N non-empty lines
-    #[arg(long, value_name = "N", requires = "rows", require_equals = true)]
-    header: Option<Option<usize>>,
+    #[command(flatten)]
+    lists: ListArguments,
     /// Run each task in a container from this image, using the worker's podman or docker. Files
     /// that are sent with the job are available in the container
     #[arg(long, conflicts_with_all = ["here", "cwd", "stdout", "stderr"])]
@@ -220,20 +197,9 @@ pub struct SubmitArguments {
     /// Do not read standard input, e.g. inside a shell loop that reads from it
     #[arg(short = 'n', long, conflicts_with = "stdin")]
     no_stdin: bool,
-    /// The bytes from standard input: the script, or the command's input.
+    /// Set by Slurm's commands, which have read it themselves.
     #[arg(skip)]
-    input: Option<Vec<u8>>,
-    /// The script that the job runs, unless it comes from Slurm's commands.
-    #[arg(skip)]
-    script: Option<SubmittedScript>,
-    /// The terminal that replaces the task's output files.
-    #[arg(skip)]
-    terminal: Option<Terminal>,
-    #[arg(skip)]
-    kind: OnceLock<JobKind>,
-    /// Set by `lote make`.
-    #[arg(skip)]
-    stage: Option<make::StageSettings>,
+    slurm_script: Option<Vec<u8>>,
     /// Set by other commands that submit jobs.
     #[arg(skip)]
     pub batch: Option<SlurmSettings>,
@@ -261,40 +227,38 @@ pub async fn submit(mut arguments: SubmitArguments) -> anyhow::Result<ExitCode> 
     );
 
     arguments.check_unread_input()?;
-    arguments.take_input()?;
-    script_options::apply_directives(&mut arguments)?;
-    if arguments.dry_run {
-        if arguments.is_stored_job() {
-            arguments.resolve_jobs(&client(&arguments.common)?).await?;
+    let mut job = ResolvedJob::from_command_line(&mut arguments, DirectiveUse::Follow)?;
+    if job.settings.dry_run {
+        if job.kind.is_stored() {
+            job.resolve_references(&client(job.common)?).await?;
         }
-        return dry_run::print(&arguments).await;
+        return dry_run::print(&job).await;
     }
 
     let started_at = clock::wall();
-    let client = client(&arguments.common)?;
-    arguments.resolve_jobs(&client).await?;
-    let earlier_runs = match &arguments.id {
-        Some(job) if arguments.resume && arguments.wait => EndedRuns::fetch(&client, job).await,
+    let client = client(job.common)?;
+    job.resolve_references(&client).await?;
+    let earlier_runs = match job.resumed_id() {
+        Some(id) if job.waits => EndedRuns::fetch(&client, id).await,
         _ => EndedRuns::default(),
     };
-    let CreatedJob { id, count, resume } = create(&client, &arguments).await?;
-    if arguments.wait {
-        origin_record::CollectRecord::remember(&client, &id, &arguments.collect);
-        let output = arguments.common.output;
+    let CreatedJob { id, count, resume } = create(&client, &job).await?;
+    if job.waits {
+        origin_record::CollectRecord::remember(&client, &id, job.collect);
+        let output = job.common.output;
         let exit_code =
             follow::progress::wait_and_prune(&client, &id, output, resume.as_ref(), &earlier_runs)
                 .await;
-        collect::collect_files(&client, &id, &arguments.collect, Path::new("."), Some(started_at))
-            .await?;
+        collect::collect_files(&client, &id, job.collect, Path::new("."), Some(started_at)).await?;
         return exit_code;
     }
 
-    match arguments.common.output {
+    match job.common.output {
         OutputFormat::Json => {
-            print_json_value(&json!({ "job": id, "pool": arguments.pool, "tasks": count }))?
+            print_json_value(&json!({ "job": id, "pool": job.pool, "tasks": count }))?
         }
         OutputFormat::Text => {
-            let all_flag = if count > 1 || arguments.resume { " --all" } else { "" };
+            let all_flag = if count > 1 || job.resumes { " --all" } else { "" };
             let wait_effect = piped::waits_for_job();
             let logs_effect = piped::shows_output();
             let hint = format!(
@@ -311,6 +275,10 @@ pub async fn submit(mut arguments: SubmitArguments) -> anyhow::Result<ExitCode> 
 
 pub fn new_job_id() -> String {
     job_id_from_name("job")
+}
+
+fn generate_id(name: Option<&str>) -> String {
+    name.map_or_else(new_job_id, job_id_from_name)
 }
 
 /// Generates a unique job id from a name that several jobs may share.
@@ -345,48 +313,20 @@ impl SubmitArguments {
     }
 
     fn is_sweep(&self) -> bool {
-        self.array.is_some() || self.list_file().is_some() || lists::has_lists(&self.command)
-    }
-
-    /// Whether the options give the tasks any file.
-    fn has_files(&self) -> bool {
-        !self.files.is_nothing() || self.is_stored_job()
-    }
-
-    /// The file that has a line, row or value for each task.
-    fn list_file(&self) -> Option<&Path> {
-        let implies_stdin = self.null && !lists::has_lists(&self.command);
-        self.each
-            .as_deref()
-            .or(self.each_folder.as_deref())
-            .or(self.table.as_deref())
-            .or(implies_stdin.then(|| Path::new(lists::STDIN)))
+        self.array.is_some()
+            || self.lists.file(&self.command).is_some()
+            || lists::has_lists(&self.command)
     }
 
     fn reads_list_from_stdin(&self) -> bool {
-        self.list_file() == Some(Path::new(lists::STDIN)) || lists::names_stdin(&self.command)
+        self.lists.file(&self.command) == Some(Path::new(lists::STDIN))
+            || lists::names_stdin(&self.command)
     }
+}
 
-    fn job_name(&self) -> Option<&str> {
-        match &self.batch {
-            Some(slurm) => Some(&slurm.order.name),
-            None => self.name.as_deref().or_else(|| self.script.as_ref()?.job_name.as_deref()),
-        }
-    }
-
-    /// Replaces `@17`, `@last` and names in the options that refer to an existing job.
-    async fn resolve_jobs(&mut self, client: &Client) -> anyhow::Result<()> {
-        for after in &mut self.after {
-            after.id = with_retries(|| reference::resolve_dependency(client, &after.id)).await?;
-        }
-
-        if self.resume
-            && let Some(id) = &mut self.id
-        {
-            *id = reference::resolve_exact(client, id).await.or_else(reference::keep_as_id)?;
-        }
-        Ok(())
-    }
+/// The options of `lote submit`, for the checks that look them up by name.
+fn option_definitions() -> clap::Command {
+    <SubmitArguments as clap::Args>::augment_args(clap::Command::new("submit"))
 }
 
 /// Creates the job with all of its tasks. Returns the job's id and the number of tasks.
@@ -394,7 +334,8 @@ pub async fn create_job(
     client: &Client,
     arguments: &SubmitArguments,
 ) -> anyhow::Result<(String, u64)> {
-    create(client, arguments).await.map(|job| (job.id, job.count))
+    let created = create(client, &ResolvedJob::from_program(arguments)).await?;
+    Ok((created.id, created.count))
 }
 
 struct CreatedJob {
@@ -404,33 +345,31 @@ struct CreatedJob {
     resume: Option<StoredResume>,
 }
 
-async fn create(client: &Client, arguments: &SubmitArguments) -> anyhow::Result<CreatedJob> {
-    if arguments.is_stored_job() {
-        return PendingJob::plan(client, arguments).await?.submit(client, arguments).await;
+async fn create(client: &Client, job: &ResolvedJob<'_>) -> anyhow::Result<CreatedJob> {
+    if job.kind.is_stored() {
+        return PendingJob::plan(client, job).await?.submit(client, job).await;
     }
 
     // The list is read first, so that an error in it leaves no job behind.
-    let mut task_set = TasksToSubmit::from_arguments(arguments)?;
+    let mut task_set = TasksToSubmit::from_job(job)?;
     let mut resumed = None;
-    if let Some(job) = arguments.id.as_ref()
-        && arguments.resume
-    {
-        resumed = ResumedJob::find(client, job, arguments, &mut task_set).await?;
-        if let Some(input) = resumed.as_ref().and(arguments.files.inputs.first()) {
+    if let Some(id) = job.resumed_id() {
+        resumed = ResumedJob::find(client, id, job, &mut task_set).await?;
+        if let Some(input) = resumed.as_ref().and(job.files.inputs.first()) {
             note!(
                 "warning: --resume has not compared the files of --input, so a changed file keeps \
                  its old result; a job with `--input lote:{input}` compares them"
             );
         }
         if task_set.tasks.count() == 0 {
-            return Ok(CreatedJob { id: job.clone(), count: 0, resume: None });
+            return Ok(CreatedJob { id: id.to_owned(), count: 0, resume: None });
         }
     }
 
     let earlier_remotes = resumed.as_ref().and_then(ResumedJob::remotes);
-    let destination = SubmitDestination::for_job(client, arguments, earlier_remotes).await?;
+    let destination = SubmitDestination::for_job(client, job, earlier_remotes).await?;
     let PreparedJob { mut submission, origin, person, results, .. } =
-        PreparedJob::build(client, arguments, task_set, &destination).await?;
+        PreparedJob::build(client, job, task_set, &destination).await?;
     if let Some(resumed) = &resumed {
         submission.start.after.extend_from_slice(resumed.dependencies());
     }
@@ -438,11 +377,10 @@ async fn create(client: &Client, arguments: &SubmitArguments) -> anyhow::Result<
         if submission.remotes.is_some() {
             remote_option::check_before_snapshot(client, person.as_ref(), &mut submission).await?;
         }
-        snapshot::choose_placement(client, &arguments.snapshot, person.as_ref(), &mut submission)
-            .await?;
+        snapshot::choose_placement(client, job.snapshot, person.as_ref(), &mut submission).await?;
     }
 
-    if let Some(slurm) = &arguments.batch {
+    if let Some(slurm) = job.kind.slurm() {
         slurm.allow_division(&mut submission);
     }
 
@@ -450,18 +388,18 @@ async fn create(client: &Client, arguments: &SubmitArguments) -> anyhow::Result<
     if let Some(resumed) = resumed {
         resumed.apply(&mut submission);
     } else if let Some(folder) = &results
-        && arguments.id.is_some()
+        && job.id.is_some()
     {
         folder_warning = store_option::check_occupied(client, folder).await;
     }
     common_inputs::note_large_copies(client, &submission).await;
 
     let run = SentRun::new(&submission, origin);
-    let receipt = send::send_run(client, person.as_ref(), submission, &arguments.after).await?;
+    let receipt = send::send_run(client, person.as_ref(), submission, &job.after).await?;
     if let Some(warning) = folder_warning {
         note!("warning: {warning}");
     }
-    Ok(run.announce(client, arguments, &destination, &receipt).await)
+    Ok(run.announce(client, job, &destination, &receipt).await)
 }
 
 /// What is needed of a submission after it has been sent.
@@ -491,7 +429,7 @@ impl SentRun {
     async fn announce(
         self,
         client: &Client,
-        arguments: &SubmitArguments,
+        job: &ResolvedJob<'_>,
         destination: &SubmitDestination,
         receipt: &SubmissionReceipt,
     ) -> CreatedJob {
@@ -501,16 +439,16 @@ impl SentRun {
         }
 
         labels::look_up(client, &id).await;
-        if needs_pull && !arguments.wait {
-            snapshot::pull::note_pull_needed(&id).print_as_note(arguments.common.output);
+        if needs_pull && !job.waits {
+            snapshot::pull::note_pull_needed(&id).print_as_note(job.common.output);
         }
-        if let Some(slurm) = &arguments.batch {
+        if let Some(slurm) = job.kind.slurm() {
             let _ = slurm.number.set(receipt.number);
-        } else if arguments.when.hold && count > 0 {
+        } else if job.when.hold && count > 0 {
             labels::look_up(client, &run_id).await;
             note!("the job is held; `lote job release {run_id}` lets it start");
         }
-        if let Some(begin) = arguments.when.begin {
+        if let Some(begin) = job.when.begin {
             note!("the job will start no earlier than {}", local_time::format_local(begin));
         }
         if destination.pool_lookup.as_ref().is_err_and(|error| has_code(error, Code::PoolNotFound))

@@ -113,7 +113,7 @@ fn ignored_files_warning(submission: &Submission, listing: &SnapshotListing) -> 
     if let SubmissionTasks::List { entries, .. } = &submission.tasks {
         texts.extend(entries.iter().map(|entry| &entry.name));
     }
-    let words = texts.into_iter().flat_map(|text| split_words(text).chain([text.as_str()]));
+    let words = texts.into_iter().flat_map(|text| uncommented_words(text).chain([text.as_str()]));
 
     let is_left_out = |word: &&str| {
         let path = normalize(&listing.folder().join(word));

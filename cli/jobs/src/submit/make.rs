@@ -24,13 +24,13 @@ mod shell_line;
 
 pub use options::MakeArguments;
 
+use super::job_kind::JobKind;
 use super::prepare::SubmitDestination;
 use super::stored_job::{EmptySelection, PendingJob, StoredSubmission};
-use super::{SubmitArguments, TasksToSubmit, dry_run, script_options};
+use super::{ResolvedJob, TasksToSubmit, dry_run};
 use anyhow::{anyhow, bail, ensure};
 use deliver::LocalFolder;
 use finish::SubmittedStage;
-use local_inputs::InputOptions;
 use lote_api::job_files::removal_line;
 use lote_api::routes;
 use lote_api::stored_jobs::local_facts::{Locale, StageOrigin};
@@ -39,11 +39,11 @@ use lote_api::stored_jobs::problems::{Problem, StageCheck};
 use lote_api::stored_jobs::recipe::StageId;
 use lote_api::stored_jobs::stage_setup::{SetupRequest, StageSetup};
 use lote_api::stored_jobs::submitting::PlannedJob;
-use lote_client::common_options::client;
 use lote_client::{Client, is_unknown_route};
 use lote_terminal::note;
-use lote_types::spec::stored_job::{StoredFolder, split_path};
+use lote_types::spec::stored_job::split_path;
 use mirror::MirrorUpdate;
+use options::StageOptions;
 use outcome::MakeOutcome;
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -60,45 +60,45 @@ pub(super) struct StageSettings {
 }
 
 pub async fn main(arguments: MakeArguments) -> anyhow::Result<ExitCode> {
-    let options::ResolvedOptions { mut arguments, origin, local_folder } = arguments.resolve()?;
-    let client = client(&arguments.common)?;
-    arguments.resolve_jobs(&client).await?;
+    let mut options = arguments.into_stage_options()?;
+    let client = options.client()?;
+    let stage = Stage::open(&client, &mut options).await?;
 
-    let mut stage = Stage::open(&client, &arguments, origin, local_folder).await?;
-    stage.complete_options(&mut arguments)?;
-    let (mut stored, task_set) = stage.read_tasks(&arguments).await?;
+    let mut job = options.resolve()?;
+    stage.apply_settings(&mut job, None);
+    let (mut stored, task_set) = stage.read_tasks(&job).await?;
 
     let inputs = if stage.has_local_inputs { task_set.inputs_by_task() } else { Vec::new() };
     let update = stage.compare_mirror(&inputs).await?;
-    arguments.stage = Some(stage.settings(update.as_ref()));
+    stage.apply_settings(&mut job, update.as_ref());
     let update = update.filter(|update| !update.is_empty());
     let name_conflict = update.as_ref().and_then(|_| stage.find_name_conflict());
 
-    if arguments.dry_run {
+    if job.settings.dry_run {
         if let Some(update) = update {
             note!("would upload {}; some checks have to wait for that", update.describe_uploads());
             stored.unsent_changes = inputs.iter().map(|inputs| update.reason_for(inputs)).collect();
         }
-        return stage.preview(&arguments, stored, task_set, name_conflict).await;
+        return stage.preview(&job, stored, task_set, name_conflict).await;
     }
 
     if let Some(problem) = name_conflict {
         let check = StageCheck { problems: vec![problem], unchecked: Vec::new() };
-        return stage.refuse(&arguments, check).await;
+        return stage.refuse(&job, check).await;
     }
     if let Some(update) = update {
         fetch_setup(&client, &stage.id, true).await?;
         update.apply(&client).await?;
     }
 
-    let mut pending = PendingJob::plan_tasks(&client, &arguments, stored, task_set).await?;
-    let check = stage.check_plan(&arguments, &mut pending.planned)?;
+    let mut pending = PendingJob::plan_tasks(&client, &job, stored, task_set).await?;
+    let check = stage.check_plan(&job, &mut pending.planned)?;
     if !check.problems.is_empty() {
-        return stage.refuse(&arguments, check).await;
+        return stage.refuse(&job, check).await;
     }
 
-    let submitted = SubmittedStage::submit(&client, &arguments, stage.id, pending).await?;
-    submitted.finish(&client, stage.local_folder.as_ref(), arguments.common.output).await
+    let submitted = SubmittedStage::submit(&client, &job, stage.id, pending).await?;
+    submitted.finish(&client, stage.local_folder.as_ref(), job.common.output).await
 }
 
 /// Refuses a stage that is too large for a recipe, without which its results cannot be checked.
@@ -128,60 +128,42 @@ struct Stage<'a> {
 }
 
 impl<'a> Stage<'a> {
-    async fn open(
-        client: &'a Client,
-        arguments: &SubmitArguments,
-        origin: StageOrigin,
-        local_folder: Option<LocalFolder>,
-    ) -> anyhow::Result<Stage<'a>> {
-        let job = arguments.id.clone().unwrap_or_default();
-        let folder = arguments.store.store_in.as_deref().map(StoredFolder::parse);
-        let id = StageId { job: job.to_ascii_lowercase(), folder };
-
+    /// Also turns the local inputs of `options` into stored ones.
+    async fn open(client: &'a Client, options: &mut StageOptions) -> anyhow::Result<Stage<'a>> {
+        let (job, id) = options.identify(client).await?;
         let setup = fetch_setup(client, &id, false).await?;
-        Ok(Stage { client, id, job, origin, local_folder, setup, has_local_inputs: false })
+        let mirror = setup.as_ref().map(|setup| setup.mirror.as_str());
+        let has_local_inputs = options.rewrite_local_inputs(mirror)?;
+
+        let origin = options.origin.clone();
+        let local_folder = options.local_folder.take();
+        Ok(Stage { client, id, job, origin, local_folder, setup, has_local_inputs })
     }
 
-    /// Turns local paths into stored ones, and applies the `#SBATCH` lines of a script.
-    fn complete_options(&mut self, arguments: &mut SubmitArguments) -> anyhow::Result<()> {
-        let SubmitArguments { each, each_folder, files, .. } = arguments;
-        let mirror = self.setup.as_ref().map(|setup| setup.mirror.as_str());
-        self.has_local_inputs =
-            local_inputs::rewrite(InputOptions { each, each_folder, files }, mirror)?;
-        arguments.stage = Some(self.settings(None));
-
-        arguments.take_input()?;
-        script_options::apply_directives(arguments)?;
-        ensure!(
-            arguments.after.is_empty() && !arguments.when.hold,
-            "`lote make` starts its job at once; remove the script's #SBATCH lines for \
-             --dependency and --hold, or use `lote submit`"
-        );
-        arguments.array.iter().try_for_each(|numbers| check_size(numbers.count(), 0))
-    }
-
-    fn settings(&self, mirror: Option<&MirrorUpdate>) -> StageSettings {
-        StageSettings {
-            origin: self.origin.clone(),
-            locale: self.setup.as_ref().and_then(|setup| setup.locale.clone()),
-            local_inputs: mirror.map(|mirror| mirror.files.clone()).unwrap_or_default(),
+    fn apply_settings(&self, job: &mut ResolvedJob<'_>, mirror: Option<&MirrorUpdate>) {
+        if let JobKind::Stored(stored) = &mut job.kind {
+            stored.stage = Some(StageSettings {
+                origin: self.origin.clone(),
+                locale: self.setup.as_ref().and_then(|setup| setup.locale.clone()),
+                local_inputs: mirror.map(|mirror| mirror.files.clone()).unwrap_or_default(),
+            });
         }
     }
 
     async fn read_tasks(
         &self,
-        arguments: &SubmitArguments,
+        job: &ResolvedJob<'_>,
     ) -> anyhow::Result<(StoredSubmission, TasksToSubmit)> {
         let local_pattern =
-            arguments.stored_selection().map(split_path).and_then(|(container, pattern)| {
+            job.kind.selected_path().map(split_path).and_then(|(container, pattern)| {
                 (container == self.setup.as_ref()?.mirror).then_some(pattern)
             });
-        let local_files = match arguments.file_selection().zip(local_pattern) {
+        let local_files = match job.kind.file_selection().zip(local_pattern) {
             Some((selection, pattern)) => Some(local_inputs::list_candidates(selection, pattern)?),
             None => None,
         };
 
-        match StoredSubmission::begin_with(self.client, arguments, local_files).await {
+        match StoredSubmission::begin_with(self.client, job, local_files).await {
             Err(error) if error.is::<EmptySelection>() => {
                 Err(self.explain_empty_selection(error, local_pattern))
             }
@@ -245,10 +227,10 @@ impl<'a> Stage<'a> {
     /// from which it was made is gone.
     fn check_plan(
         &self,
-        arguments: &SubmitArguments,
+        job: &ResolvedJob<'_>,
         planned: &mut PlannedJob,
     ) -> anyhow::Result<StageCheck> {
-        shell_line::check_scripts(arguments, &planned.selected.environment)?;
+        shell_line::check_scripts(job, &planned.selected.environment)?;
         ensure!(
             planned.has_recipe(),
             "`lote make` cannot check this job's results, so it has submitted nothing. It needs \
@@ -277,21 +259,20 @@ impl<'a> Stage<'a> {
     /// The dry run. It also says why the real command would submit nothing.
     async fn preview(
         &self,
-        arguments: &SubmitArguments,
+        job: &ResolvedJob<'_>,
         stored: StoredSubmission,
         task_set: TasksToSubmit,
         name_conflict: Option<Problem>,
     ) -> anyhow::Result<ExitCode> {
-        let destination = SubmitDestination::find(self.client, arguments, None).await?;
+        let destination = SubmitDestination::find(self.client, job, None).await?;
         let (mut planned, _) =
-            stored.plan(self.client, arguments, task_set.clone(), &destination).await?;
+            stored.plan(self.client, job, task_set.clone(), &destination).await?;
         dry_run::print_effects(&planned);
         if let Some(plan) = &planned.plan.moves {
             moves::print(plan, true);
         }
 
-        if let Some(problem) =
-            name_conflict.or(self.check_plan(arguments, &mut planned)?.problems.pop())
+        if let Some(problem) = name_conflict.or(self.check_plan(job, &mut planned)?.problems.pop())
         {
             note!(
                 "warning: the job would be refused now, because {}; {}",
@@ -299,16 +280,12 @@ impl<'a> Stage<'a> {
                 problem.remedy
             );
         }
-        dry_run::print_planned(arguments, task_set, planned)
+        dry_run::print_planned(job, task_set, planned)
     }
 
-    async fn refuse(
-        &self,
-        arguments: &SubmitArguments,
-        check: StageCheck,
-    ) -> anyhow::Result<ExitCode> {
+    async fn refuse(&self, job: &ResolvedJob<'_>, check: StageCheck) -> anyhow::Result<ExitCode> {
         let outcome = MakeOutcome::refused(self.job.clone(), self.results(), check);
-        outcome.report(self.client, arguments.common.output).await
+        outcome.report(self.client, job.common.output).await
     }
 
     fn results(&self) -> String {

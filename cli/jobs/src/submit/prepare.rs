@@ -9,8 +9,8 @@ use super::task_command::CommandWithFiles;
 use super::task_set::list_entries;
 use super::workdir_and_env::PlaceArguments;
 use super::{
-    SubmitArguments, TasksToSubmit, default_pool, file_warnings, job_id_from_name, new_job_id,
-    notify, remote_option, script_variables, start_conditions, stored_job,
+    ResolvedJob, TasksToSubmit, default_pool, file_warnings, generate_id, notify, remote_option,
+    script_variables, start_conditions, stored_job,
 };
 use crate::sent_files::FileSet;
 use crate::sent_files::origin_record::FileOrigins;
@@ -24,7 +24,6 @@ use lote_client::{Client, encode_segment, personal_queue};
 use lote_terminal::note;
 use lote_terminal::output::one_line;
 use lote_types::model::{EnvironmentSetting, RemoteChoice};
-use lote_types::parse::duration::Seconds;
 use lote_types::spec::process::{FUNCTION_PREFIX, ProcessSettings};
 use lote_types::spec::stored_job::{StoredFolder, StoredJob};
 use serde_json::{Value, json};
@@ -46,22 +45,22 @@ impl SubmitDestination {
     /// work there. A resumed job keeps its `earlier_remotes`, unless `--remote` names others.
     pub async fn for_job(
         client: &Client,
-        arguments: &SubmitArguments,
+        job: &ResolvedJob<'_>,
         earlier_remotes: Option<&RemoteChoice>,
     ) -> anyhow::Result<SubmitDestination> {
-        let remotes = arguments.remote.choice(earlier_remotes);
+        let remotes = job.remote.choice(earlier_remotes);
         if remotes.is_some() {
-            remote_option::check_collect(arguments)?;
+            remote_option::check_collect(job.collect)?;
         }
 
-        let mut destination = SubmitDestination::find(client, arguments, remotes).await?;
-        let can_have_snapshot = destination.place.is_here() || arguments.is_stored_job();
+        let mut destination = SubmitDestination::find(client, job, remotes).await?;
+        let can_have_snapshot = destination.place.is_here() || job.kind.is_stored();
         ensure!(
-            can_have_snapshot || !arguments.snapshot.is_any_given(),
+            can_have_snapshot || !job.snapshot.is_any_given(),
             "--bring, --with and --sync apply only to a job that runs in your folder; add --here. \
              --with also works in a job with `lote:` paths"
         );
-        if arguments.files.has_folder() && arguments.image.is_none() {
+        if job.files.has_folder() && !job.tasks.has_image {
             destination.tree_container =
                 snapshot::find_tree_container(client, &destination.pool).await?;
         }
@@ -70,39 +69,38 @@ impl SubmitDestination {
 
     pub async fn find(
         client: &Client,
-        arguments: &SubmitArguments,
+        job: &ResolvedJob<'_>,
         remotes: Option<RemoteChoice>,
     ) -> anyhow::Result<SubmitDestination> {
-        let known_slots = arguments.batch.as_ref().and_then(|slurm| slurm.pool_slots);
-        let (pool, pool_lookup) = match &arguments.pool {
+        let known_slots = job.kind.slurm().and_then(|slurm| slurm.pool_slots);
+        let (pool, pool_lookup) = match job.pool {
             Some(pool) if known_slots.is_some() => {
-                (pool.clone(), Ok(json!({ "taskSlotsPerNode": known_slots })))
+                (pool.to_owned(), Ok(json!({ "taskSlotsPerNode": known_slots })))
             }
             Some(pool) => {
-                (pool.clone(), client.get(&format!("/pools/{}", encode_segment(pool))).await)
+                (pool.to_owned(), client.get(&format!("/pools/{}", encode_segment(pool))).await)
             }
             None => {
-                let default =
-                    default_pool::find_or_create(client, &arguments.common.data_dir).await?;
+                let default = default_pool::find_or_create(client, &job.common.data_dir).await?;
                 (batch_types::read::<BatchPool>(&default)?.id, Ok(default))
             }
         };
         let pool_lookup = match pool_lookup {
-            Err(error) if arguments.batch.is_some() => return Err(error),
+            Err(error) if job.kind.slurm().is_some() => return Err(error),
             pool_lookup => pool_lookup,
         };
 
-        let wants_scratch_folder = arguments.has_files() || arguments.image.is_some();
+        let wants_scratch_folder = job.tasks.wants_scratch_folder;
         let mut place = match &pool_lookup {
-            _ if wants_scratch_folder => arguments.place.clone(),
-            _ if remotes.is_some() => arguments.place.here_by_default(),
-            Ok(pool) => arguments.place.with_pool_defaults(pool),
-            Err(_) => arguments.place.clone(),
+            _ if wants_scratch_folder => job.place.clone(),
+            _ if remotes.is_some() => job.place.here_by_default(),
+            Ok(pool) => job.place.with_pool_defaults(pool),
+            Err(_) => job.place.clone(),
         };
 
-        let data_dir = &arguments.common.data_dir;
+        let data_dir = &job.common.data_dir;
         let is_scratch_unexpected =
-            arguments.pool.is_none() && !wants_scratch_folder && !place.is_shared();
+            job.pool.is_none() && !wants_scratch_folder && !place.is_shared();
         if is_scratch_unexpected && personal_queue::is_personal(data_dir) {
             note!(
                 "the job runs in a scratch folder of the pool `{pool}`; add --here to run it in \
@@ -117,12 +115,12 @@ impl SubmitDestination {
             personal_queue::exports_all(data_dir)?
         };
         // The variables of this machine would replace the `PATH` of an image.
-        let implies_variables = arguments.image.is_none() && exports_all;
-        if implies_variables && arguments.is_stored_job() {
+        let implies_variables = !job.tasks.has_image && exports_all;
+        if implies_variables && job.kind.is_stored() {
             place.export_path_by_default();
         } else if implies_variables {
             let is_implied = place.export_all_by_default();
-            if is_implied && arguments.share {
+            if is_implied && job.settings.share {
                 personal_queue::warn_about_exported_variables(
                     "--share",
                     "the other users of the cluster",
@@ -130,12 +128,12 @@ impl SubmitDestination {
             }
         }
 
-        let person = if arguments.image.is_some() {
+        let person = if job.tasks.has_image {
             // A container runs as the user of its image.
             None
         } else if place.is_here() {
             VouchedSubmitter::find(client).await?
-        } else if arguments.files.inputs.is_empty() && !arguments.is_stored_job() {
+        } else if job.files.inputs.is_empty() && !job.kind.is_stored() {
             VouchedSubmitter::signed_in(client)
         } else {
             // A voucher (a worker's proof of who submitted what) cannot cover files that are
@@ -146,12 +144,12 @@ impl SubmitDestination {
     }
 
     /// The slots that each task takes.
-    fn slots(&self, arguments: &SubmitArguments) -> Option<u16> {
-        match (&arguments.batch, &self.pool_lookup) {
+    fn slots(&self, job: &ResolvedJob<'_>) -> Option<u16> {
+        match (job.kind.slurm(), &self.pool_lookup) {
             (Some(slurm), Ok(pool)) if slurm.takes_node => {
                 batch_types::read::<BatchPool>(pool).ok()?.task_slots_per_node
             }
-            _ => Some(arguments.slots),
+            _ => job.settings.slots,
         }
     }
 
@@ -185,7 +183,7 @@ impl PreparedJob {
     /// Builds the submission and uploads its files.
     pub(super) async fn build(
         client: &Client,
-        arguments: &SubmitArguments,
+        job: &ResolvedJob<'_>,
         task_set: TasksToSubmit,
         destination: &SubmitDestination,
     ) -> anyhow::Result<PreparedJob> {
@@ -195,7 +193,7 @@ impl PreparedJob {
             warn_about_widened_input(client, widened).await;
         }
 
-        let mut program = CommandWithFiles::new(arguments, &command, place)?;
+        let mut program = CommandWithFiles::new(job, &command, place)?;
         if let SubmissionTasks::List { entries, .. } = &mut tasks
             && program.start.is_script()
         {
@@ -208,30 +206,29 @@ impl PreparedJob {
         let can_be_vouched = || place.is_here() || program.files.can_be_summed();
         let person = destination.person.clone().filter(|_| can_be_vouched());
         let mut process = ProcessSettings { start: program.start, ..place.process()? };
-        if person.is_some() || arguments.batch.is_some() {
+        if person.is_some() || job.kind.slurm().is_some() {
             program.protect_inputs(&mut process)?;
         }
 
-        let name = arguments.job_name();
-        let id =
-            arguments.id.clone().unwrap_or_else(|| name.map_or_else(new_job_id, job_id_from_name));
+        let name = job.settings.name.as_deref();
+        let id = job.id.clone().unwrap_or_else(|| generate_id(name));
         let patterns = PatternValues { job: &id, name, is_many: tasks != SubmissionTasks::One };
-        process.output = arguments.output.files(client, place, person.as_ref(), &patterns).await?;
+        process.output = job.tasks.output.files(client, place, person.as_ref(), &patterns).await?;
         let has_output_per_entry = output::resolve_entries(&mut tasks, place)?;
 
         let mut environment = place.environment(&client.secret())?;
         process.implied_variables = place.find_implied(&environment);
-        let code = command_texts(arguments, &command, &tasks);
-        let local = if arguments.is_stored_job() {
+        let code = command_texts(job, &command, &tasks);
+        let local = if job.kind.is_stored() {
             let values: Vec<&str> = list_entries(&tasks).iter().map(|entry| &*entry.name).collect();
-            local_digest::prepare(arguments, place, &code, &values, &mut environment, &mut program)?
+            local_digest::prepare(job, place, &code, &values, &mut environment, &mut program)?
         } else {
             LocalDigest::default()
         };
         let LocalDigest { digest, files: mut local_files, project } = local;
 
         local_files.facts.division =
-            script_variables::add(&mut environment, arguments, destination, &id)?;
+            script_variables::add(&mut environment, job, destination, &id)?;
         let settings =
             environment.into_iter().map(|(name, value)| EnvironmentSetting { name, value });
         let (functions, environment) =
@@ -244,11 +241,11 @@ impl PreparedJob {
         );
 
         let (store, results) =
-            arguments.store.request_store(client, arguments, &id, &files.patterns).await?.unzip();
-        let stored = arguments.is_stored_job().then(|| StoredJob {
+            job.store.request_store(client, job, &id, &files.patterns).await?.unzip();
+        let stored = job.kind.is_stored().then(|| StoredJob {
             digest,
             results: results.clone(),
-            ..stored_job::from_options(arguments, &command, &files)
+            ..stored_job::from_options(job, &command, &files)
         });
         let mut submission = Submission {
             is_person_optional: !place.is_here() && process.output.is_none(),
@@ -261,9 +258,9 @@ impl PreparedJob {
             inputs: files.inputs,
             store,
             stored,
-            ..from_options(arguments, destination, id)?
+            ..complete_settings(job, destination, id)?
         };
-        if let Some(slurm) = &arguments.batch {
+        if let Some(slurm) = job.kind.slurm() {
             slurm.apply_to(&mut submission);
         }
         submission.unbuffer_python();
@@ -286,45 +283,27 @@ impl PreparedJob {
     }
 }
 
-/// The members of a submission that come straight from its options.
-fn from_options(
-    arguments: &SubmitArguments,
+/// Adds what depends on a job's id and destination to its settings.
+fn complete_settings(
+    job: &ResolvedJob<'_>,
     destination: &SubmitDestination,
     id: String,
 ) -> anyhow::Result<Submission> {
-    let notification = arguments.notify.as_ref().map(|notify| notify::for_job(notify, &id));
-    let request = arguments.wants.request();
-    let has_time_limit = arguments.time_limit.is_some()
-        || request.as_ref().is_some_and(|demand| demand.is_preemptible);
+    let settings = &job.settings;
+    let notification = job.notify.map(|notify| notify::for_job(notify, &id));
+    let has_time_limit = settings.time_limit_s.is_some()
+        || settings.request.as_ref().is_some_and(|demand| demand.is_preemptible);
 
     Ok(Submission {
         key: uuid::Uuid::new_v4().simple().to_string(),
-        dry_run: arguments.dry_run,
         id,
-        name: arguments.job_name().map(str::to_owned),
         pool: destination.pool.clone(),
-        image: arguments.image.clone(),
-        packages: arguments.packages.clone(),
-        sent: arguments.files.earlier().cloned(),
-        terminal: arguments.terminal.clone(),
-        slots: destination.slots(arguments),
-        request,
-        hosts: arguments.wants.hosts(),
+        slots: destination.slots(job),
         remotes: destination.remotes.clone(),
-        priority: arguments.priority,
-        max_parallel: arguments.max_parallel,
-        start: start_conditions::from_arguments(&arguments.after, &arguments.when)?,
-        time_limit_s: arguments.time_limit.map(|Seconds(seconds)| seconds),
-        warning: arguments.output.warning(has_time_limit)?.cloned(),
-        retries: arguments.retries,
-        max_failures: arguments.max_failures,
+        start: start_conditions::from_arguments(&job.after, job.when)?,
+        warning: job.tasks.output.warning(has_time_limit)?.cloned(),
         notification: notification.transpose().context("--notify")?,
-        if_cut_off: arguments.if_cut_off,
-        no_requeue: arguments.no_requeue,
-        keep: arguments.keep,
-        output_time_s: arguments.keep_output.map(|Seconds(seconds)| seconds),
-        share: arguments.share,
-        ..Submission::default()
+        ..settings.clone()
     })
 }
 
@@ -341,14 +320,14 @@ fn check(submission: &Submission, code: &[String]) -> anyhow::Result<()> {
 
 /// The words and the shell code that the tasks run, with their placeholders.
 fn command_texts(
-    arguments: &SubmitArguments,
+    job: &ResolvedJob<'_>,
     command: &[String],
     tasks: &SubmissionTasks,
 ) -> Vec<String> {
     let mut texts = command.to_vec();
-    match (arguments.command_source(), tasks) {
+    match (job.tasks.source, tasks) {
         (CommandSource::Script, _) => {
-            let script = arguments.input.iter().map(|text| String::from_utf8_lossy(text));
+            let script = job.tasks.input.iter().map(|text| String::from_utf8_lossy(text));
             texts.extend(script.map(String::from));
         }
         (CommandSource::InputLines, SubmissionTasks::List { entries, .. }) => {

@@ -9,7 +9,7 @@ mod tests;
 pub use kept_results::warn_about_newer_script;
 
 use super::task_set::list_entries;
-use super::{SubmitArguments, TasksToSubmit};
+use super::{ResolvedJob, TasksToSubmit};
 use anyhow::{Context, ensure};
 use earlier_stages::EarlierStage;
 use lote_api::errors::Code;
@@ -40,31 +40,28 @@ impl ResumedJob {
     /// Removes the tasks that need not run from `task_set`. `None`: the job is new.
     pub(super) async fn find(
         client: &Client,
-        job: &str,
-        arguments: &SubmitArguments,
+        id: &str,
+        job: &ResolvedJob<'_>,
         task_set: &mut TasksToSubmit,
     ) -> anyhow::Result<Option<ResumedJob>> {
-        let Some(run) = fetch_next_run(client, job).await? else { return Ok(None) };
+        let Some(run) = fetch_next_run(client, id).await? else { return Ok(None) };
 
-        let rows = latest_runs::fetch_task_rows(client, job).await?;
+        let rows = latest_runs::fetch_task_rows(client, id).await?;
         let has_table = list_entries(&task_set.tasks).iter().any(|entry| entry.table_row.is_some());
-        let stages = if has_table {
-            EarlierStage::fetch_all(client, &arguments.after).await?
-        } else {
-            Vec::new()
-        };
+        let stages =
+            if has_table { EarlierStage::fetch_all(client, &job.after).await? } else { Vec::new() };
 
         let total = task_set.tasks.count();
         let mut matcher = TaskMatcher::new(&rows, &stages);
         let ids = matcher
             .retain_pending(task_set)
-            .with_context(|| format!("could not resume the job `{job}`"))?;
+            .with_context(|| format!("could not resume the job `{id}`"))?;
 
         let done = matcher.done.len() as u64;
         let remaining = task_set.tasks.count();
         note!(
             "resuming {}: {done} done, {} waiting or running, {remaining} to run",
-            labels::label(job),
+            labels::label(id),
             total - done - remaining
         );
 
@@ -72,7 +69,7 @@ impl ResumedJob {
             note!("{}", one_line(&note));
         }
 
-        for warning in kept_results::warnings(client, arguments, &run, &matcher.done).await {
+        for warning in kept_results::warnings(client, job, &run, &matcher.done).await {
             note!("warning: {}", one_line(&warning));
         }
         if done > 0 && remaining == 0 {
@@ -85,7 +82,7 @@ impl ResumedJob {
         let entries = list_entries(&task_set.tasks);
         let dependencies =
             stages.iter().flat_map(|stage| stage.dependencies(entries, &ids)).collect();
-        let resume = ResumeTarget { job: job.to_owned(), ids };
+        let resume = ResumeTarget { job: id.to_owned(), ids };
         Ok(Some(ResumedJob { run, resume, dependencies }))
     }
 

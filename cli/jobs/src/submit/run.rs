@@ -1,9 +1,7 @@
 //! `lote run`: runs a command on a pool as if it were local. It forwards input, output and the exit
 //! code, and a signal that ends `lote` also ends the command.
 
-use super::{
-    SubmitArguments, create_job, dry_run, job_id_from_name, new_job_id, script_options, stdin,
-};
+use super::{DirectiveUse, ResolvedJob, SubmitArguments, create, dry_run, generate_id, stdin};
 use crate::follow;
 use crate::follow::task::{CLOSED_PIPE_EXIT_CODE, cancel_job, task_exit_code};
 use crate::sent_files::collect;
@@ -52,32 +50,31 @@ pub async fn main(mut arguments: SubmitArguments) -> anyhow::Result<ExitCode> {
         arguments.stdin = arguments.program().is_some_and(|program| stdin::should_forward(program));
     }
 
-    arguments.take_input()?;
-    script_options::ignore_directives(&mut arguments, "`lote run`");
-    if arguments.dry_run {
-        return dry_run::print(&arguments).await;
+    let directives = DirectiveUse::Ignore("`lote run`");
+    let mut job = ResolvedJob::from_command_line(&mut arguments, directives)?;
+    if job.settings.dry_run {
+        return dry_run::print(&job).await;
     }
 
     let started_at = clock::wall();
-    let client = client(&arguments.common)?;
-    arguments.resolve_jobs(&client).await?;
-    let task = match run_attached(&client, &mut arguments, |_| {}).await? {
+    let client = client(job.common)?;
+    job.resolve_references(&client).await?;
+    let task = match print_output(&client, &mut job, || {}).await? {
         ControlFlow::Continue(task) => task,
         ControlFlow::Break(code) => return Ok(code),
     };
 
-    let job = arguments.id.as_deref().unwrap_or_default();
-    collect::collect_files(&client, job, &arguments.collect, Path::new("."), Some(started_at))
-        .await?;
+    let id = job.id.as_deref().unwrap_or_default();
+    collect::collect_files(&client, id, job.collect, Path::new("."), Some(started_at)).await?;
     let exit_code = task_exit_code(&task);
-    if arguments.retries != 0 && has_reached_time_limit(&task)? {
-        note!("the task reached its time limit; {}", follow::failures::time_limit_advice(job));
+    if job.settings.retries != 0 && has_reached_time_limit(&task)? {
+        note!("the task reached its time limit; {}", follow::failures::time_limit_advice(id));
     }
     let has_failed = !exit_code.as_ref().is_ok_and(|code| *code == ExitCode::SUCCESS);
     let has_outdated_results =
-        !arguments.store.is_empty() && follow::stored_files::report(&client, job, has_failed).await;
-    follow::usage_summary::print(&client, job).await;
-    follow::full_disk::explain(&client, job, &task).await;
+        !job.store.is_empty() && follow::stored_files::report(&client, id, has_failed).await;
+    follow::usage_summary::print(&client, id).await;
+    follow::full_disk::explain(&client, id, &task).await;
     if has_outdated_results && !has_failed { Ok(ExitCode::FAILURE) } else { exit_code }
 }
 
@@ -95,21 +92,31 @@ pub async fn run_attached(
     arguments: &mut SubmitArguments,
     on_start: impl FnOnce(&SubmitArguments),
 ) -> anyhow::Result<ControlFlow<ExitCode, Value>> {
-    let (job, mut interrupts) = match submit_and_await_start(client, arguments).await? {
+    choose_id(arguments);
+    let arguments = &*arguments;
+    print_output(client, &mut ResolvedJob::from_program(arguments), || on_start(arguments)).await
+}
+
+async fn print_output(
+    client: &Client,
+    job: &mut ResolvedJob<'_>,
+    on_start: impl FnOnce(),
+) -> anyhow::Result<ControlFlow<ExitCode, Value>> {
+    let (id, mut interrupts) = match start(client, job).await? {
         ControlFlow::Continue(started) => started,
         ControlFlow::Break(code) => return Ok(ControlFlow::Break(code)),
     };
-    on_start(arguments);
+    on_start();
 
     let mut printing = pin!(async {
-        let output = follow::task::print_output(client, &job, "1");
-        let task = if arguments.batch.is_none() && arguments.wants.gpus.is_none() {
-            follow::gpu_note::print_during(client, &job, output).await?
+        let output = follow::task::print_output(client, &id, "1");
+        let task = if job.kind.slurm().is_none() && job.wants.gpus.is_none() {
+            follow::gpu_note::print_during(client, &id, output).await?
         } else {
             output.await?
         };
 
-        crate::snapshot::pull::pull_and_report(client, &job, arguments.batch.is_some())
+        crate::snapshot::pull::pull_and_report(client, &id, job.kind.slurm().is_some())
             .await
             .map(|()| task)
     });
@@ -117,14 +124,14 @@ pub async fn run_attached(
         task = &mut printing => {
             if task.as_ref().is_err_and(Output::is_closed_pipe) {
                 note!(
-                    "the output was closed, but the job keeps running; `lote cancel {job}` stops it"
+                    "the output was closed, but the job keeps running; `lote cancel {id}` stops it"
                 );
                 return Ok(ControlFlow::Break(ExitCode::from(CLOSED_PIPE_EXIT_CODE)));
             }
             Ok(ControlFlow::Continue(task?))
         }
         code = interrupts.next() => {
-            cancel_job(client, &job).await?;
+            cancel_job(client, &id).await?;
             // Print the command's last output, unless the user interrupts again.
             tokio::select! {
                 _ = printing => {}
@@ -141,45 +148,53 @@ pub async fn submit_and_await_start(
     client: &Client,
     arguments: &mut SubmitArguments,
 ) -> anyhow::Result<ControlFlow<ExitCode, (String, Interrupts)>> {
-    ensure!(!arguments.resume, "--resume works only with `lote submit`");
-    let job = arguments
-        .id
-        .get_or_insert_with(|| arguments.name.as_deref().map_or_else(new_job_id, job_id_from_name))
-        .clone();
-    arguments.wait = true;
+    choose_id(arguments);
+    start(client, &mut ResolvedJob::from_program(arguments)).await
+}
+
+/// Lets the caller read the job's id in its arguments.
+fn choose_id(arguments: &mut SubmitArguments) {
+    arguments.id.get_or_insert_with(|| generate_id(arguments.name.as_deref()));
+}
+
+/// See [`submit_and_await_start`].
+pub(super) async fn start(
+    client: &Client,
+    job: &mut ResolvedJob<'_>,
+) -> anyhow::Result<ControlFlow<ExitCode, (String, Interrupts)>> {
+    ensure!(!job.resumes, "--resume works only with `lote submit`");
+    let id = job.id.get_or_insert_with(|| generate_id(job.settings.name.as_deref())).clone();
+    job.waits = true;
 
     // Catch signals from here on, because there may be a job to cancel.
     let mut interrupts = Interrupts::listen()?;
     let query =
-        QueueFilter { ids: vec![job.clone()], ..QueueFilter::default() }.with(TaskDetail::Open);
+        QueueFilter { ids: vec![id.clone()], ..QueueFilter::default() }.with(TaskDetail::Open);
     let started = async {
-        create_job(client, arguments).await?;
+        create(client, job).await?;
 
-        if let Some(patience) = arguments.batch.as_ref().and_then(|slurm| slurm.patience)
-            && tokio::time::timeout(patience, follow::task::wait_until_started(client, &job, "1"))
+        if let Some(patience) = job.kind.slurm().and_then(|slurm| slurm.patience)
+            && tokio::time::timeout(patience, follow::task::wait_until_started(client, &id, "1"))
                 .await
                 .is_err()
             && client
                 .jobs(query.clone())
                 .await?
                 .into_jobs()
-                .any(|job| !job.waiting.is_empty() && job.starting.is_empty())
+                .any(|listed| !listed.waiting.is_empty() && listed.starting.is_empty())
         {
-            cancel_job(client, &job).await?;
+            cancel_job(client, &id).await?;
             bail!(NotStartedInTime(patience));
         }
 
-        if arguments.terminal.is_some() || arguments.batch.is_some() {
-            follow::task::wait_until_started(client, &job, "1").await?;
+        if job.settings.terminal.is_some() || job.kind.slurm().is_some() {
+            follow::task::wait_until_started(client, &id, "1").await?;
         }
 
         // Wait for the real start: a multi-node task counts as running while its machines are still
         // connecting.
-        if arguments
-            .batch
-            .as_ref()
-            .is_some_and(|slurm| slurm.order.nodes > 1 || slurm.divisible.is_some())
-            || arguments.wants.ranks.is_some()
+        if job.kind.slurm().is_some_and(|slurm| slurm.order.nodes > 1 || slurm.divisible.is_some())
+            || job.wants.ranks.is_some()
         {
             client.jobs_once_started(query, |_, _| true).await?;
         }
@@ -189,9 +204,9 @@ pub async fn submit_and_await_start(
     tokio::select! {
         started = started => started?,
         code = interrupts.next() => {
-            cancel_job(client, &job).await?;
+            cancel_job(client, &id).await?;
             return Ok(ControlFlow::Break(ExitCode::from(code)));
         }
     }
-    Ok(ControlFlow::Continue((job, interrupts)))
+    Ok(ControlFlow::Continue((id, interrupts)))
 }

@@ -1,7 +1,7 @@
 //! Submits a command with the options of `lote job submit` as the job of a schedule.
 
 use super::prepare::{PreparedJob, SubmitDestination};
-use super::{SubmitArguments, TasksToSubmit, script_options};
+use super::{DirectiveUse, ResolvedJob, SubmitArguments, TasksToSubmit};
 use crate::snapshot;
 use anyhow::bail;
 use lote_api::routes;
@@ -17,28 +17,22 @@ pub async fn send(
     arguments: &mut SubmitArguments,
     mut request: ScheduleSubmission,
 ) -> anyhow::Result<ScheduleReceipt> {
-    if let Some(option) = find_unsupported_option(arguments) {
+    if let Some(option) = find_unsupported_option(&ResolvedJob::from_program(arguments)) {
         bail!(option);
     }
 
-    arguments.take_input()?;
-    script_options::ignore_directives(arguments, "a schedule");
+    let job = &ResolvedJob::from_command_line(arguments, DirectiveUse::Ignore("a schedule"))?;
 
-    let mut destination = SubmitDestination::find(client, arguments, None).await?;
+    let mut destination = SubmitDestination::find(client, job, None).await?;
     // A schedule takes no snapshot, so a pool's default of --here must not send a person's jobs to
     // a folder that the machines may lack.
-    if destination.person.is_some() && destination.place.is_here() && !arguments.place.is_here() {
+    if destination.person.is_some() && destination.place.is_here() && !job.place.is_here() {
         destination.person = VouchedSubmitter::signed_in(client);
-        destination.place = arguments.place.clone();
+        destination.place = job.place.clone();
     }
 
-    let prepared = PreparedJob::build(
-        client,
-        arguments,
-        TasksToSubmit::from_arguments(arguments)?,
-        &destination,
-    )
-    .await?;
+    let prepared =
+        PreparedJob::build(client, job, TasksToSubmit::from_job(job)?, &destination).await?;
     request.job = prepared.submission;
     if destination.place.is_here() {
         snapshot::keep_schedule_in_place(client, prepared.person.as_ref(), &mut request.job)
@@ -64,28 +58,23 @@ pub async fn send(
     response.read()
 }
 
-/// Finds an option that a schedule cannot take, before any file is read or sent.
-fn find_unsupported_option(arguments: &SubmitArguments) -> Option<UnschedulableOption> {
-    let SubmitArguments { after, when: start, .. } = arguments;
+/// Finds an option that a schedule cannot take, before any file is read or sent. The list has only
+/// those that the job's settings do not show yet.
+fn find_unsupported_option(job: &ResolvedJob<'_>) -> Option<UnschedulableOption> {
+    let start = job.when;
     let has_start_conditions =
-        !after.is_empty() || start.after_any || start.hold || start.begin.is_some();
+        !job.after.is_empty() || start.after_any || start.hold || start.begin.is_some();
 
     let options = [
-        (arguments.id.is_some(), UnschedulableOption::Id),
-        (arguments.is_stored_job(), UnschedulableOption::StoredJob),
-        (arguments.is_sweep(), UnschedulableOption::SeveralTasks),
-        (arguments.max_parallel.is_some(), UnschedulableOption::MaxParallel),
-        (arguments.max_failures.is_some(), UnschedulableOption::MaxFailures),
+        (job.id.is_some(), UnschedulableOption::Id),
+        (job.kind.is_stored(), UnschedulableOption::StoredJob),
+        (job.tasks.is_sweep, UnschedulableOption::SeveralTasks),
         (has_start_conditions, UnschedulableOption::StartConditions),
-        (
-            arguments.wants.request().is_some_and(|request| request.is_preemptible),
-            UnschedulableOption::Preemptible,
-        ),
-        (!arguments.store.is_empty(), UnschedulableOption::Store),
-        (arguments.remote.choice(None).is_some(), UnschedulableOption::Remote),
-        (arguments.snapshot.is_any_given(), UnschedulableOption::Snapshot),
-        (arguments.wait || !arguments.collect.is_empty(), UnschedulableOption::Wait),
-        (arguments.dry_run, UnschedulableOption::OfOtherCommands),
+        (!job.store.is_empty(), UnschedulableOption::Store),
+        (job.remote.choice(None).is_some(), UnschedulableOption::Remote),
+        (job.snapshot.is_any_given(), UnschedulableOption::Snapshot),
+        (job.waits || !job.collect.is_empty(), UnschedulableOption::Wait),
     ];
-    options.into_iter().find_map(|(is_given, option)| is_given.then_some(option))
+    let found = options.into_iter().find_map(|(is_given, option)| is_given.then_some(option));
+    found.or_else(|| UnschedulableOption::find_in(&job.settings))
 }

@@ -1,7 +1,6 @@
 //! `lote shell`: submits a task that is attached to the local terminal.
 
-use super::run::submit_and_await_start;
-use super::{SubmitArguments, SubmittingCommand, job_id_from_name};
+use super::{DirectiveUse, ResolvedJob, SubmitArguments, SubmittingCommand, job_id_from_name, run};
 use crate::follow;
 use crate::shell::{OnHangup, SHELL_TASK_ID, attach_terminal};
 use anyhow::ensure;
@@ -17,6 +16,8 @@ use std::process::ExitCode;
 #[doc(hidden)]
 pub use crate::released_paths::submit_shell::*;
 
+/// Begins the id of a shell's job.
+const DEFAULT_NAME: &str = "shell";
 /// Enters the user's current folder if the machine has it, and starts the shell of the task's user.
 const START_SCRIPT: &str = "\
     cd -- \"$1\" 2>/dev/null; \
@@ -67,9 +68,10 @@ pub async fn main(arguments: ShellArguments) -> anyhow::Result<ExitCode> {
         submit.command = ["/bin/sh", "-c", START_SCRIPT, "lote", &folder].map(str::to_owned).into();
     }
 
-    submit.take_input()?;
-    submit.resolve_jobs(&client).await?;
-    submit_and_attach(&client, &mut submit, |_| {}).await
+    submit.id.get_or_insert_with(|| job_id_from_name(DEFAULT_NAME));
+    let mut job = ResolvedJob::from_command_line(&mut submit, DirectiveUse::Unread)?;
+    job.resolve_references(&client).await?;
+    start_and_attach(&client, job, || {}).await
 }
 
 /// Creates the job, and attaches to its terminal until it ends or the user detaches. `on_start` is
@@ -79,19 +81,29 @@ pub async fn submit_and_attach(
     arguments: &mut SubmitArguments,
     on_start: impl FnOnce(&SubmitArguments),
 ) -> anyhow::Result<ExitCode> {
-    let terminal = LocalTerminal::look()?;
-    let size = TerminalSize { rows: terminal.rows, columns: terminal.columns };
-    arguments.terminal = Some(Terminal { size, term: terminal.term });
-    let name = arguments.batch.as_ref().map_or("shell", |slurm| slurm.order.name.as_str());
+    let name = arguments.batch.as_ref().map_or(DEFAULT_NAME, |slurm| slurm.order.name.as_str());
     arguments.id.get_or_insert_with(|| job_id_from_name(name));
 
-    let (job, mut interrupts) = match submit_and_await_start(client, arguments).await? {
+    let arguments = &*arguments;
+    start_and_attach(client, ResolvedJob::from_program(arguments), || on_start(arguments)).await
+}
+
+async fn start_and_attach(
+    client: &Client,
+    mut job: ResolvedJob<'_>,
+    on_start: impl FnOnce(),
+) -> anyhow::Result<ExitCode> {
+    let terminal = LocalTerminal::look()?;
+    let size = TerminalSize { rows: terminal.rows, columns: terminal.columns };
+    job.settings.terminal = Some(Terminal { size, term: terminal.term });
+
+    let (id, mut interrupts) = match run::start(client, &mut job).await? {
         ControlFlow::Continue(started) => started,
         ControlFlow::Break(code) => return Ok(code),
     };
-    on_start(arguments);
+    on_start();
 
     // As in Slurm, a job from Slurm's commands ends as soon as its terminal closes.
-    let on_hangup = if arguments.batch.is_some() { OnHangup::EndsJob } else { OnHangup::KeepsJob };
-    attach_terminal(client, &job, true, on_hangup, &mut interrupts).await
+    let on_hangup = if job.kind.slurm().is_some() { OnHangup::EndsJob } else { OnHangup::KeepsJob };
+    attach_terminal(client, &id, true, on_hangup, &mut interrupts).await
 }

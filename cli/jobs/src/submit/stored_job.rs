@@ -8,10 +8,11 @@ mod remote_cluster;
 mod unsent_files;
 
 use super::common_inputs::note_large_copies;
+use super::job_kind::JobKind;
 use super::prepare::{PreparedJob, SubmitDestination};
 use super::start_conditions::AfterSpec;
 use super::task_set::WidenedInput;
-use super::{CreatedJob, SentRun, SubmitArguments, TasksToSubmit, lists, make};
+use super::{CreatedJob, ResolvedJob, SentRun, TasksToSubmit, lists, make};
 use crate::follow::progress::StoredResume;
 use crate::follow::pruning::Pruning;
 use crate::follow::stored_files;
@@ -59,41 +60,41 @@ pub(super) fn parse_stored_folder(text: &str) -> Result<PathBuf, String> {
 
 /// Describes the job as far as its options do. `command` and `files` are those of its tasks.
 pub(super) fn from_options(
-    arguments: &SubmitArguments,
+    job: &ResolvedJob<'_>,
     command: &[String],
     files: &FileTemplates,
 ) -> StoredJob {
-    let each = arguments.stored_selection().map(str::to_owned);
+    let each = job.kind.selected_path().map(str::to_owned);
     StoredJob {
         command: command.to_vec(),
         inputs: files.inputs[usize::from(each.is_some())..].to_vec(),
-        is_each_folder: arguments.each_folder.is_some(),
-        has_parameters: each.is_some() && lists::has_lists(&arguments.command),
+        is_each_folder: job.tasks.lists.each_folder.is_some(),
+        has_parameters: each.is_some() && lists::has_lists(job.tasks.command),
         each,
         patterns: files.patterns.clone(),
         // The project is sent only after the checks.
-        project: arguments.snapshot.has_project().then(Box::default),
+        project: job.snapshot.has_project().then(Box::default),
         ..StoredJob::default()
     }
 }
 
 /// Refuses a list that is too large for a stored job, before its tasks take time and memory.
 pub(super) fn check_list_size(
-    job: &StoredJob,
-    arguments: &SubmitArguments,
+    stored: &StoredJob,
+    kind: &JobKind<'_>,
     tasks: u64,
 ) -> anyhow::Result<()> {
     // Each task has at least the text around the command's placeholders.
     let fixed_bytes = |word: &String| {
         word.len().saturating_sub(placeholders(word).map(|(text, _)| text.len()).sum())
     };
-    let bytes_per_task: usize = job.command.iter().map(fixed_bytes).sum();
+    let bytes_per_task: usize = stored.command.iter().map(fixed_bytes).sum();
     let bytes = tasks.saturating_mul(bytes_per_task as u64);
 
-    if arguments.stage.is_some() {
+    if kind.stage().is_some() {
         return make::check_size(tasks, bytes);
     }
-    Ok(check_size(job, arguments.prune, tasks, bytes)?)
+    Ok(check_size(stored, kind.prunes(), tasks, bytes)?)
 }
 
 /// The error for an `--each` or `--each-folder` that selects no input.
@@ -113,28 +114,28 @@ pub(super) struct PendingJob {
 
 impl PendingJob {
     /// Sends the job's files, and shows its plan.
-    pub async fn plan(client: &Client, arguments: &SubmitArguments) -> anyhow::Result<PendingJob> {
-        let (stored, task_set) = StoredSubmission::begin(client, arguments).await?;
-        PendingJob::plan_tasks(client, arguments, stored, task_set).await
+    pub async fn plan(client: &Client, job: &ResolvedJob<'_>) -> anyhow::Result<PendingJob> {
+        let (stored, task_set) = StoredSubmission::begin(client, job).await?;
+        PendingJob::plan_tasks(client, job, stored, task_set).await
     }
 
     /// Like [`PendingJob::plan`], after [`StoredSubmission::begin`].
     pub async fn plan_tasks(
         client: &Client,
-        arguments: &SubmitArguments,
+        job: &ResolvedJob<'_>,
         stored: StoredSubmission,
         task_set: TasksToSubmit,
     ) -> anyhow::Result<PendingJob> {
         let earlier_remotes = stored.next_run.as_ref().and_then(|run| run.remotes.as_ref());
-        let destination = SubmitDestination::for_job(client, arguments, earlier_remotes).await?;
-        let (planned, origin) = stored.plan(client, arguments, task_set, &destination).await?;
+        let destination = SubmitDestination::for_job(client, job, earlier_remotes).await?;
+        let (planned, origin) = stored.plan(client, job, task_set, &destination).await?;
         Ok(PendingJob { planned, origin, destination })
     }
 
     pub async fn submit(
         self,
         client: &Client,
-        arguments: &SubmitArguments,
+        job: &ResolvedJob<'_>,
     ) -> anyhow::Result<CreatedJob> {
         let PendingJob { planned, origin, destination } = self;
         let run = SentRun::new(&planned.selected, origin);
@@ -142,9 +143,9 @@ impl PendingJob {
             StageId { job: run.job.to_ascii_lowercase(), folder: planned.results().cloned() };
         let results_before = planned.plan.result_files;
         let folder_warning = planned.foreign_files_warning();
-        let has_orphans = planned.selected.stored.iter().any(|job| !job.dropped.is_empty());
+        let has_orphans = planned.selected.stored.iter().any(|stored| !stored.dropped.is_empty());
 
-        let submitted = planned.submit(&RemoteCluster { client, after: &arguments.after }).await?;
+        let submitted = planned.submit(&RemoteCluster { client, after: &job.after }).await?;
         let recipe_serial = submitted.recipe_serial.unwrap_or_else(|error| {
             note!(
                 "warning: the job was submitted, but its results cannot be checked until you \
@@ -156,15 +157,15 @@ impl PendingJob {
         if let Some(warning) = folder_warning {
             note!("warning: {warning}");
         }
-        if has_orphans && !arguments.wait {
+        if has_orphans && !job.waits {
             stored_files::warn_about_orphans(client, &run.job).await;
         }
 
         // Without a serial, the coordinator refuses to prune, and says why.
         let request = PruneRequest { stage, recipe_serial: recipe_serial.unwrap_or_default() };
-        let pruning = arguments.prune.then_some(Pruning { request, results_before });
-        let resume = arguments.resume.then_some(StoredResume { pruning, recipe_serial });
-        let created = run.announce(client, arguments, &destination, &submitted.receipt).await;
+        let pruning = job.kind.prunes().then_some(Pruning { request, results_before });
+        let resume = job.resumes.then_some(StoredResume { pruning, recipe_serial });
+        let created = run.announce(client, job, &destination, &submitted.receipt).await;
         Ok(CreatedJob { resume, ..created })
     }
 }
@@ -184,27 +185,27 @@ impl StoredSubmission {
     /// Waits for the earlier stages if the tasks depend on what they store, and reads the tasks.
     pub async fn begin(
         client: &Client,
-        arguments: &SubmitArguments,
+        job: &ResolvedJob<'_>,
     ) -> anyhow::Result<(StoredSubmission, TasksToSubmit)> {
-        StoredSubmission::begin_with(client, arguments, None).await
+        StoredSubmission::begin_with(client, job, None).await
     }
 
     /// Like [`StoredSubmission::begin`]. `--each` selects among `local_files`, if they are given.
     pub async fn begin_with(
         client: &Client,
-        arguments: &SubmitArguments,
+        job: &ResolvedJob<'_>,
         local_files: Option<Vec<String>>,
     ) -> anyhow::Result<(StoredSubmission, TasksToSubmit)> {
-        let selection = arguments.file_selection();
-        if selection.is_some() || arguments.resume {
-            await_earlier_stages(client, arguments).await?;
+        let selection = job.kind.file_selection();
+        if selection.is_some() || job.resumes {
+            await_earlier_stages(client, job).await?;
         }
         let mut orphan_warnings = Vec::new();
-        for stage in &arguments.after {
+        for stage in &job.after {
             orphan_warnings.extend(check_results_of(client, &stage.id).await?);
         }
 
-        let option = if arguments.each_folder.is_some() { "--each-folder" } else { "--each" };
+        let option = if job.tasks.lists.each_folder.is_some() { "--each-folder" } else { "--each" };
         let mut rows = None;
         if let Some(selection) = selection {
             // A length only tells an empty file from the marker of a stored folder.
@@ -214,12 +215,12 @@ impl StoredSubmission {
             };
             rows = Some(select_rows(selection, lengths, option)?);
         }
-        let next_run = match &arguments.id {
-            Some(job) if arguments.resume => super::resume::fetch_next_run(client, job).await?,
-            _ => None,
+        let next_run = match job.resumed_id() {
+            Some(id) => super::resume::fetch_next_run(client, id).await?,
+            None => None,
         };
 
-        let task_set = TasksToSubmit::read(arguments, rows)?;
+        let task_set = TasksToSubmit::read(job, rows)?;
         Ok((StoredSubmission { next_run, orphan_warnings, unsent_changes: Vec::new() }, task_set))
     }
 
@@ -228,29 +229,29 @@ impl StoredSubmission {
     pub async fn plan(
         self,
         client: &Client,
-        arguments: &SubmitArguments,
+        job: &ResolvedJob<'_>,
         task_set: TasksToSubmit,
         destination: &SubmitDestination,
     ) -> anyhow::Result<(PlannedJob, FileOrigins)> {
         let PreparedJob { submission, origin, local_files, .. } =
-            PreparedJob::build(client, arguments, task_set, destination).await?;
-        let job = submission.id.clone();
+            PreparedJob::build(client, job, task_set, destination).await?;
+        let id = submission.id.clone();
         let request = PlanRequest {
             submission,
-            resumes: arguments.resume,
+            resumes: job.resumes,
             next_run: self.next_run.as_ref().map(|run| run.id.clone()),
-            prunes: arguments.prune,
+            prunes: job.kind.prunes(),
             // `lote run` gives an account only of a job that stores results.
-            waits: arguments.wait && !arguments.store.is_empty(),
-            is_table: arguments.table.is_some(),
+            waits: job.waits && !job.store.is_empty(),
+            is_table: job.tasks.lists.table.is_some(),
             sent_files: local_files.sent,
             local: LocalFacts {
-                origin: arguments.stage.as_ref().map(|stage| stage.origin.clone()),
-                sets_aside: arguments.stage.is_some(),
+                origin: job.kind.stage().map(|stage| stage.origin.clone()),
+                sets_aside: job.kind.stage().is_some(),
                 ..local_files.facts
             },
         };
-        let cluster = RemoteCluster { client, after: &arguments.after };
+        let cluster = RemoteCluster { client, after: &job.after };
         let mut planned = PlannedJob::new(&cluster, request).await?;
         self.add_unsent_changes(&mut planned.plan);
 
@@ -258,8 +259,8 @@ impl StoredSubmission {
         if let Some(resume) = &plan.resume
             && (planned.is_resumed() || resume.to_run() < resume.reasons.len() as u64)
         {
-            labels::look_up(client, &job).await;
-            note!("resuming {}: {}", labels::label(&job), describe(resume));
+            labels::look_up(client, &id).await;
+            note!("resuming {}: {}", labels::label(&id), describe(resume));
         }
         let warnings = if planned.has_recipe() { &plan.warnings } else { &self.orphan_warnings };
         stored_files::print_remarks(warnings, &plan.notes);
@@ -325,22 +326,22 @@ pub(super) async fn warn_about_widened_input(client: &Client, widened: &WidenedI
     );
 }
 
-async fn await_earlier_stages(client: &Client, arguments: &SubmitArguments) -> anyhow::Result<()> {
+async fn await_earlier_stages(client: &Client, job: &ResolvedJob<'_>) -> anyhow::Result<()> {
     let needs_whole_job = |stage: &AfterSpec| {
         stage.task.is_none()
             && ![DependencyEvent::Each, DependencyEvent::Started].contains(&stage.until)
     };
     ensure!(
-        arguments.after.iter().all(needs_whole_job) && !arguments.when.after_any,
+        job.after.iter().all(needs_whole_job) && !job.when.after_any,
         "with `--each {STORAGE_PREFIX}…` or --resume, the tasks depend on all that the jobs of \
          --after store, so --after-any, `JOB/TASK`, `JOB:each` and `JOB:started` cannot be used; \
          write --after JOB"
     );
 
-    for AfterSpec { id, .. } in &arguments.after {
+    for AfterSpec { id, .. } in &job.after {
         let mut runs = fetch_runs(client, id).await.context("--after")?;
         if runs.active + runs.running > 0 && runs.state != JobState::Completed {
-            if arguments.dry_run {
+            if job.settings.dry_run {
                 note!("warning: job `{id}` has not ended, so other tasks may have to run then");
                 continue;
             }

@@ -5,7 +5,7 @@ use crate::submit::prepare::SubmitDestination;
 use crate::submit::resume::ResumedJob;
 use crate::submit::send::warn_about_inputs;
 use crate::submit::stored_job::StoredSubmission;
-use crate::submit::{SubmitArguments, TasksToSubmit};
+use crate::submit::{ResolvedJob, TasksToSubmit};
 use lote_api::stored_jobs::resume::RunReason;
 use lote_api::stored_jobs::submitting::PlannedJob;
 use lote_api::submission::{Submission, SubmissionTasks};
@@ -22,29 +22,27 @@ use serde_json::json;
 use std::process::ExitCode;
 
 /// Needs a cluster only with `--resume` or `lote:` paths.
-pub async fn print(arguments: &SubmitArguments) -> anyhow::Result<ExitCode> {
-    if arguments.is_stored_job() {
-        let client = client(&arguments.common)?;
-        let (stored, task_set) = StoredSubmission::begin(&client, arguments).await?;
-        let destination = SubmitDestination::find(&client, arguments, None).await?;
-        let (planned, _) = stored.plan(&client, arguments, task_set.clone(), &destination).await?;
+pub async fn print(job: &ResolvedJob<'_>) -> anyhow::Result<ExitCode> {
+    if job.kind.is_stored() {
+        let client = client(job.common)?;
+        let (stored, task_set) = StoredSubmission::begin(&client, job).await?;
+        let destination = SubmitDestination::find(&client, job, None).await?;
+        let (planned, _) = stored.plan(&client, job, task_set.clone(), &destination).await?;
         print_effects(&planned);
-        return print_planned(arguments, task_set, planned);
+        return print_planned(job, task_set, planned);
     }
 
-    let mut task_set = TasksToSubmit::from_arguments(arguments)?;
-    let resumed = match &arguments.id {
-        Some(job) if arguments.resume => {
-            ResumedJob::find(&client(&arguments.common)?, job, arguments, &mut task_set).await?
-        }
-        _ => None,
+    let mut task_set = TasksToSubmit::from_job(job)?;
+    let resumed = match job.resumed_id() {
+        Some(id) => ResumedJob::find(&client(job.common)?, id, job, &mut task_set).await?,
+        None => None,
     };
-    print_commands(arguments, &task_set, resumed.as_ref(), Vec::new())
+    print_commands(job, &task_set, resumed.as_ref(), Vec::new())
 }
 
 /// Of a stored job that is resumed, prints only the tasks that have to run, each with its reason.
 pub(in crate::submit) fn print_planned(
-    arguments: &SubmitArguments,
+    job: &ResolvedJob<'_>,
     mut task_set: TasksToSubmit,
     planned: PlannedJob,
 ) -> anyhow::Result<ExitCode> {
@@ -53,33 +51,33 @@ pub(in crate::submit) fn print_planned(
         task_set.tasks.retain(|index| plan.reasons[index].is_some());
         reasons.extend(plan.reasons.into_iter().flatten());
     }
-    print_commands(arguments, &task_set, None, reasons)
+    print_commands(job, &task_set, None, reasons)
 }
 
 fn print_commands(
-    arguments: &SubmitArguments,
+    job: &ResolvedJob<'_>,
     task_set: &TasksToSubmit,
     resumed: Option<&ResumedJob>,
     reasons: Vec<RunReason>,
 ) -> anyhow::Result<ExitCode> {
     let TasksToSubmit { tasks, command, .. } = task_set;
-    let output = arguments.output.templates();
+    let output = job.tasks.output.templates();
     let lines: Box<dyn Iterator<Item = String>> = match tasks {
         SubmissionTasks::One => {
-            Box::new(std::iter::once(command_line(arguments, "1", command, &output)))
+            Box::new(std::iter::once(command_line(job.tasks.source, "1", command, &output)))
         }
         SubmissionTasks::Numbers { ranges, width } => {
             Box::new(ranges.iter().flat_map(|range| range.numbers()).map(|number| {
                 let id = format!("{number:0width$}", width = *width);
                 let argv: Vec<String> = command.iter().map(|word| fill_plain(word, &id)).collect();
-                command_line(arguments, &id, &argv, &output)
+                command_line(job.tasks.source, &id, &argv, &output)
             }))
         }
         SubmissionTasks::List { first, entries } => {
             let ids = resumed.into_iter().flat_map(ResumedJob::task_ids).copied().chain(*first..);
             Box::new(ids.zip(entries).map(|(id, entry)| {
                 command_line(
-                    arguments,
+                    job.tasks.source,
                     &id.to_string(),
                     &entry.command,
                     entry.output.as_deref().unwrap_or(&output),
@@ -93,7 +91,7 @@ fn print_commands(
         Some(reason) => format!("{line}  # {}", reason.text()),
         None => line,
     });
-    match arguments.common.output {
+    match job.common.output {
         OutputFormat::Json => print_json_value(&json!({ "commands": Vec::from_iter(lines) }))?,
         OutputFormat::Text => lines.for_each(|line| outln!("{line}")),
     }
@@ -138,17 +136,12 @@ fn first_inputs(submission: &Submission) -> Option<Vec<String>> {
     })
 }
 
-fn command_line(
-    arguments: &SubmitArguments,
-    id: &str,
-    argv: &[String],
-    output: &OutputTo,
-) -> String {
+fn command_line(source: CommandSource, id: &str, argv: &[String], output: &OutputTo) -> String {
     // A script may pipe the lines into a shell that lacks `$'…'`.
     let is_shown = stdout_is_terminal();
     let quote = if is_shown { shell::quote_for_terminal } else { shell::quote_for_shell };
 
-    let mut line = match (arguments.command_source(), argv.last()) {
+    let mut line = match (source, argv.last()) {
         (CommandSource::Script, _) => quote(&[&[SCRIPT_FILE.to_owned()], argv].concat()),
         (CommandSource::Words, _) | (_, None) => quote(argv),
         (_, Some(script)) if is_shown && script.contains(is_terminal_control) => quote(argv),

@@ -1,7 +1,7 @@
 //! Finds the mistakes with which a job succeeds, but reads or stores other files than the user
 //! means, and paths that were given to the wrong option. Pure.
 
-use crate::submit::SubmitArguments;
+use crate::submit::job_kind::KindOptions;
 use anyhow::bail;
 use lote_api::submission::Submission;
 use lote_api::submission::warnings::{find_variables, unused_versions};
@@ -33,15 +33,14 @@ pub(in crate::submit) fn check(
 /// Refuses file options that cannot work, and returns warnings about doubtful ones. `exists` says
 /// whether the submitter has a file.
 pub(in crate::submit) fn check_options(
-    arguments: &SubmitArguments,
+    KindOptions { files, lists, place, .. }: KindOptions<'_>,
     exists: impl Fn(&Path) -> bool,
 ) -> anyhow::Result<Vec<String>> {
-    let SubmitArguments { files, each, table, place, .. } = arguments;
     let local_paths = [
         ("--file", files.files.as_slice()),
         ("--folder", files.folder.as_slice()),
-        ("--each", each.as_slice()),
-        ("--table", table.as_slice()),
+        ("--each", lists.each.as_slice()),
+        ("--table", lists.table.as_slice()),
     ];
     for (option, paths) in local_paths {
         for path in paths.iter().filter(|path| !exists(path)) {

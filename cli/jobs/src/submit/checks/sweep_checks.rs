@@ -7,7 +7,7 @@
 mod placeholders;
 mod shell_syntax;
 
-use crate::submit::SubmitArguments;
+use crate::submit::TaskTemplate;
 use crate::submit::column_names::used_columns;
 use crate::submit::command_source::CommandSource;
 use crate::submit::slurm::parse_directives;
@@ -20,36 +20,36 @@ pub(in crate::submit) use shell_syntax::SHELLS;
 use shell_syntax::find_shell_script;
 use std::collections::BTreeSet;
 
-pub fn check_list(arguments: &SubmitArguments, sweep: &Sweep) -> anyhow::Result<Vec<String>> {
-    let mut warnings = placeholders::check_list(arguments, sweep)?;
-    warnings.extend(check_columns(arguments, sweep)?);
-    warnings.extend(shell_syntax::check_list(arguments, &sweep.list));
-    warnings.extend(check_parallel_habits(arguments, sweep));
-    warnings.extend(check_joined_values(arguments, sweep));
-    warnings.extend(check_directives(arguments));
+pub fn check_list(tasks: &TaskTemplate<'_>, sweep: &Sweep) -> anyhow::Result<Vec<String>> {
+    let mut warnings = placeholders::check_list(tasks, sweep)?;
+    warnings.extend(check_columns(tasks, sweep)?);
+    warnings.extend(shell_syntax::check_list(tasks, &sweep.list));
+    warnings.extend(check_parallel_habits(tasks, sweep));
+    warnings.extend(check_joined_values(tasks, sweep));
+    warnings.extend(check_directives(tasks));
 
-    let tasks = || (1..).zip(&sweep.list.entries);
+    let rows = || (1..).zip(&sweep.list.entries);
     let mut outputs = replaced_outputs(&sweep.output);
     let shared = outputs.find_map(|path| {
-        find_duplicate(tasks().map(|(number, values)| fill_path(path, values, number)))
+        find_duplicate(rows().map(|(number, values)| fill_path(path, values, number)))
     });
     warnings.extend(shared.map(|path| shared_output_warning(&path)));
 
-    let shared = find_shared_redirection(arguments, sweep);
+    let shared = find_shared_redirection(tasks, sweep);
     warnings.extend(shared.map(|path| shared_redirection_warning(&path)));
     Ok(warnings)
 }
 
 /// Checks a range or a single task.
-pub fn check_without_list(arguments: &SubmitArguments, is_input_piped: bool) -> Vec<String> {
-    let mut warnings = placeholders::check_without_list(arguments, is_input_piped);
-    warnings.extend(shell_syntax::check_range(arguments));
+pub fn check_without_list(tasks: &TaskTemplate<'_>, is_input_piped: bool) -> Vec<String> {
+    let mut warnings = placeholders::check_without_list(tasks, is_input_piped);
+    warnings.extend(shell_syntax::check_range(tasks));
 
-    if arguments.array.as_ref().is_some_and(|numbers| numbers.count() > 1) {
-        let output = arguments.output.templates();
+    if tasks.array.is_some_and(|numbers| numbers.count() > 1) {
+        let output = tasks.output.templates();
         warnings.extend(replaced_outputs(&output).next().map(shared_output_warning));
-        let files = find_shell_script(&arguments.command)
-            .map(|script| replaced_files(arguments, script))
+        let files = find_shell_script(tasks.command)
+            .map(|script| replaced_files(tasks, script))
             .unwrap_or_default();
         warnings.extend(
             files
@@ -62,18 +62,19 @@ pub fn check_without_list(arguments: &SubmitArguments, is_input_piped: bool) -> 
 }
 
 /// The hint for a line of shell whose pipe would hide a crash.
-pub fn pipefail_hint(arguments: &SubmitArguments, sweep: Option<&Sweep>) -> Option<String> {
-    let hides_failure = |line: &String| {
+pub fn pipefail_hint(tasks: &TaskTemplate<'_>, sweep: Option<&Sweep>) -> Option<String> {
+    let hides_failure = |line: &str| {
         line.contains('|') && !line.contains("pipefail") && ShellLine::parse(line).has_pipe()
     };
-    let is_needed = match arguments.command_source() {
-        CommandSource::ShellLine => arguments.shell.iter().any(hides_failure),
-        CommandSource::InputLines => sweep?.list.entries.iter().flatten().any(hides_failure),
+    let is_needed = match tasks.source {
+        CommandSource::ShellLine => tasks.shell_line.is_some_and(hides_failure),
+        CommandSource::InputLines => {
+            sweep?.list.entries.iter().flatten().any(|line| hides_failure(line))
+        }
         CommandSource::Words | CommandSource::Script => false,
     };
 
-    let condition =
-        if arguments.image.is_some() { ", if the image's `sh` supports that" } else { "" };
+    let condition = if tasks.has_image { ", if the image's `sh` supports that" } else { "" };
     is_needed.then(|| {
         format!(
             "a task succeeds even if a command before `|` fails; to detect such a failure, begin \
@@ -83,16 +84,16 @@ pub fn pipefail_hint(arguments: &SubmitArguments, sweep: Option<&Sweep>) -> Opti
 }
 
 /// Finds arguments that Lote accepts, but reads differently from GNU parallel.
-fn check_parallel_habits(arguments: &SubmitArguments, sweep: &Sweep) -> Option<String> {
-    if arguments.command_source() == CommandSource::Words {
-        let program = arguments.command.first()?;
-        if arguments.no_stdin && program.parse::<u32>().is_ok() {
+fn check_parallel_habits(tasks: &TaskTemplate<'_>, sweep: &Sweep) -> Option<String> {
+    if tasks.source == CommandSource::Words {
+        let program = tasks.command.first()?;
+        if tasks.typed.has("no_stdin") && program.parse::<u32>().is_ok() {
             return Some(format!(
                 "`{program}` is treated as the name of a program, because -n takes no number in \
                  Lote; each task gets one value from each list"
             ));
         }
-        if arguments.header.is_some() && program == ":" {
+        if tasks.lists.header.is_some() && program == ":" {
             return Some(
                 "`:` is treated as the name of a program; remove it, and use --table FILE for \
                  named columns"
@@ -102,7 +103,7 @@ fn check_parallel_habits(arguments: &SubmitArguments, sweep: &Sweep) -> Option<S
     }
 
     // Among several values, one with a line break is more likely a file's name.
-    let is_from_arguments = !arguments.null && arguments.list_file().is_none();
+    let is_from_arguments = !tasks.lists.null && tasks.list_file().is_none();
     let is_one_text = matches!(&sweep.list.entries[..], [only] if only.concat().contains('\n'));
     (is_from_arguments && is_one_text).then(|| {
         "the value after `:::` has several lines, but creates only one task; use `:::: FILE` to \
@@ -112,10 +113,9 @@ fn check_parallel_habits(arguments: &SubmitArguments, sweep: &Sweep) -> Option<S
 }
 
 /// With several lists, GNU parallel makes two arguments of `{}.out`, where Lote makes one.
-fn check_joined_values(arguments: &SubmitArguments, sweep: &Sweep) -> Option<String> {
-    let has_several_lists =
-        arguments.list_file().is_none() && sweep.list.entries.first()?.len() > 1;
-    if arguments.command_source() != CommandSource::Words || !has_several_lists {
+fn check_joined_values(tasks: &TaskTemplate<'_>, sweep: &Sweep) -> Option<String> {
+    let has_several_lists = tasks.list_file().is_none() && sweep.list.entries.first()?.len() > 1;
+    if tasks.source != CommandSource::Words || !has_several_lists {
         return None;
     }
 
@@ -129,12 +129,12 @@ fn check_joined_values(arguments: &SubmitArguments, sweep: &Sweep) -> Option<Str
 }
 
 /// The directives of a script are read only if nothing follows the options.
-fn check_directives(arguments: &SubmitArguments) -> Option<String> {
-    if arguments.command_source() != CommandSource::Script || arguments.command.is_empty() {
+fn check_directives(tasks: &TaskTemplate<'_>) -> Option<String> {
+    if tasks.source != CommandSource::Script || tasks.command.is_empty() {
         return None;
     }
 
-    let script = String::from_utf8_lossy(arguments.input.as_ref()?);
+    let script = String::from_utf8_lossy(tasks.input.as_ref()?);
     (!parse_directives(&script).is_empty()).then(|| {
         "the #SBATCH lines are ignored in a script that is read with --stdin; give the script's \
          file name as the command instead"
@@ -143,11 +143,11 @@ fn check_directives(arguments: &SubmitArguments) -> Option<String> {
 }
 
 /// Finds a file that the `>` of several tasks replaces.
-fn find_shared_redirection(arguments: &SubmitArguments, sweep: &Sweep) -> Option<String> {
+fn find_shared_redirection(tasks: &TaskTemplate<'_>, sweep: &Sweep) -> Option<String> {
     let entries = &sweep.list.entries;
-    if arguments.command_source() == CommandSource::InputLines {
+    if tasks.source == CommandSource::InputLines {
         let lines = entries.iter().map(|values| values.join(" "));
-        let files = lines.flat_map(|line| BTreeSet::from_iter(replaced_files(arguments, &line)));
+        let files = lines.flat_map(|line| BTreeSet::from_iter(replaced_files(tasks, &line)));
         return find_duplicate(files);
     }
 
@@ -159,13 +159,13 @@ fn find_shared_redirection(arguments: &SubmitArguments, sweep: &Sweep) -> Option
         }
     };
     let script = find_shell_script(&sweep.list.command)?;
-    replaced_files(arguments, script).into_iter().find_map(|path| {
-        let tasks = (1..).zip(entries);
-        find_duplicate(tasks.map(|(number, values)| fill_file_name(&path, number, values)))
+    replaced_files(tasks, script).into_iter().find_map(|path| {
+        let rows = (1..).zip(entries);
+        find_duplicate(rows.map(|(number, values)| fill_file_name(&path, number, values)))
     })
 }
 
-fn check_columns(arguments: &SubmitArguments, sweep: &Sweep) -> anyhow::Result<Option<String>> {
+fn check_columns(tasks: &TaskTemplate<'_>, sweep: &Sweep) -> anyhow::Result<Option<String>> {
     let width = sweep.list.entries.iter().map(Vec::len).max().unwrap_or(0);
     let command = if sweep.list.is_plain { &[] } else { &sweep.list.command[..] };
 
@@ -178,7 +178,7 @@ fn check_columns(arguments: &SubmitArguments, sweep: &Sweep) -> anyhow::Result<O
                 "the highest numbered placeholder is `{{{width}}}`. If you meant a repeat count in \
                  a regular expression, write `{{3,3}}` instead of `{{3}}`"
             );
-            ensure!(arguments.shell.is_none(), "there is no value for `{text}`: {reason}");
+            ensure!(tasks.shell_line.is_none(), "there is no value for `{text}`: {reason}");
             return Ok(Some(format!("`{text}` becomes empty: {reason}")));
         }
     }
@@ -195,9 +195,8 @@ fn replaced_outputs(output: &OutputTo) -> impl Iterator<Item = &str> {
 }
 
 /// The files that a script replaces, unless each task is likely to have a folder of its own.
-fn replaced_files(arguments: &SubmitArguments, script: &str) -> Vec<String> {
-    let has_scratch_folder =
-        !arguments.place.is_shared() && (arguments.has_files() || arguments.image.is_some());
+fn replaced_files(tasks: &TaskTemplate<'_>, script: &str) -> Vec<String> {
+    let has_scratch_folder = tasks.wants_scratch_folder && !tasks.is_in_shared_folder;
     if has_scratch_folder || script.split([' ', ';', '&', '(', '\n']).any(|word| word == "cd") {
         return Vec::new();
     }

@@ -1,11 +1,9 @@
 //! Decides where a job's command comes from, and what becomes of standard input.
 
-use crate::submit::{SubmitArguments, file_warnings, lists, notify, stdin};
+use crate::submit::{SubmitArguments, lists, stdin};
 use anyhow::{bail, ensure};
-use lote_client::secret_arguments;
 use lote_terminal::note;
 use std::io::IsTerminal;
-use std::path::Path;
 
 /// What the tasks of a job run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,6 +23,13 @@ pub(in crate::submit) fn is_empty_command(text: &str) -> bool {
     text.lines().map(str::trim_start).all(|line| line.is_empty() || line.starts_with('#'))
 }
 
+/// The command that runs a line of shell.
+pub(in crate::submit) fn shell_command(line: &str, has_image: bool) -> Vec<String> {
+    // Many images have no bash.
+    let shell = if has_image { "/bin/sh" } else { "bash" };
+    [shell, "-c", line].map(str::to_owned).into()
+}
+
 impl SubmitArguments {
     pub(in crate::submit) fn command_source(&self) -> CommandSource {
         match self.command.first() {
@@ -42,13 +47,6 @@ impl SubmitArguments {
             CommandSource::ShellLine => self.shell.as_ref(),
             CommandSource::InputLines | CommandSource::Script => None,
         }
-    }
-
-    /// The command that runs a line of shell.
-    pub(in crate::submit) fn shell_command(&self, line: &str) -> Vec<String> {
-        // Many images have no bash.
-        let shell = if self.image.is_some() { "/bin/sh" } else { "bash" };
-        [shell, "-c", line].map(str::to_owned).into()
     }
 
     /// Tells the user of input that `lote job submit` would leave unread.
@@ -77,18 +75,8 @@ impl SubmitArguments {
         Ok(())
     }
 
-    /// Reads standard input if it is the script or the command's input. First re-executes the
-    /// program if the arguments contain a secret.
-    pub(in crate::submit) fn take_input(&mut self) -> anyhow::Result<()> {
-        if self.notify.as_deref().is_some_and(notify::is_url) {
-            secret_arguments::hide_argument("--notify", notify::VARIABLE, self.command.len())?;
-        }
-        self.add_shell()?;
-        self.check_options_of_kind()?;
-        for warning in file_warnings::check_options(self, Path::exists)? {
-            note!("warning: {warning}");
-        }
-
+    /// Reads standard input if it is the script or the command's input.
+    pub(in crate::submit) fn read_input(&self) -> anyhow::Result<Option<Vec<u8>>> {
         if self.command_source() == CommandSource::Script {
             ensure!(
                 !(self.command.is_empty() && std::io::stdin().is_terminal()),
@@ -100,15 +88,15 @@ impl SubmitArguments {
                 !script.trim_ascii().is_empty(),
                 "there is nothing to run: the script on standard input is empty"
             );
-            self.input = Some(script);
-        } else if self.stdin {
-            self.input = Some(stdin::read()?).filter(|input| !input.is_empty());
+            return Ok(Some(script));
         }
-        Ok(())
+
+        let input = if self.stdin { stdin::read()? } else { Vec::new() };
+        Ok((!input.is_empty()).then_some(input))
     }
 
     /// Puts the shell and the line of `--shell` before the command's lists.
-    fn add_shell(&mut self) -> anyhow::Result<()> {
+    pub(in crate::submit) fn add_shell(&mut self) -> anyhow::Result<()> {
         let Some(line) = &self.shell else { return Ok(()) };
         if let Some(word) = self.command.first().filter(|word| !lists::is_list_separator(word)) {
             bail!(
@@ -124,8 +112,8 @@ impl SubmitArguments {
             "there is nothing to run: the --shell argument contains no command"
         );
 
-        let shell_command = self.shell_command(line);
-        self.command.splice(..0, shell_command);
+        let words = shell_command(line, self.image.is_some());
+        self.command.splice(..0, words);
         Ok(())
     }
 }

@@ -5,7 +5,7 @@ use crate::find_script::find_script;
 use crate::sent_files::FileSet;
 use crate::sent_files::collect::matches_pattern;
 use crate::snapshot::missing_program::is_executable;
-use crate::submit::SubmitArguments;
+use crate::submit::ResolvedJob;
 use crate::submit::workdir_and_env::PlaceArguments;
 use anyhow::Context;
 use lote_client::text_encoding;
@@ -33,13 +33,13 @@ impl CommandWithFiles {
     /// Builds the command line and collects its files. `command` is the command without its `:::`
     /// lists.
     pub fn new(
-        arguments: &SubmitArguments,
+        job: &ResolvedJob<'_>,
         command: &[String],
         place: &PlaceArguments,
     ) -> anyhow::Result<CommandWithFiles> {
-        let mut files = FileSet::from_options(&arguments.files)?;
+        let mut files = FileSet::from_options(job.files)?;
         let Some(program) = command.first() else {
-            return CommandWithFiles::for_script(arguments, files);
+            return CommandWithFiles::for_script(job, files);
         };
 
         if command.len() == 1
@@ -53,8 +53,7 @@ impl CommandWithFiles {
             );
         }
 
-        if arguments.is_sweep()
-            && std::env::var_os(format!("{FUNCTION_PREFIX}{program}%%")).is_some()
+        if job.tasks.is_sweep && std::env::var_os(format!("{FUNCTION_PREFIX}{program}%%")).is_some()
         {
             note!(
                 "`{program}` is treated as the name of a program; to call your shell's function, \
@@ -67,17 +66,17 @@ impl CommandWithFiles {
             note_windows_line_endings(Path::new(program));
         }
 
-        if !place.is_shared() && arguments.files.earlier().is_none() {
-            for file in named_files(command, &arguments.collect, !arguments.has_files()) {
+        if !place.is_shared() && job.files.earlier().is_none() {
+            for file in named_files(command, job.collect, !job.has_files()) {
                 files.add(file)?;
             }
-            if arguments.command_source() == CommandSource::InputLines {
-                let inputs = named_files(&arguments.command, &[], true).into_iter();
+            if job.tasks.source == CommandSource::InputLines {
+                let inputs = named_files(job.tasks.command, &[], true).into_iter();
                 inputs.filter(|file| is_executable(file)).try_for_each(|file| files.add(file))?;
             }
         }
 
-        let start = match &arguments.input {
+        let start = match &job.tasks.input {
             Some(input) => {
                 files.add_text(INPUT_FILE, input.clone());
                 ProgramKind::CommandWithInput
@@ -88,12 +87,9 @@ impl CommandWithFiles {
     }
 
     /// The command of a job whose script is sent along as text.
-    fn for_script(
-        arguments: &SubmitArguments,
-        mut files: FileSet,
-    ) -> anyhow::Result<CommandWithFiles> {
-        let script = arguments.input.clone().context("there is no command and no script to run")?;
-        let (script, command) = match &arguments.batch {
+    fn for_script(job: &ResolvedJob<'_>, mut files: FileSet) -> anyhow::Result<CommandWithFiles> {
+        let script = job.tasks.input.clone().context("there is no command and no script to run")?;
+        let (script, command) = match job.kind.slurm() {
             // `sbatch` has decoded its file, and the text of `--wrap` stays as it was typed.
             Some(slurm) => (script, slurm.command.clone()),
             None => (text_encoding::normalize_script(script), vec![SCRIPT_FILE.to_owned()]),
@@ -102,7 +98,7 @@ impl CommandWithFiles {
             if script.starts_with(b"#!") { ProgramKind::Script } else { ProgramKind::ShellScript };
 
         files.add_text(SCRIPT_FILE, script);
-        if let Some(input) = arguments.batch.as_ref().and_then(|slurm| slurm.input.clone()) {
+        if let Some(input) = job.kind.slurm().and_then(|slurm| slurm.input.clone()) {
             files.add_text(INPUT_FILE, input);
         }
         Ok(CommandWithFiles { start, command, files })

@@ -1,12 +1,13 @@
 //! Turns a command and its range, lists or table into the tasks of a job.
 
-use super::command_source::{CommandSource, is_empty_command};
+use super::command_source::{CommandSource, is_empty_command, shell_command};
 use super::lists::{self, SweepList};
 use super::table::Header;
 use crate::snapshot::missing_program::{is_executable, is_in_search_path};
-use crate::submit::{SubmitArguments, column_names, stdin, stored_job, sweep_checks, table_rows};
+use crate::submit::{
+    ResolvedJob, TaskTemplate, column_names, stdin, stored_job, sweep_checks, table_rows,
+};
 use anyhow::{bail, ensure};
-use clap::Args;
 use lote_api::submission::SubmissionTasks;
 use lote_terminal::output::one_line;
 use lote_terminal::{Output, note};
@@ -49,31 +50,31 @@ pub(in crate::submit) struct Sweep {
 
 impl TasksToSubmit {
     /// Reads the lists, and prints warnings about them.
-    pub fn from_arguments(arguments: &SubmitArguments) -> anyhow::Result<TasksToSubmit> {
-        TasksToSubmit::read(arguments, None)
+    pub fn from_job(job: &ResolvedJob<'_>) -> anyhow::Result<TasksToSubmit> {
+        TasksToSubmit::read(job, None)
     }
 
-    /// Like [`TasksToSubmit::from_arguments`]. `stored_rows` are the files of `--each lote:…`.
+    /// Like [`TasksToSubmit::from_job`]. `stored_rows` are the files of `--each lote:…`.
     pub fn read(
-        arguments: &SubmitArguments,
+        job: &ResolvedJob<'_>,
         stored_rows: Option<Vec<Vec<String>>>,
     ) -> anyhow::Result<TasksToSubmit> {
-        check_lists(arguments)?;
+        check_lists(job)?;
 
-        if let Some(mut sweep) = Sweep::read(arguments, stored_rows)? {
-            if arguments.is_stored_job() {
-                let job = stored_job::from_options(arguments, &sweep.list.command, &sweep.files);
-                stored_job::check_list_size(&job, arguments, sweep.list.entries.len() as u64)?;
+        if let Some(mut sweep) = Sweep::read(job, stored_rows)? {
+            if job.kind.is_stored() {
+                let stored = stored_job::from_options(job, &sweep.list.command, &sweep.files);
+                stored_job::check_list_size(&stored, &job.kind, sweep.list.entries.len() as u64)?;
             }
 
-            print_warnings(&sweep_checks::check_list(arguments, &sweep)?);
-            print_pipefail_hint(arguments, Some(&sweep));
-            let mut entries = sweep.entries(arguments)?;
+            print_warnings(&sweep_checks::check_list(&job.tasks, &sweep)?);
+            print_pipefail_hint(&job.tasks, Some(&sweep));
+            let mut entries = sweep.entries(job)?;
             let widened = sweep.files.find_widened_input(&sweep.list.entries);
             let widened_input =
                 widened.map(|(row, folder)| WidenedInput { row: row.join(","), folder });
 
-            sweep.move_rows_into(&mut entries, arguments)?;
+            sweep.move_rows_into(&mut entries, job)?;
             return Ok(TasksToSubmit {
                 tasks: SubmissionTasks::List { first: 1, entries },
                 command: sweep.list.command,
@@ -82,19 +83,22 @@ impl TasksToSubmit {
             });
         }
 
-        let is_input_piped = stdin::detect() != stdin::StdinOwnership::None;
-        print_warnings(&sweep_checks::check_without_list(arguments, is_input_piped));
-        print_pipefail_hint(arguments, None);
+        // Slurm's commands print no notes of their own, because programs parse their output.
+        if job.kind.slurm().is_none() {
+            let is_input_piped = stdin::detect() != stdin::StdinOwnership::None;
+            print_warnings(&sweep_checks::check_without_list(&job.tasks, is_input_piped));
+        }
+        print_pipefail_hint(&job.tasks, None);
 
-        let tasks = match &arguments.array {
+        let tasks = match job.tasks.array {
             Some(numbers) => SubmissionTasks::Numbers {
                 ranges: numbers.ranges().to_vec(),
                 width: numbers.width(),
             },
             None => SubmissionTasks::One,
         };
-        let files = file_templates(arguments);
-        Ok(TasksToSubmit { tasks, command: arguments.command.clone(), files, widened_input: None })
+        let files = file_templates(job);
+        Ok(TasksToSubmit { tasks, command: job.tasks.command.to_vec(), files, widened_input: None })
     }
 
     /// The stored inputs of each task of a stored job, with their placeholders filled.
@@ -125,13 +129,13 @@ pub(in crate::submit) fn list_entries(tasks: &SubmissionTasks) -> &[SweepEntry] 
 }
 
 /// The input that `--each lote:…` implies comes first.
-fn file_templates(arguments: &SubmitArguments) -> FileTemplates {
-    let name = if lists::has_lists(&arguments.command) { "{1}" } else { "{}" };
-    let implied = arguments.file_selection().map(|selection| selection.input_for(name));
-    let typed = arguments.files.inputs.iter().map(|input| without_prefix(input).to_owned());
+fn file_templates(job: &ResolvedJob<'_>) -> FileTemplates {
+    let name = if lists::has_lists(job.tasks.command) { "{1}" } else { "{}" };
+    let implied = job.kind.file_selection().map(|selection| selection.input_for(name));
+    let typed = job.files.inputs.iter().map(|input| without_prefix(input).to_owned());
     FileTemplates {
         inputs: implied.into_iter().chain(typed).collect(),
-        patterns: arguments.store.patterns.clone(),
+        patterns: job.store.patterns.clone(),
     }
 }
 
@@ -142,9 +146,9 @@ fn print_warnings(warnings: &[String]) {
 }
 
 /// The line does what a shell does, so the hint is left out of the logs of scripts.
-fn print_pipefail_hint(arguments: &SubmitArguments, sweep: Option<&Sweep>) {
+fn print_pipefail_hint(tasks: &TaskTemplate<'_>, sweep: Option<&Sweep>) {
     if Output::Stderr.is_terminal()
-        && let Some(hint) = sweep_checks::pipefail_hint(arguments, sweep)
+        && let Some(hint) = sweep_checks::pipefail_hint(tasks, sweep)
     {
         note!("hint: {hint}");
     }
@@ -152,9 +156,9 @@ fn print_pipefail_hint(arguments: &SubmitArguments, sweep: Option<&Sweep>) {
 
 /// Reads the lists of a command line without a command, and drops the inputs that would run
 /// nothing.
-fn read_input_lines(arguments: &SubmitArguments) -> anyhow::Result<Option<SweepList>> {
-    let read = if arguments.null { lists::read_null_terminated } else { lists::read_lines };
-    let Some(mut list) = lists::from_command_with(&arguments.command, read)? else {
+fn read_input_lines(tasks: &TaskTemplate<'_>) -> anyhow::Result<Option<SweepList>> {
+    let read = if tasks.lists.null { lists::read_null_terminated } else { lists::read_lines };
+    let Some(mut list) = lists::from_command_with(tasks.command, read)? else {
         return Ok(None);
     };
 
@@ -175,7 +179,7 @@ fn read_input_lines(arguments: &SubmitArguments) -> anyhow::Result<Option<SweepL
         };
         note!("skipped {skipped_count} {inputs}");
     }
-    Ok(Some(SweepList { command: arguments.shell_command("{}"), ..list }))
+    Ok(Some(SweepList { command: shell_command("{}", tasks.has_image), ..list }))
 }
 
 /// The line of shell for the inputs of a task without a command. If the first one is, as a whole,
@@ -199,29 +203,28 @@ fn input_as_line(values: &[String], folder: &Path) -> String {
 }
 
 /// Refuses `:::` lists that would not be read as the user means them.
-fn check_lists(arguments: &SubmitArguments) -> anyhow::Result<()> {
-    if !lists::has_lists(&arguments.command) {
+fn check_lists(job: &ResolvedJob<'_>) -> anyhow::Result<()> {
+    if !lists::has_lists(job.tasks.command) {
         return Ok(());
     }
 
     // With the options of earlier releases alone, such a `:::` is an ordinary argument.
-    if arguments.command_source() != CommandSource::Words
-        || arguments.table.is_some()
-        || arguments.null
-        || arguments.is_stored_job()
+    if job.tasks.source != CommandSource::Words
+        || job.tasks.lists.table.is_some()
+        || job.tasks.lists.null
+        || job.kind.is_stored()
     {
-        let has_local_list =
-            arguments.list_file().is_some() && arguments.stored_selection().is_none();
+        let has_local_list = job.tasks.list_file().is_some() && job.kind.selected_path().is_none();
         ensure!(
-            arguments.array.is_none() && !has_local_list,
+            job.tasks.array.is_none() && !has_local_list,
             "`:::` cannot be combined with --array, --each or --table, except with `--each \
              lote:…`; several `:::` lists give all combinations"
         );
     }
 
     if !std::env::args_os().any(|word| word == "--") {
-        let definition = SubmitArguments::augment_args(clap::Command::new("submit"));
-        let values = arguments.command.iter().skip_while(|word| !lists::is_list_separator(word));
+        let definition = crate::submit::option_definitions();
+        let values = job.tasks.command.iter().skip_while(|word| !lists::is_list_separator(word));
         let mut options = values.filter_map(|value| value.strip_prefix("--")?.split('=').next());
         if let Some(option) = options
             .find(|long| definition.get_arguments().any(|known| known.get_long() == Some(long)))
@@ -238,18 +241,19 @@ fn check_lists(arguments: &SubmitArguments) -> anyhow::Result<()> {
 impl Sweep {
     /// Returns `None` for a range or a single task.
     fn read(
-        arguments: &SubmitArguments,
+        job: &ResolvedJob<'_>,
         stored_rows: Option<Vec<Vec<String>>>,
     ) -> anyhow::Result<Option<Sweep>> {
-        let command = &arguments.command;
-        let output = arguments.output.templates();
-        let mut files = file_templates(arguments);
-        let separator = arguments.colsep.as_deref();
-        let header = arguments.header.map(|lines| lines.map_or(Header::Present, Header::Lines));
+        let command = job.tasks.command;
+        let output = job.tasks.output.templates();
+        let mut files = file_templates(job);
+        let separator = job.tasks.lists.colsep.as_deref();
+        let header =
+            job.tasks.lists.header.map(|lines| lines.map_or(Header::Present, Header::Lines));
         let with_values =
-            |entries| SweepList { command: command.clone(), entries, is_plain: false };
+            |entries| SweepList { command: command.to_vec(), entries, is_plain: false };
 
-        if let Some(file) = &arguments.table {
+        if let Some(file) = &job.tasks.lists.table {
             let words = command.iter().chain(&files.inputs).chain(&files.patterns);
             let templates: Vec<&str> = words.map(String::as_str).chain(output.paths()).collect();
             let (sheet, table) = lists::read_table_file(file, separator, header, &templates)?;
@@ -272,23 +276,21 @@ impl Sweep {
         }
 
         let header = header.unwrap_or(Header::Absent);
-        let list = match arguments.list_file() {
+        let list = match job.tasks.list_file() {
             _ if stored_rows.is_some() => {
                 stored_rows.map(|rows| lists::combine(rows, command)).transpose()?
             }
-            Some(file) if arguments.null => Some(with_values(
+            Some(file) if job.tasks.lists.null => Some(with_values(
                 lists::read_null_terminated(file)?.into_iter().map(|value| vec![value]).collect(),
             )),
             // These have all placeholders, so the checks of --each do not apply to them.
-            Some(file) if arguments.shell.is_some() || arguments.is_stored_job() => {
+            Some(file) if job.tasks.shell_line.is_some() || job.kind.is_stored() => {
                 Some(with_values(lists::read_each_file(file, separator, header, &[])?.entries))
             }
             Some(file) => Some(lists::read_each_file(file, separator, header, command)?),
-            None if arguments.array.is_some() => None,
-            None if arguments.command_source() == CommandSource::InputLines => {
-                read_input_lines(arguments)?
-            }
-            None if arguments.null => {
+            None if job.tasks.array.is_some() => None,
+            None if job.tasks.source == CommandSource::InputLines => read_input_lines(&job.tasks)?,
+            None if job.tasks.lists.null => {
                 lists::from_command_with(command, lists::read_null_terminated)?
             }
             None => lists::from_command(command)?,
@@ -296,13 +298,13 @@ impl Sweep {
         Ok(list.map(|list| Sweep { list, output, files, names: Vec::new(), table: None }))
     }
 
-    fn entries(&self, arguments: &SubmitArguments) -> anyhow::Result<Vec<SweepEntry>> {
-        let mut entries = match (arguments.command_source(), self.list.command.split_last()) {
+    fn entries(&self, job: &ResolvedJob<'_>) -> anyhow::Result<Vec<SweepEntry>> {
+        let mut entries = match (job.tasks.source, self.list.command.split_last()) {
             (CommandSource::ShellLine, Some((line, shell))) => {
                 self.shell_line_entries(shell, line)?
             }
             (CommandSource::InputLines, Some((_, shell))) => {
-                let folder = arguments.place.cwd.as_deref().unwrap_or(Path::new("."));
+                let folder = job.place.cwd.as_deref().unwrap_or(Path::new("."));
                 self.entries_in_shell(shell, |values, _| input_as_line(values, folder))
             }
             _ => self.list.entries().collect(),
@@ -314,10 +316,10 @@ impl Sweep {
             }
         }
 
-        if arguments.is_stored_job() || self.has_files_per_entry() {
-            let source = match arguments.file_selection() {
+        if job.kind.is_stored() || self.has_files_per_entry() {
+            let source = match job.kind.file_selection() {
                 Some(selection) => RowSource::Container(selection.container),
-                None if arguments.table.is_some() => RowSource::Table,
+                None if job.tasks.lists.table.is_some() => RowSource::Table,
                 None => RowSource::List,
             };
             self.files.fill(&mut entries, &self.list.entries, source);
@@ -341,17 +343,17 @@ impl Sweep {
     fn move_rows_into(
         &mut self,
         entries: &mut [SweepEntry],
-        arguments: &SubmitArguments,
+        job: &ResolvedJob<'_>,
     ) -> anyhow::Result<()> {
         let Some(table) = self.table.take() else { return Ok(()) };
         let width = self.list.entries[0].len();
 
         // Fill in a marked row to see which columns the templates use.
         let rows = std::mem::replace(&mut self.list.entries, vec![table_rows::marked_row(width)]);
-        let marked = self.entries(arguments)?;
+        let marked = self.entries(job)?;
         let mut used_columns = table_rows::marked_columns(&marked[0]);
         // The cluster fills the whole row into `--input`.
-        if arguments.files.inputs.iter().any(|input| input.contains("{}")) {
+        if job.files.inputs.iter().any(|input| input.contains("{}")) {
             used_columns.extend(0..width);
         }
 

@@ -8,7 +8,7 @@ use crate::follow::pruning::Pruning;
 use crate::follow::stored_files;
 use crate::local_programs;
 use crate::submit::stored_job::PendingJob;
-use crate::submit::{CreatedJob, SubmitArguments};
+use crate::submit::{CreatedJob, ResolvedJob};
 use anyhow::Context;
 use lote_api::job_files::JobFiles;
 use lote_api::stored_jobs::aside::{MoveKind, MovePlan};
@@ -44,7 +44,7 @@ pub(super) struct SubmittedStage {
 impl SubmittedStage {
     pub async fn submit(
         client: &Client,
-        arguments: &SubmitArguments,
+        job: &ResolvedJob<'_>,
         stage: StageId,
         mut pending: PendingJob,
     ) -> anyhow::Result<SubmittedStage> {
@@ -63,21 +63,21 @@ impl SubmittedStage {
                 stage.job
             );
         }
-        let lacks_variables = !arguments.place.exports_all();
+        let lacks_variables = !job.place.exports_all();
         let is_first_run = !planned.is_resumed();
         if lacks_variables && is_first_run {
             note!("{VARIABLES_NOTE}");
         }
 
-        let tasks = planned.selected.stored.as_ref().map_or(0, |job| job.values);
+        let tasks = planned.selected.stored.as_ref().map_or(0, |stored| stored.values);
         let awaited =
             (open == 0).then(|| task_values(&planned.selected.tasks).into_iter().collect());
-        let CreatedJob { id: job, resume, .. } = pending.submit(client, arguments).await?;
+        let CreatedJob { id, resume, .. } = pending.submit(client, job).await?;
 
         // No recipe has the serial 0, so a job whose recipe was not saved has a problem.
         let recipe_serial = resume.as_ref().and_then(|resume| resume.recipe_serial).unwrap_or(0);
         Ok(SubmittedStage {
-            job,
+            job: id,
             request: PruneRequest { stage, recipe_serial },
             pruning: resume.and_then(|resume| resume.pruning),
             moves,

@@ -1,15 +1,21 @@
 //! The options of `lote make`, and the options of `lote submit` that they stand for.
 
 use super::deliver::LocalFolder;
-use super::local_inputs::is_local_path;
-use super::shell_line;
-use crate::submit::{SubmitArguments, SubmittingCommand, lists};
+use super::local_inputs::{self, InputOptions, is_local_path};
+use super::{check_size, shell_line};
+use crate::submit::resolved_job::resolve_resumed_id;
+use crate::submit::{
+    DirectiveUse, ListArguments, ResolvedJob, SubmitArguments, SubmittingCommand, lists,
+};
 use anyhow::{Context, bail, ensure};
 use clap::builder::Resettable;
 use clap::{Arg, value_parser};
 use lote_api::stored_jobs::local_facts::StageOrigin;
+use lote_api::stored_jobs::recipe::StageId;
+use lote_client::Client;
+use lote_client::common_options::client;
 use lote_shared::machine_id;
-use lote_types::spec::stored_job::{STORAGE_PREFIX, is_container_name};
+use lote_types::spec::stored_job::{STORAGE_PREFIX, StoredFolder, is_container_name};
 use std::path::PathBuf;
 
 /// The length of the longest name of a container.
@@ -71,14 +77,48 @@ fn adapt_option(option: Arg) -> Arg {
 
 /// A stage as the `lote submit` that submits the same job, and what that command lacks.
 #[derive(Debug)]
-pub(super) struct ResolvedOptions {
-    pub arguments: SubmitArguments,
+pub(super) struct StageOptions {
+    arguments: SubmitArguments,
     pub origin: StageOrigin,
     pub local_folder: Option<LocalFolder>,
 }
 
+impl StageOptions {
+    pub fn client(&self) -> anyhow::Result<Client> {
+        client(&self.arguments.common)
+    }
+
+    /// Looks up the stage's name, and returns its job's id as it is shown, and the stage.
+    pub async fn identify(&mut self, client: &Client) -> anyhow::Result<(String, StageId)> {
+        let name = self.arguments.id.get_or_insert_default();
+        *name = resolve_resumed_id(client, name).await?;
+
+        let folder = self.arguments.store.store_in.as_deref().map(StoredFolder::parse);
+        Ok((name.clone(), StageId { job: name.to_ascii_lowercase(), folder }))
+    }
+
+    /// Turns local paths into paths in `mirror`. Returns whether there are any.
+    pub fn rewrite_local_inputs(&mut self, mirror: Option<&str>) -> anyhow::Result<bool> {
+        let SubmitArguments { lists, files, .. } = &mut self.arguments;
+        let ListArguments { each, each_folder, .. } = lists;
+        local_inputs::rewrite(InputOptions { each, each_folder, files }, mirror)
+    }
+
+    /// Applies the `#SBATCH` lines of a script.
+    pub fn resolve(&mut self) -> anyhow::Result<ResolvedJob<'_>> {
+        let job = ResolvedJob::from_command_line(&mut self.arguments, DirectiveUse::Follow)?;
+        ensure!(
+            job.after.is_empty() && !job.when.hold,
+            "`lote make` starts its job at once; remove the script's #SBATCH lines for \
+             --dependency and --hold, or use `lote submit`"
+        );
+        job.tasks.array.iter().try_for_each(|numbers| check_size(numbers.count(), 0))?;
+        Ok(job)
+    }
+}
+
 impl MakeArguments {
-    pub(super) fn resolve(self) -> anyhow::Result<ResolvedOptions> {
+    pub(super) fn into_stage_options(self) -> anyhow::Result<StageOptions> {
         let MakeArguments { stage: name, asks_for_dry_run, mut submit } = self;
         ensure!(!asks_for_dry_run, "`lote make` has no -n; --dry-run shows what would run");
         SubmittingCommand::Make.check(&submit.typed)?;
@@ -108,7 +148,7 @@ impl MakeArguments {
         };
         let arguments =
             SubmitArguments { id: Some(name), resume: true, wait: true, no_stdin: true, ..submit };
-        Ok(ResolvedOptions { arguments, origin, local_folder })
+        Ok(StageOptions { arguments, origin, local_folder })
     }
 }
 
@@ -166,7 +206,7 @@ mod tests {
 
     fn convert(typed: &str) -> anyhow::Result<SubmitArguments> {
         let words = shell_words::split(&format!("make {typed}"))?;
-        Ok(Typed::try_parse_from(words)?.make.resolve()?.arguments)
+        Ok(Typed::try_parse_from(words)?.make.into_stage_options()?.arguments)
     }
 
     #[test]

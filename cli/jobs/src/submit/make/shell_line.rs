@@ -11,7 +11,7 @@ use crate::submit::slurm::parse_directives;
 use crate::submit::stored_job::local_digest::find_programs;
 use crate::submit::sweep_checks::SHELLS;
 use crate::submit::task_command::note_windows_line_endings;
-use crate::submit::{SubmitArguments, script_variables};
+use crate::submit::{ResolvedJob, script_variables};
 use anyhow::{Context, ensure};
 use lote_api::jobs::FailureSummary;
 use lote_api::stored_jobs::BASH_PREFIX;
@@ -52,16 +52,16 @@ pub(super) fn with_error_checks(line: &str, has_image: bool) -> anyhow::Result<S
 
 /// Checks the line, and the user's own scripts that it names. `environment` is that of the tasks.
 pub(super) fn check_scripts(
-    arguments: &SubmitArguments,
+    job: &ResolvedJob<'_>,
     environment: &[EnvironmentSetting],
 ) -> anyhow::Result<()> {
-    let Some(line) = &arguments.shell else { return Ok(()) };
+    let Some(line) = job.tasks.shell_line else { return Ok(()) };
     let search_path = environment.iter().find(|setting| setting.name == "PATH");
 
     let mut scripts = Vec::new();
-    for path in find_programs([line.as_str()].into_iter(), search_path.map(|path| &*path.value)) {
+    for path in find_programs([line].into_iter(), search_path.map(|path| &*path.value)) {
         let is_users_own =
-            path.is_relative() || (arguments.image.is_none() && is_sendable_folder(&path));
+            path.is_relative() || (!job.tasks.has_image && is_sendable_folder(&path));
         if is_users_own && let Some(text) = read_script(&path)? {
             if path.starts_with(".") && is_executable(&path) {
                 note_windows_line_endings(&path);
@@ -72,7 +72,7 @@ pub(super) fn check_scripts(
     }
 
     // A script that is the whole line gets Slurm's variables, and its `#SBATCH` lines count.
-    if arguments.script.is_some() {
+    if job.script.is_some() {
         return Ok(());
     }
     for warning in check_slurm_features(line, scripts, environment)? {

@@ -119,12 +119,10 @@ impl SubmittingCommand {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::submit::SubmitArguments;
-    use clap::Args;
 
     #[test]
     fn every_listed_option_exists() {
-        let submit = SubmitArguments::augment_args(clap::Command::new("submit"));
+        let submit = crate::submit::option_definitions();
         for id in ABSENT_OPTIONS.iter().flat_map(|(ids, ..)| *ids) {
             assert!(submit.get_arguments().any(|option| option.get_id() == id), "{id}");
         }

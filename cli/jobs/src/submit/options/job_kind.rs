@@ -1,92 +1,141 @@
-//! Decides whether a job is a plain or a stored job, and refuses the options that its kind lacks.
+//! The kinds of job, and the options that each kind lacks. Pure, except that it looks for a list.
 
-use crate::submit::SubmitArguments;
+use super::list_options::ListArguments;
+use super::slurm_settings::SlurmSettings;
+use super::store_option::StoreArguments;
+use crate::sent_files::FileOptions;
+use crate::snapshot::SnapshotArguments;
+use crate::submit::make::StageSettings;
+use crate::submit::workdir_and_env::PlaceArguments;
 use anyhow::{bail, ensure};
 use lote_api::stored_jobs::{checks, has_stored_paths};
 use lote_shared::file_selection::FileSelection;
 use lote_types::spec::stored_job::{InputPath, STORAGE_PREFIX};
 
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::submit) enum JobKind {
-    /// A job without `lote:` paths.
+#[derive(Debug)]
+pub(in crate::submit) enum JobKind<'a> {
+    /// A job of Lote's own commands without `lote:` paths.
     Plain,
-    /// A stored job whose tasks come from the command line or from a local list.
-    Stored,
-    /// A stored job with a task for each stored file or folder. The text is the path of `--each` or
-    /// `--each-folder`, without `lote:`.
-    StoredSelection(String),
+    /// A job of `sbatch`, `srun` or `salloc`.
+    Slurm(&'a SlurmSettings),
+    Stored(Box<StoredOptions>),
 }
 
-impl JobKind {
-    fn decide(arguments: &SubmitArguments) -> JobKind {
-        let SubmitArguments { each, each_folder, files, store, .. } = arguments;
+/// What only a job with `lote:` paths has.
+#[derive(Debug)]
+pub(in crate::submit) struct StoredOptions {
+    /// The path of `--each` or `--each-folder` without `lote:`, if it selects stored files.
+    selected_path: Option<String>,
+    selects_folders: bool,
+    pub prunes: bool,
+    /// Set by `lote make`.
+    pub stage: Option<StageSettings>,
+}
+
+/// The options on which a job's kind depends, or that it may refuse.
+#[derive(Clone, Copy)]
+pub(in crate::submit) struct KindOptions<'a> {
+    pub lists: &'a ListArguments,
+    pub files: &'a FileOptions,
+    pub store: &'a StoreArguments,
+    pub place: &'a PlaceArguments,
+    pub snapshot: &'a SnapshotArguments,
+    pub prunes: bool,
+}
+
+impl<'a> JobKind<'a> {
+    pub fn stored(&self) -> Option<&StoredOptions> {
+        match self {
+            JobKind::Stored(stored) => Some(stored),
+            JobKind::Plain | JobKind::Slurm(_) => None,
+        }
+    }
+
+    pub fn slurm(&self) -> Option<&'a SlurmSettings> {
+        match self {
+            JobKind::Slurm(settings) => Some(settings),
+            JobKind::Plain | JobKind::Stored(_) => None,
+        }
+    }
+
+    pub fn is_stored(&self) -> bool {
+        self.stored().is_some()
+    }
+
+    pub fn prunes(&self) -> bool {
+        self.stored().is_some_and(|stored| stored.prunes)
+    }
+
+    pub fn stage(&self) -> Option<&StageSettings> {
+        self.stored()?.stage.as_ref()
+    }
+
+    pub fn selected_path(&self) -> Option<&str> {
+        self.stored()?.selected_path.as_deref()
+    }
+
+    pub fn file_selection(&self) -> Option<FileSelection<'_>> {
+        let path = self.selected_path()?;
+        Some(if self.stored()?.selects_folders {
+            FileSelection::subfolders(path)
+        } else {
+            FileSelection::parse(path)
+        })
+    }
+}
+
+impl KindOptions<'_> {
+    /// Returns `None` unless the options describe a stored job.
+    pub fn find_stored(self) -> Option<StoredOptions> {
+        let KindOptions { lists, files, store, prunes, .. } = self;
         // A local file that happens to have such a name is still a list.
-        let selection = each_folder.as_ref().or(each.as_ref().filter(|list| !list.exists()));
+        let each = lists.each.as_ref().filter(|list| !list.exists());
+        let selection = lists.each_folder.as_ref().or(each);
+        let selected_path = selection.and_then(|path| path.to_str()?.strip_prefix(STORAGE_PREFIX));
+
         let store_in = store.store_in.as_deref().unwrap_or_default();
-
-        match selection.and_then(|path| path.to_str()?.strip_prefix(STORAGE_PREFIX)) {
-            Some(path) => JobKind::StoredSelection(path.to_owned()),
-            None if has_stored_paths(&files.inputs, &store.patterns, store_in) => JobKind::Stored,
-            None => JobKind::Plain,
-        }
-    }
-}
-
-impl SubmitArguments {
-    /// The answer depends on local files, so it is decided only once.
-    fn kind(&self) -> &JobKind {
-        self.kind.get_or_init(|| JobKind::decide(self))
-    }
-
-    pub(in crate::submit) fn is_stored_job(&self) -> bool {
-        *self.kind() != JobKind::Plain
-    }
-
-    pub(in crate::submit) fn stored_selection(&self) -> Option<&str> {
-        match self.kind() {
-            JobKind::StoredSelection(path) => Some(path),
-            JobKind::Plain | JobKind::Stored => None,
-        }
-    }
-
-    pub(in crate::submit) fn file_selection(&self) -> Option<FileSelection<'_>> {
-        let path = self.stored_selection()?;
-        Some(match self.each_folder {
-            Some(_) => FileSelection::subfolders(path),
-            None => FileSelection::parse(path),
+        let is_stored =
+            selected_path.is_some() || has_stored_paths(&files.inputs, &store.patterns, store_in);
+        is_stored.then(|| StoredOptions {
+            selected_path: selected_path.map(str::to_owned),
+            selects_folders: lists.each_folder.is_some(),
+            prunes,
+            stage: None,
         })
     }
 
     /// Refuses the first option that the job's kind cannot have.
-    pub(in crate::submit) fn check_options_of_kind(&self) -> anyhow::Result<()> {
-        let SubmitArguments { place, snapshot, files, .. } = self;
-        let is_stored = self.is_stored_job();
-        let has_selection = self.stored_selection().is_some();
+    pub fn check(self, stored: Option<&StoredOptions>) -> anyhow::Result<()> {
+        let KindOptions { lists, files, place, snapshot, prunes, .. } = self;
+        let Some(stored) = stored else {
+            ensure!(
+                !prunes,
+                "--prune works only in a stored job; write `lote:` before the path of --each, \
+                 --input or --store-in"
+            );
+            return Ok(());
+        };
 
+        let splits_list = lists.null || lists.colsep.is_some() || lists.header.is_some();
         let refusals = [
             (
-                !is_stored && self.prune,
-                "--prune works only in a stored job; write `lote:` before the path of --each, \
-                 --input or --store-in",
-            ),
-            (
-                is_stored && snapshot.has_sync(),
+                snapshot.has_sync(),
                 "--sync does not apply to a job with `lote:` paths, because nothing is copied \
                  back; keep results with --store",
             ),
             (
-                is_stored && snapshot.has_policy_without_project(),
+                snapshot.has_policy_without_project(),
                 "a job with `lote:` paths sends only the folders of --with, and always sends them; \
                  omit --bring, or write `--with . --bring always` for a large project",
             ),
             (
-                is_stored && snapshot.has_project() && files.has_folder(),
+                snapshot.has_project() && files.has_folder(),
                 "--folder cannot be used with --with; to run the tasks in that folder, change to \
                  it, and write `--with .`",
             ),
-            (is_stored && place.is_shared(), checks::RUNS_IN_SCRATCH_FOLDERS),
+            (place.is_shared(), checks::RUNS_IN_SCRATCH_FOLDERS),
             (
-                has_selection && (self.null || self.colsep.is_some() || self.header.is_some()),
+                stored.selected_path.is_some() && splits_list,
                 "-0, --colsep and --header apply to a local list, but `--each lote:…` takes the \
                  names of stored files; download a stored list with `lote storage cp`",
             ),

@@ -3,8 +3,8 @@
 //! The coordinator decides which options can be combined with it
 //! (`api/native/job_control/submission/remotes.rs`).
 
+use crate::submit::new_job_id;
 use crate::submit::send::send_request;
-use crate::submit::{SubmitArguments, new_job_id};
 use anyhow::ensure;
 use lote_api::submission::Submission;
 use lote_client::Client;
@@ -61,9 +61,9 @@ pub(in crate::submit) async fn check_before_snapshot(
 }
 
 /// Refuses `--collect`, which the coordinator does not know of.
-pub(in crate::submit) fn check_collect(arguments: &SubmitArguments) -> anyhow::Result<()> {
+pub(in crate::submit) fn check_collect(patterns: &[String]) -> anyhow::Result<()> {
     ensure!(
-        arguments.collect.is_empty(),
+        patterns.is_empty(),
         "--remote cannot be used with --collect, because a remote worker may exit and delete its \
          files before the job ends. Results in the copy of your folder are copied back \
          automatically; use --store to keep other files"

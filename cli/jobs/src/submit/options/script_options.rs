@@ -100,12 +100,12 @@ pub(in crate::submit) enum ScriptKind {
 
 impl SubmittedScript {
     /// Reads the script that came by standard input, or the file that the command runs.
-    fn read(arguments: &SubmitArguments) -> Option<SubmittedScript> {
+    fn read(command: &[String], input: Option<&[u8]>) -> Option<SubmittedScript> {
         let mut bytes = Vec::new();
-        match &arguments.input {
-            Some(input) if arguments.command.is_empty() => bytes.clone_from(input),
+        match input {
+            Some(input) if command.is_empty() => bytes.extend_from_slice(input),
             _ => {
-                let file = File::open(crate::find_script::find_script(&arguments.command)?).ok()?;
+                let file = File::open(crate::find_script::find_script(command)?).ok()?;
                 file.take(SCRIPT_BYTES_MAX).read_to_end(&mut bytes).ok()?;
             }
         }
@@ -127,28 +127,50 @@ impl SubmittedScript {
     }
 }
 
-/// Tells the user that `submitter` ignores the script's directives, as `srun` does.
-pub fn ignore_directives(arguments: &mut SubmitArguments, submitter: &str) {
-    let Some(mut script) = SubmittedScript::read(arguments) else { return };
-    if !parse_directives(&script.text).is_empty() {
-        note!(
-            "{submitter} ignores the #SBATCH lines of the script; `lote submit --wait` honours \
-             them"
-        );
-        script.kind = ScriptKind::DirectivesIgnored;
-    }
-    arguments.script = Some(script);
+/// What a command does with the `#SBATCH` lines of its script.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::submit) enum DirectiveUse {
+    Follow,
+    /// The command with this name says that it ignores them, as `srun` does.
+    Ignore(&'static str),
+    /// The command does not look for a script.
+    Unread,
 }
 
-/// Applies the script's directives to the options that the command line left unset.
-pub fn apply_directives(arguments: &mut SubmitArguments) -> anyhow::Result<()> {
-    let Some(script) = SubmittedScript::read(arguments) else { return Ok(()) };
-    let all_directives = parse_directives(&script.text);
-    if all_directives.is_empty() {
-        arguments.script = Some(script);
-        return Ok(());
-    }
+impl DirectiveUse {
+    /// `input` has the bytes from standard input.
+    pub fn read_script(
+        self,
+        arguments: &mut SubmitArguments,
+        input: Option<&[u8]>,
+    ) -> anyhow::Result<Option<SubmittedScript>> {
+        let script = match self {
+            DirectiveUse::Unread => None,
+            _ => SubmittedScript::read(&arguments.command, input),
+        };
+        let Some(script) = script else { return Ok(None) };
 
+        let directives = parse_directives(&script.text);
+        match self {
+            _ if directives.is_empty() => Ok(Some(script)),
+            DirectiveUse::Ignore(submitter) => {
+                note!(
+                    "{submitter} ignores the #SBATCH lines of the script; `lote submit --wait` \
+                     honours them"
+                );
+                Ok(Some(SubmittedScript { kind: ScriptKind::DirectivesIgnored, ..script }))
+            }
+            _ => apply_directives(arguments, script, directives).map(Some),
+        }
+    }
+}
+
+/// Applies a script's directives to the options that the command line left unset.
+fn apply_directives(
+    arguments: &mut SubmitArguments,
+    script: SubmittedScript,
+    all_directives: Vec<Directive>,
+) -> anyhow::Result<SubmittedScript> {
     let (followed, mut ignored) = partition_directives(all_directives, arguments)?;
     let request = JobRequest::read(&followed, DEFAULTS, clock::wall())?;
     let size = request.size_on(1, arguments.wants.clone())?;
@@ -184,9 +206,7 @@ pub fn apply_directives(arguments: &mut SubmitArguments) -> anyhow::Result<()> {
     }
 
     let kind = ScriptKind::DirectivesFollowed;
-    arguments.script =
-        Some(SubmittedScript { kind, job_name: request.name, order: size.order, ..script });
-    Ok(())
+    Ok(SubmittedScript { kind, job_name: request.name, order: size.order, ..script })
 }
 
 /// Divides the directives into those to follow and those to name in a note.
@@ -270,8 +290,9 @@ mod tests {
         let mut arguments =
             Typed::parse_from(["lote"].into_iter().chain(typed.split_whitespace())).submit;
         let lines: String = lines.split('|').map(|line| format!("#SBATCH {line}\n")).collect();
-        arguments.input = Some(format!("#!/bin/bash\n{lines}true\n").into());
-        apply_directives(&mut arguments).map(|()| arguments)
+        let text = format!("#!/bin/bash\n{lines}true\n");
+        let script = DirectiveUse::Follow.read_script(&mut arguments, Some(text.as_bytes()))?;
+        Ok(SubmitArguments { name: script.and_then(|script| script.job_name), ..arguments })
     }
 
     #[test]
@@ -286,7 +307,7 @@ mod tests {
         let after: Vec<String> =
             arguments.after.iter().map(|after| format!("{}:{:?}", after.id, after.until)).collect();
         assert_eq!(after, ["a:Succeeded", "b:Succeeded", "c:Ended"]);
-        assert_eq!(arguments.job_name(), Some("fit"));
+        assert_eq!(arguments.name.as_deref(), Some("fit"));
 
         let typed =
             followed("--array 7 --time-limit 5s --cores 2 --after x", all_directives).unwrap();

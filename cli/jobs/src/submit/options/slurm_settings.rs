@@ -68,7 +68,7 @@ impl SubmitArguments {
         let mut arguments = SubmitArguments {
             pool,
             slots: 1,
-            input: Some(script),
+            slurm_script: Some(script),
             place: PlaceArguments::for_sbatch(
                 PathBuf::from(&settings.order.work_dir),
                 std::iter::empty(),

@@ -1,6 +1,6 @@
 //! `--store`: results that outlive their node.
 
-use crate::submit::SubmitArguments;
+use crate::submit::ResolvedJob;
 use anyhow::Context;
 use lote_api::errors::Code;
 use lote_api::routes;
@@ -33,7 +33,7 @@ impl StoreArguments {
     pub(in crate::submit) async fn request_store(
         &self,
         client: &Client,
-        arguments: &SubmitArguments,
+        job: &ResolvedJob<'_>,
         id: &str,
         patterns: &[String],
     ) -> anyhow::Result<Option<(ResultUpload, StoredFolder)>> {
@@ -43,7 +43,7 @@ impl StoreArguments {
 
         let named = self.store_in.as_deref().map(StoredFolder::parse);
         if let Some(folder) = &named
-            && !arguments.is_stored_job()
+            && !job.kind.is_stored()
             && !folder.prefix.is_empty()
         {
             let message = format!(
@@ -55,7 +55,7 @@ impl StoreArguments {
 
         let grant = match &named {
             // A dry run creates no container.
-            Some(folder) if arguments.dry_run => {
+            Some(folder) if job.settings.dry_run => {
                 StoreGrant { container: folder.container.clone(), query: String::new() }
             }
             _ => request_grant(client, named.as_ref()).await?,
@@ -65,7 +65,7 @@ impl StoreArguments {
         }
 
         let upload = grant.store(&client.blob_endpoint, patterns);
-        let folder = named.filter(|_| arguments.is_stored_job()).unwrap_or_else(|| StoredFolder {
+        let folder = named.filter(|_| job.kind.is_stored()).unwrap_or_else(|| StoredFolder {
             container: grant.container,
             prefix: format!("{id}/"),
         });

@@ -1,7 +1,7 @@
 //! Records the options of the command line as they were typed, so that a check covers every option
 //! without a list of them.
 
-use crate::submit::SubmitArguments;
+use crate::submit::option_definitions;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 
@@ -24,7 +24,7 @@ impl TypedOptions {
             return Vec::new();
         }
 
-        let definition = SubmitArguments::augment_args(Command::new("submit"));
+        let definition = option_definitions();
         let long_name = |id: &str| {
             let argument = definition.get_arguments().find(|argument| argument.get_id() == id)?;
             argument.get_long().map(str::to_owned)

@@ -3,7 +3,7 @@
 //! The values come from the table that also serves `sbatch`. They are sent with the job, so those
 //! that describe the machine are missing.
 
-use crate::submit::SubmitArguments;
+use crate::submit::ResolvedJob;
 use crate::submit::prepare::SubmitDestination;
 use crate::submit::script_options::{ScriptKind, SubmittedScript};
 use crate::submit::slurm::ArrayRequest;
@@ -34,21 +34,21 @@ const OPTIONAL_VARIABLES: [&str; 3] =
 /// the script reads in vain. Returns how the script may divide its work by them.
 pub(in crate::submit) fn add(
     environment: &mut BTreeMap<String, String>,
-    arguments: &SubmitArguments,
+    job: &ResolvedJob<'_>,
     destination: &SubmitDestination,
     id: &str,
 ) -> anyhow::Result<Option<Division>> {
-    let Some(script) = &arguments.script else { return Ok(None) };
+    let Some(script) = &job.script else { return Ok(None) };
 
     let mentioned: BTreeSet<&str> = find_mentions(&script.text).map(|(name, _)| name).collect();
     let used = find_used_variables(&script.text);
     let mut used_values = BTreeMap::new();
-    for (name, value) in slurm_variables(script, arguments, destination, id)? {
+    for (name, value) in slurm_variables(script, job, destination, id)? {
         let is_wanted = match script.kind {
             ScriptKind::Plain => mentioned.contains(name) && ARRAY_VARIABLES.contains(&name),
             ScriptKind::DirectivesIgnored => mentioned.contains(name),
             ScriptKind::DirectivesFollowed => {
-                mentioned.contains(name) || !misleads_launchers(name, arguments)
+                mentioned.contains(name) || !misleads_launchers(name, job)
             }
         };
 
@@ -73,7 +73,7 @@ pub(in crate::submit) fn add(
             Vec::from_iter(missing).join(", ")
         );
     }
-    Ok(find_division(&used_values, arguments.array.is_none()))
+    Ok(find_division(&used_values, job.tasks.array.is_none()))
 }
 
 /// `used_values` has the variables that the script both uses and gets from Lote.
@@ -126,13 +126,13 @@ fn is_plain_message(line: &str) -> bool {
     prints && !does_more
 }
 
-fn misleads_launchers(name: &str, arguments: &SubmitArguments) -> bool {
+fn misleads_launchers(name: &str, job: &ResolvedJob<'_>) -> bool {
     match name {
         // Open MPI's `mpirun` recognises Slurm by this old name, and then fails without a list of
         // nodes.
         "SLURM_JOBID" => true,
         // `srun` would leave the other cores of the machine idle.
-        "SLURM_CPUS_ON_NODE" | "SLURM_JOB_CPUS_PER_NODE" => arguments.wants.exclusive,
+        "SLURM_CPUS_ON_NODE" | "SLURM_JOB_CPUS_PER_NODE" => job.wants.exclusive,
         _ => false,
     }
 }
@@ -141,35 +141,35 @@ fn misleads_launchers(name: &str, arguments: &SubmitArguments) -> bool {
 /// values.
 fn slurm_variables(
     script: &SubmittedScript,
-    arguments: &SubmitArguments,
+    job: &ResolvedJob<'_>,
     destination: &SubmitDestination,
     id: &str,
 ) -> anyhow::Result<Vec<(&'static str, String)>> {
     let slurm_options = SlurmJobOptions {
-        name: arguments.job_name().unwrap_or(id).to_owned(),
+        name: job.settings.name.as_deref().unwrap_or(id).to_owned(),
         partition: destination.pool.clone(),
         submit_dir: destination
             .place
             .folder()?
             .unwrap_or_else(|| "$AZ_BATCH_TASK_WORKING_DIR".to_owned()),
-        array: arguments.array.clone().map(|numbers| {
-            ArrayRequest { numbers, max_parallel: arguments.max_parallel }.summary()
+        array: job.tasks.array.cloned().map(|numbers| {
+            ArrayRequest { numbers, max_parallel: job.settings.max_parallel }.summary()
         }),
         ..script.order.clone()
     };
 
-    let is_array = arguments.array.is_some() || arguments.list_file().is_some();
+    let is_array = job.tasks.array.is_some() || job.tasks.list_file().is_some();
     // Scripts name files after the job id, so each task of an array needs its own.
     let job_id =
         if is_array { "${AZ_BATCH_JOB_ID}_${AZ_BATCH_TASK_ID}" } else { "$AZ_BATCH_JOB_ID" };
-    let job = JobAllocation {
+    let allocation = JobAllocation {
         job_id: job_id.to_owned(),
         array_ids: is_array
             .then(|| ("$AZ_BATCH_JOB_ID".to_owned(), "$AZ_BATCH_TASK_ID".to_owned())),
-        cores_per_node: Vec::from_iter(arguments.wants.cores),
-        gpus_per_node: arguments.wants.gpu_count(),
+        cores_per_node: Vec::from_iter(job.wants.cores),
+        gpus_per_node: job.wants.gpu_count(),
     };
-    Ok(variables::request_variables(&slurm_options, job))
+    Ok(variables::request_variables(&slurm_options, allocation))
 }
 
 /// Like [`find_mentions`], for the variables of an array.

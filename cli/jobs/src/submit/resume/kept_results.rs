@@ -3,7 +3,7 @@
 
 use super::{command_words, fetch_next_run};
 use crate::snapshot::python_environments::normalize;
-use crate::submit::SubmitArguments;
+use crate::submit::ResolvedJob;
 use crate::submit::start_conditions::AfterSpec;
 use crate::submit::stored_job::local_digest::find_programs;
 use anyhow::Context;
@@ -31,7 +31,7 @@ const SEARCHED_TASKS_MAX: usize = 200;
 
 pub(super) async fn warnings(
     client: &Client,
-    arguments: &SubmitArguments,
+    job: &ResolvedJob<'_>,
     next_run: &NextRun,
     kept: &[&TaskRow],
 ) -> Vec<String> {
@@ -41,11 +41,11 @@ pub(super) async fn warnings(
     let Some(started) = runs.iter().map(|run| run.started).min() else { return Vec::new() };
 
     let mut findings = Vec::new();
-    let folder = normalize(arguments.place.cwd.as_deref().unwrap_or(Path::new(".")));
+    let folder = normalize(job.place.cwd.as_deref().unwrap_or(Path::new(".")));
     let is_tasks_own = |program: &Path| {
         if program.is_absolute() {
             // A container has the programs of its image.
-            arguments.image.is_none() && is_sendable_folder(program)
+            !job.tasks.has_image && is_sendable_folder(program)
         } else {
             folder == normalize(".".as_ref())
         }
@@ -57,15 +57,15 @@ pub(super) async fn warnings(
     }
 
     // With `JOB:each`, a new task of that job concerns only one task of this one.
-    for stage in arguments.after.iter().filter(|stage| stage.until != DependencyEvent::Each) {
-        let job = &stage.id;
+    for stage in job.after.iter().filter(|stage| stage.until != DependencyEvent::Each) {
+        let id = &stage.id;
         match has_run_since(client, stage, started).await {
             Ok(false) => {}
-            Ok(true) => findings.push(format!("that ran before the latest tasks of job `{job}`")),
+            Ok(true) => findings.push(format!("that ran before the latest tasks of job `{id}`")),
             // The submission reports a job that does not exist.
             Err(error) if error_status(&error) == Some(404) => {}
             Err(error) => findings.push(format!(
-                "that could not be compared with job `{job}` ({})",
+                "that could not be compared with job `{id}` ({})",
                 format_error(&error)
             )),
         }

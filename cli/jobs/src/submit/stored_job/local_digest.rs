@@ -15,7 +15,7 @@ use crate::snapshot::python_environments::normalize;
 use crate::submit::make::StageSettings;
 use crate::submit::task_command::CommandWithFiles;
 use crate::submit::workdir_and_env::PlaceArguments;
-use crate::submit::{SubmitArguments, lists};
+use crate::submit::{ResolvedJob, lists};
 use lote_api::stored_jobs::local_facts::{LocalFacts, Locale};
 use lote_api::stored_jobs::recipe::SentFiles;
 use lote_terminal::note;
@@ -122,7 +122,7 @@ pub(in crate::submit) struct LocalFiles {
 /// passed, and the programs that have to be sent to the other files. `values` are those of the
 /// tasks of a list. Blocks.
 pub(in crate::submit) fn prepare(
-    arguments: &SubmitArguments,
+    job: &ResolvedJob<'_>,
     place: &PlaceArguments,
     code: &[String],
     values: &[&str],
@@ -132,9 +132,9 @@ pub(in crate::submit) fn prepare(
     let mut hasher = DigestHasher::default();
     hasher.add_digest(Digest::of(environment.iter().flat_map(|(name, value)| [name, value])));
     let form_digest = place.form_digest(environment);
-    let locale = inherit_variables(place, arguments.stage.as_ref(), environment);
+    let locale = inherit_variables(place, job.kind.stage(), environment);
 
-    let project = list_project(arguments, code, environment, command)?;
+    let project = list_project(job, code, environment, command)?;
     if let Some(project) = &project {
         project.add_variables(environment);
     }
@@ -142,7 +142,7 @@ pub(in crate::submit) fn prepare(
 
     let search_path = environment.get("PATH").map(String::as_str);
     let programs = LocalPrograms::find(code.iter().map(String::as_str), search_path);
-    if let Some(container) = arguments.files.earlier() {
+    if let Some(container) = job.files.earlier() {
         hasher.add(container);
     } else {
         programs.relative.iter().try_for_each(|file| command.files.add(file))?;
@@ -150,7 +150,7 @@ pub(in crate::submit) fn prepare(
 
     // A copy of a guessed program would lack what surrounds it, such as its virtualenv.
     let is_requested = |path: &Path| {
-        arguments.files.files.iter().any(|file| normalize(path).starts_with(normalize(file)))
+        job.files.files.iter().any(|file| normalize(path).starts_with(normalize(file)))
     };
     command.files.by_name.retain(|_, source| match source {
         FileSource::File(path) => !is_in_project(path) || is_requested(path),
@@ -160,7 +160,7 @@ pub(in crate::submit) fn prepare(
     hasher.add_digest(Digest::of(checksums.iter().flat_map(|(name, md5)| [name.as_bytes(), md5])));
 
     let has_local_code = project.is_some()
-        || arguments.files.earlier().is_some()
+        || job.files.earlier().is_some()
         || !checksums.is_empty()
         || !programs.absolute.is_empty();
     let mut facts = LocalFacts {
@@ -170,7 +170,7 @@ pub(in crate::submit) fn prepare(
     };
 
     // A container has the programs of its image.
-    for program in programs.absolute.iter().filter(|_| arguments.image.is_none()) {
+    for program in programs.absolute.iter().filter(|_| !job.tasks.has_image) {
         if is_in_project(program) {
             continue;
         }
@@ -181,12 +181,12 @@ pub(in crate::submit) fn prepare(
         let Some(path) = program.to_str() else { continue };
         if is_sendable_folder(program) {
             facts.programs.insert(path.to_owned(), Digest::of([checksum]));
-        } else if arguments.stage.is_some() {
+        } else if job.kind.stage().is_some() {
             facts.system_programs.insert(path.to_owned(), Digest::of([checksum]));
         }
     }
-    if arguments.stage.is_some() {
-        note_programs(arguments, &programs, search_path.is_some());
+    if job.kind.stage().is_some() {
+        note_programs(job, &programs, search_path.is_some());
     }
 
     let sent_paths = command.files.by_name.values().filter_map(|source| match source {
@@ -194,8 +194,7 @@ pub(in crate::submit) fn prepare(
         FileSource::Text(_) | FileSource::Sent(..) => None,
     });
     let compared: Vec<&PathBuf> = sent_paths.chain(&programs.absolute).collect();
-    let mut unsent =
-        UnsentFiles::find(arguments, code, environment, values, &compared, project.as_ref());
+    let mut unsent = UnsentFiles::find(job, code, environment, values, &compared, project.as_ref());
     if let Some(project) = &project {
         let named = programs.relative.iter().flat_map(|script| project.outside_paths(script));
         unsent.outside_project.extend(named);
@@ -236,22 +235,21 @@ fn inherit_variables(
 }
 
 /// Names the programs that a stage compares, or else those that a user may expect it to compare.
-fn note_programs(arguments: &SubmitArguments, programs: &LocalPrograms, has_search_path: bool) {
+fn note_programs(job: &ResolvedJob<'_>, programs: &LocalPrograms, has_search_path: bool) {
     let list = |paths: Vec<&PathBuf>| {
         one_line(&Vec::from_iter(paths.iter().map(|path| path.to_string_lossy())).join(", "))
     };
     // A container has the programs of its image.
-    let has_image = arguments.image.is_some();
+    let has_image = job.tasks.has_image;
 
-    if arguments.dry_run {
+    if job.settings.dry_run {
         let absolute = programs.absolute.iter().filter(|_| !has_image);
         let compared = list(programs.relative.iter().chain(absolute).collect());
         note!("compared programs: {}", if compared.is_empty() { "none" } else { &compared });
     }
     if !has_search_path && !has_image {
         let own_path = std::env::var("PATH").ok();
-        let named =
-            LocalPrograms::find(arguments.shell.as_deref().into_iter(), own_path.as_deref());
+        let named = LocalPrograms::find(job.tasks.shell_line.into_iter(), own_path.as_deref());
         let others = list(named.absolute.difference(&programs.absolute).collect());
         if !others.is_empty() {
             note!("tasks use their machine's PATH, so Lote does not notice a change of {others}");
@@ -260,12 +258,12 @@ fn note_programs(arguments: &SubmitArguments, programs: &LocalPrograms, has_sear
 }
 
 fn list_project(
-    arguments: &SubmitArguments,
+    job: &ResolvedJob<'_>,
     code: &[String],
     environment: &BTreeMap<String, String>,
     command: &CommandWithFiles,
 ) -> anyhow::Result<Option<ProjectListing>> {
-    if !arguments.snapshot.has_project() {
+    if !job.snapshot.has_project() {
         return Ok(None);
     }
 
@@ -274,11 +272,11 @@ fn list_project(
     named.extend(environment.values().flat_map(std::env::split_paths));
     named.extend(std::env::var_os("PATH").iter().flat_map(std::env::split_paths));
 
-    let lists = lists::list_files(&arguments.command).map(Path::new).chain(arguments.list_file());
+    let lists = lists::list_files(job.tasks.command).map(Path::new).chain(job.tasks.list_file());
     let lists: Vec<&Path> = lists.collect();
-    let inputs = arguments.stage.iter().flat_map(|stage| &stage.local_inputs);
+    let inputs = job.kind.stage().into_iter().flat_map(|stage| &stage.local_inputs);
     let inputs: Vec<&Path> = inputs.map(Path::new).collect();
-    ProjectListing::new(&arguments.snapshot, program.map(String::as_str), &named, &lists, &inputs)
+    ProjectListing::new(job.snapshot, program.map(String::as_str), &named, &lists, &inputs)
         .map(Some)
 }
 

@@ -5,7 +5,7 @@ use super::{named_paths, python_code};
 use crate::sent_files::collect::matches_pattern;
 use crate::snapshot::project::ProjectListing;
 use crate::snapshot::python_environments::normalize;
-use crate::submit::SubmitArguments;
+use crate::submit::ResolvedJob;
 use lote_types::spec::folder_snapshot::is_sendable_folder;
 use lote_types::spec::stored_job::{InputPath, without_prefix};
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,14 +36,14 @@ pub(in crate::submit) struct UnsentFiles {
 impl UnsentFiles {
     /// `compared` has the local files that the job's digest covers.
     pub(super) fn find(
-        arguments: &SubmitArguments,
+        job: &ResolvedJob<'_>,
         code: &[String],
         variables: &BTreeMap<String, String>,
         values: &[&str],
         compared: &[&PathBuf],
         project: Option<&ProjectListing>,
     ) -> UnsentFiles {
-        let options = &arguments.files;
+        let options = job.files;
         let mut unsent = UnsentFiles::default();
         // The files of an earlier job were chosen elsewhere.
         if options.earlier().is_some() {
@@ -59,14 +59,14 @@ impl UnsentFiles {
         };
 
         let mut named = named_paths::find(code, variables);
-        if arguments.stage.is_some() {
+        if job.kind.stage().is_some() {
             let words = values
                 .iter()
                 .take(SEARCHED_VALUES_MAX)
                 .flat_map(|value| value.split(' ').chain([*value]));
             named.extend(words.map(PathBuf::from).filter(|path| path.is_absolute()));
         }
-        if arguments.image.is_some() {
+        if job.tasks.has_image {
             // A container has the files and the Python of its image.
             named.retain(|path| path.is_relative());
         } else {
@@ -87,8 +87,7 @@ impl UnsentFiles {
 
             if path.is_absolute() && is_unsent(&path) {
                 unsent.absolute.insert(path);
-            } else if path.is_file() && is_unsent(&path) && !may_be_in_task_folder(arguments, &path)
-            {
+            } else if path.is_file() && is_unsent(&path) && !may_be_in_task_folder(job, &path) {
                 unsent.relative.insert(path);
             }
         }
@@ -157,20 +156,20 @@ fn belongs_to_system(path: &Path) -> bool {
 }
 
 /// Whether a local file may be a mere copy of one that a task gets or makes.
-fn may_be_in_task_folder(arguments: &SubmitArguments, path: &Path) -> bool {
+fn may_be_in_task_folder(job: &ResolvedJob<'_>, path: &Path) -> bool {
     if path.is_absolute() {
         return false;
     }
     let path = path.strip_prefix(".").unwrap_or(path);
 
-    let is_input = arguments.files.inputs.iter().any(|typed| {
+    let is_input = job.files.inputs.iter().any(|typed| {
         let input = InputPath::parse(without_prefix(typed));
         path.starts_with(input.destination())
     });
-    let is_in_folder = arguments.files.folder.iter().any(|folder| folder.join(path).exists());
-    let is_sent_by_name = arguments.files.files.iter().any(|file| file.ends_with(path));
+    let is_in_folder = job.files.folder.iter().any(|folder| folder.join(path).exists());
+    let is_sent_by_name = job.files.files.iter().any(|file| file.ends_with(path));
     let name = path.to_string_lossy();
-    let is_result = arguments.store.patterns.iter().any(|pattern| matches_pattern(pattern, &name));
+    let is_result = job.store.patterns.iter().any(|pattern| matches_pattern(pattern, &name));
     is_input || is_in_folder || is_sent_by_name || is_result
 }
 

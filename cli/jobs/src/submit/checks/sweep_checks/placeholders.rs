@@ -3,7 +3,7 @@
 
 use super::shell_syntax::{SHELLS, program_name};
 use crate::find_script::{INTERPRETERS, PYTHON};
-use crate::submit::SubmitArguments;
+use crate::submit::TaskTemplate;
 use crate::submit::column_names::{self, find_braced, is_built_in, looks_like_name};
 use crate::submit::command_source::{CommandSource, is_empty_command};
 use crate::submit::task_set::Sweep;
@@ -18,22 +18,22 @@ const PROGRAMS_WITH_BRACES: [&str; 8] =
 const PARALLEL_VARIABLES: [(&str, &str); 2] =
     [("PARALLEL_JOBSLOT", "{%}"), ("PARALLEL_SEQ", "{#}")];
 
-pub fn check_list(arguments: &SubmitArguments, sweep: &Sweep) -> anyhow::Result<Vec<String>> {
+pub fn check_list(tasks: &TaskTemplate<'_>, sweep: &Sweep) -> anyhow::Result<Vec<String>> {
     let command = &sweep.list.command;
     let templates = command.iter().map(String::as_str).chain(sweep.output.paths());
 
     let mut warnings = Vec::from_iter(check_parallel_forms(templates));
-    warnings.extend(check_column_names(arguments, sweep)?);
+    warnings.extend(check_column_names(tasks, sweep)?);
     warnings.extend(check_column_variables(command, &sweep.names));
-    warnings.extend(check_script(arguments, "LOTE_ENTRY"));
-    warnings.extend(check_options(arguments, &sweep.names));
+    warnings.extend(check_script(tasks, "LOTE_ENTRY"));
+    warnings.extend(check_options(tasks, &sweep.names));
     Ok(warnings)
 }
 
 /// Checks a range or a single task.
-pub fn check_without_list(arguments: &SubmitArguments, is_input_piped: bool) -> Vec<String> {
-    let output = arguments.output.templates();
-    let command = if arguments.array.is_some() { &arguments.command[..] } else { &[] };
+pub fn check_without_list(tasks: &TaskTemplate<'_>, is_input_piped: bool) -> Vec<String> {
+    let output = tasks.output.templates();
+    let command = if tasks.array.is_some() { tasks.command } else { &[] };
 
     let in_command = in_braces(command.iter().map(String::as_str))
         .filter(|text| is_built_in(text) || is_parallel_form(text));
@@ -44,12 +44,12 @@ pub fn check_without_list(arguments: &SubmitArguments, is_input_piped: bool) -> 
         )
     }));
 
-    if arguments.array.is_some() {
-        warnings.extend(check_script(arguments, "LOTE_ARRAY_INDEX"));
+    if tasks.array.is_some() {
+        warnings.extend(check_script(tasks, "LOTE_ARRAY_INDEX"));
     } else {
-        warnings.extend(check_single_task(&arguments.command, is_input_piped));
+        warnings.extend(check_single_task(tasks.command, is_input_piped));
     }
-    warnings.extend(check_options(arguments, &[]));
+    warnings.extend(check_options(tasks, &[]));
     warnings
 }
 
@@ -103,16 +103,16 @@ fn check_parallel_forms<'a>(templates: impl Iterator<Item = &'a str>) -> Option<
 }
 
 /// Finds a text in braces that is meant as the name of a column, but names none.
-fn check_column_names(arguments: &SubmitArguments, sweep: &Sweep) -> anyhow::Result<Vec<String>> {
+fn check_column_names(tasks: &TaskTemplate<'_>, sweep: &Sweep) -> anyhow::Result<Vec<String>> {
     let in_command = || in_braces(sweep.list.command.iter().map(String::as_str));
     let has_columns =
-        arguments.table.is_some() || arguments.colsep.is_some() || arguments.header.is_some();
+        tasks.lists.table.is_some() || tasks.lists.colsep.is_some() || tasks.lists.header.is_some();
     let in_path =
         in_braces(sweep.output.paths()).find(|text| !is_built_in(text) && !is_parallel_form(text));
     let unknown =
         in_path.or_else(|| in_command().find(|text| has_columns && looks_like_name(text)));
 
-    if arguments.table.is_none() {
+    if tasks.lists.table.is_none() {
         return Ok(Vec::from_iter(unknown.map(|text| {
             format!("`{text}` is not replaced; use --table FILE to refer to columns by name")
         })));
@@ -210,13 +210,12 @@ fn check_single_task(command: &[String], is_input_piped: bool) -> Option<String>
 }
 
 /// Checks the shell script of a sweep. `variable` has each task's input.
-fn check_script(arguments: &SubmitArguments, variable: &str) -> Option<String> {
-    // Slurm's commands print no notes of their own, because programs parse their output.
-    if arguments.command_source() != CommandSource::Script || arguments.batch.is_some() {
+fn check_script(tasks: &TaskTemplate<'_>, variable: &str) -> Option<String> {
+    if tasks.source != CommandSource::Script {
         return None;
     }
 
-    let script = String::from_utf8_lossy(arguments.input.as_ref()?);
+    let script = String::from_utf8_lossy(tasks.input.as_ref()?);
     let first_line = script.lines().next()?;
     let is_for_shell = !first_line.starts_with("#!")
         || first_line.split_whitespace().any(|word| SHELLS.contains(&program_name(word)));
@@ -231,17 +230,17 @@ fn check_script(arguments: &SubmitArguments, variable: &str) -> Option<String> {
 }
 
 /// Checks every option that takes a value. `names` are the columns of `--table`.
-fn check_options(arguments: &SubmitArguments, names: &[String]) -> Vec<String> {
+fn check_options(tasks: &TaskTemplate<'_>, names: &[String]) -> Vec<String> {
     let mut warnings = Vec::new();
-    for (option, value) in arguments.typed.with_braces() {
+    for (option, value) in tasks.typed.with_braces() {
         let is_json = value.contains("{\"");
         if is_json || OPTIONS_WITH_OWN_RULES.contains(&option.as_str()) {
             continue;
         }
 
         let names_files = ["input", "store"].contains(&option.as_str());
-        let is_replaced = |text: &str| match arguments.array {
-            _ if !names_files || !arguments.is_sweep() => false,
+        let is_replaced = |text: &str| match tasks.array {
+            _ if !names_files || !tasks.is_sweep => false,
             Some(_) => text == "{}",
             None => is_built_in(text) || column_names::count_known(text, names) > 0,
         };
@@ -250,7 +249,7 @@ fn check_options(arguments: &SubmitArguments, names: &[String]) -> Vec<String> {
                 || is_parallel_form(text)
                 || column_names::count_known(text, names) > 0
                 || column_names::find_similar(text, names).is_some()
-                || (names_files && arguments.table.is_some() && looks_like_name(text))
+                || (names_files && tasks.lists.table.is_some() && looks_like_name(text))
         };
         let mut texts = find_braced(value).map(|(_, text)| text);
         let Some(text) = texts.find(|text| is_placeholder(text) && !is_replaced(text)) else {
@@ -258,12 +257,12 @@ fn check_options(arguments: &SubmitArguments, names: &[String]) -> Vec<String> {
         };
 
         let remedy = match (option.as_str(), value.split_once('=')) {
-            _ if !arguments.is_sweep() => "the job has no list of inputs".to_owned(),
+            _ if !tasks.is_sweep => "the job has no list of inputs".to_owned(),
             ("env", Some((name, _))) => {
                 format!("set the variable in the command, as in --shell '{name}={text} COMMAND'")
             }
             ("cwd", _) => format!("change the folder with --shell 'cd {text} && COMMAND'"),
-            _ if names_files && arguments.array.is_some() => {
+            _ if names_files && tasks.array.is_some() => {
                 "with --array, the only placeholder is `{}`".to_owned()
             }
             _ if names_files => "it is neither a placeholder of Lote nor a column".to_owned(),

@@ -1,6 +1,6 @@
 //! Finds values that a shell would interpret, and shell syntax that no shell will read. Pure.
 
-use crate::submit::SubmitArguments;
+use crate::submit::TaskTemplate;
 use crate::submit::column_names::is_built_in;
 use crate::submit::command_source::CommandSource;
 use lote_types::parse::parallel_placeholders::{SweepList, fill};
@@ -30,11 +30,11 @@ pub fn find_shell_script(command: &[String]) -> Option<&str> {
     words.skip_while(|word| !is_shell(word)).skip_while(|word| !takes_script(word)).nth(1)
 }
 
-pub fn check_list(arguments: &SubmitArguments, list: &SweepList) -> Vec<String> {
+pub fn check_list(tasks: &TaskTemplate<'_>, list: &SweepList) -> Vec<String> {
     let script = find_shell_script(&list.command);
     let mut warnings = Vec::new();
 
-    match (arguments.command_source(), script) {
+    match (tasks.source, script) {
         (CommandSource::InputLines | CommandSource::Script, _) => return warnings,
         (CommandSource::ShellLine, line) => {
             let words = line.and_then(shell::split).unwrap_or_default();
@@ -66,10 +66,10 @@ pub fn check_list(arguments: &SubmitArguments, list: &SweepList) -> Vec<String> 
     warnings
 }
 
-pub fn check_range(arguments: &SubmitArguments) -> Option<String> {
-    let numbers = arguments.array.as_ref()?;
-    let Some(script) = find_shell_script(&arguments.command) else {
-        return check_missing_shell(&arguments.command);
+pub fn check_range(tasks: &TaskTemplate<'_>) -> Option<String> {
+    let numbers = tasks.array?;
+    let Some(script) = find_shell_script(tasks.command) else {
+        return check_missing_shell(tasks.command);
     };
 
     // If any number has a leading zero, then the smallest has.
