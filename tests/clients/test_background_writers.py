@@ -74,7 +74,7 @@ def test_a_result_that_is_still_written_at_the_time_limit_is_not_stored(user: Us
     said = make(user, "seq 9 > >(exec >out; cat; while :; do :; done)", 1, "--time-limit 3s")
 
     assert "FileUploadIncomplete" in said and "still writing `out`" in said
-    assert "touch" not in said and "out" not in user("storage ls lote:stage@@")
+    assert "touch" not in said and "there is nothing" in user("storage ls lote:stage@@", 1)
 
 
 def test_a_plain_job_waits_and_warns_only_those_who_may_read_it(user: User, lab, tmp_path):

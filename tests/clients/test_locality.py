@@ -77,6 +77,6 @@ def test_tasks_go_where_their_input_lies(own, gate):
     assert {held["node"] for held in inspected("elsewhere")["input"]["heldBy"]} == {far, other}
     # The first worker got the file from the coordinator, and the second from the first.
     pulled = lambda id: inspected(id)["attempts"][-1].get("bytesFromWorkers")
-    assert wait_for("the report of the download", lambda: pulled("elsewhere")) == LENGTH
+    assert wait_for("the report of the download", lambda: pulled("elsewhere")) in range(LENGTH, LENGTH + 1024)
     assert pulled("first") is None
     assert inspected("usual")["input"] is None

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 from harness.promises import NOTHING_IS_LOST, NOTHING_RUNS_TWICE, promise
 from lote_cluster import wait_for
+from one_slot_rig import LEASE, MIB, PATIENCE, OneSlot, one_slot
 from rig import names
-from test_storing import LEASE, MIB, PATIENCE, OneSlot, one_slot
 from transfer_lab import sent
 
 __all__ = ["one_slot"]

@@ -464,11 +464,7 @@ impl SimulatedWorker {
         self.lease.asked(self.hello_ms);
         self.on_lease_renewal(
             environment,
-            LeaseRenewal {
-                sent_ms: self.hello_ms,
-                lease_ms: welcome.lease_ms,
-                now: welcome.now,
-            },
+            LeaseRenewal { sent_ms: self.hello_ms, lease_ms: welcome.lease_ms, now: welcome.now },
         );
 
         let now = self.now(environment);

@@ -8,7 +8,10 @@ use fake_leader::{
     Leader, NODE, attempt, grant, keeper_command, launch, start_task, worker, worker_with,
 };
 use lote_shared::network::{PeerIdentity, Protocol};
-use lote_types::model::{Assignment, AttemptOutcome, ContainerDestination, NodeKey, OutputFile, RestartCause, UploadCondition};
+use lote_types::model::{
+    Assignment, AttemptOutcome, ContainerDestination, NodeKey, OutputFile, RestartCause,
+    UploadCondition,
+};
 use lote_types::protocol::files::{NodeFileOperation, NodeFileRequest, NodeFileResponse};
 use lote_types::protocol::host::{
     HostMessage, KillReason, LeaderMessage, NodePhase, TaskDirectory,

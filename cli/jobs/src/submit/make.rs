@@ -39,6 +39,7 @@ use lote_api::stored_jobs::problems::{Problem, StageCheck};
 use lote_api::stored_jobs::recipe::StageId;
 use lote_api::stored_jobs::stage_setup::{SetupRequest, StageSetup};
 use lote_api::stored_jobs::submitting::PlannedJob;
+use lote_client::outage_retry::with_retries;
 use lote_client::{Client, is_unknown_route};
 use lote_terminal::note;
 use lote_types::spec::stored_job::split_path;
@@ -300,7 +301,8 @@ async fn fetch_setup(
     creates_mirror: bool,
 ) -> anyhow::Result<Option<StageSetup>> {
     let request = SetupRequest { stage: stage.clone(), creates_mirror };
-    match client.ask_patiently(routes::SET_UP_STAGE.body(&request)?).await {
+    let request = routes::SET_UP_STAGE.body(&request)?;
+    match with_retries(|| client.ask(request.clone())).await {
         Err(error) if is_unknown_route(&error) => Ok(None),
         answer => answer,
     }

@@ -102,7 +102,8 @@ fn the_reader_finds_the_members_that_rustdoc_found() {
     }
 
     let declared_by_macros = "Counts AccountId Attempt BootId HostKey JobKey NodeKey PoolKey \
-                              ScheduleKey TaskKey CommandCode Code Operation Sabotage Bug";
+                              ScheduleKey TaskKey CommandCode Code Operation Sabotage CopiesBug \
+                              Bug";
     let missed: Vec<&str> = missed.iter().filter_map(|path| path.rsplit("::").next()).collect();
     assert_eq!(missed.join(" "), declared_by_macros);
 }

@@ -51,9 +51,13 @@ impl MirrorUpdate {
             files.extend(local_inputs::expand(input)?);
         }
 
-        let listing = with_retries(|| client.intact_blobs_from(&container, "")).await;
-        let intact =
-            listing.context("could not list the copies of the inputs")?.unwrap_or_default();
+        // A signed-in user may not ask for a reserved container that does not exist yet.
+        let mut intact = BTreeMap::new();
+        if setup.mirrored_files > 0 {
+            let listing = with_retries(|| client.intact_blobs_from(&container, "")).await;
+            intact
+                .extend(listing.context("could not list the inputs' copies")?.unwrap_or_default());
+        }
         let mut extra: BTreeSet<String> = intact.keys().cloned().collect();
         if intact.len() as u64 != setup.mirrored_files {
             let with_lost = with_retries(|| client.blobs_from(&container, "")).await?;

@@ -65,7 +65,8 @@ pub(super) async fn withdraw(
     let mut next = Some(String::new());
     while let Some((folder, from)) = stage.folder.clone().zip(next) {
         let request = StampsRequest { job: stage.job.clone(), folder, from };
-        let page = client.ask_patiently(routes::STAMPS.body(&request)?).await?;
+        let request = routes::STAMPS.body(&request)?;
+        let page = with_retries(|| client.ask(request.clone())).await?;
         let files = page.results.iter().filter(|file| has_run(file.stamp.task.value));
         moves.extend(files.map(|file| ResultMove::new(MoveKind::Withdraw, file)));
         next = page.next;
@@ -81,7 +82,8 @@ pub(super) async fn free_space(
     pruning: Option<&Pruning>,
 ) -> anyhow::Result<Option<String>> {
     let fetch = async || {
-        let answer = client.ask_patiently(routes::JUDGE_ASIDE.body(request)?).await;
+        let request = routes::JUDGE_ASIDE.body(request)?;
+        let answer = with_retries(|| client.ask(request.clone())).await;
         answer.context("could not list the results that are set aside")
     };
     // The check of the stage says why it cannot be judged.

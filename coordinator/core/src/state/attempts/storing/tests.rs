@@ -215,7 +215,12 @@ fn other_jobs_keep_their_slots() {
 fn the_last_task_of_a_job_keeps_its_slots_although_the_pool_has_another_node() {
     let mut rig = Rig::new(stored_job());
     let login_host = rig.w.host("login", 1);
-    let login_node = rig.w.grant(rig.w.pool_key("p"), login_host, true);
+    let mut machine = capacity(1);
+    machine.labels.push(Machine { id: "login".to_owned(), has: MACHINE }.label());
+    rig.w.ok(host_joined("peer-login", "login", 1, machine));
+    let pool = rig.w.pool_key("p");
+    rig.w.ok(Action::PoolMachines { pool });
+    let login_node = rig.w.grant(pool, login_host, true);
     rig.w.ready(login_node);
 
     for index in [2, 1] {
