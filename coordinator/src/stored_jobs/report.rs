@@ -117,7 +117,8 @@ impl StageReport<'_> {
         Some(format!(
             "--store has skipped links, folders or hidden files, for example {} in the task for \
              `{}`. It does not follow links to folders, `*` matches only files, and `**` no hidden \
-             ones; copy what is linked, and write a folder as `FOLDER/`",
+             ones; copy what is linked, and write a folder as `FOLDER/`. An empty folder is stored \
+             only if you put a file into it",
             judged.extras.skipped, judged.task?.name
         ))
     }

@@ -36,8 +36,8 @@ pub fn read(request: &PageRequest, job: JobKey) -> JobOverview {
 
 /// The line of a stage as it was last given to `lote make`, unless it is too long to show whole.
 fn stage_line(cluster: &Cluster, job: JobKey) -> Option<String> {
-    let submissions = cluster.runs(job).filter(|run| run.key == job || run.spec.is_resumed);
-    let [shell, _, text] = &submissions.last()?.spec.stored.as_ref()?.command[..] else {
+    let mut submissions = cluster.runs(job).filter(|run| run.key == job || run.spec.is_resumed);
+    let [shell, _, text] = &submissions.next_back()?.spec.stored.as_ref()?.command[..] else {
         return None;
     };
 

@@ -114,7 +114,8 @@ fn folder_of_tree(pattern: &str) -> Option<&str> {
     (folder != ".").then_some(folder)
 }
 
-/// Finds the links that are not followed, and the new folders that a wildcard for files matches.
+/// Finds the links that are not followed, the empty folders in a stored folder, and the new folders
+/// that a wildcard for files matches.
 fn find_skipped(
     file: &OutputFile,
     context: &UploadContext,
@@ -129,9 +130,13 @@ fn find_skipped(
         if path.is_symlink() {
             return !path.is_file();
         }
-        !enters_folders
-            && path.read_dir().is_ok_and(|mut entries| entries.next().is_some())
-            && !is_unchanged_input(inputs, &working_dir, path)
+
+        let Ok(mut entries) = path.read_dir() else { return false };
+        let is_empty = entries.next().is_none();
+        if enters_folders {
+            return is_empty;
+        }
+        !is_empty && !is_unchanged_input(inputs, &working_dir, path)
     };
     // The worker may see more than the task did, so it names nothing outside the task's folder.
     let real_dir = working_dir.canonicalize().unwrap_or_else(|_| working_dir.clone());
