@@ -10,6 +10,7 @@ pub(crate) mod collisions;
 pub(crate) mod division;
 pub(crate) mod earlier_stages;
 pub(crate) mod fingerprint;
+pub(crate) mod former_tasks;
 pub(crate) mod health;
 pub mod pipeline;
 pub(crate) mod private_containers;

@@ -26,6 +26,7 @@ from unittest import mock
 
 from delayed_link import delayed
 from dispatch import ControlGroup
+from harness import task_costs
 from lote_cluster import binary, wait_for
 from raw import RawBatch
 from rig import names, network
@@ -38,7 +39,7 @@ ROUND_TRIP_MS = 50
 DISTANT_TASKS = 12
 #: The application is `dd`. An output that equalled its input would need no new chunk.
 TASK_ARGUMENTS = ["if={}.in", "of={}.out", "conv=swab", "status=none"]
-PARTS = ["steps", "three-coordinators", "distant", "large", "resume"]
+PARTS = ["steps", "three-coordinators", "distant", "large", "resume", "stored", "costs", "make"]
 SNAKEFILE = """
 rule all:
     input: expand("{name}.out", name=glob_wildcards("{name,[0-9]+}.in").name)
@@ -289,6 +290,74 @@ class Bench:
             with self.figures.timing(step, "this build"):
                 user.lote(*make)
 
+    def stored_job(self, count: int) -> None:
+        step = f"run {count} tasks of a stored job in two slots"
+        options = "-n --wait --pool bench --each lote:inputs/ --store {.}.out --store-in lote:outputs --".split()
+        command = [shutil.which("dd"), "if={}", "of={.}.out", "conv=swab", "status=none"]
+
+        for _ in range(self.turns):
+            inputs = self.new_inputs(count)
+            for build in self.programs:
+                with self.cluster(build) as user:
+                    user.lote("storage", "cp", inputs, "lote:inputs")
+                    user.lote("pool", "create", "bench", "--nodes", "1", "--slots", "2", "--wait")
+                    with self.figures.timing(step, build):
+                        user.lote("submit", *options, *command)
+
+            numbers = "\n".join(str(number) for number in range(1, count + 1))
+            with self.figures.timing(step, "xargs -P2"):
+                run("xargs", "-P2", "-I{}", command[0], *TASK_ARGUMENTS, cwd=inputs, input=numbers, env={})
+
+    def print_costs(self) -> None:
+        for build, program in self.programs.items():
+            with mock.patch.dict(os.environ, LOTE_BIN=str(program)), task_costs.counted_queue() as queue:
+                for kind in task_costs.KINDS:
+                    counts = queue.count_calls(kind) | queue.count_wake_ups(kind)
+                    print(f"  {build}, {kind}: " + ", ".join(f"{count} {name}" for name, count in counts.items()))
+
+    def local_stage(self, user: User, count: int) -> None:
+        """Compares an unchanged stage over local files with one over the same stored files."""
+        inputs = user.folder / "inputs"
+        inputs.mkdir()
+        for number in range(count):
+            (inputs / f"{number}.in").write_text(str(number))
+        user.lote("storage", "cp", inputs, "lote:inputs")
+
+        stages = {"stored files": ("stored", "lote:inputs/"), "this build": ("local", "inputs/")}
+        line = ["--pool", "bench", "--store", "{/.}.out", ": >{/.}.out"]
+        for name, each in stages.values():
+            user.lote("make", name, "--each", each, *line)
+
+        for _ in range(self.turns):
+            for side, (name, each) in stages.items():
+                with self.figures.timing(f"find that a stage over {count} local files is current", side):
+                    user.lote("make", name, "--each", each, *line)
+        peak = user.peak_mib("make", "local", "--each", "inputs/", *line)
+        print(f"  the client's peak memory with local files: {peak} MiB")
+
+    def removal(self, user: User, count: int) -> None:
+        """Removes one of two inputs, whose task has stored `count` results."""
+        line = f"mkdir {{}}.d; cd {{}}.d; seq {count} | xargs touch"
+        options = ["--pool", "bench", "--each", "lote:pair/", "--store", "{}.d/"]
+        pruning = ["submit", "-n", "--id", "pruned", "--store-in", "lote:pruned", "--resume", "--wait", "--prune"]
+        commands = {
+            "lote submit --prune": [*pruning, *options, "--shell", line],
+            "this build": ["make", "halved", *options, line],
+        }
+        pair = self.new_folder()
+        for name in "ab":
+            (pair / name).write_text(name)
+
+        for _ in range(self.turns):
+            user.lote("storage", "cp", pair, "lote:pair")
+            for command in commands.values():
+                user.lote(*command)
+
+            user.lote("storage", "rm", "lote:pair/b")
+            for side, command in commands.items():
+                with self.figures.timing(f"set {count} results aside", side):
+                    user.lote(*command)
+
     def resume_snakemake(self, snakemake: Path, count: int) -> None:
         folder = self.new_folder()
         (folder / "Snakefile").write_text(SNAKEFILE)
@@ -353,6 +422,18 @@ def run_part(bench: Bench, part: str, arguments: argparse.Namespace) -> None:
     elif part == "resume":
         print("a stored job that is resumed")
         bench.resume(arguments.files, arguments.snakemake)
+    elif part == "stored":
+        print("a stored job with an input and a result for each task")
+        bench.stored_job(arguments.tasks)
+    elif part == "costs":
+        print("what one task costs the queue, without files and with them")
+        bench.print_costs()
+    elif part == "make":
+        print("lote make")
+        with bench.cluster("this build") as user:
+            user.lote("pool", "create", "bench", "--nodes", "1", "--slots", "8", "--wait")
+            bench.local_stage(user, arguments.files)
+            bench.removal(user, arguments.files)
     else:
         print(f"one file of {arguments.mib} MiB")
         bench.large(arguments.mib)
@@ -365,7 +446,7 @@ def main() -> None:
     parser.add_argument("--parts", nargs="+", choices=PARTS, default=PARTS)
     parser.add_argument("--turns", type=int, default=3)
     parser.add_argument("--tasks", type=int, default=1_000, help="and as many inputs and results")
-    parser.add_argument("--files", type=int, default=100_000, help="the inputs of the job that is resumed")
+    parser.add_argument("--files", type=int, default=100_000, help="the inputs of the jobs that are resumed")
     parser.add_argument("--snakemake", type=Path, metavar="PROGRAM", help="the peer of the job that is resumed")
     parser.add_argument("--mib", type=int, default=1_024, help="the size of the large file")
     parser.add_argument("--against", type=Path, metavar="LOTE", help="another build to measure")

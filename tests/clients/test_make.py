@@ -12,7 +12,7 @@ import stored_job_user
 from harness import gates, workstation
 from harness.promises import NOTHING_IS_LOST, RIGHTS_ARE_KEPT, promise
 from harness.releases import release
-from lote_cluster import Cluster, wait_for
+from lote_cluster import Cluster, binary, free_ports, processes_naming, wait_for
 from stored_job_user import User
 
 pytestmark = pytest.mark.once
@@ -269,6 +269,43 @@ def test_the_console_shows_a_repaired_stage_as_it_is(user):
     assert "2 tasks failed" not in page and LOUD_LINE in page and "pipefail" not in page
 
 
+def test_the_console_shows_only_the_present_tasks_of_a_stage(user):
+    user.upload("texts@@", {"kept-1": "a\n", "kept-2": "b\n", "removed": "c\n"})
+    user(LOUD)
+    user("storage rm lote:texts@@/removed")
+    user(LOUD)
+
+    page = user.open_page("/jobs/loud@@")
+    assert "2 done" in page and "All 2 tasks" in page and "kept-2" in page, page
+    assert "removed" not in page and "earlier submissions" not in page, page
+
+
+def test_a_narrower_command_leaves_the_inputs_of_open_tasks_alone(user, gate):
+    (user.folder / "texts").mkdir()
+    for name in "abcdef":
+        (user.folder / "texts" / name).write_text(name)
+    stage = "make copy@@ --max-parallel 1 --store {/}.out --each %s " + shlex.quote(f"{gate.wait}; cp {{}} {{/}}.out")
+
+    with ThreadPoolExecutor() as commands:
+        whole = commands.submit(report, user, stage % "texts/")
+        wait_for("the first task", gate.waiting)
+        words = shlex.split((stage % "'texts/a*'").replace("@@", str(user.id)))
+        narrower = commands.submit(user.person, *words)
+        wait_for("the second command", lambda: processes_naming("texts/a*"))
+        gate.open()
+        assert whole.result()["taskCounts"]["failed"] == 0
+        assert narrower.result()[0] == 0, narrower.result()
+    assert user.files("copy@@") == {"a.out": "a"}
+
+
+def test_a_deleted_folder_forces_a_fresh_run_after_a_failure(user):
+    seeds = "make seeds@@ --store-in lote:project@@/seeds --store s{} --array %s '[ {} != 5 ]; touch s{}'"
+    user(seeds % "1-4")
+    user(seeds % "1,5", 1)
+    user("storage rm lote:project@@/seeds/")
+    assert ", 4 to run" in user(seeds % "1-4")
+
+
 def test_inputs_with_one_path_are_refused(user):
     user.upload("one@@", {"a": "1"})
     user.upload("two@@", {"a": "2"})
@@ -385,6 +422,22 @@ def test_a_name_is_not_taken_over_while_its_recipe_cannot_be_read(own_cluster, t
     assert user.files("index@@") == {"i": "two\n"}
 
 
+def test_a_failed_task_keeps_its_last_good_results(user: User):
+    site = "make site@@ --input lote:texts@@/a --store site/ 'mkdir site; grep good a >site/index'"
+    user.upload("texts@@", {"a": "good\n"})
+    user(site)
+
+    user.upload("texts@@", {"a": "bad\n"})
+    for _ in range(2):
+        user(site, 1)
+        with promise(NOTHING_IS_LOST):
+            assert user.files("site@@") == {"site/index": "good\n"}
+
+    user.upload("texts@@", {"a": "good again\n"})
+    user(site)
+    assert user.files("site@@") == {"site/index": "good again\n"}
+
+
 def test_an_older_cluster_is_refused_before_anything_is_submitted(tmp_path, monkeypatch):
     cluster = Cluster("older", workers=1)
     released_command = [release("d3852c45", tmp_path), *cluster.command()[1:]]
@@ -407,3 +460,26 @@ def test_an_older_cluster_is_refused_before_anything_is_submitted(tmp_path, monk
         expect_refusal(User(cluster, tmp_path))
     finally:
         cluster.remove()
+
+
+def test_the_stages_of_version_17_run_nothing_after_the_upgrade(own_cluster, tmp_path, monkeypatch):
+    this_build = str(binary())
+    monkeypatch.setenv("LOTE_BIN", release("2086a74e", tmp_path))
+    cluster = own_cluster("stages", workers=1, ports=free_ports())
+    cluster.start()
+    cluster.lote("pool", "create", "p", "--nodes", "1", "--slots", "2", "--wait")
+    user = User(cluster, tmp_path)
+    user.upload("texts@@", {"a": "a\n", "b": "b\n"})
+    assert make_book(user) == "A\nB\n"
+
+    monkeypatch.setenv("LOTE_BIN", this_build)
+    assert all(", 0 to run" in user(stage) for stage in (LOUD, BOOK))
+    assert "need cluster version 18" in user("make local@@ --input ./rows --store out 'touch out'", 1)
+
+    cluster.stop()
+    cluster.start()
+    wait_for("version 18", lambda: json.loads(cluster.lote("status", "--output=json"))["version"]["cluster"] >= 18)
+    assert all(", 0 to run" in user(stage) for stage in (LOUD, BOOK))
+
+    user("storage rm lote:texts@@/a")
+    assert make_book(user) == "B\n"

@@ -157,6 +157,7 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     "test_front_ends.py::test_a_resume_that_the_console_refuses",
     "test_front_ends.py::test_an_unchanged_resume_runs_nothing_after_the_upgrade",
     "test_make.py::test_an_older_cluster",
+    "test_make.py::test_the_stages_of_version_17",
     "test_submission_integrity.py::test_a_worker_and_a_keeper_of",
     "test_submission_integrity.py::test_a_worker_of_430dd06",
     "test_submission_integrity.py::test_below_version_11",
@@ -167,6 +168,8 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     "test_demo.py::test_ctrl_c_leaves_nothing",
     "test_demo.py::test_the_data_is_kept_on_request",
     "test_demo.py::test_the_members_stop_if_the_demo_is_killed",
+    // These counts depend on the machine's load.
+    "test_task_costs.py::test_a_task_needs_no_more_hand_offs",
     // This test starts sixteen clusters.
     "test_lost_files.py::test_a_random_chunk_costs_one_file",
     // These tests start thirty clusters and more than a hundred containers.

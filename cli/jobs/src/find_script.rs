@@ -27,3 +27,28 @@ pub fn find_script(command: &[String]) -> Option<&Path> {
     };
     script.map(Path::new)
 }
+
+/// The script whose `#SBATCH` lines count. They have never counted after an option's value, as in
+/// `python3 -W ignore fit.py`, and would change the tasks of such a command.
+pub fn find_batch_script(command: &[String]) -> Option<&Path> {
+    let mut operands = command.iter().filter(|word| !word.starts_with('-')).take(2);
+    find_script(command).filter(|script| operands.any(|word| Path::new(word) == *script))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_value_of_an_option_of_python_is_no_script() {
+        for (line, is_batch_script) in [
+            ("./fit.py a", true),
+            ("python3 -u -Wignore ./fit.py", true),
+            ("python3 -W ignore -X dev ./fit.py", false),
+        ] {
+            let command: Vec<String> = line.split(' ').map(str::to_owned).collect();
+            assert_eq!(find_script(&command), Some(Path::new("./fit.py")), "{line}");
+            assert_eq!(find_batch_script(&command).is_some(), is_batch_script, "{line}");
+        }
+    }
+}

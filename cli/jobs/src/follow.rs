@@ -10,6 +10,7 @@ pub(crate) mod pruning;
 mod silence;
 pub mod stored_files;
 pub mod task;
+mod task_events;
 mod time_left;
 pub mod usage_summary;
 

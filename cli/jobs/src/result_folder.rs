@@ -1,7 +1,8 @@
 //! The names that Lote keeps for itself in a local folder of results (`--store-in ./out`).
 //! Projects and inputs skip them, so that results never run their own stage again.
 
-use std::path::Path;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
 
 /// Names the folder's stage, and lists the files that Lote has delivered.
 pub const RECORD_FILE: &str = ".lote-stage";
@@ -17,4 +18,11 @@ pub fn is_reserved(name: &str) -> bool {
 /// Whether a stage delivers its results into this folder. Blocks.
 pub fn is_marked(folder: &Path) -> bool {
     folder.join(RECORD_FILE).is_file()
+}
+
+/// Finds the [`REMOVED_FOLDER`] of a folder of results that has some of these files. Blocks.
+pub fn find_removed_results(files: &BTreeSet<String>) -> Option<PathBuf> {
+    let folders: BTreeSet<&Path> =
+        files.iter().flat_map(|file| Path::new(file).ancestors().skip(1)).collect();
+    folders.into_iter().map(|folder| folder.join(REMOVED_FOLDER)).find(|removed| removed.is_dir())
 }

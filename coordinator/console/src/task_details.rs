@@ -3,6 +3,7 @@
 pub(super) mod job_tasks;
 pub(super) mod last_lines;
 pub(super) mod retried_tasks;
+pub(super) mod shown_tasks;
 pub(super) mod stuck_tasks;
 pub(super) mod sweep_columns;
 pub(super) mod task;

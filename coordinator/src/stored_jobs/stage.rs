@@ -254,6 +254,20 @@ impl<'a> StageReader<'a> {
         })
     }
 
+    /// Whether a task of the job's last submission has succeeded, or needed no run.
+    pub fn has_successful_task(&self, job: &str) -> bool {
+        self.storage.engine.read(|cluster| {
+            let Some(job) = recipes::find_job(cluster, self.storage.account, job) else {
+                return false;
+            };
+
+            let counts = cluster.latest_counts(job);
+            let last = retries::parts(cluster, job.key).next_back().unwrap_or(job);
+            let tasks = last.spec.stored.as_ref().map_or(0, |stored| stored.values);
+            counts.active + counts.running + counts.failed < tasks
+        })
+    }
+
     pub fn exists(&self, input: &str) -> bool {
         let InputPath { container, name, .. } = InputPath::parse(input);
         self.storage.has_input(container, name)

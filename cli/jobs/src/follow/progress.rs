@@ -2,6 +2,7 @@
 
 use super::pruning::Pruning;
 use super::silence::SilenceWatch;
+use super::task_events::TaskEventPoller;
 use super::time_left::Countdown;
 use super::{failure_origin, failures, stored_files, usage_summary};
 use crate::piped;
@@ -30,6 +31,8 @@ use std::time::Duration;
 /// The first poll interval is short, because most single tasks end quickly.
 const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(300);
+/// With this many tasks left, each start and end causes a poll. More would cost too many polls.
+const FOLLOWED_TASKS_MAX: u64 = 16;
 /// After this many polls without a running task, the command prints why the job waits.
 const IDLE_POLLS_BEFORE_REASON: u32 = 10;
 /// The exit code that shells report after Ctrl-C.
@@ -334,6 +337,7 @@ async fn poll_until_complete(
     let mut last_reason = String::new();
     let mut silence_watch = SilenceWatch::new();
     let mut countdown = Countdown::default();
+    let mut events = TaskEventPoller::new(client, job);
     loop {
         let JobProgressReport { run, state, terminate_reason, counts } =
             fetch_progress(client, job).await.context("could not read the job's progress")?;
@@ -425,12 +429,21 @@ async fn poll_until_complete(
         }
 
         pause = if has_moved {
-            // Poll again at the estimated end.
-            bar.eta().clamp(FIRST_POLL_INTERVAL, POLL_INTERVAL_MAX)
+            // The estimate may be too long, so poll again halfway to it.
+            (bar.eta() / 2).clamp(FIRST_POLL_INTERVAL, POLL_INTERVAL_MAX)
         } else {
             POLL_INTERVAL_MAX.min(pause * 2)
         };
-        tokio::time::sleep(pause).await;
+        if total - completed > FOLLOWED_TASKS_MAX {
+            tokio::time::sleep(pause).await;
+            continue;
+        }
+
+        // A retry or a resume has its tasks in a run of its own.
+        if events.job() != run {
+            events = TaskEventPoller::new(client, &run);
+        }
+        events.wait(pause).await;
     }
 }
 

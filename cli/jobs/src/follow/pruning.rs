@@ -4,6 +4,7 @@ use anyhow::Context;
 use futures::{StreamExt, stream};
 use lote_api::job_files::count_files;
 use lote_api::routes;
+use lote_api::stored_jobs::aside;
 use lote_api::stored_jobs::pruning::{ObsoleteFile, PrunePlan, PruneRequest, needs_confirmation};
 use lote_client::Client;
 use lote_client::outage_retry::with_retries;
@@ -58,7 +59,10 @@ impl Pruning {
             let still_obsolete = BTreeSet::from_iter(still_obsolete);
             files.retain(|file| still_obsolete.contains(file));
         }
-        delete(client, folder, &files).await.map(|()| files.len() as u64)
+
+        let path_of =
+            |name: &str| if is_aside { aside::original_path(name) } else { folder.path_of(name) };
+        delete_and_name(client, folder, &files, path_of).await.map(|()| files.len() as u64)
     }
 
     fn confirm(before: u64, kept: u64) -> anyhow::Result<bool> {
@@ -92,9 +96,20 @@ pub(crate) async fn delete(
     folder: &StoredFolder,
     files: &[ObsoleteFile],
 ) -> anyhow::Result<()> {
+    delete_and_name(client, folder, files, |name| folder.path_of(name)).await
+}
+
+/// `path_of` gives the path by which the user knows a file.
+async fn delete_and_name(
+    client: &Client,
+    folder: &StoredFolder,
+    files: &[ObsoleteFile],
+    path_of: impl Fn(&str) -> String,
+) -> anyhow::Result<()> {
+    let path_of = &path_of;
     let delete = |ObsoleteFile { name, etag }| async move {
         let deleted = client.delete_blob_if_unchanged(&folder.container, &name, &etag).await;
-        (one_line(&folder.path_of(&name)), deleted)
+        (one_line(&path_of(&name)), deleted)
     };
     let mut deletions = stream::iter(files.to_vec()).map(delete).buffered(CONCURRENT_DELETIONS_MAX);
 

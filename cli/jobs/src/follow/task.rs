@@ -4,10 +4,9 @@
 //! signatures are released.
 
 use super::silence::SilenceWatch;
+use super::task_events::TaskEventPoller;
 use anyhow::{bail, ensure};
-use futures::future::LocalBoxFuture;
 use lote_api::errors::Code;
-use lote_api::events::EventPage;
 use lote_api::inspect_job_and_task::TaskDetails;
 use lote_api::routes;
 use lote_client::batch_types::{self, BatchJob, BatchNode, BatchTask, WithJson};
@@ -15,7 +14,6 @@ use lote_client::jobs::waiting_reason;
 use lote_client::{Client, encode_segment, has_any_code, has_code, is_transient};
 use lote_terminal::{Output, note};
 use lote_types::model::{JobState, NodeState, TaskState};
-use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 use std::io::Write;
 use std::process::ExitCode;
@@ -33,8 +31,6 @@ const REASON_DELAY: Duration = Duration::from_secs(3);
 /// How long to wait for a task's end after a closed pipe. Its last output can be read a moment
 /// before its end is reported.
 const CLOSED_PIPE_PATIENCE: Duration = Duration::from_secs(1);
-/// Timeout of one long poll for events.
-const LONG_POLL_TIMEOUT_S: u32 = 20;
 /// How long a cancelled task may still write output.
 const CANCEL_GRACE_PERIOD: Duration =
     Duration::from_millis(lote_types::spec::slurm::GRACE_MS + 5_000);
@@ -302,45 +298,6 @@ impl WaitReporter {
             }
         }
         Ok(())
-    }
-}
-
-/// Waits for the events of a job's tasks. Older coordinators do not provide events.
-struct TaskEventPoller<'a> {
-    client: &'a Client,
-    job: String,
-    cursor: Option<String>,
-    pending_request: Option<LocalBoxFuture<'a, anyhow::Result<EventPage<IgnoredAny>>>>,
-}
-
-impl<'a> TaskEventPoller<'a> {
-    fn new(client: &'a Client, job: &str) -> TaskEventPoller<'a> {
-        TaskEventPoller { client, job: job.to_owned(), cursor: None, pending_request: None }
-    }
-
-    /// Waits until a task starts or ends, for at most `timeout`.
-    async fn wait(&mut self, timeout: Duration) {
-        let client = self.client;
-        let after = &self.cursor;
-        let request = self.pending_request.get_or_insert_with(|| {
-            let request = routes::EVENTS
-                .request()
-                .query("wait", &LONG_POLL_TIMEOUT_S)
-                .query("job", &self.job)
-                .optional_query("after", after.as_deref());
-            Box::pin(async move {
-                let page: EventPage<IgnoredAny> =
-                    serde_json::from_value(client.call(request).await?.json()?)?;
-                anyhow::Ok(page)
-            })
-        });
-
-        let Ok(events) = tokio::time::timeout(timeout, request).await else { return };
-        self.pending_request = None;
-        match events {
-            Ok(events) => self.cursor = events.next.or(self.cursor.take()),
-            Err(_) => tokio::time::sleep(timeout).await,
-        }
     }
 }
 

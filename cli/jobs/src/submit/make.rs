@@ -28,9 +28,11 @@ use super::job_kind::JobKind;
 use super::prepare::SubmitDestination;
 use super::stored_job::{EmptySelection, PendingJob, StoredSubmission};
 use super::{ResolvedJob, TasksToSubmit, dry_run};
+use crate::result_folder;
 use anyhow::{anyhow, bail, ensure};
 use deliver::LocalFolder;
 use finish::SubmittedStage;
+use lote_api::errors::Code;
 use lote_api::job_files::removal_line;
 use lote_api::routes;
 use lote_api::stored_jobs::local_facts::{Locale, StageOrigin};
@@ -40,8 +42,9 @@ use lote_api::stored_jobs::recipe::StageId;
 use lote_api::stored_jobs::stage_setup::{SetupRequest, StageSetup};
 use lote_api::stored_jobs::submitting::PlannedJob;
 use lote_client::outage_retry::with_retries;
-use lote_client::{Client, is_unknown_route};
+use lote_client::{Client, has_code, is_unknown_route};
 use lote_terminal::note;
+use lote_types::model::JobState;
 use lote_types::spec::stored_job::split_path;
 use mirror::MirrorUpdate;
 use options::StageOptions;
@@ -49,6 +52,9 @@ use outcome::MakeOutcome;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::ExitCode;
+use std::time::Duration;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// What `lote make` adds to the options of a job.
 #[derive(Debug, Clone)]
@@ -72,12 +78,15 @@ pub async fn main(arguments: MakeArguments) -> anyhow::Result<ExitCode> {
     let inputs = if stage.has_local_inputs { task_set.inputs_by_task() } else { Vec::new() };
     let update = stage.compare_mirror(&inputs).await?;
     stage.apply_settings(&mut job, update.as_ref());
+    if let Some(update) = &update {
+        keep_results_of_removed_inputs(&mut job, update);
+    }
     let update = update.filter(|update| !update.is_empty());
     let name_conflict = update.as_ref().and_then(|_| stage.find_name_conflict());
 
     if job.settings.dry_run {
         if let Some(update) = update {
-            note!("would upload {}; some checks have to wait for that", update.describe_uploads());
+            update.print_preview(job.kind.prunes());
             stored.unsent_changes = inputs.iter().map(|inputs| update.reason_for(inputs)).collect();
         }
         return stage.preview(&job, stored, task_set, name_conflict).await;
@@ -88,6 +97,9 @@ pub async fn main(arguments: MakeArguments) -> anyhow::Result<ExitCode> {
         return stage.refuse(&job, check).await;
     }
     if let Some(update) = update {
+        if update.removes_files() {
+            stage.await_open_tasks().await?;
+        }
         fetch_setup(&client, &stage.id, true).await?;
         update.apply(&client).await?;
     }
@@ -100,6 +112,18 @@ pub async fn main(arguments: MakeArguments) -> anyhow::Result<ExitCode> {
 
     let submitted = SubmittedStage::submit(&client, &job, stage.id, pending).await?;
     submitted.finish(&client, stage.local_folder.as_ref(), job.common.output).await
+}
+
+/// An input that an earlier stage has only set aside is not gone. The cluster knows that of stored
+/// inputs, but not of a local folder.
+fn keep_results_of_removed_inputs(job: &mut ResolvedJob<'_>, mirror: &MirrorUpdate) {
+    if let JobKind::Stored(stored) = &mut job.kind
+        && stored.prunes
+        && let Some(removed) = result_folder::find_removed_results(&mirror.files)
+    {
+        note!("--prune deletes nothing while {} has inputs that may come back", removed.display());
+        stored.prunes = false;
+    }
 }
 
 /// Refuses a stage that is too large for a recipe, without which its results cannot be checked.
@@ -209,6 +233,28 @@ impl<'a> Stage<'a> {
             folder.check_inputs(&update.files)?;
         }
         Ok(Some(update))
+    }
+
+    /// The tasks of an earlier command may need the copies that this one would delete.
+    async fn await_open_tasks(&self) -> anyhow::Result<()> {
+        let job = &self.job;
+        let has_open_tasks =
+            async || match self.client.ask_patiently(routes::JOB_RUNS.at([job])).await {
+                Ok(runs) => Ok(runs.active + runs.running > 0 && runs.state != JobState::Completed),
+                Err(error) if has_code(&error, Code::JobNotFound) => Ok(false),
+                Err(error) => Err(error),
+            };
+
+        if has_open_tasks().await? {
+            note!(
+                "waiting for the tasks of an earlier command, which may need inputs that this one \
+                 leaves out; `lote cancel {job}` stops them"
+            );
+        }
+        while has_open_tasks().await? {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
     }
 
     /// Only the place to which the stage's name belongs may change its mirror.

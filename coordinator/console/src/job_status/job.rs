@@ -13,7 +13,7 @@ use crate::page_url::{PageUrl, encode, link};
 use crate::retry::{self, Retryable};
 use crate::{
     PageRequest, job_charts, job_failures, job_resources, job_tabs, job_tasks, results,
-    retried_tasks, stored_job_warnings,
+    stored_job_warnings,
 };
 use lote_api::resource_usage::SEES_NO_GPU_NOTE;
 use lote_coordinator::api::native::gpu_notes::has_task_without_gpu;
@@ -49,6 +49,12 @@ pub async fn page(request: &PageRequest, address: &PageUrl, id: &str) -> Option<
         Some((job.id.to_string(), job.key, Arc::clone(&job.spec)))
     })?;
 
+    let former_tasks = &request.console.former_tasks;
+    if request.wants_event_stream() {
+        former_tasks.refresh(request, &[key]).await;
+    } else {
+        former_tasks.reload(request, key).await;
+    }
     job_charts::refresh_strips(&request.console, &[key]).await;
     let outlook = PageForecast::new(request, now);
     let retryable = Retryable::for_job(request, &name);
@@ -63,8 +69,8 @@ pub async fn page(request: &PageRequest, address: &PageUrl, id: &str) -> Option<
     // page.
     let section = |render: fn(&JobPageContext) -> Markup| {
         engine.read(|cluster| {
-            let job =
-                &cluster.with_retries(cluster.job_by_id(request.visitor.caller.account, &id)?);
+            let job = cluster.job_by_id(request.visitor.caller.account, &id)?;
+            let job = &former_tasks.shown_job(cluster, job);
             Some(render(&JobPageContext {
                 request,
                 address,
@@ -386,7 +392,8 @@ impl JobPageContext<'_> {
     /// the tasks is shown instead.
     fn grid(&self) -> Markup {
         let counts = &self.job.counts;
-        let total = retried_tasks::task_count(self.cluster, self.job.key);
+        let shown = self.request.console.former_tasks.shown(self.cluster, self.job.key);
+        let total = shown.count(self.cluster);
         // The page's script reloads the task grid whenever these counts change.
         let stamp = format!("{} {} {}", counts.succeeded, counts.failed, counts.running);
         let highlighted = match job_tasks::parse_filter(self.address, counts) {

@@ -11,7 +11,8 @@ mod machine_lanes;
 mod strip;
 
 use crate::page_url::link;
-use crate::{Console, PageRequest, retried_tasks, with_security_headers};
+use crate::task_details::shown_tasks::ShownTasks;
+use crate::{Console, PageRequest, with_security_headers};
 use actix_web::http::header;
 use actix_web::{HttpResponse, web};
 pub use grid::group_letter;
@@ -76,17 +77,18 @@ fn find_job(request: &PageRequest, job: &str) -> Option<JobKey> {
 
 /// Visits the first run of each task of a job, in creation order, in short batches.
 struct TaskScan {
-    job: JobKey,
+    shown: ShownTasks,
     from: TaskKey,
     remaining: usize,
 }
 
 impl TaskScan {
     fn new(console: &Console, job: JobKey) -> TaskScan {
-        let (from, remaining) = console.api.engine.read(|cluster| {
-            (cluster.first_task(job).unwrap_or_default(), retried_tasks::task_count(cluster, job))
-        });
-        TaskScan { job, from, remaining }
+        console.api.engine.read(|cluster| {
+            let shown = console.former_tasks.shown(cluster, job);
+            let from = cluster.first_task(job).unwrap_or_default();
+            TaskScan { from, remaining: shown.count(cluster), shown }
+        })
     }
 
     /// The number of tasks not visited yet.
@@ -110,7 +112,7 @@ impl TaskScan {
             let mut budget = ReadBudget::begin();
             for task in cluster.tasks_from(self.from) {
                 self.from = TaskKey(task.key.0 + 1);
-                if retried_tasks::is_first_run(cluster, self.job, task) {
+                if self.shown.includes(cluster, task) {
                     self.remaining -= 1;
                     batch.push(copy(cluster, task));
                 }

@@ -5,7 +5,7 @@ use super::wait_reasons::PageForecast;
 use crate::format::{self, DisplayState, JobWording, count, timestamp};
 use crate::layout::HtmlPage;
 use crate::page_url::{PageUrl, link};
-use crate::{PageRequest, alerts, job_charts, job_overview, retried_tasks};
+use crate::{PageRequest, alerts, job_charts, job_overview};
 use lote_api::job_overview::JobOverview;
 use lote_api::jobs::estimate_left_ms;
 use lote_coordinator::api::batch::BatchCaller;
@@ -134,6 +134,7 @@ pub async fn find_rows(
         runs.map(|run| cluster.listed_job(run).key).collect()
     });
 
+    request.console.former_tasks.refresh(request, &keys).await;
     job_charts::refresh_strips(&request.console, &keys).await;
     let outlook = PageForecast::new(request, (request.console.api.clock)());
 
@@ -142,7 +143,7 @@ pub async fn find_rows(
     let row = |key: JobKey| {
         let job_overview = job_overview::read(request, key);
         engine.read(|cluster| {
-            let job = cluster.with_retries(cluster.job(key)?);
+            let job = request.console.former_tasks.shown_job(cluster, cluster.job(key)?);
             Some(row(request, cluster, &job, &job_overview, &outlook))
         })
     };
@@ -226,7 +227,7 @@ fn row(
 
 /// Renders the bar and the counts of a job that has several tasks.
 fn render_progress(request: &PageRequest, cluster: &Cluster, job: &JobRecord) -> Markup {
-    let total = retried_tasks::task_count(cluster, job.key) as u64;
+    let total = request.console.former_tasks.shown(cluster, job.key).count(cluster) as u64;
     let wording = job_wording(cluster, job);
     html! {
         @if total > 1 {

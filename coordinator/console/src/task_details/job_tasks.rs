@@ -1,5 +1,6 @@
 //! The filtered, paginated table of a job's tasks, with the selected task's log beside it.
 
+use super::shown_tasks::ShownTasks;
 use super::sweep_columns::{self, SortKey, TaskInput};
 use crate::format::{self, DisplayState, count, optional_timestamp, state};
 use crate::jobs::{is_over, job_wording, pagination_links};
@@ -60,6 +61,7 @@ fn parse_pair<A: std::str::FromStr, B: std::str::FromStr>(text: &str) -> Option<
 /// Lists matching tasks after the list position `after`, using the most selective index for the
 /// filter.
 fn list_matching(
+    request: &PageRequest,
     cluster: &Cluster,
     job: JobKey,
     filter: TaskFilter,
@@ -106,7 +108,8 @@ fn list_matching(
         TaskFilter::State(_) | TaskFilter::All => {
             let (from, before) =
                 parse_pair(after).map(|(task, before)| (TaskKey(task), before)).unwrap_or_default();
-            list_in_creation_order(cluster, job, from, before, limit, is_match)
+            let shown = request.console.former_tasks.shown(cluster, job);
+            list_in_creation_order(cluster, job, &shown, from, before, limit, is_match)
         }
     }
 }
@@ -116,12 +119,13 @@ fn list_matching(
 fn list_in_creation_order(
     cluster: &Cluster,
     job: JobKey,
+    shown: &ShownTasks,
     from: TaskKey,
     before: usize,
     limit: usize,
     is_match: impl Fn(&&TaskRecord) -> bool,
 ) -> ListSlice<TaskKey> {
-    let total = retried_tasks::task_count(cluster, job);
+    let total = shown.count(cluster);
     let mut seen = before;
     let mut budget = ReadBudget::begin();
     let mut items = Vec::new();
@@ -133,7 +137,7 @@ fn list_in_creation_order(
         if items.len() == limit || budget.is_over() {
             return ListSlice { items, next: Some(format!("{}.{seen}", task.key)) };
         }
-        if retried_tasks::is_first_run(cluster, job, task) {
+        if shown.includes(cluster, task) {
             seen += 1;
             items.extend(is_match(&task).then_some(task.key));
         }
@@ -155,8 +159,9 @@ async fn find_page(
 
     loop {
         let engine = &request.console.api.engine;
-        let batch = engine
-            .read(|cluster| list_matching(cluster, job, filter, &after, PAGE_SIZE - tasks.len()));
+        let batch = engine.read(|cluster| {
+            list_matching(request, cluster, job, filter, &after, PAGE_SIZE - tasks.len())
+        });
         tasks.extend(batch.items);
         match batch.next {
             Some(cursor)
@@ -200,7 +205,8 @@ async fn sorted_page(
     let mut keyed_tasks = Vec::new();
     let mut after = Some(String::new());
     while let Some(cursor) = after {
-        let batch = engine.read(|cluster| list_matching(cluster, job, filter, &cursor, PAGE_SIZE));
+        let batch =
+            engine.read(|cluster| list_matching(request, cluster, job, filter, &cursor, PAGE_SIZE));
         keyed_tasks.extend(batch.items.into_iter().map(|task| (sort_key(task), task)));
         after = batch.next;
         tokio::task::yield_now().await;

@@ -23,7 +23,7 @@ use crate::submission::{Submission, SubmissionTasks};
 use lote_types::model::result_stamp::{Digest, Fingerprint};
 use lote_types::parse::file_templates::literal_path;
 use lote_types::parse::parallel_placeholders::fill_plain;
-use lote_types::spec::stored_job::StoredFolder;
+use lote_types::spec::stored_job::{STORAGE_PREFIX, StoredFolder, split_path};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -103,8 +103,17 @@ pub struct AsideReport {
     /// The number of all files there.
     pub files: u64,
     pub replaced: Vec<ObsoleteFile>,
+    /// The moves that would bring back the files of selected tasks that have stored nothing since.
+    pub unreplaced: Vec<ResultMove>,
     /// What `--prune` may delete.
     pub obsolete: PrunePlan,
+}
+
+/// Where a file that is set aside was, as users type it. Its name is `CONTAINER/RUN/NAME`.
+pub fn original_path(name: &str) -> String {
+    let (container, rest) = split_path(name);
+    let (_, original_name) = split_path(rest);
+    format!("{STORAGE_PREFIX}{container}/{original_name}")
 }
 
 /// The results that `--store` names without a wildcard, each with the value of its task.
@@ -236,6 +245,15 @@ fn find_current_run<'a>(
 
     let run = ScatteredRun { id: stamp.run, present, aside };
     (run.names().count() as u64 == stamp.files).then_some(run)
+}
+
+/// The files in `aside` of the selected tasks that have no result in the stage's folder.
+pub fn find_unreplaced<'a>(stage: &Verdict<'_>, aside: &Verdict<'a>) -> Vec<&'a ResultFile> {
+    let with_results: BTreeSet<Digest> = stage.files.iter().map(value_of).collect();
+    let is_unreplaced = |judged: &&JudgedFile<'a>| {
+        judged.is_selected() && !with_results.contains(&value_of(judged))
+    };
+    aside.files.iter().filter(is_unreplaced).map(|judged| judged.file).collect()
 }
 
 /// The files in `aside` that their own tasks have replaced: by a file of the same name, or by a

@@ -2,6 +2,9 @@
 //!
 //! They may run while they have output and work. They have output if one of them writes a file, or
 //! reads a pipe that none of them writes, because it may then open its file later.
+//!
+//! A monitor often inherits such a pipe, for example a here-document, and never reads it. But it
+//! mostly sleeps, whereas a compressor is mostly busy.
 
 use super::StoppedWriter;
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,10 +38,19 @@ pub enum WrittenFile {
     Deleted,
 }
 
-#[derive(Debug, Clone, Copy)]
-struct Activity {
-    cpu_ms: u64,
-    worked_ms: Option<u64>,
+/// What the looks have shown of the reader of an ended pipe, together with its descendants.
+#[derive(Debug, Clone, Copy, Default)]
+struct ReaderActivity {
+    looks: u32,
+    busy_looks: u32,
+    busy_ms: u64,
+}
+
+impl ReaderActivity {
+    /// Whether the reader seems to work through its input.
+    fn is_consuming(self, now_ms: u64) -> bool {
+        2 * self.busy_looks > self.looks && now_ms < self.busy_ms + PIPE_REST_MS
+    }
 }
 
 #[derive(Debug)]
@@ -46,7 +58,10 @@ pub struct LeftoverWait {
     began_ms: u64,
     /// When a leftover was last seen to work; `None` before the first look.
     worked_ms: Option<u64>,
-    activities: BTreeMap<u32, Activity>,
+    /// When a reader was last seen to consume its pipe.
+    consumed_ms: u64,
+    cpu_ms_by_pid: BTreeMap<u32, u64>,
+    readers: BTreeMap<u32, ReaderActivity>,
     has_seen_file: bool,
     has_seen_pipe: bool,
     writers: Vec<StoppedWriter>,
@@ -57,7 +72,9 @@ impl LeftoverWait {
         LeftoverWait {
             began_ms: now_ms,
             worked_ms: None,
-            activities: BTreeMap::new(),
+            consumed_ms: now_ms,
+            cpu_ms_by_pid: BTreeMap::new(),
+            readers: BTreeMap::new(),
             has_seen_file: false,
             has_seen_pipe: false,
             writers: Vec::new(),
@@ -74,66 +91,76 @@ impl LeftoverWait {
     }
 
     pub fn keeps_waiting(&mut self, now_ms: u64, leftovers: &[Leftover]) -> bool {
+        let parents: BTreeMap<u32, u32> = leftovers.iter().map(|it| (it.pid, it.parent)).collect();
         let worked_ms = self.note_work(now_ms, leftovers);
-        let readers = readers_of_ended_pipes(leftovers);
-        self.has_seen_pipe |= !readers.is_empty();
+        self.note_readers(now_ms, leftovers, &parents);
+        self.has_seen_pipe |= !self.readers.is_empty();
         self.has_seen_file |= leftovers.iter().any(|leftover| !leftover.written_files.is_empty());
-        self.writers = self.list_writers(now_ms, leftovers, &readers);
+        self.writers = self.list_writers(now_ms, leftovers, &parents);
 
-        if !self.has_seen_file && !self.has_seen_pipe {
-            // A busy process may be about to open its output.
-            let is_busy = leftovers.iter().any(|leftover| leftover.is_busy);
-            return is_busy && now_ms < self.began_ms + REST_MS;
-        }
-        let rest_ms = if self.has_seen_pipe { PIPE_REST_MS } else { REST_MS };
-        now_ms < worked_ms + rest_ms && now_ms < self.bound_ms()
+        let is_busy = leftovers.iter().any(|leftover| leftover.is_busy);
+        let may_open_output = is_busy && now_ms < self.began_ms + REST_MS;
+        let is_writing = self.has_seen_file && now_ms < worked_ms + REST_MS;
+        let is_reading =
+            self.has_seen_pipe && (is_busy || now_ms < self.consumed_ms + PIPE_REST_MS);
+        (may_open_output || is_writing || is_reading) && now_ms < self.bound_ms()
     }
 
     /// Returns when a leftover last worked. The first look counts as work.
     fn note_work(&mut self, now_ms: u64, leftovers: &[Leftover]) -> u64 {
-        let earlier = std::mem::take(&mut self.activities);
-        let mut worked_ms = self.worked_ms.unwrap_or(now_ms);
+        let has_worked = |leftover: &Leftover| {
+            let earlier_ms = self.cpu_ms_by_pid.get(&leftover.pid).copied().unwrap_or(0);
+            leftover.is_busy || leftover.cpu_ms > earlier_ms
+        };
+        let worked_ms = match self.worked_ms {
+            Some(worked_ms) if !leftovers.iter().any(has_worked) => worked_ms,
+            _ => now_ms,
+        };
 
-        for &Leftover { pid, cpu_ms, is_busy, .. } in leftovers {
-            // The time that a process had used before the first look is no sign of work.
-            let cpu_before_ms = if self.worked_ms.is_none() { cpu_ms } else { 0 };
-            let unknown = Activity { cpu_ms: cpu_before_ms, worked_ms: None };
-            let mut activity = earlier.get(&pid).copied().unwrap_or(unknown);
-
-            if is_busy || cpu_ms > activity.cpu_ms {
-                activity = Activity { cpu_ms, worked_ms: Some(now_ms) };
-                worked_ms = now_ms;
-            }
-            self.activities.insert(pid, activity);
-        }
-
+        self.cpu_ms_by_pid = leftovers.iter().map(|it| (it.pid, it.cpu_ms)).collect();
         self.worked_ms = Some(worked_ms);
         worked_ms
     }
 
-    /// A file is cut if its writer is or descends from one of `readers`, and that family works.
+    fn note_readers(&mut self, now_ms: u64, leftovers: &[Leftover], parents: &BTreeMap<u32, u32>) {
+        let busy = leftovers.iter().filter(|leftover| leftover.is_busy);
+        let with_busy_family: BTreeSet<u32> =
+            busy.flat_map(|it| lineage(it.pid, parents)).collect();
+
+        let readers = readers_of_ended_pipes(leftovers);
+        let earlier = std::mem::take(&mut self.readers);
+        for &pid in &readers {
+            // A child inherits the pipe, but is part of its parent's family.
+            if lineage(pid, parents).skip(1).any(|ancestor| readers.contains(&ancestor)) {
+                continue;
+            }
+
+            let mut activity = earlier.get(&pid).copied().unwrap_or_default();
+            activity.looks += 1;
+            if with_busy_family.contains(&pid) {
+                activity.busy_looks += 1;
+                activity.busy_ms = now_ms;
+                if activity.is_consuming(now_ms) {
+                    self.consumed_ms = now_ms;
+                }
+            }
+            self.readers.insert(pid, activity);
+        }
+    }
+
+    /// A file is cut if its writer is or descends from a reader that consumes its pipe.
     fn list_writers(
         &self,
         now_ms: u64,
         leftovers: &[Leftover],
-        readers: &BTreeSet<u32>,
+        parents: &BTreeMap<u32, u32>,
     ) -> Vec<StoppedWriter> {
-        let parents: BTreeMap<u32, u32> = leftovers.iter().map(|it| (it.pid, it.parent)).collect();
-        let readers_above = |pid: u32| {
-            let lineage = std::iter::successors(Some(pid), |pid| parents.get(pid).copied());
-            lineage.take(parents.len()).filter(|pid| readers.contains(pid))
-        };
-
-        let is_working = |activity: &Activity| {
-            activity.worked_ms.is_some_and(|worked_ms| now_ms < worked_ms + PIPE_REST_MS)
-        };
-        let working = self.activities.iter().filter(|(_, activity)| is_working(activity));
-        let working_readers: BTreeSet<u32> =
-            working.flat_map(|(pid, _)| readers_above(*pid)).collect();
+        let is_consuming =
+            |pid| self.readers.get(&pid).is_some_and(|reader| reader.is_consuming(now_ms));
 
         let mut files: BTreeMap<&str, bool> = BTreeMap::new();
         for leftover in leftovers {
-            let is_cut = readers_above(leftover.pid).any(|pid| working_readers.contains(&pid));
+            let is_cut = lineage(leftover.pid, parents).any(is_consuming);
             for file in &leftover.written_files {
                 if let WrittenFile::Named(path) = file {
                     *files.entry(path).or_default() |= is_cut;
@@ -147,6 +174,11 @@ impl LeftoverWait {
         writers.truncate(WRITERS_MAX);
         writers
     }
+}
+
+/// A process, and then its ancestors.
+fn lineage(pid: u32, parents: &BTreeMap<u32, u32>) -> impl Iterator<Item = u32> {
+    std::iter::successors(Some(pid), |pid| parents.get(pid).copied()).take(parents.len())
 }
 
 /// The processes whose standard input is a pipe that no leftover writes.
@@ -207,6 +239,20 @@ mod tests {
             vec![Leftover { cpu_ms: now_ms.min(2_000), ..writing("a", process(2, 1)) }]
         };
         check(until_two_seconds, 2_000 + REST_MS, &["a"]);
+    }
+
+    #[test]
+    fn a_monitor_that_has_inherited_a_pipe_cuts_nothing() {
+        let sampling_every = |interval_ms: u64| {
+            move |now_ms: u64| {
+                let shell = piped(writing("log", process(2, 1)));
+                let sampler = busy(piped(process(100 + now_ms as u32, 2)));
+                let is_sampling = now_ms % interval_ms == 60;
+                [shell].into_iter().chain(is_sampling.then_some(sampler)).collect()
+            }
+        };
+        check(sampling_every(1_000), PIPE_REST_MS, &["log"]);
+        check(sampling_every(100), BOUND_MS, &["log"]);
     }
 
     #[test]

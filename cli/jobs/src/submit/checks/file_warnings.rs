@@ -58,7 +58,8 @@ pub(in crate::submit) fn check_options(
         // An uploaded folder often has the name of its container.
         if exists(Path::new(input)) && !may_be_stored(input) {
             warnings.push(format!(
-                "--input takes stored files, but `{input}` is on this machine; send it with --file"
+                "--input takes stored files, but `{input}` is on this machine; send it with --file, \
+                 or write `./{input}` in `lote make`"
             ));
         }
     }

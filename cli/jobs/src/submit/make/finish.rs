@@ -124,6 +124,9 @@ impl SubmittedStage {
         ended: EndedJob,
         local_folder: Option<&LocalFolder>,
     ) -> anyhow::Result<MakeOutcome> {
+        if let Some(plan) = self.moves.as_ref().filter(|_| !ended.has_succeeded()) {
+            moves::undo_for_failed_tasks(client, &self.request, plan).await?;
+        }
         self.free_space(client).await?;
 
         // The check comes after the listing, so that it covers the listed files.

@@ -7,6 +7,8 @@ use crate::sent_files::FileOptions;
 use anyhow::{Context, bail, ensure};
 use lote_client::withhold_credentials;
 use lote_shared::file_selection::FileSelection;
+use lote_terminal::note;
+use lote_terminal::output::one_line;
 use lote_types::spec::stored_job::{InputPath, STORAGE_PREFIX, is_folder, split_path};
 use std::path::{Path, PathBuf};
 use walkdir::{DirEntry, WalkDir};
@@ -143,6 +145,19 @@ fn as_path(folder: &str) -> &Path {
     Path::new(if folder.is_empty() { "." } else { folder })
 }
 
+/// Tells the user if a folder has the results of a stage, which a shell's `*` would not skip.
+fn skips_results(folder: &Path) -> bool {
+    let is_marked = result_folder::is_marked(folder);
+    if is_marked {
+        note!(
+            "the inputs skip {}, because `lote make` puts results there; to read those, name that \
+             folder itself",
+            one_line(&folder.to_string_lossy())
+        );
+    }
+    is_marked
+}
+
 /// Lists a folder and the subfolders that `enters` accepts. Both have names that end in `/`.
 fn list_files(root: &str, enters: impl Fn(&str) -> bool) -> anyhow::Result<Vec<String>> {
     let root_path = as_path(root);
@@ -156,7 +171,7 @@ fn list_files(root: &str, enters: impl Fn(&str) -> bool) -> anyhow::Result<Vec<S
     let is_wanted = |entry: &DirEntry| {
         let is_skipped_folder = entry.file_type().is_dir()
             && (name_of(entry.path()).is_ok_and(|name| !enters(&format!("{name}/")))
-                || result_folder::is_marked(entry.path()));
+                || skips_results(entry.path()));
         !is_skipped_folder
             && !result_folder::is_reserved(&entry.file_name().to_string_lossy())
             && !withhold_credentials::should_withhold(entry)

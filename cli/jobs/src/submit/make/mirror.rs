@@ -13,6 +13,7 @@ use lote_api::stored_jobs::stage_setup::StageSetup;
 use lote_client::outage_retry::with_retries;
 use lote_client::{Client, FileTransfers};
 use lote_terminal::note;
+use lote_terminal::output::one_line;
 use lote_types::spec::stored_job::{InputPath, is_folder};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -102,7 +103,25 @@ impl MirrorUpdate {
         })
     }
 
-    pub fn describe_uploads(&self) -> String {
+    pub fn removes_files(&self) -> bool {
+        !self.extra.is_empty()
+    }
+
+    /// Says what a dry run's plan lacks, because the cluster has not seen this update.
+    pub fn print_preview(&self, prunes: bool) {
+        if !self.uploads.is_empty() {
+            note!("would upload {}; some checks have to wait for that", self.describe_uploads());
+        }
+        if let Some(first) = self.extra.first().filter(|_| prunes) {
+            note!(
+                "would delete the results of the local inputs that are left out: {}, such as `{}`",
+                count_files(self.extra.len() as u64),
+                one_line(first)
+            );
+        }
+    }
+
+    fn describe_uploads(&self) -> String {
         let files = count_files(self.uploads.len() as u64);
         format!("{files} ({}) of the local inputs", BinaryBytes(self.bytes()))
     }
@@ -147,8 +166,10 @@ fn names_in<'i>(container: &str, inputs: &'i [String]) -> impl Iterator<Item = &
 }
 
 fn read_metadata(name: &str) -> anyhow::Result<fs::Metadata> {
-    let metadata =
-        fs::metadata(name).with_context(|| format!("could not read the input ./{name}"))?;
+    let metadata = fs::metadata(name).with_context(|| {
+        let hint = if name.contains('*') { ", and --input takes no wildcards" } else { "" };
+        format!("could not read the input ./{name}{hint}")
+    })?;
     ensure!(!metadata.is_dir(), "the input ./{name} is a folder; end its path in --input with `/`");
     ensure!(metadata.is_file(), "the input ./{name} is not a regular file; copy it into one");
     Ok(metadata)

@@ -17,6 +17,7 @@ use lote_client::outage_retry::with_retries;
 use lote_terminal::note;
 use lote_terminal::output::one_line;
 use lote_types::model::result_stamp::Digest;
+use std::collections::BTreeSet;
 
 const CONCURRENT_DELETIONS_MAX: usize = 64;
 
@@ -74,6 +75,40 @@ pub(super) async fn withdraw(
     perform(client, stage, next_run.as_deref(), &moves).await
 }
 
+async fn fetch_report(
+    client: &Client,
+    request: &PruneRequest,
+) -> anyhow::Result<Option<AsideReport>> {
+    let request = routes::JUDGE_ASIDE.body(request)?;
+    let answer = with_retries(|| client.ask(request.clone())).await;
+    answer.context("could not list the results that are set aside")
+}
+
+/// Brings back what `plan` has set aside for tasks that have then failed, so that a failure leaves
+/// the last good results in place.
+pub(super) async fn undo_for_failed_tasks(
+    client: &Client,
+    request: &PruneRequest,
+    plan: &MovePlan,
+) -> anyhow::Result<()> {
+    let set_aside = plan.moves.iter().filter(|planned| planned.kind == MoveKind::SetAside);
+    let set_aside: BTreeSet<_> = set_aside.map(|planned| (planned.run, &planned.name)).collect();
+    if set_aside.is_empty() {
+        return Ok(());
+    }
+
+    let next_run = fetch_next_run(client, &request.stage.job).await?.map(|run| run.id);
+    let report = fetch_report(client, request).await?;
+    let mut moves = report.map(|report| report.unreplaced).unwrap_or_default();
+    moves.retain(|planned| set_aside.contains(&(planned.run, &planned.name)));
+
+    perform(client, &request.stage, next_run.as_deref(), &moves).await?;
+    if !moves.is_empty() {
+        note!("brought back {} that no task has replaced", count_files(moves.len() as u64));
+    }
+    Ok(())
+}
+
 /// Deletes the files that their own tasks have replaced, and with `pruning` the obsolete ones. Call
 /// this when the job has ended. Returns the note about the files that remain.
 pub(super) async fn free_space(
@@ -81,13 +116,9 @@ pub(super) async fn free_space(
     request: &PruneRequest,
     pruning: Option<&Pruning>,
 ) -> anyhow::Result<Option<String>> {
-    let fetch = async || {
-        let request = routes::JUDGE_ASIDE.body(request)?;
-        let answer = with_retries(|| client.ask(request.clone())).await;
-        answer.context("could not list the results that are set aside")
-    };
+    let fetch = async || fetch_report(client, request).await;
     // The check of the stage says why it cannot be judged.
-    let Some(AsideReport { folder, files, replaced, obsolete }) = fetch().await? else {
+    let Some(AsideReport { folder, files, replaced, obsolete, .. }) = fetch().await? else {
         return Ok(None);
     };
 

@@ -105,7 +105,7 @@ impl SubmittedScript {
         match input {
             Some(input) if command.is_empty() => bytes.extend_from_slice(input),
             _ => {
-                let file = File::open(crate::find_script::find_script(command)?).ok()?;
+                let file = File::open(crate::find_script::find_batch_script(command)?).ok()?;
                 file.take(SCRIPT_BYTES_MAX).read_to_end(&mut bytes).ok()?;
             }
         }

@@ -123,8 +123,8 @@ impl StripCache {
 /// Redraws the outdated strips of these jobs, small jobs first.
 pub async fn refresh_strips(console: &Console, jobs: &[JobKey]) {
     let mut due: Vec<(usize, JobKey)> = console.api.engine.read(|cluster| {
-        let jobs =
-            jobs.iter().filter_map(|job| cluster.job(*job)).map(|job| cluster.with_retries(job));
+        let jobs = jobs.iter().filter_map(|job| cluster.job(*job));
+        let jobs = jobs.map(|job| console.former_tasks.shown_job(cluster, job));
         let due = jobs
             .filter(|job| console.strips.claim_redraw(job.key, job.counts, job.ended.is_some()));
         due.map(|job| (cluster.task_count(job.key), job.key)).collect()

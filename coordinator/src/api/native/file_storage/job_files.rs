@@ -13,7 +13,7 @@ use crate::stored_jobs::health::{StageHealth, setup_problems};
 use crate::stored_jobs::problem::{Cause, StageProblem};
 use crate::stored_jobs::report::StageReport;
 use crate::stored_jobs::stage::{Stage, StageReader, read_stages};
-use crate::stored_jobs::{StorageReader, collisions, division};
+use crate::stored_jobs::{StorageReader, collisions, division, former_tasks};
 use actix_web::web;
 use lote_api::job_files::{JobFiles, StoredResults};
 use lote_api::routes;
@@ -45,6 +45,9 @@ struct FilesQuery {
     stages: bool,
     /// Set by `lote make`: the serial of the recipe that it has saved.
     recipe: Option<u64>,
+    /// Whether the caller leaves out the tasks of [`find_former_tasks`].
+    #[serde(skip)]
+    hides_former_tasks: bool,
 }
 
 async fn get(
@@ -69,8 +72,27 @@ pub async fn find_with_stages(
     caller: &BatchCaller,
     job: String,
 ) -> Result<JobFiles, Error> {
-    let query = FilesQuery { stages: true, recipe: None };
+    let query = FilesQuery { stages: true, recipe: None, hides_former_tasks: true };
     let work = move |reader: &StageReader<'_>| describe(reader, &job, &query);
+    read_stages(&api.engine, files, caller, work).await
+}
+
+/// The tasks that a stage of `lote make` has only from earlier submissions. Returns `None` if they
+/// are not known, or if the caller may not read the job.
+pub async fn find_former_tasks(
+    api: &BatchApi,
+    files: &FileStorage,
+    caller: &BatchCaller,
+    job: String,
+) -> Result<Option<BTreeSet<TaskId>>, Error> {
+    let work = move |reader: &StageReader<'_>| {
+        let engine = reader.storage.engine;
+        let latest = engine.read(|cluster| LatestSubmission::find(cluster, reader.caller, &job))?;
+        match latest.as_ref().and_then(|latest| Some((latest.job, latest.spec.stored.as_ref()?))) {
+            Some((job, stored)) => former_tasks::find(reader, job, stored),
+            None => Ok(None),
+        }
+    };
     read_stages(&api.engine, files, caller, work).await
 }
 
@@ -214,8 +236,11 @@ fn judge_results(
     if stored.results.as_ref().is_some_and(|folder| !storage.can_read(&folder.container)) {
         return Ok(());
     }
-    // `lote make` counts only its own tasks.
-    if job.tasks > stored.values && query.recipe.is_none() {
+
+    let loaded = reader.load(&StageId::of(stored));
+    let sets_aside = loaded.as_ref().is_ok_and(|stage| stage.recipe.aside.is_some());
+    let counts_own_tasks = query.recipe.is_some() || (sets_aside && query.hides_former_tasks);
+    if job.tasks > stored.values && !counts_own_tasks {
         files.notes.push(format!(
             "the job's counts include tasks of earlier submissions; the last submission has {} \
              of its own. The others had inputs or values that it lacks, and are not run again",
@@ -224,7 +249,7 @@ fn judge_results(
     }
 
     let unfinished = &unsuccessful_values(storage, job)?;
-    let stage = match reader.load(&StageId::of(stored)) {
+    let stage = match loaded {
         Ok(stage) => stage,
         Err(reason) => {
             files.results = results_without_recipe(storage, stored, unfinished);

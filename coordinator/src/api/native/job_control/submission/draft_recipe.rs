@@ -211,7 +211,7 @@ fn carry_over_local_facts(recipe: &mut Recipe, earlier: &Recipe, request: &PlanR
     if recipe.job.digest == earlier.job.digest && recipe.system_programs.is_empty() {
         recipe.system_programs.clone_from(&earlier.system_programs);
     }
-    if earlier.locale.is_some() {
+    if recipe.locale.is_none() {
         recipe.locale.clone_from(&earlier.locale);
     }
 

@@ -43,7 +43,7 @@ pub(super) fn plan(
 
     // Only unsuccessful tasks explain an empty folder. Otherwise the user has deleted the results.
     let is_emptied = verdict.files.is_empty()
-        && (request.next_run.is_none() || reader.has_succeeded(&recipe.job.id));
+        && (request.next_run.is_none() || reader.has_successful_task(&recipe.job.id));
     let files = aside_files.iter().flat_map(|(_, task)| task.all());
     let newest = files.map(|file| file.serial).max();
     let mut cutoff = recipe.aside.as_ref()?.cutoff;

@@ -10,7 +10,9 @@ use crate::stored_jobs::earlier_stages::{EarlierStages, direct_stages};
 use crate::stored_jobs::stage::{Stage, StageReader, read_stages};
 use actix_web::web;
 use lote_api::job_files::{COMMAND_PATHS_MAX, count_files, removal_line};
-use lote_api::stored_jobs::aside::{AsideReport, find_replaced};
+use lote_api::stored_jobs::aside::{
+    AsideReport, MoveKind, ResultMove, find_replaced, find_unreplaced,
+};
 use lote_api::stored_jobs::plan::SubmissionPlan;
 use lote_api::stored_jobs::pruning::{
     ObsoleteFile, PruneConditions, PruneObstacle, PrunePlan, PruneRequest, find_predecessors,
@@ -22,6 +24,7 @@ use lote_api::stored_jobs::state::{JudgedFile, Verdict};
 use lote_api::submission::Submission;
 use lote_core::state::reply::RecordVersion;
 use lote_types::model::Timestamp;
+use lote_types::parse::parallel_placeholders::placeholders;
 use lote_types::spec::stored_job::is_folder;
 use std::collections::BTreeSet;
 
@@ -89,7 +92,13 @@ fn judge_aside(reader: &StageReader<'_>, request: &PruneRequest) -> Option<Aside
     }
     let prunable = prunable.iter().map(|judged| to_delete(judged.file)).collect();
 
+    // The tasks of a later submission may need the names.
+    let is_latest = stage.serial == request.recipe_serial;
+    let unreplaced = if is_latest { find_unreplaced(&verdict, &verdict_aside) } else { Vec::new() };
+    let bring_back = |file| ResultMove::new(MoveKind::BringBack, file);
+
     Some(AsideReport {
+        unreplaced: unreplaced.into_iter().map(bring_back).collect(),
         files: verdict_aside.files.len() as u64 + stage_aside.results.foreign_files,
         replaced: find_replaced(&verdict, &verdict_aside).into_iter().map(to_delete).collect(),
         obsolete: check_conditions(reader, &stage, request, prunable, verdict.files.len() as u64),
@@ -154,6 +163,12 @@ pub(super) fn clear_the_way(
 
     let files = find_predecessors(verdict, &recipe.tasks, recipe.has_patterns_per_task(), &named);
     plan.in_the_way = files.deletable.into_iter().map(obsolete_file).collect();
+
+    // The tasks of one folder share a pattern such as `{//}/*.out`, so that foretells no conflict.
+    let names_task = |pattern: &String| placeholders(pattern).any(|(text, _)| text != "{//}");
+    if !recipe.job.patterns.iter().any(names_task) {
+        return Ok(());
+    }
 
     let Some(folder) = &recipe.job.results else { return Ok(()) };
     let shown = files.unconfirmed.iter().take(COMMAND_PATHS_MAX);

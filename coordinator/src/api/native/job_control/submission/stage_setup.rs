@@ -6,7 +6,7 @@ use crate::api::error::Error;
 use crate::api::native::results_container;
 use crate::chunks::storage::FileStorage;
 use crate::stored_jobs::private_containers::PrivateContainer;
-use crate::stored_jobs::recipes;
+use crate::stored_jobs::recipes::{self, SavedRecipe};
 use crate::stored_jobs::stage::{StageReader, read_stages};
 use actix_web::web;
 use lote_api::stored_jobs::recipe::StageId;
@@ -46,7 +46,12 @@ fn describe(reader: &StageReader<'_>, stage: &StageId, mirror: String) -> StageS
         (saved.recipe.owner == storage.person).then_some(saved)
     };
     let own = load(stage);
-    let locale = own.as_ref().and_then(|saved| saved.recipe.locale.clone());
+    // A recipe outlives a deleted stage until the next sweep.
+    let exists = |saved: &&SavedRecipe| {
+        storage.engine.read(|cluster| cluster.job(saved.job).is_some())
+            || storage.results(&saved.recipe.job).index.iter().next().is_some()
+    };
+    let locale = own.as_ref().filter(exists).and_then(|saved| saved.recipe.locale.clone());
 
     let origin = name_claim::find_last_stage(storage, &stage.job).and_then(|(job, last_stage)| {
         let saved = if last_stage == *stage { own } else { load(&last_stage) };

@@ -1,0 +1,43 @@
+"""Guards the rate of small tasks, by what one task costs. A commit may raise a value here, and gives the reason."""
+
+from __future__ import annotations
+
+import shutil
+
+import pytest
+from harness import task_costs
+from harness.task_costs import FILES_MADE, KINDS, MESSAGES, PATH_CALLS, SYNCS, THREAD_KINDS, WAKE_UPS
+
+pytestmark = [pytest.mark.once, pytest.mark.timeout(300), pytest.mark.skipif(not shutil.which("strace"), reason="no strace")]
+
+COSTS = {
+    "plain": {FILES_MADE: 4, PATH_CALLS: 12, SYNCS: 2, MESSAGES: 6, THREAD_KINDS: 13, WAKE_UPS: 69},
+    "files": {FILES_MADE: 8, PATH_CALLS: 26, SYNCS: 6, MESSAGES: 11, THREAD_KINDS: 14, WAKE_UPS: 108},
+}
+TRIES = 3
+
+
+@pytest.fixture
+def queue():
+    with task_costs.counted_queue() as queue:
+        yield queue
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_task_touches_no_more_files(queue, kind):
+    counts = queue.count_calls(kind)
+    assert 0 < counts[FILES_MADE] <= COSTS[kind][FILES_MADE], counts
+    assert 0 < counts[PATH_CALLS] <= COSTS[kind][PATH_CALLS], counts
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_task_needs_no_more_hand_offs(queue, kind):
+    """A busy machine raises these counts, so the best try counts."""
+    tries = [queue.count_calls(kind) | queue.count_wake_ups(kind) for _ in range(TRIES)]
+    best = {name: min(counts[name] for counts in tries) for name in COSTS[kind]}
+
+    expected = COSTS[kind]
+    assert 0 < best[SYNCS] <= expected[SYNCS], best
+    assert 0 < best[MESSAGES] <= expected[MESSAGES], best
+    assert 0 < best[THREAD_KINDS] <= expected[THREAD_KINDS] + 1, best
+    assert 0 < best[WAKE_UPS] <= expected[WAKE_UPS] * 1.15, best
