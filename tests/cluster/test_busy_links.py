@@ -41,7 +41,7 @@ def add_worker(cluster: LoteCluster, program=None) -> Worker:
     worker.program = program
     worker.start(cluster.token("worker"))
     wait_for("the worker", lambda: cli.sessions(cluster.leader().status()), PATIENCE)
-    lote(cluster, "pool create main --machines --wait")
+    lote(cluster, f"pool create main --nodes {UPLOADS + 1} --wait")
     return worker
 
 

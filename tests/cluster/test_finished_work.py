@@ -122,11 +122,17 @@ def test_a_result_of_most_of_the_disk(one_slot):
 
 def test_a_task_that_fills_the_disk_beside_a_storing_one_runs_again(one_slot):
     rig = one_slot(disk_mib=100)
-    scratch = "for step in $(seq 15); do head -c 5000000 /dev/zero >>scratch; sleep 0.3; done; rm scratch"
+    scratch = "for step in $(seq 17); do head -c 5000000 /dev/zero >>scratch; sleep 0.3; done; rm scratch"
     rig.cluster.network.slow(rig.worker.host, 1)
     rig.submit("j", f"case {{}} in 1) head -c 18000000 /dev/urandom;; 2) {scratch};; esac >{{}}.out")
+    wait_for("the first task to store", lambda: rig.state("j", 1) == "storing", PATIENCE)
 
-    wait_for("the lost attempt", lambda: "still storing its results" in rig.lote("inspect task j 2"), PATIENCE)
+    def has_lost_an_attempt() -> bool:
+        details = rig.lote("inspect task j 2")
+        assert rig.state("j", 2) != "completed", details
+        return "still storing its results" in details
+
+    wait_for("the lost attempt", has_lost_an_attempt, PATIENCE)
     rig.let_upload_finish()
     rig.check_results(sizes=(18_000_000, 0, 0))
 
