@@ -1,8 +1,9 @@
-"""The Graph of a stored job shows its pipeline, in a real browser."""
+"""The console shows a stored job's pipeline and its present tasks, in a real browser."""
 
 from __future__ import annotations
 
 import json
+import re
 import shutil
 
 import pytest
@@ -75,6 +76,27 @@ def test_five_stages_are_readable_and_the_stale_one_is_marked(people, visit, tmp
     page.locator(".pipeline a", has_text=report).click()
     page.get_by_role("link", name="Graph", exact=True).click()
     expect(rows.locator("th")).to_have_text([f"{trim} (its job was deleted)", *STAGES[1:]], timeout=30_000)
+
+
+def test_a_stage_shows_only_its_present_tasks(people, visit):
+    anna, _ = people
+    for name in ("kept-1", "kept-2", "removed-done", "removed-failed"):
+        upload(anna, f"samples/{name}", name)
+    stage = ("make checked --each lote:samples/ --store {}.ok", "grep -v failed {} >{}.ok")
+    assert anna(*stage[0].split(), stage[1])[0] == 1
+    for name in ("removed-done", "removed-failed"):
+        anna.ok(f"storage rm lote:samples/{name}")
+    anna.ok(*stage)
+
+    page = settled(visit(json.loads(anna.ok("console --print --output json"))["link"]), "/jobs/checked")
+    expect(page.locator("#tasks td.input")).to_have_text([re.compile("kept-1"), re.compile("kept-2")])
+    expect(page.locator("#progress .chips")).to_contain_text("0 failed")
+    assert "removed" not in page.inner_text("main")
+
+    settled(page, "/")
+    bar = page.locator("#jobs tbody tr", has_text="checked").locator("svg.strip")
+    expect(bar.locator("path")).to_have_class(["done"])
+    assert bar.evaluate("(bar) => bar.firstChild.getBBox().width >= bar.viewBox.baseVal.width")
 
 
 def test_a_user_sees_only_the_stages_that_they_may_read(people, visit):

@@ -269,17 +269,6 @@ def test_the_console_shows_a_repaired_stage_as_it_is(user):
     assert "2 tasks failed" not in page and LOUD_LINE in page and "pipefail" not in page
 
 
-def test_the_console_shows_only_the_present_tasks_of_a_stage(user):
-    user.upload("texts@@", {"kept-1": "a\n", "kept-2": "b\n", "removed": "c\n"})
-    user(LOUD)
-    user("storage rm lote:texts@@/removed")
-    user(LOUD)
-
-    page = user.open_page("/jobs/loud@@")
-    assert "2 done" in page and "All 2 tasks" in page and "kept-2" in page, page
-    assert "removed" not in page and "earlier submissions" not in page, page
-
-
 def test_a_narrower_command_leaves_the_inputs_of_open_tasks_alone(user, gate):
     (user.folder / "texts").mkdir()
     for name in "abcdef":
