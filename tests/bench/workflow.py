@@ -292,7 +292,7 @@ class Bench:
 
     def stored_job(self, count: int) -> None:
         step = f"run {count} tasks of a stored job in two slots"
-        options = "-n --wait --pool bench --each lote:inputs/ --store {.}.out --store-in lote:outputs --".split()
+        files = ["--each", "lote:inputs/", "--store", "{.}.out", "--store-in", "lote:outputs"]
         command = [shutil.which("dd"), "if={}", "of={.}.out", "conv=swab", "status=none"]
 
         for _ in range(self.turns):
@@ -302,7 +302,7 @@ class Bench:
                     user.lote("storage", "cp", inputs, "lote:inputs")
                     user.lote("pool", "create", "bench", "--nodes", "1", "--slots", "2", "--wait")
                     with self.figures.timing(step, build):
-                        user.lote("submit", *options, *command)
+                        user.lote("submit", "-n", "--wait", "--pool", "bench", *files, "--", *command)
 
             numbers = "\n".join(str(number) for number in range(1, count + 1))
             with self.figures.timing(step, "xargs -P2"):
@@ -431,7 +431,7 @@ def run_part(bench: Bench, part: str, arguments: argparse.Namespace) -> None:
     elif part == "make":
         print("lote make")
         with bench.cluster("this build") as user:
-            user.lote("pool", "create", "bench", "--nodes", "1", "--slots", "8", "--wait")
+            user.lote("pool", "create", "bench", "--nodes", "1", "--slots", "4", "--wait")
             bench.local_stage(user, arguments.files)
             bench.removal(user, arguments.files)
     else:

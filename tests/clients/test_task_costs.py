@@ -8,11 +8,15 @@ import pytest
 from harness import task_costs
 from harness.task_costs import FILES_MADE, KINDS, MESSAGES, PATH_CALLS, SYNCS, THREAD_KINDS, WAKE_UPS
 
-pytestmark = [pytest.mark.once, pytest.mark.timeout(300), pytest.mark.skipif(not shutil.which("strace"), reason="no strace")]
+pytestmark = [
+    pytest.mark.once,
+    pytest.mark.timeout(300),
+    pytest.mark.skipif(not shutil.which("strace"), reason="no strace"),
+]
 
 COSTS = {
-    "plain": {FILES_MADE: 4, PATH_CALLS: 12, SYNCS: 2, MESSAGES: 6, THREAD_KINDS: 13, WAKE_UPS: 69},
-    "files": {FILES_MADE: 8, PATH_CALLS: 26, SYNCS: 6, MESSAGES: 11, THREAD_KINDS: 14, WAKE_UPS: 108},
+    "plain": {FILES_MADE: 4, PATH_CALLS: 11, SYNCS: 2, MESSAGES: 4, THREAD_KINDS: 13, WAKE_UPS: 63},
+    "files": {FILES_MADE: 8, PATH_CALLS: 26, SYNCS: 5, MESSAGES: 8, THREAD_KINDS: 13, WAKE_UPS: 99},
 }
 TRIES = 3
 

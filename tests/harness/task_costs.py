@@ -6,6 +6,7 @@ two starts, because timers and a busy machine can only add to an interval.
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import shutil
@@ -57,6 +58,7 @@ class CountedQueue:
     def run_job(self, kind: str, first_step: str = "") -> None:
         """`first_step` is shell code that each task runs before its program."""
         self.jobs += 1
+        job = f"counted-{self.jobs}"
         if kind == "plain":
             options = ["--array", f"1-{TASKS}"]
             command = [PROGRAM, "if=/dev/null", "status=none"]
@@ -66,10 +68,17 @@ class CountedQueue:
             command = [PROGRAM, "if={}", "of={}.out", f"skip={self.jobs}", "status=none"]
 
         shell = ["sh", "-c", f'{first_step}; exec "$@"', "sh"] if first_step else []
-        submit = [binary(), "submit", f"--data-dir={self.cluster.data_dir}", "-n", "--wait", "--pool=counted"]
+        submit = [binary(), "submit", f"--data-dir={self.cluster.data_dir}", "-n", f"--id={job}", "--pool=counted"]
         words = [*submit, "--max-parallel=1", *options, "--", *shell, *command]
         done = subprocess.run(words, capture_output=True, text=True, check=False)
         assert done.returncode == 0, done.stderr
+
+        # `lote wait` follows the last tasks closely, and its requests would count as their cost.
+        def has_ended() -> bool:
+            return json.loads(self.cluster.lote("show", job, "--output=json"))["state"] == "completed"
+
+        wait_for("the end of the job", has_ended, timeout=100, interval=1)
+        self.cluster.lote("wait", job)
 
     def count_calls(self, kind: str) -> dict[str, int]:
         trace = self.cluster.home / "trace"

@@ -157,6 +157,15 @@ const CORRECTED_IN_18: [(&str, &str); 2] = [
     ),
 ];
 
+/// The tests of 2086a74e that expect `lote make` to fail after a removal.
+const FAILURES_AFTER_REMOVALS: [(&str, &str); 3] = [
+    ("test_make.py::test_fewer_seeds_are_not_current", SETS_RESULTS_ASIDE),
+    ("test_make.py::test_the_remedies_for_leftover_files_work", SETS_RESULTS_ASIDE),
+    ("test_stored_pipeline.py::test_make_exits_with_0_only_if", SETS_RESULTS_ASIDE),
+];
+const SETS_RESULTS_ASIDE: &str =
+    "its result was wrong: `lote make` sets leftovers aside, so the stage is current";
+
 /// A test, in both files that have had it, that needs a task to fill the coordinator's disk.
 const TASK_LOCKS_QUEUE: [(&str, &str); 2] = [
     ("test_disk_faults.py::test_a_full_disk_is_named_and_can_be_emptied", RUNAWAY_REASON),
@@ -356,7 +365,11 @@ const RELEASES: [ReleasedBuild; 10] = [
     ReleasedBuild { commit: "c1bbbf64", is_before_task_users: false, skipped_tests: &CUT_LOGS },
     ReleasedBuild { commit: "a6ab4321", is_before_task_users: false, skipped_tests: &[] },
     ReleasedBuild { commit: "d3852c45", is_before_task_users: false, skipped_tests: &NO_CONSENT },
-    ReleasedBuild { commit: "2086a74e", is_before_task_users: false, skipped_tests: &[] },
+    ReleasedBuild {
+        commit: "2086a74e",
+        is_before_task_users: false,
+        skipped_tests: &FAILURES_AFTER_REMOVALS,
+    },
 ];
 
 /// The commits of all releases, oldest first.
