@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 
 import pytest
@@ -198,7 +199,7 @@ def test_an_unchanged_resume_runs_nothing_after_the_upgrade_from_version_16(own_
     check_commands()
     cluster.stop()
     cluster.start()
-    wait_for("version 17", lambda: "17" in cluster.lote("upgrade", "status"))
+    wait_for("version 17", lambda: json.loads(cluster.lote("status", "--output=json"))["version"]["cluster"] >= 17)
 
     check_commands()
     for form in forms:
