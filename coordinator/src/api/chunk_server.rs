@@ -1,25 +1,28 @@
 //! The server side of `/lote/data/1` and `/lote/data/2` (`lote_shared::protocol_io::data`).
 //!
-//! Each stream is served by one call of [`serve_stream`], which holds at most one chunk in memory.
-//! Received chunks wait on disk for the commit; if the stream breaks, garbage collection removes
-//! them. Requests are answered in order, so a slow reader slows only itself down.
+//! Each stream is served by one call, which holds at most one chunk or one batch of small files in
+//! memory. Received chunks wait on disk for the commit; if the stream breaks, garbage collection
+//! removes them. Requests are answered in order, so a slow reader slows only itself down.
 
 pub mod access;
+mod commits;
 mod own_results;
 mod results;
 mod reusable_stream;
+mod small_reads;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use reusable_stream::serve_reusable_stream;
 
 use self::access::AuthorizedTarget;
+use self::commits::CommitRequest;
 use crate::api::blob::BlobApi;
 use crate::api::blob::operation::BlobOperation;
-use crate::api::blob::tier_and_tags::{TierAndTags, tags_from_header};
 use crate::engine::Engine;
-use lote_core::state::blobs::{BlobAction, BlobListEntry, Headers};
-use lote_core::state::{CommandOutcome, Precondition, RefusalCode, blobs};
+use lote_core::state::blobs::BlobListEntry;
+use lote_core::state::{RefusalCode, blobs};
+use lote_shared::chunks::fetch::small_file::{BATCH_FILES_MAX, SmallRead};
 use lote_shared::chunks::fetch::{self, receive_chunk};
 use lote_shared::chunks::file_trailer::Seal;
 use lote_shared::chunks::store::{ChunkHold, ChunkWriteGroup};
@@ -27,19 +30,11 @@ use lote_shared::chunks::verify_manifest::check;
 use lote_shared::chunks::{self, ChunkId, ChunkLayout, ChunkPosition, Manifest};
 use lote_shared::network::PeerId;
 use lote_shared::protocol_io::data::{
-    self, BlobHeaders, DataRequest, DataResponse, Error, HAVE_MAX, LIST_MAX, ResolvedBlob,
+    self, DataRequest, DataResponse, Error, HAVE_MAX, LIST_MAX, ResolvedBlob,
 };
-use lote_types::model::Producer;
-use lote_types::model::result_stamp::ResultStamp;
-use lote_types::protocol::content_transfer::TAGS_HEADER;
 use lote_types::protocol::snapshot_results::{ResultKind, ResultMetadata};
 use std::net::IpAddr;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
-
-/// Maximum total length of metadata names and values, as over HTTP.
-const METADATA_MAX: usize = 8 * 1024;
-/// Maximum length of a header that is stored with a blob, as over HTTP.
-const HEADER_MAX: usize = 1024;
 
 /// The peer at the other end of the stream.
 #[derive(Debug, Clone, Copy, Default)]
@@ -81,8 +76,25 @@ struct ChunkServer<'a> {
     hold: Option<ChunkHold>,
     /// Whether the local state is known to have every write from before the current request.
     is_state_current: bool,
-    /// Set while the only chunk in the group is this small file, which is already durable.
-    durable_file: Option<Manifest>,
+    /// The small files that are durable and wait for their commits. Empty if the group has any
+    /// other chunk.
+    durable_files: Vec<Manifest>,
+}
+
+/// A chunk that has arrived and is verified.
+struct ReceivedChunk {
+    id: ChunkId,
+    seal: Seal,
+    bytes: Vec<u8>,
+}
+
+impl ReceivedChunk {
+    /// The manifest of the small file that this chunk is, if it is one.
+    fn as_small_file(&self) -> Option<Manifest> {
+        let length = self.bytes.len() as u64;
+        let file = Manifest { length, root: self.id, tree: ChunkLayout::Chunk };
+        (self.seal.position == ChunkPosition::Whole && data::is_small_file(&file)).then_some(file)
+    }
 }
 
 /// A response, and the raw bytes that follow it.
@@ -108,7 +120,7 @@ impl<'a> ChunkServer<'a> {
             group: None,
             hold: None,
             is_state_current: false,
-            durable_file: None,
+            durable_files: Vec::new(),
         }
     }
 
@@ -133,19 +145,22 @@ impl<'a> ChunkServer<'a> {
             },
             DataRequest::Put { id, length, trailer } => {
                 let (bytes, seal) = receive_chunk(stream, id, length, &trailer).await?;
-                self.put(id, seal, bytes).await.map(|()| DataResponse::Stored)
+                self.put(vec![ReceivedChunk { id, seal, bytes }])
+                    .await
+                    .map(|()| DataResponse::Stored)
             }
             DataRequest::Have { ids } => self.have(ids).await,
             DataRequest::Resolve { url } => self.resolve(&url).await.map(DataResponse::Resolved),
-            DataRequest::Read { url, known } => match self.read_file(&url, known).await {
-                Ok(answer) => return Ok(answer),
-                Err(error) => Err(error),
-            },
+            DataRequest::Read { url, known } => {
+                let mut answers = self.read_files(vec![SmallRead { url, known }]).await;
+                return Ok(answers.remove(0));
+            }
             DataRequest::List { url, prefix, from, max } => {
                 self.list(&url, &prefix, &from, max).await
             }
             DataRequest::Commit { url, manifest, headers, metadata } => {
-                self.commit(&url, manifest, headers, metadata, None).await
+                let commit = CommitRequest { url, manifest, headers, metadata, producer: None };
+                self.commit(vec![commit]).await.remove(0)
             }
             DataRequest::Keep => self.keep().await,
             DataRequest::Result { producer, manifest, is_log } => {
@@ -171,7 +186,9 @@ impl<'a> ChunkServer<'a> {
                 self.store_logs(producer, manifest, ends).await
             }
             DataRequest::Output { producer, url, manifest, headers, metadata } => {
-                self.commit(&url, manifest, headers, metadata, Some(producer)).await
+                let producer = Some(producer);
+                let commit = CommitRequest { url, manifest, headers, metadata, producer };
+                self.commit(vec![commit]).await.remove(0)
             }
             DataRequest::HasRoom { url, bytes } => self.has_room(&url, bytes).await,
             DataRequest::IsStored { url, manifest } => self.is_stored(&url, manifest).await,
@@ -181,6 +198,15 @@ impl<'a> ChunkServer<'a> {
     }
 
     async fn read_chunk(&self, id: ChunkId) -> Result<(Seal, Vec<u8>), Error> {
+        self.read_chunks(vec![id]).await.remove(0)
+    }
+
+    /// Reads the chunks in one blocking call.
+    async fn read_chunks(&self, ids: Vec<ChunkId>) -> Vec<Result<(Seal, Vec<u8>), Error>> {
+        if ids.is_empty() {
+            return Vec::new();
+        }
+
         let local_only = self.caller.is_coordinator;
         let store = if local_only {
             self.api.storage.chunks.local()
@@ -188,14 +214,18 @@ impl<'a> ChunkServer<'a> {
             self.api.storage.chunks.clone()
         };
 
-        let read = tokio::task::spawn_blocking(move || store.read(id)).await;
-        match read.unwrap_or(Err(chunks::Error::Stopped)) {
-            Ok((bytes, seal)) => Ok((seal, bytes)),
-            Err(error) => match self.api.storage.outage_reason(&error) {
-                Some(reason) if !local_only => Err(Error::Busy(reason)),
-                _ => Err(store_error(error)),
-            },
-        }
+        let count = ids.len();
+        let read_all = move || Vec::from_iter(ids.into_iter().map(|id| store.read(id)));
+        let reads = tokio::task::spawn_blocking(read_all).await;
+        let reads =
+            reads.unwrap_or_else(|_| (0..count).map(|_| Err(chunks::Error::Stopped)).collect());
+
+        let explain = |error| match self.api.storage.outage_reason(&error) {
+            Some(reason) if !local_only => Error::Busy(reason),
+            _ => store_error(error),
+        };
+        let to_answer = |(bytes, seal)| (seal, bytes);
+        reads.into_iter().map(|read| read.map(to_answer).map_err(explain)).collect()
     }
 
     /// Runs a closure on the group of uncommitted chunks, on a blocking thread.
@@ -203,7 +233,7 @@ impl<'a> ChunkServer<'a> {
         &mut self,
         work: impl FnOnce(&mut ChunkWriteGroup) -> Result<T, chunks::Error> + Send + 'static,
     ) -> Result<T, Error> {
-        self.durable_file = None;
+        self.durable_files.clear();
         self.hold.get_or_insert_with(|| self.api.storage.chunks.hold());
         let mut group =
             self.group.take().unwrap_or_else(|| self.api.storage.chunks.local().group());
@@ -213,20 +243,25 @@ impl<'a> ChunkServer<'a> {
         result.map_err(store_error)
     }
 
-    /// Stores a verified chunk. If an upload begins with a small file, its commit comes next. Such
-    /// a file is synced at once, so that the commit needs no second blocking call.
-    async fn put(&mut self, id: ChunkId, seal: Seal, bytes: Vec<u8>) -> Result<(), Error> {
-        let file = Manifest { length: bytes.len() as u64, root: id, tree: ChunkLayout::Chunk };
-        let is_small_file = seal.position == ChunkPosition::Whole && data::is_small_file(&file);
-        let syncs_now = self.hold.is_none() && is_small_file;
+    /// Stores chunks. If an upload begins with small files, their commits come next. Such files are
+    /// synced at once, so that the commits need no second blocking call.
+    async fn put(&mut self, chunks: Vec<ReceivedChunk>) -> Result<(), Error> {
+        let has_only_small_files = self.hold.is_none() || !self.durable_files.is_empty();
+        let added: Option<Vec<_>> = chunks.iter().map(ReceivedChunk::as_small_file).collect();
+        let files = added
+            .map(|added| [self.durable_files.as_slice(), &added].concat())
+            .filter(|files| has_only_small_files && files.len() <= BATCH_FILES_MAX);
 
+        let syncs_now = files.is_some();
         let store = move |group: &mut ChunkWriteGroup| {
-            group.add_sealed(id, &seal, &bytes)?;
+            for ReceivedChunk { id, seal, bytes } in &chunks {
+                group.add_sealed(*id, seal, bytes)?;
+            }
             if syncs_now { group.commit() } else { Ok(()) }
         };
         self.with_group(store).await?;
 
-        self.durable_file = syncs_now.then_some(file);
+        self.durable_files = files.unwrap_or_default();
         Ok(())
     }
 
@@ -252,7 +287,7 @@ impl<'a> ChunkServer<'a> {
             ));
         }
 
-        if self.durable_file.take().is_none() {
+        if std::mem::take(&mut self.durable_files).is_empty() {
             self.with_group(ChunkWriteGroup::commit).await?;
         }
         self.hold = None;
@@ -268,10 +303,16 @@ impl<'a> ChunkServer<'a> {
     }
 
     async fn resolve(&self, url: &str) -> Result<ResolvedBlob, Error> {
-        let target =
-            access::authorize(self.api, url, BlobOperation::GetBlob, self.caller.address).await?;
+        let target = self.authorize_read(url).await?;
         self.linearize().await?;
+        self.look_up(&target)
+    }
 
+    async fn authorize_read(&self, url: &str) -> Result<AuthorizedTarget, Error> {
+        access::authorize(self.api, url, BlobOperation::GetBlob, self.caller.address).await
+    }
+
+    fn look_up(&self, target: &AuthorizedTarget) -> Result<ResolvedBlob, Error> {
         let result = self.api.storage.backend.read(|blobs| {
             blobs
                 .blob(target.account, &target.container, &target.blob)
@@ -311,21 +352,6 @@ impl<'a> ChunkServer<'a> {
         Ok(DataResponse::Kept)
     }
 
-    async fn read_file(
-        &self,
-        url: &str,
-        known: Option<ChunkId>,
-    ) -> Result<ResponseAndBytes, Error> {
-        let blob = self.resolve(url).await?;
-        let root = blob.manifest.root;
-        if !data::is_small_file(&blob.manifest) || known == Some(root) {
-            return Ok((DataResponse::Resolved(blob), None));
-        }
-
-        let (_, bytes) = self.read_chunk(root).await?;
-        Ok((DataResponse::SmallFile { root, length: bytes.len() as u32 }, Some(bytes)))
-    }
-
     async fn list(
         &self,
         url: &str,
@@ -353,7 +379,11 @@ impl<'a> ChunkServer<'a> {
 
     /// Makes the manifest's content durable on this coordinator.
     async fn make_durable(&mut self, manifest: Manifest) -> Result<(), Error> {
-        if self.durable_file.take() == Some(manifest) {
+        if let Some(index) = self.durable_files.iter().position(|file| *file == manifest) {
+            self.durable_files.swap_remove(index);
+            return Ok(());
+        }
+        if manifest == Manifest::empty() {
             return Ok(());
         }
 
@@ -367,76 +397,6 @@ impl<'a> ChunkServer<'a> {
         })
         .await
     }
-
-    async fn commit(
-        &mut self,
-        url: &str,
-        manifest: Manifest,
-        headers: BlobHeaders,
-        mut metadata: Vec<(String, String)>,
-        producer: Option<Producer>,
-    ) -> Result<DataResponse, Error> {
-        let AuthorizedTarget { account, container, blob, only_if_new } =
-            access::authorize(self.api, url, BlobOperation::PutBlob, self.caller.address).await?;
-        let headers = validate_headers(headers)?;
-        let tags = take_tags(&mut metadata)?;
-        check_metadata(&metadata)?;
-        self.make_durable(manifest).await?;
-
-        let condition = match ResultStamp::find(&metadata).filter(|_| !only_if_new) {
-            Some(stamp) => self.replace_only_own(account, &container, &blob, &stamp).await?,
-            None => Precondition {
-                if_none_match: only_if_new.then(|| vec!["*".to_owned()]),
-                ..Precondition::default()
-            },
-        };
-        let mut metadata = own_results::seal(metadata, &blob, &manifest);
-        if let Some(tags) = tags {
-            metadata = tags.join(metadata);
-        }
-        let action = BlobAction::Put {
-            container,
-            blob,
-            condition,
-            content: manifest,
-            headers,
-            metadata,
-            composed: None,
-        };
-
-        let producer = match (producer, self.caller.peer) {
-            (None, _) => None,
-            (Some(producer), Some(peer)) => Some((producer, peer.to_string())),
-            (Some(_), None) => {
-                return Err(Error::Denied("only a worker may upload a task's output".into()));
-            }
-        };
-
-        let reply = self.api.storage.propose(account, action, producer).await;
-        match reply.map_err(|error| Error::Busy(error.to_string()))? {
-            Ok(CommandOutcome::Blob(version)) => {
-                // From now on, the blob's record protects its chunks.
-                self.hold = None;
-                Ok(DataResponse::Committed { etag: version.etag_text() })
-            }
-            Ok(_) => Err(Error::Failed(
-                "internal error: saving the blob returned an unexpected result".into(),
-            )),
-            // The next try sees the blob that has just been written, and decides again.
-            Err(refusal) if !only_if_new && own_results::has_lost_race(refusal.code) => {
-                Err(Error::Busy("the blob has changed during the upload".into()))
-            }
-            Err(refusal) if refusal.code == RefusalCode::BlobAlreadyExists => Err(Error::Denied(
-                "the blob already exists, and the shared access signature does not allow \
-                 overwriting it"
-                    .into(),
-            )),
-            Err(refusal) if refusal.code == RefusalCode::PersonalLimitReached => {
-                Err(Error::Denied(refusal.detail))
-            }
-            Err(refusal) => Err(refusal_error(refusal.code)),
-        }
-    }
 }
 
 fn to_wire_blob(blob: &blobs::BlobRecord) -> ResolvedBlob {
@@ -444,58 +404,6 @@ fn to_wire_blob(blob: &blobs::BlobRecord) -> ResolvedBlob {
         manifest: blob.content,
         etag: blob.version.etag_text(),
         content_md5: blob.headers().content_md5,
-    }
-}
-
-fn validate_headers(headers: BlobHeaders) -> Result<Headers, Error> {
-    let values = [
-        &headers.content_type,
-        &headers.content_encoding,
-        &headers.content_language,
-        &headers.content_disposition,
-        &headers.cache_control,
-    ];
-    if values
-        .into_iter()
-        .flatten()
-        .any(|text| text.len() > HEADER_MAX || text.contains(['\r', '\n', '\0']))
-    {
-        return Err(Error::Invalid(
-            "a header of the blob is too long or contains a line break".into(),
-        ));
-    }
-
-    Ok(Headers {
-        content_type: headers.content_type,
-        content_encoding: headers.content_encoding,
-        content_language: headers.content_language,
-        content_disposition: headers.content_disposition,
-        cache_control: headers.cache_control,
-        content_md5: headers.content_md5,
-    })
-}
-
-/// Takes the blob's tags out of a commit's metadata.
-fn take_tags(metadata: &mut Vec<(String, String)>) -> Result<Option<TierAndTags>, Error> {
-    let Some(index) = metadata.iter().position(|(name, _)| name == TAGS_HEADER) else {
-        return Ok(None);
-    };
-
-    let (_, text) = metadata.remove(index);
-    let tags = tags_from_header(&text).map_err(|error| Error::Invalid(error.detail))?;
-    Ok(Some(TierAndTags { tags, ..TierAndTags::default() }))
-}
-
-fn check_metadata(metadata: &[(String, String)]) -> Result<(), Error> {
-    let size: usize = metadata.iter().map(|(name, value)| name.len() + value.len()).sum();
-    let is_name = |name: &str| {
-        name.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_')
-            && name.bytes().next().is_some_and(|b| !b.is_ascii_digit())
-    };
-    if size <= METADATA_MAX && metadata.iter().all(|(name, _)| is_name(name)) {
-        Ok(())
-    } else {
-        Err(Error::Invalid("the blob's metadata is too long or contains an invalid name".into()))
     }
 }
 

@@ -3,9 +3,12 @@
 use super::*;
 use crate::api::blob::test_rig::{KEY, Rig};
 use crate::auth::blob::sas::{ContainerSas, sign_container};
+use lote_core::state::blobs::BlobAction;
 use lote_shared::chunks::fetch::DataClient;
+use lote_shared::chunks::fetch::small_file::SmallUpload;
 use lote_shared::chunks::store::DiskReservation;
 use lote_shared::chunks::{CHUNK, ChunkLayout, ChunkStore, FileWriter, read};
+use lote_shared::protocol_io::data::BlobHeaders;
 use lote_types::model::Timestamp;
 use std::sync::Arc;
 use tokio::io::DuplexStream;
@@ -172,7 +175,8 @@ async fn a_small_file_that_is_synced_at_once_proves_only_its_own_manifest() {
 
     for manifest in [own, longer, absent] {
         let mut server = ChunkServer::new(&rig.api, StreamPeer::default());
-        server.put(root, seal.clone(), b"small".to_vec()).await.unwrap();
+        let chunk = ReceivedChunk { id: root, seal: seal.clone(), bytes: b"small".to_vec() };
+        server.put(vec![chunk]).await.unwrap();
 
         assert!(rig.api.storage.chunks.contains(root));
         assert_eq!(server.make_durable(manifest).await.is_ok(), manifest == own, "{manifest:?}");
@@ -188,7 +192,7 @@ async fn the_chunks_that_follow_a_small_file_are_kept_too() {
     let mut ids = Vec::new();
     for content in [bytes(10, 1), bytes(10, 2)] {
         let (id, seal) = Seal::of(&content, ChunkPosition::Whole);
-        server.put(id, seal, content).await.unwrap();
+        server.put(vec![ReceivedChunk { id, seal, bytes: content }]).await.unwrap();
         ids.push(id);
     }
     server.keep().await.unwrap();
@@ -355,6 +359,65 @@ async fn only_a_read_that_came_with_a_listing_shares_its_wait_for_the_log() {
     client.list(&container, "in", "", 1).await.unwrap();
     client.read(&blob, None).await.unwrap();
     assert_eq!(waits(), 3);
+}
+
+#[actix_rt::test]
+async fn a_batch_of_reads_waits_once_for_the_log_and_each_read_has_its_own_answer() {
+    let rig = Rig::new();
+    rig.create("cont").await;
+    for name in ["a", "b"] {
+        rig.put(&format!("/acct/cont/{name}"), &[], name.as_bytes()).await;
+    }
+    let mut client = connect_reusable(&rig, StreamPeer::default(), &Arc::new(Semaphore::new(1)));
+    let create = |n| BlobAction::ContainerCreate { name: format!("new{n}"), metadata: Vec::new() };
+    rig.local.behind.lock().extend((0..10).map(create));
+
+    let read = |name: &str, rights| SmallRead {
+        url: url(&rig, &format!("cont/{name}"), rights),
+        known: None,
+    };
+    let reads = vec![read("a", "r"), read("b", "w"), read("missing", "r"), read("b", "r")];
+    let blobs = client.read_batch(reads).await.unwrap();
+
+    let bytes = Vec::from_iter(blobs.into_iter().map(|blob| blob.map(|blob| blob.bytes.unwrap())));
+    assert!(
+        matches!(&bytes[..], [Ok(a), Err(Error::Denied(_)), Err(Error::BlobNotFound), Ok(b)] if a == b"a" && b == b"b"),
+        "{bytes:?}"
+    );
+    assert_eq!(rig.local.behind.lock().len(), 9);
+}
+
+/// The stream that is not reusable handles one request at a time, as earlier releases do.
+#[actix_rt::test]
+async fn a_refused_upload_does_not_affect_the_others_of_its_batch() {
+    for is_reusable in [true, false] {
+        let rig = Rig::new();
+        rig.create("cont").await;
+        let permits = Arc::new(Semaphore::new(1));
+        let mut client = if is_reusable {
+            connect_reusable(&rig, StreamPeer::default(), &permits)
+        } else {
+            connect(&rig)
+        };
+
+        let contents =
+            [bytes(20_000, 1), Vec::new(), bytes(5, 2), bytes(20_000, 1), bytes(65_536, 3)];
+        let upload = |(number, bytes): (usize, &Vec<u8>)| SmallUpload {
+            url: url(&rig, &format!("cont/{number}"), if number == 2 { "r" } else { "w" }),
+            bytes: bytes.clone(),
+            headers: BlobHeaders::default(),
+            metadata: Vec::new(),
+            producer: None,
+        };
+        let uploads = contents.iter().enumerate().map(upload).collect();
+        let committed = client.commit_batch(uploads).await.unwrap();
+
+        assert!(matches!(committed[2], Err(Error::Denied(_))), "{committed:?}");
+        for number in [0, 1, 3, 4] {
+            assert!(committed[number].is_ok(), "{committed:?}");
+            assert!(rig.get(&format!("/acct/cont/{number}")).await.body == contents[number]);
+        }
+    }
 }
 
 #[derive(Debug)]
