@@ -51,6 +51,10 @@ pub(super) fn run(keeper: &Arc<Keeper>) {
             keeper.record_exit(&mut state, &exit);
         }
         keeper.replace_stuck_spawners(&mut state, now_ms);
+        // The disk may have begun to hang while the recorder wrote these events' exits.
+        if state.records.is_writing() && !state.table.outbox.is_empty() {
+            keeper.wake_writer.notify_all();
+        }
 
         let dying: BTreeMap<String, bool> = state
             .table

@@ -117,7 +117,11 @@ impl Keeper {
     pub(super) fn record_exit(&self, state: &mut KeeperState, exit: &AttemptExit) {
         state.records.add_exit(&exit.key);
         self.request_recording(state);
-        self.wake_writer.notify_all();
+
+        // The recorder sends the exit, unless it is stuck on a disk that hangs.
+        if state.records.is_writing() {
+            self.wake_writer.notify_all();
+        }
     }
 
     pub(super) fn forget_exit(&self, state: &mut KeeperState, key: &str) {

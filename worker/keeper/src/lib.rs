@@ -66,14 +66,14 @@ use attempt_table::AttemptTable;
 use cgroups::Cgroups;
 use log::log_line;
 use parking_lot::{Condvar, Mutex, MutexGuard};
-use pid_records::PidRecords;
+use pid_records::{PidFile, PidRecords};
 use process::ProcessSpec;
+use protocol::connection::Connection;
 use recorder::PendingRecords;
 use spawn::ProcessHandles;
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
 use std::os::fd::OwnedFd;
-use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -91,8 +91,7 @@ struct KeeperState {
     /// The master ends of the attempts' terminals. Each is kept until the exit is acknowledged, as
     /// it may hold unread output.
     terminals: BTreeMap<String, Arc<OwnedFd>>,
-    /// The current connection, kept so that a newer connection can close it.
-    stream: Option<UnixStream>,
+    connection: Option<Connection>,
     is_finished: bool,
     /// The cores for attempts without reserved cores; see [`wire::KeeperRequest::ShareCores`].
     shared_cores: Vec<u32>,
@@ -110,6 +109,8 @@ struct Keeper {
     dev_null: File,
     cgroups: Option<Cgroups>,
     state: Mutex<KeeperState>,
+    /// Locked before `state`, and held during the write, so that changes reach the file in order.
+    pid_file: Mutex<PidFile>,
     wake_spawner: Condvar,
     wake_setup_watcher: Condvar,
     wake_writer: Condvar,

@@ -2,6 +2,7 @@
 
 pub mod client;
 pub(super) mod connection;
+mod request_queue;
 pub(super) mod requests;
 pub mod sockets;
 pub mod versions;

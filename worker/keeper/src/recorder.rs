@@ -1,11 +1,11 @@
-//! The recorder thread: writes the exits of attempts, the ids of their main processes, and the
-//! marks of attempts that have exceeded their memory limit.
+//! The recorder thread: writes the exits of attempts, the marks of attempts that have exceeded
+//! their memory limit, and those ids of main processes that their spawners could not write at once.
 //!
 //! Other threads only note in the state what is to be written. The recorder takes all of it as one
 //! batch, and writes that without the lock. So a disk that hangs blocks no other thread.
 
 use super::journal::Journal;
-use super::pid_records::{ChangedLines, PidFile};
+use super::pid_records::PidFile;
 use super::wire::AttemptExit;
 use super::{Keeper, KeeperState, log_line, sys};
 use lote_types::spec::slurm::steps::OverMemory;
@@ -47,6 +47,14 @@ impl PendingRecords {
         self.exits.remove(key);
     }
 
+    pub(super) fn has_exits(&self) -> bool {
+        !self.exits.is_empty()
+    }
+
+    pub(super) fn is_writing(&self) -> bool {
+        self.writing_since_ms.is_some()
+    }
+
     pub(super) fn add_memory_mark(&mut self, path: PathBuf, excess: OverMemory) {
         self.memory_marks.push((path, excess));
     }
@@ -57,6 +65,20 @@ impl Keeper {
     pub(super) fn request_recording(&self, state: &mut KeeperState) {
         state.records.requested += 1;
         self.wake_recorder.notify_one();
+    }
+
+    /// Writes the ids of new main processes. If another thread is writing, the disk may hang, and
+    /// only the recorder may wait for it. Call this without the lock.
+    pub(super) fn record_pids(&self) {
+        match self.pid_file.try_lock() {
+            Some(file) => self.write_pids(&file),
+            None => self.request_recording(&mut self.lock()),
+        }
+    }
+
+    fn write_pids(&self, file: &PidFile) {
+        let changes = self.lock().pid_records.take_changes();
+        file.write(&changes);
     }
 
     /// Releases the lock until the recorder has handled all requests so far.
@@ -79,20 +101,18 @@ impl Keeper {
     }
 }
 
-/// Owns the keeper's open files.
+/// Owns the journal of exits.
 pub(super) struct Recorder {
     exit_journal: Journal<AttemptExit>,
     /// The size of `exit_journal` after the last compaction.
     compacted_bytes: u64,
     /// Whether the last write to `exit_journal` failed.
     is_failing: bool,
-    pid_file: PidFile,
 }
 
 struct RecordBatch {
     /// The number of the last request that the batch covers.
     request: u64,
-    pid_lines: ChangedLines,
     memory_marks: Vec<(PathBuf, OverMemory)>,
     exits: Vec<AttemptExit>,
     /// Whether `exits` has all unacknowledged exits, and replaces the journal's content. There are
@@ -101,14 +121,14 @@ struct RecordBatch {
 }
 
 impl Recorder {
-    pub(super) fn new(exit_journal: Journal<AttemptExit>, pid_file: PidFile) -> Recorder {
-        Recorder { exit_journal, compacted_bytes: 0, is_failing: false, pid_file }
+    pub(super) fn new(exit_journal: Journal<AttemptExit>) -> Recorder {
+        Recorder { exit_journal, compacted_bytes: 0, is_failing: false }
     }
 
     pub(super) fn run(mut self, keeper: &Keeper) {
         loop {
             let batch = self.next_batch(keeper);
-            self.pid_file.write(&batch.pid_lines);
+            keeper.write_pids(&keeper.pid_file.lock());
             write_memory_marks(&batch.memory_marks);
             self.write_exits(&batch);
 
@@ -119,6 +139,7 @@ impl Recorder {
             state.records.handled = batch.request;
             state.records.writing_since_ms = None;
             keeper.batch_recorded.notify_all();
+            keeper.send_recorded_events(&mut state);
         }
     }
 
@@ -144,7 +165,6 @@ impl Recorder {
 
         RecordBatch {
             request: state.records.requested,
-            pid_lines: state.pid_records.take_changes(),
             memory_marks: std::mem::take(&mut state.records.memory_marks),
             exits,
             is_compaction,

@@ -114,7 +114,7 @@ fn end_with_parent() -> io::Result<()> {
 }
 
 /// Kills the processes that an earlier keeper has left, and reads its exits.
-fn recover_state(directory: &Path, id: &str) -> Result<(KeeperState, Recorder), Error> {
+fn recover_state(directory: &Path, id: &str) -> Result<(KeeperState, Recorder, PidFile), Error> {
     let pid_records_path = directory.join("mains");
     process_tree::kill_leftovers(&format!("{id}/"), &pid_records::read(&pid_records_path));
     let pid_file = PidFile::create(&pid_records_path)
@@ -137,17 +137,17 @@ fn recover_state(directory: &Path, id: &str) -> Result<(KeeperState, Recorder), 
         spawn_queue: VecDeque::new(),
         spawners: spawner_threads::SpawnerPool::default(),
         terminals: BTreeMap::new(),
-        stream: None,
+        connection: None,
         is_finished: false,
         shared_cores: Vec::new(),
     };
-    Ok((state, Recorder::new(exit_journal, pid_file)))
+    Ok((state, Recorder::new(exit_journal), pid_file))
 }
 
 fn open_keeper(directory: &Path, lock_file: File) -> Result<(Keeper, Recorder), Error> {
     let id = read_or_create_id(directory).map_err(context("could not read the keeper's id"))?;
     let lock = lock_file.metadata().map_err(context("could not read the keeper's lock file"))?;
-    let (state, recorder) = recover_state(directory, &id)?;
+    let (state, recorder, pid_file) = recover_state(directory, &id)?;
     let cgroups = Cgroups::open(&id, &directory.join("groups"));
     private_tmp::remove_leftovers(directory);
 
@@ -167,6 +167,7 @@ fn open_keeper(directory: &Path, lock_file: File) -> Result<(Keeper, Recorder), 
             .map_err(context("could not open /dev/null"))?,
         cgroups,
         state: Mutex::new(state),
+        pid_file: Mutex::new(pid_file),
         wake_setup_watcher: Condvar::new(),
         wake_spawner: Condvar::new(),
         wake_writer: Condvar::new(),

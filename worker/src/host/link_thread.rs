@@ -1,8 +1,9 @@
-//! The thread of a generation's two links: the session with the leader, and the keeper's socket.
+//! The thread of a generation's two links: the session with the leader, and the requests to the
+//! keeper.
 //!
 //! Each renewal of the lease passes through both links, and the keeper ends tasks if it is late.
 //! The actors' thread may wait for a hung disk, so the links cannot run there. Nothing on this
-//! thread touches a disk once the keeper is connected.
+//! thread touches a disk.
 
 use lote_keeper::client::{self, KeeperConfig, KeeperConnection};
 use std::io;
@@ -38,15 +39,13 @@ impl LinkThread {
         self.runtime.spawn(work);
     }
 
-    /// Connects to the keeper; see [`client::connect_with_boot`]. The socket stays on this thread.
+    /// Connects to the keeper; see [`client::connect_with_writer`]. The caller's thread reads the events.
     pub async fn connect_to_keeper(
         &self,
         config: &KeeperConfig,
         boot: Option<u64>,
     ) -> Result<KeeperConnection, client::Error> {
-        let config = config.clone();
-        let connecting = async move { client::connect_with_boot(&config, boot).await };
-        self.runtime.spawn(connecting).await.map_err(io::Error::from)?
+        client::connect_with_writer(config, boot, &self.runtime).await
     }
 }
 

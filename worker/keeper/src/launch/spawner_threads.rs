@@ -68,6 +68,7 @@ pub(crate) fn watch_setups(keeper: &Arc<Keeper>) {
         for start in slow {
             let pid = start.pid_slot.load(Ordering::Acquire);
             keeper.register(&mut state, start, Ok(pid));
+            keeper.request_recording(&mut state);
         }
     }
 }
@@ -217,6 +218,8 @@ impl Keeper {
         {
             let start = starts.swap_remove(index);
             self.register(&mut state, start, started);
+            drop(state);
+            self.record_pids();
         }
     }
 
@@ -259,7 +262,6 @@ impl Keeper {
             return self.on_main_exit(state, key, has_orphans, main.to_ms);
         }
         state.pid_records.add(main);
-        self.request_recording(state);
 
         // Requests for the attempt may have arrived while its process was starting.
         let Some(entry) = state.table.entries.get(key) else { return };

@@ -6,6 +6,7 @@
 //! channel closes when the connection is lost. Only reconnecting shows whether the keeper survived:
 //! the same boot id means that everything still runs.
 
+use super::request_queue::RequestQueue;
 use super::sockets::socket_path;
 use super::versions::{KeeperFeatures, greeting};
 use super::wire::{self, AttemptExit, KeeperEvent, KeeperRequest, ListedAttempt};
@@ -15,14 +16,12 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
-use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::net::unix::pipe;
+use tokio::runtime::Handle;
 use tokio::sync::mpsc;
-use tokio::sync::mpsc::error::TrySendError;
-use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 #[doc(hidden)]
@@ -33,8 +32,6 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// How many times to try starting the keeper in a systemd scope. The first tries may fail while the
 /// previous keeper is still exiting.
 const SCOPE_TRIES: u32 = 12;
-const REQUESTS_QUEUED_MAX: usize = 65_536;
-const REQUESTS_PER_FRAME_MAX: usize = 512;
 const EVENT_BATCHES_QUEUED_MAX: usize = 64;
 
 #[derive(Debug, thiserror::Error)]
@@ -69,20 +66,18 @@ pub struct KeeperConfig {
 /// Sends requests to the keeper. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct KeeperLink {
-    requests: mpsc::Sender<KeeperRequest>,
-    /// The tasks that write to the socket and read from it.
-    socket_tasks: Arc<[AbortHandle]>,
+    requests: Option<RequestQueue>,
 }
 
 impl KeeperLink {
     /// A link to no keeper.
     pub fn closed() -> KeeperLink {
-        KeeperLink { requests: mpsc::channel(1).0, socket_tasks: Arc::from([]) }
+        KeeperLink { requests: None }
     }
 
     /// Whether the connection has ended, as it does at a shutdown while attempts still report.
     pub fn is_closed(&self) -> bool {
-        self.requests.is_closed()
+        self.requests.as_ref().is_none_or(RequestQueue::is_closed)
     }
 
     /// Queues a request. An error means that the connection is unusable.
@@ -90,12 +85,7 @@ impl KeeperLink {
     /// A full queue closes the connection. The worker then reconnects and reads the keeper's list,
     /// instead of waiting for the effect of a request that the keeper never received.
     pub fn send(&self, request: KeeperRequest) -> Result<(), Error> {
-        let queued = self.requests.try_send(request);
-        if matches!(queued, Err(TrySendError::Full(_))) {
-            self.socket_tasks.iter().for_each(AbortHandle::abort);
-        }
-
-        queued.map_err(|_| Error::Gone)
+        self.requests.as_ref().ok_or(Error::Gone)?.send(request)
     }
 }
 
@@ -128,6 +118,16 @@ pub async fn connect_with_boot(
     config: &KeeperConfig,
     boot: Option<u64>,
 ) -> Result<KeeperConnection, Error> {
+    connect_with_writer(config, boot, &Handle::current()).await
+}
+
+/// Like [`connect_with_boot`], and queued requests are written on the runtime `writer`. So they
+/// reach the keeper even while the caller's thread, which reads the events, is blocked.
+pub async fn connect_with_writer(
+    config: &KeeperConfig,
+    boot: Option<u64>,
+    writer: &Handle,
+) -> Result<KeeperConnection, Error> {
     let started = Instant::now();
     let mut pause = Duration::from_millis(2);
     let mut starts = 0;
@@ -137,7 +137,7 @@ pub async fn connect_with_boot(
         if let Ok(stream) = open_socket(config).await {
             let remaining =
                 RESPONSE_TIMEOUT.saturating_sub(started.elapsed()).max(Duration::from_secs(1));
-            match timeout(remaining, handshake(stream)).await {
+            match timeout(remaining, handshake(stream, writer)).await {
                 Ok(Ok(connection)) => {
                     reap_in_background(child);
                     return Ok(connection);
@@ -173,7 +173,8 @@ pub async fn connect_with_boot(
 /// Connects to the keeper of `config.directory` if one listens there; starts none.
 pub async fn find(config: &KeeperConfig) -> Result<KeeperConnection, Error> {
     let no_answer = |_| Error::NoAnswer(config.directory.clone());
-    timeout(RESPONSE_TIMEOUT, handshake(open_socket(config).await?)).await.map_err(no_answer)?
+    let stream = open_socket(config).await?;
+    timeout(RESPONSE_TIMEOUT, handshake(stream, &Handle::current())).await.map_err(no_answer)?
 }
 
 /// Reaps the keeper, which is the worker's child, when it exits. The keeper outlives the worker or
@@ -235,10 +236,13 @@ fn start_keeper(
         .map_err(start_error)
 }
 
-async fn handshake(stream: UnixStream) -> Result<KeeperConnection, Error> {
-    let (reader, mut writer) = stream.into_split();
+async fn handshake(mut stream: UnixStream, writer: &Handle) -> Result<KeeperConnection, Error> {
+    stream.write_all(&greeting::first_frame()?).await?;
+
+    // As a pipe, the socket wakes this thread only for events, and not whenever the keeper reads.
+    let stream = stream.into_std()?;
+    let reader = pipe::Receiver::from_owned_fd_unchecked(stream.try_clone()?.into())?;
     let mut reader = BufReader::new(reader);
-    writer.write_all(&greeting::first_frame()?).await?;
 
     let mut hello = None;
     let mut exit_events = Vec::new();
@@ -257,18 +261,15 @@ async fn handshake(stream: UnixStream) -> Result<KeeperConnection, Error> {
                 | KeeperEvent::Result { .. } => exit_events.push(event),
                 KeeperEvent::Listing { running, exited } => {
                     let Some((boot, process)) = hello else { return Err(Error::Gone) };
-                    let (requests, queue) = mpsc::channel(REQUESTS_QUEUED_MAX);
                     let (sender, events) = mpsc::channel(EVENT_BATCHES_QUEUED_MAX);
                     // Newer events may follow the listing in its frame.
                     if !batch.as_slice().is_empty() {
                         sender.try_send(batch.collect()).map_err(|_| Error::Gone)?;
                     }
 
-                    let socket_tasks = Arc::from([
-                        tokio::spawn(write_requests(writer, queue, features)).abort_handle(),
-                        tokio::spawn(read_events(reader, sender)).abort_handle(),
-                    ]);
-                    let link = KeeperLink { requests, socket_tasks };
+                    tokio::spawn(read_events(reader, sender));
+                    let requests = Some(RequestQueue::start(stream, features, writer));
+                    let link = KeeperLink { requests };
                     return Ok(KeeperConnection {
                         boot,
                         process,
@@ -289,7 +290,7 @@ async fn handshake(stream: UnixStream) -> Result<KeeperConnection, Error> {
 }
 
 async fn read_batch(
-    stream: &mut BufReader<OwnedReadHalf>,
+    stream: &mut BufReader<pipe::Receiver>,
 ) -> Result<Option<Vec<KeeperEvent>>, Error> {
     let mut prefix = [0_u8; 4];
     match stream.read_exact(&mut prefix).await {
@@ -302,7 +303,10 @@ async fn read_batch(
     Ok(Some(wire::decode(&body)?))
 }
 
-async fn read_events(mut stream: BufReader<OwnedReadHalf>, events: mpsc::Sender<Vec<KeeperEvent>>) {
+async fn read_events(
+    mut stream: BufReader<pipe::Receiver>,
+    events: mpsc::Sender<Vec<KeeperEvent>>,
+) {
     loop {
         match read_batch(&mut stream).await {
             Ok(Some(batch)) => {
@@ -321,45 +325,51 @@ async fn read_events(mut stream: BufReader<OwnedReadHalf>, events: mpsc::Sender<
     }
 }
 
-async fn write_requests(
-    mut stream: OwnedWriteHalf,
-    mut queue: mpsc::Receiver<KeeperRequest>,
-    features: KeeperFeatures,
-) {
-    let mut batch = Vec::new();
-    while queue.recv_many(&mut batch, REQUESTS_PER_FRAME_MAX).await > 0 {
-        let written = match features.encode(&batch) {
-            Ok(frames) => stream.write_all(&frames).await.map_err(Error::from),
-            Err(error) => Err(error.into()),
-        };
-        match written {
-            Ok(()) => batch.clear(),
-            // The keeper has exited. The host learns of that from the events, and decides whether
-            // it is a fault.
-            Err(Error::Io(error)) if error.kind() == io::ErrorKind::BrokenPipe => return,
-            Err(error) => {
-                return tracing::warn!(
-                    %error,
-                    "lost the connection to the task supervisor (keeper)"
-                );
-            }
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::process::ProcessSpec;
+    use crate::protocol::request_queue::REQUESTS_QUEUED_MAX;
 
-    #[tokio::test]
-    async fn a_request_that_does_not_fit_in_the_queue_closes_the_connection() {
+    /// Returns a connection, and the keeper's end of it.
+    async fn connected() -> (KeeperConnection, UnixStream) {
         let (worker_end, mut keeper_end) = UnixStream::pair().unwrap();
         let greeting = [
             KeeperEvent::Hello { boot: 1, process: 2 },
             KeeperEvent::Listing { running: Vec::new(), exited: Vec::new() },
         ];
         keeper_end.write_all(&wire::encode(&greeting).unwrap()).await.unwrap();
-        let KeeperConnection { link, mut events, .. } = handshake(worker_end).await.unwrap();
+        (handshake(worker_end, &Handle::current()).await.unwrap(), keeper_end)
+    }
+
+    #[tokio::test]
+    async fn starts_that_do_not_fit_in_the_socket_arrive_whole_and_in_order() {
+        let (KeeperConnection { link, features, .. }, mut keeper_end) = connected().await;
+        let start = |number: u32| {
+            let context = vec![0; 100_000];
+            let spec = ProcessSpec { key: number.to_string(), context, ..ProcessSpec::default() };
+            KeeperRequest::Start(Box::new(spec))
+        };
+        for number in 0..20 {
+            link.send(start(number)).unwrap();
+        }
+        drop(link);
+
+        let mut received = Vec::new();
+        keeper_end.read_to_end(&mut received).await.unwrap();
+        let mut frames = received.strip_prefix(&greeting::first_frame().unwrap()[..]).unwrap();
+        let mut requests = Vec::new();
+        while let Some(batch) = crate::versions::read_requests(&mut frames).unwrap() {
+            requests.extend(batch);
+        }
+
+        let sent: Vec<KeeperRequest> = (0..20).map(start).collect();
+        assert!(features.encode(&requests).unwrap() == features.encode(&sent).unwrap());
+    }
+
+    #[tokio::test]
+    async fn a_request_that_does_not_fit_in_the_queue_closes_the_connection() {
+        let (KeeperConnection { link, mut events, .. }, _keeper_end) = connected().await;
 
         // The writer shares this thread, so it takes nothing from the queue during the loop.
         for _ in 0..REQUESTS_QUEUED_MAX {

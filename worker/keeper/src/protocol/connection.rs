@@ -1,13 +1,27 @@
 //! The keeper's end of its connection with the worker: one thread reads requests, and another
 //! writes events.
+//!
+//! The recorder sends exits itself, because the next task's start waits for them. It never waits
+//! for the socket, and leaves to the writer what does not fit.
 
 use super::wire::{self, KeeperEvent};
-use crate::{Keeper, log_line, sys, versions};
+use crate::{Keeper, KeeperState, log_line, sys, versions};
+use rustix::net::{SendFlags, send};
+use std::io::{self, Write};
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
-use std::{io, thread};
+use std::thread;
 
 const EVENTS_PER_FRAME_MAX: usize = 1024;
+
+/// The current connection.
+pub(crate) struct Connection {
+    stream: UnixStream,
+    /// The end of a frame that did not fit into the socket.
+    unsent: Vec<u8>,
+    /// Whether the writer has taken events, and has not sent all of them.
+    is_writer_busy: bool,
+}
 
 impl Keeper {
     /// Serves a new connection and closes the previous connection.
@@ -17,8 +31,10 @@ impl Keeper {
 
         let connection = {
             let mut state = self.lock();
-            if let Some(old) = state.stream.replace(stored_stream) {
-                let _ = old.shutdown(std::net::Shutdown::Both);
+            let new =
+                Connection { stream: stored_stream, unsent: Vec::new(), is_writer_busy: false };
+            if let Some(old) = state.connection.replace(new) {
+                let _ = old.stream.shutdown(std::net::Shutdown::Both);
             }
             state.table.connection += 1;
             state.table.is_connected = true;
@@ -50,8 +66,8 @@ impl Keeper {
         if state.table.connection == connection && state.table.is_connected {
             state.table.is_connected = false;
             state.table.disconnected_since_ms = sys::boottime_ms();
-            if let Some(stream) = state.stream.take() {
-                let _ = stream.shutdown(std::net::Shutdown::Both);
+            if let Some(closed) = state.connection.take() {
+                let _ = closed.stream.shutdown(std::net::Shutdown::Both);
             }
         }
         self.wake_writer.notify_all();
@@ -79,29 +95,60 @@ impl Keeper {
     }
 
     fn run_writer(&self, connection: u64, mut stream: UnixStream) {
-        loop {
-            let batch: Vec<KeeperEvent> = {
-                let mut state = self.lock();
-                while state.table.outbox.is_empty()
-                    && state.table.connection == connection
-                    && state.table.is_connected
-                {
-                    self.wake_writer.wait(&mut state);
-                }
-                if state.table.connection != connection || !state.table.is_connected {
-                    return;
-                }
-
-                let count = state.table.outbox.len().min(EVENTS_PER_FRAME_MAX);
-                let batch = state.table.outbox.drain(..count).collect();
-                // The next keeper should know every exit that the worker has heard of.
-                self.wait_briefly_until_recorded(&mut state);
-                batch
-            };
-
-            if let Err(error) = wire::write_frame(&mut stream, &batch) {
+        while let Some((unsent, events)) = self.next_to_write(connection) {
+            let mut written = stream.write_all(&unsent).map_err(wire::Error::from);
+            if !events.is_empty() {
+                written = written.and_then(|()| wire::write_frame(&mut stream, &events));
+            }
+            if let Err(error) = written {
                 return log_line(&format!("lost the connection to the worker: {error}"));
             }
+        }
+    }
+
+    /// Waits for the end of a frame or for events. Returns `None` once the connection has ended.
+    fn next_to_write(&self, connection: u64) -> Option<(Vec<u8>, Vec<KeeperEvent>)> {
+        let mut state = self.lock();
+        let unsent = loop {
+            let KeeperState { table, connection: current, .. } = &mut *state;
+            let current = current.as_mut().filter(|_| table.connection == connection)?;
+            current.is_writer_busy = !current.unsent.is_empty() || !table.outbox.is_empty();
+            if current.is_writer_busy {
+                break std::mem::take(&mut current.unsent);
+            }
+            self.wake_writer.wait(&mut state);
+        };
+
+        let count = state.table.outbox.len().min(EVENTS_PER_FRAME_MAX);
+        let events = state.table.outbox.drain(..count).collect();
+        // The next keeper should know every exit that the worker has heard of.
+        self.wait_briefly_until_recorded(&mut state);
+        Some((unsent, events))
+    }
+
+    /// Sends the waiting events, if all exits among them are recorded. Does not block.
+    pub(crate) fn send_recorded_events(&self, state: &mut KeeperState) {
+        let KeeperState { table, records, connection: Some(connection), .. } = state else {
+            return;
+        };
+        if table.outbox.is_empty() {
+            return;
+        }
+
+        let may_send = !connection.is_writer_busy
+            && connection.unsent.is_empty()
+            && table.outbox.len() <= EVENTS_PER_FRAME_MAX
+            && !records.has_exits();
+        if may_send && let Ok(frame) = wire::encode(table.outbox.make_contiguous()) {
+            table.outbox.clear();
+            // The writer meets an error again, and reports it.
+            let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
+            let sent_bytes = send(&connection.stream, &frame, flags).unwrap_or(0);
+            connection.unsent = frame[sent_bytes..].to_vec();
+        }
+
+        if !table.outbox.is_empty() || !connection.unsent.is_empty() {
+            self.wake_writer.notify_all();
         }
     }
 }
