@@ -55,7 +55,8 @@ pub struct Scenario {
     pub checks: ChecksScenario,
     /// Runs the whole workflow, from uploads to deletions. Its jobs have the settings of `job`, and
     /// a second pool has `pool.formula`. Each seed picks about half of `faults.rates`, and draws
-    /// the sizes of the cluster and the jobs, for which the scenario gives the upper limits.
+    /// the sizes of the cluster and the jobs, for which the scenario gives the upper limits. A
+    /// fifth of the seeds has five times as many tasks, which take a few milliseconds.
     pub workflow: Option<WorkflowScenario>,
 }
 
@@ -370,6 +371,13 @@ pub enum RunTime {
 }
 
 impl RunTime {
+    pub(crate) fn mean_ms(self) -> u64 {
+        match self {
+            RunTime::Fixed(mean) | RunTime::Exponential { mean } => mean,
+            RunTime::Uniform(range) => range.min.midpoint(range.max),
+        }
+    }
+
     pub fn draw(self, stream: &mut RandomStream) -> u64 {
         match self {
             RunTime::Fixed(ms) => ms,

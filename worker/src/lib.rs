@@ -100,6 +100,7 @@ pub use crate::released_paths::root::*;
 pub mod for_simulator {
     pub use crate::attempt::stall::StallRules;
     pub use crate::attempt::step_machine::{AttemptStep, StepInput, StepMachine, StepPlan};
+    pub use crate::node::state_machine::prepared_tasks::Preparation;
     pub use crate::transfer::hint_queue::HintQueue;
     pub use crate::transfer::progress::{Fault, TransferId, TransferProgress, Trouble};
 }

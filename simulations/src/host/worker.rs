@@ -11,6 +11,7 @@ mod disk_fault;
 mod download;
 mod hints;
 mod idle_gpus;
+mod prepared_tasks;
 mod start_task;
 mod steps;
 mod upload;
@@ -39,7 +40,7 @@ use lote_types::protocol::session::{
 use lote_worker::attempt::assigned_attempt::AssignedAttempt;
 use lote_worker::attempt::idle_gpus::IdleWatch;
 use lote_worker::attempt::state_machine::{AttemptEvent, ProcessEnd};
-use lote_worker::for_simulator::{HintQueue, StepInput, StepMachine};
+use lote_worker::for_simulator::{HintQueue, Preparation, StepInput, StepMachine};
 use lote_worker::machine::clock::HostTime;
 use lote_worker::node::state_machine::{JournalRecord, NodeEffect, NodeMachine};
 use lote_worker::session::leader_search::LeaderSearch;
@@ -69,6 +70,9 @@ pub enum WorkerTimer {
     Directories(NodeKey),
     Wiped(NodeKey),
     Prepared(AttemptRef),
+    TasksPrepared(NodeKey, Box<[(AttemptRef, Preparation)]>),
+    /// The batch of small outputs leaves.
+    SendOutputBatch,
     /// A step of the attempt that takes time has this answer.
     StepDone(AttemptRef, Box<StepInput>),
     /// The coordination command of a multi-node task exits with 0; ignored if the attempt has
@@ -138,6 +142,7 @@ struct WorkerAttempt {
     idle: Option<IdleWatch>,
     /// Whether the command has exited with 0, and the worker has seen that.
     has_succeeded: bool,
+    has_small_results: bool,
     uploads: Option<AttemptUploads>,
 }
 
@@ -178,6 +183,8 @@ pub struct SimulatedWorker {
     start_tasks: BTreeMap<StartRun, StepMachine>,
     download: SimulatedDownload,
     hints: SimulatedHints,
+    /// The small outputs that will be committed together.
+    output_batch: Vec<Upload>,
     /// The result of the last probe.
     disk_state: DiskState,
 }
@@ -204,6 +211,7 @@ impl Default for SimulatedWorker {
             start_tasks: BTreeMap::new(),
             download: SimulatedDownload::default(),
             hints: SimulatedHints::default(),
+            output_batch: Vec::new(),
             disk_state: DiskState::Good,
         }
     }
@@ -666,6 +674,15 @@ impl SimulatedWorker {
             WorkerTimer::Wiped(node) => {
                 self.with_node(environment, node, |machine, _| machine.on_wiped())
             }
+            WorkerTimer::TasksPrepared(node, prepared) => {
+                self.with_node(environment, node, |machine, now| {
+                    machine.on_tasks_prepared(now, &prepared)
+                });
+            }
+            WorkerTimer::SendOutputBatch => {
+                let batch = std::mem::take(&mut self.output_batch);
+                self.commit(environment, &batch);
+            }
             WorkerTimer::Prepared(attempt) => {
                 self.on_attempt_input(environment, attempt, AttemptEvent::Prepared(Ok(())))
             }
@@ -790,6 +807,7 @@ impl SimulatedWorker {
             }
         }
 
+        self.prepare_queued_tasks(environment, node);
         self.set_node_timer(environment, node);
     }
 

@@ -4,8 +4,14 @@
 //! all the time never gets to upload a late result.
 
 use crate::faults::{FaultKind, InjectedFault};
-use crate::scenario::Scenario;
+use crate::scenario::{InclusiveRange, RunTime, Scenario};
 use crate::world::Random;
+
+/// One in this many runs has short tasks, which are sent ahead and prepared in advance.
+const RUNS_PER_SHORT_RUN: u64 = 5;
+const SHORT_TASKS_PER_TASK: u32 = 5;
+const SHORT_RUN_TIME: RunTime = RunTime::Exponential { mean: 10 };
+const SHORT_UPLOAD_MS: InclusiveRange = InclusiveRange { min: 1, max: 40 };
 
 /// Returns the scenario of this run. Only a workflow varies; its settings are the upper limits.
 pub fn draw(limits: &Scenario, random: Random) -> Scenario {
@@ -42,6 +48,12 @@ pub fn draw(limits: &Scenario, random: Random) -> Scenario {
     }
 
     faults.rates.retain(|_, _| stream.coin());
+
+    if stream.below(RUNS_PER_SHORT_RUN) == 0 {
+        job.tasks *= SHORT_TASKS_PER_TASK;
+        job.run_time_ms = SHORT_RUN_TIME;
+        workflow.upload_ms = SHORT_UPLOAD_MS;
+    }
     scenario
 }
 
@@ -63,7 +75,8 @@ mod tests {
 
         assert_eq!(values(|run| run.cluster.coordinators), [1, 3, 5].into());
         assert_eq!(values(|run| run.hosts.count), (1..=limits.hosts.count).collect());
-        assert_eq!(values(|run| run.job.tasks), (1..=limits.job.tasks).collect());
+        assert!(values(|run| run.job.tasks).is_superset(&(1..=limits.job.tasks).collect()));
+        assert_eq!(values(|run| (run.job.run_time_ms == SHORT_RUN_TIME).into()), [0, 1].into());
         for kind in limits.faults.rates.keys() {
             let count = runs.iter().filter(|run| run.faults.rates.contains_key(kind)).count();
             assert!((25..75).contains(&count), "{kind:?} is in {count} runs");

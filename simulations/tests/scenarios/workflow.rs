@@ -44,8 +44,8 @@ fn every_command_of_the_readme_is_applied() {
 }
 
 #[test]
-fn hints_are_fetched_and_aborted() {
-    let missing = Arc::new(Mutex::new(vec!["hint-fetched", "hint-aborted"]));
+fn hints_and_the_shortcuts_of_short_tasks_are_used() {
+    let missing = Arc::new(Mutex::new(vec!["hint-fetched", "hint-aborted", "small-results"]));
     for seed in 1..=100 {
         let unseen = Arc::clone(&missing);
         let options = SimulationOptions {

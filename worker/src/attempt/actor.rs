@@ -15,6 +15,7 @@ mod examining;
 mod full_disk;
 mod history;
 mod implied_variables;
+mod in_advance;
 mod launching;
 mod log_ends;
 mod logging;
@@ -35,6 +36,7 @@ mod variables;
 mod watch_idle_gpus;
 mod watching;
 
+pub(crate) use self::in_advance::prepare_in_advance;
 pub(crate) use self::storing::SlotsOffered;
 pub use self::subject::AttemptSubject;
 pub use self::watch_idle_gpus::ConfirmIdle;
@@ -50,6 +52,7 @@ use crate::disk::layout::TaskLayout;
 use crate::disk::runaway::WatchedTask;
 use crate::machine::ResourceReservation;
 use crate::machine::clock::HostTime;
+use crate::node::state_machine::prepared_tasks::Preparation;
 use crate::node_files::reclaim::OverlapGuard;
 use crate::node_files::usage_recorder::RecordingGuard;
 use crate::temporary::CountedProcess;
@@ -145,6 +148,8 @@ pub struct AttemptActor {
     /// used.
     user: Result<Option<TaskUser>, FailureInfo>,
     parent: AttemptRecipients,
+    /// What was done while the attempt waited in the queue.
+    preparation: Option<Preparation>,
     /// The machine resources reserved for the attempt, if it takes a slot.
     reservation: Option<Arc<ResourceReservation>>,
     /// The reason for a failure, taken from the end of the attempt's output.
@@ -197,15 +202,24 @@ impl AttemptActor {
         started: HostTime,
         parent: AttemptRecipients,
     ) -> Option<AttemptActor> {
-        let settings = plan::attempt_settings(&host, &subject);
-        let step_plan = plan::step_plan(&host, &node, &subject);
-        let steps = StepMachine::start(settings, step_plan, started.ms);
-
-        let mut actor = AttemptActor::build(host, node, subject, started, parent, steps)?;
+        let mut actor = AttemptActor::without_resources(host, node, subject, started, parent)?;
         actor.reserve_resources(|resources, holder, launch| {
             Some(resources.reserve(holder, &launch.grant.resources))
         });
         Some(actor)
+    }
+
+    fn without_resources(
+        host: Arc<HostContext>,
+        node: Arc<NodeContext>,
+        subject: AttemptSubject,
+        started: HostTime,
+        parent: AttemptRecipients,
+    ) -> Option<AttemptActor> {
+        let settings = plan::attempt_settings(&host, &subject);
+        let step_plan = plan::step_plan(&host, &node, &subject);
+        let steps = StepMachine::start(settings, step_plan, started.ms);
+        AttemptActor::build(host, node, subject, started, parent, steps)
     }
 
     /// Creates the actor for an attempt whose process survived a restart of the worker under the
@@ -277,6 +291,7 @@ impl AttemptActor {
             directories,
             user,
             parent,
+            preparation: None,
             reservation: None,
             failure_line: String::new(),
             failed_step: None,

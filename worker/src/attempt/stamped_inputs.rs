@@ -12,6 +12,16 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+/// Pairs the inputs with their digests. `expected` has an element for each of the last `inputs`.
+pub(super) fn with_digests<'a>(
+    inputs: &'a [ResourceFile],
+    expected: &'a [Option<Digest>],
+) -> impl Iterator<Item = (&'a ResourceFile, Option<Digest>)> {
+    let first = inputs.len().saturating_sub(expected.len());
+    let expected = &expected[expected.len().saturating_sub(inputs.len())..];
+    inputs.iter().zip(std::iter::repeat_n(None, first).chain(expected.iter().copied()))
+}
+
 /// Downloads from the cluster, and compares what it sees on the way. It needs no further request.
 pub(super) struct CheckedSource {
     store: ClusterStore,
@@ -25,17 +35,17 @@ pub(super) struct CheckedSource {
 }
 
 impl CheckedSource {
-    /// `expected` has an element for each of the last `inputs`.
+    /// See [`with_digests`] for the arguments.
     pub fn new(store: ClusterStore, inputs: &[ResourceFile], expected: &[Option<Digest>]) -> Self {
         let mut files = BTreeMap::new();
         let mut folders = BTreeMap::new();
-        for (input, digest) in inputs.iter().rev().zip(expected.iter().rev()) {
+        for (input, digest) in with_digests(inputs, expected) {
             match (&input.source, digest) {
                 (ResourceSource::HttpUrl(url), Some(digest)) => {
-                    files.insert(url.clone(), *digest);
+                    files.insert(url.clone(), digest);
                 }
                 (ResourceSource::ContainerUrl { url, prefix }, Some(digest)) => {
-                    folders.insert((url.clone(), prefix.clone()), *digest);
+                    folders.insert((url.clone(), prefix.clone()), digest);
                 }
                 _ => {}
             }

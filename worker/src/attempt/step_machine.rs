@@ -128,6 +128,9 @@ pub enum StepInput {
     OverlapChecked {
         is_safe: bool,
     },
+    /// The results are small and have passed the checks of [`AttemptStep::CheckOverlap`], and the
+    /// next task is waiting. So the attempt need not see first how long its upload takes.
+    SmallResultsFound,
     TransfersChecked {
         report: TransferReport,
         has_session: bool,
@@ -271,6 +274,9 @@ impl StepMachine {
             }
             StepInput::OverlapChecked { is_safe: true } => vec![AttemptStep::FreeSlots],
             StepInput::OverlapChecked { is_safe: false } => Vec::new(),
+            StepInput::SmallResultsFound => {
+                Vec::from_iter(self.overlap_check_ms.take().map(|_| AttemptStep::FreeSlots))
+            }
             StepInput::TransfersChecked { report, has_session } => {
                 let clock = self.stall_clock.as_mut();
                 let stall = clock.and_then(|clock| clock.check(now_ms, &report, has_session));

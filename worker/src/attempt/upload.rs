@@ -104,21 +104,28 @@ pub async fn upload_all(
     context: &UploadContext,
     retries: Retries,
 ) -> Option<FailureInfo> {
-    upload_by_rules(sink, files, context, &StoreRules::Batch, None, retries).await
+    let owned_files: Vec<OutputFile> = files.iter().copied().cloned().collect();
+    let owned_context = context.clone();
+    let prepare = move || PreparedUploads::new(&owned_files, &owned_context, &StoreRules::Batch);
+    let prepared = tokio::task::spawn_blocking(prepare).await.unwrap_or_else(|error| {
+        let matches = files.iter().map(|file| failed_search(file, &error)).collect();
+        PreparedUploads { matches, ..PreparedUploads::default() }
+    });
+
+    upload_by_rules(sink, prepared, files, context, &StoreRules::Batch, None, retries).await
 }
 
 /// Like [`upload_all`], for a task whose files may come from `--store`. `input_paths` goes into
 /// the stamps of a stored job.
 pub(crate) async fn upload_by_rules(
     sink: &dyn UploadSink,
+    PreparedUploads { mut logs, mut matches, mut open_files }: PreparedUploads,
     files: &[&OutputFile],
     context: &UploadContext,
     rules: &StoreRules,
     input_paths: Option<Digest>,
     retries: Retries,
 ) -> Option<FailureInfo> {
-    let PreparedUploads { mut logs, mut matches, mut open_files } =
-        PreparedUploads::new(files, context, rules).await;
     let stamp = match rules {
         StoreRules::Stamped(task) => {
             match store_rules::stamp(task, input_paths, files, &mut matches) {
@@ -219,7 +226,7 @@ pub(crate) async fn upload_by_rules(
 /// The results of the blocking work before the first upload. It is done in one call, because a
 /// switch of threads takes longer than any of its steps.
 #[derive(Default)]
-struct PreparedUploads {
+pub(crate) struct PreparedUploads {
     logs: UploadLogFiles,
     /// The matches of each output file.
     matches: Vec<OutputMatches>,
@@ -228,26 +235,15 @@ struct PreparedUploads {
 }
 
 impl PreparedUploads {
-    async fn new(files: &[&OutputFile], context: &UploadContext, rules: &StoreRules) -> Self {
-        let owned_files: Vec<OutputFile> = files.iter().copied().cloned().collect();
-        let context = context.clone();
-        let rules = rules.clone();
-        let prepare = move || {
-            let logs = UploadLogFiles::open(&context);
-            let matches = find_all(&owned_files, &context, &rules).unwrap_or_else(|error| {
-                owned_files.iter().map(|file| failed_search(file, &error)).collect()
-            });
+    /// Blocks.
+    pub fn new(files: &[OutputFile], context: &UploadContext, rules: &StoreRules) -> Self {
+        let logs = UploadLogFiles::open(context);
+        let matches = find_all(files, context, rules)
+            .unwrap_or_else(|error| files.iter().map(|file| failed_search(file, &error)).collect());
 
-            let first = matches.iter().flat_map(|found| &found.items).take(CONCURRENT_UPLOADS_MAX);
-            let open_files =
-                first.map(|item| (item.file.clone(), open(&item.file, &context))).collect();
-            PreparedUploads { logs, matches, open_files }
-        };
-
-        tokio::task::spawn_blocking(prepare).await.unwrap_or_else(|error| PreparedUploads {
-            matches: files.iter().map(|file| failed_search(file, &error)).collect(),
-            ..PreparedUploads::default()
-        })
+        let first = matches.iter().flat_map(|found| &found.items).take(CONCURRENT_UPLOADS_MAX);
+        let open_files = first.map(|item| (item.file.clone(), open(&item.file, context))).collect();
+        PreparedUploads { logs, matches, open_files }
     }
 }
 
@@ -482,10 +478,8 @@ impl UploadLogFiles {
         // Always create a new file; the task may have left a symlink at this path.
         let create = |name: &str| {
             let path = directory.join(name);
-            let create = || {
-                let _ = std::fs::remove_file(&path);
-                File::create_new(&path)
-            };
+            let replace = |_| std::fs::remove_file(&path).and_then(|()| File::create_new(&path));
+            let create = || File::create_new(&path).or_else(replace);
             context.as_task(create).ok()
         };
         UploadLogFiles { out: create("fileuploadout.txt"), err: create("fileuploaderr.txt") }

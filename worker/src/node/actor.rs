@@ -7,6 +7,7 @@
 mod admin_start_task;
 mod disk_fault;
 mod full_disk;
+mod prepared_tasks;
 mod preparing;
 
 pub(crate) use self::disk_fault::DiskChanged;
@@ -294,6 +295,7 @@ impl NodeActor {
             }
         }
 
+        self.prepare_queued_tasks(ctx);
         self.schedule_tick(ctx);
     }
 
@@ -327,7 +329,10 @@ impl NodeActor {
         );
 
         match AttemptActor::new(host, context, AttemptSubject::Task(work), now, parent) {
-            Some(actor) => {
+            Some(mut actor) => {
+                if let Some(preparation) = self.machine.preparation_of(attempt) {
+                    actor.use_preparation(preparation);
+                }
                 if actor.defers_start() {
                     self.machine.defer_start(attempt);
                 }

@@ -18,6 +18,9 @@ const SMOOTHING: u64 = 8;
 pub struct Prefetch {
     /// The moving average of task durations in microseconds; `None` until a task has ended.
     average_us: Option<u64>,
+    /// The moving average of the time for which tasks store their results without the leader
+    /// knowing. It still counts them among the requested tasks.
+    storing_us: u64,
 }
 
 impl Prefetch {
@@ -29,6 +32,12 @@ impl Prefetch {
             None => duration_us,
             Some(average) => average - average / SMOOTHING + duration_us / SMOOTHING,
         });
+    }
+
+    /// Records how long after an unreported release of its slots a task ended; 0 without one.
+    pub(crate) fn observe_storing(&mut self, duration_ms: u64) {
+        let duration_us = duration_ms.saturating_mul(1_000);
+        self.storing_us = self.storing_us - self.storing_us / SMOOTHING + duration_us / SMOOTHING;
     }
 
     /// Returns how many slots' worth of tasks to hold in total. `ages_ms` has the running tasks'
@@ -50,7 +59,8 @@ impl Prefetch {
         }
 
         let duration_us = average_us.max(youngest_us.unwrap_or(0)).max(1);
-        let extra_slots = (window_us / duration_us).min(PREFETCH_MAX);
+        let covered_us = window_us.saturating_add(self.storing_us.saturating_mul(slots.into()));
+        let extra_slots = (covered_us / duration_us).min(PREFETCH_MAX);
         slots.saturating_add(u32::try_from(extra_slots).unwrap_or(u32::MAX))
     }
 }

@@ -84,6 +84,10 @@ impl DirectoryRetention {
         Some(retained)
     }
 
+    pub(crate) fn contains(&self, directory: &DirectoryName) -> bool {
+        self.retained.contains_key(&key(directory.clone()))
+    }
+
     /// Whether the directory may be removed for this task, because no other task is known to own
     /// it.
     pub fn belongs_to(&self, directory: &DirectoryName, task: TaskKey) -> bool {

@@ -26,6 +26,7 @@ mod full_disk;
 mod inventory_reports;
 mod leader_messages;
 mod owner_slots;
+pub(crate) mod prepared_tasks;
 mod reboot;
 mod startup;
 mod stopping;
@@ -47,9 +48,11 @@ use lote_types::protocol::host::{
     SharedJobData, TaskChunk,
 };
 use owner_slots::{OwnerSlots, user_of};
+use prepared_tasks::{Preparation, PreparedTasks};
 use startup::MissingPrerequisites;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
+pub(crate) use storing::SHORT_STORING_MAX;
 use storing::StoringAttempts;
 
 /// A task that runs longer than this gets its own start report, in the next report message. Shorter
@@ -106,6 +109,7 @@ struct RunningAttempt {
     is_chore: bool,
     /// See [`AssignedAttempt::tolerates_overlap`].
     tolerates_overlap: bool,
+    preparation: Option<Preparation>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -128,8 +132,9 @@ pub struct NodeMachine {
     start: Option<StartTaskProgress>,
     start_retry_ms: Option<u64>,
     queue: VecDeque<Arc<AssignedAttempt>>,
+    prepared: PreparedTasks,
     owner_slots: OwnerSlots,
-    /// The running attempts: at most two per slot, plus job preparation and release tasks. For so
+    /// The running attempts: a few per slot, plus job preparation and release tasks. For so
     /// few, a sorted list beats a tree.
     running: LiteMap<AttemptRef, RunningAttempt>,
     /// The slots that all running attempts hold together.
@@ -217,6 +222,7 @@ impl NodeMachine {
             start,
             start_retry_ms: None,
             queue: VecDeque::new(),
+            prepared: PreparedTasks::default(),
             owner_slots: OwnerSlots::default(),
             running: LiteMap::new(),
             slots_held: 0,
@@ -304,6 +310,7 @@ impl NodeMachine {
             jobs,
             self.start_retry_due_ms(),
             self.inventory_due_ms(),
+            self.storing.report_due_ms(),
             reboot,
         ];
         deadlines.into_iter().fold(flush, earlier)
@@ -494,6 +501,7 @@ impl NodeMachine {
             container: None,
             is_chore: work.is_chore(),
             tolerates_overlap: work.tolerates_overlap(),
+            preparation: None,
         };
         // Cancel any expiry that an earlier attempt set for this directory.
         self.retention.forget(&running.directory);
@@ -524,6 +532,8 @@ impl NodeMachine {
         let Some(running) = self.running.remove(&attempt) else { return Vec::new() };
         self.pending_details.results.remove(&attempt);
         self.take_slots_back(now, running.slots);
+        // The leader has counted no slots for the time since an unreported release.
+        let ended = self.storing.unreported_since(attempt).unwrap_or(now);
         let was_storing = self.storing.remove(attempt);
         if !self.starts_due.remove(&(running.started.ms + SHORT_TASK_MS, attempt)) {
             self.starts_due.retain(|(_, due)| *due != attempt);
@@ -534,6 +544,7 @@ impl NodeMachine {
         if !outcome.is_cut_short() && !was_storing {
             self.prefetch.observe(now.ms.saturating_sub(running.started.ms));
         }
+        self.prefetch.observe_storing(now.ms.saturating_sub(ended.ms));
 
         let mut effects = Vec::new();
         if running.clean {
@@ -556,7 +567,7 @@ impl NodeMachine {
             effects.push(NodeEffect::Forget(vec![attempt]));
         } else {
             let outcome = self.reboots.explain(outcome);
-            let end = AttemptEnd { at: now.time.max(running.started.time), outcome };
+            let end = AttemptEnd { at: ended.time.max(running.started.time), outcome };
             let started = (!running.is_start_deferred).then_some(running.started.time);
             self.report(AttemptReport { attempt, started, end: Some(end) });
         }
@@ -600,6 +611,7 @@ impl NodeMachine {
             }
         }
 
+        self.report_slow_storing(now, &mut effects);
         self.query_ended_jobs(now, &mut effects);
         self.finish_step(now, effects)
     }
@@ -609,6 +621,12 @@ impl NodeMachine {
     /// Whether the worker is stopping or the node is rebooting; no attempt may start then.
     fn is_ending(&self) -> bool {
         self.stopping || self.reboots.is_in_progress()
+    }
+
+    fn accepts_tasks(&self) -> bool {
+        self.reported_phase() == NodePhase::Ready
+            && !self.is_ending()
+            && self.removal == RemovalState::No
     }
 
     fn report(&mut self, report: AttemptReport) {
@@ -673,6 +691,7 @@ impl NodeMachine {
     /// Finishes a step: starts the queued tasks that fit, sends the reports that are due, and asks
     /// for more tasks.
     fn finish_step(&mut self, now: HostTime, mut effects: Vec<NodeEffect>) -> Vec<NodeEffect> {
+        self.discard_preparations(&mut effects);
         self.start_queued(now, &mut effects);
         while self.free_offered_slots(now, &mut effects) {
             self.start_queued(now, &mut effects);
@@ -683,7 +702,8 @@ impl NodeMachine {
         self.request_tasks(now, &mut effects);
 
         let start_active = self.start.as_ref().is_some_and(|start| start.active);
-        if self.removal == RemovalState::Ending && self.running.is_empty() && !start_active {
+        let is_busy = !self.running.is_empty() || start_active || self.prepared.has_running_batch();
+        if self.removal == RemovalState::Ending && !is_busy {
             self.removal = RemovalState::Wiping;
             effects.push(NodeEffect::Wipe);
         }
@@ -721,12 +741,16 @@ impl NodeMachine {
             {
                 break;
             }
+            if self.prepared.is_writing_to(&directory) {
+                break;
+            }
 
             let Some(work) = self.queue.remove(position) else { break };
             self.slots_held += u32::from(slots);
             let attempt = work.launch.attempt;
             self.retention.forget(&directory);
             self.starts_due.insert((now.ms + SHORT_TASK_MS, attempt));
+            let preparation = self.prepared.take(now, attempt, &directory);
 
             let running = RunningAttempt {
                 slots,
@@ -743,6 +767,7 @@ impl NodeMachine {
                 container: None,
                 is_chore: work.is_chore(),
                 tolerates_overlap: work.tolerates_overlap(),
+                preparation,
             };
             self.running.insert(attempt, running);
             self.note_last_task(&work);
@@ -794,10 +819,7 @@ impl NodeMachine {
     fn request_tasks(&mut self, now: HostTime, effects: &mut Vec<NodeEffect>) {
         self.prefetch_computed_ms = now.ms;
         let node_slots = u32::from(self.grant.slots);
-        let accepts_tasks = self.reported_phase() == NodePhase::Ready
-            && !self.is_ending()
-            && self.removal == RemovalState::No;
-        let level = if accepts_tasks {
+        let level = if self.accepts_tasks() {
             // Tasks of several slots may have to queue although a slot is free.
             let is_full = self.slots_held >= node_slots
                 || self.queue.front().is_some_and(|next| {

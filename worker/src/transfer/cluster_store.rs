@@ -11,7 +11,7 @@
 //! `Welcome`, when only adopted tasks run, downloads use HTTP and uploads wait.
 //!
 //! Small files bypass the cache, and take one round trip on a stream that is kept for the next one
-//! (`small_inputs`, `outputs`).
+//! (`small_inputs`, `small_outputs`). Several of them share that round trip.
 //!
 //! The data of a large blob travels to and from the coordinators that its name ranks first
 //! (`coordinator_order`).
@@ -31,18 +31,21 @@ mod outputs;
 mod reader;
 mod results;
 mod small_inputs;
+mod small_outputs;
 mod tracking;
 
 pub use endpoints::StorageEndpoints;
 pub(crate) use observed::Confirmation;
 pub(crate) use reader::RunningDownload;
 pub(crate) use results::send_content;
+pub(crate) use small_inputs::SmallInput;
 pub(crate) use tracking::TransferTracker;
 
 use self::coordinator_order::CoordinatorOrder;
 use self::endpoints::StorageRoute;
 use self::outputs::Output;
 use self::small_inputs::RecentInputs;
+use self::small_outputs::OutputBatches;
 use self::tracking::{FailedTry, TrackedTransfer};
 use super::cluster_copy::TransferObserver;
 use super::content_part::{ContentPart, LocalChunks};
@@ -93,6 +96,9 @@ pub struct ClusterStore {
     permits: Arc<Semaphore>,
     streams: StreamPool,
     recent_inputs: RecentInputs,
+    output_batches: OutputBatches,
+    /// See [`ClusterStore::wait_for_fuller_batches`].
+    waits_for_batches: bool,
     swarm: HostSwarm,
     order: Arc<Mutex<CoordinatorOrder>>,
     task_downloads: TaskDownloads,
@@ -135,6 +141,8 @@ impl ClusterStore {
             permits,
             streams: StreamPool::default(),
             recent_inputs: RecentInputs::default(),
+            output_batches: OutputBatches::default(),
+            waits_for_batches: false,
             swarm,
             order: Arc::default(),
             task_downloads: TaskDownloads::default(),
@@ -462,7 +470,9 @@ impl ClusterStore {
         mode: u32,
     ) -> Result<(), FailedTry> {
         if let Some(bytes) = self.recent_inputs.bytes_of(&manifest) {
-            return Ok(small_inputs::write(bytes, target, mode).await?);
+            let target = target.to_owned();
+            let write = move || SmallInput { manifest, bytes }.write_to(&target, mode);
+            return Ok(blocking(write).await?);
         }
 
         // A large file comes from the peer that the coordinator names.

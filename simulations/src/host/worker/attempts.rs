@@ -86,8 +86,14 @@ impl SimulatedWorker {
         steps: StepMachine,
     ) {
         let attempt = context.work.launch.attempt;
-        let running =
-            WorkerAttempt { context, steps, idle: None, has_succeeded: false, uploads: None };
+        let running = WorkerAttempt {
+            context,
+            steps,
+            idle: None,
+            has_succeeded: false,
+            has_small_results: false,
+            uploads: None,
+        };
         self.attempts.insert(attempt, Box::new(running));
         self.on_step_input(environment, attempt, StepInput::Begin);
     }
@@ -157,7 +163,8 @@ impl SimulatedWorker {
     ) {
         match effect {
             AttemptEffect::Prepare => {
-                let delay_ms = environment.world.chance.between(0, 3);
+                let is_prepared = self.preparation_of(attempt).is_some();
+                let delay_ms = if is_prepared { 0 } else { environment.world.chance.between(0, 3) };
                 environment.set_timer_in(delay_ms, WorkerTimer::Prepared(attempt));
             }
             AttemptEffect::Launch => {
@@ -173,7 +180,8 @@ impl SimulatedWorker {
             }
             AttemptEffect::Fetch => {
                 let Some(running) = self.attempts.get(&attempt) else { return };
-                if running.context.work.launch.spec.resource_files.is_empty() {
+                let has_inputs = self.preparation_of(attempt).is_some_and(|done| done.has_inputs);
+                if has_inputs || running.context.work.launch.spec.resource_files.is_empty() {
                     self.on_attempt_input(environment, attempt, AttemptEvent::Fetched(Ok(())));
                 } else {
                     self.fetch(environment, attempt);
@@ -182,6 +190,7 @@ impl SimulatedWorker {
             AttemptEffect::CancelTransfer => self.cancel_fetch(environment, attempt),
             AttemptEffect::Upload(files) => {
                 self.set_attempt_timer(environment, attempt);
+                self.examine_results(environment, attempt);
                 self.upload(environment, attempt, files);
             }
             // Simulated tasks receive no signals.

@@ -11,7 +11,8 @@ use lote_types::protocol::host::TaskLaunch;
 use lote_worker::attempt::state_machine::AttemptEvent;
 use lote_worker::for_simulator::{AttemptStep, StallRules, StepInput, StepMachine, StepPlan};
 
-const STEP_MS_MAX: u64 = 200;
+/// A step takes up to the time of a task, divided by this number.
+const STEPS_PER_RUN_TIME: u64 = 10;
 /// One in this many tasks needs a given optional step.
 const TASKS_PER_OPTIONAL_STEP: u64 = 4;
 /// One in this many tasks has too little disk space to give up its slots.
@@ -169,7 +170,8 @@ impl SimulatedWorker {
             return self.on_step_input(environment, attempt, answer);
         }
 
-        let delay_ms = environment.world.chance.between(0, STEP_MS_MAX);
+        let step_ms_max = environment.world.scenario.job.run_time_ms.mean_ms() / STEPS_PER_RUN_TIME;
+        let delay_ms = environment.world.chance.between(0, step_ms_max);
         environment.set_timer_in(delay_ms, WorkerTimer::StepDone(attempt, Box::new(answer)));
     }
 }

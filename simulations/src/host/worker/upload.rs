@@ -20,6 +20,8 @@ use lote_worker::attempt::state_machine::AttemptEvent;
 use lote_worker::for_simulator::{Fault, StepInput, TransferId, TransferProgress, Trouble};
 
 const RESEND_DELAY_MS: u64 = 1_000;
+/// How long a batch of small outputs waits for further ones.
+const BATCH_DELAY_MS: u64 = 40;
 const PIECES_PER_FILE: u64 = 4;
 /// A broken stream has carried this many pieces, which the coordinator then forgets.
 const PIECES_BEFORE_BREAK: u64 = 2;
@@ -206,7 +208,7 @@ impl SimulatedWorker {
             None => return,
             Some(UploadStep::Wait(pause_ms)) => pause_ms,
             Some(UploadStep::Commit) => {
-                self.commit(environment, upload);
+                self.commit_or_batch(environment, upload);
                 RESEND_DELAY_MS
             }
             Some(UploadStep::Fail) => {
@@ -218,10 +220,44 @@ impl SimulatedWorker {
         environment.set_timer_in(pause_ms, WorkerTimer::ContinueUpload(Box::new(upload)));
     }
 
-    /// Asks a coordinator to store the transferred file.
-    fn commit(&self, environment: &mut WorkerEnvironment, upload: Upload) {
-        let Upload { host, attempt, file, .. } = upload;
-        let Some(running) = self.attempts.get(&attempt) else { return };
+    fn commit_or_batch(&mut self, environment: &mut WorkerEnvironment, upload: Upload) {
+        if !self.attempts.get(&upload.attempt).is_some_and(|running| running.has_small_results) {
+            return self.commit(environment, &[upload]);
+        }
+
+        if self.output_batch.is_empty() {
+            environment.set_timer_in(BATCH_DELAY_MS, WorkerTimer::SendOutputBatch);
+        }
+        self.output_batch.push(upload);
+    }
+
+    /// Asks one coordinator to store the transferred files. They arrive or are lost together.
+    pub(super) fn commit(&self, environment: &mut WorkerEnvironment, uploads: &[Upload]) {
+        let from = MachineId::Host(environment.host.number);
+        let world = &mut *environment.world;
+        let mut with_command =
+            |upload: &Upload| Some((*upload, self.commit_command(world, upload)?));
+        let commands: Vec<(Upload, Command)> =
+            uploads.iter().filter_map(&mut with_command).collect();
+        if commands.is_empty() {
+            return;
+        }
+
+        let coordinator = world.any_coordinator();
+        let to = MachineId::Coordinator(coordinator);
+        for at_ms in world.network.send_datagram(world.now_ms(), from, to) {
+            for (upload, command) in &commands {
+                let command = Box::new(command.clone());
+                let waiter = Box::new(Waiter::Upload(*upload));
+                world.queue.at(at_ms, SimulationEvent::Request { coordinator, command, waiter });
+            }
+        }
+    }
+
+    /// Returns `None` if the upload's attempt has ended.
+    fn commit_command(&self, world: &mut World, upload: &Upload) -> Option<Command> {
+        let Upload { host, attempt, file, .. } = *upload;
+        let running = self.attempts.get(&attempt)?;
 
         let name = storage::output_name(&running.context.work.launch.spec.output_files[file]);
         let action = Action::Output {
@@ -229,16 +265,8 @@ impl SimulatedWorker {
             peer: peer(host.into()).to_string(),
             put: storage::put(storage::RESULTS, name, storage::output_content(attempt)),
         };
-
-        let world = &mut *environment.world;
         let key = IdempotencyKey(KEY_PREFIX | u128::from(world.chance.number()));
-        let coordinator = world.any_coordinator();
-        let to = MachineId::Coordinator(coordinator);
-        for at_ms in world.network.send_datagram(world.now_ms(), MachineId::Host(host), to) {
-            let command = Box::new(Command { account: ACCOUNT, key, action: action.clone() });
-            let waiter = Box::new(Waiter::Upload(upload));
-            world.queue.at(at_ms, SimulationEvent::Request { coordinator, command, waiter });
-        }
+        Some(Command { account: ACCOUNT, key, action })
     }
 
     pub(super) fn on_uploaded(

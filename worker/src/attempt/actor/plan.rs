@@ -15,11 +15,9 @@ pub(super) fn step_plan(
     subject: &AttemptSubject,
 ) -> StepPlan {
     let has_checks = host.hooks.delays_tasks() || subject.needed_folder().is_some();
-    let runs_as_person =
-        matches!(subject.identity(), UserIdentity::Person(person) if !person.is_root());
 
     StepPlan {
-        looks_up_user: runs_as_person,
+        looks_up_user: runs_as_person(subject),
         needs_admission: has_checks && subject.hook_job().is_some(),
         starts_with_process: subject.assignment().is_some_and(|task| task.runs_once),
         verifies_sent_files: subject.file_sums().is_some(),
@@ -30,6 +28,10 @@ pub(super) fn step_plan(
         frees_slots: may_free_slots(host, subject),
         stall_rules: stall_rules(host, subject),
     }
+}
+
+pub(super) fn runs_as_person(subject: &AttemptSubject) -> bool {
+    matches!(subject.identity(), UserIdentity::Person(person) if !person.is_root())
 }
 
 fn stall_rules(host: &HostContext, subject: &AttemptSubject) -> StallRules {
@@ -45,7 +47,7 @@ fn stall_rules(host: &HostContext, subject: &AttemptSubject) -> StallRules {
 }
 
 /// An epilog cleans up after its task, so it must not find the next one on the same cores or GPUs.
-fn may_free_slots(host: &HostContext, subject: &AttemptSubject) -> bool {
+pub(super) fn may_free_slots(host: &HostContext, subject: &AttemptSubject) -> bool {
     subject.assignment().is_some_and(|task| task.may_free_slots) && !host.hooks.has_epilog()
 }
 

@@ -2,7 +2,7 @@
 //! checks the files' hashes.
 
 use super::subordinate_ids::has_subordinate_ids;
-use super::{AttemptActor, AttemptSubject};
+use super::{AttemptActor, AttemptInput, AttemptSubject};
 use crate::attempt::packages::{PackageAccess, replaced};
 use crate::attempt::stamped_inputs::CheckedSource;
 use crate::attempt::state_machine::AttemptEvent;
@@ -11,7 +11,7 @@ use crate::attempt::upload::store_rules::needs_input_record;
 use crate::attempt::{directories, fetch, mounts, redirect_output, sent_files, unpack};
 use crate::users::output_files;
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
-use lote_types::model::result_stamp::StampedInputs;
+use lote_types::model::result_stamp::{Digest, StampedInputs};
 use lote_types::model::{AttemptOutcome, FailureInfo, OutputFile, ResourceFile, StoreRules};
 use lote_types::protocol::host::AttemptRole;
 use std::path::Path;
@@ -28,6 +28,17 @@ impl AttemptSubject {
         self.assignment()?.stamped_inputs.as_deref()
     }
 
+    /// The digests of the last inputs. Inputs are compared only if they end up in a stamp.
+    pub(super) fn expected_contents(&self) -> &[Option<Digest>] {
+        let stamped = self.stamped_inputs().filter(|_| !self.results().is_empty());
+        stamped.map_or(&[], |stamped| &stamped.contents)
+    }
+
+    pub(super) fn has_tree(&self) -> bool {
+        let AttemptSubject::Task(work) = self else { return false };
+        work.launch.spec.process.as_ref().is_some_and(|process| process.has_tree)
+    }
+
     fn results(&self) -> &[OutputFile] {
         let AttemptSubject::Task(work) = self else { return &[] };
         &work.launch.spec.output_files
@@ -40,7 +51,10 @@ impl AttemptSubject {
 }
 
 impl AttemptActor {
-    pub(super) fn prepare_directories(&mut self, ctx: &mut Context<Self>) {
+    /// Returns the blocking work that makes the attempt's empty directories.
+    pub(super) fn make_directories(
+        &self,
+    ) -> impl FnOnce() -> Result<(), FailureInfo> + Send + use<> {
         let directories = self.directories.clone();
         let is_released = self.is_released_when_created();
         let owner = self.owner();
@@ -54,7 +68,7 @@ impl AttemptActor {
         let reclaim_files =
             has_subordinate_ids(&self.node, &self.subject).then(|| self.reclaim_files());
 
-        let work = crate::spans::spawn_blocking(move || {
+        move || {
             refusal.map_or(Ok(()), Err)?;
             check_mount()?;
             if let Some(check) = check_home {
@@ -77,7 +91,14 @@ impl AttemptActor {
             packages
                 .map_or(Ok(()), |(folder, group)| directories::prepare_packages(&folder, group))?;
             if is_released { directories::release(&directories, owner) } else { Ok(()) }
-        });
+        }
+    }
+
+    pub(super) fn prepare_directories(&mut self, ctx: &mut Context<Self>) {
+        let making = self
+            .preparation
+            .is_none()
+            .then(|| crate::spans::spawn_blocking(self.make_directories()));
 
         // Skip the check of the output files if the task runs in a snapshot, where every user has a
         // folder to write to.
@@ -86,7 +107,10 @@ impl AttemptActor {
         let opens_own_output = self.process().is_some();
 
         let work = async move {
-            let prepared = work.await.map_err(|join_error| join_error.to_string())?;
+            let prepared = match making {
+                Some(making) => making.await.map_err(|join_error| join_error.to_string())?,
+                None => Ok(()),
+            };
             Ok(AttemptEvent::Prepared(match (prepared, output) {
                 (Ok(()), Some((_, user))) if opens_own_output => {
                     redirect_output::check_user(user.as_ref())
@@ -113,46 +137,65 @@ impl AttemptActor {
     /// Whether the worker can hand the new directories to the task's user at once: it has no files
     /// to put there, or it only downloads files for a task that runs as the worker.
     fn is_released_when_created(&self) -> bool {
-        let has_tree = self.process().is_some_and(|process| process.has_tree);
-        let needs_only_downloads = self.owner().is_none() && !has_tree;
+        let needs_only_downloads = self.owner().is_none() && !self.subject.has_tree();
 
         (self.resource_files().is_empty() || needs_only_downloads)
             && self.subject.file_sums().is_none()
             && !self.subject.records_inputs()
     }
 
-    /// The source of the task's files. Inputs are compared only if they end up in a stamp.
-    fn checked_source(&mut self) -> CheckedSource {
-        let store = self.store();
-        let stamped = self.subject.stamped_inputs().filter(|_| !self.subject.results().is_empty());
-        let expected = stamped.map_or(&[][..], |stamped| &stamped.contents);
-        CheckedSource::new(store, self.resource_files(), expected)
+    /// Returns the blocking work that follows the downloads, if there is any.
+    pub(super) fn finish_directories(
+        &self,
+    ) -> Option<impl FnOnce() -> Result<(), FailureInfo> + Send + use<>> {
+        // For an application, the coordination attempt has already handed the directories to the
+        // task's user, and that attempt's processes are using them.
+        if self.role() == AttemptRole::Application || self.is_released_when_created() {
+            return None;
+        }
+
+        let directories = self.directories.clone();
+        let owner = self.owner();
+        let has_tree = self.subject.has_tree();
+        let recorded_for = self.subject.records_inputs().then(|| self.subject.results().to_vec());
+        Some(move || {
+            if has_tree {
+                unpack::unpack_archive(&directories.working())?;
+            }
+            if let Some(results) = recorded_for {
+                InputRecord::write(&directories, &results).map_err(|error| {
+                    let message = format!("the list of inputs could not be saved: {error}");
+                    fetch::local_failure(&error, "ResourceFileWriteFailed", message)
+                })?;
+            }
+            directories::release(&directories, owner)
+        })
     }
 
     pub(super) fn fetch_files(&mut self, ctx: &mut Context<Self>) {
+        let permitted =
+            self.check_container().and_then(|()| mounts::check_accounts(&self.node.grant));
+        if self.preparation.is_some_and(|preparation| preparation.has_inputs) {
+            return ctx.notify(AttemptInput(AttemptEvent::Fetched(permitted)));
+        }
+
         let host = Arc::clone(&self.host);
-        let store = Arc::new(self.checked_source());
+        let store = self.store();
+        let expected = self.subject.expected_contents();
+        let store = Arc::new(CheckedSource::new(store, self.resource_files(), expected));
         let check = Arc::clone(&store);
         let working_dir = self.directories.working();
         let root = self.node.layout.root.clone();
         let mut common_files = self.resource_files().to_vec();
         let directories = self.directories.clone();
-        let owner = self.owner();
-        // For an application, the coordination attempt has already handed the directories to the
-        // task's user, and that attempt's processes are using them.
-        let is_released =
-            self.role() == AttemptRole::Application || self.is_released_when_created();
         let files = match self.role() {
             AttemptRole::Coordination { common: count, .. } => common_files
                 .split_off(common_files.len().min(usize::try_from(count).unwrap_or(usize::MAX))),
             AttemptRole::Whole | AttemptRole::Application => std::mem::take(&mut common_files),
         };
 
-        let permitted =
-            self.check_container().and_then(|()| mounts::check_accounts(&self.node.grant));
         let access = PackageAccess::new(host.task_users, self.node.system.as_ref());
-        let has_tree = self.process().is_some_and(|process| process.has_tree);
-        let recorded_for = self.subject.records_inputs().then(|| self.subject.results().to_vec());
+        let finish = self.finish_directories();
         let work = async move {
             if permitted.is_err() {
                 return Ok(permitted);
@@ -169,23 +212,9 @@ impl AttemptActor {
             if let Err(failure) = fetch(&files, &working_dir).await {
                 return Ok(Err(failure));
             }
-            if is_released {
-                return Ok(Ok(()));
-            }
 
-            let released = crate::spans::spawn_blocking(move || {
-                if has_tree {
-                    unpack::unpack_archive(&working_dir)?;
-                }
-                if let Some(results) = recorded_for {
-                    InputRecord::write(&directories, &results).map_err(|error| {
-                        let message = format!("the list of inputs could not be saved: {error}");
-                        fetch::local_failure(&error, "ResourceFileWriteFailed", message)
-                    })?;
-                }
-                directories::release(&directories, owner)
-            });
-            released.await.map_err(|join_error| join_error.to_string())
+            let Some(finish) = finish else { return Ok(Ok(())) };
+            crate::spans::spawn_blocking(finish).await.map_err(|join_error| join_error.to_string())
         };
 
         // A lost attempt returns to the queue, and the task's next launch gets a new stamp.

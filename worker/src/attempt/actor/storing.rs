@@ -1,10 +1,12 @@
 //! Gives up an attempt's cores, memory, GPUs and slots while it uploads its results, if the next
 //! task can neither change those results nor run out of disk space beside them.
 
-use super::{AttemptActor, AttemptName, AttemptSubject};
+use super::{AttemptActor, AttemptName, AttemptSubject, plan};
 use crate::attempt::step_machine::StepInput;
 use crate::attempt::upload::private_results::are_private;
+use crate::attempt::upload::{PreparedUploads, UploadContext};
 use crate::disk::space::{COUNTED_FILES_MAX, DiskSpace, disk_usage};
+use crate::node::state_machine::SHORT_STORING_MAX;
 use actix::{ActorFutureExt, AsyncContext, Context, Message, WrapFuture};
 use lote_types::model::{AttemptRef, Resources};
 use std::sync::Arc;
@@ -17,11 +19,9 @@ pub(crate) struct SlotsOffered(pub AttemptRef);
 impl AttemptActor {
     pub(super) fn check_overlap(&mut self, ctx: &mut Context<Self>) {
         let AttemptSubject::Task(work) = &self.subject else { return };
-        let launch = &work.launch;
-        let by_slots = self.node.grant.slots / launch.slots.max(1);
-        let task_count = fitting_count(&launch.grant.resources, &self.host.machine.has(), by_slots);
+        let task_count = self.concurrent_task_count();
 
-        let files = launch.spec.output_files.clone();
+        let files = work.launch.spec.output_files.clone();
         let context = self.upload_context(&files);
         let rules = self.subject.store_rules().clone();
         let measure_folder = move || -> Option<DiskSpace> {
@@ -29,8 +29,7 @@ impl AttemptActor {
             if !are_private(&files, &context, &rules).unwrap_or(false) {
                 return None;
             }
-            let folder = disk_usage(&context.directories.directory);
-            (folder.files < COUNTED_FILES_MAX).then_some(folder)
+            measure_directory(&context)
         };
 
         let host = Arc::clone(&self.host);
@@ -47,6 +46,30 @@ impl AttemptActor {
         }));
     }
 
+    /// Returns the blocking check for [`StepInput::SmallResultsFound`]. Only an attempt that was
+    /// prepared in advance has one, because others are likely to wait behind it.
+    pub(super) fn small_results_check(
+        &self,
+    ) -> Option<impl FnOnce(&PreparedUploads, &UploadContext) -> bool + Send + use<>> {
+        if self.preparation.is_none() || !plan::may_free_slots(&self.host, &self.subject) {
+            return None;
+        }
+
+        let disk = self.host.disk.status(self.host.reserved_disk_bytes)?;
+        let task_count = self.concurrent_task_count() * SHORT_STORING_MAX;
+        Some(move |uploads: &PreparedUploads, context: &UploadContext| {
+            uploads.are_small_and_private(context)
+                && measure_directory(context).is_some_and(|used| disk.has_margin(used, task_count))
+        })
+    }
+
+    /// How many tasks like this one the node runs at a time.
+    fn concurrent_task_count(&self) -> u32 {
+        let AttemptSubject::Task(work) = &self.subject else { return 1 };
+        let by_slots = self.node.grant.slots / work.launch.slots.max(1);
+        fitting_count(&work.launch.grant.resources, &self.host.machine.has(), by_slots)
+    }
+
     pub(super) fn free_slots(&mut self) {
         let (AttemptName::Task(attempt), Some(node)) = (self.name, &self.parent.slots) else {
             return;
@@ -60,6 +83,12 @@ impl AttemptActor {
         #[expect(clippy::disallowed_methods, reason = "one for each attempt")]
         node.do_send(SlotsOffered(attempt));
     }
+}
+
+/// Returns `None` if the task has too many files to count. Blocks.
+fn measure_directory(context: &UploadContext) -> Option<DiskSpace> {
+    let used = disk_usage(&context.directories.directory);
+    (used.files < COUNTED_FILES_MAX).then_some(used)
 }
 
 /// How many tasks with these needs a node runs at a time, if its slots allow `by_slots`.

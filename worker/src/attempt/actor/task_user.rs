@@ -34,24 +34,33 @@ pub(super) fn choose_user(
 }
 
 impl AttemptActor {
-    /// Replaces the submitter's ids by those that this machine has for that person.
     pub(super) fn look_up_user(&mut self, ctx: &mut Context<Self>) {
-        // A user who is already refused stays so, and the attempt fails in its preparation.
-        let person = match self.subject.identity() {
-            UserIdentity::Person(person) if self.user.is_ok() => person.clone(),
-            _ => return self.on_input(StepInput::UserKnown, ctx),
-        };
-
-        let host = Arc::clone(&self.host);
-        let lookup = async move { host.people.resolve(&person).await };
-        ctx.spawn(lookup.into_actor(self).map(|lookup, actor, ctx| {
-            actor.user = lookup.and_then(|person| {
-                let host = &actor.host;
-                let identity = (&UserIdentity::Person(Box::new(person)), actor.subject.job_owner());
-                host.task_users.in_job(host.serves_root, identity, &actor.node.grant, None)
-            });
+        ctx.spawn(self.find_local_user().into_actor(self).map(|user, actor, ctx| {
+            actor.user = user;
             actor.on_input(StepInput::UserKnown, ctx);
         }));
+    }
+
+    /// Returns the attempt's user, with the ids that this machine has for that person instead of
+    /// the submitter's.
+    pub(super) fn find_local_user(
+        &self,
+    ) -> impl Future<Output = Result<Option<TaskUser>, FailureInfo>> + use<> {
+        let host = Arc::clone(&self.host);
+        let node = Arc::clone(&self.node);
+        let subject = self.subject.clone();
+        let chosen = self.user.clone();
+
+        async move {
+            // A user who is already refused stays so, and the attempt fails in its preparation.
+            let (UserIdentity::Person(person), Ok(_)) = (subject.identity(), &chosen) else {
+                return chosen;
+            };
+
+            let person = UserIdentity::Person(Box::new(host.people.resolve(person).await?));
+            let identity = (&person, subject.job_owner());
+            host.task_users.in_job(host.serves_root, identity, &node.grant, None)
+        }
     }
 
     /// The credentials of the attempt's process; `None` if it runs as the worker's user. A

@@ -3,28 +3,40 @@
 use super::{AttemptActor, AttemptSubject};
 use crate::attempt::state_machine::AttemptEvent;
 use crate::attempt::step_machine::StepInput;
-use crate::attempt::upload::{self, ReadPermissions, UploadContext};
+use crate::attempt::upload::{self, PreparedUploads, ReadPermissions, UploadContext};
 use crate::spans::spawn_blocking;
 use crate::transfer::Retries;
 use crate::users::TaskUsers;
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
-use lote_types::model::{AttemptOutcome, FailureCategory, OutputFile};
+use lote_types::model::{AttemptOutcome, FailureCategory, FailureInfo, OutputFile, StoreRules};
+use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::oneshot;
+
+struct FoundResults {
+    uploads: PreparedUploads,
+    /// Whether the attempt may free its slots at once.
+    are_small: bool,
+    /// An error if the search may have missed files, because the disk was not mounted.
+    mounted: Result<(), FailureInfo>,
+}
 
 impl AttemptActor {
     pub(super) fn upload_files(&mut self, indices: &[usize], ctx: &mut Context<Self>) {
-        let store = self.store();
-        let files = self.output_files(indices);
-        let context = self.upload_context(&files);
+        let mut store = self.store();
+        let files: Arc<[OutputFile]> = self.output_files(indices).into();
+        let context = Arc::new(self.upload_context(&files));
+        let rules = Arc::new(self.subject.store_rules().clone());
 
         self.keep_results_on_leaving();
 
         let retries = self.host.retries;
-        let rules = self.subject.store_rules().clone();
         let paths = self.subject.stamped_inputs().map(|inputs| inputs.paths);
-        let check_mount = self.mount_check();
         let check_writers = self.cut_results_check(&files, &context, &rules);
         let has_project = self.has_project();
+        let find = self.find_results(files.clone(), context.clone(), rules.clone());
+        let found_small = self.await_small_results(ctx);
+
         let work = async move {
             if let Some(check) = check_writers
                 && let Err(failure) = spawn_blocking(check).await.map_err(|it| it.to_string())?
@@ -37,13 +49,45 @@ impl AttemptActor {
                 return Ok(Some(failure));
             }
 
+            let FoundResults { uploads, are_small, mounted } =
+                spawn_blocking(find).await.map_err(|join_error| join_error.to_string())?;
+            if are_small && found_small.send(()).is_ok() {
+                store.wait_for_fuller_batches();
+            }
+
             let files: Vec<&OutputFile> = files.iter().collect();
-            let failure =
-                upload::upload_by_rules(&store, &files, &context, &rules, paths, retries).await;
-            let mounted = spawn_blocking(check_mount).await;
-            Ok(failure.or(mounted.map_err(|join_error| join_error.to_string())?.err()))
+            let uploading =
+                upload::upload_by_rules(&store, uploads, &files, &context, &rules, paths, retries);
+            Ok(uploading.await.or(mounted.err()))
         };
         self.transfer = Some(self.spawn_step(work, AttemptEvent::Uploaded, ctx));
+    }
+
+    /// Returns the blocking work before the first upload.
+    fn find_results(
+        &self,
+        files: Arc<[OutputFile]>,
+        context: Arc<UploadContext>,
+        rules: Arc<StoreRules>,
+    ) -> impl FnOnce() -> FoundResults + Send + use<> {
+        let check_mount = self.mount_check();
+        let check_small = self.small_results_check();
+        move || {
+            let uploads = PreparedUploads::new(&files, &context, &rules);
+            let are_small = check_small.is_some_and(|check| check(&uploads, &context));
+            FoundResults { uploads, are_small, mounted: check_mount() }
+        }
+    }
+
+    /// Returns the channel by which the upload reports [`StepInput::SmallResultsFound`].
+    fn await_small_results(&self, ctx: &mut Context<Self>) -> oneshot::Sender<()> {
+        let (sender, found) = oneshot::channel();
+        ctx.spawn(found.into_actor(self).map(|found, actor, ctx| {
+            if found.is_ok() {
+                actor.on_input(StepInput::SmallResultsFound, ctx);
+            }
+        }));
+        sender
     }
 
     pub(super) fn await_stop_deadline(&self, ctx: &mut Context<Self>) {

@@ -152,8 +152,16 @@ fn an_upload_that_lasts_frees_its_slots_if_that_is_safe() {
 }
 
 #[test]
+fn small_results_free_their_slots_at_once_and_only_once() {
+    let machine = &mut uploading(true, 0);
+    check(machine, SmallResultsFound, &[FreeSlots]);
+    assert_eq!(machine.on(200, Event(AttemptEvent::Tick)), [LogEvent(AttemptEvent::Tick)]);
+}
+
+#[test]
 fn slots_are_kept_without_permission_or_if_a_process_has_survived() {
-    for machine in [uploading(false, 0), uploading(true, 1)] {
+    for mut machine in [uploading(false, 0), uploading(true, 1)] {
+        check(&mut machine, SmallResultsFound, &[]);
         assert_eq!(machine.next_tick_ms(), machine.stall_check_ms());
     }
 }

@@ -1,7 +1,8 @@
 //! Decides whether a task's results are out of the next task's reach, so that the next task may run
 //! while they are uploaded.
 
-use super::{UploadContext, find_all};
+use super::{OutputMatches, PreparedUploads, UploadContext, find_all};
+use lote_shared::protocol_io::data::SMALL_FILE_BYTES_MAX;
 use lote_types::model::{OutputFile, StoreRules};
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -14,8 +15,25 @@ pub(crate) fn are_private(
     context: &UploadContext,
     rules: &StoreRules,
 ) -> io::Result<bool> {
+    are_matches_private(&find_all(files, context, rules)?, context)
+}
+
+impl PreparedUploads {
+    /// Whether the results are private, and so few and small that one batch carries them. Blocks.
+    pub fn are_small_and_private(&self, context: &UploadContext) -> bool {
+        let is_small = |path: &Path| {
+            let Some(Ok(file)) = self.open_files.get(path) else { return false };
+            file.metadata().is_ok_and(|metadata| metadata.len() <= SMALL_FILE_BYTES_MAX)
+        };
+
+        let mut results = self.matches.iter().flat_map(|found| &found.items);
+        results.all(|result| is_small(&result.file))
+            && are_matches_private(&self.matches, context).unwrap_or(false)
+    }
+}
+
+fn are_matches_private(matches: &[OutputMatches], context: &UploadContext) -> io::Result<bool> {
     let task_dir = context.directories.directory.canonicalize()?;
-    let matches = find_all(files, context, rules)?;
     for result in matches.iter().flat_map(|found| &found.items) {
         if !is_private(&result.file, &task_dir)? {
             return Ok(false);

@@ -131,7 +131,7 @@ impl NodeMachine {
         let mut removed = Vec::new();
         for TaskDirectory { job_id, task_id, task } in directories {
             let directory = DirectoryName { job_id: job_id.into(), task_id: task_id.into() };
-            let mut in_use = false;
+            let mut in_use = self.prepared.has_directory(&directory);
             let running = self.running.iter_mut().map(|(_, running)| running);
             for running in running.filter(|running| running.directory == directory) {
                 in_use = true;

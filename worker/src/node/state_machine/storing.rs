@@ -5,6 +5,11 @@
 //! new tasks. The leader hears of the freed slots before it hears of any start in them, because it
 //! ignores a start beyond the node's slots.
 //!
+//! Short tasks that were prepared in advance are an exception. Their small results travel in
+//! batches, so more of them may store. The leader has not heard of their starts, so it need not
+//! hear of their freed slots either, unless the upload takes long. Such an attempt is reported to
+//! have ended when it freed its slots, so that its owner is charged for nothing else.
+//!
 //! A node may serve as a queue in which each job reads the results of the previous one, so the
 //! leader lets a job's last task keep its slots. The next job also has to wait for the earlier
 //! tasks, whose uploads may outlast that one.
@@ -12,7 +17,7 @@
 //! A task that fills the disk beside a storing attempt runs again. It then shares the node with no
 //! such attempt, so that it is blamed only for its own files.
 
-use super::{NodeEffect, NodeMachine, RunningAttempt};
+use super::{NodeEffect, NodeMachine, RunningAttempt, SHORT_TASK_MS};
 use crate::attempt::assigned_attempt::AssignedAttempt;
 use crate::machine::clock::HostTime;
 use lote_types::model::{AttemptRef, NodeKey};
@@ -21,6 +26,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// While an attempt has stored for this long, the link is too slow to gain from further ones.
 const STORING_AGE_MAX_MS: u64 = 600_000;
+/// How many short tasks may store their results for each task that holds slots.
+pub(crate) const SHORT_STORING_MAX: u32 = 32;
+/// The leader hears of a short task that has stored for this long.
+const UNREPORTED_MAX_MS: u64 = 250;
 
 #[derive(Debug, Default)]
 pub(super) struct StoringAttempts {
@@ -30,6 +39,8 @@ pub(super) struct StoringAttempts {
     freed: BTreeMap<AttemptRef, u64>,
     /// Those among them whose job has started its last task since.
     before_last_task: BTreeSet<AttemptRef>,
+    /// Those among them of which the leader has heard nothing, each with the time of its release.
+    unreported: BTreeMap<AttemptRef, HostTime>,
 }
 
 impl StoringAttempts {
@@ -41,10 +52,20 @@ impl StoringAttempts {
         self.freed.len()
     }
 
+    pub fn unreported_since(&self, attempt: AttemptRef) -> Option<HostTime> {
+        self.unreported.get(&attempt).copied()
+    }
+
+    /// When [`NodeMachine::report_slow_storing`] has something to report.
+    pub fn report_due_ms(&self) -> Option<u64> {
+        self.unreported.values().map(|since| since.ms + UNREPORTED_MAX_MS).min()
+    }
+
     /// Forgets an attempt that has ended, and returns whether its slots had been freed.
     pub fn remove(&mut self, attempt: AttemptRef) -> bool {
         self.offered.retain(|offered| *offered != attempt);
         self.before_last_task.remove(&attempt);
+        self.unreported.remove(&attempt);
         self.freed.remove(&attempt).is_some()
     }
 }
@@ -65,21 +86,29 @@ impl NodeMachine {
         now: HostTime,
         effects: &mut Vec<NodeEffect>,
     ) -> bool {
-        if self.storing.offered.is_empty() || !self.may_store_another(now) {
+        let Some(&attempt) = self.storing.offered.front() else { return false };
+        let is_short = self.running.get(&attempt).is_some_and(|running| is_short(now, running));
+        if !self.may_store_another(now, is_short) {
             return false;
         }
-        let Some(attempt) = self.storing.offered.pop_front() else { return false };
+        self.storing.offered.pop_front();
         let Some(running) = self.running.get_mut(&attempt) else { return false };
 
         let slots = std::mem::take(&mut running.slots);
-        effects.extend(storing_report(self.grant.node, attempt, running));
+        if is_short {
+            self.starts_due.retain(|(_, due)| *due != attempt);
+            self.storing.unreported.insert(attempt, now);
+        } else {
+            effects.extend(storing_report(self.grant.node, attempt, running));
+        }
+
         self.prefetch.observe(now.ms.saturating_sub(running.started.ms));
         self.storing.freed.insert(attempt, now.ms);
         self.take_slots_back(now, slots);
         true
     }
 
-    fn may_store_another(&self, now: HostTime) -> bool {
+    fn may_store_another(&self, now: HostTime, is_short: bool) -> bool {
         let holder_count = self.running.values().filter(|running| running.slots > 0).count();
         let is_recent = |since_ms: &u64| now.ms.saturating_sub(*since_ms) < STORING_AGE_MAX_MS;
         let is_tolerant = |(attempt, running): (&AttemptRef, &RunningAttempt)| {
@@ -88,7 +117,11 @@ impl NodeMachine {
                 || self.storing.offered.contains(attempt)
         };
 
-        self.storing.freed.len() < holder_count
+        // A slow link shows in attempts that had to be reported.
+        let are_all_short = is_short && self.storing.unreported.len() == self.storing.freed.len();
+        let count_per_holder = if are_all_short { SHORT_STORING_MAX as usize } else { 1 };
+
+        self.storing.freed.len() < holder_count * count_per_holder
             && self.storing.freed.values().all(is_recent)
             && self.running.iter().all(is_tolerant)
     }
@@ -130,13 +163,28 @@ impl NodeMachine {
         self.slots_held -= u32::from(slots);
     }
 
+    pub(super) fn report_slow_storing(&mut self, now: HostTime, effects: &mut Vec<NodeEffect>) {
+        let is_due = |_: &AttemptRef, since: &mut HostTime| since.ms + UNREPORTED_MAX_MS <= now.ms;
+        for (attempt, _) in self.storing.unreported.extract_if(.., is_due) {
+            let Some(running) = self.running.get(&attempt) else { continue };
+            effects.extend(storing_report(self.grant.node, attempt, running));
+        }
+    }
+
     /// Tells the leader of a new session which attempts hold no slots.
-    pub(super) fn repeat_storing_reports(&self, effects: &mut Vec<NodeEffect>) {
+    pub(super) fn repeat_storing_reports(&mut self, effects: &mut Vec<NodeEffect>) {
+        self.storing.unreported.clear();
         for attempt in self.storing.freed.keys() {
             let Some(running) = self.running.get(attempt) else { continue };
             effects.extend(storing_report(self.grant.node, *attempt, running));
         }
     }
+}
+
+fn is_short(now: HostTime, running: &RunningAttempt) -> bool {
+    running.preparation.is_some()
+        && !running.start_reported
+        && now.ms < running.started.ms + SHORT_TASK_MS
 }
 
 fn storing_report(

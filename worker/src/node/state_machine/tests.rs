@@ -4,6 +4,7 @@
 mod directories;
 mod disk_fault;
 mod owner_slots;
+mod prepared_tasks;
 mod storing;
 
 use super::*;

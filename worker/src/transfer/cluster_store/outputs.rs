@@ -1,4 +1,4 @@
-//! Uploads a file as a blob. A small file is sent from memory, together with its commit. A larger
+//! Uploads a file as a blob. A small file is sent from memory, in a batch (`small_outputs`). A larger
 //! one streams from its file, and the coordinator gets the chunks that it lacks. So a later try
 //! resumes, and a result needs its size on the disk only once.
 //!
@@ -10,9 +10,10 @@ use super::tracking::{FailedTry, TrackedTransfer};
 use super::{ClusterStore, StorageClient, StorageRoute, blocking, convert_error};
 use crate::transfer::{DownloadSource, Error, UploadSink};
 use base64::Engine;
-use lote_shared::chunks::{CHUNK, ChunkId, ChunkLayout, Manifest};
+use lote_shared::chunks::fetch::small_file::SmallUpload;
+use lote_shared::chunks::{CHUNK, Manifest};
 use lote_shared::clock::monotonic_ms;
-use lote_shared::network::{PeerId, PeerStream, Protocol};
+use lote_shared::network::{OpenError, PeerId, PeerStream, Protocol};
 use lote_shared::protocol_io::data::{BlobHeaders, DataRequest, SMALL_FILE_BYTES_MAX};
 use lote_types::content::Md5Hasher;
 use lote_types::model::Producer;
@@ -125,38 +126,40 @@ impl ClusterStore {
         peers: &[PeerId],
         output: &PreparedOutput<'_>,
     ) -> (Option<PeerId>, Result<Manifest, Error>) {
+        let PreparedOutput { url, producer, .. } = *output;
+        let mut headers = output.headers.clone();
+        let metadata = output.metadata.clone();
+
+        let (file, length) = match &output.content {
+            OutputContent::InFile { file, length } => (file, *length),
+            OutputContent::InMemory(bytes) => {
+                headers.content_md5.get_or_insert_with(|| Md5Hasher::digest(bytes));
+                let bytes = bytes.clone();
+                let upload =
+                    SmallUpload { url: url.to_owned(), bytes, headers, metadata, producer };
+                return self.send_small_output(transfer, peers, upload).await;
+            }
+        };
+
         let _permit = match transfer.queue(self.acquire_stream_permit()).await {
             Ok(permit) => permit,
             Err(error) => return (None, Err(error)),
         };
-        let stream = self.open(peers, output.content.protocols()).await;
+        // Long uploads stay off the reusable streams, so that small files never wait behind them at
+        // the coordinator.
+        let stream = self.open(peers, &[Protocol::Output, Protocol::Data]).await;
         let peer = stream.as_ref().ok().map(PeerStream::peer);
-        // A coordinator that serves only `Data` cannot refuse the uploads of outdated attempts.
-        let producer = match &stream {
-            Ok(stream) if stream.protocol() == Protocol::Data => None,
-            _ => output.producer,
-        };
+        let producer = if checks_producers(&stream) { producer } else { None };
 
-        let url = output.url;
-        let mut headers = output.headers.clone();
-        let metadata = output.metadata.clone();
-        let send = async |client: &mut StorageClient| match &output.content {
-            OutputContent::InMemory(bytes) => {
-                headers.content_md5.get_or_insert_with(|| Md5Hasher::digest(bytes));
-                let commit = client.commit_bytes(url, bytes.clone(), headers, metadata, producer);
-                commit.await.map_err(convert_error)?;
-                Ok(manifest_of_chunk(bytes))
-            }
-            OutputContent::InFile { file, length } => {
-                let chunks = self.stream_file(Arc::clone(file), *length);
-                let on_sent = |offset| transfer.on_offset(peer, offset);
-                let (manifest, md5) = chunks.send(client, self.idle_timeout, on_sent).await?;
+        let send = async |client: &mut StorageClient| {
+            let chunks = self.stream_file(Arc::clone(file), length);
+            let on_sent = |offset| transfer.on_offset(peer, offset);
+            let (manifest, md5) = chunks.send(client, self.idle_timeout, on_sent).await?;
 
-                headers.content_md5.get_or_insert(md5);
-                let commit = client.commit(url, &manifest, headers, metadata, producer);
-                commit.await.map_err(convert_error)?;
-                Ok(manifest)
-            }
+            headers.content_md5.get_or_insert(md5);
+            let commit = client.commit(url, &manifest, headers, metadata, producer);
+            commit.await.map_err(convert_error)?;
+            Ok(manifest)
         };
         (peer, self.with_client_on(stream, send).await)
     }
@@ -220,6 +223,11 @@ impl ClusterStore {
     }
 }
 
+/// A coordinator that serves only `Data` cannot refuse the uploads of outdated attempts.
+pub(super) fn checks_producers(stream: &Result<PeerStream, OpenError>) -> bool {
+    !stream.as_ref().is_ok_and(|stream| stream.protocol() == Protocol::Data)
+}
+
 /// Reads a file if it is small.
 async fn examine(file: &Arc<File>) -> Result<OutputContent, Error> {
     if let Some(bytes) = read_from_page_cache(file) {
@@ -257,11 +265,6 @@ fn read_from_page_cache(file: &File) -> Option<Vec<u8>> {
     is_whole.then_some(bytes)
 }
 
-fn manifest_of_chunk(bytes: &[u8]) -> Manifest {
-    let root = ChunkId(*blake3::hash(bytes).as_bytes());
-    Manifest { length: bytes.len() as u64, root, tree: ChunkLayout::Chunk }
-}
-
 enum OutputContent {
     InMemory(Vec<u8>),
     InFile { file: Arc<File>, length: u64 },
@@ -272,17 +275,6 @@ impl OutputContent {
         match self {
             OutputContent::InMemory(bytes) => bytes.len() as u64,
             OutputContent::InFile { length, .. } => *length,
-        }
-    }
-
-    /// The protocols that may carry this content, the best first. Long uploads stay off the
-    /// reusable streams, so that small files never wait behind them at the coordinator.
-    fn protocols(&self) -> &'static [Protocol] {
-        match self {
-            OutputContent::InMemory(_) => {
-                &[Protocol::ReusableData, Protocol::Output, Protocol::Data]
-            }
-            OutputContent::InFile { .. } => &[Protocol::Output, Protocol::Data],
         }
     }
 }

@@ -4,19 +4,69 @@
 //! The coordinator is asked each time all the same: it checks the signature, and the blob may have
 //! been replaced.
 
-use super::{StorageClient, blocking, convert_error};
+use super::{ClusterStore, StorageClient, convert_error};
 use crate::transfer::{Error, redact_url, write_from_cache};
-use lote_shared::chunks::fetch::small_file::{ListedAndRead, ReadBlob};
+use lote_shared::chunks::fetch::small_file::{BATCH_FILES_MAX, ListedAndRead, ReadBlob, SmallRead};
 use lote_shared::chunks::{ChunkId, Manifest};
 use lote_shared::protocol_io::data::ResolvedBlob;
 use parking_lot::Mutex;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::Write;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The number of files in memory, which take at most 8 MiB.
 const FILES_MAX: usize = 128;
+/// The time limit for reading the inputs of queued tasks, which cannot start meanwhile.
+const BATCH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A small or empty file in memory.
+#[derive(Clone)]
+pub(crate) struct SmallInput {
+    pub manifest: Manifest,
+    pub(super) bytes: Arc<[u8]>,
+}
+
+impl SmallInput {
+    /// Blocks.
+    pub fn write_to(&self, target: &Path, mode: u32) -> Result<(), Error> {
+        write_from_cache::create(target, mode)?.write_all(&self.bytes).map_err(Error::Write)
+    }
+}
+
+impl ClusterStore {
+    /// Reads those of the URLs that name small files of the cluster's storage, in one try. A file
+    /// that is missing from the result has to be fetched on its own, which also explains any error.
+    pub(crate) async fn read_small_inputs(
+        &self,
+        urls: BTreeSet<&str>,
+    ) -> BTreeMap<String, SmallInput> {
+        let with_route = |url| Some((url, self.endpoints.route(url)?.url));
+        let routed: Vec<(&str, String)> = urls.into_iter().filter_map(with_route).collect();
+        let mut inputs = BTreeMap::new();
+        if routed.is_empty() {
+            return inputs;
+        }
+
+        let read = async |client: &mut StorageClient| {
+            // A coordinator without reusable streams does not know the request.
+            if !client.is_reusable() {
+                return Ok(());
+            }
+            for batch in routed.chunks(BATCH_FILES_MAX) {
+                inputs.extend(self.recent_inputs.read_batch(client, batch).await?);
+            }
+            Ok(())
+        };
+        let peers = self.endpoints.peers();
+        let reading = tokio::time::timeout(BATCH_TIMEOUT, self.with_reusable_client(&peers, read));
+        if let Err(error) = reading.await.unwrap_or(Err(Error::TimedOut)) {
+            tracing::debug!(%error, "could not read the inputs of queued tasks in advance");
+        }
+        inputs
+    }
+}
 
 /// The small files that were used last, the newest first. Clones share them.
 #[derive(Clone, Default)]
@@ -45,6 +95,33 @@ impl RecentInputs {
         let manifest = blob.manifest;
         self.remember(location, blob, None);
         Ok(manifest)
+    }
+
+    /// `urls` has each URL as the task names it, and in its normalised form.
+    async fn read_batch(
+        &self,
+        client: &mut StorageClient,
+        urls: &[(&str, String)],
+    ) -> Result<Vec<(String, SmallInput)>, Error> {
+        let locations: Vec<String> = urls.iter().map(|(_, url)| redact_url(url)).collect();
+        let to_request = |((_, url), location): (&(&str, String), &String)| SmallRead {
+            url: url.clone(),
+            known: self.root_at(location),
+        };
+        let requests = urls.iter().zip(&locations).map(to_request).collect();
+        let blobs = client.read_batch(requests).await.map_err(convert_error)?;
+
+        let mut inputs = Vec::new();
+        for (((url, _), location), blob) in urls.iter().zip(locations).zip(blobs) {
+            let Ok(blob) = blob else { continue };
+            let manifest = blob.manifest;
+            let bytes = match manifest.length {
+                0 => Some(Arc::default()),
+                _ => self.remember(location, blob, None),
+            };
+            inputs.extend(bytes.map(|bytes| ((*url).to_owned(), SmallInput { manifest, bytes })));
+        }
+        Ok(inputs)
     }
 
     /// Lists the first page of a container. A prefix is usually the whole name of a file, so this
@@ -85,26 +162,23 @@ impl RecentInputs {
         self.0.lock().iter().find(|file| file.location == location).map(|file| file.manifest.root)
     }
 
-    fn remember(&self, location: String, blob: ReadBlob, listed_with: Option<&str>) {
+    /// Returns the blob's bytes, if they came with it or were known.
+    fn remember(
+        &self,
+        location: String,
+        blob: ReadBlob,
+        listed_with: Option<&str>,
+    ) -> Option<Arc<[u8]>> {
         let manifest = blob.manifest;
-        let bytes = blob.bytes.map(Arc::<[u8]>::from).or_else(|| self.bytes_of(&manifest));
-        let Some(bytes) = bytes else { return };
+        let bytes = blob.bytes.map(Arc::<[u8]>::from).or_else(|| self.bytes_of(&manifest))?;
         let listed_with = listed_with.map(str::to_owned);
 
         let mut files = self.0.lock();
         files.retain(|file| file.location != location);
-        files.push_front(RecentInput { location, manifest, bytes, listed_with });
+        files.push_front(RecentInput { location, manifest, bytes: bytes.clone(), listed_with });
         files.truncate(FILES_MAX);
+        Some(bytes)
     }
-}
-
-pub(super) async fn write(bytes: Arc<[u8]>, target: &Path, mode: u32) -> Result<(), Error> {
-    let target = target.to_owned();
-    let write = move || {
-        let mut file = write_from_cache::create(&target, mode)?;
-        file.write_all(&bytes).map_err(Error::Write)
-    };
-    blocking(write).await
 }
 
 #[cfg(test)]

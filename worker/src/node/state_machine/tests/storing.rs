@@ -4,7 +4,7 @@ use super::*;
 use lote_types::model::Assignment;
 
 /// A node that was sent `count` tasks of one slot.
-fn with_tasks(slots: u16, count: u64) -> Bench {
+pub(super) fn with_tasks(slots: u16, count: u64) -> Bench {
     let mut bench = Bench::ready(slots);
     let job = SharedJobData { job_id: "j".into(), environment: vec![] };
     let tasks = (1..=count).map(|task| launch(task, 1)).collect();
@@ -15,7 +15,7 @@ fn with_tasks(slots: u16, count: u64) -> Bench {
 impl Bench {
     /// Like `check`, without the requests for tasks and the journal.
     #[track_caller]
-    fn check_attempts(
+    pub(super) fn check_attempts(
         &mut self,
         at: u64,
         step: impl FnOnce(&mut NodeMachine, HostTime) -> Vec<NodeEffect>,
@@ -29,12 +29,12 @@ impl Bench {
     }
 
     #[track_caller]
-    fn offers(&mut self, at: u64, task: u64, expected: &[&str]) {
+    pub(super) fn offers(&mut self, at: u64, task: u64, expected: &[&str]) {
         self.check_attempts(at, |m, now| m.on_slots_offered(now, attempt(task)), expected);
     }
 
     #[track_caller]
-    fn has_stored(&mut self, at: u64, task: u64, expected: &[&str]) {
+    pub(super) fn has_stored(&mut self, at: u64, task: u64, expected: &[&str]) {
         let end = |m: &mut NodeMachine, now| m.on_attempt_ended(now, attempt(task), exited(0), 0);
         self.check_attempts(at, end, expected);
     }

@@ -1,0 +1,77 @@
+//! Prepares a workflow's queued tasks in advance, and lets them free their slots at once.
+
+use super::{SimulatedWorker, WorkerEnvironment, WorkerTimer};
+use crate::world::TraceSource;
+use lote_types::model::{AttemptRef, NodeKey};
+use lote_worker::for_simulator::{Preparation, StepInput};
+
+const BATCH_MS_MAX: u64 = 10;
+/// A batch that waits for a silent coordinator takes this long, and its preparations expire.
+const SLOW_BATCH_MS: u64 = 1_100;
+/// One in this many batches is slow, and one in this many tasks misses a given shortcut.
+const TRIES_PER_FAILURE: u64 = 12;
+
+impl WorkerEnvironment<'_> {
+    fn succeeds(&mut self) -> bool {
+        self.world.chance.below(TRIES_PER_FAILURE) > 0
+    }
+}
+
+impl SimulatedWorker {
+    pub(super) fn prepare_queued_tasks(
+        &mut self,
+        environment: &mut WorkerEnvironment,
+        node: NodeKey,
+    ) {
+        let now = self.now(environment);
+        let is_workflow = environment.world.scenario.workflow.is_some();
+        let Some(worker_node) = self.nodes.get_mut(&node).filter(|_| is_workflow) else { return };
+        let tasks = worker_node.state_machine.take_tasks_to_prepare(now);
+        if tasks.is_empty() {
+            return;
+        }
+
+        let mut prepared = Vec::new();
+        for work in tasks {
+            let may_fetch = self.is_welcomed && environment.step_plan(&work.launch).frees_slots;
+            let has_inputs = may_fetch && environment.succeeds();
+            if environment.succeeds() && !environment.is_disk_broken() {
+                prepared.push((work.launch.attempt, Preparation { has_inputs, lacks_home: false }));
+            }
+        }
+
+        let delay_ms = if environment.succeeds() {
+            environment.world.chance.between(0, BATCH_MS_MAX)
+        } else {
+            SLOW_BATCH_MS
+        };
+        environment.set_timer_in(delay_ms, WorkerTimer::TasksPrepared(node, prepared.into()));
+    }
+
+    pub(super) fn preparation_of(&self, attempt: AttemptRef) -> Option<Preparation> {
+        let node = self.attempts.get(&attempt)?.context.node;
+        self.nodes.get(&node)?.state_machine.preparation_of(attempt)
+    }
+
+    /// Lets a prepared attempt find that its results are small.
+    pub(super) fn examine_results(
+        &mut self,
+        environment: &mut WorkerEnvironment,
+        attempt: AttemptRef,
+    ) {
+        if self.preparation_of(attempt).is_none() || !environment.succeeds() {
+            return;
+        }
+        let Some(running) = self.attempts.get_mut(&attempt) else { return };
+        if !environment.step_plan(&running.context.work.launch).frees_slots {
+            return;
+        }
+
+        running.has_small_results = true;
+        let host = TraceSource::Host(environment.host.number);
+        environment.world.note(host, "small-results", &[], || attempt.to_string());
+
+        let found = Box::new(StepInput::SmallResultsFound);
+        environment.set_timer_in(0, WorkerTimer::StepDone(attempt, found));
+    }
+}

@@ -1,0 +1,157 @@
+//! Prepares a batch of queued tasks: one request reads their small inputs, and one blocking call
+//! makes their directories.
+//!
+//! Nothing here fails a task. One that could not be prepared takes the usual steps when it starts,
+//! and these report the reason.
+
+use super::{AttemptActor, AttemptName, AttemptRecipients, AttemptSubject, plan};
+use crate::attempt::assigned_attempt::AssignedAttempt;
+use crate::attempt::stamped_inputs::with_digests;
+use crate::context::{HostContext, NodeContext};
+use crate::disk::layout::safe_relative_path;
+use crate::node::state_machine::prepared_tasks::Preparation;
+use crate::transfer::cluster_store::SmallInput;
+use lote_types::model::result_stamp::Digest;
+use lote_types::model::{AttemptRef, FailureInfo, ResourceSource};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+
+/// A task with more inputs fetches them itself, because together they may come from other workers.
+const INPUTS_MAX: usize = 8;
+
+type BlockingStep = Box<dyn FnOnce() -> Result<(), FailureInfo> + Send>;
+
+/// The blocking work for one task.
+struct TaskPreparation {
+    attempt: AttemptRef,
+    make_directories: BlockingStep,
+    working_dir: PathBuf,
+    /// `None` if the task fetches its inputs when it starts.
+    inputs: Option<Vec<InputFile>>,
+    finish_directories: Option<BlockingStep>,
+    lacks_home: Arc<OnceLock<bool>>,
+}
+
+struct InputFile {
+    /// Relative to the working directory.
+    path: PathBuf,
+    mode: u32,
+    content: SmallInput,
+}
+
+/// Returns the tasks that are prepared.
+pub(crate) async fn prepare_in_advance(
+    host: Arc<HostContext>,
+    node: Arc<NodeContext>,
+    tasks: Vec<Arc<AssignedAttempt>>,
+    parent: AttemptRecipients,
+) -> Vec<(AttemptRef, Preparation)> {
+    // These actors never start. They only describe the work, as they would for themselves.
+    let now = host.clock.now();
+    let describe = |work| {
+        let subject = AttemptSubject::Task(work);
+        AttemptActor::without_resources(host.clone(), node.clone(), subject, now, parent.clone())
+    };
+    let mut actors: Vec<AttemptActor> = tasks.into_iter().filter_map(describe).collect();
+    for actor in actors.iter_mut().filter(|actor| plan::runs_as_person(&actor.subject)) {
+        actor.user = actor.find_local_user().await;
+    }
+
+    let urls: BTreeSet<&str> =
+        actors.iter().filter_map(AttemptActor::early_urls).flatten().collect();
+    let contents = host.store.read_small_inputs(urls).await;
+
+    let work = Vec::from_iter(actors.iter().filter_map(|actor| actor.plan_preparation(&contents)));
+    crate::spans::spawn_blocking(move || prepare_all(work)).await.unwrap_or_default()
+}
+
+/// Blocks.
+fn prepare_all(tasks: Vec<TaskPreparation>) -> Vec<(AttemptRef, Preparation)> {
+    let mut written = Vec::new();
+    for task in tasks {
+        let write = |file: &InputFile| file.write_below(&task.working_dir);
+        if (task.make_directories)().is_ok() && task.inputs.iter().flatten().all(write) {
+            let preparation = Preparation {
+                has_inputs: task.inputs.is_some(),
+                lacks_home: task.lacks_home.get() == Some(&true),
+            };
+            written.push((task.attempt, preparation, task.finish_directories));
+        }
+    }
+
+    // A record of inputs waits for the next step of the file system's clock. In this order, only
+    // one record of the batch does.
+    let mut prepared = Vec::new();
+    for (attempt, preparation, finish) in written {
+        if finish.is_none_or(|finish| finish().is_ok()) {
+            prepared.push((attempt, preparation));
+        }
+    }
+    prepared
+}
+
+impl InputFile {
+    /// Returns whether the file was written. Blocks.
+    fn write_below(&self, working_dir: &Path) -> bool {
+        let folder = self.path.parent().filter(|folder| !folder.as_os_str().is_empty());
+        folder.is_none_or(|folder| std::fs::create_dir_all(working_dir.join(folder)).is_ok())
+            && self.content.write_to(&working_dir.join(&self.path), self.mode).is_ok()
+    }
+}
+
+impl AttemptActor {
+    pub(crate) fn use_preparation(&mut self, preparation: Preparation) {
+        self.lacks_home.get_or_init(|| preparation.lacks_home);
+        self.preparation = Some(preparation);
+    }
+
+    /// The URLs of all inputs, if they may be fetched early. The leader allows that only in a
+    /// stored job, where the stamp of a result names the bytes that were read.
+    fn early_urls(&self) -> Option<Vec<&str>> {
+        let files = self.resource_files();
+        let is_allowed = plan::may_free_slots(&self.host, &self.subject);
+        if !is_allowed || files.len() > INPUTS_MAX || self.subject.has_tree() {
+            return None;
+        }
+
+        files.iter().map(|file| url_of(&file.source)).collect()
+    }
+
+    /// All inputs, if each has been read and is the one that the task's stamp describes.
+    fn early_inputs(&self, contents: &BTreeMap<String, SmallInput>) -> Option<Vec<InputFile>> {
+        self.early_urls()?;
+
+        let mut inputs = Vec::new();
+        for (file, digest) in with_digests(self.resource_files(), self.subject.expected_contents())
+        {
+            let content = contents.get(url_of(&file.source)?)?.clone();
+            let path = safe_relative_path(&file.file_path)?;
+            if digest.is_some_and(|digest| digest != Digest::of_file(&content.manifest)) {
+                return None;
+            }
+            inputs.push(InputFile { path, mode: file.file_mode, content });
+        }
+        Some(inputs)
+    }
+
+    fn plan_preparation(&self, contents: &BTreeMap<String, SmallInput>) -> Option<TaskPreparation> {
+        let AttemptName::Task(attempt) = self.name else { return None };
+        let inputs = self.early_inputs(contents);
+        let finish = inputs.as_ref().and_then(|_| self.finish_directories());
+
+        Some(TaskPreparation {
+            attempt,
+            make_directories: Box::new(self.make_directories()),
+            working_dir: self.directories.working(),
+            inputs,
+            finish_directories: finish.map(|finish| Box::new(finish) as BlockingStep),
+            lacks_home: Arc::clone(&self.lacks_home),
+        })
+    }
+}
+
+fn url_of(source: &ResourceSource) -> Option<&str> {
+    let ResourceSource::HttpUrl(url) = source else { return None };
+    Some(url)
+}
