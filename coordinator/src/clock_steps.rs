@@ -23,7 +23,7 @@ const IDLE_MAX_MS: u64 = 3_600_000;
 pub async fn run(engine: Engine, leadership: watch::Receiver<Leadership>) {
     let mut judge = StepJudge::default();
     loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        clock::next_tick(POLL_INTERVAL).await;
 
         let inputs = StepInputs {
             now: since_boot(),

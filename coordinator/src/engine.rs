@@ -111,6 +111,7 @@ struct EngineShared {
     is_at_newest: AtomicBool,
     store: Arc<dyn RowStore>,
     events: broadcast::Sender<Arc<Vec<StateEvent>>>,
+    changes: watch::Sender<()>,
     /// Empty in an engine without replication.
     cluster_clock: OnceLock<ClusterClock>,
     /// Empty in an engine without replication.
@@ -124,6 +125,21 @@ pub struct Engine {
     requests: mpsc::Sender<DriverRequest>,
     queue_permits: Arc<Semaphore>,
     fence: Option<TermFence>,
+}
+
+/// Lets a loop that polls the state sleep while nothing changes.
+pub(crate) struct StateChanges(watch::Receiver<()>);
+
+impl StateChanges {
+    /// Waits until the state has changed since the last wait, but at least for `pause`.
+    pub async fn wait_after(&mut self, pause: Duration) {
+        let earliest = tokio::time::Instant::now() + pause;
+        // Without an engine, the state never changes again.
+        if self.0.changed().await.is_err() {
+            return std::future::pending().await;
+        }
+        tokio::time::sleep_until(earliest).await;
+    }
 }
 
 /// The leadership term to which a handle from [`Engine::in_term`] is bound.
@@ -156,6 +172,7 @@ impl Engine {
             is_at_newest: AtomicBool::new(false),
             store,
             events,
+            changes: watch::Sender::default(),
             cluster_clock: OnceLock::new(),
             sole_leader_check: OnceLock::new(),
         };
@@ -454,6 +471,7 @@ impl Engine {
         if !batch.events.is_empty() {
             let _ = self.shared.events.send(Arc::new(batch.events));
         }
+        self.shared.changes.send_replace(());
         Ok(replies)
     }
 
@@ -478,6 +496,12 @@ impl Engine {
         let old = std::mem::replace(&mut *self.shared.cluster.write(), cluster);
         // Dropping the old state is slow, so do it outside the lock, where it delays no request.
         drop(old);
+        self.shared.changes.send_replace(());
+    }
+
+    /// Call this before reading the state, so that no later change is missed.
+    pub(crate) fn watch_changes(&self) -> StateChanges {
+        StateChanges(self.shared.changes.subscribe())
     }
 }
 

@@ -47,7 +47,7 @@ const SESSIONS_MAX: usize = 10_000;
 /// Maximum number of content streams served at once, for each protocol; each holds about one chunk
 /// in memory. Further streams wait. A reusable stream counts only during a transfer.
 const CONTENT_STREAMS_MAX: usize = 256;
-/// How often the settings that `lote.env` holds are checked for a change.
+/// How often the settings that `lote.env` holds are checked, while the state changes.
 const SETTINGS_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Lifetime of the console sign-in link that a cluster prints at startup.
 const CONSOLE_LINK_LIFETIME_MS: u64 = 10 * 60_000;
@@ -280,6 +280,7 @@ impl Coordinator {
 
     /// Waits until the account's newest key differs from `known`, and returns the new key.
     pub async fn other_key(&self, account: &str, known: &[u8]) -> Vec<u8> {
+        let mut changes = self.engine.watch_changes();
         loop {
             let newest = self
                 .engine
@@ -287,7 +288,7 @@ impl Coordinator {
             if let Some(key) = newest.filter(|key| key != known) {
                 return key;
             }
-            tokio::time::sleep(SETTINGS_POLL_INTERVAL).await;
+            changes.wait_after(SETTINGS_POLL_INTERVAL).await;
         }
     }
 
@@ -308,12 +309,13 @@ impl Coordinator {
 
     /// Waits until [`Coordinator::others`] differs from `known`, and returns the new list.
     pub async fn changed_others(&self, known: &[CoordinatorUrls]) -> Vec<CoordinatorUrls> {
+        let mut changes = self.engine.watch_changes();
         loop {
             let others = self.others();
             if others != known {
                 return others;
             }
-            tokio::time::sleep(SETTINGS_POLL_INTERVAL).await;
+            changes.wait_after(SETTINGS_POLL_INTERVAL).await;
         }
     }
 

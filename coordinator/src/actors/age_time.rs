@@ -35,6 +35,6 @@ pub(super) async fn keep_host_informed(
             last_sent = Some((time, now_ms));
         }
 
-        tokio::time::sleep(POLL_INTERVAL).await;
+        clock::next_tick(POLL_INTERVAL).await;
     }
 }

@@ -1,6 +1,7 @@
 //! Samples pools and evaluates their autoscale formulas when [`AutoscalePoller`] says that they are
 //! due, and proposes the results.
 
+use crate::clock;
 use crate::engine::{Engine, Unavailable};
 use lote_core::leader::scaling::{
     AutoscalePoller, POLL_INTERVAL_MS, WakeAttempt, sample_commands, wake_attempts,
@@ -18,7 +19,7 @@ pub async fn run(engine: Engine, mut stop: watch::Receiver<bool>) {
     loop {
         tokio::select! {
             _ = stop.changed() => return,
-            () = tokio::time::sleep(Duration::from_millis(POLL_INTERVAL_MS)) => {}
+            () = clock::next_tick(Duration::from_millis(POLL_INTERVAL_MS)) => {}
         }
 
         if let Err(error) = run_round(&engine, &mut scaling).await {

@@ -9,7 +9,8 @@ use super::cluster_supervisor::StateEvents;
 use super::host_session::SessionHandle;
 use super::message_builder::MessageBuilder;
 use super::pool_actor::NodeSlotsWanted;
-use crate::engine::Engine;
+use crate::clock;
+use crate::engine::{Engine, StateChanges};
 use actix::{
     Actor, ActorFutureExt, AsyncContext, Context, Handler, Message, Recipient, WrapFuture,
 };
@@ -24,6 +25,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 const TICK: Duration = Duration::from_millis(TICK_MS);
+/// The tick while the state does not change. It only makes a silent host count as lost later.
+const IDLE_TICK: Duration = Duration::from_secs(1);
 
 /// Reports that the leader has accepted a host on this session with the `Welcome` message.
 #[derive(Debug, Message)]
@@ -288,6 +291,20 @@ impl HostRegistry {
             });
         }));
     }
+
+    fn schedule_tick(&self, mut changes: StateChanges, ctx: &mut Context<Self>) {
+        let tick = async move {
+            tokio::select! {
+                () = changes.wait_after(TICK) => {}
+                () = clock::next_tick(IDLE_TICK) => {}
+            }
+            changes
+        };
+        ctx.spawn(tick.into_actor(self).map(|changes, this, ctx| {
+            this.decide(ctx, Hosts::on_tick);
+            this.schedule_tick(changes, ctx);
+        }));
+    }
 }
 
 impl Actor for HostRegistry {
@@ -295,7 +312,7 @@ impl Actor for HostRegistry {
 
     fn started(&mut self, ctx: &mut Context<Self>) {
         ctx.set_mailbox_capacity(4096);
-        ctx.run_interval(TICK, |this, ctx| this.decide(ctx, Hosts::on_tick));
+        self.schedule_tick(self.engine.watch_changes(), ctx);
         self.decide(ctx, Hosts::allocate);
     }
 }

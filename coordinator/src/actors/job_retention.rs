@@ -27,7 +27,7 @@ pub async fn run(engine: Engine, mut stop: watch::Receiver<bool>) {
     loop {
         tokio::select! {
             _ = stop.changed() => return,
-            () = tokio::time::sleep(SETTINGS_POLL_INTERVAL) => {}
+            () = clock::next_tick(SETTINGS_POLL_INTERVAL) => {}
         }
 
         if clock::monotonic() >= next_recipe_sweep {

@@ -14,6 +14,7 @@ use super::host_session::SessionContext;
 use super::input_locator::InputLocator;
 use super::message_builder::MessageBuilder;
 use super::{autoscaler, deadlines, job_retention};
+use crate::clock;
 use crate::discovery::MemberDirectory;
 use crate::engine::Engine;
 use actix::{Actor, Addr, Arbiter};
@@ -29,7 +30,7 @@ use tokio::task::JoinHandle;
 
 /// Number of threads that the pools' actors share.
 const ARBITERS: usize = 4;
-const WATCH_INTERVAL: Duration = Duration::from_millis(200);
+const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The tree's dependencies.
 #[derive(Debug, Clone)]
@@ -151,7 +152,7 @@ async fn supervise_roots(
             tokio::select! {
                 _ = stopped.changed() => break,
                 _ = &mut forwarder => break,
-                () = tokio::time::sleep(WATCH_INTERVAL) => {}
+                () = clock::next_tick(WATCH_INTERVAL) => {}
             }
             if !roots.supervisor.connected() || !roots.registry.connected() {
                 tracing::error!(

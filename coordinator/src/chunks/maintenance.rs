@@ -333,7 +333,7 @@ impl ChunkMaintenance {
             let is_requested = tokio::select! {
                 () = self.inner.repair_requested.notified() => true,
                 () = self.inner.copies.ticket_issued().notified() => false,
-                () = tokio::time::sleep(RepairSchedule::POLL_INTERVAL) => false,
+                () = clock::next_tick(RepairSchedule::POLL_INTERVAL) => false,
             };
             if self.is_stopping() {
                 return;

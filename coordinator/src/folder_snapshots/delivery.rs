@@ -41,6 +41,7 @@ struct DeliveryBatch {
 pub async fn run(engine: &Engine, hosts: &HostFiles) {
     let mut busy = BTreeSet::new();
     let mut running = FuturesUnordered::new();
+    let mut changes = engine.watch_changes();
     loop {
         let started_at = clock::monotonic();
         let (batches, has_results) = engine.read(|cluster| {
@@ -67,7 +68,8 @@ pub async fn run(engine: &Engine, hosts: &HostFiles) {
             .max(clock::monotonic().saturating_sub(started_at) * 50);
         tokio::select! {
             Some(done) = running.next() => { busy.remove(&done); }
-            () = tokio::time::sleep(pause) => {}
+            () = tokio::time::sleep(pause), if has_results => {}
+            () = changes.wait_after(pause) => {}
         }
     }
 }

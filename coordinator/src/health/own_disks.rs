@@ -1,5 +1,6 @@
 //! The monitors of this coordinator's two disks, which may be the same device.
 
+use crate::clock;
 use crate::replication::Replica;
 use lote_shared::disk_monitor::DiskMonitor;
 use lote_types::protocol::disk_health::CoordinatorDiskFaults;
@@ -47,7 +48,7 @@ impl OwnDisks {
                 self.log.note_sync();
                 reported_syncs = syncs;
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            clock::next_tick(POLL_INTERVAL).await;
         }
     }
 }

@@ -9,6 +9,7 @@ pub use super::peer_monitor::is_responsive;
 pub use build_exchange::serve;
 
 use super::peer_monitor::PeerMonitor;
+use crate::clock;
 use crate::engine::Engine;
 use crate::leadership::Leadership;
 use crate::replication::{self, Replica};
@@ -106,7 +107,7 @@ impl VersionTracker {
                 let write = move || version.filter(|version| write_version_file(&folder, *version));
                 recorded = tokio::task::spawn_blocking(write).await.unwrap_or_default();
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            clock::next_tick(POLL_INTERVAL).await;
         }
     }
 

@@ -32,6 +32,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 
 const FLUSH_INTERVAL: Duration = Duration::from_millis(500);
+const IDLE_FLUSH_INTERVAL: Duration = Duration::from_secs(2);
 
 /// openraft's settings (`docs/development/dependencies.md`).
 fn raft_config(config: &ReplicationConfig) -> Result<openraft::Config, Error> {
@@ -376,7 +377,7 @@ async fn start_raft<C: RaftTypes, M: CommandMachine>(
     Ok((raft, is_only_voter))
 }
 
-/// Flushes the store twice a second if new entries were applied. Stops when the sender of `end` is
+/// Flushes the store twice a second while new entries are applied. Stops when the sender of `end` is
 /// dropped.
 fn flush_periodically(
     machine: &impl CommandMachine,
@@ -385,8 +386,10 @@ fn flush_periodically(
 ) {
     let mut flushed = None;
     let mut is_logged = false;
-    while end.recv_timeout(FLUSH_INTERVAL) == Err(std_mpsc::RecvTimeoutError::Timeout) {
+    let mut interval = FLUSH_INTERVAL;
+    while end.recv_timeout(interval) == Err(std_mpsc::RecvTimeoutError::Timeout) {
         let applied = view.applied().index();
+        interval = if applied == flushed { IDLE_FLUSH_INTERVAL } else { FLUSH_INTERVAL };
         if applied == flushed {
             continue;
         }

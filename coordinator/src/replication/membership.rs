@@ -19,6 +19,8 @@ pub use crate::released_paths::replication_membership::*;
 /// up almost at once.
 const LAG_MAX: u64 = 200;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// A sole member is usually a personal queue, which should let its machine sleep.
+const SOLE_MEMBER_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a step waits for a quorum. If the quorum is lost, the next leader repeats the step.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -251,7 +253,9 @@ pub async fn reconcile<C: RaftTypes>(
         }
 
         let Some(step) = inputs.as_ref().and_then(next_change) else {
-            tokio::time::sleep(POLL_INTERVAL).await;
+            let is_alone = raft.metrics().borrow().membership_config.nodes().count() == 1;
+            tokio::time::sleep(if is_alone { SOLE_MEMBER_POLL_INTERVAL } else { POLL_INTERVAL })
+                .await;
             continue;
         };
         tracing::info!(?step, "changing the list of coordinators");

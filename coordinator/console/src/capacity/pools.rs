@@ -142,14 +142,15 @@ pub async fn detail_page(request: &PageRequest, id: &str) -> Option<HtmlPage> {
         }
     };
 
-    let history = engine.read(|cluster| cluster.pool_history(key));
+    let now = (request.console.api.clock)();
+    let history = engine.read(|cluster| cluster.pool_history_until(key, now));
     Some(HtmlPage::new(
         id,
         vec![
             ("head", head),
             ("size", render_size(request, id, &details, &pool)),
             ("jobs", render_jobs(request, key).await),
-            ("history", pool_history::render(&history, (request.console.api.clock)())),
+            ("history", pool_history::render(&history, now)),
             ("nodes", engine.read(|cluster| render_nodes(cluster, key, &details))),
         ],
     ))

@@ -151,10 +151,11 @@ pub fn wake_attempts(
     attempts.collect()
 }
 
-/// Returns the commands that record a sample of all pools, or of the pool `only`.
+/// Returns the commands that record a sample of all pools that need one, or of the pool `only`.
 pub fn sample_commands(cluster: &Cluster, sums: &TaskSums, only: Option<PoolKey>) -> Vec<Action> {
     let mut samples = cluster.count_pools(sums);
     samples.retain(|(pool, _)| only.is_none_or(|only| only == *pool));
+    samples.retain(|(pool, counts)| cluster.needs_sample(*pool, counts));
     samples
         .chunks(POOLS_SAMPLED_MAX)
         .map(|batch| Action::PoolsSampled { samples: batch.to_vec() })
@@ -182,7 +183,7 @@ impl FormulaContext {
                 dedicated: record.spec.target_dedicated,
                 low_priority: record.spec.target_low_priority,
             },
-            history: cluster.pool_history(pool),
+            history: cluster.pool_history_until(pool, now),
             seed: now.0 ^ (u64::from(pool.0) << 48),
         })
     }

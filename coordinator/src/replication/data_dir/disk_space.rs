@@ -37,6 +37,8 @@ const CONTENT_RESERVE_BYTES: u64 = 1024 * MIB;
 /// number.
 const CONTENT_RESERVE_DIVISOR: u64 = 8;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The interval for a sole voter that writes nothing. [`WriteGate`] measures before each entry.
+const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const LARGEST_FILE_INTERVAL: Duration = Duration::from_secs(10);
 const BALLAST_FILE: &str = "ballast";
 /// For how long a refused upload counts as a problem.
@@ -366,6 +368,7 @@ pub async fn watch_disk<C: RaftTypes>(
     let ballast = Ballast { path: ballast_path(&gate.folder) };
     let mut is_allocated = false;
     let metrics = raft.metrics();
+    let mut last_index = None;
 
     while metrics.has_changed().is_ok() {
         // A disk that cannot be measured does not count as full.
@@ -393,7 +396,9 @@ pub async fn watch_disk<C: RaftTypes>(
         raft.runtime_config().elect(is_alone || (is_enough && permission.may_stand));
         raft.runtime_config().heartbeat(is_alone || (is_enough && permission.may_lead));
 
-        tokio::time::sleep(POLL_INTERVAL).await;
+        let index = metrics.borrow().last_log_index;
+        let is_idle = std::mem::replace(&mut last_index, index) == index && is_alone && is_enough;
+        tokio::time::sleep(if is_idle { IDLE_POLL_INTERVAL } else { POLL_INTERVAL }).await;
     }
 }
 

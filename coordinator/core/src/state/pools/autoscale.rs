@@ -8,6 +8,9 @@
 //! command may. A job of Lote's own does not wait for the due time in an empty pool
 //! ([`Action::PoolWoken`](crate::state::Action::PoolWoken)). See
 //! `docs/development/decisions/0020`.
+//!
+//! From version 18, a pool without a formula gets a sample only when its counts have changed, so
+//! that an idle cluster writes nothing. The omitted samples are filled in when they are read.
 
 use crate::autoscale::{FormulaOutcome, SAMPLE_INTERVAL_MS, SampleSource, SampledMetric, Targets};
 use crate::state::apply_context::ApplyContext;
@@ -178,6 +181,23 @@ impl PoolSampleHistory {
         self.0.retain(|(earlier, _)| *earlier < at);
         self.0.push((at, counts));
     }
+
+    /// The samples of the blocks that a pool without a formula keeps at `now`. Each omitted sample
+    /// repeats the one before it.
+    fn filled_until(&self, now: Timestamp) -> PoolSampleHistory {
+        let first_block = block_number(now).saturating_sub(BLOCKS_WITHOUT_AUTOSCALE);
+        let times =
+            (u64::from(first_block) * BLOCK_MS..=now.0).step_by(SAMPLE_INTERVAL_MS as usize);
+        let latest_at = |at: Timestamp| {
+            let count = self.0.partition_point(|(sampled, _)| *sampled <= at);
+            self.0[..count].last().map(|(_, counts)| (at, *counts))
+        };
+        PoolSampleHistory(times.map(Timestamp).filter_map(latest_at).collect())
+    }
+}
+
+fn block_number(at: Timestamp) -> u32 {
+    u32::try_from(at.0 / BLOCK_MS).unwrap_or(u32::MAX)
 }
 
 /// The start of the half minute of `now`, by which a sample is dated.
@@ -240,14 +260,38 @@ impl AutoscaleState {
         }
     }
 
+    fn history(&self) -> PoolSampleHistory {
+        PoolSampleHistory(self.samples.values().flatten().copied().collect())
+    }
+
+    fn last_sample(&self) -> Option<&(Timestamp, PoolCounts)> {
+        self.samples.values().next_back()?.last()
+    }
+
+    fn omits_samples(&self, version: ClusterVersion) -> bool {
+        version >= ClusterVersion::V18 && !self.is_enabled()
+    }
+
+    /// Stores the omitted samples before the pool gets a formula, to which a gap means an outage.
+    fn store_omitted_samples(&mut self, context: &mut ApplyContext, pool: &PoolRecord) {
+        let PoolSampleHistory(samples) = self.history().filled_until(context.now);
+        for block in
+            samples.chunk_by(|(left, _), (right, _)| block_number(*left) == block_number(*right))
+        {
+            let number = block_number(block[0].0);
+            let block = block.to_vec();
+            context.put(keys::pool_samples(pool.account, pool.key, number), &block);
+            self.samples.insert(number, block);
+        }
+    }
+
     fn add_sample(&mut self, context: &mut ApplyContext, pool: &PoolRecord, counts: PoolCounts) {
         let at = sample_time(context.now);
-        let last = self.samples.values().next_back().and_then(|block| block.last());
-        if last.is_some_and(|(last, _)| *last >= at) {
+        if self.last_sample().is_some_and(|(last, _)| *last >= at) {
             return;
         }
 
-        let block_number = u32::try_from(at.0 / BLOCK_MS).unwrap_or(u32::MAX);
+        let block_number = block_number(at);
         let block = self.samples.entry(block_number).or_default();
         block.push((at, counts));
         context.put(keys::pool_samples(pool.account, pool.key, block_number), block);
@@ -257,6 +301,14 @@ impl AutoscaleState {
         // Drop at most two blocks, so that a pool whose formula is removed loses its history
         // gradually.
         for _ in 0..2 {
+            // Omitted samples repeat the last one of the oldest block, up to the next block.
+            let next = self.samples.keys().nth(1);
+            let is_repeated =
+                next.is_some_and(|next| next.saturating_add(blocks_to_keep) > block_number);
+            if is_repeated && self.omits_samples(context.version) {
+                return;
+            }
+
             let Some(oldest) = self.samples.first_entry() else { return };
             if oldest.key().saturating_add(blocks_to_keep) >= block_number {
                 return;
@@ -346,6 +398,11 @@ impl Cluster {
             },
         };
 
+        if pool.scaling.omits_samples(context.version) {
+            pool.scaling.store_omitted_samples(context, &pool.record);
+        }
+
+        let scaling = &mut pool.scaling.record;
         // Giving an interval restarts the evaluation schedule, even if the interval is unchanged.
         if scaling.settings.is_none() || change.interval_ms.is_some() {
             scaling.since = context.now;
@@ -475,8 +532,25 @@ impl Cluster {
 
     /// The stored samples of a pool.
     pub fn pool_history(&self, pool: PoolKey) -> PoolSampleHistory {
-        let blocks = self.pools.get(&pool).map(|pool| pool.scaling.samples.values());
-        PoolSampleHistory(blocks.into_iter().flatten().flatten().copied().collect())
+        self.pools.get(&pool).map(|pool| pool.scaling.history()).unwrap_or_default()
+    }
+
+    /// Like [`Cluster::pool_history`], with the samples that were omitted until `now`.
+    pub fn pool_history_until(&self, pool: PoolKey, now: Timestamp) -> PoolSampleHistory {
+        let history = self.pool_history(pool);
+        let omits_samples = |pool: &IndexedPool| pool.scaling.omits_samples(self.version());
+        if self.pools.get(&pool).is_some_and(omits_samples) {
+            return history.filled_until(now);
+        }
+        history
+    }
+
+    /// Whether a sample with these counts has to be stored.
+    pub(crate) fn needs_sample(&self, pool: PoolKey, counts: &PoolCounts) -> bool {
+        self.pools.get(&pool).is_some_and(|pool| {
+            let is_unchanged = pool.scaling.last_sample().is_some_and(|(_, last)| last == counts);
+            !(is_unchanged && pool.scaling.omits_samples(self.version()))
+        })
     }
 
     /// Pools whose formula is to be evaluated now.

@@ -1,6 +1,7 @@
 //! Pools that are scaled by a formula (`autoscale.md` §1, §9, §13), as far as the core decides it.
 
 use crate::autoscale::{SampleSource, SampledMetric, Targets};
+use crate::leader::scaling::sample_commands;
 use crate::state::autoscale::{PoolCounts, ScalingChange, ScalingError, ScalingRun, TaskSums};
 use crate::state::command::{Action, Precondition};
 use crate::state::keys::{self, StoreTable};
@@ -243,6 +244,49 @@ fn spec_a_samples_count_what_a_pool_has_to_do() {
     w.disable("j", DisableTasks::Wait).unwrap();
     w.pass_ms(30_000);
     assert_eq!(sample(&mut w).active, 0, "tasks of a disabled job wait for it");
+}
+
+/// Samples as the leader does for this many half minutes, and returns the number of commands.
+fn sample_for(w: &mut World, half_minutes: usize) -> usize {
+    let mut count = 0;
+    for _ in 0..half_minutes {
+        w.pass_ms(30_000);
+        let mut sums = TaskSums::default();
+        w.cluster.count_tasks(None, &mut sums);
+        for action in sample_commands(&w.cluster, &sums, None) {
+            w.ok(action);
+            count += 1;
+        }
+    }
+    count
+}
+
+#[test]
+fn an_unchanged_pool_without_a_formula_stores_no_samples_and_still_has_its_history() {
+    let mut w = World::new();
+    w.ok(Action::PoolAdd { spec: Box::new(pool_spec("p", 0, 1)) });
+    let key = w.pool_key("p");
+    let last_hour = |w: &World| {
+        let samples = w.cluster.pool_history_until(key, w.now).0;
+        let recent = samples.iter().filter(|(at, _)| w.now.since_ms(*at) < 60 * MINUTE);
+        Vec::from_iter(recent.map(|(_, counts)| counts.active))
+    };
+
+    assert_eq!(sample_for(&mut w, 600), 1);
+    assert_eq!(last_hour(&w), [0; 120]);
+
+    // A change drops old samples, but not the one that is repeated up to it.
+    w.pass_ms(30_000);
+    w.ok(Action::PoolsSampled {
+        samples: vec![(key, PoolCounts { active: 7, ..PoolCounts::default() })],
+    });
+    assert_eq!(sample_for(&mut w, 1), 1);
+    let expected = [&[0; 118][..], &[7, 0]].concat();
+    assert_eq!(last_hour(&w), expected);
+
+    change(&mut w, Some("$TargetDedicatedNodes=0"), None).unwrap();
+    assert_eq!(last_hour(&w), expected, "a new formula sees no gap");
+    assert_eq!(sample_for(&mut w, 10), 10);
 }
 
 #[test]
