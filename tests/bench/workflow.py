@@ -16,7 +16,7 @@ import sys
 import tempfile
 import time
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from datetime import datetime
@@ -24,6 +24,7 @@ from itertools import pairwise
 from pathlib import Path
 from unittest import mock
 
+from blobs import Blobs, Container
 from delayed_link import delayed
 from dispatch import ControlGroup
 from harness import task_costs
@@ -39,7 +40,10 @@ ROUND_TRIP_MS = 50
 DISTANT_TASKS = 12
 #: The application is `dd`. An output that equalled its input would need no new chunk.
 TASK_ARGUMENTS = ["if={}.in", "of={}.out", "conv=swab", "status=none"]
-PARTS = ["steps", "three-coordinators", "distant", "large", "resume", "stored", "costs", "make"]
+STORED_ARGUMENTS = ["if={}", "of={.}.out", "conv=swab", "status=none"]
+#: Azure's limit for one request.
+TASKS_PER_REQUEST = 100
+PARTS = ["steps", "three-coordinators", "distant", "large", "resume", "stored", "other-clients", "costs", "make"]
 SNAKEFILE = """
 rule all:
     input: expand("{name}.out", name=glob_wildcards("{name,[0-9]+}.in").name)
@@ -135,6 +139,27 @@ class User:
         options = f"--pool bench --id swap --array 1-{count} --input inputs/{{}}.in --store *.out".split()
         self.lote("job", "submit", *options, "--", application, *TASK_ARGUMENTS)
 
+    def add_azure_tasks(self, count: int) -> None:
+        blobs = Blobs(self.coordinator.endpoints())
+        inputs = Container(blobs, blobs.service.get_container_client("inputs"))
+        destination = {"container": {"containerUrl": Container(blobs, blobs.service.create_container("outputs")).url()}}
+
+        def task(number: int) -> dict:
+            output = {"filePattern": f"{number}.out", "destination": destination}
+            return {
+                "id": str(number),
+                "commandLine": " ".join([shutil.which("dd"), *TASK_ARGUMENTS]).replace("{}", str(number)),
+                "resourceFiles": [{"httpUrl": inputs.blob_url(f"{number}.in"), "filePath": f"{number}.in"}],
+                "outputFiles": [output | {"uploadOptions": {"uploadCondition": "tasksuccess"}}],
+            }
+
+        self.batch.send("POST", "/jobs", body={"id": "swap", "poolInfo": {"poolId": "bench"}}).expect(201)
+        for first in range(1, count + 1, TASKS_PER_REQUEST):
+            numbers = range(first, min(first + TASKS_PER_REQUEST, count + 1))
+            self.batch.send("POST", "/jobs/swap/addtaskcollection", body={"value": list(map(task, numbers))}).expect(
+                200
+            )
+
     def wait_for_tasks(self, count: int) -> None:
         def have_ended() -> bool:
             counts = self.get("/jobs/swap/taskcounts")["taskCounts"]
@@ -158,6 +183,10 @@ class Bench:
     def new_folder(self) -> Path:
         """Small files stay until the bench ends, because ext4 creates files slowly after many were deleted."""
         return Path(tempfile.mkdtemp(dir=self.folder))
+
+    def builds_of_turn(self, turn: int) -> list[str]:
+        """Each build is first in turn, because the first one meets what the baseline has left on the disk."""
+        return list(reversed(self.programs) if turn % 2 else self.programs)
 
     def new_inputs(self, count: int) -> Path:
         inputs = self.new_folder()
@@ -183,10 +212,10 @@ class Bench:
         tasks = f"submit the job, and run its {count} tasks in two slots"
         download = "download the results"
 
-        for _ in range(self.turns):
+        for turn in range(self.turns):
             inputs = self.new_inputs(count)
             results = {build: self.new_folder() for build in self.programs}
-            for build in self.programs:
+            for build in self.builds_of_turn(turn):
                 with self.cluster(build, coordinators) as user:
                     with timing(upload, build):
                         user.lote("storage", "cp", inputs, "lote:inputs")
@@ -290,29 +319,57 @@ class Bench:
             with self.figures.timing(step, "this build"):
                 user.lote(*make)
 
-    def stored_job(self, count: int) -> None:
-        step = f"run {count} tasks of a stored job in two slots"
+    def stored_job(self, count: int, coordinators: int) -> None:
         files = ["--each", "lote:inputs/", "--store", "{.}.out", "--store-in", "lote:outputs"]
-        command = [shutil.which("dd"), "if={}", "of={.}.out", "conv=swab", "status=none"]
+        command = [shutil.which("dd"), *STORED_ARGUMENTS]
 
-        for _ in range(self.turns):
+        def submit(user: User) -> None:
+            user.lote("submit", "-n", "--wait", "--pool", "bench", *files, "--", *command)
+
+        step = f"run {count} tasks of a stored job in two slots (coordinators: {coordinators})"
+        self.small_tasks(step, count, submit, coordinators=coordinators)
+
+    def make_stage(self, count: int) -> None:
+        def make(user: User) -> None:
+            line = " ".join([shutil.which("dd"), *STORED_ARGUMENTS])
+            user.lote("make", "swap", "--pool", "bench", "--each", "lote:inputs/", "--store", "{.}.out", line)
+
+        self.small_tasks(f"run {count} tasks of `lote make` in two slots", count, make, shell=True)
+
+    def azure_job(self, count: int) -> None:
+        def submit(user: User) -> None:
+            user.add_azure_tasks(count)
+            user.wait_for_tasks(count)
+
+        self.small_tasks(f"add {count} tasks through Azure's API, and run them in two slots", count, submit)
+
+    def small_tasks(
+        self, step: str, count: int, run_job: Callable[[User], None], coordinators: int = 1, shell: bool = False
+    ) -> None:
+        """Times a job over `lote:inputs`, beside `xargs` with or without a shell for each command."""
+        command = [shutil.which("dd"), *TASK_ARGUMENTS]
+        if shell:
+            command = [shutil.which("bash"), "-c", " ".join(command)]
+
+        for turn in range(self.turns):
             inputs = self.new_inputs(count)
-            for build in self.programs:
-                with self.cluster(build) as user:
+            for build in self.builds_of_turn(turn):
+                with self.cluster(build, coordinators) as user:
                     user.lote("storage", "cp", inputs, "lote:inputs")
                     user.lote("pool", "create", "bench", "--nodes", "1", "--slots", "2", "--wait")
                     with self.figures.timing(step, build):
-                        user.lote("submit", "-n", "--wait", "--pool", "bench", *files, "--", *command)
+                        run_job(user)
 
             numbers = "\n".join(str(number) for number in range(1, count + 1))
-            with self.figures.timing(step, "xargs -P2"):
-                run("xargs", "-P2", "-I{}", command[0], *TASK_ARGUMENTS, cwd=inputs, input=numbers, env={})
+            with self.figures.timing(step, "xargs -P2 bash -c" if shell else "xargs -P2"):
+                run("xargs", "-P2", "-I{}", *command, cwd=inputs, input=numbers, env={})
 
     def print_costs(self) -> None:
         for build, program in self.programs.items():
             with mock.patch.dict(os.environ, LOTE_BIN=str(program)), task_costs.counted_queue() as queue:
                 for kind in task_costs.KINDS:
                     counts = queue.count_calls(kind) | queue.count_wake_ups(kind)
+                    counts["µs of the servers' CPU time"] = queue.measure_cpu_us(kind)
                     print(f"  {build}, {kind}: " + ", ".join(f"{count} {name}" for name, count in counts.items()))
 
     def local_stage(self, user: User, count: int) -> None:
@@ -424,7 +481,12 @@ def run_part(bench: Bench, part: str, arguments: argparse.Namespace) -> None:
         bench.resume(arguments.files, arguments.snakemake)
     elif part == "stored":
         print("a stored job with an input and a result for each task")
-        bench.stored_job(arguments.tasks)
+        for coordinators in (1, 3):
+            bench.stored_job(arguments.tasks, coordinators)
+    elif part == "other-clients":
+        print("the same tasks from `lote make` and from Azure's API")
+        bench.make_stage(arguments.tasks)
+        bench.azure_job(arguments.tasks)
     elif part == "costs":
         print("what one task costs the queue, without files and with them")
         bench.print_costs()

@@ -11,6 +11,7 @@ import os
 import re
 import shutil
 import subprocess
+import time
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -30,6 +31,8 @@ MESSAGES = "messages on sockets"
 THREAD_KINDS = "kinds of thread woken"
 WAKE_UPS = "wake-ups"
 
+#: With a process id, this makes the clock that `clock_getcpuclockid` returns.
+PROCESS_CPU_CLOCK = 2
 SYNC_CALLS = {"fsync", "fdatasync", "syncfs"}
 SEND_CALLS = {"sendto", "sendmsg", "writev"}
 #: With one job that has no `lote:` paths, and one that has, both run this program.
@@ -89,6 +92,17 @@ class CountedQueue:
         assert len(intervals) == TASKS - 1, f"{len(intervals) + 1} starts were traced"
         names = (FILES_MADE, PATH_CALLS, SYNCS, MESSAGES)
         return {name: lower_quartile([interval[name] for interval in intervals]) for name in names}
+
+    def measure_cpu_us(self, kind: str) -> int:
+        """The mean CPU time of the servers for one task, with the job's own costs."""
+
+        def used_ns() -> int:
+            # Unlike the sum of its threads, a process's clock includes the threads that have ended.
+            return sum(time.clock_gettime_ns((~pid << 3) | PROCESS_CPU_CLOCK) for pid in self.processes)
+
+        before = used_ns()
+        self.run_job(kind)
+        return (used_ns() - before) // 1_000 // TASKS
 
     def count_wake_ups(self, kind: str) -> dict[str, int]:
         record = self.cluster.home / f"threads-{self.jobs}"

@@ -16,6 +16,7 @@ use lote_types::model::{AttemptRef, FailureInfo, ResourceSource};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
+use tokio_util::sync::CancellationToken;
 
 /// A task with more inputs fetches them itself, because together they may come from other workers.
 const INPUTS_MAX: usize = 8;
@@ -63,13 +64,20 @@ pub(crate) async fn prepare_in_advance(
     let contents = host.store.read_small_inputs(urls).await;
 
     let work = Vec::from_iter(actors.iter().filter_map(|actor| actor.plan_preparation(&contents)));
-    crate::spans::spawn_blocking(move || prepare_all(work)).await.unwrap_or_default()
+
+    // If the node's actor is dropped, its successor may start these tasks in the same directories.
+    let cancel = CancellationToken::new();
+    let _cancel_on_drop = cancel.clone().drop_guard();
+    crate::spans::spawn_blocking(move || prepare_all(work, &cancel)).await.unwrap_or_default()
 }
 
 /// Blocks.
-fn prepare_all(tasks: Vec<TaskPreparation>) -> Vec<(AttemptRef, Preparation)> {
+fn prepare_all(
+    tasks: Vec<TaskPreparation>,
+    cancel: &CancellationToken,
+) -> Vec<(AttemptRef, Preparation)> {
     let mut written = Vec::new();
-    for task in tasks {
+    for task in tasks.into_iter().take_while(|_| !cancel.is_cancelled()) {
         let write = |file: &InputFile| file.write_below(&task.working_dir);
         if (task.make_directories)().is_ok() && task.inputs.iter().flatten().all(write) {
             let preparation = Preparation {
@@ -83,7 +91,8 @@ fn prepare_all(tasks: Vec<TaskPreparation>) -> Vec<(AttemptRef, Preparation)> {
     // A record of inputs waits for the next step of the file system's clock. In this order, only
     // one record of the batch does.
     let mut prepared = Vec::new();
-    for (attempt, preparation, finish) in written {
+    for (attempt, preparation, finish) in written.into_iter().take_while(|_| !cancel.is_cancelled())
+    {
         if finish.is_none_or(|finish| finish().is_ok()) {
             prepared.push((attempt, preparation));
         }
