@@ -6,6 +6,7 @@ import os
 import shlex
 
 import pytest
+from blobs import Blobs, Container
 from faulty_disk import Fault, faulty_disks
 from harness.promises import INVARIANTS_HOLD, NOTHING_IS_LOST, NOTHING_RUNS_TWICE, promise
 from harness.releases import unpack_release
@@ -15,6 +16,7 @@ from one_slot_rig import PATIENCE, OneSlot, one_slot
 __all__ = ["faulty_disks", "one_slot"]
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(420)]
 
+CORES = 2
 NAMES = [f"{number:03}" for number in range(400)]
 #: A fault comes once this many commands have started.
 EARLY = 60
@@ -36,9 +38,9 @@ class SmallTasks:
         rig.lote("storage cp ./small lote:small")
         rig.log.touch()
 
-        # The second word is the number of task directories, which includes those of waiting tasks.
-        lock = f"exec 9>>{rig.folder}/lock; flock -n 9 || echo {{}} >>{self.overlaps}"
-        script = f"{lock}; set -- ../../*; echo {{}} $# >>{rig.log}; exec cp {{}} {{}}.out"
+        # The second word is the number of inputs on the node, which includes those of waiting tasks.
+        lock = f"exec 9>>{rig.folder}/lock$LOTE_SLOT; flock -n 9 || echo {{}} >>{self.overlaps}"
+        script = f"{lock}; set -- ../../*/wd/???; echo {{}} $# >>{rig.log}; exec cp {{}} {{}}.out"
         files = "--each lote:small/ --store {}.out --store-in lote:copies"
         rig.lote(f"submit -n --id j {files} {options} --shell {shlex.quote(script)}")
         wait_for("the first tasks", lambda: len(self.started()) >= EARLY, PATIENCE, interval=0.01)
@@ -48,7 +50,7 @@ class SmallTasks:
 
     def was_any_prepared(self) -> bool:
         counts = self.rig.log.read_text().split()[1::2]
-        return any(int(count) > position for position, count in enumerate(counts, start=1))
+        return any(int(count) > position + CORES for position, count in enumerate(counts, start=1))
 
     def check(self) -> None:
         self.rig.lote("wait j")
@@ -58,6 +60,7 @@ class SmallTasks:
             assert {path.stem: path.read_bytes() for path in (self.rig.folder / "copies").iterdir()} == self.inputs
         with promise(INVARIANTS_HOLD):
             assert not self.overlaps.exists()
+            assert len(list(self.rig.folder.glob("lock*"))) == CORES
 
     def check_each_ran_once(self) -> None:
         self.check()
@@ -65,29 +68,42 @@ class SmallTasks:
             assert sorted(self.started()) == NAMES
 
 
-@pytest.mark.parametrize("pool", ["--machines", "--nodes 1"])
-def test_prepared_tasks_run_once_and_store_their_results(one_slot, pool):
-    tasks = SmallTasks(one_slot(pool))
+def test_prepared_tasks_run_once_and_store_their_results(one_slot):
+    tasks = SmallTasks(one_slot(cores=CORES))
     tasks.check_each_ran_once()
     assert tasks.was_any_prepared()
 
 
 def test_a_cancelled_job_leaves_no_directory_of_a_task_that_never_ran(one_slot):
-    tasks = SmallTasks(one_slot())
+    tasks = SmallTasks(one_slot(cores=CORES))
     tasks.rig.lote("cancel j")
     tasks.rig.lote("run -n --pool main true")
 
     def directory_count() -> int:
         return len(list(tasks.rig.worker.data_dir.glob("nodes/*/root/workitems/j/*/*")))
 
-    # The cancellation may have killed one command before it wrote its line.
-    wait_for("the removal", lambda: directory_count() <= len(tasks.started()) + 1, PATIENCE)
+    # The cancellation may have killed commands before they wrote their lines.
+    wait_for("the removal", lambda: directory_count() <= len(tasks.started()) + CORES, PATIENCE)
     assert len(tasks.started()) < len(NAMES)
+
+
+def test_tasks_that_run_one_at_a_time_read_the_latest_input(one_slot):
+    rig = one_slot()
+    rig.lote("storage cp ./inputs/1 lote:state/best")
+    [coordinator] = rig.cluster.running()
+    blobs = Blobs(coordinator.endpoints())
+    url = Container(blobs, blobs.service.get_container_client("state")).blob_url("best", "w")
+    put = f"curl -sSf -X PUT -H x-ms-blob-type:BlockBlob -d 2 '{url}'"
+
+    script = f"echo {{}} $(cat best) >>{rig.log}; [ {{}} != 100 ] || {put}; touch {{}}.out"
+    rig.lote(f"submit -n --wait --array 1-300 --input lote:state/best --store {{}}.out --shell {shlex.quote(script)}")
+    values = dict(line.split() for line in rig.log.read_text().splitlines())
+    assert set(list(values.values())[list(values).index("100") + 1 :]) == {"2"}
 
 
 @pytest.mark.parametrize("options", ["", "--no-requeue"])
 def test_a_killed_worker(one_slot, options):
-    tasks = SmallTasks(one_slot(), options)
+    tasks = SmallTasks(one_slot(cores=CORES), options)
     tasks.rig.worker.kill()
     tasks.rig.worker.start()
     tasks.check_each_ran_once()
@@ -95,19 +111,19 @@ def test_a_killed_worker(one_slot, options):
 
 
 def test_a_killed_keeper(one_slot):
-    tasks = SmallTasks(one_slot())
+    tasks = SmallTasks(one_slot(cores=CORES))
     tasks.rig.worker.kill_keeper()
     tasks.check()
 
 
 def test_a_lost_leader(one_slot):
-    tasks = SmallTasks(one_slot(coordinators=3))
+    tasks = SmallTasks(one_slot(coordinators=3, cores=CORES))
     tasks.rig.cluster.leader().kill()
     tasks.check_each_ran_once()
 
 
 def test_a_hung_disk(one_slot, faulty_disks):
-    rig = one_slot()
+    rig = one_slot(cores=CORES)
     rig.worker.crash()
     disk = faulty_disks(rig.worker.data_dir)
     rig.worker.start()
@@ -120,7 +136,7 @@ def test_a_hung_disk(one_slot, faulty_disks):
 
 
 def test_a_power_cut_keeps_the_result_of_each_task_that_has_succeeded(one_slot, faulty_disks):
-    rig = one_slot()
+    rig = one_slot(cores=CORES)
     [coordinator] = rig.cluster.running()
     coordinator.stop()
     disk = faulty_disks(coordinator.data_dir)
@@ -141,7 +157,7 @@ def test_a_power_cut_keeps_the_result_of_each_task_that_has_succeeded(one_slot, 
 
 
 def test_the_worker_and_the_keeper_of_version_17(one_slot, folder):
-    rig = one_slot()
+    rig = one_slot(cores=CORES)
     rig.worker.crash()
     rig.worker.program = unpack_release("2086a74e", folder)
     rig.worker.start()

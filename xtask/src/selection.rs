@@ -48,7 +48,7 @@ pub const SHORT_CLUSTER_TESTS: &[&str] = &[
 /// They run one at a time.
 pub const CI_CLUSTER_TESTS_ALONE: &[&str] = &[
     "test_user_isolation.py",
-    "test_small_tasks.py::test_prepared_tasks_run_once_and_store_their_results[--machines]",
+    "test_small_tasks.py::test_prepared_tasks_run_once_and_store_their_results",
     "test_disk.py::test_the_only_disk_is_full",
     "test_kills.py::test_any_process_is_killed_at_random[3-4-10]",
     "test_upgrade.py::test_upgrade_from_the_last_release_under_load[2086a74e]",

@@ -567,9 +567,11 @@ impl NodeMachine {
             effects.push(NodeEffect::Forget(vec![attempt]));
         } else {
             let outcome = self.reboots.explain(outcome);
+            let has_succeeded = outcome == AttemptOutcome::Exited { exit_code: 0, upload: None };
             let end = AttemptEnd { at: ended.time.max(running.started.time), outcome };
             let started = (!running.is_start_deferred).then_some(running.started.time);
-            self.report(AttemptReport { attempt, started, end: Some(end) });
+            let report = AttemptReport { attempt, started, end: Some(end) };
+            if has_succeeded { self.report(report) } else { self.report_failure(now, report) }
         }
 
         if survivors > 0 && self.phase != NodePhase::Unusable {
@@ -691,6 +693,7 @@ impl NodeMachine {
     /// Finishes a step: starts the queued tasks that fit, sends the reports that are due, and asks
     /// for more tasks.
     fn finish_step(&mut self, now: HostTime, mut effects: Vec<NodeEffect>) -> Vec<NodeEffect> {
+        self.release_failures();
         self.discard_preparations(&mut effects);
         self.start_queued(now, &mut effects);
         while self.free_offered_slots(now, &mut effects) {

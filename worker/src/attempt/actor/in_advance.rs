@@ -111,19 +111,29 @@ impl InputFile {
 
 impl AttemptActor {
     pub(crate) fn use_preparation(&mut self, preparation: Preparation) {
+        // A task may clean up after earlier ones, by removing the directories beside its own.
+        if !self.directories.working().is_dir() {
+            return;
+        }
+
         self.lacks_home.get_or_init(|| preparation.lacks_home);
         self.preparation = Some(preparation);
     }
 
-    /// The URLs of all inputs, if they may be fetched early. The leader allows that only in a
-    /// stored job, where the stamp of a result names the bytes that were read.
+    /// The URLs of all inputs, if they may be fetched early.
     fn early_urls(&self) -> Option<Vec<&str>> {
-        let files = self.resource_files();
-        let is_allowed = plan::may_free_slots(&self.host, &self.subject);
-        if !is_allowed || files.len() > INPUTS_MAX || self.subject.has_tree() {
+        // Only a stamp can show later that a result was made from an outdated input.
+        let is_stamped = !self.subject.expected_contents().is_empty();
+        // Tasks that run one at a time may pass their state on through a stored file.
+        let runs_beside_others = self.concurrent_task_count() > 1;
+        if !(is_stamped && runs_beside_others && plan::may_free_slots(&self.host, &self.subject)) {
             return None;
         }
 
+        let files = self.resource_files();
+        if files.len() > INPUTS_MAX || self.subject.has_tree() {
+            return None;
+        }
         files.iter().map(|file| url_of(&file.source)).collect()
     }
 

@@ -64,7 +64,7 @@ impl AttemptActor {
     }
 
     /// How many tasks like this one the node runs at a time.
-    fn concurrent_task_count(&self) -> u32 {
+    pub(super) fn concurrent_task_count(&self) -> u32 {
         let AttemptSubject::Task(work) = &self.subject else { return 1 };
         let by_slots = self.node.grant.slots / work.launch.slots.max(1);
         fitting_count(&work.launch.grant.resources, &self.host.machine.has(), by_slots)

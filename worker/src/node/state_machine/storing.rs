@@ -8,7 +8,8 @@
 //! Short tasks that were prepared in advance are an exception. Their small results travel in
 //! batches, so more of them may store. The leader has not heard of their starts, so it need not
 //! hear of their freed slots either, unless the upload takes long. Such an attempt is reported to
-//! have ended when it freed its slots, so that its owner is charged for nothing else.
+//! have ended when it freed its slots, so that its owner is charged for nothing else. The failure
+//! of a later task is reported after it, because a failure may end the job.
 //!
 //! A node may serve as a queue in which each job reads the results of the previous one, so the
 //! leader lets a job's last task keep its slots. The next job also has to wait for the earlier
@@ -21,7 +22,7 @@ use super::{NodeEffect, NodeMachine, RunningAttempt, SHORT_TASK_MS};
 use crate::attempt::assigned_attempt::AssignedAttempt;
 use crate::machine::clock::HostTime;
 use lote_types::model::{AttemptRef, NodeKey};
-use lote_types::protocol::host::HostMessage;
+use lote_types::protocol::host::{AttemptReport, HostMessage};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// While an attempt has stored for this long, the link is too slow to gain from further ones.
@@ -41,6 +42,8 @@ pub(super) struct StoringAttempts {
     before_last_task: BTreeSet<AttemptRef>,
     /// Those among them of which the leader has heard nothing, each with the time of its release.
     unreported: BTreeMap<AttemptRef, HostTime>,
+    /// The failures that wait for earlier such attempts, each with its time, the oldest first.
+    held_failures: VecDeque<(u64, AttemptReport)>,
 }
 
 impl StoringAttempts {
@@ -163,6 +166,21 @@ impl NodeMachine {
         self.slots_held -= u32::from(slots);
     }
 
+    pub(super) fn report_failure(&mut self, now: HostTime, report: AttemptReport) {
+        self.unacknowledged.insert(report.attempt, report.clone());
+        self.storing.held_failures.push_back((now.ms, report));
+    }
+
+    pub(super) fn release_failures(&mut self) {
+        let StoringAttempts { unreported, held_failures, .. } = &mut self.storing;
+        let is_due = |(failed_ms, _): &mut (u64, AttemptReport)| {
+            unreported.values().all(|since| since.ms > *failed_ms)
+        };
+        while let Some((_, report)) = held_failures.pop_front_if(is_due) {
+            self.pending.push(report);
+        }
+    }
+
     pub(super) fn report_slow_storing(&mut self, now: HostTime, effects: &mut Vec<NodeEffect>) {
         let is_due = |_: &AttemptRef, since: &mut HostTime| since.ms + UNREPORTED_MAX_MS <= now.ms;
         for (attempt, _) in self.storing.unreported.extract_if(.., is_due) {
@@ -174,6 +192,7 @@ impl NodeMachine {
     /// Tells the leader of a new session which attempts hold no slots.
     pub(super) fn repeat_storing_reports(&mut self, effects: &mut Vec<NodeEffect>) {
         self.storing.unreported.clear();
+        self.release_failures();
         for attempt in self.storing.freed.keys() {
             let Some(running) = self.running.get(attempt) else { continue };
             effects.extend(storing_report(self.grant.node, *attempt, running));

@@ -141,6 +141,17 @@ fn a_short_task_frees_its_slot_unreported_and_ends_at_that_moment() {
 }
 
 #[test]
+fn a_failure_is_reported_after_the_earlier_tasks_that_still_store() {
+    let mut bench = with_prepared_tasks(4);
+    bench.offers(10, 2, &["start 3"]);
+
+    let fail = |m: &mut NodeMachine, now| m.on_attempt_ended(now, attempt(3), exited(1), 0);
+    bench.check_attempts(15, fail, &["start 4"]);
+    bench.offers(20, 4, &[]);
+    bench.has_stored(50, 2, &["report 2=0 3=1"]);
+}
+
+#[test]
 fn a_slow_link_holds_back_short_tasks_too() {
     let mut bench = with_prepared_tasks(40);
     let batch = bench.begin_batch();
