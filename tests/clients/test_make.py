@@ -243,6 +243,21 @@ def test_a_lost_result_is_made_again(own_cluster, tmp_path):
     assert user.files("rare@@") == {"out": "euqinu\n"}
 
 
+def test_two_folders_that_begin_one_name_at_once_never_get_each_others_results(user):
+    for turn in range(4):
+        folders = [user.folder / f"{letter}{turn}" for letter in "ab"]
+        for folder in folders:
+            user.start_shell(
+                f"mkdir -p {folder}/in; for n in 1 2 3 4; do echo {folder.name} >{folder}/in/$n; done"
+            ).wait(60)
+
+        make = f"lote make twin{turn}-@@ --each in/ --store {{}}.out --store-in ./out 'cp {{}} {{}}.out'"
+        commands = [user.start_shell(f"cd {folder}; {make}") for folder in folders]
+        for folder, command in zip(folders, commands, strict=True):
+            if command.wait(120) == 0:
+                assert [path.read_text().strip() for path in folder.glob("out/in/*")] == [folder.name] * 4
+
+
 def test_a_stage_keeps_its_locale_and_notices_its_programs(ann):
     ann("lote up --detach")
     stage = "lote make numbers --array 1-%d --store-in ./out --store {} 'echo $LANG >{}'"

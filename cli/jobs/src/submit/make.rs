@@ -81,6 +81,8 @@ pub async fn main(arguments: MakeArguments) -> anyhow::Result<ExitCode> {
     if let Some(update) = &update {
         keep_results_of_removed_inputs(&mut job, update);
     }
+    let unclaimed_mirror = update.as_ref().filter(|_| !stage.has_claimed_name());
+    let unclaimed_mirror = unclaimed_mirror.map(MirrorUpdate::contents);
     let update = update.filter(|update| !update.is_empty());
     let name_conflict = update.as_ref().and_then(|_| stage.find_name_conflict());
 
@@ -110,7 +112,8 @@ pub async fn main(arguments: MakeArguments) -> anyhow::Result<ExitCode> {
         return stage.refuse(&job, check).await;
     }
 
-    let submitted = SubmittedStage::submit(&client, &job, stage.id, pending).await?;
+    let submitted =
+        SubmittedStage::submit(&client, &job, stage.id, pending, unclaimed_mirror).await?;
     submitted.finish(&client, stage.local_folder.as_ref(), job.common.output).await
 }
 
@@ -255,6 +258,10 @@ impl<'a> Stage<'a> {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
+    }
+
+    fn has_claimed_name(&self) -> bool {
+        self.setup.as_ref().is_some_and(|setup| setup.origin.as_ref() == Some(&self.origin))
     }
 
     /// Only the place to which the stage's name belongs may change its mirror.

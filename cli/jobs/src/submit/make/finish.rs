@@ -1,6 +1,7 @@
 //! Submits a stage whose plan has no problem, and follows it to its checked and delivered results.
 
 use super::deliver::LocalFolder;
+use super::mirror::MirrorContents;
 use super::outcome::MakeOutcome;
 use super::{moves, shell_line};
 use crate::follow::progress::{EndedJob, INTERRUPTED_EXIT_CODE};
@@ -39,6 +40,8 @@ pub(super) struct SubmittedStage {
     awaited: Option<BTreeSet<Digest>>,
     /// Whether a failure should point out that the tasks lack the user's variables.
     explains_variables: bool,
+    /// The local inputs, if another folder's command could have replaced their copies.
+    unclaimed_mirror: Option<MirrorContents>,
 }
 
 impl SubmittedStage {
@@ -47,6 +50,7 @@ impl SubmittedStage {
         job: &ResolvedJob<'_>,
         stage: StageId,
         mut pending: PendingJob,
+        unclaimed_mirror: Option<MirrorContents>,
     ) -> anyhow::Result<SubmittedStage> {
         let planned = &mut pending.planned;
         let moves = planned.plan.moves.take();
@@ -84,6 +88,7 @@ impl SubmittedStage {
             tasks,
             awaited,
             explains_variables: lacks_variables && !is_first_run,
+            unclaimed_mirror,
         })
     }
 
@@ -136,6 +141,12 @@ impl SubmittedStage {
             None => None,
         };
         let check = self.check(client).await?;
+        if let Some(mirror) = &self.unclaimed_mirror
+            && ended.has_succeeded()
+            && check.problems.is_empty()
+        {
+            mirror.check(client, &self.job).await?;
+        }
 
         let mut outcome = MakeOutcome::ended(self.job, results.to_string(), ended, check);
         if let Some((delivery, folder)) = delivery.zip(local_folder)

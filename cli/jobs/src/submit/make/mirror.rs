@@ -11,7 +11,7 @@ use lote_api::job_files::count_files;
 use lote_api::stored_jobs::resume::RunReason;
 use lote_api::stored_jobs::stage_setup::StageSetup;
 use lote_client::outage_retry::with_retries;
-use lote_client::{Client, FileTransfers};
+use lote_client::{BlobFingerprint, Client, FileTransfers};
 use lote_terminal::note;
 use lote_terminal::output::one_line;
 use lote_types::spec::stored_job::{InputPath, is_folder};
@@ -24,9 +24,36 @@ pub(super) struct MirrorUpdate {
     container: String,
     /// The names of all local inputs.
     pub files: BTreeSet<String>,
+    /// The content of each of them, in the same order.
+    contents: Vec<BlobFingerprint>,
     uploads: BTreeMap<String, Upload>,
     /// The copies whose originals are no longer inputs.
     extra: BTreeSet<String>,
+}
+
+/// What a mirror holds after an update.
+pub(super) struct MirrorContents {
+    container: String,
+    files: BTreeMap<String, BlobFingerprint>,
+}
+
+impl MirrorContents {
+    /// Fails if another command has changed the mirror. That is possible until a submission has
+    /// claimed the stage's name, and the results would then be made from that command's inputs.
+    pub async fn check(&self, client: &Client, job: &str) -> anyhow::Result<()> {
+        let listing = with_retries(|| client.intact_blobs_from(&self.container, "")).await;
+        let copies = listing.context("could not list the inputs' copies")?.unwrap_or_default();
+
+        let is_unchanged = |(name, content): (&String, &BlobFingerprint)| {
+            copies.get(name).is_some_and(|(_, found)| found.as_ref() == Some(content))
+        };
+        ensure!(
+            copies.len() == self.files.len() && self.files.iter().all(is_unchanged),
+            "a `lote make {job}` in another folder has replaced this stage's inputs; give each \
+             folder's stage a name of its own, and repeat this command"
+        );
+        Ok(())
+    }
 }
 
 struct Upload {
@@ -67,10 +94,13 @@ impl MirrorUpdate {
         extra.retain(|name| !files.contains(name));
 
         let mut checksums = Checksums::open(job, "inputs")?;
+        let mut contents = Vec::new();
         let mut uploads = BTreeMap::new();
         for name in &files {
             let metadata = read_metadata(name)?;
             let content = checksums.of(Path::new(name), &metadata)?;
+            contents.push(content);
+
             let copy = intact.get(name);
             if copy.and_then(|(_, fingerprint)| *fingerprint) != Some(content) {
                 let stamp = file_stamp(&metadata);
@@ -81,7 +111,12 @@ impl MirrorUpdate {
             }
         }
         checksums.save();
-        Ok(MirrorUpdate { container, files, uploads, extra })
+        Ok(MirrorUpdate { container, files, contents, uploads, extra })
+    }
+
+    pub fn contents(&self) -> MirrorContents {
+        let files = self.files.iter().cloned().zip(self.contents.iter().copied()).collect();
+        MirrorContents { container: self.container.clone(), files }
     }
 
     pub fn is_empty(&self) -> bool {
