@@ -310,6 +310,17 @@ def test_a_deleted_folder_forces_a_fresh_run_after_a_failure(user):
     assert ", 4 to run" in user(seeds % "1-4")
 
 
+def test_nothing_comes_back_after_lote_submit_has_refilled_a_deleted_stage(user):
+    seeds = "make seeds@@ --store s{} --array %s 'touch s{}'"
+    user(seeds % "1-3")
+    user(seeds % "1-2")
+    user("storage rm lote:seeds@@/s1 lote:seeds@@/s2")
+
+    refill = "submit -n --id seeds@@ --store-in lote:seeds@@ --resume --wait --store s{} --array 1-2"
+    user(f"{refill} --shell 'set -eo pipefail; touch s{{}}'")
+    assert ", 1 to run" in user(seeds % "1-3")
+
+
 def test_inputs_with_one_path_are_refused(user):
     user.upload("one@@", {"a": "1"})
     user.upload("two@@", {"a": "2"})

@@ -1,5 +1,6 @@
 //! Builds the recipe of a submission from its specs, and from the job's earlier recipe. Blocks.
 
+use super::moves;
 use super::specs::{ENTRY_VARIABLE, SubmissionSpecs};
 use crate::api::error::{Code, Error};
 use crate::api::retries;
@@ -64,6 +65,8 @@ pub(super) fn build(reader: &StageReader<'_>, request: &PlanRequest) -> Result<D
     if aside_files.is_some() {
         let aside = recipe.aside.get_or_insert_default();
         aside.cutoff = aside.cutoff.max(request.local.aside_cutoff);
+    } else {
+        moves::forbid_returns(reader, &mut recipe);
     }
     for (task, division) in recipe.tasks.iter_mut().zip(&request.local.task_divisions) {
         task.division = Some(*division);

@@ -16,7 +16,7 @@ use lote_api::stored_jobs::aside::{
     MOVES_MAX, MoveEvidence, MoveKind, MovePlan, MoveRequest, ResultMove, named_results, plan_moves,
 };
 use lote_api::stored_jobs::plan::PlanRequest;
-use lote_api::stored_jobs::recipe::StageId;
+use lote_api::stored_jobs::recipe::{Recipe, StageId};
 use lote_api::stored_jobs::results::ResultIndex;
 use lote_api::stored_jobs::resume::ResumePlan;
 use lote_api::stored_jobs::state::Verdict;
@@ -44,8 +44,7 @@ pub(super) fn plan(
     // Only unsuccessful tasks explain an empty folder. Otherwise the user has deleted the results.
     let is_emptied = verdict.files.is_empty()
         && (request.next_run.is_none() || reader.has_successful_task(&recipe.job.id));
-    let files = aside_files.iter().flat_map(|(_, task)| task.all());
-    let newest = files.map(|file| file.serial).max();
+    let newest = newest_serial(aside_files);
     let mut cutoff = recipe.aside.as_ref()?.cutoff;
     if is_emptied {
         cutoff = cutoff.max(newest.unwrap_or(0));
@@ -70,6 +69,19 @@ pub(super) fn plan(
         has_files_aside: newest.is_some(),
         cutoff,
     })
+}
+
+/// For a submission that moves nothing. It may refill a stage whose results the user has deleted,
+/// which `lote make` could then no longer see. So what is set aside now never comes back. Blocks.
+pub(super) fn forbid_returns(reader: &StageReader<'_>, recipe: &mut Recipe) {
+    let folder = AsideFolder::of(&StageId::of(&recipe.job), reader.caller.person.as_ref());
+    if let (Some(aside), Some(folder)) = (&mut recipe.aside, folder) {
+        aside.cutoff = aside.cutoff.max(newest_serial(&folder.read(reader).index).unwrap_or(0));
+    }
+}
+
+fn newest_serial(files: &ResultIndex) -> Option<u64> {
+    files.iter().flat_map(|(_, task)| task.all()).map(|file| file.serial).max()
 }
 
 pub(super) async fn post(
