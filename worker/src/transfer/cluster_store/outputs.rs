@@ -1,6 +1,6 @@
-//! Uploads a file as a blob. A small file is sent from memory, in a batch (`small_outputs`). A larger
-//! one streams from its file, and the coordinator gets the chunks that it lacks. So a later try
-//! resumes, and a result needs its size on the disk only once.
+//! Uploads a file as a blob. A small file is sent from memory, in a batch (`small_outputs`). A
+//! larger one streams from its file, and the coordinator gets the chunks that it lacks. So a later
+//! try resumes, and a result needs its size on the disk only once.
 //!
 //! A coordinator that is busy or full is passed over. For a while after such a refusal, uploads ask
 //! for room first, so that a result which does not fit is not sent again and again.

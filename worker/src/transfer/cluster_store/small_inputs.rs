@@ -18,7 +18,7 @@ use std::time::Duration;
 
 /// The number of files in memory, which take at most 8 MiB.
 const FILES_MAX: usize = 128;
-/// The time limit for reading the inputs of queued tasks, which cannot start meanwhile.
+/// The time limit for reading the inputs of queued tasks. They cannot start during the read.
 const BATCH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A small or empty file in memory.

@@ -108,7 +108,7 @@ impl ClusterStore {
         for WaitingOutput { upload, departure, answer } in
             batch.outputs.lock().take().unwrap_or_default()
         {
-            // An attempt that was cancelled meanwhile stores nothing.
+            // An attempt that was cancelled while the batch waited stores nothing.
             if !departure.is_closed() {
                 uploads.push(upload);
                 answers.push(answer);
