@@ -21,7 +21,7 @@ WRITERS = {
     "tee": f"seq {LINES} | tee >(gzip -9 | gunzip >out) >/dev/null",
     "sort": f"seq {LINES} | tee >(sort -r -o out) >/dev/null",
     "sleeps-first": f"seq 1000 > >(exec >out; sleep 2; cat; seq 1001 {LINES})",
-    "opens-late": f"seq 1000 > >(cat >/dev/null; sleep 1; seq {LINES} >out)",
+    "opens-late": f"seq 1000 > >(cat >/dev/null; seq 50000000 | md5sum; seq {LINES} >out)",
     "fifo": f"mkfifo f; sort -r <f >out & seq {LINES} >f",
     "no-wait": f"seq {LINES} >in; sort -R in >out &",
     "no-wait-in-a-pipe": f"seq {LINES} | sort -R >out &",
@@ -60,6 +60,13 @@ def test_a_daemon_is_stopped_without_a_warning(user: User, daemon: str):
     assert "background process" not in said and user.files("stage@@") == {"out": "done\n"}
     usage = user.show("stage@@").get("usage") or {}
     assert usage.get("runMs", 0) < BOUND_MS
+
+
+def test_a_watchdog_that_has_inherited_a_pipe_leaves_the_result_alone(user: User):
+    watchdog = "(touch ready; sleep 4; echo timeout >out) &"
+    make(user, f"echo done | while read word; do {watchdog} {AWAIT_READY}; echo $word >out; done")
+
+    assert user.files("stage@@") == {"out": "done\n"}
 
 
 def test_a_monitor_with_a_stored_log_gets_a_warning(user: User):

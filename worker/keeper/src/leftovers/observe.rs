@@ -5,9 +5,11 @@ use crate::process::ProcessSpec;
 use crate::process_tree::{self, ProcessInfo};
 use crate::sys;
 use crate::users::UnixCredentials;
+use rustix::fs::{FileType, Mode, OFlags};
 use std::collections::BTreeSet;
 use std::fs::{self, Metadata};
 use std::io;
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
@@ -117,6 +119,7 @@ fn add_descriptor(
             leftover.written_pipes.push(file.ino());
         } else {
             leftover.input_pipe = Some(file.ino());
+            leftover.has_unread_input = count_unread_bytes(&link)? > 0;
         }
     } else if file.is_file() && is_written && flags & libc::O_APPEND == 0 {
         leftover.written_files.push(if file.nlink() == 0 {
@@ -126,6 +129,18 @@ fn add_descriptor(
         });
     }
     Ok(())
+}
+
+fn count_unread_bytes(link: &str) -> io::Result<u64> {
+    // The process may have replaced its input by a device, and opening that could have effects.
+    let handle = rustix::fs::open(link, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
+    if !FileType::from_raw_mode(rustix::fs::fstat(&handle)?.st_mode).is_fifo() {
+        return Ok(0);
+    }
+
+    let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let path = format!("/proc/self/fd/{}", handle.as_raw_fd());
+    Ok(rustix::io::ioctl_fionread(rustix::fs::open(path, flags, Mode::empty())?)?)
 }
 
 fn open_flags(pid: u32, descriptor: &str) -> io::Result<i32> {

@@ -4,14 +4,15 @@
 //! reads a pipe that none of them writes, because it may then open its file later.
 //!
 //! A monitor often inherits such a pipe, for example a here-document, and never reads it. But it
-//! mostly sleeps, whereas a compressor is mostly busy.
+//! mostly sleeps, whereas a compressor is mostly busy. A watchdog inherits such a pipe too, and may
+//! overwrite a result when it wakes up. So a reader may sleep only while its pipe has unread bytes.
 
 use super::StoppedWriter;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How long leftovers may rest, or be busy without output.
 const REST_MS: u64 = 200;
-/// How long they may rest while one has the rest of a pipe to work through.
+/// How long they may rest while such a pipe has unread bytes.
 const PIPE_REST_MS: u64 = 5_000;
 const BOUND_MS: u64 = 60_000;
 const WRITERS_MAX: usize = 256;
@@ -27,6 +28,8 @@ pub struct Leftover {
     pub is_busy: bool,
     /// The inode of its standard input, if that is a pipe.
     pub input_pipe: Option<u64>,
+    /// Whether that pipe has bytes that nobody has read yet.
+    pub has_unread_input: bool,
     pub written_pipes: Vec<u64>,
     /// Without the task's logs, and without files to which it appends.
     pub written_files: Vec<WrittenFile>,
@@ -102,8 +105,16 @@ impl LeftoverWait {
         let may_open_output = is_busy && now_ms < self.began_ms + REST_MS;
         let is_writing = self.has_seen_file && now_ms < worked_ms + REST_MS;
         let is_reading =
-            self.has_seen_pipe && (is_busy || now_ms < self.consumed_ms + PIPE_REST_MS);
+            self.has_seen_pipe && (is_busy || now_ms < self.consumed_ms + self.rest_ms(leftovers));
         (may_open_output || is_writing || is_reading) && now_ms < self.bound_ms()
+    }
+
+    /// How long the readers of ended pipes may rest.
+    fn rest_ms(&self, leftovers: &[Leftover]) -> u64 {
+        let has_input_left = |leftover: &Leftover| {
+            leftover.has_unread_input && self.readers.contains_key(&leftover.pid)
+        };
+        if leftovers.iter().any(has_input_left) { PIPE_REST_MS } else { REST_MS }
     }
 
     /// Returns when a leftover last worked. The first look counts as work.
@@ -202,7 +213,7 @@ mod tests {
     }
 
     fn piped(leftover: Leftover) -> Leftover {
-        Leftover { input_pipe: Some(7), ..leftover }
+        Leftover { input_pipe: Some(7), has_unread_input: true, ..leftover }
     }
 
     fn busy(leftover: Leftover) -> Leftover {
@@ -231,6 +242,14 @@ mod tests {
 
         let feeder = Leftover { written_pipes: vec![7], ..process(3, 1) };
         check(|_| vec![piped(process(2, 1)), feeder.clone()], 0, &[]);
+    }
+
+    #[test]
+    fn a_watchdog_that_has_inherited_an_empty_pipe_does_not_wake_up() {
+        let watchdog = Leftover { has_unread_input: false, ..piped(process(2, 1)) };
+        check(|_| vec![watchdog.clone()], REST_MS, &[]);
+        check(|now_ms| vec![Leftover { is_busy: now_ms == 0, ..watchdog.clone() }], REST_MS, &[]);
+        check(|_| vec![busy(watchdog.clone())], BOUND_MS, &[]);
     }
 
     #[test]
