@@ -134,8 +134,8 @@ pub struct NodeMachine {
     queue: VecDeque<Arc<AssignedAttempt>>,
     prepared: PreparedTasks,
     owner_slots: OwnerSlots,
-    /// The running attempts: a few per slot, plus job preparation and release tasks. For so
-    /// few, a sorted list beats a tree.
+    /// The attempts that hold slots or store their results, and job preparation and release
+    /// tasks. They are so few that a sorted list beats a tree.
     running: LiteMap<AttemptRef, RunningAttempt>,
     /// The slots that all running attempts hold together.
     slots_held: u32,
@@ -532,7 +532,8 @@ impl NodeMachine {
         let Some(running) = self.running.remove(&attempt) else { return Vec::new() };
         self.pending_details.results.remove(&attempt);
         self.take_slots_back(now, running.slots);
-        // The leader has counted no slots for the time since an unreported release.
+        // The leader charges the slots until the reported end, unless it has heard of their
+        // release. So an unreported release counts as the end.
         let ended = self.storing.unreported_since(attempt).unwrap_or(now);
         let was_storing = self.storing.remove(attempt);
         if !self.starts_due.remove(&(running.started.ms + SHORT_TASK_MS, attempt)) {

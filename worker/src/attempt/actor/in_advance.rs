@@ -9,17 +9,16 @@ use crate::attempt::assigned_attempt::AssignedAttempt;
 use crate::attempt::stamped_inputs::with_digests;
 use crate::context::{HostContext, NodeContext};
 use crate::disk::layout::safe_relative_path;
-use crate::node::state_machine::prepared_tasks::Preparation;
+use crate::node::state_machine::prepared_tasks::{EarlyInputFacts, Preparation};
+use crate::transfer;
 use crate::transfer::cluster_store::SmallInput;
 use lote_types::model::result_stamp::Digest;
 use lote_types::model::{AttemptRef, FailureInfo, ResourceSource};
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use tokio_util::sync::CancellationToken;
-
-/// A task with more inputs fetches them itself, because together they may come from other workers.
-const INPUTS_MAX: usize = 8;
 
 type BlockingStep = Box<dyn FnOnce() -> Result<(), FailureInfo> + Send>;
 
@@ -59,16 +58,24 @@ pub(crate) async fn prepare_in_advance(
         actor.user = actor.find_local_user().await;
     }
 
-    let urls: BTreeSet<&str> =
-        actors.iter().filter_map(AttemptActor::early_urls).flatten().collect();
+    let urls_by_task = Vec::from_iter(actors.iter().map(AttemptActor::early_urls));
+    let urls: BTreeSet<&str> = urls_by_task.iter().flatten().flatten().copied().collect();
     let contents = host.store.read_small_inputs(urls).await;
 
-    let work = Vec::from_iter(actors.iter().filter_map(|actor| actor.plan_preparation(&contents)));
+    let mut work = Vec::new();
+    for (actor, urls) in actors.iter().zip(&urls_by_task) {
+        let inputs = if urls.is_some() { actor.early_inputs(&contents) } else { None };
+        work.extend(actor.plan_preparation(inputs));
+    }
 
     // If the node's actor is dropped, its successor may start these tasks in the same directories.
     let cancel = CancellationToken::new();
     let _cancel_on_drop = cancel.clone().drop_guard();
-    crate::spans::spawn_blocking(move || prepare_all(work, &cancel)).await.unwrap_or_default()
+    let prepared = crate::spans::spawn_blocking(move || prepare_all(work, &cancel)).await;
+    prepared.unwrap_or_else(|error| {
+        tracing::warn!(%error, "could not prepare queued tasks");
+        Vec::new()
+    })
 }
 
 /// Blocks.
@@ -78,14 +85,21 @@ fn prepare_all(
 ) -> Vec<(AttemptRef, Preparation)> {
     let mut written = Vec::new();
     for task in tasks.into_iter().take_while(|_| !cancel.is_cancelled()) {
-        let write = |file: &InputFile| file.write_below(&task.working_dir);
-        if (task.make_directories)().is_ok() && task.inputs.iter().flatten().all(write) {
-            let preparation = Preparation {
-                has_inputs: task.inputs.is_some(),
-                lacks_home: task.lacks_home.get() == Some(&true),
-            };
-            written.push((task.attempt, preparation, task.finish_directories));
+        if let Err(failure) = (task.make_directories)() {
+            log_failure(task.attempt, &failure.message);
+            continue;
         }
+        let write = |file: &InputFile| file.write_below(&task.working_dir);
+        if let Err(error) = task.inputs.iter().flatten().try_for_each(write) {
+            log_failure(task.attempt, &error);
+            continue;
+        }
+
+        let preparation = Preparation {
+            has_inputs: task.inputs.is_some(),
+            lacks_home: task.lacks_home.get() == Some(&true),
+        };
+        written.push((task.attempt, preparation, task.finish_directories));
     }
 
     // A record of inputs waits for the next step of the file system's clock. In this order, only
@@ -93,19 +107,25 @@ fn prepare_all(
     let mut prepared = Vec::new();
     for (attempt, preparation, finish) in written.into_iter().take_while(|_| !cancel.is_cancelled())
     {
-        if finish.is_none_or(|finish| finish().is_ok()) {
-            prepared.push((attempt, preparation));
+        match finish.map_or(Ok(()), |finish| finish()) {
+            Ok(()) => prepared.push((attempt, preparation)),
+            Err(failure) => log_failure(attempt, &failure.message),
         }
     }
     prepared
 }
 
+fn log_failure(attempt: AttemptRef, error: &dyn Display) {
+    tracing::debug!(?attempt, %error, "could not prepare a queued task");
+}
+
 impl InputFile {
-    /// Returns whether the file was written. Blocks.
-    fn write_below(&self, working_dir: &Path) -> bool {
-        let folder = self.path.parent().filter(|folder| !folder.as_os_str().is_empty());
-        folder.is_none_or(|folder| std::fs::create_dir_all(working_dir.join(folder)).is_ok())
-            && self.content.write_to(&working_dir.join(&self.path), self.mode).is_ok()
+    /// Blocks.
+    fn write_below(&self, working_dir: &Path) -> Result<(), transfer::Error> {
+        if let Some(folder) = self.path.parent().filter(|folder| !folder.as_os_str().is_empty()) {
+            std::fs::create_dir_all(working_dir.join(folder)).map_err(transfer::Error::Write)?;
+        }
+        self.content.write_to(&working_dir.join(&self.path), self.mode)
     }
 }
 
@@ -122,16 +142,15 @@ impl AttemptActor {
 
     /// The URLs of all inputs, if they may be fetched early.
     fn early_urls(&self) -> Option<Vec<&str>> {
-        // Only a stamp can show later that a result was made from an outdated input.
-        let is_stamped = !self.subject.expected_contents().is_empty();
-        // Tasks that run one at a time may pass their state on through a stored file.
-        let runs_beside_others = self.concurrent_task_count() > 1;
-        if !(is_stamped && runs_beside_others && plan::may_free_slots(&self.host, &self.subject)) {
-            return None;
-        }
-
         let files = self.resource_files();
-        if files.len() > INPUTS_MAX || self.subject.has_tree() {
+        let facts = EarlyInputFacts {
+            files: files.len(),
+            has_tree: self.subject.has_tree(),
+            is_stamped: !self.subject.expected_contents().is_empty(),
+            runs_beside_others: self.concurrent_task_count() > 1,
+            may_free_slots: plan::may_free_slots(&self.host, &self.subject),
+        };
+        if !facts.may_fetch_early() {
             return None;
         }
         files.iter().map(|file| url_of(&file.source)).collect()
@@ -139,8 +158,6 @@ impl AttemptActor {
 
     /// All inputs, if each has been read and is the one that the task's stamp describes.
     fn early_inputs(&self, contents: &BTreeMap<String, SmallInput>) -> Option<Vec<InputFile>> {
-        self.early_urls()?;
-
         let mut inputs = Vec::new();
         for (file, digest) in with_digests(self.resource_files(), self.subject.expected_contents())
         {
@@ -154,9 +171,8 @@ impl AttemptActor {
         Some(inputs)
     }
 
-    fn plan_preparation(&self, contents: &BTreeMap<String, SmallInput>) -> Option<TaskPreparation> {
+    fn plan_preparation(&self, inputs: Option<Vec<InputFile>>) -> Option<TaskPreparation> {
         let AttemptName::Task(attempt) = self.name else { return None };
-        let inputs = self.early_inputs(contents);
         let finish = inputs.as_ref().and_then(|_| self.finish_directories());
 
         Some(TaskPreparation {

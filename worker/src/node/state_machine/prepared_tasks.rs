@@ -19,6 +19,27 @@ const BATCH_TASKS_MAX: usize = 32;
 /// A task that has waited longer is prepared again when it starts, because its inputs and its right
 /// to read them may have changed.
 const PREPARATION_VALID_MS: u64 = 1_000;
+/// A task with more inputs fetches them itself, because together they may come from other workers.
+const EARLY_INPUTS_MAX: usize = 8;
+
+/// What decides whether a task's inputs are fetched while it is queued.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct EarlyInputFacts {
+    pub files: usize,
+    pub has_tree: bool,
+    /// Only a stamp can show later that a result was made from an outdated input.
+    pub is_stamped: bool,
+    /// Tasks that run one at a time may pass their state on through a stored file.
+    pub runs_beside_others: bool,
+    pub may_free_slots: bool,
+}
+
+impl EarlyInputFacts {
+    pub fn may_fetch_early(self) -> bool {
+        let has_few_files = self.files <= EARLY_INPUTS_MAX && !self.has_tree;
+        has_few_files && self.is_stamped && self.runs_beside_others && self.may_free_slots
+    }
+}
 
 /// What has been done for a task besides making its directories.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
