@@ -135,9 +135,14 @@ def test_the_remedies_keep_what_a_user_has_written(user):
         assert {path.read_text() for path in user.folder.glob("saved-*/a.out")} == {"edited\n", "overwritten\n"}
 
     assert "storage rm" not in user("make texts@@ --store out 'touch out'", 1)
-    assert "inside that of job `loud@@`" in user("make inner@@ --store-in lote:loud@@/in --store o 'touch o'", 1)
     assert "job delete loud@@" in user(LOUD.replace("lote:texts@@/", "lote:texts@@/*.pdf"), 1)
     assert make_book(user) == "A\nB\n"
+
+
+def test_a_stage_inside_another_and_the_option_n_get_warnings(user):
+    assert "--dry-run shows" in user("make outer@@ -n --store o 'touch o'")
+    assert "inside the folder of job `outer@@`" in user("make inner@@ --store-in lote:outer@@/in --store o 'touch o'")
+    assert set(user.files("outer@@")) == {"o", "in/o"}
 
 
 def test_a_quick_test_with_fewer_seeds_destroys_no_result(user):
@@ -173,10 +178,95 @@ def test_pruning_frees_the_results_of_removed_inputs(user):
     assert "deleted the obsolete result" in user(with_options(LOUD, "--prune"))
 
     user("storage rm lote:texts@@/b lote:texts@@/c lote:texts@@/d")
+    user(LOUD)
     assert "--prune keeps" in user(with_options(LOUD, "--prune"))
     assert set(user.files("loud@@")) == {"a.out"}
     with promise(NOTHING_IS_LOST):
         assert sorted(user.files(aside).values()) == ["B\n", "C\n", "D\n"]
+
+
+def test_pruning_stops_a_pipeline_that_has_lost_most_of_its_inputs(user):
+    pruning = with_options(LOUD, "--prune")
+    user.upload("texts@@", {name: f"{name}\n" for name in "abc"})
+    user(pruning)
+
+    user("storage rm lote:texts@@/b lote:texts@@/c")
+    for _ in range(2):
+        assert "without --prune" in user(pruning, 1)
+        assert earliest(user, BOOK) == ("obsolete", "loud@@")
+    assert len(user.files("loud@@")) == 3
+
+    # As many new inputs make up for the loss.
+    user.upload("texts@@", {"d": "d\n", "e": "e\n"})
+    user(pruning)
+    assert set(user.files("loud@@")) == {"a.out", "d.out", "e.out"}
+
+
+def test_pruning_stops_a_task_that_makes_far_fewer_files(user):
+    pieces = "make pieces@@ --input lote:texts@@/a --store *.piece 'touch $(cat a)'"
+    user.upload("texts@@", {"a": "1.piece 2.piece 3.piece"})
+    user(pieces)
+
+    user.upload("texts@@", {"a": "1.piece"})
+    assert "without --prune" in user(with_options(pieces, "--prune"), 1)
+    assert len(user.files("pieces@@")) == 3
+    user(pieces)
+    assert set(user.files("pieces@@")) == {"1.piece"}
+
+
+def test_a_smaller_test_with_pruning_goes_through_all_stages(user):
+    for seeds in (4, 1, 4):
+        user(f"make seeds@@ --prune --store {{}}.txt --array 1-{seeds} 'touch {{}}.txt'")
+        said = user("make copies@@ --prune --each lote:seeds@@/ --store {}.copy 'cp {} {}.copy'")
+        assert len(user.files("copies@@")) == seeds
+    assert ", 0 to run" in said
+
+
+def test_old_results_stay_until_their_task_has_run(user, gate):
+    user("make site@@ --store site/ 'mkdir site; echo old >site/index; touch site/former'")
+    rebuild = "make site@@ --store site/ " + shlex.quote(f"{gate.wait}; mkdir site; echo new >site/index")
+
+    killed = user.start_shell(f"exec lote {rebuild}")
+    wait_for("the task", gate.waiting)
+    killed.kill()
+    killed.wait()
+    with promise(NOTHING_IS_LOST):
+        assert user.files("site@@") == {"site/index": "old\n", "site/former": ""}
+
+    with ThreadPoolExecutor() as commands:
+        repeated = commands.submit(user, rebuild)
+        gate.open()
+        repeated.result()
+    assert user.files("site@@") == {"site/index": "new\n"}
+
+
+def test_tasks_may_swap_the_names_of_their_results(user):
+    stage = "make named@@ --each lote:texts@@/ --store *.out 'echo {} >$(cat {}).out'"
+    user.upload("texts@@", {"a": "x", "b": "y"})
+    user(stage)
+
+    user.upload("texts@@", {"a": "y", "b": "x"})
+    assert report(user, stage)["current"]
+    assert user.files("named@@") == {"x.out": "b\n", "y.out": "a\n"}
+
+    user.upload("texts@@", {"a": "z", "b": "z"})
+    assert "FileUploadConflict" in user(stage, 1)
+
+
+def test_a_cancelled_stage_stays_cancelled_after_a_conflict(user, gate):
+    line = shlex.quote(f"if grep -q wait {{}}; then {gate.wait}; fi; touch $(cat {{}}).out")
+    stage = f"make named@@ --each lote:texts@@/ --store *.out {line}"
+    user.upload("texts@@", {"a": "x", "b": "y"})
+    user(stage)
+
+    user.upload("texts@@", {"a": "y", "b": "wait"})
+    with ThreadPoolExecutor() as commands:
+        cancelled = commands.submit(user, stage, 1)
+        wait_for("the second task", gate.waiting)
+        wait_for("the first task's failure", lambda: user.show("named@@")["withRetries"]["failed"])
+        user("cancel named@@")
+        assert "run again" not in cancelled.result()
+    assert set(user.files("named@@")) == {"x.out", "y.out"}
 
 
 def test_local_inputs_reach_only_their_own_tasks_and_user(user, lab, tmp_path):
@@ -220,7 +310,7 @@ def test_a_local_folder_of_results_keeps_the_users_files(user):
     found = user.read("out")
     assert json.loads(found.pop(".lote-stage"))["files"].keys() == {"a", "d", "e"}
     with promise(NOTHING_IS_LOST):
-        kept = {"c": "edited", "mine": "mine", "e.edited-1": "in the way", ".lote-removed/1/a/b": "new\n"}
+        kept = {"c": "edited", "mine": "mine", "e.edited-1": "in the way", ".lote-removed/1/a/b.removed": "new\n"}
         assert found == kept | dict.fromkeys("ade", "new\n")
     assert "stage `notes@@`" in user("make other@@ --store o --store-in ./out 'touch o'", 1)
 
@@ -262,8 +352,14 @@ def test_a_stage_keeps_its_locale_and_notices_its_programs(ann):
     ann("lote up --detach")
     stage = "lote make numbers --array 1-%d --store-in ./out --store {} 'echo $LANG >{}'"
     assert "--env HOME" in ann(f"LANG=C {stage % 1}")
-    assert "locale of its first run" in ann(f"LANG=POSIX {stage % 2}")
+    assert "locale of its earlier tasks" in ann(f"LANG=POSIX {stage % 2}")
     assert ann("cat out/1 out/2").split() == ["C", "C"]
+
+    # If no result is kept, neither is its locale.
+    changed = stage.replace("echo $LANG", "printenv LANG")
+    assert "locale" not in ann(f"LANG=POSIX {changed % 2}")
+    ann(f"LANG=C {changed % 3}")
+    assert ann("cat out/1 out/2 out/3").split() == ["POSIX"] * 3
 
     # The tool replaces itself while it runs, as a `git checkout` might.
     ann("""printf '#!/bin/sh\\ntouch $1; if rm %s/switch; then echo >>$0; fi\\n' ~ >tool; chmod +x tool""")

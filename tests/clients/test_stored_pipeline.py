@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import os
 import random
+import re
 import shlex
 import shutil
 import subprocess
@@ -538,7 +539,7 @@ def test_make_exits_with_0_only_if_its_results_equal_a_local_computation(user, s
     check_all_changes(MadePipeline, user, seed)
 
 
-def test_pruning_refuses_a_conflict_that_it_may_not_resolve(user):
+def test_pruning_warns_of_a_conflict_that_it_may_not_resolve(user):
     job = "submit --id one@@ --resume --wait --prune --each lote:in@@/ --store {.}.*.o --store-in lote:one@@ "
     job += "--shell 'cp {} {.}.$(cat {}).o'"
     user.upload("in@@", {"b.txt": "1", "b.csv": "2"})
@@ -546,11 +547,23 @@ def test_pruning_refuses_a_conflict_that_it_may_not_resolve(user):
 
     user.upload("in@@", {"b.md": "1"})
     user("storage rm lote:in@@/b.txt lote:in@@/b.csv")
-    refusal = user(job, 1)
-    assert "FileUploadConflict" not in refusal
-    user.follow_advice(refusal)
+    said = user(job, 1)
+    (warning,) = re.findall(r"warning: a new task has the same --store patterns.*\n.*", said)
+    user.follow_advice(warning)
     user(job)
     assert set(user.files("one@@")) == {"b.1.o"}
+
+
+def test_pruning_runs_a_job_whose_names_do_not_collide(user):
+    job = "submit --id one@@ --resume --wait --prune --each lote:in@@/ --store {.}.*.o --store-in lote:one@@ "
+    job += "cp {} {}.o"
+    user.upload("in@@", {"b.txt": "1", "b.csv": "2"})
+    user(job)
+
+    user.upload("in@@", {"b.md": "1"})
+    user("storage rm lote:in@@/b.txt lote:in@@/b.csv")
+    user(job)
+    assert "b.md.o" in user.files("one@@")
 
 
 def test_pruning_most_results_needs_a_yes(lab, user):

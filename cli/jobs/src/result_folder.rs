@@ -11,6 +11,20 @@ pub const REMOVED_FOLDER: &str = ".lote-removed";
 /// Has the files that are still being written.
 pub const PARTIAL_FOLDER: &str = ".lote-partial";
 
+const REMOVED_SUFFIX: &str = ".removed";
+/// The longest name that Linux's file systems allow.
+const NAME_BYTES_MAX: usize = 255;
+
+/// The path of a former result in the [`REMOVED_FOLDER`]. Its suffix keeps a search such as
+/// `find out -name '*.csv'` from finding it.
+pub fn removed_name(path: &str) -> String {
+    let name = path.rsplit('/').next().unwrap_or(path);
+    if name.len() + REMOVED_SUFFIX.len() > NAME_BYTES_MAX {
+        return path.to_owned();
+    }
+    format!("{path}{REMOVED_SUFFIX}")
+}
+
 pub fn is_reserved(name: &str) -> bool {
     [RECORD_FILE, REMOVED_FOLDER, PARTIAL_FOLDER].contains(&name)
 }

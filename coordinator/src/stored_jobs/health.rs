@@ -120,9 +120,9 @@ fn foreign_files(reader: &StageReader<'_>, stage: &Stage) -> Option<StageProblem
     Some(StageProblem::new(&job.id, Cause::ForeignFiles { count, path, strays }))
 }
 
-/// Finds a stage of `lote make` whose folder contains that of a new stage. It would count the new
+/// Warns of a stage of `lote make` whose folder contains that of a new stage. It counts the new
 /// results as foreign files from then on. Blocks.
-pub(crate) fn find_outer_stage(reader: &StageReader<'_>, stage: &Stage) -> Option<Problem> {
+pub(crate) fn warn_about_outer_stage(reader: &StageReader<'_>, stage: &Stage) -> Option<String> {
     let job = &stage.recipe.job;
     let folder =
         job.results.as_ref().filter(|folder| reader.storage.can_read(&folder.container))?;
@@ -141,5 +141,9 @@ pub(crate) fn find_outer_stage(reader: &StageReader<'_>, stage: &Stage) -> Optio
     let mut stages = recipes::list_in_container(&reader.storage, &folder.container).into_iter();
     let outer = stages
         .find(|other| is_around(other) && stores_there_today(reader, other) && is_made(other))?;
-    Some(StageProblem::new(&job.id, Cause::InsideStage { outer: outer.job }).to_value())
+    Some(format!(
+        "{folder} is inside the folder of job `{}`, whose next `lote make` will refuse these \
+         results as files from elsewhere; to avoid that, choose another --store-in",
+        outer.job
+    ))
 }

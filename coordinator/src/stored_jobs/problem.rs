@@ -92,10 +92,6 @@ pub(crate) enum Cause {
         /// another job, or none of this one.
         strays: Vec<UserFile>,
     },
-    /// The folder of the results is inside that of the job `outer`.
-    InsideStage {
-        outer: String,
-    },
     FailedTasks {
         count: u64,
     },
@@ -223,10 +219,6 @@ impl StageProblem {
             Cause::ForeignFiles { .. } => {
                 format!("the folder of job `{job}` has {files} from elsewhere, such as `{example}`")
             }
-            Cause::InsideStage { outer } => format!(
-                "the folder of job `{job}` is inside that of job `{outer}`, which may contain only \
-                 its own results"
-            ),
             Cause::FailedTasks { .. } => format!("job `{job}` has failed tasks"),
             Cause::OpenTasks { .. } => {
                 format!("job `{job}` has not finished {count} of its tasks yet")
@@ -301,7 +293,6 @@ impl StageProblem {
                  and {repeat}:{}",
                 download_and_removal(strays)
             ),
-            Cause::InsideStage { .. } => "choose another --store-in, or omit it".to_owned(),
             Cause::FailedTasks { .. } => format!(
                 "`lote logs {job} --failed` shows their output. Fix the cause, and {repeat}"
             ),
@@ -345,9 +336,7 @@ impl Cause {
                 ProblemKind::of_leftover(files.state)
             }
             Cause::Collision { .. } => ProblemKind::Collision,
-            Cause::ForeignInput { .. } | Cause::ForeignFiles { .. } | Cause::InsideStage { .. } => {
-                ProblemKind::Foreign
-            }
+            Cause::ForeignInput { .. } | Cause::ForeignFiles { .. } => ProblemKind::Foreign,
             Cause::FailedTasks { .. } => ProblemKind::Failed,
             Cause::OpenTasks { .. } => ProblemKind::Running,
             Cause::Resubmitted => ProblemKind::Resubmitted,
@@ -376,7 +365,6 @@ impl Cause {
             | Cause::FailedTasks { count }
             | Cause::OpenTasks { count } => (*count, None),
             Cause::ReplacedPackage { .. }
-            | Cause::InsideStage { .. }
             | Cause::Resubmitted
             | Cause::TooManyStages { .. }
             | Cause::Unchecked(_) => (1, None),
@@ -469,7 +457,6 @@ impl fmt::Display for StageProblem {
             }
             Cause::Collision { .. }
             | Cause::ForeignFiles { .. }
-            | Cause::InsideStage { .. }
             | Cause::OpenTasks { .. }
             | Cause::Resubmitted
             | Cause::Unchecked(Unchecked::Moved) => write!(f, "{problem}; {}", self.remedy()),

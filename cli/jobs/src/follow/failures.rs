@@ -238,6 +238,11 @@ pub(crate) fn lacks_only_results(row: &FailureSummary) -> bool {
     row.exit_code == Some(0) && row.code == "FileUploadMiscError" && !row.is_server_error
 }
 
+/// Whether the tasks could not store a result, because another file had its name.
+pub(crate) fn is_name_conflict(row: &FailureSummary) -> bool {
+    row.code == "FileUploadConflict"
+}
+
 pub(crate) fn time_limit_advice(job: &str) -> String {
     format!(
         "--retries does not cover that, but `lote retry {job} --time-limit TIME` tries again with \

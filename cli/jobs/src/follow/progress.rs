@@ -207,6 +207,14 @@ impl EndedJob {
         self.counts.failed + self.counts.active == 0
     }
 
+    /// Whether the job has failed because names of results were taken. It has not if somebody has
+    /// cancelled it, or if it would have failed anyway.
+    pub fn has_failed_over_names(&self) -> bool {
+        let conflicts = self.failures.iter().filter(|row| failures::is_name_conflict(row)).count();
+        let has_no_other_cause = conflicts == self.failures.len() && self.counts.active == 0;
+        conflicts > 0 && (has_no_other_cause || self.has_reached_max_failures)
+    }
+
     pub async fn to_json(&self, client: &Client, job: &str) -> anyhow::Result<Value> {
         let failed = if self.counts.failed > 0 {
             failures::failed_tasks_json(client, job, &failures::only_groups(&self.failures)).await?

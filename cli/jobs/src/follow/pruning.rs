@@ -23,26 +23,36 @@ pub(crate) struct Pruning {
     pub results_before: u64,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PruneOutcome {
+    /// The number of the files that were obsolete.
+    Deleted(u64),
+    /// A warning has given the reason why nothing may be deleted.
+    Refused,
+    /// Most of the results would have gone, and nobody has agreed.
+    Unconfirmed,
+}
+
 impl Pruning {
     /// Call this when the job has ended.
-    pub async fn run(&self, client: &Client) -> anyhow::Result<()> {
-        let Some(folder) = &self.request.stage.folder else { return Ok(()) };
+    pub async fn run(&self, client: &Client) -> anyhow::Result<PruneOutcome> {
+        let Some(folder) = &self.request.stage.folder else { return Ok(PruneOutcome::Deleted(0)) };
         let fetch = async || {
             let request = routes::PLAN_PRUNING.body(&self.request)?;
             with_retries(|| client.call(request.clone())).await.context("--prune")?.read()
         };
-        self.apply(client, folder, fetch().await?, fetch).await.map(drop)
+        self.apply(client, folder, fetch().await?, fetch).await
     }
 
-    /// Deletes the files of a plan from `folder`, and returns their number.
+    /// Deletes the files of a plan from `folder`.
     pub async fn apply(
         &self,
         client: &Client,
         folder: &StoredFolder,
         plan: PrunePlan,
         fetch_again: impl AsyncFnOnce() -> anyhow::Result<PrunePlan>,
-    ) -> anyhow::Result<u64> {
-        let Some((mut files, kept)) = read_plan(plan) else { return Ok(0) };
+    ) -> anyhow::Result<PruneOutcome> {
+        let Some((mut files, kept)) = read_plan(plan) else { return Ok(PruneOutcome::Refused) };
 
         // An earlier command may have set the files aside.
         let is_aside = self.request.stage.folder.as_ref() != Some(folder);
@@ -51,18 +61,21 @@ impl Pruning {
 
         if !files.is_empty() && needs_confirmation(before, kept) {
             if !Pruning::confirm(before, kept)? {
-                return Ok(0);
+                return Ok(PruneOutcome::Unconfirmed);
             }
 
             // Much may have happened while the question was open.
-            let Some((still_obsolete, _)) = read_plan(fetch_again().await?) else { return Ok(0) };
+            let Some((still_obsolete, _)) = read_plan(fetch_again().await?) else {
+                return Ok(PruneOutcome::Refused);
+            };
             let still_obsolete = BTreeSet::from_iter(still_obsolete);
             files.retain(|file| still_obsolete.contains(file));
         }
 
         let path_of =
             |name: &str| if is_aside { aside::original_path(name) } else { folder.path_of(name) };
-        delete_and_name(client, folder, &files, path_of).await.map(|()| files.len() as u64)
+        delete_and_name(client, folder, &files, path_of).await?;
+        Ok(PruneOutcome::Deleted(files.len() as u64))
     }
 
     fn confirm(before: u64, kept: u64) -> anyhow::Result<bool> {

@@ -28,6 +28,7 @@ use super::job_kind::JobKind;
 use super::prepare::SubmitDestination;
 use super::stored_job::{EmptySelection, PendingJob, StoredSubmission};
 use super::{ResolvedJob, TasksToSubmit, dry_run};
+use crate::follow::progress::INTERRUPTED_EXIT_CODE;
 use crate::result_folder;
 use anyhow::{anyhow, bail, ensure};
 use deliver::LocalFolder;
@@ -46,7 +47,7 @@ use lote_client::{Client, has_code, is_unknown_route};
 use lote_terminal::note;
 use lote_types::model::JobState;
 use lote_types::spec::stored_job::split_path;
-use mirror::MirrorUpdate;
+use mirror::{MirrorContents, MirrorUpdate};
 use options::StageOptions;
 use outcome::MakeOutcome;
 use std::collections::BTreeSet;
@@ -60,8 +61,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(300);
 #[derive(Debug, Clone)]
 pub(super) struct StageSettings {
     pub origin: StageOrigin,
-    /// The locale of the stage's first run.
+    /// The locale that the stage's earlier tasks have inherited.
     pub locale: Option<Locale>,
+    /// Whether outdated results are set aside before their tasks have run.
+    pub frees_names: bool,
     /// The files of the current folder that reach the tasks through the mirror.
     pub local_inputs: BTreeSet<String>,
 }
@@ -106,15 +109,14 @@ pub async fn main(arguments: MakeArguments) -> anyhow::Result<ExitCode> {
         update.apply(&client).await?;
     }
 
-    let mut pending = PendingJob::plan_tasks(&client, &job, stored, task_set).await?;
-    let check = stage.check_plan(&job, &mut pending.planned)?;
-    if !check.problems.is_empty() {
-        return stage.refuse(&job, check).await;
-    }
+    stage.run(job, stored, task_set, unclaimed_mirror).await
+}
 
-    let submitted =
-        SubmittedStage::submit(&client, &job, stage.id, pending, unclaimed_mirror).await?;
-    submitted.finish(&client, stage.local_folder.as_ref(), job.common.output).await
+/// Lets the next plan set aside all results that may be in the way. Returns `false` if the last
+/// plan has done that already.
+fn begin_freeing_names(job: &mut ResolvedJob<'_>) -> bool {
+    let JobKind::Stored(stored) = &mut job.kind else { return false };
+    stored.stage.as_mut().is_some_and(|stage| !std::mem::replace(&mut stage.frees_names, true))
 }
 
 /// An input that an earlier stage has only set aside is not gone. The cluster knows that of stored
@@ -173,6 +175,7 @@ impl<'a> Stage<'a> {
             stored.stage = Some(StageSettings {
                 origin: self.origin.clone(),
                 locale: self.setup.as_ref().and_then(|setup| setup.locale.clone()),
+                frees_names: false,
                 local_inputs: mirror.map(|mirror| mirror.files.clone()).unwrap_or_default(),
             });
         }
@@ -310,6 +313,42 @@ impl<'a> Stage<'a> {
         Ok(check)
     }
 
+    /// Submits the tasks and waits for them, a second time if old results were in their way.
+    async fn run(
+        &self,
+        mut job: ResolvedJob<'_>,
+        mut stored: StoredSubmission,
+        task_set: TasksToSubmit,
+        unclaimed_mirror: Option<MirrorContents>,
+    ) -> anyhow::Result<ExitCode> {
+        let client = self.client;
+        loop {
+            let mut pending =
+                PendingJob::plan_tasks(client, &job, stored, task_set.clone()).await?;
+            let check = self.check_plan(&job, &mut pending.planned)?;
+            if !check.problems.is_empty() {
+                return self.refuse(&job, check).await;
+            }
+
+            let mirror = unclaimed_mirror.clone();
+            let submitted =
+                SubmittedStage::submit(client, &job, self.id.clone(), pending, mirror).await?;
+            let Some(ended) = submitted.wait(client).await? else {
+                return Ok(ExitCode::from(INTERRUPTED_EXIT_CODE));
+            };
+            if !(submitted.may_need_names(&ended) && begin_freeing_names(&mut job)) {
+                let folder = self.local_folder.as_ref();
+                return submitted.finish(client, ended, folder, job.common.output).await;
+            }
+
+            note!(
+                "a task could not store a result, because its name was taken; the old results are \
+                 set aside, and the failed tasks run again"
+            );
+            stored = StoredSubmission::for_known_tasks(client, &job).await?;
+        }
+    }
+
     /// The dry run. It also says why the real command would submit nothing.
     async fn preview(
         &self,
@@ -323,7 +362,7 @@ impl<'a> Stage<'a> {
             stored.plan(self.client, job, task_set.clone(), &destination).await?;
         dry_run::print_effects(&planned);
         if let Some(plan) = &planned.plan.moves {
-            moves::print(plan, true);
+            moves::print(&plan.moves, true);
         }
 
         if let Some(problem) = name_conflict.or(self.check_plan(job, &mut planned)?.problems.pop())

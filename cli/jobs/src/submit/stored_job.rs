@@ -2,6 +2,7 @@
 //! gathers the job and shows its plan, and [`lote_api::stored_jobs::submitting`] has the steps.
 
 pub(super) mod local_digest;
+mod locale;
 mod named_paths;
 mod python_code;
 mod remote_cluster;
@@ -19,6 +20,7 @@ use crate::follow::stored_files;
 use crate::sent_files::origin_record::FileOrigins;
 use crate::snapshot::project::ComparedFiles;
 use anyhow::{Context, bail, ensure};
+use locale::InheritedLocale;
 use lote_api::job_files::count_files;
 use lote_api::size_limits::LIST_TASKS_MAX;
 use lote_api::stored_jobs::local_facts::LocalFacts;
@@ -215,13 +217,22 @@ impl StoredSubmission {
             };
             rows = Some(select_rows(selection, lengths, option)?);
         }
+        let submission = StoredSubmission::for_known_tasks(client, job).await?;
+
+        let task_set = TasksToSubmit::read(job, rows)?;
+        Ok((StoredSubmission { orphan_warnings, ..submission }, task_set))
+    }
+
+    /// Like [`StoredSubmission::begin`], for tasks that have been read already.
+    pub async fn for_known_tasks(
+        client: &Client,
+        job: &ResolvedJob<'_>,
+    ) -> anyhow::Result<StoredSubmission> {
         let next_run = match job.resumed_id() {
             Some(id) => super::resume::fetch_next_run(client, id).await?,
             None => None,
         };
-
-        let task_set = TasksToSubmit::read(job, rows)?;
-        Ok((StoredSubmission { next_run, orphan_warnings, unsent_changes: Vec::new() }, task_set))
+        Ok(StoredSubmission { next_run, orphan_warnings: Vec::new(), unsent_changes: Vec::new() })
     }
 
     /// Builds the job, has it planned, and shows the plan. Also returns where the job's sent files
@@ -248,12 +259,11 @@ impl StoredSubmission {
             local: LocalFacts {
                 origin: job.kind.stage().map(|stage| stage.origin.clone()),
                 sets_aside: job.kind.stage().is_some(),
+                frees_names: job.kind.stage().is_some_and(|stage| stage.frees_names),
                 ..local_files.facts
             },
         };
-        let cluster = RemoteCluster { client, after: &job.after };
-        let mut planned = PlannedJob::new(&cluster, request).await?;
-        self.add_unsent_changes(&mut planned.plan);
+        let planned = self.fetch_plan(client, job, request, local_files.locale.as_ref()).await?;
 
         let plan = &planned.plan;
         if let Some(resume) = &plan.resume
@@ -274,6 +284,35 @@ impl StoredSubmission {
         }
         note_large_copies(client, &planned.selected).await;
         Ok((planned, origin))
+    }
+
+    /// Plans the job with the submitter's locale, unless it keeps tasks that had another one.
+    async fn fetch_plan(
+        &self,
+        client: &Client,
+        job: &ResolvedJob<'_>,
+        request: PlanRequest,
+        locale: Option<&InheritedLocale>,
+    ) -> anyhow::Result<PlannedJob> {
+        let cluster = RemoteCluster { client, after: &job.after };
+        let plan = async |request| {
+            let mut planned = PlannedJob::new(&cluster, request).await?;
+            self.add_unsent_changes(&mut planned.plan);
+            anyhow::Ok(planned)
+        };
+
+        if let Some(own) = locale
+            && let Some(earlier) = job.kind.stage().and_then(|stage| stage.locale.as_ref())
+            && *earlier != own.variables
+        {
+            let planned = plan(own.replace(request.clone(), earlier)).await?;
+            let keeps_tasks = |resume: &ResumePlan| resume.open + count_done(resume) > 0;
+            if planned.plan.resume.as_ref().is_some_and(keeps_tasks) {
+                own.note_replacement(earlier);
+                return Ok(planned);
+            }
+        }
+        plan(request).await
     }
 
     /// Corrects a plan that was made with the old inputs, and drops its warnings about those.

@@ -1,11 +1,14 @@
 //! Keeps only what its last `lote make` makes in a stage's folder. Since cluster version 18.
 //!
 //! ```text
-//!                 its task is not selected, or will run and may store other names
+//!                 its task is not selected, or has run and no longer makes it
 //!   the stage's  ───────────────────────────────────────────────────────────────►  a private
 //!   folder       ◄───────────────────────────────────────────────────────────────  container
 //!                 its task is selected again, and the whole run is current
 //! ```
+//!
+//! An outdated result stays until its task has run, so that readers find the last good one. It
+//! leaves earlier only if another task needs its name.
 //!
 //! A move copies the file's record, and then deletes the old one, so a crash leaves a file in both
 //! places, and never in none. The next plan completes the move, or undoes it.
@@ -73,6 +76,8 @@ pub struct MovePlan {
     pub moves: Vec<ResultMove>,
     /// Whether any results are set aside already.
     pub has_files_aside: bool,
+    /// Whether the stage keeps files that may have to leave when the job has ended.
+    pub postpones_moves: bool,
     /// The new [`AsideRecord::cutoff`].
     pub cutoff: u64,
 }
@@ -95,13 +100,15 @@ pub struct AsideRecord {
     pub cutoff: u64,
 }
 
-/// Which of the files that are set aside may be deleted, after a job has ended.
+/// What may be moved or deleted after a job has ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct AsideReport {
     pub folder: StoredFolder,
     /// The number of all files there.
     pub files: u64,
+    /// The moves that would set aside what the stage's tasks no longer make.
+    pub leftovers: Vec<ResultMove>,
     pub replaced: Vec<ObsoleteFile>,
     /// The moves that would bring back the files of selected tasks that have stored nothing since.
     pub unreplaced: Vec<ResultMove>,
@@ -156,19 +163,28 @@ pub struct MoveEvidence<'a> {
     /// The files that are set aside, and may come back.
     pub returnable: &'a ResultIndex,
     pub named: &'a NamedResults,
+    /// The names of the leftovers that stay until `--prune` has been confirmed.
+    pub unconfirmed: &'a BTreeSet<&'a str>,
+    /// Whether nothing stays that may be in the way of a task.
+    pub frees_names: bool,
+}
+
+/// Whether the stage's command does not make this file.
+pub fn is_leftover(judged: &JudgedFile<'_>) -> bool {
+    let is_former = matches!(judged.finding, Finding::NoLongerMade | Finding::OtherCommand);
+    judged.finding != Finding::Edited && (is_former || !judged.is_selected())
 }
 
 /// Lists the moves, and removes the tasks whose results come back from those that have to run.
-pub fn plan_moves(stage: MoveEvidence<'_>, resume: &mut ResumePlan) -> Vec<ResultMove> {
+pub fn plan_moves(stage: MoveEvidence<'_>, resume: &mut ResumePlan) -> MovePlan {
     let reasons = stage.tasks.iter().zip(&resume.reasons);
     let due: BTreeMap<Digest, RunReason> =
         reasons.filter_map(|(task, reason)| Some((task.value, (*reason)?))).collect();
-    let is_leftover = |judged: &JudgedFile<'_>| {
-        let value = value_of(judged);
-        let is_named = || stage.named.contains(&(value, judged.file.name.clone()));
-        !judged.is_selected()
-            || matches!(judged.finding, Finding::NoLongerMade | Finding::OtherCommand)
-            || (due.contains_key(&value) && !is_named())
+    let is_named = |judged: &JudgedFile<'_>| {
+        stage.named.contains(&(value_of(judged), judged.file.name.clone()))
+    };
+    let yields_name = |judged: &JudgedFile<'_>| {
+        is_leftover(judged) || (due.contains_key(&value_of(judged)) && !is_named(judged))
     };
 
     // The task that holds each name. Not even its own task may take the name of an edited file.
@@ -176,7 +192,7 @@ pub fn plan_moves(stage: MoveEvidence<'_>, resume: &mut ResumePlan) -> Vec<Resul
     for judged in &stage.verdict.files {
         if judged.finding == Finding::Edited {
             holders.insert(&judged.file.name, None);
-        } else if !is_leftover(judged) {
+        } else if !yields_name(judged) {
             holders.insert(&judged.file.name, Some(value_of(judged)));
         }
     }
@@ -201,13 +217,30 @@ pub fn plan_moves(stage: MoveEvidence<'_>, resume: &mut ResumePlan) -> Vec<Resul
         reason.filter(|_| !returned_runs.contains_key(&stage.tasks[index].value))
     });
 
-    let must_leave = |judged: &&JudgedFile<'_>| match returned_runs.get(&value_of(judged)) {
-        _ if judged.finding == Finding::Edited => false,
-        Some(run) => judged.file.stamp.run != *run,
-        None => is_leftover(judged),
-    };
-    let leaving = stage.verdict.files.iter().filter(must_leave);
-    leaving.map(|judged| ResultMove::new(MoveKind::SetAside, judged.file)).chain(arrivals).collect()
+    let named = stage.named.iter().map(|(_, name)| name.as_str());
+    let needed_names: BTreeSet<&str> = holders.into_keys().chain(named).collect();
+    let mut plan = MovePlan::default();
+    for judged in stage.verdict.files.iter().filter(|judged| judged.finding != Finding::Edited) {
+        let name = judged.file.name.as_str();
+        let returned_run = returned_runs.get(&value_of(judged));
+        let must_leave = if let Some(run) = returned_run {
+            judged.file.stamp.run != *run
+        } else if stage.frees_names || needed_names.contains(name) {
+            yields_name(judged)
+        } else {
+            is_leftover(judged) && !stage.unconfirmed.contains(name)
+        };
+
+        if must_leave {
+            plan.moves.push(ResultMove::new(MoveKind::SetAside, judged.file));
+        } else if returned_run.is_none() {
+            // The files of open tasks are outdated too, although those tasks are not due.
+            let is_outdated = matches!(judged.finding, Finding::Outdated(_)) && !is_named(judged);
+            plan.postpones_moves |= is_outdated || yields_name(judged);
+        }
+    }
+    plan.moves.extend(arrivals);
+    plan
 }
 
 fn value_of(judged: &JudgedFile<'_>) -> Digest {

@@ -23,6 +23,9 @@ pub struct LocalFacts {
     /// Whether the client performs the moves of [`super::aside`]. This and the following members
     /// come only from `lote make`, since version 18.
     pub sets_aside: bool,
+    /// Whether the plan also sets aside the results that would otherwise stay until the job ends,
+    /// because a task has failed to store a file under one of their names.
+    pub frees_names: bool,
     /// In the request that saves the recipe, the `cutoff` of the plan's moves.
     pub aside_cutoff: u64,
     /// Like `programs`, for those of the system. They only let a rerun name its cause.

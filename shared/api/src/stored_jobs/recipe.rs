@@ -33,7 +33,7 @@ pub struct Recipe {
     pub origin: Option<StageOrigin>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub system_programs: LocalPrograms,
-    /// The inherited locale of the first `lote make`, which later ones keep.
+    /// The locale that the tasks of `lote make` have inherited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub locale: Option<Locale>,
     /// Set once `lote make` has submitted the stage to a cluster of version 18.

@@ -21,6 +21,6 @@ pub struct StageSetup {
     pub mirrored_files: u64,
     /// The place to which the job's name belongs.
     pub origin: Option<StageOrigin>,
-    /// The locale of the stage's first run.
+    /// The locale that the stage's tasks have inherited.
     pub locale: Option<Locale>,
 }

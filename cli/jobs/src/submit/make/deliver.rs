@@ -213,7 +213,7 @@ impl LocalFolder {
         fs::create_dir(&removed)?;
 
         for name in names {
-            let target = removed.join(name);
+            let target = removed.join(result_folder::removed_name(name));
             fs::create_dir_all(target.parent().unwrap_or(&removed))?;
             fs::rename(self.path.join(name), target)?;
         }

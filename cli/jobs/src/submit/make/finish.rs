@@ -5,7 +5,7 @@ use super::mirror::MirrorContents;
 use super::outcome::MakeOutcome;
 use super::{moves, shell_line};
 use crate::follow::progress::{EndedJob, INTERRUPTED_EXIT_CODE};
-use crate::follow::pruning::Pruning;
+use crate::follow::pruning::{PruneOutcome, Pruning};
 use crate::follow::stored_files;
 use crate::local_programs;
 use crate::submit::stored_job::PendingJob;
@@ -26,6 +26,9 @@ use std::process::ExitCode;
 
 const VARIABLES_NOTE: &str = "tasks do not get your variables, and HOME is their scratch folder; \
                               pass those that they need, as in --env HOME";
+
+const UNCONFIRMED_REMEDY: &str = "check the inputs. If they are complete, repeat this command \
+                                  without --prune, which sets these results aside";
 
 pub(super) struct SubmittedStage {
     /// The job's id as it was typed.
@@ -56,7 +59,7 @@ impl SubmittedStage {
         let moves = planned.plan.moves.take();
         if let Some(plan) = &moves {
             moves::perform(client, &stage, planned.next_run(), &plan.moves).await?;
-            moves::print(plan, false);
+            moves::print(&plan.moves, false);
         }
 
         let open = planned.plan.resume.as_ref().map_or(0, |resume| resume.open);
@@ -92,15 +95,25 @@ impl SubmittedStage {
         })
     }
 
+    /// Returns `None` after Ctrl-C.
+    pub async fn wait(&self, client: &Client) -> anyhow::Result<Option<EndedJob>> {
+        EndedJob::wait_for_stage(client, &self.job, self.tasks).await
+    }
+
+    /// Whether a task may have failed only because an old result was left under the name of a new
+    /// one. Behind a wildcard, nobody knows those names before the task has run.
+    pub fn may_need_names(&self, ended: &EndedJob) -> bool {
+        self.moves.as_ref().is_some_and(|plan| plan.postpones_moves)
+            && ended.has_failed_over_names()
+    }
+
     pub async fn finish(
         self,
         client: &Client,
+        ended: EndedJob,
         local_folder: Option<&LocalFolder>,
         output: OutputFormat,
     ) -> anyhow::Result<ExitCode> {
-        let Some(ended) = EndedJob::wait_for_stage(client, &self.job, self.tasks).await? else {
-            return Ok(ExitCode::from(INTERRUPTED_EXIT_CODE));
-        };
         if output == OutputFormat::Text {
             ended.print(client, &self.job).await;
             for hint in shell_line::explain_failures(&ended.failures) {
@@ -132,7 +145,7 @@ impl SubmittedStage {
         if let Some(plan) = self.moves.as_ref().filter(|_| !ended.has_succeeded()) {
             moves::undo_for_failed_tasks(client, &self.request, plan).await?;
         }
-        self.free_space(client).await?;
+        let pruned = self.clear_leftovers(client).await?;
 
         // The check comes after the listing, so that it covers the listed files.
         let results = self.request.stage.folder.clone().unwrap_or_default();
@@ -140,12 +153,15 @@ impl SubmittedStage {
             Some(folder) => Some(folder.begin_delivery(client, &results).await?),
             None => None,
         };
-        let check = self.check(client).await?;
+        let mut check = self.check(client).await?;
+        if self.moves.is_some() && pruned == Some(PruneOutcome::Unconfirmed) {
+            self.advise_on_unconfirmed_pruning(&mut check);
+        }
         if let Some(mirror) = &self.unclaimed_mirror
             && ended.has_succeeded()
             && check.problems.is_empty()
         {
-            mirror.check(client, &self.job).await?;
+            check.problems.extend(mirror.find_change(client, &self.job).await?);
         }
 
         let mut outcome = MakeOutcome::ended(self.job, results.to_string(), ended, check);
@@ -158,22 +174,42 @@ impl SubmittedStage {
         Ok(outcome)
     }
 
-    async fn free_space(&self, client: &Client) -> anyhow::Result<()> {
-        let Some(plan) = &self.moves else {
-            return match &self.pruning {
-                Some(pruning) => pruning.run(client).await,
-                None => Ok(()),
-            };
+    /// Prunes the stage's folder, sets aside what else the command does not make, and frees space.
+    /// Returns the outcome of the first step, if it was needed.
+    async fn clear_leftovers(&self, client: &Client) -> anyhow::Result<Option<PruneOutcome>> {
+        let may_have_leftovers = self.moves.as_ref().is_none_or(|plan| plan.postpones_moves);
+        let pruned = match &self.pruning {
+            Some(pruning) if may_have_leftovers => Some(pruning.run(client).await?),
+            _ => None,
         };
 
-        let has_set_aside = plan.names(MoveKind::SetAside).next().is_some();
+        // What --prune may not delete stays in the stage, so that later stages stop too.
+        let is_kept = matches!(pruned, Some(PruneOutcome::Refused | PruneOutcome::Unconfirmed));
+        let Some(plan) = &self.moves else { return Ok(pruned) };
+        if is_kept {
+            return Ok(pruned);
+        }
+
+        let mut has_set_aside = plan.names(MoveKind::SetAside).next().is_some();
+        if may_have_leftovers {
+            has_set_aside |= moves::set_leftovers_aside(client, &self.request).await?;
+        }
         if has_set_aside || plan.has_files_aside {
             let remaining = moves::free_space(client, &self.request, self.pruning.as_ref()).await?;
             if has_set_aside && let Some(text) = remaining {
                 note!("{text}");
             }
         }
-        Ok(())
+        Ok(pruned)
+    }
+
+    /// The cluster advises repeating the command, because it does not know of `--prune`.
+    fn advise_on_unconfirmed_pruning(&self, check: &mut StageCheck) {
+        for problem in &mut check.problems {
+            if problem.kind == ProblemKind::Obsolete && problem.job == self.request.stage.job {
+                UNCONFIRMED_REMEDY.clone_into(&mut problem.remedy);
+            }
+        }
     }
 
     async fn check(&self, client: &Client) -> anyhow::Result<StageCheck> {

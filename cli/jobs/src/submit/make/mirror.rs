@@ -8,6 +8,7 @@ use anyhow::{Context, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use indicatif::BinaryBytes;
 use lote_api::job_files::count_files;
+use lote_api::stored_jobs::problems::{Problem, ProblemKind};
 use lote_api::stored_jobs::resume::RunReason;
 use lote_api::stored_jobs::stage_setup::StageSetup;
 use lote_client::outage_retry::with_retries;
@@ -32,27 +33,36 @@ pub(super) struct MirrorUpdate {
 }
 
 /// What a mirror holds after an update.
+#[derive(Clone)]
 pub(super) struct MirrorContents {
     container: String,
     files: BTreeMap<String, BlobFingerprint>,
 }
 
 impl MirrorContents {
-    /// Fails if another command has changed the mirror. That is possible until a submission has
+    /// Notices if another command has changed the mirror. That is possible until a submission has
     /// claimed the stage's name, and the results would then be made from that command's inputs.
-    pub async fn check(&self, client: &Client, job: &str) -> anyhow::Result<()> {
+    pub async fn find_change(&self, client: &Client, job: &str) -> anyhow::Result<Option<Problem>> {
         let listing = with_retries(|| client.intact_blobs_from(&self.container, "")).await;
         let copies = listing.context("could not list the inputs' copies")?.unwrap_or_default();
 
         let is_unchanged = |(name, content): (&String, &BlobFingerprint)| {
             copies.get(name).is_some_and(|(_, found)| found.as_ref() == Some(content))
         };
-        ensure!(
-            copies.len() == self.files.len() && self.files.iter().all(is_unchanged),
-            "a `lote make {job}` in another folder has replaced this stage's inputs; give each \
-             folder's stage a name of its own, and repeat this command"
-        );
-        Ok(())
+        if copies.len() == self.files.len() && self.files.iter().all(is_unchanged) {
+            return Ok(None);
+        }
+
+        Ok(Some(Problem {
+            kind: ProblemKind::Outdated,
+            job: job.to_owned(),
+            count: 1,
+            example: None,
+            message: format!("the copies of the local inputs of job `{job}` changed while it ran"),
+            remedy: "if another folder has a stage of this name, rename one of them; then repeat \
+                     this command"
+                .to_owned(),
+        }))
     }
 }
 

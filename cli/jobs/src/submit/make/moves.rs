@@ -1,6 +1,6 @@
 //! The command's part in setting results aside ([`lote_api::stored_jobs::aside`]).
 
-use crate::follow::pruning::Pruning;
+use crate::follow::pruning::{PruneOutcome, Pruning};
 use crate::submit::resume::fetch_next_run;
 use anyhow::Context;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -38,17 +38,17 @@ pub(super) async fn perform(
     Ok(())
 }
 
-pub(super) fn print(plan: &MovePlan, is_dry_run: bool) {
+pub(super) fn print(moves: &[ResultMove], is_dry_run: bool) {
     let verbs = if is_dry_run {
         ["would set aside", "would bring back"]
     } else {
         ["set aside", "brought back"]
     };
     for (kind, verb) in [MoveKind::SetAside, MoveKind::BringBack].into_iter().zip(verbs) {
-        let mut names = plan.names(kind);
-        if let Some(first) = names.next() {
-            let files = count_files(1 + names.count() as u64);
-            let first = one_line(first);
+        let mut of_kind = moves.iter().filter(|planned| planned.kind == kind);
+        if let Some(first) = of_kind.next() {
+            let files = count_files(1 + of_kind.count() as u64);
+            let first = one_line(&first.name);
             note!("{verb} {files} of earlier runs, such as `{first}`");
         }
     }
@@ -82,6 +82,20 @@ async fn fetch_report(
     let request = routes::JUDGE_ASIDE.body(request)?;
     let answer = with_retries(|| client.ask(request.clone())).await;
     answer.context("could not list the results that are set aside")
+}
+
+/// Sets aside what the tasks that have just run no longer make. Returns whether there was any.
+pub(super) async fn set_leftovers_aside(
+    client: &Client,
+    request: &PruneRequest,
+) -> anyhow::Result<bool> {
+    let next_run = fetch_next_run(client, &request.stage.job).await?.map(|run| run.id);
+    let report = fetch_report(client, request).await?;
+    let moves = report.map(|report| report.leftovers).unwrap_or_default();
+
+    perform(client, &request.stage, next_run.as_deref(), &moves).await?;
+    print(&moves, false);
+    Ok(!moves.is_empty())
 }
 
 /// Brings back what `plan` has set aside for tasks that have then failed, so that a failure leaves
@@ -132,8 +146,10 @@ pub(super) async fn free_space(
     if let Some(pruning) = pruning {
         let nothing = PrunePlan::Delete { files: Vec::new(), kept: 0 };
         let fetch_again = async || Ok(fetch().await?.map_or(nothing, |report| report.obsolete));
-        remaining =
-            remaining.saturating_sub(pruning.apply(client, &folder, obsolete, fetch_again).await?);
+        let outcome = pruning.apply(client, &folder, obsolete, fetch_again).await?;
+        if let PruneOutcome::Deleted(files) = outcome {
+            remaining = remaining.saturating_sub(files);
+        }
     }
 
     Ok((remaining > 0).then(|| {

@@ -15,6 +15,7 @@ use lote_api::stored_jobs::recipe::StageId;
 use lote_client::Client;
 use lote_client::common_options::client;
 use lote_shared::machine_id;
+use lote_terminal::note;
 use lote_types::spec::stored_job::{STORAGE_PREFIX, StoredFolder, is_container_name};
 use std::path::PathBuf;
 
@@ -29,9 +30,9 @@ pub struct MakeArguments {
     stage: String,
     #[command(flatten)]
     submit: SubmitArguments,
-    // This is the dry run of make and Snakemake, so it must not be taken for --no-stdin.
+    // This has always meant --no-stdin, but it is the dry run of make and Snakemake.
     #[arg(short = 'n', hide = true)]
-    asks_for_dry_run: bool,
+    has_short_no_stdin: bool,
 }
 
 /// Fits an option of `lote submit` to `lote make`.
@@ -119,8 +120,10 @@ impl StageOptions {
 
 impl MakeArguments {
     pub(super) fn into_stage_options(self) -> anyhow::Result<StageOptions> {
-        let MakeArguments { stage: name, asks_for_dry_run, mut submit } = self;
-        ensure!(!asks_for_dry_run, "`lote make` has no -n; --dry-run shows what would run");
+        let MakeArguments { stage: name, has_short_no_stdin, mut submit } = self;
+        if has_short_no_stdin {
+            note!("warning: -n has no effect, so the stage runs; --dry-run shows what would run");
+        }
         SubmittingCommand::Make.check(&submit.typed)?;
 
         let line = take_line(&mut submit.command)?;
@@ -212,7 +215,8 @@ mod tests {
     #[test]
     fn a_stage_is_a_stored_job_that_is_resumed_and_waited_for() {
         let submit =
-            convert("loud --prune --no-stdin --store '{}.out' 'echo {} >{}.out' ::: a b").unwrap();
+            convert("loud --prune -n --no-stdin --store '{}.out' 'echo {} >{}.out' ::: a b")
+                .unwrap();
         assert!(submit.resume && submit.wait && submit.no_stdin && submit.prune);
         assert_eq!(submit.id.as_deref(), Some("loud"));
         assert_eq!(submit.store.store_in.as_deref(), Some("lote:loud"));
@@ -234,7 +238,6 @@ mod tests {
             ("loud --store o --after x 'touch o'", "has no --after"),
             ("loud --store o --hold 'touch o'", "no --hold"),
             ("loud --store o --store-in out 'touch o'", "--store-in lote:out"),
-            ("loud -n --store o 'touch o'", "--dry-run"),
             ("loud --store o --store-in . 'touch o'", "a folder of its own"),
             ("loud --store o --store-in ./src 'touch o'", "new or empty folder"),
             ("qc --store o 'touch o'", "`qc-results`"),

@@ -4,6 +4,7 @@
 //! The guess at those programs is frozen, including [`find_script`]: hashing more or fewer files
 //! would make unchanged jobs run again after an upgrade. [`UnsentFiles`] warns about the others.
 
+use super::locale::InheritedLocale;
 use super::named_paths;
 use super::unsent_files::UnsentFiles;
 use crate::find_script::find_script;
@@ -12,11 +13,10 @@ use crate::sent_files::FileSource;
 use crate::snapshot::missing_program::is_executable;
 use crate::snapshot::project::{ComparedFiles, ProjectListing};
 use crate::snapshot::python_environments::normalize;
-use crate::submit::make::StageSettings;
 use crate::submit::task_command::CommandWithFiles;
 use crate::submit::workdir_and_env::PlaceArguments;
 use crate::submit::{ResolvedJob, lists};
-use lote_api::stored_jobs::local_facts::{LocalFacts, Locale};
+use lote_api::stored_jobs::local_facts::LocalFacts;
 use lote_api::stored_jobs::recipe::SentFiles;
 use lote_terminal::note;
 use lote_terminal::output::one_line;
@@ -116,6 +116,8 @@ pub(in crate::submit) struct LocalFiles {
     pub unsent: UnsentFiles,
     pub project: Option<ComparedFiles>,
     pub facts: LocalFacts,
+    /// Only a stage of `lote make` has this.
+    pub(super) locale: Option<InheritedLocale>,
 }
 
 /// Returns the job's digest. Adds the variables that the job inherits to those that the user has
@@ -132,7 +134,8 @@ pub(in crate::submit) fn prepare(
     let mut hasher = DigestHasher::default();
     hasher.add_digest(Digest::of(environment.iter().flat_map(|(name, value)| [name, value])));
     let form_digest = place.form_digest(environment);
-    let locale = inherit_variables(place, job.kind.stage(), environment);
+    let locale = InheritedLocale::add_to(environment, place);
+    let locale = job.kind.stage().and(locale);
 
     let project = list_project(job, code, environment, command)?;
     if let Some(project) = &project {
@@ -165,7 +168,7 @@ pub(in crate::submit) fn prepare(
         || !programs.absolute.is_empty();
     let mut facts = LocalFacts {
         form_digest: (!has_local_code).then_some(form_digest),
-        locale,
+        locale: locale.as_ref().map(|locale| locale.variables.clone()),
         ..LocalFacts::default()
     };
 
@@ -201,37 +204,8 @@ pub(in crate::submit) fn prepare(
     }
 
     let sent = checksums.into_iter().map(|(name, md5)| (name, Digest::of([md5]))).collect();
-    let files = LocalFiles { sent, unsent, project: None, facts };
+    let files = LocalFiles { sent, unsent, project: None, facts, locale };
     Ok(LocalDigest { digest: hasher.finish(), files, project })
-}
-
-/// Adds `PATH` and the locale, unless the user has passed them. Returns the locale that a stage
-/// inherits: that of its first run, so that cron and ssh neither run it again nor mix two locales.
-fn inherit_variables(
-    place: &PlaceArguments,
-    stage: Option<&StageSettings>,
-    environment: &mut BTreeMap<String, String>,
-) -> Option<Locale> {
-    if !place.inherits_path() {
-        return None;
-    }
-
-    let mut own: Locale = place.implied_variables().collect();
-    let search_path = own.remove_entry("PATH");
-    let locale = stage.and_then(|stage| stage.locale.clone()).unwrap_or_else(|| own.clone());
-    if locale != own && !environment.contains_key("LC_ALL") {
-        let settings = Vec::from_iter(locale.iter().map(|(name, value)| format!("{name}={value}")));
-        let kept = if settings.is_empty() { "none".to_owned() } else { settings.join(" ") };
-        note!(
-            "the stage keeps the locale of its first run ({kept}), which differs from yours; --env \
-             LC_ALL=… changes it, and runs all tasks again"
-        );
-    }
-
-    for (name, value) in locale.clone().into_iter().chain(search_path) {
-        environment.entry(name).or_insert(value);
-    }
-    stage.map(|_| locale)
 }
 
 /// Names the programs that a stage compares, or else those that a user may expect it to compare.

@@ -12,6 +12,8 @@ struct TestStage {
     present: StageResults,
     aside: StageResults,
     last_serial: u64,
+    unconfirmed: BTreeSet<&'static str>,
+    frees_names: bool,
 }
 
 fn stage() -> TestStage {
@@ -23,6 +25,8 @@ fn stage() -> TestStage {
         present: StageResults::default(),
         aside: StageResults::default(),
         last_serial: 0,
+        unconfirmed: BTreeSet::new(),
+        frees_names: false,
     }
 }
 
@@ -49,7 +53,8 @@ impl TestStage {
         self
     }
 
-    /// The moves, as `-NAME` and `+NAME`, and then the number of tasks that run.
+    /// The moves, as `-NAME` and `+NAME`, the number of tasks that run, and `…` if more moves may
+    /// follow when they have.
     fn plan(&self) -> String {
         let verdict = &judge(&self.tasks, &self.inputs, &self.present);
         let reason_of = |task: &RecipeTask| {
@@ -66,13 +71,17 @@ impl TestStage {
             present: &self.present.index,
             returnable: &self.aside.index,
             named: &[(Digest(1), "named".to_owned())].into(),
+            unconfirmed: &self.unconfirmed,
+            frees_names: self.frees_names,
         };
+        let plan = plan_moves(evidence, &mut resume);
+
         let mut text = String::new();
-        for planned in plan_moves(evidence, &mut resume) {
+        for planned in plan.moves {
             let sign = if planned.kind == MoveKind::BringBack { '+' } else { '-' };
             text += &format!("{sign}{} ", planned.name);
         }
-        format!("{text}{}", resume.to_run())
+        format!("{text}{}{}", resume.to_run(), if plan.postpones_moves { "…" } else { "" })
     }
 }
 
@@ -82,13 +91,34 @@ fn the_folder_keeps_only_what_the_command_makes() {
     let cases = [
         (first_done().run(2, TODAY, &["a", "b"]), "0"),
         (first_done().run(3, TODAY, &["gone", "!edited"]), "-gone 1"),
-        (stage().run(1, OTHER_INPUT, &["named"]).run(2, OTHER_INPUT, &["a", "b"]), "-a -b 2"),
-        (stage().run(1, OTHER_COMMAND, &["former"]), "-former 2"),
         (first_done().run(2, OTHER_INPUT, &["old"]).run(2, TODAY, &["new"]), "-old 0"),
     ];
     for (stage, expected) in cases {
         assert_eq!(stage.plan(), expected);
     }
+}
+
+#[test]
+fn an_outdated_result_stays_unless_its_name_is_needed() {
+    let outdated = || stage().run(1, OTHER_INPUT, &["named"]).run(2, OTHER_INPUT, &["a", "b"]);
+    let cases = [
+        (outdated(), "2…"),
+        (TestStage { frees_names: true, ..outdated() }, "-a -b 2"),
+        (outdated().run(1, TODAY, &["-a"]), "-named -a +a 1…"),
+        (stage().run(1, OTHER_INPUT, &["named"]), "2"),
+        (stage().run(1, OTHER_COMMAND, &["former"]), "2…"),
+        (stage().run(2, OTHER_COMMAND, &["named"]), "-named 2"),
+    ];
+    for (index, (stage, expected)) in cases.into_iter().enumerate() {
+        assert_eq!(stage.plan(), expected, "case {index}");
+    }
+}
+
+#[test]
+fn a_leftover_stays_while_its_pruning_is_unconfirmed() {
+    let stage = stage().run(3, TODAY, &["a", "b", "named"]);
+    let stage = TestStage { unconfirmed: ["a", "named"].into(), ..stage };
+    assert_eq!(stage.plan(), "-b -named 2…");
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Plans and performs the moves of [`lote_api::stored_jobs::aside`].
 
 use super::draft_recipe::DraftRecipe;
-use super::versions;
+use super::{obsolete, versions};
 use crate::api::batch::{BatchApi, BatchCaller, SignedJson};
 use crate::api::error::{Code, Error};
 use crate::api::native::results_container;
@@ -24,6 +24,7 @@ use lote_core::state::blobs::BlobAction;
 use lote_core::state::{Action, Cluster, ClusterVersion, Precondition, RefusalCode};
 use lote_types::model::AccountId;
 use lote_types::model::result_stamp::STAMP_METADATA;
+use std::collections::BTreeSet;
 
 /// Moves that are proposed together share the syncs of the log.
 const CONCURRENT_MOVES_MAX: usize = 128;
@@ -56,6 +57,12 @@ pub(super) fn plan(
     } else {
         ResultIndex::default()
     };
+    let unconfirmed = if request.prunes {
+        obsolete::find_unconfirmed(reader, stage, verdict)
+    } else {
+        BTreeSet::new()
+    };
+
     let evidence = MoveEvidence {
         tasks: &recipe.tasks,
         inputs: &stage.inputs,
@@ -63,12 +70,10 @@ pub(super) fn plan(
         present: &stage.results.index,
         returnable: &returnable,
         named: &named_results(&request.submission),
+        unconfirmed: &unconfirmed,
+        frees_names: request.local.frees_names,
     };
-    Some(MovePlan {
-        moves: plan_moves(evidence, resume),
-        has_files_aside: newest.is_some(),
-        cutoff,
-    })
+    Some(MovePlan { has_files_aside: newest.is_some(), cutoff, ..plan_moves(evidence, resume) })
 }
 
 /// For a submission that moves nothing. It may refill a stage whose results the user has deleted,

@@ -3,7 +3,7 @@
 use super::specs::SubmissionSpecs;
 use super::stored;
 use crate::api::batch::{BatchApi, BatchCaller, SignedJson};
-use crate::api::error::{Code, Error};
+use crate::api::error::Error;
 use crate::chunks::storage::FileStorage;
 use crate::stored_jobs::aside::AsideFolder;
 use crate::stored_jobs::earlier_stages::{EarlierStages, direct_stages};
@@ -11,12 +11,12 @@ use crate::stored_jobs::stage::{Stage, StageReader, read_stages};
 use actix_web::web;
 use lote_api::job_files::{COMMAND_PATHS_MAX, count_files, removal_line};
 use lote_api::stored_jobs::aside::{
-    AsideReport, MoveKind, ResultMove, find_replaced, find_unreplaced,
+    AsideReport, MoveKind, ResultMove, find_replaced, find_unreplaced, is_leftover,
 };
 use lote_api::stored_jobs::plan::SubmissionPlan;
 use lote_api::stored_jobs::pruning::{
-    ObsoleteFile, PruneConditions, PruneObstacle, PrunePlan, PruneRequest, find_predecessors,
-    is_prunable,
+    ObsoleteFile, PruneConditions, PruneObstacle, PrunePlan, PruneRequest, find_in_the_way,
+    find_predecessors, is_prunable, needs_confirmation,
 };
 use lote_api::stored_jobs::recipe::RecipeTask;
 use lote_api::stored_jobs::results::ResultFile;
@@ -79,31 +79,61 @@ fn judge_aside(reader: &StageReader<'_>, request: &PruneRequest) -> Option<Aside
 
     let mut prunable = verdict_aside.files.clone();
     prunable.retain(|judged| !judged.is_selected() && is_prunable(judged));
-    if !prunable.is_empty() {
-        // An input that an earlier stage has only set aside is not gone.
-        let inputs_aside = list_inputs_aside(reader, &stage);
-        let may_come_back = |input: &str| {
-            let next = inputs_aside.range(input.to_owned()..).next();
-            next.is_some_and(|path| path == input || (is_folder(input) && path.starts_with(input)))
-        };
-        prunable.retain(|judged| {
-            !judged.task.and_then(RecipeTask::each_input).is_some_and(may_come_back)
-        });
-    }
+    spare_inputs_aside(reader, &stage, &mut prunable);
     let prunable = prunable.iter().map(|judged| to_delete(judged.file)).collect();
 
     // The tasks of a later submission may need the names.
     let is_latest = stage.serial == request.recipe_serial;
     let unreplaced = if is_latest { find_unreplaced(&verdict, &verdict_aside) } else { Vec::new() };
     let bring_back = |file| ResultMove::new(MoveKind::BringBack, file);
+    let leftovers = verdict.files.iter().filter(|judged| is_latest && is_leftover(judged));
+    let set_aside = |judged: &JudgedFile<'_>| ResultMove::new(MoveKind::SetAside, judged.file);
 
     Some(AsideReport {
+        leftovers: leftovers.map(set_aside).collect(),
         unreplaced: unreplaced.into_iter().map(bring_back).collect(),
         files: verdict_aside.files.len() as u64 + stage_aside.results.foreign_files,
         replaced: find_replaced(&verdict, &verdict_aside).into_iter().map(to_delete).collect(),
         obsolete: check_conditions(reader, &stage, request, prunable, verdict.files.len() as u64),
         folder: aside.folder,
     })
+}
+
+/// The names of the obsolete results, if they are so many that `--prune` may have to ask. They are
+/// not set aside, because scripts rely on `--prune` to stop a pipeline after an incomplete upload.
+pub(super) fn find_unconfirmed<'a>(
+    reader: &StageReader<'_>,
+    stage: &Stage,
+    verdict: &Verdict<'a>,
+) -> BTreeSet<&'a str> {
+    let mut prunable = verdict.files.clone();
+    prunable.retain(is_prunable);
+    spare_inputs_aside(reader, stage, &mut prunable);
+    let mut names: BTreeSet<&str> = prunable.iter().map(|judged| &*judged.file.name).collect();
+
+    let recipe = &stage.recipe;
+    let has_own_patterns = recipe.has_patterns_per_task();
+    for judged in find_in_the_way(verdict, &recipe.tasks, has_own_patterns, &BTreeSet::new()) {
+        names.remove(&*judged.file.name);
+    }
+
+    let total = verdict.files.len() as u64;
+    if needs_confirmation(total, total - names.len() as u64) { names } else { BTreeSet::new() }
+}
+
+/// An input that an earlier stage has only set aside is not gone, so its results are not pruned.
+fn spare_inputs_aside(reader: &StageReader<'_>, stage: &Stage, prunable: &mut Vec<JudgedFile<'_>>) {
+    if prunable.is_empty() {
+        return;
+    }
+
+    let inputs_aside = list_inputs_aside(reader, stage);
+    let may_come_back = |input: &str| {
+        let next = inputs_aside.range(input.to_owned()..).next();
+        next.is_some_and(|path| path == input || (is_folder(input) && path.starts_with(input)))
+    };
+    prunable
+        .retain(|judged| !judged.task.and_then(RecipeTask::each_input).is_some_and(may_come_back));
 }
 
 /// What the stages before this one have set aside, as `CONTAINER/NAME`.
@@ -140,8 +170,8 @@ fn check_conditions(
     PrunePlan::Delete { files, kept }
 }
 
-/// Lists the files to delete before the tasks of `submission` can run. Refuses the submission if a
-/// task would fail because of a file that only the user may delete.
+/// Lists the files to delete before the tasks of `submission` can run. Warns if a task may
+/// fail because of a file that only the user may delete.
 pub(super) fn clear_the_way(
     reader: &StageReader<'_>,
     stage: &Stage,
@@ -175,18 +205,14 @@ pub(super) fn clear_the_way(
     let paths: Vec<String> = shown.map(|judged| folder.path_of(&judged.file.name)).collect();
     let Some(first) = paths.first() else { return Ok(()) };
 
-    let reason = format!(
-        "A new task has the same --store patterns as several tasks whose inputs are gone, so it \
+    plan.warnings.push(format!(
+        "a new task has the same --store patterns as several tasks whose inputs are gone, so it \
          may need the names of their results, such as `{first}`. These are most of the job's \
-         results, so --prune does not delete them in advance. If the inputs were deleted on \
-         purpose, delete {} with this command, and repeat yours:{}",
+         results, so --prune does not delete them in advance. If the task fails, and the inputs \
+         were deleted on purpose, delete {} with this command, and repeat yours:{}",
         count_files(paths.len() as u64),
         removal_line(&paths)
-    );
-    if !submission.dry_run {
-        return Err(Error::new(Code::OperationInvalidForCurrentState).because(reason));
-    }
-    plan.warnings.push(format!("the job would be refused now. {reason}"));
+    ));
     Ok(())
 }
 

@@ -9,7 +9,7 @@ use crate::api::native::{results_container, task_table};
 use crate::api::retries;
 use crate::chunks::storage::FileStorage;
 use crate::stored_jobs::earlier_stages::EarlierStages;
-use crate::stored_jobs::health::{find_outer_stage, setup_problems};
+use crate::stored_jobs::health::{setup_problems, warn_about_outer_stage};
 use crate::stored_jobs::problem::{StageProblem, old_start_advice};
 use crate::stored_jobs::recipes::{self, SavedRecipe};
 use crate::stored_jobs::report::StageReport;
@@ -230,9 +230,9 @@ fn check_for_make(
     plan: &mut SubmissionPlan,
 ) -> bool {
     let stage = &draft.stage;
-    let mut problems = setup_problems(reader, stage);
+    let problems = setup_problems(reader, stage);
     if matches!(draft.earlier, Ok(None)) {
-        problems.extend(find_outer_stage(reader, stage));
+        plan.warnings.extend(warn_about_outer_stage(reader, stage));
     }
 
     let mut earlier = EarlierStages::judge_strictly(reader, stage);
