@@ -85,7 +85,8 @@ impl ClusterVersion {
     pub const V16: ClusterVersion = ClusterVersion(16);
     /// Adds: a task of a stored job gives up its slots while it stores its results.
     pub const V17: ClusterVersion = ClusterVersion(17);
-    /// The version under development. It has no commands of its own yet.
+    /// Adds: `lote make` sets results aside, and takes local folders.
+    /// A pool without a formula stores a sample only when its counts have changed.
     pub const V18: ClusterVersion = ClusterVersion(18);
     /// The version of the simulated [next build](play_next_build). Tests recognise it by its
     /// behaviour: ETags go up by two, and it has one extra command.

@@ -15,7 +15,7 @@
 //! `lote up` killed and stopped, and of a coordinator with a worker. The release itself reported
 //! index and hash, in a backup.
 
-mod version_17;
+mod version_18;
 
 use crate::engine::Engine;
 use crate::replication::apply::applier::{Applier, MemoryStoreFactory};
@@ -51,7 +51,7 @@ use std::sync::Arc;
 const TOGETHER: usize = 5;
 const ENTRY_BYTES: usize = 1024 * 1024;
 /// The newest version that has a recorded log.
-const RECORDED: ClusterVersion = ClusterVersion::V17;
+const RECORDED: ClusterVersion = ClusterVersion::V18;
 /// Commits of the builds that users have.
 const RELEASES: [&str; 10] = [
     "07d097f", "430dd06", "8974e15", "7732dae", "5a9d32bd", "da4d1c04", "c1bbbf64", "a6ab4321",
@@ -296,7 +296,7 @@ fn since_version_9() -> Vec<Command> {
 }
 
 async fn record(version: u32) {
-    record_history(&version_17::history(), &folder(version).join("new"));
+    record_history(&version_18::history(), &folder(version).join("new"));
 
     let scratch = tempfile::tempdir().unwrap();
     let (engine, replica) = open(ReplicationConfig::new(scratch.path())).await.unwrap();
@@ -393,7 +393,7 @@ async fn golden_logs_come_to_the_recorded_state() {
 #[test]
 fn the_history_of_the_newest_version_can_be_recorded() {
     let scratch = tempfile::tempdir().unwrap();
-    record_history(&version_17::history(), scratch.path());
+    record_history(&version_18::history(), scratch.path());
 }
 
 #[test]
