@@ -219,16 +219,24 @@ pub async fn run_member_with_transport<C, M, L, N>(
     tokio::spawn(compact_log(raft.clone(), log.clone(), machine.clone(), config.log_bytes.clone()));
 
     let (is_participating_sender, is_participating) = watch::channel(false);
+    let refused_leader = serve::RefusedLeader::default();
     let (leader_reports, reports) = mpsc::channel(1);
     // Without a network the closure is dropped at once, which closes the channels that it owns.
     let serving = links.clone().map_or(Ok(()), |links| {
-        let gate = gate.clone();
-        let guard = serve::RequestGuard { gate, links, is_participating, leader_reports, time };
+        let guard = serve::RequestGuard {
+            gate: gate.clone(),
+            links,
+            is_participating,
+            refused_leader: refused_leader.clone(),
+            leader_reports,
+            time,
+        };
         serve_peers(&raft, machine, forward_sender, guard)
     });
 
     let participation = Participation {
         is_participating: is_participating_sender,
+        refused_leader,
         raft: raft.clone(),
         gate: gate.clone(),
         has_space,
@@ -260,6 +268,7 @@ pub async fn run_member_with_transport<C, M, L, N>(
 /// copy.
 struct Participation<C: RaftTypes> {
     is_participating: watch::Sender<bool>,
+    refused_leader: serve::RefusedLeader,
     raft: Raft<C>,
     gate: WriteGate,
     has_space: watch::Sender<bool>,
@@ -269,14 +278,25 @@ struct Participation<C: RaftTypes> {
 
 impl<C: RaftTypes> Participation<C> {
     fn start(self) {
-        let Participation { is_participating, raft, gate, has_space, clocks, links } = self;
+        let Participation {
+            is_participating,
+            refused_leader,
+            raft,
+            gate,
+            has_space,
+            clocks,
+            links,
+        } = self;
         is_participating.send_replace(true);
 
-        // This task enables elections while there is disk space.
-        tokio::spawn(disk_space::watch_disk(raft.clone(), gate, has_space, clocks.clone()));
         if let Some(links) = links {
-            tokio::spawn(failover::watch(raft, links, clocks));
+            tokio::spawn(failover::watch(raft.clone(), links, clocks.clone()));
         }
+        tokio::spawn(async move {
+            refused_leader.deliver_heartbeat(&raft).await;
+            // This enables elections while there is disk space.
+            disk_space::watch_disk(raft, gate, has_space, clocks).await;
+        });
     }
 }
 
@@ -377,8 +397,8 @@ async fn start_raft<C: RaftTypes, M: CommandMachine>(
     Ok((raft, is_only_voter))
 }
 
-/// Flushes the store twice a second while new entries are applied. Stops when the sender of `end` is
-/// dropped.
+/// Flushes the store twice a second while new entries are applied. Stops when the sender of `end`
+/// is dropped.
 fn flush_periodically(
     machine: &impl CommandMachine,
     view: &ApplierStatus,

@@ -34,6 +34,12 @@ fn without_a_bug_it_is_clean() {
     }
 }
 
+#[test]
+fn a_member_whose_startup_check_times_out_causes_no_election() {
+    let report = run(1_224_796_737);
+    assert!(report.is_clean(), "{report}");
+}
+
 /// Generates one test per bug, and a test that every bug is listed.
 macro_rules! found {
     ($($test:ident: $bug:ident by seed $seed:literal and $($invariant:literal)|+;)*) => {

@@ -7,7 +7,7 @@
 
 use super::forward::{self, ForwardedRequest, HasLost};
 use super::transport::PeerLinks;
-use super::wire::{self, RaftRequest, RaftResponse};
+use super::wire::{self, RaftRequest, RaftResponse, WireVote};
 use super::{request_stream, snapshot_transfer};
 use crate::replication::apply::command_machine::CommandMachine;
 use crate::replication::apply::state_machine::StateMachine;
@@ -17,6 +17,7 @@ use crate::replication::openraft_types::{MemberId, RaftTypes};
 use crate::replication::stale_disk::{DurablePosition, LeaderReport};
 use lote_shared::network::{self, IncomingStreams, PeerId, Protocol};
 use openraft::Raft;
+use parking_lot::Mutex;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, mpsc, watch};
 
@@ -31,9 +32,26 @@ pub struct RequestGuard {
     /// Whether this member has passed its startup check and takes part in Raft (see
     /// [`crate::replication::stale_disk`]).
     pub is_participating: watch::Receiver<bool>,
+    pub refused_leader: RefusedLeader,
     /// The channel for leaders' reports of the last log entry that this member has acknowledged.
     pub leader_reports: mpsc::Sender<LeaderReport>,
     pub time: Arc<dyn TimeSource>,
+}
+
+/// The leader whose append was last refused because this member had not passed its startup check.
+#[derive(Clone, Default)]
+pub struct RefusedLeader(Arc<Mutex<Option<WireVote>>>);
+
+impl RefusedLeader {
+    /// Gives Raft that leader's heartbeat, as if it had been delayed. Over a slow link, the check
+    /// outlasts the election timeout, and the member would otherwise stand for election at once.
+    pub async fn deliver_heartbeat<C: RaftTypes>(self, raft: &Raft<C>) {
+        let Some(vote) = self.0.lock().take() else { return };
+        if let Ok(heartbeat) = wire::append_request::<C>(vote, None, None, Vec::new()) {
+            // This fails only if Raft has ended.
+            let _ = raft.append_entries(heartbeat).await;
+        }
+    }
 }
 
 /// Serves the other members on the current runtime until the network ends.
@@ -108,6 +126,9 @@ async fn handle_request<C: RaftTypes>(
     }
 
     if !*guard.is_participating.borrow() && !matches!(message, RaftRequest::Remembered { .. }) {
+        if let RaftRequest::Append { vote, .. } = message {
+            *guard.refused_leader.0.lock() = Some(vote);
+        }
         return RaftResponse::Refused(
             "the coordinator has just started and is still comparing its log with those of the \
              other coordinators"
