@@ -74,7 +74,7 @@ def follow(
     if until:
         text = text[: text.index(until)]
 
-    files = re.findall(r"as `([\w.]+)`:\n\n```\w+\n(.*?)```", text, re.DOTALL)
+    files = re.findall(r"as\s`([\w.]+)`:\n\n```\w+\n(.*?)```", text, re.DOTALL)
     steps = steps_of(text, in_terminal)
     assert steps, f"{page} has no commands"
     script = "".join(f"printf %s {shlex.quote(content)} > {name}\n" for name, content in files)
