@@ -119,8 +119,7 @@ def test_two_workers_take_turns_and_a_build_holds_up_neither_a_deletion_nor_the_
         sdk.delete_pool("gone")
         wait_for("the deletion", lambda: "gone" not in [pool.id for pool in sdk.list_pools()])
         ann("lote down")
-        # Podman is killed only after 30 s if it does not react to SIGTERM.
-        wait_for("the end of the build", lambda: not processes_naming(mirror.url), 60)
+        wait_for("the end of the build", lambda: not processes_naming(mirror.url))
         mirror.answers.put(503)
 
         queues = ["", "export LOTE_DATA_DIR=other;"]

@@ -27,7 +27,7 @@ use tokio::process::Child;
 
 const CONTAINERFILE: &str = include_str!("../../../deploy/node/Containerfile");
 /// The options of `timeout` for a pull or a build. Podman gets time to remove its container.
-const TIME_LIMIT: [&str; 2] = ["--kill-after=30s", "1h"];
+const TIME_LIMIT: [&str; 3] = ["--signal=HUP", "--kill-after=30s", "1h"];
 const BUILD_OPTIONS: [&str; 5] =
     ["build", "--pull-never", "--network=host", "--layers=false", "--force-rm"];
 /// Podman passes these on to the build's commands, but does not store them in the image.
@@ -191,14 +191,15 @@ fn failure_reason(log: &str) -> String {
     printable(line.trim_start_matches("Error: "), REASON_CHARS_MAX)
 }
 
-/// Sends SIGTERM, which `timeout` passes on. After SIGKILL, podman would continue alone.
+/// Sends SIGHUP, which `timeout` passes on. After SIGKILL, podman would continue alone. After
+/// SIGTERM, it may exit before it has stopped the container of the running step.
 struct StoppedOnDrop(Child);
 
 impl Drop for StoppedOnDrop {
     fn drop(&mut self) {
         // A child that has been waited for has no id.
         if let Some(pid) = self.0.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)) {
-            let _ = kill_process(pid, Signal::TERM);
+            let _ = kill_process(pid, Signal::HUP);
         }
     }
 }
