@@ -87,11 +87,12 @@ class Pipeline:
         self.texts[f"{self.new_text(1)}.md"] = self.texts.pop(self.any_name())
         return 1
 
-    def move_word(self) -> None:
+    def move_word(self) -> int:
         """The taker runs twice, because the giver's old results have the names that it needs."""
         giver, taker = self.chance.sample(sorted(self.texts), 2)
         self.texts[taker] += f" {self.texts[giver]}"
         self.texts[giver] = self.new_text(1)
+        return 3
 
     def remove_input(self) -> int:
         del self.texts[self.any_name()]

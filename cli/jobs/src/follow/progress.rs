@@ -207,8 +207,8 @@ impl EndedJob {
         self.counts.failed + self.counts.active == 0
     }
 
-    /// Whether the job has failed because names of results were taken. It has not if somebody has
-    /// cancelled it, or if it would have failed anyway.
+    /// Whether name conflicts explain the job's failure. A cancellation or another failure rules
+    /// that out, unless the job has reached its limit of failures.
     pub fn has_failed_over_names(&self) -> bool {
         let conflicts = self.failures.iter().filter(|row| failures::is_name_conflict(row)).count();
         let has_no_other_cause = conflicts == self.failures.len() && self.counts.active == 0;

@@ -29,7 +29,7 @@ pub(crate) enum PruneOutcome {
     Deleted(u64),
     /// A warning has given the reason why nothing may be deleted.
     Refused,
-    /// Most of the results would have gone, and nobody has agreed.
+    /// Most of the results would be deleted, and the user has not confirmed that.
     Unconfirmed,
 }
 

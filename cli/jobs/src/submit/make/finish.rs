@@ -101,7 +101,7 @@ impl SubmittedStage {
     }
 
     /// Whether a task may have failed only because an old result was left under the name of a new
-    /// one. Behind a wildcard, nobody knows those names before the task has run.
+    /// one. With a wildcard, those names are unknown until the task has run.
     pub fn may_need_names(&self, ended: &EndedJob) -> bool {
         self.moves.as_ref().is_some_and(|plan| plan.postpones_moves)
             && ended.has_failed_over_names()
