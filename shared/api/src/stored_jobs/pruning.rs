@@ -4,6 +4,7 @@ use super::recipe::{RecipeTask, StageId, unique};
 use super::state::{Finding, JudgedFile, Verdict};
 use crate::routes;
 use lote_types::model::result_stamp::Digest;
+use lote_types::spec::stored_job::is_folder;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -91,6 +92,36 @@ pub fn is_prunable(judged: &JudgedFile<'_>) -> bool {
     let is_obsolete = (judged.finding == Finding::InputGone && is_of_last_command)
         || (judged.finding == Finding::NoLongerMade && has_run_on_submitted_inputs);
     is_obsolete && judged.extras.seal.is_some()
+}
+
+/// Whether an earlier stage has only set the input of a file's task aside. Such an input may come
+/// back, so its results are not pruned. `inputs_aside` has paths of the form `CONTAINER/NAME`.
+pub fn has_input_aside(judged: &JudgedFile<'_>, inputs_aside: &BTreeSet<String>) -> bool {
+    let Some(input) = judged.task.and_then(RecipeTask::each_input) else { return false };
+    let next = inputs_aside.range(input.to_owned()..).next();
+    next.is_some_and(|path| path == input || (is_folder(input) && path.starts_with(input)))
+}
+
+/// The names of the obsolete results, if they are so many that `--prune` may have to ask. They are
+/// not set aside, because scripts rely on `--prune` to stop a pipeline after an incomplete upload.
+pub fn find_unconfirmed<'a>(
+    verdict: &Verdict<'a>,
+    tasks: &[RecipeTask],
+    has_own_patterns: bool,
+    inputs_aside: &BTreeSet<String>,
+) -> BTreeSet<&'a str> {
+    let mut names: BTreeSet<&str> = verdict
+        .files
+        .iter()
+        .filter(|judged| is_prunable(judged) && !has_input_aside(judged, inputs_aside))
+        .map(|judged| &*judged.file.name)
+        .collect();
+    for judged in find_in_the_way(verdict, tasks, has_own_patterns, &BTreeSet::new()) {
+        names.remove(&*judged.file.name);
+    }
+
+    let total = verdict.files.len() as u64;
+    if needs_confirmation(total, total - names.len() as u64) { names } else { BTreeSet::new() }
 }
 
 /// The prunable files that keep a task from storing its results, as `b.out` does after `b.txt` was
@@ -213,6 +244,30 @@ mod tests {
             let found = find_in_the_way(&verdict, &stage.tasks, true, &BTreeSet::new());
             assert_eq!(found.len(), expected, "{other_results}");
         }
+    }
+
+    #[test]
+    fn results_are_unconfirmed_only_if_most_of_them_have_lost_their_inputs_for_good() {
+        // A task's patterns are the first letter of its name, so `b.md` replaces `b.txt`.
+        let gone = current().unselected("b.txt", Gone).file(TODAY);
+        let gone = gone.unselected("c/", Gone).file(TODAY).unselected("d", Gone).file(TODAY);
+        let stage = gone.selected("b.md", Exists);
+
+        let find = |has_own_patterns, inputs_aside: &[&str]| -> Vec<&str> {
+            let inputs_aside = inputs_aside.iter().map(|path| (*path).to_owned()).collect();
+            let verdict = stage.verdict();
+            Vec::from_iter(find_unconfirmed(
+                &verdict,
+                &stage.tasks,
+                has_own_patterns,
+                &inputs_aside,
+            ))
+        };
+        assert_eq!(find(false, &[]), ["1", "2", "3"]);
+        assert_eq!(find(false, &["c", "d/x", "dd"]), ["1", "2", "3"]);
+        assert!(find(false, &["d"]).is_empty());
+        assert!(find(false, &["c/x"]).is_empty());
+        assert!(find(true, &[]).is_empty());
     }
 
     #[test]

@@ -58,7 +58,7 @@ pub(super) fn plan(
         ResultIndex::default()
     };
     let unconfirmed = if request.prunes {
-        obsolete::find_unconfirmed(reader, stage, verdict)
+        obsolete::list_unconfirmed(reader, stage, verdict)
     } else {
         BTreeSet::new()
     };

@@ -15,17 +15,15 @@ use lote_api::stored_jobs::aside::{
 };
 use lote_api::stored_jobs::plan::SubmissionPlan;
 use lote_api::stored_jobs::pruning::{
-    ObsoleteFile, PruneConditions, PruneObstacle, PrunePlan, PruneRequest, find_in_the_way,
-    find_predecessors, is_prunable, needs_confirmation,
+    ObsoleteFile, PruneConditions, PruneObstacle, PrunePlan, PruneRequest, find_predecessors,
+    find_unconfirmed, has_input_aside, is_prunable,
 };
-use lote_api::stored_jobs::recipe::RecipeTask;
 use lote_api::stored_jobs::results::ResultFile;
 use lote_api::stored_jobs::state::{JudgedFile, Verdict};
 use lote_api::submission::Submission;
 use lote_core::state::reply::RecordVersion;
 use lote_types::model::Timestamp;
 use lote_types::parse::parallel_placeholders::placeholders;
-use lote_types::spec::stored_job::is_folder;
 use std::collections::BTreeSet;
 
 pub(super) async fn post(
@@ -79,7 +77,10 @@ fn judge_aside(reader: &StageReader<'_>, request: &PruneRequest) -> Option<Aside
 
     let mut prunable = verdict_aside.files.clone();
     prunable.retain(|judged| !judged.is_selected() && is_prunable(judged));
-    spare_inputs_aside(reader, &stage, &mut prunable);
+    if !prunable.is_empty() {
+        let inputs_aside = list_inputs_aside(reader, &stage);
+        prunable.retain(|judged| !has_input_aside(judged, &inputs_aside));
+    }
     let prunable = prunable.iter().map(|judged| to_delete(judged.file)).collect();
 
     // The tasks of a later submission may need the names.
@@ -99,41 +100,19 @@ fn judge_aside(reader: &StageReader<'_>, request: &PruneRequest) -> Option<Aside
     })
 }
 
-/// The names of the obsolete results, if they are so many that `--prune` may have to ask. They are
-/// not set aside, because scripts rely on `--prune` to stop a pipeline after an incomplete upload.
-pub(super) fn find_unconfirmed<'a>(
+/// See [`find_unconfirmed`].
+pub(super) fn list_unconfirmed<'a>(
     reader: &StageReader<'_>,
     stage: &Stage,
     verdict: &Verdict<'a>,
 ) -> BTreeSet<&'a str> {
-    let mut prunable = verdict.files.clone();
-    prunable.retain(is_prunable);
-    spare_inputs_aside(reader, stage, &mut prunable);
-    let mut names: BTreeSet<&str> = prunable.iter().map(|judged| &*judged.file.name).collect();
+    if !verdict.files.iter().any(is_prunable) {
+        return BTreeSet::new();
+    }
 
     let recipe = &stage.recipe;
-    let has_own_patterns = recipe.has_patterns_per_task();
-    for judged in find_in_the_way(verdict, &recipe.tasks, has_own_patterns, &BTreeSet::new()) {
-        names.remove(&*judged.file.name);
-    }
-
-    let total = verdict.files.len() as u64;
-    if needs_confirmation(total, total - names.len() as u64) { names } else { BTreeSet::new() }
-}
-
-/// An input that an earlier stage has only set aside is not gone, so its results are not pruned.
-fn spare_inputs_aside(reader: &StageReader<'_>, stage: &Stage, prunable: &mut Vec<JudgedFile<'_>>) {
-    if prunable.is_empty() {
-        return;
-    }
-
     let inputs_aside = list_inputs_aside(reader, stage);
-    let may_come_back = |input: &str| {
-        let next = inputs_aside.range(input.to_owned()..).next();
-        next.is_some_and(|path| path == input || (is_folder(input) && path.starts_with(input)))
-    };
-    prunable
-        .retain(|judged| !judged.task.and_then(RecipeTask::each_input).is_some_and(may_come_back));
+    find_unconfirmed(verdict, &recipe.tasks, recipe.has_patterns_per_task(), &inputs_aside)
 }
 
 /// What the stages before this one have set aside, as `CONTAINER/NAME`.
