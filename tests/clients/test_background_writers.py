@@ -7,6 +7,7 @@ import shlex
 
 import pytest
 import stored_job_user
+from harness import workstation
 from harness.promises import NOTHING_IS_LOST, promise
 from stored_job_user import User
 
@@ -14,6 +15,7 @@ pytestmark = pytest.mark.once
 
 lab = stored_job_user.lab
 user = stored_job_user.user
+ann = workstation.ann
 
 LINES = 100_000
 #: Each line ends before its file `out` has all its lines.
@@ -51,6 +53,14 @@ def test_a_writer_finishes_its_result(user: User, writer: str):
     assert "background process" not in said
     with promise(NOTHING_IS_LOST):
         assert len(user.files("stage@@")["out"].split()) == LINES
+
+
+def test_a_writer_may_sleep_if_its_pipe_cannot_be_examined(ann):
+    line = "mkfifo f; (sleep 2; cat) <f >out & seq 3 >f; chmod 0 f"
+    ann(f"lote up --detach; lote make stage --store out --store-in ./results '{line}'")
+
+    with promise(NOTHING_IS_LOST):
+        assert ann("cat results/out") == "1\n2\n3\n"
 
 
 @pytest.mark.parametrize("daemon", DAEMONS)

@@ -62,14 +62,14 @@ class Desk:
 
 @pytest.fixture
 def ann():
-    with tempfile.TemporaryDirectory(prefix="lote-desk-") as home:
-        desk = Desk(Path(home))
-        with desk.init:
-            yield desk
+    with new_desk() as desk:
+        yield desk
 
 
 @contextmanager
 def new_desk():
+    if os.geteuid() != 0:
+        pytest.skip("makes a machine out of namespaces")
     with tempfile.TemporaryDirectory(prefix="lote-desk-") as home:
         desk = Desk(Path(home))
         with desk.init:

@@ -119,7 +119,7 @@ fn add_descriptor(
             leftover.written_pipes.push(file.ino());
         } else {
             leftover.input_pipe = Some(file.ino());
-            leftover.has_unread_input = count_unread_bytes(&link)? > 0;
+            leftover.has_unread_input = may_have_unread_bytes(&link);
         }
     } else if file.is_file() && is_written && flags & libc::O_APPEND == 0 {
         leftover.written_files.push(if file.nlink() == 0 {
@@ -129,6 +129,14 @@ fn add_descriptor(
         });
     }
     Ok(())
+}
+
+/// A pipe that cannot be opened, such as another user's, may hold the rest of a result.
+fn may_have_unread_bytes(link: &str) -> bool {
+    match count_unread_bytes(link) {
+        Ok(count) => count > 0,
+        Err(error) => error.kind() != io::ErrorKind::NotFound,
+    }
 }
 
 fn count_unread_bytes(link: &str) -> io::Result<u64> {

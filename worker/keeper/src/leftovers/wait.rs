@@ -28,7 +28,7 @@ pub struct Leftover {
     pub is_busy: bool,
     /// The inode of its standard input, if that is a pipe.
     pub input_pipe: Option<u64>,
-    /// Whether that pipe has unread bytes.
+    /// Whether that pipe has unread bytes, or its bytes cannot be counted.
     pub has_unread_input: bool,
     pub written_pipes: Vec<u64>,
     /// Without the task's logs, and without files to which it appends.
