@@ -253,6 +253,16 @@ def test_tasks_may_swap_the_names_of_their_results(user):
     assert "FileUploadConflict" in user(stage, 1)
 
 
+def test_name_conflicts_do_not_use_up_the_limit_of_failures(user):
+    stage = "make named@@ --max-failures 1 --each lote:texts@@/ --store *.out 'echo {} >$(cat {}).out'"
+    for shift in (0, 1):
+        names = {f"text{number}": f"name{(number + shift) % 12}" for number in range(12)}
+        user.upload("texts@@", names)
+
+        assert report(user, stage)["current"]
+        assert user.files("named@@") == {f"{name}.out": f"{text}\n" for text, name in names.items()}
+
+
 def test_a_cancelled_stage_stays_cancelled_after_a_conflict(user, gate):
     line = shlex.quote(f"if grep -q wait {{}}; then {gate.wait}; fi; touch $(cat {{}}).out")
     stage = f"make named@@ --each lote:texts@@/ --store *.out {line}"
@@ -267,6 +277,35 @@ def test_a_cancelled_stage_stays_cancelled_after_a_conflict(user, gate):
         user("cancel named@@")
         assert "run again" not in cancelled.result()
     assert set(user.files("named@@")) == {"x.out", "y.out"}
+
+
+@pytest.mark.parametrize("command", ["waits", "is-repeated"])
+def test_a_conflict_is_resolved_after_a_restart(own_cluster, tmp_path, gate, command):
+    cluster = own_cluster("restart", workers=1, ports=free_ports())
+    cluster.start()
+    cluster.lote("pool", "create", "p", "--nodes", "1", "--slots", "2", "--wait")
+    user = User(cluster, tmp_path)
+    line = shlex.quote(f"if grep -q wait {{}}; then {gate.wait}; fi; echo {{}} >$(cat {{}}).out")
+    stage = f"make named@@ --each lote:texts@@/ --store '*.out' {line}"
+    user.upload("texts@@", {"a": "x", "b": "y"})
+    user(stage)
+
+    user.upload("texts@@", {"a": "y", "b": "wait"})
+    waiting = user.start_shell(f"exec lote {stage}")
+    wait_for("the second task", gate.waiting)
+    wait_for("the first task's failure", lambda: user.show("named@@")["withRetries"]["failed"])
+    if command == "is-repeated":
+        waiting.kill()
+    cluster.stop()
+    cluster.start()
+    gate.open()
+
+    if command == "is-repeated":
+        waiting.wait()
+        user(stage)
+    else:
+        assert waiting.wait(120) == 0
+    assert user.files("named@@") == {"y.out": "a\n", "wait.out": "b\n"}
 
 
 def test_local_inputs_reach_only_their_own_tasks_and_user(user, lab, tmp_path):
