@@ -108,6 +108,23 @@ def test_the_data_is_kept_on_request_and_no_namespace_is_needed(scratch):
     assert (commands_in(scratch), list(scratch.iterdir())) == ([], [kept])
 
 
+def test_a_nearly_full_disk_is_reported(scratch):
+    mount = ["mount", "-t", "tmpfs", "-o", "size=4g,nr_inodes=64000", "tmpfs", scratch]
+    if subprocess.run(mount, check=False).returncode != 0:
+        pytest.skip("small disks need root")
+    try:
+        # This is below the workers' reserve of inodes, but enough for the members to start.
+        for number in range(os.statvfs(scratch).f_ffree - 1900):
+            (scratch / str(number)).touch()
+        demo = start_demo(scratch)
+        _, complaints = demo.communicate()
+    finally:
+        subprocess.run(["umount", "--lazy", scratch], check=True)
+
+    assert demo.returncode == 1
+    assert re.match(r"lote: the demo failed: the node's disk is almost full.* use --data-dir", complaints), complaints
+
+
 @pytest.mark.parametrize("moment", ["Starting", "succeeded so far"])
 def test_ctrl_c_leaves_nothing(scratch, moment):
     demo = start_demo(scratch)

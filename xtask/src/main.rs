@@ -8,6 +8,7 @@ mod bench;
 mod clients;
 mod cluster;
 mod conformance;
+mod disk_space;
 mod dist;
 mod ignored;
 mod isolation;
@@ -98,7 +99,10 @@ fn main() -> ExitCode {
     let mut steps = Steps::default();
     match &arguments.task {
         XtaskCommand::Test { suite, parts, more: extra_args } => {
-            suites::run(&mut steps, *suite, parts, extra_args)
+            suites::run(&mut steps, *suite, parts, extra_args);
+            if steps.has_failed() {
+                disk_space::note_shortage(&mut steps);
+            }
         }
         XtaskCommand::Parts => {
             println!("{}", long_run::part_names().join("\n"));

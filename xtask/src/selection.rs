@@ -166,6 +166,7 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     "test_stored_pipeline.py::test_a_resumed_pipeline_equals_a_fresh_one",
     "test_stored_pipeline.py::test_make_exits_with_0_only_if",
     // These tests each start the demo's six members, as the short suite does.
+    "test_demo.py::test_a_nearly_full_disk_is_reported",
     "test_demo.py::test_ctrl_c_leaves_nothing",
     "test_demo.py::test_the_data_is_kept_on_request",
     "test_demo.py::test_the_members_stop_if_the_demo_is_killed",

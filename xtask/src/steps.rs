@@ -109,6 +109,10 @@ impl Steps {
         }
     }
 
+    pub fn has_failed(&self) -> bool {
+        self.count(StepOutcome::Failed) > 0
+    }
+
     fn count(&self, outcome: StepOutcome) -> usize {
         self.finished.iter().filter(|step| step.outcome == outcome).count()
     }

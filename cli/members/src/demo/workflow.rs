@@ -8,10 +8,11 @@ use anyhow::{Context, bail, ensure};
 use lote_api::applications::ActivationRequest;
 use lote_api::{azure_pool, routes};
 use lote_client::Client;
-use lote_client::batch_types::{BatchTask, JobTaskCounts};
+use lote_client::batch_types::{BatchNode, BatchTask, JobTaskCounts};
 use lote_coordinator::auth::blob::sas::{self, ContainerSas};
 use lote_shared::clock;
 use lote_terminal::outln;
+use lote_types::model::NodeError;
 use lote_types::model::application::{APPLICATIONS_CONTAINER, blob_name};
 use serde_json::{Value, json};
 
@@ -221,7 +222,22 @@ async fn wait_for_tasks(cluster: &mut DemoCluster<'_>, count: usize) -> anyhow::
         if progress.succeeded >= count as u64 {
             return Ok(progress.succeeded);
         }
+        check_disks(&cluster.client).await?;
         cluster.pause().await?;
+    }
+}
+
+/// Tasks wait while the disk is nearly full, so the demo would only time out.
+async fn check_disks(client: &Client) -> anyhow::Result<()> {
+    let mut page = client.get_patiently(&format!("/pools/{POOL}/nodes")).await?;
+    let nodes: Vec<BatchNode> = serde_json::from_value(page["value"].take())?;
+
+    let mut errors = nodes.iter().flat_map(|node| &node.errors);
+    match errors.find(|error| error.code == NodeError::DISK_FULL) {
+        Some(error) => {
+            bail!("{}; free some space, or use --data-dir to choose another disk", error.message)
+        }
+        None => Ok(()),
     }
 }
 
