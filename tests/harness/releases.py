@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 #: A folder for each release, with its binary and the larger data folders that it wrote.
-RELEASES = Path(__file__).parents[2] / os.environ.get("LOTE_COMPAT", "target/compat")
+RELEASES = Path(__file__).resolve().parents[2] / os.environ.get("LOTE_COMPAT", "target/compat")
 
 
 @pytest.fixture(params=["430dd06", "8974e15", "7732dae", "5a9d32bd", "da4d1c04", "a6ab4321", "d3852c45", "2086a74e"])
