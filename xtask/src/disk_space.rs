@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use std::path::Path;
 use std::process::Command;
 
-/// Covers a worker's reserve, and the files that a failed test has deleted since.
+/// More than a worker's largest reserve, because the tests have deleted their files by now.
 const WANTED_FREE_MIB: u64 = 6 * 1024;
 
 pub fn note_shortage(steps: &mut Steps) {
@@ -15,8 +15,8 @@ pub fn note_shortage(steps: &mut Steps) {
     match measure_free_mib(&folder) {
         Ok(free_mib) if free_mib >= WANTED_FREE_MIB => {}
         Ok(free_mib) => steps.note(format!(
-            "the disk of {shown} has only {free_mib} MiB free, and workers accept no tasks on a \
-             nearly full disk; free some space, and run the tests again"
+            "the disk of {shown} has {free_mib} MiB free; if it is nearly full, workers accept no \
+             tasks, so free some space and run the tests again"
         )),
         Err(error) => steps.note(format!("could not measure the disk of {shown}: {error:#}")),
     }

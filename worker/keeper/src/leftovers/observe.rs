@@ -119,7 +119,7 @@ fn add_descriptor(
             leftover.written_pipes.push(file.ino());
         } else {
             leftover.input_pipe = Some(file.ino());
-            leftover.has_unread_input = may_have_unread_bytes(&link);
+            leftover.may_have_unread_input = may_have_unread_bytes(&link);
         }
     } else if file.is_file() && is_written && flags & libc::O_APPEND == 0 {
         leftover.written_files.push(if file.nlink() == 0 {

@@ -28,8 +28,7 @@ pub struct Leftover {
     pub is_busy: bool,
     /// The inode of its standard input, if that is a pipe.
     pub input_pipe: Option<u64>,
-    /// Whether that pipe has unread bytes, or its bytes cannot be counted.
-    pub has_unread_input: bool,
+    pub may_have_unread_input: bool,
     pub written_pipes: Vec<u64>,
     /// Without the task's logs, and without files to which it appends.
     pub written_files: Vec<WrittenFile>,
@@ -112,7 +111,7 @@ impl LeftoverWait {
     /// How long the readers of ended pipes may rest.
     fn rest_ms(&self, leftovers: &[Leftover]) -> u64 {
         let has_input_left = |leftover: &Leftover| {
-            leftover.has_unread_input && self.readers.contains_key(&leftover.pid)
+            leftover.may_have_unread_input && self.readers.contains_key(&leftover.pid)
         };
         if leftovers.iter().any(has_input_left) { PIPE_REST_MS } else { REST_MS }
     }
@@ -213,7 +212,7 @@ mod tests {
     }
 
     fn piped(leftover: Leftover) -> Leftover {
-        Leftover { input_pipe: Some(7), has_unread_input: true, ..leftover }
+        Leftover { input_pipe: Some(7), may_have_unread_input: true, ..leftover }
     }
 
     fn busy(leftover: Leftover) -> Leftover {
@@ -246,7 +245,7 @@ mod tests {
 
     #[test]
     fn a_watchdog_that_has_inherited_an_empty_pipe_does_not_wake_up() {
-        let watchdog = Leftover { has_unread_input: false, ..piped(process(2, 1)) };
+        let watchdog = Leftover { may_have_unread_input: false, ..piped(process(2, 1)) };
         check(|_| vec![watchdog.clone()], REST_MS, &[]);
         check(|now_ms| vec![Leftover { is_busy: now_ms == 0, ..watchdog.clone() }], REST_MS, &[]);
         check(|_| vec![busy(watchdog.clone())], BOUND_MS, &[]);
