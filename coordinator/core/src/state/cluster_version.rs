@@ -88,6 +88,8 @@ impl ClusterVersion {
     /// Adds: `lote make` sets results aside, and takes local folders.
     /// A pool without a formula stores a sample only when its counts have changed.
     pub const V18: ClusterVersion = ClusterVersion(18);
+    /// The version under development.
+    pub const V19: ClusterVersion = ClusterVersion(19);
     /// The version of the simulated [next build](play_next_build). Tests recognise it by its
     /// behaviour: ETags go up by two, and it has one extra command.
     #[cfg(debug_assertions)]
@@ -103,7 +105,7 @@ impl fmt::Display for ClusterVersion {
 /// The oldest version that this build supports.
 pub const OLDEST: ClusterVersion = ClusterVersion::V8;
 /// The newest version that this build supports.
-pub const NEWEST: ClusterVersion = ClusterVersion::V18;
+pub const NEWEST: ClusterVersion = ClusterVersion::V19;
 
 static IS_NEXT_BUILD: AtomicBool = AtomicBool::new(false);
 

@@ -181,7 +181,7 @@ pub enum AttemptRole {
 /// The version of the messages in this file. It goes up by one with each new message or field,
 /// which is only sent to a peer of at least that version. Hosts report their version in the label
 /// [`PROTOCOL_LABEL`], leaders in [`Welcome::protocol`].
-pub const PROTOCOL: u32 = 18;
+pub const PROTOCOL: u32 = 19;
 /// Name of the host label that holds the host's [`PROTOCOL`] version. Hosts of older releases do
 /// not have it.
 pub const PROTOCOL_LABEL: &str = "lote.protocol";
