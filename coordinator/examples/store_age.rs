@@ -7,7 +7,7 @@
 use lote_coordinator::clock::monotonic;
 use lote_coordinator::replication::ReplicationConfig;
 use lote_coordinator::sled_store::{RowStore, RowWrite, SledStore, rows};
-use lote_core::state::keys;
+use lote_core::state::persistence::keys;
 use lote_types::model::{AccountId, Attempt, NodeKey, TaskKey};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};

@@ -14,9 +14,6 @@ pub mod retries;
 pub(crate) mod router;
 pub mod versions;
 
-#[doc(hidden)]
-pub use crate::released_paths::api::*;
-
 /// Gives a reason a capital letter and a full stop, so that it can follow an error code's sentence.
 fn as_sentence(reason: &str) -> String {
     let mut characters = reason.chars();

@@ -1,4 +1,4 @@
-//! Attributes changes to their callers for the audit log ([`lote_core::state::audit`]). A
+//! Attributes changes to their callers for the audit log ([`lote_core::state::accounts::audit`]). A
 //! task-local variable holds the caller of the current API request, and most changes proposed for
 //! the request record that caller.
 //!
@@ -6,16 +6,13 @@
 //! job's or container's entry.
 
 use crate::auth::bearer::TokenAudience;
-use lote_core::state::access_tokens::AccessChange;
-use lote_core::state::audit::{AuditActor, AuditedChange};
+use lote_core::state::accounts::access_tokens::AccessChange;
+use lote_core::state::accounts::audit::{AuditActor, AuditedChange};
 use lote_core::state::blobs::BlobAction;
 use lote_core::state::command::{NodeChange, ScheduleOperation};
 use lote_core::state::people::known_people::PersonChange;
 use lote_core::state::{Action, ClusterVersion};
 use lote_types::spec::StartChange;
-
-#[doc(hidden)]
-pub use crate::released_paths::audit::*;
 
 tokio::task_local! {
     static AGENT: AuditActor;

@@ -17,10 +17,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use lote_types::model::Timestamp;
 
-pub use lote_api::credentials::{is_valid_signature, sign};
-
-#[doc(hidden)]
-pub use crate::released_paths::auth::*;
+pub use lote_api::access::credentials::{is_valid_signature, sign};
 
 /// Maximum difference between a request's date and the server's clock (`batch-wire.md` §3.1).
 pub const CLOCK_SKEW_MAX_MS: u64 = 15 * 60 * 1000;

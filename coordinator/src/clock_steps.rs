@@ -7,7 +7,7 @@ use crate::clock;
 use crate::engine::{Engine, Unavailable};
 use crate::leadership::Leadership;
 use crate::replication::{CLOCK_OFF_MS, ClockStep};
-use lote_core::state::keys::CLUSTER;
+use lote_core::state::persistence::keys::CLUSTER;
 use lote_core::state::{Action, Cluster, ClusterVersion};
 use lote_shared::clock::since_boot;
 use std::time::Duration;

@@ -33,9 +33,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, broadcast, mpsc, oneshot, watch};
 
-#[doc(hidden)]
-pub use crate::released_paths::engine::*;
-
 /// Maximum number of commands queued for the driver; beyond it callers get `Busy` and have to
 /// retry.
 pub const QUEUE_MAX: usize = 8_192;

@@ -6,7 +6,7 @@
 //! then removes the mark.
 
 use crate::engine::Engine;
-use crate::members::propose_with_retry;
+use crate::membership::members::propose_with_retry;
 use crate::service::Error;
 use lote_core::state::{Action, ClusterVersion, JobRecord, Precondition};
 use lote_types::model::{DisableTasks, JobKey};
@@ -47,7 +47,10 @@ pub(crate) async fn hold_jobs(engine: &Engine, folder: &Path) -> Result<(), Erro
     fs::remove_file(&marker).and_then(|()| File::open(folder)?.sync_all()).map_err(failed)
 }
 
-async fn hold(engine: &Engine, jobs: &[JobRecord]) -> Result<(), crate::members::Error> {
+async fn hold(
+    engine: &Engine,
+    jobs: &[JobRecord],
+) -> Result<(), crate::membership::members::Error> {
     let ids = jobs.iter().map(|job| job.id.as_str()).collect::<Vec<_>>().join(" ");
 
     if engine.version() >= ClusterVersion::V12 {

@@ -3,9 +3,6 @@
 
 use crate::replication::MemberId;
 
-#[doc(hidden)]
-pub use crate::released_paths::leadership::*;
-
 /// The member that leads, and its addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaderInfo {

@@ -23,28 +23,19 @@ pub mod clock;
 mod clock_steps;
 pub mod engine;
 pub mod folder_snapshots;
-mod health;
+pub mod health;
 pub mod hold_after_restore;
 mod http_server;
 pub mod leadership;
-mod membership;
+pub mod membership;
 pub mod node_files;
 mod private_file;
-mod released_paths;
 pub mod remotes;
 pub mod replication;
 mod request_span;
 pub mod service;
 pub mod sign_in;
 pub mod sled_store;
-mod stored_jobs;
+pub mod stored_jobs;
 mod task_log;
 pub mod tunnels;
-
-pub use self::health::health_exchange;
-use self::health::{own_disks, status_command, worker_disks};
-pub use self::membership::{discovery, join, members, replaced_coordinators, version_upgrade};
-pub use self::stored_jobs::pipeline;
-
-#[doc(hidden)]
-pub use crate::released_paths::root::*;

@@ -42,9 +42,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::sync::{Semaphore, watch};
 use tokio_util::io::ReaderStream;
 
-#[doc(hidden)]
-pub use crate::released_paths::node_files::*;
-
 /// Timeout for opening a stream to the leader. Together with [`OPEN_TIMEOUT`], it lets the API
 /// report unavailable files within 2 s.
 const RELAY_TIMEOUT: Duration = Duration::from_millis(500);

@@ -2,7 +2,7 @@
 //! them.
 //!
 //! A process of the user holds each remote's ssh connection, and talks to the routes of
-//! [`crate::api::native::remotes`]. The cluster's state has the remotes, their tokens and their
+//! [`crate::api::native::cluster::remotes`]. The cluster's state has the remotes, their tokens and their
 //! workers. This module adds the port at which those workers join ([`join_port`]), the connections'
 //! latest reports ([`reports`]), and the rules that keep a remote apart from the rest of the
 //! cluster.

@@ -38,9 +38,6 @@ mod replica;
 mod sole_leader;
 mod stale_disk;
 
-#[doc(hidden)]
-pub use crate::released_paths::replication::*;
-
 #[cfg(test)]
 mod tests;
 
@@ -57,8 +54,8 @@ pub use clock_skew::watch::ClusterClocks;
 pub(crate) use cluster_clock::{ClockStep, ClusterClock};
 pub use data_dir::disk_space::UploadSpaceCheck;
 pub use data_dir::disk_trait::{Disks, MachineDisks};
+use data_dir::log;
 pub use data_dir::log_store::LogStore;
-pub use data_dir::{log, opening, recover};
 pub use driver::{DriverParts, NO_LEADER_TIMEOUT, RaftDriver};
 pub use entry_payload::Payload;
 pub use openraft_types::{MemberId, RaftMember, RaftTypes, Replies, TypeConfig};

@@ -10,23 +10,24 @@ use crate::api::batch::BatchApi;
 use crate::api::blob::BlobApi;
 use crate::api::chunk_server::{StreamPeer, serve_reusable_stream, serve_stream};
 use crate::api::console_tokens;
-use crate::api::native::status::StatusSources;
+use crate::api::native::cluster::status::StatusSources;
 pub use crate::api::router::ConfigureRoutes;
 use crate::background::BackgroundTasks;
 use crate::chunks::maintenance::{self, ChunkMaintenance};
 use crate::chunks::replicas::ReplicaClient;
-use crate::discovery::MemberDirectory;
 use crate::engine::Engine;
-use crate::join::{HttpsConfig, JoinConfig, PublicEndpoints};
 use crate::leadership::Leadership;
-use crate::members::{self, JoinInfo};
+use crate::membership::discovery::MemberDirectory;
+use crate::membership::join::{HttpsConfig, JoinConfig, PublicEndpoints};
+use crate::membership::members;
+use crate::membership::members::JoinInfo;
 use crate::node_files::HostFiles;
 use crate::remotes::join_port::RemoteJoinPort;
 use crate::replication::{self, Replica};
 use actix_web::dev::ServerHandle;
 use futures::future::LocalBoxFuture;
 use libp2p::{Multiaddr, PeerId};
-use lote_core::state::access_tokens::Rights;
+use lote_core::state::accounts::access_tokens::Rights;
 use lote_core::state::{AdmissionRequest, CoordinatorEndpoints};
 use lote_shared::network::{self, IncomingStreams, Network, PeerRole, Protocol};
 use lote_shared::protocol_io::members::Member;
@@ -38,9 +39,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-
-#[doc(hidden)]
-pub use crate::released_paths::service::*;
 
 /// Maximum number of host sessions being opened or served at once. Further sessions are refused.
 const SESSIONS_MAX: usize = 10_000;
@@ -210,7 +208,7 @@ impl Coordinator {
     pub fn report_status_to(&self, command: String, status_file: PathBuf) {
         self.background.spawn(
             "reporting the status",
-            crate::status_command::watch(self.status.clone(), command, status_file),
+            crate::health::status_command::watch(self.status.clone(), command, status_file),
         );
     }
 

@@ -28,7 +28,7 @@ use lote_api::stored_jobs::results::ResultFile;
 use lote_api::stored_jobs::state::StageResults;
 use lote_core::state::Cluster;
 use lote_core::state::blobs::{BlobContainer, BlobRecord};
-use lote_types::model::result_stamp::{ResultStamp, StampExtras};
+use lote_types::model::files::result_stamp::{ResultStamp, StampExtras};
 use lote_types::model::{AccountId, Owner};
 use lote_types::spec::stored_job::{StoredFolder, StoredJob, is_folder};
 

@@ -1,14 +1,11 @@
 //! Parses Blob Storage listings for clients: a page of containers, or of a container's blobs.
 
-use lote_types::model::result_stamp::STAMP_METADATA;
+use lote_types::model::files::result_stamp::STAMP_METADATA;
 use percent_encoding::percent_decode_str;
 use quick_xml::Reader;
 use quick_xml::escape::resolve_predefined_entity;
 use quick_xml::events::Event;
 use std::mem::take;
-
-#[doc(hidden)]
-pub use crate::released_paths::blob_list::*;
 
 /// The maximum nesting depth of XML elements; a valid listing has five levels.
 const DEPTH_MAX: usize = 16;

@@ -52,15 +52,10 @@ pub mod verify_manifest;
 pub mod wire_unit;
 pub mod write;
 
-pub use lote_types::content::{
-    CHUNK, ChunkId, ChunkLayout, ChunkPosition, Manifest, UNIT, hash_tree, manifest,
-};
+pub use lote_types::content::{CHUNK, ChunkId, ChunkLayout, ChunkPosition, Manifest, UNIT};
 pub use read::{ChunkSpan, ChunkWalk};
 pub use store::ChunkStore;
 pub use write::{AsyncFileWriter, ByteObserver, FileWriter};
-
-#[doc(hidden)]
-pub use crate::released_paths::chunks::*;
 
 /// Why chunks could not be read or written.
 #[derive(Debug, thiserror::Error)]

@@ -8,9 +8,6 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Component, Path, PathBuf};
 
-#[doc(hidden)]
-pub use crate::released_paths::file_names::*;
-
 /// Converts a name to UTF-8, percent-encoding invalid bytes.
 pub fn as_text(name: &OsStr) -> Cow<'_, str> {
     if let Some(text) = name.to_str() {

@@ -12,9 +12,6 @@ use std::ffi::{OsStr, OsString};
 use std::path::{Component, Path, PathBuf};
 use std::{fs, io};
 
-#[doc(hidden)]
-pub use crate::released_paths::file_pattern::*;
-
 /// The search stops after this many matches.
 const MATCHES_MAX: usize = 100_000;
 /// The maximum number of search errors to report.

@@ -5,9 +5,6 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-#[doc(hidden)]
-pub use crate::released_paths::large_files::*;
-
 /// A message about a full disk names no smaller file, because removing it would not help.
 pub const NOTABLE_BYTES: u64 = 4 << 20;
 /// The maximum number of directory entries to examine.

@@ -30,13 +30,9 @@ pub mod network;
 pub mod open_files;
 pub mod package_zip;
 pub mod protocol_io;
-mod released_paths;
 pub mod sign_in;
 pub mod snapshots;
 pub mod sparse;
 pub mod tty;
 pub mod user_database;
 pub mod voucher;
-
-#[doc(hidden)]
-pub use crate::released_paths::root::*;

@@ -15,9 +15,6 @@ use std::path::Path;
 use std::sync::OnceLock;
 use std::{fs, io};
 
-#[doc(hidden)]
-pub use crate::released_paths::manual::*;
-
 /// The table of contents.
 pub const INDEX_PAGE: &str = "docs/README.md";
 /// The page whose tables explain error messages.
@@ -81,7 +78,6 @@ impl Manual {
 }
 
 /// Reads the manual from the sources, for tests of its pages.
-#[doc(hidden)]
 pub fn from_checkout() -> io::Result<Manual> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let mut files: Vec<(String, &[u8])> = Vec::new();

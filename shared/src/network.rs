@@ -48,9 +48,6 @@ mod silence;
 mod stream;
 mod stream_pool;
 mod stream_protocols;
-
-#[doc(hidden)]
-pub use crate::released_paths::network::*;
 mod stream_transport;
 #[cfg(test)]
 mod tests;

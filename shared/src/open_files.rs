@@ -6,9 +6,6 @@
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::sync::OnceLock;
 
-#[doc(hidden)]
-pub use crate::released_paths::open_files::*;
-
 const LIMIT_MAX: u64 = 1 << 20;
 const LIMIT_MIN: u64 = 1_024;
 /// The variable that passes the original limit to a child process.

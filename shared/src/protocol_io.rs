@@ -3,6 +3,3 @@
 
 pub mod data;
 pub mod members;
-
-#[doc(hidden)]
-pub use crate::released_paths::protocol::*;

@@ -10,9 +10,6 @@ use crate::network::{PeerId, PeerIdentity};
 use lote_types::model::{Person, Timestamp};
 use serde::{Deserialize, Serialize};
 
-#[doc(hidden)]
-pub use crate::released_paths::voucher::*;
-
 /// The folder of the workers' sockets. Each socket is named after its worker's peer id.
 pub const SOCKETS_FOLDER: &str = "/run/lote";
 

@@ -13,9 +13,6 @@ use crate::workload::{self, WorkloadRequest};
 use crate::world::TraceSource;
 use lote_core::state::{Action, CommandOutcome, RefusalCode, Reply};
 
-#[doc(hidden)]
-pub use crate::released_paths::client::*;
-
 const TIMEOUT_MS: u64 = 3_000;
 /// The first pause before a retry, as in azure-core: 0.8 s. It doubles with each retry.
 const PAUSE_MS: u64 = 800;

@@ -5,7 +5,7 @@ mod seeds;
 
 use anyhow::Context;
 use indicatif::{ProgressBar, ProgressStyle};
-use lote_keeper::process_stat::ProcessStat;
+use lote_keeper::monitoring::process_stat::ProcessStat;
 use lote_simulations::copies::CopiesBug;
 use lote_simulations::raft::Bug;
 use lote_simulations::{

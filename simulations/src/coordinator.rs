@@ -46,9 +46,6 @@ use shared_state::{AppliedEntry, Rows, StateSummary};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-#[doc(hidden)]
-pub use crate::released_paths::coordinator::*;
-
 const FLUSH_INTERVAL_MS: u64 = 500;
 /// Number of applied entries that the log keeps for lagging members.
 const RETAINED_ENTRIES: u64 = 200;

@@ -5,9 +5,6 @@ use crate::scenario::{FaultsScenario, PlannedFault};
 use crate::world::RandomStream;
 use serde::{Deserialize, Serialize};
 
-#[doc(hidden)]
-pub use crate::released_paths::faults::*;
-
 /// The kinds of faults. A coordinator fault hits either the leader or the coordinator with the
 /// fault's number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

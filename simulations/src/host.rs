@@ -21,7 +21,7 @@ use crate::simulation::{Packet, SimulationEvent, World};
 use crate::workload::find_job;
 use crate::world::{MachineId, NetworkSessionId, Side, TraceSource};
 use keeper::{KeeperExit, SimulatedKeeper};
-use lote_keeper::wire::ExitCause;
+use lote_keeper::protocol::wire::ExitCause;
 use lote_types::model::{AttemptRef, NodeKey};
 use lote_types::protocol::host::{AttemptRole, NodeGrant};
 use lote_worker::node::state_machine::JournalRecord;
@@ -29,9 +29,6 @@ use std::collections::BTreeMap;
 use worker::{ProcessContext, SimulatedWorker, StartRun};
 
 pub(crate) use worker::Upload;
-
-#[doc(hidden)]
-pub use crate::released_paths::host::*;
 
 #[derive(Debug)]
 pub enum HostTimer {

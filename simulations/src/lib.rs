@@ -29,7 +29,6 @@ mod link_bandwidth;
 pub mod oracle;
 pub mod planted_bugs;
 pub mod raft;
-mod released_paths;
 pub mod report;
 pub mod scenario;
 mod simulation;
@@ -42,9 +41,6 @@ pub use oracle::OracleViolation;
 pub use planted_bugs::Sabotage;
 pub use report::{Counts, SimulationReport};
 pub use scenario::Scenario;
-
-#[doc(hidden)]
-pub use crate::released_paths::root::*;
 
 /// Options for observing a run. Only a planted bug changes the run's behaviour.
 #[derive(Default)]

@@ -29,7 +29,8 @@ mod targets_are_reached_or_explained;
 
 use crate::scenario::Scenario;
 use lote_core::state::invariants::InvariantChecker;
-use lote_core::state::{Cluster, TaskPlace, WriteBatch, keys};
+use lote_core::state::persistence::keys;
+use lote_core::state::{Cluster, TaskPlace, WriteBatch};
 use lote_types::model::{AttemptRef, DependsOn, JobKey, TaskId, TaskKey};
 use std::fmt;
 
@@ -53,9 +54,6 @@ use replicas_identical_at_same_index::ReplicaChecker;
 use restarts_are_allowed::RestartChecker;
 use results_are_true::ResultChecker;
 use start_tasks_come_first::StartTaskChecker;
-
-#[doc(hidden)]
-pub use crate::released_paths::oracle::*;
 
 /// Maximum number of recorded violations. Later violations usually just follow from the first.
 const VIOLATIONS_MAX: usize = 5;

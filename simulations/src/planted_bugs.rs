@@ -7,7 +7,8 @@
 //! log, the connections and the keeper are single lines in the simulator's own versions of those
 //! components.
 
-use lote_core::state::keys::{self, StoreTable};
+use lote_core::state::persistence::keys;
+use lote_core::state::persistence::keys::StoreTable;
 use lote_core::state::{Action, Cluster, Command, WriteBatch};
 use lote_types::model::{AccountId, AttemptOutcome, PoolKey};
 use lote_types::protocol::host::AttemptEnd;

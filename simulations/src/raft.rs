@@ -46,9 +46,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-#[doc(hidden)]
-pub use crate::released_paths::raft::*;
-
 const WRITERS: u64 = 3;
 const READERS: u64 = 2;
 /// Length of the phase in which faults are injected.

@@ -6,9 +6,6 @@ use crate::world::{TraceHash, TraceLine};
 use serde::Serialize;
 use std::fmt;
 
-#[doc(hidden)]
-pub use crate::released_paths::report::*;
-
 /// Expands to a counter's label, which defaults to its name.
 macro_rules! label {
     ($name:literal) => {

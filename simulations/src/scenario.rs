@@ -18,9 +18,6 @@ use std::collections::BTreeMap;
 
 pub use lote_terminal::sim_scenarios::BUILT_IN;
 
-#[doc(hidden)]
-pub use crate::released_paths::scenario::*;
-
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("the scenario is invalid")]

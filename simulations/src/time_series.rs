@@ -9,9 +9,6 @@ use lote_core::state::Cluster;
 use lote_types::model::NodeState;
 use serde::Serialize;
 
-#[doc(hidden)]
-pub use crate::released_paths::series::*;
-
 /// The maximum number of samples of a run.
 pub const SAMPLES_MAX: usize = 1_024;
 /// The maximum number of faults kept for the chart; all faults are still counted.

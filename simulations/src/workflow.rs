@@ -15,10 +15,11 @@ use crate::workload::{self, ACCOUNT};
 use crate::world::{RandomStream, TraceSource};
 use jobs::WorkflowJob;
 use lote_coordinator::api::batch::errors::Error;
-use lote_core::state::audit::{AuditActor, AuditedChange};
+use lote_core::state::accounts::audit::{AuditActor, AuditedChange};
+use lote_core::state::persistence::keys;
 use lote_core::state::{
     Action, Cluster, Command, HostState, IdempotencyKey, Precondition, RefusalCode, Reply,
-    TaskPlace, keys,
+    TaskPlace,
 };
 use lote_types::model::{AccountId, JobState, MemberRole, TaskResult};
 use std::collections::VecDeque;

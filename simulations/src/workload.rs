@@ -6,11 +6,12 @@
 
 use crate::scenario::{JobScenario, Scenario};
 use crate::world::{Random, RandomStream};
-use lote_core::state::autoscale::INTERVAL_MIN_MS;
 use lote_core::state::command::TaskAdd;
 use lote_core::state::people::OWNER_PROPERTY;
 use lote_core::state::people::recent_usage::FairShareRules;
-use lote_core::state::{Action, AdmissionRequest, cluster_version, keys};
+use lote_core::state::persistence::keys;
+use lote_core::state::pools::autoscale::INTERVAL_MIN_MS;
+use lote_core::state::{Action, AdmissionRequest, cluster_version};
 use lote_types::model::{
     AccountId, DependencyAction, DependsOn, ExitConditions, ExitOptions, ExtraProperties,
     JobConstraints, JobId, MemberRole, PoolId, PoolRules, ResourceFile, ResourceSource, Span,

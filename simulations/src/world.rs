@@ -19,6 +19,3 @@ pub use network::{
 pub use peer_ids::{peer, peer_number};
 pub use random::{Random, RandomStream};
 pub use trace::{Trace, TraceHash, TraceLine, TraceListener, TraceSource};
-
-#[doc(hidden)]
-pub use crate::released_paths::world::*;

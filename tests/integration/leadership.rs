@@ -4,9 +4,9 @@
 
 use crate::fake_host::FakeHost;
 use futures::TryStreamExt;
-use lote_coordinator::api::batch::files::NodeFileAccess;
-use lote_coordinator::discovery::MemberDirectory;
 use lote_coordinator::leadership::{LeaderInfo, Leadership};
+use lote_coordinator::membership::discovery::MemberDirectory;
+use lote_coordinator::node_files::host_requests::NodeFileAccess;
 use lote_coordinator::service::{Coordinator, CoordinatorConfig, TestOverrides};
 use lote_core::state::{Action, HostState, ReplacementMode, testing};
 use lote_shared::network::{IncomingStreams, PeerId, PeerIdentity, PeerRole, Protocol};

@@ -59,8 +59,3 @@ mod transfer_timer;
 mod unpack;
 pub mod upload;
 mod versions;
-
-pub use lote_shared::file_pattern as pattern;
-
-#[doc(hidden)]
-pub use crate::released_paths::attempt::*;

@@ -63,7 +63,8 @@ use futures::future::OptionFuture;
 use input_channels::{HostInput, HostInputs};
 use keeper_upgrade::{KeeperUpgrade, OldKeeper};
 use lote_keeper::leftovers::STOPPED_WRITERS_PROPERTY;
-use lote_keeper::wire::{self, AttemptExit, KeeperEvent, KeeperRequest};
+use lote_keeper::protocol::wire;
+use lote_keeper::protocol::wire::{AttemptExit, KeeperEvent, KeeperRequest};
 use lote_shared::network::Network;
 use lote_types::model::{
     AttemptRef, ExtraProperties, GPU_PERCENT_PROPERTY, Grant, NodeKey, Timestamp, Usage,
@@ -216,7 +217,7 @@ impl HostLoop {
     /// Loads the nodes from disk and gives each node its attempts that the keeper still tracks.
     fn load(
         &mut self,
-        running: Vec<lote_keeper::wire::ListedAttempt>,
+        running: Vec<lote_keeper::protocol::wire::ListedAttempt>,
         exited: Vec<(AttemptExit, Vec<u8>)>,
     ) -> std::io::Result<()> {
         let mut adopted: BTreeMap<NodeKey, Vec<(AttemptName, Adopted)>> = BTreeMap::new();

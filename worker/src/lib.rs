@@ -33,8 +33,6 @@
 //! * [`users`]: the users that tasks run as, and the ownership of files.
 //! * [`disk`]: the layout, the health and the free space of the data folder.
 //! * [`spans`]: keeps the ids of a node or an attempt on its log lines.
-//!
-//! [`released_paths`] keeps the names of earlier releases, which Lote's own code does not use.
 
 pub mod attempt;
 pub mod azure_proxy;
@@ -47,7 +45,6 @@ pub mod node;
 pub mod node_files;
 mod options;
 pub mod parcels;
-mod released_paths;
 pub mod services;
 pub mod session;
 #[cfg(test)]
@@ -70,7 +67,7 @@ use host::{Control, Supervisor, capability_labels, disk_report, startup};
 use lote_shared::chunks;
 use lote_shared::network::{self, GatewayLookup, Multiaddr, Network, PeerId, PeerIdentity};
 use lote_shared::voucher::SOCKETS_FOLDER;
-use lote_types::model::node_system::NodeImage;
+use lote_types::model::pools::node_system::NodeImage;
 use lote_types::model::{HostCapacity, MachineFault, PortRange};
 use node_files::ServedNodes;
 use services::identity_socket::IdentitySocket;
@@ -92,11 +89,7 @@ use transfer::http::HttpLimits;
 use transfer::swarm::Rates;
 use users::TaskUsers;
 
-#[doc(hidden)]
-pub use crate::released_paths::root::*;
-
 /// The private cores that the simulator drives. No release promises them, so they may change.
-#[doc(hidden)]
 pub mod for_simulator {
     pub use crate::attempt::stall::StallRules;
     pub use crate::attempt::step_machine::{AttemptStep, StepInput, StepMachine, StepPlan};

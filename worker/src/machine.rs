@@ -17,8 +17,8 @@ pub(crate) use gpus::VISIBLE_GPUS;
 use cores::Cores;
 use gpu_choice::GpuChoice;
 use gpus::{GpuAllocator, GpuRefusal};
+use lote_keeper::isolation::systemd_scope::memory_limit_mib;
 use lote_keeper::sys::boottime_ms;
-use lote_keeper::systemd_scope::memory_limit_mib;
 use lote_types::model::{
     EnvironmentSetting, FaultSubject, MachineFault, NodeKey, Resources, TaskKey,
 };
@@ -29,9 +29,6 @@ use std::sync::mpsc::sync_channel;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
-
-#[doc(hidden)]
-pub use crate::released_paths::machine::*;
 
 /// The variable with a task's slot number, which starts at 1 and is unique among the machine's
 /// running tasks.
@@ -335,6 +332,7 @@ fn read_memory_mib() -> io::Result<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use lote_gpus::GPUS;
 
     const HOLDER: ReservationHolder = (NodeKey(1), TaskKey(1));
 

@@ -17,6 +17,3 @@ mod root_runs;
 pub mod start_task;
 pub mod state_machine;
 pub mod system;
-
-#[doc(hidden)]
-pub use crate::released_paths::node::*;

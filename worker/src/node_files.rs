@@ -65,7 +65,7 @@ pub struct ServedNode {
     pub root: PathBuf,
     pub packs: Arc<Packs>,
     pub log: NodeLog,
-    pub keeper: lote_keeper::client::KeeperLink,
+    pub keeper: lote_keeper::protocol::client::KeeperLink,
 }
 
 /// The root directories of the nodes whose files are served. The host loop fills this map, and the

@@ -45,9 +45,6 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tracing::Instrument;
 
-#[doc(hidden)]
-pub use crate::released_paths::session::*;
-
 /// The time limit for reaching a coordinator before the next is tried; it applies only if there are
 /// several.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(1);

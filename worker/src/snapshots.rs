@@ -42,7 +42,7 @@ use crate::transfer::cluster_store::ClusterStore;
 use crate::users::TaskUser;
 use cache_limit::LayoutUsage;
 use changes::BaseFiles;
-use lote_keeper::mounts::NamespacePlan;
+use lote_keeper::isolation::mounts::NamespacePlan;
 use lote_keeper::remove_tree::remove_tree;
 use lote_shared::keyed_lock::KeyedLock;
 use lote_shared::snapshots::is_unpacked_python_environment;

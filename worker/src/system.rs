@@ -17,9 +17,9 @@ pub(crate) mod id_blocks;
 
 use id_blocks::BLOCK_SIZE;
 use lote_azure_proxy::client_settings::TrustFiles;
-use lote_keeper::system::SystemProcess;
-use lote_keeper::users::UnixCredentials;
-use lote_types::model::node_system::NodeSystem;
+use lote_keeper::isolation::system::SystemProcess;
+use lote_keeper::launch::users::UnixCredentials;
+use lote_types::model::pools::node_system::NodeSystem;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fs::{self, File};

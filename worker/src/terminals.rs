@@ -6,8 +6,8 @@
 
 mod output_buffer;
 
+use lote_keeper::launch::terminals::{request_terminal, resize};
 use lote_keeper::sys;
-use lote_keeper::terminals::{request_terminal, resize};
 use lote_types::model::TerminalSize;
 use lote_types::protocol::tunnel::BLOCK_MAX;
 use output_buffer::Screen;
@@ -24,9 +24,6 @@ use tokio::io::unix::AsyncFd;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, SetOnce, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-
-#[doc(hidden)]
-pub use crate::released_paths::terminals::*;
 
 /// The steps taken for a terminal without a viewer, each with its delay. At first the program
 /// waits, as a lost connection may come back. Processes that survive the hang-up are killed.

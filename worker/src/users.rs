@@ -21,7 +21,7 @@ pub mod user_process;
 
 pub use account_groups::AccountGroups;
 use ids::{id_for, is_pool_id};
-use lote_keeper::users::UnixCredentials;
+use lote_keeper::launch::users::UnixCredentials;
 use lote_types::model::{
     AutoUserScope, ElevationLevel, FailureInfo, Owner, Person, TaskKey, UserIdentity,
 };
@@ -29,9 +29,6 @@ use lote_types::protocol::host::NodeGrant;
 use serde::Deserialize;
 use std::path::Path;
 use std::str::FromStr;
-
-#[doc(hidden)]
-pub use crate::released_paths::users::*;
 
 /// The users that this host's tasks may run as.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
@@ -279,7 +276,7 @@ fn pool_name(node: &NodeGrant) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lote_keeper::users::POOL_IDS_FIRST;
+    use lote_keeper::launch::users::POOL_IDS_FIRST;
     use lote_types::model::{AccountId, NodeKey, UserAccount};
 
     fn node(pool: &str, node_id: &str) -> NodeGrant {

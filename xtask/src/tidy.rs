@@ -6,7 +6,6 @@
 
 mod manual;
 mod races;
-mod released_types;
 
 use crate::ignored;
 use crate::sources::{SourceFile, read_all};
@@ -80,7 +79,6 @@ pub fn check() -> Result<()> {
         manual::check_quoted_errors,
         races::check_sleeps,
         races::check_shared_state,
-        released_types::check_members,
     ];
 
     let complaints: Vec<String> = rules.iter().flat_map(|rule| rule(&files)).collect();

@@ -3,9 +3,6 @@
 use std::pin::Pin;
 use tokio::runtime::Builder;
 
-#[doc(hidden)]
-pub use crate::released_paths::runtime::*;
-
 /// Runs `work` on a runtime with one thread per core.
 pub fn block_on<F: Future>(work: F) -> anyhow::Result<F::Output> {
     Ok(Builder::new_multi_thread().enable_all().thread_name("lote").build()?.block_on(boxed(work)))

@@ -4,7 +4,7 @@
 //! it, or the request has not selected it. Times and durations stay in their ISO form.
 
 use anyhow::Context;
-use lote_api::jobs::ReportedTaskCounts;
+use lote_api::job_status::jobs::ReportedTaskCounts;
 use lote_api::states::Reported;
 use lote_types::model::{AllocationState, JobState, NodeState, OutputTo, PoolState, TaskState};
 use serde::de::{DeserializeOwned, Error as _};

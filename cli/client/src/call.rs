@@ -1,6 +1,6 @@
 //! Calls the routes of [`lote_api::routes`].
 
-use crate::coordinator_failover::ResendPolicy;
+use crate::connection::coordinator_failover::ResendPolicy;
 use crate::{Client, name_new_resource};
 use lote_api::routes::{EncodedRequest, Repetition, RouteMethod, RouteRequest};
 use reqwest::Method;
@@ -108,7 +108,7 @@ impl RawAnswer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lote_api::jobs::ArrayProgress;
+    use lote_api::job_status::jobs::ArrayProgress;
     use serde_json::json;
 
     fn answer(body: &str) -> Answer<ArrayProgress> {

@@ -1,16 +1,14 @@
 //! The options and helpers that all client commands share: the cluster's data folder, and JSON
 //! output.
 
-use crate::{Client, data_dir};
+use crate::Client;
+use crate::local_cluster::data_dir;
 use lote_api::wording;
 use lote_terminal::output::{OutputFormat, one_line};
 use lote_terminal::{Output, outln};
 use lote_types::model::EndCause;
 use serde_json::Value;
 use std::path::PathBuf;
-
-#[doc(hidden)]
-pub use crate::released_paths::options::*;
 
 #[derive(Debug, Default, clap::Args)]
 pub struct ClientOptions {

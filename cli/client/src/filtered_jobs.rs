@@ -3,8 +3,8 @@
 use crate::{Client, known_code};
 use anyhow::anyhow;
 use lote_api::errors::Code;
-use lote_api::job_filter::{CancelRequest, CancelResponse, JobQuery, QueueFilter};
-use lote_api::job_views::JobList;
+use lote_api::job_status::job_filter::{CancelRequest, CancelResponse, JobQuery, QueueFilter};
+use lote_api::job_status::job_views::JobList;
 use lote_api::routes;
 
 /// How many times to poll for starting tasks. A worker reports a start up to 250 ms late, and the
@@ -18,7 +18,7 @@ impl Client {
     pub async fn jobs_once_started(
         &self,
         query: JobQuery,
-        is_relevant: impl Fn(&lote_api::job_views::JobView, u64) -> bool,
+        is_relevant: impl Fn(&lote_api::job_status::job_views::JobView, u64) -> bool,
     ) -> anyhow::Result<JobList> {
         let mut list = self.jobs(query.clone()).await?;
         let starting = list.starting().filter(|(job, task)| is_relevant(job, *task));

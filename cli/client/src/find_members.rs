@@ -3,18 +3,15 @@
 use crate::common_options::{ClientOptions, client};
 use crate::{Client, is_unknown_route};
 use anyhow::bail;
-use lote_api::hosts::{HostDetails, RebootRequest};
-use lote_api::members::{MachineSummary, MaintenanceRequest, MemberDetails};
+use lote_api::cluster::hosts::{HostDetails, RebootRequest};
+use lote_api::cluster::members::{MachineSummary, MaintenanceRequest, MemberDetails};
+use lote_api::cluster::status::HostStatusReport;
 use lote_api::routes;
 use lote_api::states::MemberState;
-use lote_api::status::HostStatusReport;
 use lote_terminal::output::one_line;
 use lote_types::model::{MemberName, MemberRole};
 use serde_json::Value;
 use std::time::Duration;
-
-#[doc(hidden)]
-pub use crate::released_paths::members::*;
 
 /// Poll interval while a host drains.
 pub const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(300);
@@ -167,7 +164,7 @@ impl ClientOptions {
     pub fn host_command(&self, verb: &str, host: &str) -> String {
         let mut arguments = vec!["lote", "host", verb, host];
         let folder = self.data_dir.to_string_lossy();
-        if self.data_dir != crate::data_dir::from_env_or_default() {
+        if self.data_dir != crate::local_cluster::data_dir::from_env_or_default() {
             arguments.extend(["--data-dir", &folder]);
         }
         shell_words::join(arguments)

@@ -10,13 +10,10 @@ pub mod start_conditions;
 
 use crate::common_options::plain_sentence;
 use crate::{Client, encode_segment};
-use lote_api::change_resources::{ChangedNeeds, NeedsChange};
-use lote_api::inspect_job_and_task::JobDetails;
+use lote_api::job_control::change_resources::{ChangedNeeds, NeedsChange};
+use lote_api::job_status::inspect_job_and_task::JobDetails;
 use lote_api::routes;
 use serde_json::Value;
-
-#[doc(hidden)]
-pub use crate::released_paths::jobs::*;
 
 pub async fn details(client: &Client, job: &str) -> anyhow::Result<JobDetails> {
     client.ask(routes::INSPECT_JOB.at([job])).await

@@ -13,59 +13,53 @@ pub mod batch_types;
 mod blobs;
 mod call;
 pub mod common_options;
-mod connection;
+pub mod connection;
 mod filtered_jobs;
 pub mod find_members;
-mod identity;
+pub mod identity;
 pub mod interrupts;
 pub mod jobs;
-mod local_cluster;
+pub mod local_cluster;
 mod piped;
-mod released_paths;
-mod reporting;
-#[doc(hidden)]
+pub mod reporting;
 pub mod testing;
 pub mod text_encoding;
 mod xml;
 
-use self::connection::coordinator_failover;
-pub use self::connection::{outage_retry, retry_policy, tls, websocket};
-pub use self::identity::{
-    env_file, private_file, run_as_submitter, secret_arguments, selected_account, sign_in,
-    withhold_credentials,
-};
-pub use self::local_cluster::{data_dir, hidden_queue, local_worker, personal_queue};
-pub use self::reporting::{api_error, applied_changes, error_report, hints};
+use self::connection::tls;
+use self::identity::{env_file, selected_account, sign_in};
+use self::local_cluster::{data_dir, personal_queue};
+use self::reporting::api_error;
 
-use api_error::{ApiError, ErrorBody};
 pub use blobs::files::{FileChanged, FileTransfers};
 pub use blobs::{BlobFingerprint, ListedBlob};
 pub use call::Answer;
-use coordinator_failover::{
+use connection::coordinator_failover::{
     COORDINATOR_TIMEOUT, CoordinatorSelector, CoordinatorTimeout, ResendPolicy,
 };
-use lote_api::credentials::sign;
+use connection::retry_policy::RetryPolicy;
+use lote_api::access::credentials::sign;
 use lote_api::errors::Code;
 pub use lote_api::routes::encode_segment;
 use lote_terminal::note;
-use retry_policy::RetryPolicy;
+use reporting::api_error::{ApiError, ErrorBody};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use crate::data_dir::CA_FILE;
-use crate::error_report::command_error;
+use crate::local_cluster::data_dir::CA_FILE;
+use crate::reporting::error_report::command_error;
 use anyhow::{Context, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use lote_api::accounts::ACCOUNT_HEADER;
+use identity::sign_in::RenewingPass;
+use lote_api::access::accounts::ACCOUNT_HEADER;
 use lote_api::command_codes::CommandCode;
 use lote_shared::sign_in::CoordinatorUrls;
 use lote_types::model::azure_names::AzureRoute;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::{Method, RequestBuilder, Response};
 use serde_json::Value;
-use sign_in::RenewingPass;
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
@@ -73,9 +67,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
-
-#[doc(hidden)]
-pub use crate::released_paths::root::*;
 
 const API_VERSION: &str = "2024-02-01.19.0";
 const BLOB_VERSION: &str = "2023-11-03";

@@ -1,6 +1,7 @@
 //! Clients of stand-in servers, for the tests of this crate and of those that use it.
 
-use crate::{Client, env_file};
+use crate::Client;
+use crate::identity::env_file;
 use tokio::net::TcpListener;
 
 /// A client for the server behind `listener`.
@@ -10,7 +11,7 @@ pub fn client_of(listener: &TcpListener) -> anyhow::Result<Client> {
 
 /// A client of the coordinators with these endpoints.
 pub fn client_of_all(endpoints: &[&str]) -> anyhow::Result<Client> {
-    let _ = lote_api::credentials::crypto_provider().install_default();
+    let _ = lote_api::access::credentials::crypto_provider().install_default();
     let others: Vec<String> =
         endpoints[1..].iter().map(|other| format!("{other},{other}")).collect();
     let env = [

@@ -1,7 +1,7 @@
 //! Decodes text files with the encodings and line ends of any operating system.
 
 use anyhow::{Context, anyhow, ensure};
-use lote_api::size_limits::{LIST_FILE_BYTES_MAX, TEXT_FILE_BYTES_MAX};
+use lote_api::job_control::size_limits::{LIST_FILE_BYTES_MAX, TEXT_FILE_BYTES_MAX};
 use std::fs::File;
 use std::io::Read;
 use std::path::Path;

@@ -4,25 +4,22 @@ mod pack_folder;
 
 use crate::piped;
 use anyhow::{Context, ensure};
-use lote_api::applications::{
+use lote_api::errors::Code;
+use lote_api::file_storage::applications::{
     ActivationRequest, ApplicationList, ApplicationSettingsRequest, ApplicationSummary,
     PackageSummary,
 };
-use lote_api::errors::Code;
 use lote_api::routes;
 use lote_client::batch_types::{BatchPool, PackageName};
 use lote_client::common_options::{ClientOptions, client};
 use lote_client::{Client, error_status, has_code};
 use lote_terminal::note;
 use lote_terminal::output::{one_line, print_result, table};
-use lote_types::model::application::{APPLICATIONS_CONTAINER, blob_name};
+use lote_types::model::files::application::{APPLICATIONS_CONTAINER, blob_name};
 use lote_types::model::{ApplicationId, PackageReference, PackageVersion};
 use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-
-#[doc(hidden)]
-pub use crate::released_paths::app::*;
 
 /// Size limit of one Put Blob request.
 const ZIP_BYTES_MAX: u64 = 5_000 * 1024 * 1024;

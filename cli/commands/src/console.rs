@@ -1,7 +1,7 @@
 //! `lote console`: signs a browser in to the cluster's web console.
 
 use anyhow::Context;
-use lote_api::accounts::SignInRequest;
+use lote_api::access::accounts::SignInRequest;
 use lote_api::routes;
 use lote_client::common_options::{ClientOptions, client};
 use lote_terminal::output::{one_line, print_result};
@@ -9,9 +9,6 @@ use serde_json::json;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
-
-#[doc(hidden)]
-pub use crate::released_paths::console::*;
 
 /// This program opens a file in the desktop's default application.
 const OPENER: &str = "xdg-open";

@@ -31,9 +31,6 @@ use serde_json::json;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-#[doc(hidden)]
-pub use crate::released_paths::job::*;
-
 /// `lote job last` searches this many recent jobs for one that a user submitted.
 const LAST_JOB_SEARCH_LIMIT: usize = 100;
 

@@ -9,11 +9,7 @@ pub mod job;
 pub mod login;
 mod piped;
 pub mod pool;
-mod released_paths;
 pub mod schedule;
 mod spreadsheet;
 pub mod storage;
 mod times;
-
-#[doc(hidden)]
-pub use crate::released_paths::root::*;

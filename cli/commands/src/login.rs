@@ -2,13 +2,15 @@
 
 use crate::piped;
 use anyhow::{Context, bail, ensure};
-use lote_api::accounts::{CallerIdentity, LoginRequest};
-use lote_api::people::EndedLogins;
+use lote_api::access::accounts::{CallerIdentity, LoginRequest};
+use lote_api::access::people::EndedLogins;
 use lote_api::routes;
+use lote_client::Client;
 use lote_client::common_options::{ClientOptions, client};
-use lote_client::selected_account;
-use lote_client::sign_in::{self, PassSource};
-use lote_client::{Client, data_dir, personal_queue};
+use lote_client::identity::selected_account;
+use lote_client::identity::sign_in;
+use lote_client::identity::sign_in::PassSource;
+use lote_client::local_cluster::{data_dir, personal_queue};
 use lote_shared::sign_in::{Pass, PassRequest, RESPONSE_BYTES_MAX};
 use lote_shared::user_database::UserDatabase;
 use lote_shared::voucher::SOCKETS_FOLDER;
@@ -22,9 +24,6 @@ use serde_json::json;
 use std::io::{IsTerminal, Read};
 use std::path::Path;
 use std::process::ExitCode;
-
-#[doc(hidden)]
-pub use crate::released_paths::login::*;
 
 #[derive(Debug, clap::Args)]
 pub struct LoginArguments {

@@ -9,28 +9,26 @@ use crate::admin::node::RunningTaskPolicy;
 use crate::piped;
 use anyhow::{Context, bail, ensure};
 use indicatif::{ProgressBar, ProgressStyle};
-use lote_api::azure_pool::{self, MACHINE_SYSTEM, NAMED_SYSTEM, vm_configuration};
+use lote_api::capacity::azure_pool;
+use lote_api::capacity::azure_pool::{MACHINE_SYSTEM, NAMED_SYSTEM, vm_configuration};
+use lote_api::capacity::inspect_pool_and_node::{PoolDetails, PoolShortfall};
 use lote_api::errors::Code;
-use lote_api::inspect_pool_and_node::{PoolDetails, PoolShortfall};
 use lote_api::{routes, wording};
 use lote_client::batch_types::{self, BatchFailure, BatchNode, BatchPool, WithJson, add_members};
 use lote_client::common_options::{ClientOptions, choose_wording, client};
-use lote_client::{
-    Client, data_dir, encode_segment, error_status, has_code, hints, personal_queue,
-};
+use lote_client::local_cluster::{data_dir, personal_queue};
+use lote_client::reporting::hints;
+use lote_client::{Client, encode_segment, error_status, has_code};
 use lote_jobs::local_pool::{HERE_METADATA_KEY, local_cores, pool_definition};
 use lote_terminal::output::{self, OutputFormat, one_line, or_dash, print_result};
 use lote_terminal::{Output, note, outln};
-use lote_types::model::pool::{CONTAINERS_METADATA, GIVES_WAY_METADATA, WHOLE_MACHINE};
-use lote_types::model::size_catalogue::{Catalogue, parse_cores};
+use lote_types::model::pools::pool::{CONTAINERS_METADATA, GIVES_WAY_METADATA, WHOLE_MACHINE};
+use lote_types::model::pools::size_catalogue::{Catalogue, parse_cores};
 use lote_types::model::{AllocationState, NodeState, PoolState};
 use node_setup::NodeSetupOptions;
 use serde_json::{Value, json};
 use std::process::ExitCode;
 use std::time::Duration;
-
-#[doc(hidden)]
-pub use crate::released_paths::pool::*;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// Maximum number of tries for a resize while an earlier resize is being stopped.

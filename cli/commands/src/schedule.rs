@@ -3,9 +3,9 @@
 use crate::piped;
 use crate::times::{self, FutureTime};
 use anyhow::{Context, ensure};
-use lote_api::job_filter::{QueueFilter, TaskDetail};
-use lote_api::job_views::JobStatus;
-use lote_api::schedule::{ScheduleSubmission, ScheduleTimes};
+use lote_api::job_control::schedule::{ScheduleSubmission, ScheduleTimes};
+use lote_api::job_status::job_filter::{QueueFilter, TaskDetail};
+use lote_api::job_status::job_views::JobStatus;
 use lote_client::batch_types::{BatchJob, BatchSchedule, WithJson, add_members};
 use lote_client::common_options::{
     ClientOptions, choose_wording, client, print_json_value, stdout_is_terminal,
@@ -19,9 +19,6 @@ use lote_types::parse::duration::Seconds;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::process::ExitCode;
-
-#[doc(hidden)]
-pub use crate::released_paths::schedule::*;
 
 const JOBS_SHOWN_MAX: usize = 10;
 /// The ids are part of a URL, whose length is limited.

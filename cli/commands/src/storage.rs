@@ -16,17 +16,14 @@ mod partial_file;
 pub use arguments::StorageArguments;
 
 use arguments::CopyOptions;
+use lote_api::file_storage::storage::SetCopiesRequest;
 use lote_api::routes;
-use lote_api::storage::SetCopiesRequest;
 use lote_client::common_options::{ClientOptions, client};
-use lote_types::model::file::COPIES_MAX;
+use lote_types::model::files::file::COPIES_MAX;
 use lote_types::parse::duration::Seconds;
 use maintenance::StorageOperation;
 use serde_json::{Value, json};
 use std::process::ExitCode;
-
-#[doc(hidden)]
-pub use crate::released_paths::storage::*;
 
 #[derive(Debug, clap::Subcommand)]
 pub enum StorageCommand {

@@ -2,13 +2,15 @@
 
 use crate::DoctorArguments;
 use anyhow::ensure;
-use lote_api::members;
-use lote_api::partitions::{self, Partitions};
+use lote_api::capacity::partitions;
+use lote_api::capacity::partitions::Partitions;
+use lote_api::cluster::members;
+use lote_api::cluster::status;
+use lote_api::cluster::status::{ClusterHealth, ClusterStatus};
 use lote_api::routes;
 use lote_api::states::MemberState;
-use lote_api::status::{self, ClusterHealth, ClusterStatus};
 use lote_client::Client;
-use lote_jobs::submit::default_pool;
+use lote_jobs::submit::placement::default_pool;
 use lote_types::model::PoolState;
 use std::collections::BTreeSet;
 use std::path::Path;

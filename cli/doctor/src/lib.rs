@@ -15,7 +15,6 @@ mod find_machines;
 mod piped;
 mod probe_jobs;
 pub mod probe_programs;
-mod released_paths;
 mod report;
 
 use anyhow::anyhow;
@@ -28,9 +27,6 @@ use probe_jobs::ProbeRunner;
 use report::{DoctorReport, Topic};
 use std::pin::pin;
 use std::process::ExitCode;
-
-#[doc(hidden)]
-pub use crate::released_paths::root::*;
 
 #[derive(Debug, clap::Args)]
 pub struct DoctorArguments {

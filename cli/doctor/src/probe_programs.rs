@@ -16,7 +16,7 @@ pub(crate) mod writable_folders;
 
 use anyhow::{Context, anyhow};
 use lote_client::async_runtime::block_on_current_thread;
-use lote_client::sign_in::accepts_connections;
+use lote_client::identity::sign_in::accepts_connections;
 use lote_terminal::{Output, note};
 use serde::{Deserialize, Serialize};
 use std::io::Write;

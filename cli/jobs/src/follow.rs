@@ -13,6 +13,3 @@ pub mod task;
 mod task_events;
 mod time_left;
 pub mod usage_summary;
-
-#[doc(hidden)]
-pub use crate::released_paths::follow::*;

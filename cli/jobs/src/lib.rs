@@ -15,12 +15,8 @@ pub mod local_pool;
 pub mod local_programs;
 pub mod local_time;
 mod piped;
-mod released_paths;
 mod result_folder;
 pub mod sent_files;
 pub mod shell;
 pub mod snapshot;
 pub mod submit;
-
-#[doc(hidden)]
-pub use crate::released_paths::root::*;

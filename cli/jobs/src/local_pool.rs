@@ -1,11 +1,8 @@
 //! The pool of one node with the cores of this machine.
 
-use lote_api::azure_pool::vm_configuration;
-use lote_types::model::size_catalogue::Catalogue;
+use lote_api::capacity::azure_pool::vm_configuration;
+use lote_types::model::pools::size_catalogue::Catalogue;
 use serde_json::{Value, json};
-
-#[doc(hidden)]
-pub use crate::released_paths::local_pool::*;
 
 /// The metadata key that marks a pool as created with `--here`.
 pub const HERE_METADATA_KEY: &str = "lote-here";

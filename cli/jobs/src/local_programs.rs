@@ -7,7 +7,7 @@ use crate::sent_files::fingerprint_file;
 use lote_client::Client;
 use lote_terminal::note;
 use lote_terminal::output::one_line;
-use lote_types::model::result_stamp::Digest;
+use lote_types::model::files::result_stamp::Digest;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 

@@ -6,9 +6,6 @@ use lote_terminal::note;
 use lote_types::model::Timestamp;
 use lote_types::parse::timestamp;
 
-#[doc(hidden)]
-pub use crate::released_paths::local_time::*;
-
 /// Like [`timestamp::parse_future_time`], but `22:00` is the next time that the local clock shows
 /// this.
 pub fn parse_future(text: &str) -> Result<Timestamp, String> {

@@ -12,12 +12,12 @@ use anyhow::bail;
 use futures::SinkExt;
 use lote_api::errors::Code;
 use lote_api::routes;
-use lote_api::running_tasks::StreamStart;
+use lote_api::task_details::running_tasks::StreamStart;
 use lote_client::batch_types::BatchTask;
-use lote_client::interrupts::Interrupts;
-use lote_client::websocket::{
+use lote_client::connection::websocket::{
     WebSocketMessage, WebSocketReceiver, WebSocketSender, wait_with_keep_alive,
 };
+use lote_client::interrupts::Interrupts;
 use lote_client::{Client, encode_segment, has_code};
 use lote_shared::tty::{LocalTerminal, RawMode};
 use lote_terminal::{Output, note};
@@ -31,9 +31,6 @@ use tokio::io::AsyncWriteExt;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep};
-
-#[doc(hidden)]
-pub use crate::released_paths::shell::*;
 
 /// A shell is the only task of its job.
 pub const SHELL_TASK_ID: &str = "1";

@@ -23,11 +23,11 @@ mod warnings;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use clap::ValueEnum;
-use lote_api::submission::{Submission, SubmissionTasks};
-use lote_api::submitter_folder::{FolderProbeResults, HostProbeResult};
+use lote_api::file_storage::submitter_folder::{FolderProbeResults, HostProbeResult};
+use lote_api::job_control::submission::{Submission, SubmissionTasks};
 use lote_client::Client;
-use lote_client::data_dir::home_dir;
-use lote_client::run_as_submitter::VouchedSubmitter;
+use lote_client::identity::run_as_submitter::VouchedSubmitter;
+use lote_client::local_cluster::data_dir::home_dir;
 use lote_shared::snapshots::sync_patterns::SyncPatterns;
 use lote_terminal::output::plain;
 use lote_terminal::{Output, note};

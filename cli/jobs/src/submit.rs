@@ -2,11 +2,11 @@
 //! of a job.
 
 mod checks;
-mod expansion;
+pub mod expansion;
 pub mod make;
 pub mod notify;
-mod options;
-mod placement;
+pub mod options;
+pub mod placement;
 mod prepare;
 mod resume;
 pub mod run;
@@ -15,19 +15,11 @@ pub mod send;
 pub mod shell;
 mod stored_job;
 
-use self::checks::{common_inputs, dry_run, file_warnings, sweep_checks};
-use self::expansion::{column_names, command_source, task_command, task_set};
-pub use self::expansion::{lists, stdin, table, table_rows};
+use self::checks::{common_inputs, dry_run};
+use self::expansion::lists;
 pub use self::options::availability::SubmittingCommand;
-pub use self::options::{
-    env_file, getopt, output, resources, slurm, slurm_settings, start_conditions,
-};
-use self::options::{
-    job_kind, list_options, remote_option, resolved_job, script_options, store_option,
-    typed_options,
-};
-use self::placement::script_variables;
-pub use self::placement::{default_pool, workdir_and_env};
+use self::options::{output, start_conditions};
+use self::options::{remote_option, store_option};
 pub use self::resume::warn_about_newer_script;
 
 use crate::follow::progress::StoredResume;
@@ -37,38 +29,36 @@ use crate::snapshot::pull::EndedRuns;
 use crate::{follow, local_time, piped, snapshot};
 use anyhow::ensure;
 use clap::builder::TypedValueParser;
-use list_options::ListArguments;
-use lote_api::applications::parse_reference;
+use expansion::task_set::TasksToSubmit;
 use lote_api::errors::Code;
-use lote_api::submission::{Submission, SubmissionReceipt};
+use lote_api::file_storage::applications::parse_reference;
+use lote_api::job_control::submission::{Submission, SubmissionReceipt};
 use lote_client::common_options::{ClientOptions, choose_wording, client, print_json_value};
 use lote_client::jobs::labels;
-use lote_client::{Client, has_code, hints};
+use lote_client::reporting::hints;
+use lote_client::{Client, has_code};
 use lote_shared::clock;
 use lote_terminal::output::OutputFormat;
 use lote_terminal::{note, say};
 use lote_types::model::{JobLabel, PackageReference};
 use lote_types::parse::array_ranges::TaskNumbers;
 use lote_types::parse::duration::Seconds;
+use options::list_options::ListArguments;
+use options::resolved_job::{ResolvedJob, TaskTemplate};
+use options::resources::ResourceArguments;
+use options::script_options::DirectiveUse;
+use options::slurm::JobRequest;
+use options::slurm_settings::SlurmSettings;
+use options::start_conditions::AfterSpec;
+use options::typed_options::TypedOptions;
+use placement::workdir_and_env::PlaceArguments;
 use prepare::{PreparedJob, SubmitDestination};
-use resolved_job::{ResolvedJob, TaskTemplate};
-use resources::ResourceArguments;
 use resume::ResumedJob;
-use script_options::DirectiveUse;
 use serde_json::json;
-use slurm::JobRequest;
-use slurm_settings::SlurmSettings;
-use start_conditions::AfterSpec;
 use std::num::NonZeroU32;
 use std::path::Path;
 use std::process::ExitCode;
 use stored_job::PendingJob;
-use task_set::TasksToSubmit;
-use typed_options::TypedOptions;
-use workdir_and_env::PlaceArguments;
-
-#[doc(hidden)]
-pub use crate::released_paths::submit::*;
 
 /// How many characters of a job's name go into its id. Ids are limited to 64 characters, including
 /// a `-notify` suffix.

@@ -10,8 +10,8 @@ mod processes;
 mod word_count;
 mod workflow;
 
-use crate::stop_signals::StopSignals;
-use crate::temp_data_dir::TempDataDir;
+use crate::embedded::temp_data_dir::TempDataDir;
+use crate::servers::stop_signals::StopSignals;
 use anyhow::anyhow;
 use cluster::{COORDINATORS, DemoCluster, WORKERS};
 use lote_terminal::outln;
@@ -21,9 +21,6 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
-
-#[doc(hidden)]
-pub use crate::released_paths::demo::*;
 
 /// The demo takes seconds. This limit only keeps a broken cluster from blocking it for ever.
 const TIME_LIMIT: Duration = Duration::from_secs(300);

@@ -5,36 +5,15 @@
 
 pub mod azure;
 pub mod demo;
-mod embedded;
-mod maintenance;
-mod membership;
+pub mod embedded;
+pub mod maintenance;
+pub mod membership;
 mod piped;
-mod released_paths;
 pub mod remote;
-mod servers;
+pub mod servers;
 pub mod sim;
 
-pub use self::embedded::{
-    allow_join, down, https, locked_data_dir, temp_data_dir, up, up_settings, up_with_command,
-    write_env_file,
-};
-use self::embedded::{
-    child_command, detach, other_instances, remembered_options, up_process, workers_after_init,
-};
-pub use self::maintenance::{backup, disk, recover};
-pub use self::membership::{discover, saved_membership};
-use self::membership::{
-    discovery_switch, guessed_address, leave_cluster, local_networks, worker_address,
-};
-use self::servers::misspelt_settings;
-pub use self::servers::{
-    coordinator, init, member_settings, service, stop_signals, temporary_worker, worker,
-};
-
 use std::pin::Pin;
-
-#[doc(hidden)]
-pub use crate::released_paths::root::*;
 
 /// Runs `work` on a runtime with one thread per core.
 fn block_on<F: Future>(work: F) -> anyhow::Result<F::Output> {

@@ -40,7 +40,7 @@ mod workers;
 use self::control::{Order, Outcome};
 use self::local_folder::LocalFolder;
 use anyhow::bail;
-use lote_api::remotes::RemoteList;
+use lote_api::cluster::remotes::RemoteList;
 use lote_api::routes;
 use lote_client::Client;
 use lote_client::async_runtime::block_on_current_thread;

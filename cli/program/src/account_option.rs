@@ -3,7 +3,7 @@
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Arg, ArgMatches, Command};
 use lote_client::async_runtime::block_on_current_thread;
-use lote_client::selected_account;
+use lote_client::identity::selected_account;
 use std::path::PathBuf;
 
 pub const ID: &str = "selected_account";

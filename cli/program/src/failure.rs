@@ -3,8 +3,8 @@
 use clap::ArgMatches;
 use clap::error::ErrorKind;
 use lote_api::command_codes::CommandCode;
-use lote_client::api_error::ApiError;
-use lote_client::error_report::CodedMessage;
+use lote_client::reporting::api_error::ApiError;
+use lote_client::reporting::error_report::CodedMessage;
 use lote_jobs::submit::send::UnconfirmedSubmission;
 use lote_shared::manual::Manual;
 use lote_terminal::output::{OutputFormat, plain};

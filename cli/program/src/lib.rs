@@ -6,7 +6,6 @@
 mod account_option;
 mod failure;
 mod help;
-mod released_paths;
 
 use account_option::AccountOption;
 use anyhow::Context;
@@ -15,16 +14,17 @@ use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 use help::{docs_command, name_completion};
 use lote_client::common_options::{ClientOptions, stdout_is_terminal};
-use lote_client::{hidden_queue, interrupts};
+use lote_client::interrupts;
+use lote_client::local_cluster::hidden_queue;
 use lote_commands::admin::{
     account, events, fairshare, inspect, limit, members, node, person, status, upgrade, usage,
 };
 use lote_commands::{app, console, login, pool, schedule, storage};
 use lote_jobs::shell::forward;
-use lote_members::{
-    azure, backup, coordinator, demo, disk, down, init, member_settings, recover, remote, service,
-    sim, temp_data_dir, up, up_settings, worker,
-};
+use lote_members::embedded::{down, temp_data_dir, up, up_settings};
+use lote_members::maintenance::{backup, disk, recover};
+use lote_members::servers::{coordinator, init, member_settings, service, worker};
+use lote_members::{azure, demo, remote, sim};
 use lote_shared::manual::Manual;
 use lote_shared::open_files;
 use lote_terminal::output::OutputFormat;
@@ -34,11 +34,9 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-#[doc(hidden)]
-pub use {
-    crate::released_paths::root::*, lote_client::async_runtime::block_on, lote_commands::job,
-    lote_jobs::submit,
-};
+use lote_client::async_runtime::block_on;
+use lote_commands::job;
+use lote_jobs::submit;
 
 /// The state machine makes many small allocations. With mimalloc a coordinator needs a fifth less
 /// CPU than with the system allocator.
@@ -315,7 +313,7 @@ pub type ManualFiles = fn() -> Vec<(String, &'static [u8])>;
 pub fn main(build: &'static str, manual: ManualFiles, slurm: ExternalSubcommands) -> ExitCode {
     build_name::set_name(build);
     // Choose the crypto provider before its first use, in case a second provider is ever linked.
-    let _ = lote_api::credentials::crypto_provider().install_default();
+    let _ = lote_api::access::credentials::crypto_provider().install_default();
 
     let argv: Vec<OsString> = std::env::args_os().collect();
     if let Some(code) = run_worker_helper(&argv) {

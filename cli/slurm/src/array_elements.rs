@@ -1,7 +1,7 @@
 //! Resolves the job number of an array task, such as its `SLURM_JOB_ID`, to its array and index.
 //! Only the cluster knows the mapping.
 
-use lote_api::job_filter::{QueueFilter, TaskDetail};
+use lote_api::job_status::job_filter::{QueueFilter, TaskDetail};
 use lote_client::Client;
 use lote_types::model::{JobKey, TaskId};
 use lote_types::spec::slurm::ELEMENT_NUMBERS;

@@ -3,8 +3,11 @@
 
 use crate::VERSION;
 use anyhow::anyhow;
-use lote_client::{Client, UnansweredKind, api_error, hidden_queue, unanswered_kind};
-use lote_jobs::submit::getopt::{self, OptionSpec, OptionSupport, ParsedArgument, ValueKind};
+use lote_client::local_cluster::hidden_queue;
+use lote_client::reporting::api_error;
+use lote_client::{Client, UnansweredKind, unanswered_kind};
+use lote_jobs::submit::options::getopt;
+use lote_jobs::submit::options::getopt::{OptionSpec, OptionSupport, ParsedArgument, ValueKind};
 use lote_terminal::{Output, errln};
 use std::process::ExitCode;
 
@@ -235,7 +238,7 @@ pub fn client() -> anyhow::Result<Client> {
         hidden_queue::point_out();
     }
 
-    lote_jobs::submit::slurm_settings::default_client()
+    lote_jobs::submit::options::slurm_settings::default_client()
         .map_err(|error| anyhow!("{CONNECT_FAILURE}: {error:#}"))
 }
 

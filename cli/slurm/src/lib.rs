@@ -18,19 +18,12 @@ mod partitions;
 mod reference_docs;
 #[cfg(test)]
 mod released_options;
-mod released_paths;
 mod selection;
-
-#[cfg(feature = "fuzzing")]
-pub use lote_steps::mpi::pmi;
 
 use lote_types::parse::hostlist;
 use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
-
-#[doc(hidden)]
-pub use crate::released_paths::root::*;
 
 /// The Slurm version to report. Programs use it to decide which options exist.
 const VERSION: &str = "26.05.3";

@@ -5,10 +5,10 @@
 
 use crate::formats::job_rows::FetchedJobs;
 use crate::formats::user_names;
-use lote_api::job_filter::{JobQuery, QueueFilter};
-use lote_api::job_views::JobList;
+use lote_api::job_status::job_filter::{JobQuery, QueueFilter};
+use lote_api::job_status::job_views::JobList;
 use lote_client::common_options::ClientOptions;
-use lote_client::{data_dir, personal_queue};
+use lote_client::local_cluster::{data_dir, personal_queue};
 
 /// The caller's name, if the commands talk to the caller's personal queue.
 fn queue_user() -> Option<String> {

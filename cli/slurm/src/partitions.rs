@@ -1,7 +1,7 @@
 //! Fetches the partitions, and finds the requests that they can never meet. Pure, except for one
 //! request.
 
-use lote_api::partitions::{PartitionHost, Partitions, PersonLimits};
+use lote_api::capacity::partitions::{PartitionHost, Partitions, PersonLimits};
 use lote_api::routes;
 use lote_client::Client;
 use lote_types::model::{HostChoice, Ranks, Resources, TaskResources, is_gpu_type};

@@ -4,7 +4,7 @@ use crate::VERSION;
 use crate::commands::reports::{sacctmgr, seff, sprio, sshare, sstat};
 use crate::commands::{interactive, sacct, sbatch, scancel, scontrol, sinfo, squeue, srun};
 use crate::invocation::{SlurmCommand, option_syntax};
-use lote_jobs::submit::getopt::{OptionSpec, OptionSupport};
+use lote_jobs::submit::options::getopt::{OptionSpec, OptionSupport};
 use std::fmt::Write;
 
 pub const COMMANDS: [&SlurmCommand; 13] = [

@@ -2,7 +2,7 @@
 
 use crate::invocation::{EarlyExit, SlurmCommand};
 use crate::reference_docs::COMMANDS;
-use lote_jobs::submit::getopt::ValueKind;
+use lote_jobs::submit::options::getopt::ValueKind;
 
 const RELEASES: [&str; 8] = [
     include_str!("../../tests/release-8974e15-slurm.txt"),

@@ -5,10 +5,10 @@ use crate::formats::job_states::SlurmState;
 use crate::invocation::SlurmInvocation;
 use crate::{array_elements, hostlist, own_jobs};
 use anyhow::{Context, anyhow};
-use lote_api::job_filter::{QueueFilter, TaskDetail};
-use lote_api::job_views::JobView;
+use lote_api::job_status::job_filter::{QueueFilter, TaskDetail};
+use lote_api::job_status::job_views::JobView;
 use lote_client::Client;
-use lote_jobs::submit::slurm::dependency::parse_job_and_index;
+use lote_jobs::submit::options::slurm::dependency::parse_job_and_index;
 use lote_steps::inherited_environment::variable;
 use lote_types::parse::array_ranges::NumberRange;
 

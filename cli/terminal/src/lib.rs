@@ -13,13 +13,9 @@
 pub mod confirmation;
 pub mod log;
 pub mod output;
-mod released_paths;
 pub mod screen;
 pub mod sim_arguments;
 pub mod sim_scenarios;
 pub mod streams;
 
 pub use streams::Output;
-
-#[doc(hidden)]
-pub use crate::released_paths::root::*;

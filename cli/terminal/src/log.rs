@@ -6,9 +6,6 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer, fmt};
 
-#[doc(hidden)]
-pub use crate::released_paths::log::*;
-
 /// How a program logs.
 #[derive(Debug, Clone, clap::Args)]
 pub struct LogArguments {
@@ -39,8 +36,7 @@ const COVERED_CRATES: [(&str, &[&str]); 4] = [
     ("lote_slurm", &["lote_steps"]),
 ];
 
-/// Repeats a directive for the crates that its target covers. `lote_worker::keeper`, the path of a
-/// re-export, means `lote_keeper`.
+/// Repeats a directive for the crates that its target covers.
 fn implied_directives(directive: &str) -> Vec<String> {
     let mut implied = Vec::new();
     for (outer, inner_crates) in COVERED_CRATES {
@@ -49,43 +45,9 @@ fn implied_directives(directive: &str) -> Vec<String> {
             continue;
         }
 
-        for inner in inner_crates {
-            implied.push(format!("{inner}{rest}"));
-            let as_module = inner.replace("lote_", "::");
-            implied.extend(rest.strip_prefix(&as_module).map(|rest| format!("{inner}{rest}")));
-        }
+        implied.extend(inner_crates.iter().map(|inner| format!("{inner}{rest}")));
     }
     implied
-}
-
-/// The modules that log and that a release had outside their present group: their parent, their
-/// group, and their names.
-const GROUPED_MODULES: [(&str, &str, &[&str]); 12] = [
-    ("lote_client", "connection", &["coordinator_failover"]),
-    ("lote_client", "identity", &["sign_in"]),
-    ("lote_console", "file_storage", &["results"]),
-    ("lote_coordinator", "health", &["health_exchange", "status_command"]),
-    (
-        "lote_coordinator",
-        "membership",
-        &["join", "members", "replaced_coordinators", "version_upgrade"],
-    ),
-    ("lote_coordinator::api::native", "access", &["audit"]),
-    ("lote_coordinator::api::native", "file_storage", &["chunk_status"]),
-    ("lote_coordinator::api::native", "task_details", &["tunnels"]),
-    ("lote_keeper", "isolation", &["cgroups", "core_pinning", "priorities", "systemd_scope"]),
-    ("lote_keeper", "launch", &["users"]),
-    ("lote_keeper", "monitoring", &["process_tree"]),
-    ("lote_keeper", "protocol", &["client"]),
-];
-
-/// Repeats a directive that names a module by its released path, with the module's present path.
-fn directive_with_group(directive: &str) -> Option<String> {
-    GROUPED_MODULES.iter().find_map(|(parent, group, modules)| {
-        let rest = directive.trim().strip_prefix(parent)?.strip_prefix("::")?;
-        let module = rest.split([':', '=', '[']).next()?;
-        modules.contains(&module).then(|| format!("{parent}::{group}::{rest}"))
-    })
 }
 
 /// Parses `filter`, and turns the `SILENCED_LIBRARIES` off unless it names them.
@@ -95,9 +57,6 @@ fn log_filter(filter: &str) -> EnvFilter {
 
     // The last directive for a target wins, so the user's own come after the implied ones.
     let mut directives: Vec<String> = filter.split(',').flat_map(implied_directives).collect();
-    let all_directives = directives.iter().map(String::as_str).chain(filter.split(','));
-    let with_groups: Vec<String> = all_directives.filter_map(directive_with_group).collect();
-    directives.extend(with_groups);
     directives.extend([SPANS.to_owned(), filter.to_owned()]);
 
     let is_named =
@@ -150,7 +109,6 @@ mod tests {
         for (asked, target, is_logged) in [
             ("lote_worker=debug", "lote_keeper::protocol::client", true),
             ("lote_worker", "lote_keeper", true),
-            ("lote_worker::keeper=debug", "lote_keeper::protocol::client", true),
             ("lote_worker::host=debug", "lote_keeper::protocol::client", false),
             ("debug,lote_worker=warn", "lote_keeper", false),
             ("lote_keeper=off,lote_worker=debug", "lote_keeper", false),
@@ -163,11 +121,6 @@ mod tests {
             ("lote_cli=debug", "lote_members", true),
             ("lote_client=debug", "lote_jobs", false),
             ("lote_slurm=debug", "lote_steps", true),
-            ("lote_keeper::client=debug", "lote_keeper::protocol::client", true),
-            ("lote_worker::keeper::client=debug", "lote_keeper::protocol::client", true),
-            ("lote_keeper::cgroups", "lote_keeper::isolation::priorities", false),
-            ("debug,lote_coordinator::join=warn", "lote_coordinator::membership::join", false),
-            ("lote_coordinator::join::server", "lote_coordinator::membership::join::server", true),
         ] {
             let targets: Targets = log_filter(asked).to_string().parse().unwrap();
             assert_eq!(

@@ -6,9 +6,6 @@ use lote_types::format::is_terminal_control;
 use serde_json::{Value, json};
 use std::borrow::Cow;
 
-#[doc(hidden)]
-pub use crate::released_paths::output::*;
-
 const GAP: &str = "  ";
 /// A long cell is cut to this width before any column is dropped.
 const CUT_WIDTH: usize = 24;

@@ -6,9 +6,6 @@ use lote_types::parse::MemorySize;
 use lote_types::parse::duration::Seconds;
 use std::path::PathBuf;
 
-#[doc(hidden)]
-pub use crate::released_paths::sim::*;
-
 /// All subcommands. [`SimCommand`] is a released type, so it gains no variants.
 #[derive(Debug, clap::Subcommand)]
 pub enum SimSubcommand {

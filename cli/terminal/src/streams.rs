@@ -11,7 +11,7 @@
 //! `head` does. [`Output::finish`] reports any other failure, such as a full disk, at the end.
 
 use crate::output::plain;
-use lote_api::job_mentions;
+use lote_api::job_status::job_mentions;
 use lote_types::model::JobLabel;
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, IsTerminal, Write};

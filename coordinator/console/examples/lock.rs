@@ -434,7 +434,7 @@ async fn compare(sizes: [ClusterSize; 2]) -> Result<(), Failure> {
 
 /// Prints the longest lock holds for both cluster sizes.
 pub fn run(sizes: [ClusterSize; 2]) -> Result<(), Failure> {
-    let _ = lote_api::credentials::crypto_provider().install_default();
+    let _ = lote_api::access::credentials::crypto_provider().install_default();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     actix_rt::System::with_tokio_rt(move || runtime).block_on(compare(sizes))
 }

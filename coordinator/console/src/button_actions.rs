@@ -1,25 +1,26 @@
 //! Handles the console's buttons. Each performs an API operation with the rights of the signed-in
 //! visitor.
 
+use super::cluster::admin_actions;
+use super::file_storage::{applications, delete_files};
 use super::format::{counted, error_text};
-use super::job_labels;
+use super::job_control::retry::retry_tasks;
+use super::job_control::{job_resources, schedules, task_selection};
+use super::job_status::job_labels;
 use super::layout::{self, HtmlPage};
 use super::page_url::link;
-use super::retry::retry_tasks;
-use super::{
-    PageRequest, ROOT, admin_actions, applications, delete_files, job_resources, schedules,
-    task_selection, with_security_headers,
-};
+use super::{PageRequest, ROOT, with_security_headers};
 use actix_web::http::{StatusCode, header};
 use actix_web::{HttpRequest, HttpResponse, web};
-use lote_api::azure_pool;
-use lote_api::retry::{RetryResponse, RetrySelection};
+use lote_api::capacity::azure_pool;
+use lote_api::job_control::retry::{RetryResponse, RetrySelection};
 use lote_coordinator::api::batch::operations::Operation;
 use lote_coordinator::api::batch::{self, BatchCaller, lookup};
 use lote_coordinator::api::error::{Code, Error};
+use lote_coordinator::audit;
 use lote_coordinator::auth::rights::Right;
 use lote_coordinator::clock::monotonic;
-use lote_coordinator::{audit, members};
+use lote_coordinator::membership::members;
 use lote_core::state::command::NodeChange;
 use lote_core::state::{Action, Cluster};
 use lote_types::model::{DeallocationOption, JobId, NodeState, PoolId, TaskId};

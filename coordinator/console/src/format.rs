@@ -1,10 +1,10 @@
 //! Formats numbers, times and states for pages.
 
-use lote_api::job_files::COMMAND_LINE_START;
+use lote_api::file_storage::job_files::COMMAND_LINE_START;
 use lote_api::wording;
 use lote_coordinator::api::error::{Code, Error};
-use lote_coordinator::api::native::inspect::machine_name;
-use lote_coordinator::api::native::jobs::JobStatus;
+use lote_coordinator::api::native::job_status::inspect::machine_name;
+use lote_coordinator::api::native::job_status::jobs::JobStatus;
 use lote_core::state::{Cluster, JobTaskCounts, TaskPlace, TaskRecord};
 use lote_types::model::{
     EndCause, FailureInfo, NodeKey, NodeState, TaskResult, TaskState, Timestamp,

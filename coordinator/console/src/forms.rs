@@ -26,7 +26,7 @@ use actix_web::{HttpResponse, web};
 pub use copy::copy_job;
 use lote_coordinator::api::error::{Code, Error};
 use lote_coordinator::audit;
-use lote_types::model::result_stamp::Digest;
+use lote_types::model::files::result_stamp::Digest;
 use maud::{Markup, html};
 use std::fmt::Display;
 use std::ops::RangeInclusive;

@@ -24,24 +24,18 @@ mod page_url;
 mod sign_in;
 mod task_details;
 
-use self::capacity::{nodes, pool_history, pools, timeline, usage};
-use self::cluster::{admin_actions, alerts, cluster_page};
-use self::file_storage::{applications, delete_files, package_contents, results, storage, upload};
-use self::job_control::{job_resources, retry, schedules, task_selection};
-use self::job_status::{
-    job, job_charts, job_failures, job_labels, job_overview, job_tabs, jobs, search, specs,
-    stored_job_cache, stored_job_warnings, wait_reasons,
-};
-use self::task_details::{
-    job_tasks, last_lines, retried_tasks, stuck_tasks, task, task_attempts, task_charts,
-    task_files, task_inputs,
-};
+use self::capacity::{nodes, pools, timeline, usage};
+use self::cluster::cluster_page;
+use self::file_storage::{applications, package_contents, results, storage, upload};
+use self::job_control::schedules;
+use self::job_status::{job, job_charts, jobs, search, stored_job_cache};
+use self::task_details::{last_lines, stuck_tasks, task, task_attempts, task_files, task_inputs};
 
 use actix_web::error::InternalError;
 use actix_web::http::header::{self, HeaderMap, HeaderValue};
 use actix_web::{FromRequest, HttpRequest, HttpResponse, HttpResponseBuilder, dev, web};
 use futures::future::LocalBoxFuture;
-use job_charts::{DrawingCache, StripCache};
+use job_status::job_charts::{DrawingCache, StripCache};
 use layout::HtmlPage;
 use live_updates::LiveUpdates;
 use lote_api::routes;
@@ -54,12 +48,12 @@ use lote_coordinator::api::blob::BlobApi;
 use lote_coordinator::api::console_tokens::ROOT;
 use lote_coordinator::api::error::{Code, Error};
 use lote_coordinator::api::native::TableRoutes;
-use lote_coordinator::api::native::status::StatusSources;
+use lote_coordinator::api::native::cluster::status::StatusSources;
 use lote_coordinator::auth::blob::is_closed_to;
 use lote_coordinator::auth::rights::{ResourceRef, Right};
 use lote_coordinator::chunks::container_rights;
 use lote_coordinator::service::{ConfigureRoutes, ConsoleSources};
-use lote_core::state::access_tokens::Rights;
+use lote_core::state::accounts::access_tokens::Rights;
 use page_url::PageUrl;
 use serde_json::Value;
 use sign_in::SignedInUser;

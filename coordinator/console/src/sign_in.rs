@@ -11,14 +11,14 @@ use super::{CATCH_ALL_ROUTE, Console, ROOT, layout, with_security_headers};
 use actix_web::cookie::{Cookie, SameSite, time};
 use actix_web::http::header;
 use actix_web::{HttpRequest, HttpResponse, web};
-use lote_api::accounts::{ConsoleLink, SignInRequest};
+use lote_api::access::accounts::{ConsoleLink, SignInRequest};
 use lote_coordinator::api::batch::{self, BatchApi, BatchCaller};
 use lote_coordinator::api::console_tokens::{issue, link, revoke};
 use lote_coordinator::api::error::{Code, Error};
 use lote_coordinator::api::is_secure;
 use lote_coordinator::auth::bearer::{Bearer, TokenAudience};
 use lote_coordinator::auth::percent_decode;
-use lote_core::state::access_tokens::Rights;
+use lote_core::state::accounts::access_tokens::Rights;
 use serde::Deserialize;
 
 const MINUTE_MS: u64 = 60_000;

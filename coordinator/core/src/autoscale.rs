@@ -14,9 +14,6 @@ mod functions;
 mod lexer;
 mod parser;
 mod sampling;
-
-#[doc(hidden)]
-pub use crate::released_paths::autoscale::*;
 #[cfg(test)]
 mod tests;
 mod value;

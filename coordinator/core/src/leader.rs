@@ -25,9 +25,6 @@ pub use pool_scheduler::{NextAction, PoolScheduler};
 
 use lote_types::model::Timestamp;
 
-#[doc(hidden)]
-pub use crate::released_paths::leader::*;
-
 /// How often [`Hosts::on_tick`] is due.
 pub const TICK_MS: u64 = 250;
 

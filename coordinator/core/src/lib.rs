@@ -11,6 +11,5 @@
 
 pub mod autoscale;
 pub mod leader;
-mod released_paths;
 pub mod scheduling;
 pub mod state;

@@ -46,12 +46,9 @@ pub use dispatcher::{ASSIGN_BATCH_MAX, DispatchDecision, Dispatcher, IN_FLIGHT_M
 pub use gang_member::GangMember;
 pub use input_index::{HintChange, TaskToHint};
 pub use launch_batch::LaunchBatch;
-pub use lote_types::model::size_catalogue::{self, Catalogue, NodeSize};
+pub use lote_types::model::pools::size_catalogue::{Catalogue, NodeSize};
 pub use order::queue_position::{explain_queue_position, queue_positions};
 pub use planner::{Forecast, TaskReservation};
-
-#[doc(hidden)]
-pub use crate::released_paths::scheduling::*;
 
 #[cfg(test)]
 mod tests;

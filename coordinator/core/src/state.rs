@@ -14,49 +14,42 @@
 //! multi-command operations, `index` for the indexes beside the records, `query` for the read-only
 //! queries, [`invariants`] for the conditions that always hold.
 
-mod accounts;
+pub mod accounts;
 mod applying;
-mod attempts;
+pub mod attempts;
 mod backups;
 pub mod blobs;
 mod clock_correction;
 mod cluster;
 pub mod cluster_version;
-mod collections;
+pub mod collections;
 pub mod command;
 mod index;
 pub mod invariants;
-mod jobs;
+pub mod jobs;
 pub mod members;
 pub mod people;
-mod persistence;
+pub mod persistence;
 pub mod planner_view;
-mod pools;
+pub mod pools;
 pub mod query;
 pub mod queue;
 pub mod records;
 pub mod remotes;
 pub mod reply;
-mod tasks;
-#[doc(hidden)]
+pub mod tasks;
 pub mod testing;
 mod url_history;
 mod versions;
 
-use self::applying::{apply_context, idempotency, long_operations, precondition, stored_message};
-pub use self::collections::delta_encoding;
-use self::collections::{dense_map, dirty_set, interval_set};
-pub use self::persistence::keys;
-use self::persistence::{spec_rows, write_batch};
-
 pub use accounts::applications::{APPLICATIONS_MAX, PACKAGES_MAX};
-pub use accounts::{access_tokens, audit, certificates};
-pub use apply_context::{RECORDS_MAX, ROW_VERSION};
+pub use applying::apply_context::{RECORDS_MAX, ROW_VERSION};
+pub use applying::precondition::PreconditionFailure;
 pub use attempts::assign::{TASK_LIFETIME_MS, held_slots_max};
 pub use attempts::attempt_ends::INTERNAL_FAULTS_MAX;
 pub use attempts::gangs::INSTANCES_MAX;
 pub use attempts::rank_divisions::TaskPart;
-pub use attempts::{LatestRun, RunRecordKind, preemption};
+pub use attempts::{LatestRun, RunRecordKind};
 pub use backups::{BackupFault, BackupScheduleChange};
 pub use clock_correction::LEAP_MS;
 pub use cluster::{Cluster, DepartedNode, LoadError, LogStamp, StateEvent};
@@ -72,26 +65,21 @@ pub use jobs::search_index::{JobFilter, NOT_ENDED};
 pub use jobs::start_conditions::StartObstacle;
 pub use jobs::task_dependencies::Dependency;
 pub use jobs::unfit_hosts::StartFailure;
-pub use jobs::{EMPTY_GRACE_MS, JOBS_ACTIVE_MAX, results, retention};
+pub use jobs::{EMPTY_GRACE_MS, JOBS_ACTIVE_MAX};
 pub use members::hook_faults::PrologFailure;
 pub use members::lease_length::{LEASE_RANGE_MS, LeaseTerms};
 pub use members::planned_drain::PlannedDrain;
+pub use persistence::spec_rows::read_task_spec;
+pub use persistence::write_batch::WriteBatch;
+pub use pools::POOLS_MAX;
 pub use pools::blocked_workers::BlockedWorker;
 pub use pools::node_changes::NodeOrder;
 pub use pools::nodes::{DEPARTED_MAX, DispatchNode};
-pub use pools::{POOLS_MAX, autoscale, per_machine_pools};
-pub use precondition::PreconditionFailure;
 pub use records::*;
 pub use reply::{CommandOutcome, MembershipCode, Refusal, RefusalCode, Reply};
-pub use spec_rows::read_task_spec;
 pub use tasks::arrays::ARRAY_MAX;
 pub use tasks::stuck::{NeverStarts, WaitingGroup};
 pub use tasks::task_events::{TaskEventKind, TaskKind, TaskLifecycleEvent};
-pub use tasks::task_set;
-pub use write_batch::WriteBatch;
-
-#[doc(hidden)]
-pub use crate::released_paths::state::*;
 
 #[cfg(test)]
 mod tests;

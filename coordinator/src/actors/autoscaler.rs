@@ -7,8 +7,8 @@ use lote_core::leader::scaling::{
     AutoscalePoller, POLL_INTERVAL_MS, WakeAttempt, sample_commands, wake_attempts,
 };
 use lote_core::state::Action;
-use lote_core::state::autoscale::TaskSums;
-use lote_core::state::keys::CLUSTER;
+use lote_core::state::persistence::keys::CLUSTER;
+use lote_core::state::pools::autoscale::TaskSums;
 use lote_types::model::PoolKey;
 use std::time::Duration;
 use tokio::sync::watch;

@@ -17,7 +17,8 @@ use actix::{
 use lote_core::leader::{
     HostSessionStatus, Hosts, HostsEffect, HostsProposal, LeaderTime, TICK_MS, WelcomedHost,
 };
-use lote_core::state::{Cluster, HostState, StateEvent, keys};
+use lote_core::state::persistence::keys;
+use lote_core::state::{Cluster, HostState, StateEvent};
 use lote_types::model::{AttemptRef, BootId, HostKey, NodeKey, PoolKey};
 use lote_types::protocol::host::LeaderMessage;
 use lote_types::protocol::input_hints::InputHints;

@@ -12,8 +12,8 @@ use super::host_registry::{
 };
 use super::message_builder::MessageBuilder;
 use super::session_codec::SessionCodec;
-use crate::discovery::MemberDirectory;
 use crate::engine::{Engine, Unavailable};
+use crate::membership::discovery::MemberDirectory;
 use crate::{clock, remotes};
 use actix::Addr;
 use futures::stream::{FuturesUnordered, StreamExt};

@@ -6,7 +6,7 @@ use crate::stored_jobs::recipes;
 use crate::{clock, clock_steps};
 use lote_core::state::blobs::BlobAction;
 use lote_core::state::{Action, Cluster, JobRecord};
-use lote_types::model::file::FILES_PREFIX;
+use lote_types::model::files::file::FILES_PREFIX;
 use lote_types::model::{AccountId, FILES_METADATA, JobId, JobState, MetadataItem};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;

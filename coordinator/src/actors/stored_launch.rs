@@ -3,7 +3,7 @@
 
 use crate::stored_jobs::fingerprint::{Fingerprinter, input_path};
 use lote_core::state::Cluster;
-use lote_types::model::result_stamp::TaskStamp;
+use lote_types::model::files::result_stamp::TaskStamp;
 use lote_types::model::{NodeKey, ResourceSource, StoreRules};
 use lote_types::spec::TaskSpec;
 use lote_types::spec::stored_job::is_folder;

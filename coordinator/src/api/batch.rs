@@ -29,7 +29,6 @@ mod routes;
 pub mod schema;
 pub(crate) mod upload_headers;
 
-pub use crate::node_files::host_requests as files;
 pub(in crate::api) use route_access::register_guarded;
 pub use route_access::{GuardedRoutes, RouteAccess, SignedJson, is_revoked};
 
@@ -39,25 +38,22 @@ use crate::auth::batch as auth;
 use crate::auth::bearer::Bearer;
 use crate::auth::own_clock::{OwnClock, WRONG_CLOCK_REASON};
 use crate::engine::Engine;
+use crate::node_files::host_requests::NodeFileAccess;
 use crate::{audit, clock};
 use access::AccessProperties;
 use actix_web::http::header::HeaderMap;
 use actix_web::{HttpRequest, HttpResponse, dev, web};
 use bytes::{Bytes, BytesMut};
 use errors::{Code, Error};
-use files::NodeFileAccess;
 use futures::StreamExt;
 use http_response::BatchResponse;
-use lote_core::state::access_tokens::Rights;
-use lote_core::state::audit::AuditActor;
+use lote_core::state::accounts::access_tokens::Rights;
+use lote_core::state::accounts::audit::AuditActor;
 use lote_types::model::{AccountId, JobId, JobKey, Owner, Timestamp};
 use operations::{Operation, OwnedResource, RouteMatch};
 use request_context::{BatchCall, Query, VERSIONS};
 use std::sync::Arc;
 use std::time::Duration;
-
-#[doc(hidden)]
-pub use crate::released_paths::api_batch::*;
 
 /// Largest request body, in bytes (`batch-wire.md` §13).
 pub const BODY_MAX: usize = 1024 * 1024;
@@ -87,7 +83,7 @@ pub struct BatchApi {
     /// Whether the cluster is one user's queue, and runs as that user.
     pub is_personal_queue: bool,
     /// The domain under which accounts have their own host names, as configured in
-    /// [`PublicEndpoints`](crate::join::PublicEndpoints).
+    /// [`PublicEndpoints`](crate::membership::join::PublicEndpoints).
     pub domain: Option<String>,
     pub own_clock: OwnClock,
 }

@@ -60,9 +60,6 @@ pub(crate) use request_context::BlobRequestHead;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
-#[doc(hidden)]
-pub use crate::released_paths::api_blob::*;
-
 /// Shared state of the Blob interface; cheap to clone.
 #[derive(Clone)]
 pub struct BlobApi {
@@ -301,7 +298,4 @@ async fn dispatch(
 }
 
 #[cfg(test)]
-pub(crate) use tests::rig as test_rig;
-
-#[cfg(test)]
-mod tests;
+pub(crate) mod tests;

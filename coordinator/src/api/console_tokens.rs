@@ -5,7 +5,7 @@ use super::batch::BatchApi;
 use super::error::{Code, Error};
 use crate::auth::bearer::{TokenAudience, signed_token};
 use lote_core::state::Action;
-use lote_core::state::access_tokens::{AccessChange, AccessToken, Rights, TOKENS_MAX};
+use lote_core::state::accounts::access_tokens::{AccessChange, AccessToken, Rights, TOKENS_MAX};
 use lote_types::model::{AccountId, Timestamp};
 use rand::RngCore;
 

@@ -26,7 +26,7 @@ use super::error::{Code, Error};
 use actix_web::http::header::HeaderMap;
 use actix_web::http::{Method, StatusCode};
 use actix_web::{HttpRequest, HttpResponse, web};
-use lote_core::state::access_tokens::Rights;
+use lote_core::state::accounts::access_tokens::Rights;
 use lote_types::model::azure_names::{NormalHost, blob_host};
 use serde_json::{Value, json};
 

@@ -5,6 +5,3 @@ pub mod filter;
 pub mod pagination;
 
 pub use filter::{FilterField, FilterFieldKind, FilterOperators, FilterValue, ODataFilter};
-
-#[doc(hidden)]
-pub use crate::released_paths::api_odata::*;

@@ -5,12 +5,12 @@ use super::batch::requests::{pool, task};
 use super::{batch, blob};
 use expect_test::expect_file;
 use lote_api::command_codes::CommandCode;
-use lote_api::size_limits;
+use lote_api::job_control::size_limits;
 use lote_api::stored_jobs::plan::{RECIPE_TASKS_MAX, REQUEST_BYTES_MAX};
 use lote_core::state;
 use lote_core::state::members;
 use lote_core::state::people::quotas::Quota;
-use lote_types::model::size_catalogue::{Catalogue, FALLBACK_NAME};
+use lote_types::model::pools::size_catalogue::{Catalogue, FALLBACK_NAME};
 use lote_types::spec::folder_snapshot::TREES_MAX;
 use std::collections::BTreeMap;
 
@@ -142,8 +142,11 @@ fn the_manual_has_all_sizes() {
         ("coordinators", number(members::COORDINATORS_MAX as u64)),
         ("coordinators and workers", number(members::MEMBERS_MAX as u64)),
         ("join tokens", number(members::TOKENS_MAX as u64)),
-        ("access tokens per account", number(state::access_tokens::TOKENS_MAX as u64)),
-        ("certificates per account", number(state::certificates::CERTIFICATES_MAX as u64)),
+        ("access tokens per account", number(state::accounts::access_tokens::TOKENS_MAX as u64)),
+        (
+            "certificates per account",
+            number(state::accounts::certificates::CERTIFICATES_MAX as u64),
+        ),
         (
             "a blob that is written by one request",
             format!("{} MiB", number(blob::blobs::PUT_MAX / MIB)),

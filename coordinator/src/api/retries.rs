@@ -15,21 +15,20 @@ mod task_selection;
 use super::batch::access::{self, AccessProperties};
 use super::batch::{BatchApi, BatchCaller, lookup};
 use super::error::{Code, Error};
-use super::native::submission::{self, JobWriter, remotes};
-use super::native::{change_resources, folder_snapshots};
+use super::native::file_storage::folder_snapshots;
+use super::native::job_control::change_resources;
+use super::native::job_control::submission;
+use super::native::job_control::submission::{JobWriter, remotes};
 use crate::auth::rights::{Principal, ResourceRef, Right};
 use clone_specs::SpecCopier;
 use futures::{StreamExt, stream};
-use lote_api::retry::{RetryRequest, RetryResponse};
+use lote_api::job_control::retry::{RetryRequest, RetryResponse};
 use lote_core::state::command::{FirstTasks, JobWithTasks};
 use lote_core::state::{Action, Cluster, ClusterVersion, JobRecord, Precondition, RETRIES_MAX};
 use lote_types::model::{AllTasksAction, JobId, JobKey, Person, Span};
 use lote_types::spec::JobSpec;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use task_selection::{RetryScope, TasksToRetry};
-
-#[doc(hidden)]
-pub use crate::released_paths::api_retries::*;
 
 /// A retry's id keeps at most this many characters of the job's id, because an id may have only 64.
 const ID_PREFIX_CHARS_MAX: usize = 50;

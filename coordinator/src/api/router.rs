@@ -1,12 +1,16 @@
 //! All endpoints of the Batch port, in registration order.
 
 use super::batch::{self, BatchApi};
-use super::native::{
-    account_keys, applications, arrays, audit, azure_sign_in, backup, chunk_status, download_links,
-    events, failures, inspect, jobs, logins, members, monitoring, nodes, partitions, people_admin,
-    pool_rules, queue, resource_usage, results_container, retention, retry, signals, slurm_options,
-    start_conditions, status, submission, task_resources, tunnels, upgrade, usage, vouched_tasks,
+use super::native::access::{account_keys, audit, azure_sign_in, logins, people_admin};
+use super::native::capacity::{nodes, partitions, pool_rules, usage};
+use super::native::cluster::{backup, members, monitoring, status, upgrade};
+use super::native::file_storage::{applications, chunk_status, download_links, results_container};
+use super::native::job_control::{
+    arrays, retention, retry, slurm_options, start_conditions, submission, task_resources,
+    vouched_tasks,
 };
+use super::native::job_status::{events, failures, inspect, jobs, queue};
+use super::native::task_details::{resource_usage, signals, tunnels};
 use super::versions::{job_dependencies, submit};
 use super::{management, native, versions};
 use crate::chunks::storage::FileStorage;
@@ -32,7 +36,7 @@ pub struct RouteState {
     pub hosts: Arc<HostFiles>,
     pub task_events: events::TaskEventBuffer,
     pub stores: chunk_status::CoordinatorStores,
-    pub remotes: native::remotes::RemoteRoutes,
+    pub remotes: native::cluster::remotes::RemoteRoutes,
 }
 
 impl RouteState {
@@ -42,8 +46,8 @@ impl RouteState {
         inspect::service(config);
         backup::service(config, self.sources.clone());
         members::service(config, self.admin.clone());
-        native::host_show_and_reboot::service(config);
-        native::remotes::service(config, self.remotes.clone());
+        native::cluster::host_show_and_reboot::service(config);
+        native::cluster::remotes::service(config, self.remotes.clone());
         upgrade::service(config);
         account_keys::service(config);
         azure_sign_in::service(config);
@@ -59,12 +63,12 @@ impl RouteState {
         retry::service(config);
         start_conditions::service(config);
         slurm_options::service(config);
-        native::change_resources::service(config);
-        native::job_overview::service(config);
-        native::job_names::service(config);
-        native::job_cleanup::service(config);
-        native::job_files::service(config);
-        native::provenance::service(config);
+        native::job_control::change_resources::service(config);
+        native::job_status::job_overview::service(config);
+        native::job_status::job_names::service(config);
+        native::job_control::job_cleanup::service(config);
+        native::file_storage::job_files::service(config);
+        native::file_storage::provenance::service(config);
         task_resources::service(config);
         usage::service(config);
         retention::service(config);
@@ -72,11 +76,11 @@ impl RouteState {
         vouched_tasks::service(config);
         people_admin::service(config, self.storage.clone());
         resource_usage::service(config);
-        native::task_history::service(config);
-        native::task_table::service(config);
+        native::task_details::task_history::service(config);
+        native::task_details::task_table::service(config);
         signals::service(config);
-        native::folder_probe::service(config);
-        native::folder_snapshots::service(config, self.sources.chunks.clone());
+        native::file_storage::folder_probe::service(config);
+        native::file_storage::folder_snapshots::service(config, self.sources.chunks.clone());
         logins::service(config, self.passes.clone());
         submission::service(config);
         submit::service(config);

@@ -10,9 +10,6 @@ use actix_web::http::header::HeaderMap;
 use lote_api::errors::WRONG_SIGNATURE;
 use lote_types::model::Timestamp;
 
-#[doc(hidden)]
-pub use crate::released_paths::auth_batch::*;
-
 /// The signed parts of a request, exactly as received.
 #[derive(Debug, Clone, Copy)]
 pub struct BatchSignedRequest<'a> {

@@ -1,6 +1,6 @@
 //! Authentication by bearer token. The caller is a task with a token for its job ([`JobToken`]), a
 //! person whose machine has confirmed their identity ([`PersonToken`]), or a program with an access
-//! token of the account ([`lote_core::state::access_tokens`]).
+//! token of the account ([`lote_core::state::accounts::access_tokens`]).
 //!
 //! Programs that use `DefaultAzureCredential` do not send their configured token with requests.
 //! They exchange it for a token that is valid for up to a day ([`exchange`]), and send the new
@@ -13,15 +13,12 @@ use super::person_token::PersonToken;
 use super::task_token::JobToken;
 use super::{is_valid_signature, jwt, pool_identity};
 use lote_core::state::Cluster;
-use lote_core::state::access_tokens::{AccessToken, Rights};
-use lote_core::state::audit::AuditActor;
+use lote_core::state::accounts::access_tokens::{AccessToken, Rights};
+use lote_core::state::accounts::audit::AuditActor;
 use lote_types::model::{AccountId, JobKey, MetadataItem, Owner, Timestamp};
 
-pub use lote_api::credentials::access_token::AccessTokenClaims;
-pub use lote_types::model::pool::CONTAINERS_METADATA;
-
-#[doc(hidden)]
-pub use crate::released_paths::auth_bearer::*;
+pub use lote_api::access::credentials::access_token::AccessTokenClaims;
+pub use lote_types::model::pools::pool::CONTAINERS_METADATA;
 
 /// Lifetime of a token returned by [`exchange`]: one day, as with an Azure managed identity.
 const EXCHANGED_LIFETIME_S: u64 = 24 * 60 * 60;
@@ -297,7 +294,7 @@ pub fn exchange(text: &str, cluster: &Cluster, now: Timestamp) -> Option<(String
 mod tests {
     use super::*;
     use lote_core::state::Action;
-    use lote_core::state::access_tokens::{AccessChange, AccessToken};
+    use lote_core::state::accounts::access_tokens::{AccessChange, AccessToken};
     use lote_core::state::testing::World;
 
     #[test]

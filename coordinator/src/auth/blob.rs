@@ -13,14 +13,11 @@ pub mod shared_key;
 use super::bearer::Bearer;
 use super::{DateError, check_date, query_pairs};
 use actix_web::http::header::HeaderMap;
-use lote_core::state::access_tokens::Rights;
+use lote_core::state::accounts::access_tokens::Rights;
 use lote_core::state::blobs::AccessPolicy;
 use lote_core::state::blobs::owners::SNAPSHOTS;
 use lote_types::model::{AccountId, Timestamp};
 use std::net::IpAddr;
-
-#[doc(hidden)]
-pub use crate::released_paths::auth_blob::*;
 
 /// The parts of a request that authorization needs, as received.
 #[derive(Debug, Clone, Copy)]

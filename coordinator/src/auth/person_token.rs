@@ -8,9 +8,9 @@
 use super::{is_valid_signature, sign};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use lote_api::credentials::token_prefix;
+use lote_api::access::credentials::token_prefix;
 use lote_core::state::Cluster;
-use lote_core::state::access_tokens::OsUser;
+use lote_core::state::accounts::access_tokens::OsUser;
 use lote_types::model::{AccountId, Timestamp};
 
 const PREFIX: &str = token_prefix::PERSON;

@@ -38,7 +38,7 @@ mod tests {
     use lote_core::state::blobs::owners::with_owner;
     use lote_core::state::testing::{ACCOUNT, World, pool_id, pool_spec};
     use lote_core::state::{Action, ClusterVersion};
-    use lote_types::model::pool::CONTAINERS_METADATA;
+    use lote_types::model::pools::pool::CONTAINERS_METADATA;
     use lote_types::model::{MetadataItem, Owner, Resources};
     use lote_types::spec::{PoolPatch, PoolSpec};
 

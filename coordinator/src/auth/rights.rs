@@ -3,9 +3,6 @@
 
 use lote_types::model::Owner;
 
-#[doc(hidden)]
-pub use crate::released_paths::auth_rights::*;
-
 /// The kind of caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Principal {

@@ -8,7 +8,7 @@
 use super::{is_valid_signature, sign};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use lote_api::credentials::token_prefix;
+use lote_api::access::credentials::token_prefix;
 use lote_core::state::{Cluster, TaskPlace};
 use lote_types::model::{AccountId, Attempt, AttemptRef, JobKey, TaskKey};
 

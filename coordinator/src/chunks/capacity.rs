@@ -1,6 +1,6 @@
 //! Calculates how much the coordinators' disks can still hold, and when to warn. Pure.
 
-use lote_api::storage_room::{fitting_bytes, largest_first};
+use lote_api::file_storage::storage_room::{fitting_bytes, largest_first};
 use lote_types::format::size;
 use lote_types::protocol::storage::StorageSpace;
 

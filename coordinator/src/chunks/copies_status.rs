@@ -15,9 +15,6 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::Notify;
 
-#[doc(hidden)]
-pub use crate::released_paths::chunks_copies_status::*;
-
 /// The findings of the current repair pass so far.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RepairCounts {

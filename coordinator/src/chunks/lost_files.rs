@@ -3,7 +3,7 @@
 
 use super::referenced_chunks;
 use super::state_backend::Backend;
-use lote_api::storage::LostFile;
+use lote_api::file_storage::storage::LostFile;
 use lote_core::state::Cluster;
 use lote_core::state::blobs::{BlobRecord, ManifestCursor, ReferencedContent};
 use lote_shared::chunks::{ChunkId, ChunkStore, Error, Manifest, read};

@@ -4,7 +4,7 @@
 //! A leaving coordinator still serves chunks, but does not count as a copy. New chunks and repairs
 //! go to the coordinators that stay. It may leave once a pass of repair has found no chunk that
 //! depends on it. [`LeavingCoordinators`] carries that result from [`super::maintenance`] to the
-//! task that updates Raft's membership ([`crate::members::CoordinatorRoster`]).
+//! task that updates Raft's membership ([`crate::membership::members::CoordinatorRoster`]).
 
 use lote_core::state::Cluster;
 use lote_core::state::blobs::COPIES_DEFAULT;

@@ -71,7 +71,7 @@ pub(super) fn for_each_file(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::blob::test_rig::Rig;
+    use crate::api::blob::tests::rig::Rig;
     use lote_types::model::AccountId;
 
     #[actix_rt::test]

@@ -4,9 +4,10 @@
 use crate::auth::bearer::{self, Bearer};
 use crate::engine::{Engine, Unavailable};
 use async_trait::async_trait;
-use lote_core::state::access_tokens::Rights;
+use lote_core::state::accounts::access_tokens::Rights;
 use lote_core::state::blobs::{BlobAction, BlobCatalog};
-use lote_core::state::{Action, ClusterVersion, Reply, cluster_version, keys};
+use lote_core::state::persistence::keys;
+use lote_core::state::{Action, ClusterVersion, Reply, cluster_version};
 use lote_types::model::{AccountId, Producer, Timestamp};
 
 /// An account and the keys that sign for it.

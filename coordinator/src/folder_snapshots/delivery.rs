@@ -6,7 +6,9 @@ use crate::engine::Engine;
 use crate::node_files::HostFiles;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use lote_core::state::results::{CONTAINER_PREFIX, DeliveryOutcome, REASON_MAX, StoredResult};
+use lote_core::state::jobs::results::{
+    CONTAINER_PREFIX, DeliveryOutcome, REASON_MAX, StoredResult,
+};
 use lote_core::state::{Cluster, JobRecord};
 use lote_types::model::{AccountId, HostKey, JobKey};
 use lote_types::protocol::folder::{

@@ -5,7 +5,7 @@
 use crate::engine::{Engine, Unavailable};
 use lote_core::state::blobs::BlobAction;
 use lote_core::state::blobs::owners::SNAPSHOTS;
-use lote_core::state::results::{CONTAINER_PREFIX, StoredResult};
+use lote_core::state::jobs::results::{CONTAINER_PREFIX, StoredResult};
 use lote_core::state::{Cluster, JobFilter, NOT_ENDED, Precondition};
 use lote_types::model::{AccountId, Timestamp};
 use std::collections::BTreeSet;

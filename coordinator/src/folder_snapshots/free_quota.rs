@@ -6,7 +6,7 @@ use crate::engine::Engine;
 use futures::{StreamExt, TryStreamExt, stream};
 use lote_core::state::blobs::owners::SNAPSHOTS;
 use lote_core::state::blobs::{BlobAction, BlobContainer, Headers};
-use lote_core::state::results::{CONTAINER_PREFIX, StoredResult};
+use lote_core::state::jobs::results::{CONTAINER_PREFIX, StoredResult};
 use lote_core::state::{Cluster, Precondition};
 use lote_shared::chunks::Manifest;
 use lote_types::model::{AccountId, Timestamp};

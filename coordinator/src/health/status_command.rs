@@ -4,9 +4,9 @@
 //! the things to report. The last reported status is kept on disk, so that a restart neither
 //! repeats a report nor loses the one that all is well again.
 
-use crate::api::native::health;
-use crate::api::native::status::{StatusSources, StatusViewer};
-use lote_api::status::ClusterHealth;
+use crate::api::native::cluster::health;
+use crate::api::native::cluster::status::{StatusSources, StatusViewer};
+use lote_api::cluster::status::ClusterHealth;
 use lote_core::state::Cluster;
 use lote_shared::hook;
 use lote_types::format::printable;

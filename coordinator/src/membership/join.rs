@@ -21,8 +21,6 @@ pub(crate) mod open_embedded_cluster;
 pub mod server;
 pub mod throttle;
 
-pub use lote_api::credentials::{join_token as token, pin};
-
 use authority::Authority;
 use libp2p::multiaddr::Protocol;
 use lote_core::state::ClusterSettings;
@@ -31,9 +29,6 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-
-#[doc(hidden)]
-pub use crate::released_paths::join::*;
 
 /// The settings of a coordinator whose cluster other machines can join.
 #[derive(Clone)]

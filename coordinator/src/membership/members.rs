@@ -9,15 +9,16 @@ use crate::chunks::peer_coordinators::{
     self, LeavingCoordinators, PeerCoordinators, PeerCoordinatorsFn,
 };
 use crate::clock;
-use crate::discovery::{DirectoryPublisher, MemberDirectory};
 use crate::engine::{Engine, Unavailable};
 use crate::leadership::Leadership;
+use crate::membership::discovery::{DirectoryPublisher, MemberDirectory};
 use crate::replication::membership::Roster;
 use crate::replication::{self, MemberId, Replica, StartMode};
 use futures::future::BoxFuture;
+use lote_core::state::persistence::keys;
 use lote_core::state::{
     Action, AdmissionRequest, Cluster, ClusterSettings, CoordinatorEndpoints, MemberRecord,
-    MembershipCode, Refusal, RefusalCode, ReplacementMode, Reply, StateEvent, keys,
+    MembershipCode, Refusal, RefusalCode, ReplacementMode, Reply, StateEvent,
 };
 use lote_shared::network::{Network, PeerId, PeerRole};
 use lote_shared::protocol_io::members::Member;
@@ -28,9 +29,6 @@ use std::time::Duration;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-
-#[doc(hidden)]
-pub use crate::released_paths::members::*;
 
 /// Interval at which the member list is polled. Events alone are not enough, because installing a
 /// snapshot produces none.

@@ -14,7 +14,8 @@ use crate::engine::Engine;
 use crate::leadership::Leadership;
 use crate::replication::{self, Replica};
 use lote_core::state::cluster_version::{SupportedVersions, UpgradePlan, plan_upgrade};
-use lote_core::state::{Action, ClusterVersion, cluster_version, keys};
+use lote_core::state::persistence::keys;
+use lote_core::state::{Action, ClusterVersion, cluster_version};
 use lote_shared::network::Network;
 use lote_types::protocol::coordinator_health::CoordinatorCondition;
 use std::collections::BTreeMap;
@@ -22,9 +23,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-
-#[doc(hidden)]
-pub use crate::released_paths::versions::*;
 
 /// Interval between polling rounds. A version raise follows about this long after the last
 /// coordinator is upgraded.
@@ -36,7 +34,7 @@ pub struct CoordinatorBuild {
     pub software: String,
     pub supported: SupportedVersions,
     /// The coordinator's health. For the local coordinator this is only the default value; use
-    /// [`crate::health_exchange::OwnHealth`] instead.
+    /// [`crate::health::health_exchange::OwnHealth`] instead.
     pub condition: CoordinatorCondition,
 }
 

@@ -11,9 +11,6 @@ use lote_types::protocol::files::{
 };
 use std::sync::Arc;
 
-#[doc(hidden)]
-pub use crate::released_paths::node_files_interface::*;
-
 /// An opened file: its properties, and exactly `length` bytes from `start`.
 pub struct NodeFileContent {
     pub properties: NodeFileProperties,

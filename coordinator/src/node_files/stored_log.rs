@@ -6,7 +6,7 @@
 use super::host_requests::NodeFileContent;
 use bytes::Bytes;
 use futures::StreamExt;
-use lote_core::state::results::StoredLogs;
+use lote_core::state::jobs::results::StoredLogs;
 use lote_shared::chunks::{ChunkStore, read};
 use lote_types::model::Timestamp;
 use lote_types::protocol::files::{AttemptRecord, Error, NodeFileProperties};

@@ -5,7 +5,8 @@
 //! a remote's token, and a remote changes nothing for local tasks.
 
 use crate::clock;
-use crate::join::authority::{self, Authority};
+use crate::membership::join::authority;
+use crate::membership::join::authority::Authority;
 use crate::replication::{self, data_dir::write_small_file};
 use lote_types::model::{RemoteName, TokenId};
 use std::fs::File;

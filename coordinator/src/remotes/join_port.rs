@@ -6,14 +6,15 @@
 
 use super::credentials::{self, RemoteCredentials};
 use crate::engine::Engine;
-use crate::join::authority;
-use crate::join::server::{self, CoordinatorProbe, JoinPort};
-use crate::join::token::JoinToken;
+use crate::membership::join::authority;
+use crate::membership::join::server;
+use crate::membership::join::server::{CoordinatorProbe, JoinPort};
 use crate::{clock, http_server, service};
 use actix::{ArbiterHandle, System};
 use actix_web::dev::ServerHandle;
 use libp2p::multiaddr::Protocol;
-use lote_api::remotes::RemotePorts;
+use lote_api::access::credentials::join_token::JoinToken;
+use lote_api::cluster::remotes::RemotePorts;
 use lote_core::state::ClusterSettings;
 use lote_shared::network::Network;
 use lote_types::model::{MemberRole, RemoteName, TokenId};

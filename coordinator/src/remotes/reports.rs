@@ -2,11 +2,13 @@
 //! cluster's state. Reports live only in memory, because the next one arrives within a second.
 
 use super::summary;
-use crate::api::native::queue::wait_cause;
-use crate::api::native::status::host_state;
+use crate::api::native::cluster::status::host_state;
+use crate::api::native::job_status::queue::wait_cause;
 use crate::clock;
-use lote_api::job_views::WaitCause;
-use lote_api::remotes::{RemoteDemand, RemoteReport, RemoteStatus, RemoteWorker, TaskGroup};
+use lote_api::cluster::remotes::{
+    RemoteDemand, RemoteReport, RemoteStatus, RemoteWorker, TaskGroup,
+};
+use lote_api::job_status::job_views::WaitCause;
 use lote_core::state::query::WaitReason;
 use lote_core::state::{Cluster, JobRecord};
 use lote_types::model::{RemoteChoice, RemoteName};

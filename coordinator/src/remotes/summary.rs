@@ -1,6 +1,6 @@
 //! Says in words what a remote is doing, and what its user has to do. Pure.
 
-use lote_api::remotes::{
+use lote_api::cluster::remotes::{
     Allocation, ConnectionState, REPORT_LIFETIME_MS, RemotePause, RemoteReport, RemoteStatus,
     RemoteWorker,
 };

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::engine::Engine;
-use crate::join::server::is_token_of_remote;
+use crate::membership::join::server::is_token_of_remote;
 use crate::sled_store::{MemoryStore, RowStore, RowWrite};
 use lote_core::state::people::known_people::PersonChange;
 use lote_core::state::remotes::RemoteChange;

@@ -22,7 +22,7 @@ use super::openraft_types::MemberId;
 use lote_types::model::Timestamp;
 use std::collections::BTreeMap;
 
-pub use lote_types::model::member::CLOCK_OFF_MS as OFF_MS;
+pub use lote_types::model::hosts::member::CLOCK_OFF_MS as OFF_MS;
 
 /// A wrong clock counts as right again within this distance of the median.
 const RECOVERED_MS: u64 = 4_000;

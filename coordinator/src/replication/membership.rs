@@ -12,9 +12,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::sync::watch;
 
-#[doc(hidden)]
-pub use crate::released_paths::replication_membership::*;
-
 /// A learner may become a voter when it lags by at most this many entries, because it then catches
 /// up almost at once.
 const LAG_MAX: u64 = 200;

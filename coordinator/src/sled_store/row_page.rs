@@ -10,8 +10,8 @@
 //! The checksum covers sled's key and everything behind the checksum.
 
 use super::Row;
-use lote_core::state::delta_encoding::{TextBuffer, put_text, take_text};
-use lote_core::state::keys::HEAD_BYTES;
+use lote_core::state::collections::delta_encoding::{TextBuffer, put_text, take_text};
+use lote_core::state::persistence::keys::HEAD_BYTES;
 
 pub const CRC_SIZE: usize = 4;
 /// Maximum bytes of keys and values in a page of several rows. A read unpacks half of a page on

@@ -11,7 +11,7 @@ use lote_api::stored_jobs::results::ResultIndex;
 use lote_api::stored_jobs::state::StageResults;
 use lote_core::state::blobs::BlobRecord;
 use lote_types::model::Owner;
-use lote_types::model::result_stamp::{Digest, StampExtras};
+use lote_types::model::files::result_stamp::{Digest, StampExtras};
 use lote_types::spec::stored_job::StoredFolder;
 
 /// Where one user's stage keeps the results that are set aside.

@@ -7,7 +7,7 @@ use super::stage::input_paths;
 use lote_api::stored_jobs::recipe::{Recipe, SentFiles};
 use lote_core::state::blobs::BlobRecord;
 use lote_types::content::Manifest;
-use lote_types::model::result_stamp::Digest;
+use lote_types::model::files::result_stamp::Digest;
 use lote_types::spec::stored_job::{InputPath, is_folder};
 use std::collections::BTreeSet;
 

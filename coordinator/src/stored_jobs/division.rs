@@ -4,11 +4,11 @@
 
 use super::problem::{Cause, StageProblem};
 use super::report::first_and_count;
+use lote_api::job_control::submission::Submission;
 use lote_api::stored_jobs::local_facts::Division;
 use lote_api::stored_jobs::recipe::Recipe;
 use lote_api::stored_jobs::resume::ResumePlan;
-use lote_api::submission::Submission;
-use lote_types::model::result_stamp::{Digest, DigestHasher};
+use lote_types::model::files::result_stamp::{Digest, DigestHasher};
 
 /// The number of digits of the value that Lote suggests for `LOTE_DIVISION`.
 const VALUE_DIGITS: usize = 8;

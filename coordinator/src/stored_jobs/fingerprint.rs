@@ -5,13 +5,13 @@
 //! every stored job would run again.
 
 use super::{StorageReader, is_edited, result_file, secret, stamp_of};
-use crate::api::native::submission::specs::ENTRY_VARIABLE;
+use crate::api::native::job_control::submission::specs::ENTRY_VARIABLE;
 use crate::engine::Engine;
 use lote_api::stored_jobs::results::ResultIndex;
 use lote_core::state::blobs::BlobRecord;
 use lote_core::state::{Cluster, JobRecord};
-use lote_types::model::file::FILES_PREFIX;
-use lote_types::model::result_stamp::{Digest, DigestHasher, Fingerprint, StampedInputs};
+use lote_types::model::files::file::FILES_PREFIX;
+use lote_types::model::files::result_stamp::{Digest, DigestHasher, Fingerprint, StampedInputs};
 use lote_types::model::{
     AccountId, JobKey, Owner, PackageReference, ResourceFile, ResourceSource, Timestamp,
 };

@@ -5,7 +5,7 @@ use super::stage::StageReader;
 use crate::api::error::Error;
 use crate::api::retries;
 use lote_api::stored_jobs::recipe::StageId;
-use lote_types::model::result_stamp::Digest;
+use lote_types::model::files::result_stamp::Digest;
 use lote_types::model::{JobKey, TaskId};
 use lote_types::spec::stored_job::StoredJob;
 use std::collections::BTreeSet;

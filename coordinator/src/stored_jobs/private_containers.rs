@@ -3,7 +3,7 @@
 //! other user can create them first.
 
 use lote_types::model::Owner;
-use lote_types::model::result_stamp::Digest;
+use lote_types::model::files::result_stamp::Digest;
 
 /// How much of the job's id a name repeats, for the people who list containers.
 const READABLE_CHARACTERS_MAX: usize = 24;

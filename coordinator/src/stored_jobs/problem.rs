@@ -4,7 +4,7 @@
 //! `lote submit`, whose text scripts may match, and as a typed [`Problem`] with a remedy.
 
 use super::stage::Unchecked;
-use lote_api::job_files::{
+use lote_api::file_storage::job_files::{
     COMMAND_LINE_START, COMMAND_PATHS_MAX, StoredResults, count_files, removal_command,
     removal_line,
 };

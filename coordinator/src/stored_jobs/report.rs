@@ -1,10 +1,10 @@
 //! Turns the verdict on a stage into counts, lists of leftover files, and problems. Pure.
 
 use super::problem::{Cause, Leftovers, StageProblem, UserFile};
-use lote_api::job_files::{StoredResults, count_files};
+use lote_api::file_storage::job_files::{StoredResults, count_files};
 use lote_api::stored_jobs::pruning::is_prunable;
 use lote_api::stored_jobs::state::{Finding, JudgedFile, OldStartNode, ResultState, Verdict};
-use lote_types::model::result_stamp::Digest;
+use lote_types::model::files::result_stamp::Digest;
 use lote_types::spec::stored_job::StoredJob;
 use std::collections::BTreeSet;
 

@@ -22,7 +22,7 @@ use lote_core::state::Cluster;
 use lote_shared::chunks::{ChunkStore, Manifest, read};
 use lote_shared::file_selection::FileSelection;
 use lote_types::model::PoolId;
-use lote_types::model::result_stamp::{Digest, Fingerprint};
+use lote_types::model::files::result_stamp::{Digest, Fingerprint};
 use lote_types::spec::stored_job::{InputPath, STORAGE_PREFIX, StoredFolder, StoredJob};
 use std::collections::BTreeSet;
 

@@ -1,7 +1,7 @@
 //! States in answers. A later build may add states, so a client keeps a name that it does not know,
 //! and can still show it.
 
-use crate::job_views::JobStatus;
+use crate::job_status::job_views::JobStatus;
 use lote_types::model::{
     AllocationState, JobState, MemberRole, NodeState, PoolState, SchedulingState, TaskState,
 };

@@ -22,9 +22,9 @@ pub mod stage_setup;
 pub mod state;
 pub mod submitting;
 
+use crate::job_control::submission::SubmissionTasks;
 use crate::routes;
-use crate::submission::SubmissionTasks;
-use lote_types::model::result_stamp::Digest;
+use lote_types::model::files::result_stamp::Digest;
 use lote_types::spec::stored_job::{InputPath, STORAGE_PREFIX, StoredFolder};
 use results::ResultFile;
 use serde::{Deserialize, Serialize};

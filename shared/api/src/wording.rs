@@ -2,9 +2,9 @@
 //! original names.
 
 use lote_types::model::EndCause;
-use lote_types::model::node_system::NodeSystem;
-use lote_types::model::pool::WHOLE_MACHINE;
-use lote_types::model::size_catalogue::Catalogue;
+use lote_types::model::pools::node_system::NodeSystem;
+use lote_types::model::pools::pool::WHOLE_MACHINE;
+use lote_types::model::pools::size_catalogue::Catalogue;
 
 /// The short name of a node, which is unique in its pool: `node-3` for
 /// `tvm-787371425_3-20261228t091500z`.

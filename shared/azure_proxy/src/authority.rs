@@ -2,7 +2,7 @@
 //! it to the names that lead to the cluster.
 
 use crate::BoxedError;
-use lote_api::credentials::crypto_provider;
+use lote_api::access::credentials::crypto_provider;
 use lote_types::model::azure_names::{BATCH_DOMAIN, LOGIN_HOST, MANAGEMENT_HOST, blob_host};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose,

@@ -15,7 +15,7 @@ use hyper::server::conn::http1 as server;
 use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
-use lote_api::credentials::pin;
+use lote_api::access::credentials::pin;
 use lote_types::model::azure_names::{MANAGEMENT_HOST, NormalHost, SUBSCRIPTION_HEADER};
 use std::io;
 use std::sync::Arc;

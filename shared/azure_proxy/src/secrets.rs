@@ -5,7 +5,7 @@ use crate::text_response;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, Response, StatusCode};
-use lote_api::credentials::has_form_of_token;
+use lote_api::access::credentials::has_form_of_token;
 use lote_types::model::azure_names::{LOGIN_HOST, NormalHost};
 use serde_json::json;
 

@@ -7,11 +7,8 @@
 //! of the file under the entry, so a range is found by skipping entries. A node is stored as a
 //! whole file of its own, so its name alone verifies it.
 
-use super::hash_tree::{CHUNK, ChunkId};
-use super::manifest::DEPTH_MAX;
-
-#[doc(hidden)]
-pub use crate::released_paths::chunks_list::*;
+use lote_types::content::hash_tree::{CHUNK, ChunkId};
+use lote_types::content::manifest::DEPTH_MAX;
 
 /// The maximum number of entries in a node.
 pub const FAN_OUT: usize = 4096;
@@ -181,7 +178,7 @@ impl ChunkListBuilder {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::chunks::hash_tree::{ChunkPosition, chunk_id};
+    use lote_types::content::hash_tree::{ChunkPosition, chunk_id};
     use std::collections::BTreeMap;
     use std::convert::Infallible;
 

@@ -6,16 +6,13 @@
 //! bytes are rewritten, which also gives the file its plain BLAKE3 hash.
 
 use super::chunk_lists::{ChunkListBuilder, ChunkListEntry};
-use super::hash_tree::{ChunkPosition, UNIT};
-use super::manifest::{ChunkLayout, Manifest};
 use super::read::ChunkWalk;
 use super::write::FileWriter;
 use super::{ChunkStore, Error};
+use lote_types::content::hash_tree::{ChunkPosition, UNIT};
+use lote_types::content::manifest::{ChunkLayout, Manifest};
 use std::io::Read;
 use std::ops::Range;
-
-#[doc(hidden)]
-pub use crate::released_paths::chunks_compose::*;
 
 /// Results up to this length are always rewritten, which costs less than keeping a list of their
 /// parts.

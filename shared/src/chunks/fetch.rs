@@ -9,22 +9,19 @@ pub mod upload;
 
 use super::chunk_lists::ChunkListNode;
 use super::file_trailer::{self, Seal};
-use super::hash_tree::{CHUNK, ChunkId, UNIT};
 use super::in_flight::TransferGuard;
-use super::manifest::Manifest;
 use super::store::ChunkWriteGroup;
 use super::{ChunkSpan, ChunkStore, read};
 use crate::network::{IdleTimeoutStream, Protocol, StreamPool};
 use crate::protocol_io::data::{self, BlobHeaders, DataRequest, DataResponse, DataStreamError};
+use lote_types::content::hash_tree::{CHUNK, ChunkId, UNIT};
+use lote_types::content::manifest::Manifest;
 use lote_types::model::Producer;
 use lote_types::protocol::codec;
 use std::collections::VecDeque;
 use std::ops::Range;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use upload::{ChunkUpload, SealedChunk};
-
-#[doc(hidden)]
-pub use crate::released_paths::chunks_fetch::*;
 
 /// The number of pipelined chunk requests on one stream.
 const PIPELINE_WINDOW: usize = 4;

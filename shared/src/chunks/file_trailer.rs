@@ -10,7 +10,8 @@
 //! hash can only cause a mismatch. The data come first, so that a file of one chunk can be created
 //! as a reflink.
 
-use super::hash_tree::{self, CHUNK, ChunkId, ChunkPosition, UNIT};
+use lote_types::content::hash_tree;
+use lote_types::content::hash_tree::{CHUNK, ChunkId, ChunkPosition, UNIT};
 
 const MAGIC: [u8; 8] = *b"LoteChnk";
 const VERSION: u8 = 1;

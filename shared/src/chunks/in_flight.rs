@@ -13,9 +13,9 @@
 //! behind need not read and verify them again.
 
 use super::file_trailer::Seal;
-use super::hash_tree::ChunkId;
 use super::wire_unit::WireUnit;
 use bytes::Bytes;
+use lote_types::content::hash_tree::ChunkId;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -222,7 +222,7 @@ impl InFlightChunks {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::chunks::hash_tree::{ChunkPosition, UNIT};
+    use lote_types::content::hash_tree::{ChunkPosition, UNIT};
 
     fn sealed(byte: u8) -> (ChunkId, Seal, Vec<u8>) {
         let bytes = vec![byte; 2 * UNIT + 77];

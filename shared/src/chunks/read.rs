@@ -1,16 +1,13 @@
 //! Walking a manifest and reading verified ranges of a file.
 
 use super::chunk_lists::ChunkListNode;
-use super::hash_tree::ChunkId;
-use super::manifest::Manifest;
 use super::{ChunkStore, Error};
 use bytes::Bytes;
 use futures::Stream;
+use lote_types::content::hash_tree::ChunkId;
+use lote_types::content::manifest::Manifest;
 use std::io::{self, SeekFrom};
 use std::ops::Range;
-
-#[doc(hidden)]
-pub use crate::released_paths::chunks_read::*;
 
 /// A chunk and its position in a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

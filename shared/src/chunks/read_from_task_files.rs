@@ -6,19 +6,16 @@
 //! cache. Borrowed chunks are forgotten after a crash.
 
 use super::file_trailer::Seal;
-use super::hash_tree::ChunkId;
 use super::store::read_units;
 use super::{ChunkSpan, ChunkStore, Error};
 use bytes::Bytes;
+use lote_types::content::hash_tree::ChunkId;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, Metadata};
 use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::sync::Arc;
-
-#[doc(hidden)]
-pub use crate::released_paths::chunks_borrowed::*;
 
 /// The limit on borrowed chunks, which concurrent downloads may exceed slightly. Further chunks go
 /// into the store's folder.

@@ -15,11 +15,11 @@ mod faults;
 
 use self::disk_gate::DiskGate;
 use super::file_trailer::{self, Seal};
-use super::hash_tree::{ChunkId, ChunkPosition, UNIT};
 use super::read_from_task_files::BorrowedChunks;
 use super::{CHUNK, Error};
 use crate::disk_monitor::DiskMonitor;
 use crate::sparse::SparseWriter;
+use lote_types::content::hash_tree::{ChunkId, ChunkPosition, UNIT};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -31,9 +31,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::Notify;
-
-#[doc(hidden)]
-pub use crate::released_paths::chunks_store::*;
 
 /// The read size for comparing a stored chunk with new bytes.
 const COMPARE_BUFFER_BYTES: usize = 64 * 1024;

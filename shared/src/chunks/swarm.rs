@@ -4,7 +4,6 @@
 use super::ChunkStore;
 use super::fetch::{Error, decode_announced_seal};
 use super::file_trailer::Seal;
-use super::hash_tree::ChunkId;
 use super::in_flight::{InFlightChunks, PartialChunk};
 use super::read_from_task_files::TargetFile;
 use super::wire_unit::{self, UnitEncoding, UnitReader, WireUnit};
@@ -12,6 +11,7 @@ use crate::network::Protocol;
 use crate::network::rate_limit::RateLimiter;
 use crate::protocol_io::data::{self, DataStreamError};
 use bytes::Bytes;
+use lote_types::content::hash_tree::ChunkId;
 use lote_types::protocol::codec;
 use lote_types::protocol::swarm::{KEEP_ALIVE, KEEP_ALIVE_INTERVAL, SwarmRequest, SwarmResponse};
 use std::collections::VecDeque;
@@ -23,9 +23,6 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
-
-#[doc(hidden)]
-pub use crate::released_paths::chunks_swarm::*;
 
 /// The protocols on which chunks are pulled, the preferred one first.
 pub const PULL_PROTOCOLS: [Protocol; 2] = [Protocol::CompressedSwarm, Protocol::Swarm];

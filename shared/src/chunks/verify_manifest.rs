@@ -1,10 +1,10 @@
 //! Verifies a peer's manifest against the local chunks.
 
 use super::chunk_lists::ChunkListNode;
-use super::hash_tree::{CHUNK, ChunkPosition, HashFold};
-use super::manifest::{ChunkLayout, Manifest};
 use super::store::ChunkWriteGroup;
 use super::{ChunkStore, Error};
+use lote_types::content::hash_tree::{CHUNK, ChunkPosition, HashFold};
+use lote_types::content::manifest::{ChunkLayout, Manifest};
 
 /// The maximum number of chunks in a checked manifest: 4 TiB of full chunks. A list can name the
 /// same node many times, so even a small list can describe a huge file.

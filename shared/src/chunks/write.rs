@@ -5,15 +5,12 @@
 //! and an upload holds about three chunks.
 
 use super::chunk_lists::{ChunkListBuilder, ChunkListEntry};
-use super::hash_tree::{CHUNK, ChunkId, ChunkPosition, HashFold};
-use super::manifest::{ChunkLayout, Manifest};
 use super::store::ChunkWriteGroup;
 use super::{ChunkStore, Error};
 use lote_types::content::Md5Hasher;
+use lote_types::content::hash_tree::{CHUNK, ChunkId, ChunkPosition, HashFold};
+use lote_types::content::manifest::{ChunkLayout, Manifest};
 use tokio::task::JoinHandle;
-
-#[doc(hidden)]
-pub use crate::released_paths::chunks_write::*;
 
 /// Observes all bytes of a file in order, on the hashing thread, for example to compute an MD5
 /// hash.

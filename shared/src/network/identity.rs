@@ -11,9 +11,6 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-#[doc(hidden)]
-pub use crate::released_paths::network_identity::*;
-
 /// The maximum size of a valid identity file.
 const FILE_BYTES_MAX: u64 = 1024;
 const MODE_OWNER_ONLY: u32 = 0o600;

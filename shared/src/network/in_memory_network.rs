@@ -25,9 +25,6 @@ use tokio::sync::{broadcast, mpsc};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-#[doc(hidden)]
-pub use crate::released_paths::network_memory::*;
-
 const COMMANDS_MAX: usize = 1_024;
 const CONNECTION_EVENTS_MAX: usize = 1_024;
 /// The buffer size at each end of a stream.

@@ -8,9 +8,6 @@ use serde::de::DeserializeOwned;
 use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-#[doc(hidden)]
-pub use crate::released_paths::protocol_data::*;
-
 /// Why a frame could not be sent or received.
 #[derive(Debug, thiserror::Error)]
 pub enum DataStreamError {

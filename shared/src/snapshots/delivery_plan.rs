@@ -25,9 +25,6 @@ pub struct PlannedChange {
     /// Whether the result has this entry. Otherwise the entry removes a file of an earlier
     /// delivery.
     pub is_listed: bool,
-    /// Always false. Programs written for release 5a9d32bd may read it.
-    #[doc(hidden)]
-    pub takes_over: bool,
 }
 
 /// The changes by their paths, so each folder comes before its contents.
@@ -105,7 +102,6 @@ impl<D: DestinationFolder> DeliveryPlanner<'_, D> {
             verdict,
             mode,
             is_listed: true,
-            takes_over: false,
         })
     }
 

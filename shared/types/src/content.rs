@@ -8,6 +8,3 @@ mod md5_hasher;
 pub use hash_tree::{CHUNK, ChunkId, ChunkPosition, UNIT};
 pub use manifest::{ChunkLayout, Manifest};
 pub use md5_hasher::Md5Hasher;
-
-#[doc(hidden)]
-pub use crate::released_paths::content::*;

@@ -17,9 +17,5 @@ pub mod format;
 pub mod model;
 pub mod parse;
 pub mod protocol;
-mod released_paths;
 pub mod spec;
 pub mod versions;
-
-#[doc(hidden)]
-pub use crate::released_paths::root::*;

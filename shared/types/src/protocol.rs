@@ -35,6 +35,3 @@ pub mod snapshot_results;
 pub mod storage;
 pub mod swarm;
 pub mod tunnel;
-
-#[doc(hidden)]
-pub use crate::released_paths::protocol::*;

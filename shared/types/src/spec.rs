@@ -6,9 +6,6 @@
 //! `#[serde(default, skip_serializing_if = "is_default")]` does not change the bytes of specs that
 //! do not use it. The fixed formats of older releases are in [`crate::versions`].
 
-#[doc(hidden)]
-pub use crate::released_paths::spec::*;
-
 /// Implements `Serialize` and `Deserialize` for a type that derives them with
 /// `#[serde(remote = "Self")]`. The type becomes an object in JSON, and a JSON string in bincode,
 /// because bincode has no field names and so cannot omit a field.

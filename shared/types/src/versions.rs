@@ -16,9 +16,6 @@ pub mod process_settings_as_shell;
 pub mod slurm;
 pub mod task;
 
-#[doc(hidden)]
-pub use crate::released_paths::versions::*;
-
 /// Converts each item of a list.
 fn convert_all<A, B: From<A>>(items: Vec<A>) -> Vec<B> {
     items.into_iter().map(B::from).collect()

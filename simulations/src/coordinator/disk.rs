@@ -3,7 +3,7 @@
 
 use super::shared_state::Rows;
 use crate::simulation::World;
-use lote_core::state::keys::RowKey;
+use lote_core::state::persistence::keys::RowKey;
 use lote_core::state::{Cluster, LoadError, WriteBatch};
 
 #[derive(Debug, Default)]
@@ -77,5 +77,5 @@ impl CoordinatorDisk {
 }
 
 fn is_hot(key: &[u8]) -> bool {
-    lote_core::state::keys::split(key).is_some_and(|(_, table, _)| table.is_hot())
+    lote_core::state::persistence::keys::split(key).is_some_and(|(_, table, _)| table.is_hot())
 }

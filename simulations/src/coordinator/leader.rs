@@ -24,11 +24,12 @@ use lote_core::leader::{
     Hosts, HostsEffect, HostsProposal, LeaderTime, NextAction, PoolScheduler, TICK_MS, due_commands,
 };
 use lote_core::scheduling::DispatchDecision;
-use lote_core::state::autoscale::TaskSums;
 use lote_core::state::blobs::BlobAction;
 use lote_core::state::command::NodeChange;
+use lote_core::state::persistence::keys;
+use lote_core::state::pools::autoscale::TaskSums;
 use lote_core::state::{
-    Action, Cluster, Command, CommandOutcome, IdempotencyKey, Reply, StateEvent, keys,
+    Action, Cluster, Command, CommandOutcome, IdempotencyKey, Reply, StateEvent,
 };
 use lote_types::model::{AccountId, AttemptRef, DeallocationOption, NodeKey, PoolKey, TaskKey};
 use lote_types::protocol::host::LeaderMessage;

@@ -12,7 +12,8 @@ use lote_core::leader::handshake::{Handshake, HandshakeRequest, HandshakeRespons
 use lote_core::leader::host_messages::{MessageHandling, translate};
 use lote_core::leader::reconcile::Reconciliation;
 use lote_core::leader::{HostsEffect, WelcomedHost};
-use lote_core::state::{Action, Cluster, ReplacementMode, Reply, keys};
+use lote_core::state::persistence::keys;
+use lote_core::state::{Action, Cluster, ReplacementMode, Reply};
 use lote_types::model::{BootId, HostKey, MemberRole, NodeKey};
 use lote_types::protocol::host::{
     AttemptReport, Hello, HostMessage, LeaderMessage, LeaseRenewal, PROTOCOL, SessionFrame, Welcome,

@@ -5,7 +5,7 @@ use super::machine::ProcessId;
 use super::planted_bugs;
 use super::simulation::{Event, Simulation};
 use crate::world::peer;
-use lote_coordinator::api::native::health::{CoordinatorHealth, HealthInputs};
+use lote_coordinator::api::native::cluster::health::{CoordinatorHealth, HealthInputs};
 use lote_coordinator::chunks::census::{Evidence, Holder, StoreEpoch, VoterProgress};
 use lote_coordinator::replication::MemberId;
 use lote_core::state::blobs::COPIES_DEFAULT;

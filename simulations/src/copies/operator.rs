@@ -5,7 +5,7 @@ use super::machine::ProcessId;
 use super::planted_bugs;
 use super::simulation::{Event, FAULT_PHASE_END_MS, Simulation, pick};
 use crate::world::TraceSource;
-use lote_coordinator::api::native::health::SafetyRequest;
+use lote_coordinator::api::native::cluster::health::SafetyRequest;
 use lote_coordinator::chunks::census::Ticket;
 use lote_coordinator::replication::MemberId;
 

@@ -2,7 +2,7 @@
 //! coordinator's code, which then behaves as if it lacked the rule that reads this input.
 
 use crate::planted_bugs::bugs;
-use lote_coordinator::api::native::health::SafetyRequest;
+use lote_coordinator::api::native::cluster::health::SafetyRequest;
 use lote_coordinator::chunks::census::{OldestWrite, StoreEpoch, Ticket};
 
 bugs! { CopiesBug:

@@ -6,12 +6,9 @@
 
 use super::process::ProcessBehaviour;
 use litemap::LiteMap;
-use lote_keeper::wire::ExitCause;
+use lote_keeper::protocol::wire::ExitCause;
 use lote_types::model::AttemptRef;
 use smallvec::{SmallVec, smallvec};
-
-#[doc(hidden)]
-pub use crate::released_paths::host_keeper::*;
 
 /// The grace period for processes at the lease deadline, as in the real keeper.
 const DEADLINE_GRACE_MS: u64 = 200;

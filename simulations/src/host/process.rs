@@ -5,9 +5,6 @@ use crate::scenario::JobScenario;
 use crate::world::Random;
 use lote_types::model::AttemptRef;
 
-#[doc(hidden)]
-pub use crate::released_paths::host_process::*;
-
 /// One process in sixteen ignores SIGTERM and has to be killed.
 const IGNORES_TERM_PER_MILLION: u32 = 62_500;
 

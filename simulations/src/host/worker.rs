@@ -28,7 +28,7 @@ use crate::planted_bugs::Sabotage;
 use crate::simulation::{Packet, SimulationEvent};
 use crate::world::{NetworkSessionId, Side};
 use litemap::LiteMap;
-use lote_keeper::wire::{LEASE_OVER, SpawnError};
+use lote_keeper::protocol::wire::{LEASE_OVER, SpawnError};
 use lote_types::model::{AttemptRef, BootId, NodeKey, Timestamp};
 use lote_types::protocol::disk_health::DiskState;
 use lote_types::protocol::host::{

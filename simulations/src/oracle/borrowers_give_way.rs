@@ -5,8 +5,8 @@
 //! reserved for another job. The time starts again when a host is away or reconnects.
 
 use lote_core::scheduling::Forecast;
+use lote_core::state::attempts::preemption::RUN_BEFORE_PREEMPTION_MS;
 use lote_core::state::planner_view::{PlannedNode, WaitingTask};
-use lote_core::state::preemption::RUN_BEFORE_PREEMPTION_MS;
 use lote_core::state::query::ReadyPool;
 use lote_core::state::{Cluster, HostState};
 use lote_types::model::{AttemptRef, JobKey, Timestamp};

@@ -4,7 +4,8 @@
 //! The tables that may keep rows are listed, so a new table is checked without a change here.
 
 use lote_core::state::WriteBatch;
-use lote_core::state::keys::{self, HEAD_BYTES, RowKey, StoreTable};
+use lote_core::state::persistence::keys;
+use lote_core::state::persistence::keys::{HEAD_BYTES, RowKey, StoreTable};
 use lote_types::model::NodeKey;
 use std::collections::BTreeSet;
 

@@ -11,8 +11,9 @@ use crate::world::{RandomStream, TraceSource};
 use lote_coordinator::engine::Unavailable;
 use lote_coordinator::replication::MemberId;
 use lote_core::state::cluster_version::NEWEST;
+use lote_core::state::persistence::keys;
 use lote_core::state::{
-    Action, Command, CommandOutcome, IdempotencyKey, Precondition, RefusalCode, Reply, keys,
+    Action, Command, CommandOutcome, IdempotencyKey, Precondition, RefusalCode, Reply,
 };
 use lote_types::model::{AccountId, JobId, MetadataItem, PoolId, Span};
 use lote_types::spec::{JobPatch, JobSpec, PoolSpec};

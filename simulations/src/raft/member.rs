@@ -11,10 +11,12 @@ use super::transport::ObservedTransport;
 use super::world::RaftWorld;
 use crate::world::{RandomStream, TraceSource, peer};
 use lote_coordinator::engine::{Engine, Unavailable};
+use lote_coordinator::replication;
+use lote_coordinator::replication::data_dir::opening;
 use lote_coordinator::replication::member_thread::{self, MemberParts, MemberThreadArgs};
 use lote_coordinator::replication::{
-    self, Applied, CommandMachine, EngineMachine, LogStore, MemberId, RaftMember, Replica,
-    ReplicationConfig, StartMode, StateMachine, TimeReading, TimeSource, opening,
+    Applied, CommandMachine, EngineMachine, LogStore, MemberId, RaftMember, Replica,
+    ReplicationConfig, StartMode, StateMachine, TimeReading, TimeSource,
 };
 use lote_coordinator::sled_store::{self, MemoryStore, RowStore, RowWrite, SwitchStore};
 use lote_core::state::{

@@ -4,8 +4,8 @@
 use super::runtime::{SimulatedRuntime, TypeConfig};
 use super::world::RaftWorld;
 use crate::planted_bugs::bugs;
-use lote_coordinator::replication::log::disk::{LogDisk, LogFile};
-use lote_coordinator::replication::log::simulated::SimulatedDisk;
+use lote_coordinator::replication::data_dir::log::disk::{LogDisk, LogFile};
+use lote_coordinator::replication::data_dir::log::simulated::SimulatedDisk;
 use lote_coordinator::replication::{LogStore, MemberId};
 use lote_core::state::{Command, IdempotencyKey};
 use openraft::storage::{LogFlushed, RaftLogStorage};
@@ -14,9 +14,6 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::RangeBounds;
 use std::sync::Arc;
-
-#[doc(hidden)]
-pub use crate::released_paths::raft_bug::*;
 
 bugs! { Bug:
     /// Log entries count as durable before they are synced to disk.

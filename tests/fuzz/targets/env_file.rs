@@ -4,7 +4,7 @@
 use libfuzzer_sys::fuzz_target;
 use lote_client::text_encoding;
 use lote_fuzz::bounded;
-use lote_jobs::submit::env_file;
+use lote_jobs::submit::options::env_file;
 
 fuzz_target!(|data: &[u8]| {
     let here = |name: &str| (name == "HOME").then(|| "/home/ann".to_owned());

@@ -3,7 +3,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use lote_slurm::pmi::{LINE_MAX, PmiEffect, PmiServer};
+use lote_steps::mpi::pmi::{LINE_MAX, PmiEffect, PmiServer};
 
 fuzz_target!(|text: &str| {
     let (mut server, mut open) = (PmiServer::new("job", &[0, 0, 1]), [0_u32; 3]);

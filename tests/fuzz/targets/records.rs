@@ -4,7 +4,8 @@
 
 use bytes::Bytes;
 use libfuzzer_sys::fuzz_target;
-use lote_coordinator::replication::{Payload, log::record};
+use lote_coordinator::replication::Payload;
+use lote_coordinator::replication::data_dir::log::record;
 use lote_core::state::cluster_version::NEWEST;
 use lote_core::state::{Cluster, Command};
 use lote_fuzz::bounded;

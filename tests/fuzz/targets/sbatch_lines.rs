@@ -2,7 +2,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use lote_jobs::submit::slurm::{find_foreign_directive, parse_directives};
+use lote_jobs::submit::options::slurm::{find_foreign_directive, parse_directives};
 use lote_types::parse::duration::slurm_seconds;
 
 fuzz_target!(|text: &str| {

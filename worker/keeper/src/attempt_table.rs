@@ -14,8 +14,10 @@
 
 use super::leftovers::{LeftoverView, LeftoverWait, STOPPED_WRITERS_PROPERTY};
 use super::process::ProcessSpec;
+use super::protocol::wire::{
+    AttemptExit, ExitCause, KeeperEvent, ListedAttempt, ProcessUsage, SpawnError,
+};
 use super::shutdown::{self, ShutdownReason};
-use super::wire::{AttemptExit, ExitCause, KeeperEvent, ListedAttempt, ProcessUsage, SpawnError};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -95,10 +97,10 @@ pub struct AttemptEntry {
     pub memory_mark: Option<std::path::PathBuf>,
     /// When the attempt first exceeded its memory limit, and by how much.
     pub over_memory: Option<(u64, ExitCause)>,
-    pub guest_template: Option<std::sync::Arc<super::exec_in_task::GuestTemplate>>,
+    pub guest_template: Option<std::sync::Arc<super::launch::exec_in_task::GuestTemplate>>,
     /// Keeps the attempt's overlays mounted, so that its last process does not wait for the
     /// unmount.
-    pub overlays: Option<std::sync::Arc<super::mounts::Namespaces>>,
+    pub overlays: Option<std::sync::Arc<super::isolation::mounts::Namespaces>>,
     pub has_guests: bool,
     pub shutdown_grace_ms: Option<u64>,
 }

@@ -7,9 +7,10 @@
 
 use super::attempt_table::{AttemptEntry, AttemptTable};
 use super::exits::LEFTOVER_GRACE_MS;
+use super::monitoring::process_tree;
+use super::protocol::wire::{ExitCause, KeeperEvent};
 use super::shutdown::ShutdownReason;
-use super::wire::{ExitCause, KeeperEvent};
-use super::{EXIT_DELAY, Keeper, KeeperState, process_tree};
+use super::{EXIT_DELAY, Keeper, KeeperState};
 use parking_lot::MutexGuard;
 use rustix::process::Signal;
 use std::collections::BTreeMap;

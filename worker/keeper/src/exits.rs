@@ -1,9 +1,10 @@
 //! Reaps the keeper's children, and keeps the exits of attempts until the worker acknowledges them.
 
 use super::attempt_table::{AttemptEnding, ChildExit, Reaped};
-use super::spawn::ProcessHandles;
-use super::wire::{AttemptExit, ExitCause};
-use super::{Keeper, KeeperState, process_tree, sys};
+use super::launch::spawn::ProcessHandles;
+use super::monitoring::process_tree;
+use super::protocol::wire::{AttemptExit, ExitCause};
+use super::{Keeper, KeeperState, sys};
 use rustix::io::Errno;
 use rustix::process::{WaitId, WaitIdOptions, waitid};
 

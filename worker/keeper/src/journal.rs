@@ -13,9 +13,6 @@ use std::marker::PhantomData;
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
-#[doc(hidden)]
-pub use crate::released_paths::journal::*;
-
 const VERSION: u8 = 1;
 /// The maximum size of a record; a longer record counts as corrupt.
 const RECORD_LIMIT_BYTES: u32 = 1024 * 1024;

@@ -11,14 +11,15 @@ pub(crate) use self::observe::LeftoverView;
 pub(crate) use self::wait::LeftoverWait;
 
 use crate::exits::LEFTOVER_GRACE_MS;
-use crate::wire::ExitCause;
-use crate::{Keeper, KeeperState, deadlines, process_tree, sys};
+use crate::monitoring::process_tree;
+use crate::protocol::wire::ExitCause;
+use crate::{Keeper, KeeperState, deadlines, sys};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The property of [`KeeperEvent::Result`](crate::wire::KeeperEvent::Result) that lists each
+/// The property of [`KeeperEvent::Result`](crate::protocol::wire::KeeperEvent::Result) that lists each
 /// [`StoppedWriter`], the cut files first.
 pub const STOPPED_WRITERS_PROPERTY: &str = "stoppedWriters";
 

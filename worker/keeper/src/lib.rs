@@ -33,53 +33,45 @@
 mod attempt_table;
 mod deadlines;
 mod exits;
-mod isolation;
+pub mod isolation;
 pub mod journal;
-mod launch;
+pub mod launch;
 pub mod leftovers;
 mod log;
-mod monitoring;
+pub mod monitoring;
 mod pid_records;
 pub mod process;
-mod protocol;
+pub mod protocol;
 mod recorder;
-mod released_paths;
 pub mod remove_tree;
 mod shutdown;
 mod startup;
 pub mod sys;
 
-use self::isolation::{cgroups, device_filter, priorities, private_tmp};
-pub use self::isolation::{core_pinning, mounts, system, systemd_scope};
-pub use self::launch::{exec_in_task, spawn, terminals, user_setup, users};
-use self::launch::{spawner_threads, vfork_choice};
-pub use self::monitoring::{measure_usage, process_stat, sample_usage};
-use self::monitoring::{memory_watch, process_tree};
-pub use self::protocol::{client, sockets, versions, wire};
+use self::isolation::cgroups;
+use self::launch::spawner_threads;
+use self::monitoring::process_tree;
 
-pub use cgroups::CONTROLLERS;
-pub use process_tree::{belongs_to_task, has_children};
-pub use spawn::MARKER;
+pub use isolation::cgroups::CONTROLLERS;
+pub use launch::spawn::MARKER;
+pub use monitoring::process_tree::{belongs_to_task, has_children};
 pub use startup::{Error, run};
 
 use attempt_table::AttemptTable;
-use cgroups::Cgroups;
+use isolation::cgroups::Cgroups;
+use launch::spawn::ProcessHandles;
 use log::log_line;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use pid_records::{PidFile, PidRecords};
 use process::ProcessSpec;
 use protocol::connection::Connection;
 use recorder::PendingRecords;
-use spawn::ProcessHandles;
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-
-#[doc(hidden)]
-pub use crate::released_paths::root::*;
 
 /// Everything the threads share.
 struct KeeperState {

@@ -7,8 +7,8 @@
 //! The first line holds the machine's boot id, and each further line a process. Lines have a fixed
 //! length. The line of an ended process matches no process until it is reused.
 
-use super::process_stat::TICK_MS;
-use super::process_tree::ProcessInfo;
+use super::monitoring::process_stat::TICK_MS;
+use super::monitoring::process_tree::ProcessInfo;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read};

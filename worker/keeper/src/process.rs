@@ -4,17 +4,14 @@
 //! [`LEVEL`]. A worker sets the field only for a keeper of that level. A keeper does not accept a
 //! field that it does not know, so it never starts a process in another way than asked.
 
-use super::mounts::NamespacePlan;
-use super::system::SystemEntry;
-use super::users::UnixCredentials;
+use super::isolation::mounts::NamespacePlan;
+use super::isolation::system::SystemEntry;
+use super::launch::users::UnixCredentials;
 use lote_types::model::{OutputTo, TerminalSize};
 use lote_types::spec::process::ProcessLimit;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-
-#[doc(hidden)]
-pub use crate::released_paths::process::*;
 
 /// The version of this keeper, which says what it supports of [`ProcessSpec`]. A worker replaces
 /// only a keeper of a lower level, so a release that fixes the keeper has to raise it too.
@@ -161,7 +158,7 @@ pub struct UserSetup {
     /// If set, an existing output file is renamed with this suffix instead of being truncated.
     pub earlier_output_suffix: Option<String>,
     /// The path of a file to which a process that fails writes the letter of its
-    /// [`SetupStep`](super::user_setup::SetupStep).
+    /// [`SetupStep`](super::launch::user_setup::SetupStep).
     #[serde(rename = "mark")]
     pub failure_mark: Option<String>,
     /// Whether to unset `TMPDIR` unless it names a folder.

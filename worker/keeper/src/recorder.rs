@@ -6,7 +6,7 @@
 
 use super::journal::Journal;
 use super::pid_records::PidFile;
-use super::wire::AttemptExit;
+use super::protocol::wire::AttemptExit;
 use super::{Keeper, KeeperState, log_line, sys};
 use lote_types::spec::slurm::steps::OverMemory;
 use parking_lot::MutexGuard;

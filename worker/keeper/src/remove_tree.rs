@@ -13,9 +13,6 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-#[doc(hidden)]
-pub use crate::released_paths::removal::*;
-
 /// How many names to try when moving a nested directory to the top of the tree that is being
 /// removed.
 const RENAME_TRIES_MAX: u32 = 1_000;
@@ -167,7 +164,7 @@ fn move_up(directory: BorrowedFd<'_>, child: &CStr, parent: BorrowedFd<'_>) -> R
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::users::{UnixCredentials, acting_as};
+    use crate::launch::users::{UnixCredentials, acting_as};
     use std::fs;
     use std::os::unix::fs::{PermissionsExt, chown, symlink};
 

@@ -5,7 +5,7 @@
 //! task may then exit just before the keeper gets its signal, even with code 0. So the keeper holds
 //! back such an exit for a moment, and blames the shutdown if SIGTERM arrives meanwhile.
 
-use super::wire::{AttemptExit, ExitCause};
+use super::protocol::wire::{AttemptExit, ExitCause};
 use super::{Keeper, sys};
 use std::sync::Arc;
 

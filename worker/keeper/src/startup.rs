@@ -2,16 +2,17 @@
 //! its threads.
 
 use super::attempt_table::AttemptTable;
-use super::cgroups::Cgroups;
+use super::isolation::cgroups::Cgroups;
+use super::isolation::{core_pinning, priorities, private_tmp};
 use super::journal::Journal;
+use super::launch::{exec_in_task, spawner_threads, terminals};
+use super::monitoring::{measure_usage, memory_watch, process_tree, sample_usage};
 use super::pid_records::{self, PidFile, PidRecords};
+use super::protocol::sockets::listen;
+use super::protocol::wire::AttemptExit;
 use super::recorder::{PendingRecords, Recorder};
-use super::sockets::listen;
-use super::wire::AttemptExit;
 use super::{
-    BOOT_VARIABLE, ENDS_WITH_VARIABLE, Keeper, KeeperState, SOCKET, core_pinning, deadlines,
-    exec_in_task, log, measure_usage, memory_watch, priorities, private_tmp, process_tree,
-    sample_usage, shutdown, spawner_threads, sys, terminals,
+    BOOT_VARIABLE, ENDS_WITH_VARIABLE, Keeper, KeeperState, SOCKET, deadlines, log, shutdown, sys,
 };
 use parking_lot::{Condvar, Mutex};
 use rustix::fs::{FlockOperation, flock};

@@ -11,12 +11,12 @@
 
 #![allow(unsafe_code)]
 
-use super::mounts::Namespaces;
+use super::isolation::mounts::Namespaces;
+use super::launch::user_setup::PreparedSetup;
+use super::launch::users::UnixCredentials;
+use super::monitoring::process_tree;
 use super::process::ProcessSpec;
-use super::process_tree;
-use super::user_setup::PreparedSetup;
-use super::users::UnixCredentials;
-use super::wire::ProcessUsage;
+use super::protocol::wire::ProcessUsage;
 use rustix::process::{getegid, geteuid};
 use std::ffi::{CStr, CString};
 use std::io::{self, Read};
@@ -26,9 +26,6 @@ use std::ptr;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicI64, AtomicU32, Ordering};
 use tokio::io::unix::AsyncFd;
-
-#[doc(hidden)]
-pub use crate::released_paths::sys::*;
 
 /// Reads `CLOCK_BOOTTIME` in milliseconds. That clock is monotonic, is the same in all processes,
 /// and keeps counting during suspend.
@@ -110,7 +107,7 @@ pub fn reap(id: u32) -> Option<ReapedChild> {
 }
 
 impl ReapedChild {
-    /// Returns the JSON properties for [`KeeperEvent::Result`](super::wire::KeeperEvent::Result).
+    /// Returns the JSON properties for [`KeeperEvent::Result`](super::protocol::wire::KeeperEvent::Result).
     /// Add new measurements here: the cluster stores them, and `lote inspect task` shows them by
     /// name.
     pub fn result_properties(&self) -> String {

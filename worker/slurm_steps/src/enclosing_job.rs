@@ -6,9 +6,6 @@ use crate::hosts;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-#[doc(hidden)]
-pub use crate::released_paths::job::*;
-
 /// The variable with the task's directory.
 pub const DIRECTORY_VARIABLE: &str = "AZ_BATCH_TASK_DIR";
 /// On the job's other machines, the variable with the address of the first machine's agent.

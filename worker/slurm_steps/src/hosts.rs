@@ -19,9 +19,6 @@ use std::net::{SocketAddr, TcpListener};
 use std::os::fd::{AsFd, OwnedFd};
 use std::process::{Command, ExitCode, Stdio};
 
-#[doc(hidden)]
-pub use crate::released_paths::hosts::*;
-
 const GATHER: &str = "gather";
 pub const AGENT: &str = "agent";
 const HOLD_MEETING: &str = "hold-meeting";

@@ -20,9 +20,6 @@ use std::thread;
 use std::time::Duration;
 use tokio::time::Instant;
 
-#[doc(hidden)]
-pub use crate::released_paths::launcher::*;
-
 const EVENTS_MAX: usize = 1_024;
 
 /// A part (the step's task runner on one machine) that is connected and waits for its `Launch`

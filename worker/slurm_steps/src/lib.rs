@@ -15,7 +15,6 @@ pub mod local_ranks;
 pub mod mpi;
 pub mod placement;
 mod programs;
-mod released_paths;
 pub mod request;
 mod shared_files;
 pub mod state_machine;
@@ -34,9 +33,6 @@ use shared_files::LedgerEntry;
 use state_machine::StepStateMachine;
 use std::os::unix::net::UnixStream;
 use sys::BlockedSignals;
-
-#[doc(hidden)]
-pub use crate::released_paths::root::*;
 
 /// Runs a step from the job's first machine, and returns its exit code. `multi_prog` is the text of
 /// the file of `--multi-prog`.

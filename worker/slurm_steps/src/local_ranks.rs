@@ -10,8 +10,8 @@ use super::wire::{
     self, FromPart, MessageSender, PartSpec, RankEvent, RankSpec, StreamRoute, ToPart,
 };
 use anyhow::{Context, bail, ensure};
-use lote_keeper::terminals::{PseudoTerminal, resize};
-use lote_keeper::wire::{read_frame, write_frame};
+use lote_keeper::launch::terminals::{PseudoTerminal, resize};
+use lote_keeper::protocol::wire::{read_frame, write_frame};
 use lote_types::spec::slurm::steps::OverMemory;
 use lote_types::spec::slurm::{GRACE_MS, steps};
 use rustix::fs::{MemfdFlags, memfd_create};

@@ -10,9 +10,6 @@ use load_pmix::PmixUnavailable;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-#[doc(hidden)]
-pub use crate::released_paths::mpi::*;
-
 /// A part reports its [`PmixUnavailable`] as a PMI line of this rank. The launcher of an earlier
 /// release ignores that line, but would take a new kind of message for a lost connection.
 const NO_RANK: u32 = u32::MAX;

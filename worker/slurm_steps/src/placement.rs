@@ -6,9 +6,6 @@ use std::cmp::Reverse;
 use std::num::NonZeroU32;
 use std::str::FromStr;
 
-#[doc(hidden)]
-pub use crate::released_paths::layout::*;
-
 /// Maximum number of tasks in a step.
 const TASKS_MAX: u32 = 65_536;
 /// Maximum number of a step's tasks on one machine.

@@ -13,9 +13,6 @@ use std::os::fd::RawFd;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command};
 
-#[doc(hidden)]
-pub use crate::released_paths::sys::*;
-
 /// Makes this process and its children ignore a signal.
 pub fn ignore(name: &str) -> anyhow::Result<()> {
     let signal = signal_number(name).with_context(|| format!("there is no signal `{name}`"))?;

@@ -11,9 +11,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread;
 
-#[doc(hidden)]
-pub use crate::released_paths::streams::*;
-
 /// How long a partial line is held back, so that the lines of several tasks do not mix.
 const PARTIAL_LINE_TIMEOUT: Timespec = Timespec { tv_sec: 0, tv_nsec: 200_000_000 };
 /// How many pieces of input one rank may read ahead of the other ranks. Often only rank 0 reads.

@@ -1,7 +1,7 @@
 //! The messages between `srun`, the launcher of a step, and the step's part on each machine.
 
 use super::mpi::MpiWorld;
-use lote_keeper::wire::{encode, read_frame, write_frame};
+use lote_keeper::protocol::wire::{encode, read_frame, write_frame};
 use lote_types::model::TerminalSize;
 use lote_types::spec::process::ProcessLimit;
 use lote_types::spec::slurm::steps::{OverMemory, StepEnd};
@@ -15,9 +15,6 @@ use std::marker::PhantomData;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::Arc;
-
-#[doc(hidden)]
-pub use crate::released_paths::wire::*;
 
 /// Maximum size of a piece of input or output.
 pub const BLOCK_BYTES: usize = 64 * 1024;
@@ -142,7 +139,7 @@ impl<T: Serialize> MessageSender<T> {
     pub fn send(&self, message: T) {
         let mut socket = self.0.lock();
         if let Err(error) = write_frame(&mut *socket, &[message]) {
-            if !matches!(error, lote_keeper::wire::Error::Io(_)) {
+            if !matches!(error, lote_keeper::protocol::wire::Error::Io(_)) {
                 eprintln!("srun: error: could not send an internal message for the step: {error}");
             }
             let _ = rustix::net::shutdown(&*socket, rustix::net::Shutdown::Write);

@@ -63,15 +63,12 @@ use actix::{
     WrapFuture,
 };
 use futures::FutureExt;
-use lote_keeper::wire::KeeperRequest;
+use lote_keeper::protocol::wire::KeeperRequest;
 use lote_types::model::{AttemptOutcome, AttemptRef, ExtraProperties, FailureInfo, signal_number};
 use std::panic::AssertUnwindSafe;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-
-#[doc(hidden)]
-pub use crate::released_paths::attempt_actor::*;
 
 /// Tells the node that an attempt has ended.
 #[derive(Debug, Message)]
@@ -160,7 +157,7 @@ pub struct AttemptActor {
     transfer: Option<SpawnHandle>,
     tick: Option<SpawnHandle>,
     /// The mounts for the attempt's folder snapshot; set once the snapshot is unpacked.
-    mounts: Option<Box<lote_keeper::mounts::NamespacePlan>>,
+    mounts: Option<Box<lote_keeper::isolation::mounts::NamespacePlan>>,
     /// Whether the snapshot's `uv.lock` contradicts its virtualenv.
     needs_uv_sync: bool,
     /// The proxy for Azure's host names, once the attempt has found it.

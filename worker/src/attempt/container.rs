@@ -29,7 +29,7 @@ pub use gpus::GpuAccess;
 use image_script::{ImageScript, ImageStep};
 use lote_azure_proxy::client_settings::TrustFiles;
 use lote_keeper::MARKER;
-use lote_keeper::wire::UnixCredentials;
+use lote_keeper::protocol::wire::UnixCredentials;
 use lote_types::model::{Container, FailureInfo, Mount, MountSource, NO_RUNTIME, Registry};
 pub(super) use options::has_host_network;
 use options::{HostTraits, confine, split_and_expand, take_options};
@@ -40,9 +40,6 @@ use std::io::{self, Read};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
-
-#[doc(hidden)]
-pub use crate::released_paths::attempt_container::*;
 
 /// The supported container runtimes, in order of preference: podman comes first because it needs no
 /// daemon.

@@ -9,8 +9,8 @@ use crate::disk::layout::TaskLayout;
 use crate::disk::space::{DiskFullCause, DiskSpace, DiskStatus, disk_usage};
 use crate::node_files::open_below;
 use crate::users::{TaskUser, output_files};
-pub use lote_keeper::user_setup::SetupStep;
-use lote_keeper::wire::{ExitCause, SpawnError};
+pub use lote_keeper::launch::user_setup::SetupStep;
+use lote_keeper::protocol::wire::{ExitCause, SpawnError};
 use lote_shared::disk_monitor::MeasuredSpace;
 use lote_types::model::{NodeError, OutputTo};
 use std::io::Read;
@@ -158,7 +158,7 @@ impl FailureFindings {
 mod tests {
     use super::*;
     use crate::users::permissions::{TreeOwnership, chown_tree};
-    use lote_keeper::wire::UnixCredentials;
+    use lote_keeper::protocol::wire::UnixCredentials;
     use lote_types::model::FailureInfo;
     use rustix::fs::{CWD, FileType, Mode, mknodat};
     use std::fs;

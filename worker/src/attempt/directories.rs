@@ -13,9 +13,6 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, lchown};
 use std::path::Path;
 
-#[doc(hidden)]
-pub use crate::released_paths::attempt_directories::*;
-
 const CREATE_TRIES_MAX: u32 = 10;
 
 /// Makes the task directory and an empty `wd`. Whatever an earlier attempt, or an earlier task of

@@ -11,9 +11,6 @@ use lote_types::protocol::host::NodeGrant;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-#[doc(hidden)]
-pub use crate::released_paths::attempt_environment::*;
-
 /// The system's part of the search path, for when the user sets none.
 pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 

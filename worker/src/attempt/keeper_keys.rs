@@ -44,7 +44,7 @@ mod tests {
         let attempt = AttemptRef { task: TaskKey(u64::MAX), attempt: Attempt(u32::MAX) };
         for name in [AttemptName::Task(attempt), AttemptName::Start(3)] {
             let text = key(NodeKey(7), name);
-            assert!(text.len() < lote_keeper::wire::KEY_LENGTH_MAX);
+            assert!(text.len() < lote_keeper::protocol::wire::KEY_LENGTH_MAX);
             assert_eq!(parse_key(&text), Some((NodeKey(7), name)));
         }
         for bad in ["", "7", "7/", "7/x#1", "x/1#1", "7/1#", "7/1", "7/start#"] {

@@ -14,7 +14,7 @@ use crate::users::TaskUsers;
 use lote_keeper::remove_tree::remove_tree;
 use lote_shared::keyed_lock::KeyedLock;
 use lote_shared::package_zip;
-use lote_types::model::result_stamp::Digest;
+use lote_types::model::files::result_stamp::Digest;
 use lote_types::model::{
     ApplicationId, FailureInfo, PackageReference, PackageVersion, package_directory,
 };
@@ -26,9 +26,6 @@ use std::path::{Path, PathBuf};
 use walkdir::WalkDir;
 
 pub use package_zip::{Error, check};
-
-#[doc(hidden)]
-pub use crate::released_paths::attempt_packages::*;
 
 /// The folder of packages, in a node's root and in each user's folder of packages.
 const APPLICATIONS_FOLDER: &str = "applications";

@@ -154,8 +154,11 @@ mod tests {
             "{failure:?}"
         );
         if rustix::process::geteuid().is_root() {
-            let alice =
-                lote_keeper::wire::UnixCredentials { user: 1_001, group: 1_001, also: 1_001 };
+            let alice = lote_keeper::protocol::wire::UnixCredentials {
+                user: 1_001,
+                group: 1_001,
+                also: 1_001,
+            };
             let alice = TaskUser {
                 name: "alice".to_owned(),
                 credentials: alice,

@@ -5,7 +5,7 @@ use crate::transfer::cluster_store::ClusterStore;
 use crate::transfer::{ContainerListPage, DownloadSource, Error, FileToFetch};
 use futures::future::BoxFuture;
 use lote_shared::chunks::Manifest;
-use lote_types::model::result_stamp::{Digest, DigestHasher};
+use lote_types::model::files::result_stamp::{Digest, DigestHasher};
 use lote_types::model::{ResourceFile, ResourceSource};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;

@@ -16,13 +16,10 @@
 //! starts again from these.
 
 use super::stall::Stall;
-use lote_keeper::wire::{ExitCause, LEASE_OVER, SpawnError};
+use lote_keeper::protocol::wire::{ExitCause, LEASE_OVER, SpawnError};
 use lote_types::model::{AttemptOutcome, FailureInfo, RestartCause, UploadCondition};
 use lote_types::protocol::host::KillReason;
 use smallvec::{SmallVec, smallvec};
-
-#[doc(hidden)]
-pub use crate::released_paths::attempt_state_machine::*;
 
 /// The exit code that shells report after SIGKILL.
 const SIGKILL_EXIT_CODE: i32 = 128 + 9;

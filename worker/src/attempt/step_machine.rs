@@ -25,7 +25,7 @@ use super::state_machine::{
 };
 use super::transfer_timer::TransferPhase;
 use crate::transfer::progress::TransferReport;
-use lote_keeper::wire::ExitCause;
+use lote_keeper::protocol::wire::ExitCause;
 use lote_types::model::AttemptOutcome;
 use lote_types::protocol::host::KillReason;
 use std::mem::take;

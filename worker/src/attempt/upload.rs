@@ -10,7 +10,6 @@ mod system_files;
 
 use super::environment::expand;
 use super::failure_line::truncate_middle;
-use super::pattern::{FileMatch, FilePattern, SearchProblem, is_within};
 use crate::disk::layout::TaskLayout;
 use crate::disk::safe_open::open_without_magic;
 use crate::node_files::open_below;
@@ -18,8 +17,9 @@ use crate::transfer::{Error, Retries, UploadSink, redact_url, retrying};
 use crate::users::permissions::acting_with_groups;
 use futures::stream::{self, StreamExt};
 use input_record::InputRecord;
-use lote_keeper::wire::UnixCredentials;
-use lote_types::model::result_stamp::Digest;
+use lote_keeper::protocol::wire::UnixCredentials;
+use lote_shared::file_pattern::{FileMatch, FilePattern, SearchProblem, is_within};
+use lote_types::model::files::result_stamp::Digest;
 use lote_types::model::{FailureInfo, OutputFile, Producer, StoreRules};
 use rustix::fs::OFlags;
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,9 +28,6 @@ use std::io::{self, Write};
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-
-#[doc(hidden)]
-pub use crate::released_paths::attempt_upload::*;
 
 /// The maximum number of concurrent uploads per task.
 const CONCURRENT_UPLOADS_MAX: usize = 8;

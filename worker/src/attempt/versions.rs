@@ -1,6 +1,6 @@
 //! The forms in which keepers and workers of the releases need an attempt.
 
-use lote_keeper::versions::KeeperFeatures;
+use lote_keeper::protocol::versions::KeeperFeatures;
 use lote_types::protocol::codec;
 use lote_types::protocol::host::{AttemptRole, SharedJobData};
 use lote_types::spec::TaskSpec;

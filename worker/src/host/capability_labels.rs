@@ -5,7 +5,7 @@ use crate::machine::sendmail;
 use crate::users::TaskUsers;
 use crate::{Error, WorkerConfig};
 use lote_shared::machine_id;
-use lote_types::model::node_system::NodeImage;
+use lote_types::model::pools::node_system::NodeImage;
 use lote_types::model::{CONTAINERS_LABEL, HostCapacity, Machine, USER_LABEL, USERS_LABEL};
 use lote_types::protocol::files::LOGINS_LABEL;
 use lote_types::protocol::host::{PROTOCOL, PROTOCOL_LABEL};

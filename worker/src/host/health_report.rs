@@ -4,7 +4,7 @@
 use crate::context::HostContext;
 use crate::node_files::ServedNodes;
 use crate::users::{TaskUsers, ids};
-use lote_keeper::wire::KeeperRequest;
+use lote_keeper::protocol::wire::KeeperRequest;
 use lote_types::model::{FaultSubject, HostHealth, HostSurvey};
 use lote_types::protocol::host::HostMessage;
 use std::sync::Arc;

@@ -3,7 +3,7 @@
 
 use crate::attempt::container::podman;
 use crate::context::HostContext;
-use lote_types::model::node_system::{AutoImage, NodeImage};
+use lote_types::model::pools::node_system::{AutoImage, NodeImage};
 use lote_types::model::{FaultSubject, MachineFault};
 use std::sync::Arc;
 use std::time::Duration;

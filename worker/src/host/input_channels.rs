@@ -2,7 +2,7 @@
 
 use crate::node::actor::NodeExit;
 use crate::session::SessionEvent;
-use lote_keeper::wire::KeeperEvent;
+use lote_keeper::protocol::wire::KeeperEvent;
 use lote_shared::disk_monitor::DiskMonitor;
 use lote_types::protocol::disk_health::DiskState;
 use tokio::sync::mpsc;

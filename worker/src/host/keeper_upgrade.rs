@@ -6,8 +6,8 @@
 
 use super::link_thread::LinkThread;
 use super::stopping::stop_keeper;
-use lote_keeper::client::{Error, KeeperConfig, KeeperConnection};
 use lote_keeper::has_children;
+use lote_keeper::protocol::client::{Error, KeeperConfig, KeeperConnection};
 use std::time::Duration;
 use tokio::time::Instant;
 

@@ -5,7 +5,8 @@
 //! The actors' thread may wait for a hung disk, so the links cannot run there. Nothing on this
 //! thread touches a disk.
 
-use lote_keeper::client::{self, KeeperConfig, KeeperConnection};
+use lote_keeper::protocol::client;
+use lote_keeper::protocol::client::{KeeperConfig, KeeperConnection};
 use std::io;
 use std::thread::JoinHandle;
 use tokio::runtime::{Builder, Handle};

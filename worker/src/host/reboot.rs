@@ -4,7 +4,7 @@
 mod inhibitors;
 
 use crate::context::HostContext;
-use lote_keeper::systemd_scope::is_machine_stopping;
+use lote_keeper::isolation::systemd_scope::is_machine_stopping;
 use lote_shared::hook;
 use lote_types::model::{
     BootReport, KernelBootId, MachineBoot, REBOOT_TIMEOUT_MS, RebootOrder, Timestamp,

@@ -48,15 +48,6 @@ impl AnnouncedAddress {
         address
     }
 
-    /// Only programs written for a release call this.
-    #[doc(hidden)]
-    pub async fn find(
-        guess: String,
-        lookup: Arc<dyn Fn() -> Result<String, String> + Send + Sync>,
-    ) -> AnnouncedAddress {
-        AnnouncedAddress::following(guess, Arc::new(move |_| lookup()), Vec::new()).await
-    }
-
     pub fn get(&self) -> String {
         self.state.lock().address.clone()
     }

@@ -3,7 +3,7 @@
 //!
 //! Lote's "core" is a logical CPU as the kernel numbers it, that is, a hyper-thread.
 
-use lote_keeper::core_pinning::allowed;
+use lote_keeper::isolation::core_pinning::allowed;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 

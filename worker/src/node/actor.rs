@@ -38,8 +38,8 @@ use actix::{
     Actor, ActorContext, ActorFutureExt, Addr, AsyncContext, Context, Handler, Message,
     SpawnHandle, WrapFuture,
 };
+use lote_keeper::protocol::wire::KeeperRequest;
 use lote_keeper::remove_tree::remove_tree;
-use lote_keeper::wire::KeeperRequest;
 use lote_types::model::{
     AttemptOutcome, AttemptRef, ExtraProperties, NodeKey, Usage, WAITED_FOR_STORAGE_PROPERTY,
 };

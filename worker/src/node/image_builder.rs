@@ -11,7 +11,7 @@ use crate::users::output_files::read_file_tail;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
 use lote_types::format::printable;
-use lote_types::model::node_system::{AutoImage, NodeImage};
+use lote_types::model::pools::node_system::{AutoImage, NodeImage};
 use lote_types::model::{FaultSubject, MachineFault};
 use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};

@@ -3,9 +3,6 @@
 //! are prefetched, which hides the round trip to the leader. Long tasks are not prefetched, so that
 //! no task waits here while another node is free.
 
-#[doc(hidden)]
-pub use crate::released_paths::node_prefetch::*;
-
 /// A node prefetches enough tasks to stay busy for about this long.
 const PREFETCH_WINDOW_MS: u64 = 50;
 /// The upper limit of the prefetch, in slots.

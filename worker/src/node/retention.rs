@@ -10,9 +10,6 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-#[doc(hidden)]
-pub use crate::released_paths::node_retention::*;
-
 /// Names a directory: job id and task id.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DirectoryName {

@@ -189,7 +189,7 @@ mod tests {
             root: root.path().to_owned(),
             packs,
             log: Default::default(),
-            keeper: lote_keeper::client::KeeperLink::closed(),
+            keeper: lote_keeper::protocol::client::KeeperLink::closed(),
         };
         let names = |time| {
             find_logs(&node, time).iter().map(|name| name.display().to_string()).collect::<Vec<_>>()

@@ -2,7 +2,7 @@
 //! pipes.
 
 use super::{NodeRoot, ServedNode};
-use lote_keeper::wire::KeeperRequest;
+use lote_keeper::protocol::wire::KeeperRequest;
 use lote_types::model::SignalTarget;
 use lote_types::protocol::files::Error;
 use lote_types::spec::slurm::steps;

@@ -5,7 +5,7 @@
 
 use super::task_history::TaskHistory;
 use crate::machine::{MachineResources, ReservationHolder};
-use lote_keeper::sample_usage::request_samples;
+use lote_keeper::monitoring::sample_usage::request_samples;
 use lote_types::model::{Attempt, Resources, UsageSample, UsageSeries};
 use lote_types::protocol::files::AttemptRecord;
 use parking_lot::Mutex;

@@ -7,7 +7,7 @@
 use crate::machine::clock::HostClock;
 use crate::users::ids::is_pool_id;
 use crate::users::permissions::acting_as;
-use lote_keeper::wire::UnixCredentials;
+use lote_keeper::protocol::wire::UnixCredentials;
 use lote_shared::user_database::{UserDatabase, UserEntry, local_groups};
 use lote_types::model::Timestamp;
 use lote_types::protocol::files::{Error, LoginChange, LoginCredentials};

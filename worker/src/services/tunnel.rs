@@ -8,7 +8,7 @@ use crate::attempt::actor::{AttemptName, key};
 use crate::machine::MachineResources;
 use crate::node_files::ServedNodes;
 use crate::terminals::{TerminalView, Terminals};
-use lote_keeper::exec_in_task;
+use lote_keeper::launch::exec_in_task;
 use lote_shared::network::{IncomingStreams, PeerStream, PeerStreamError, ReceiveHalf, SendHalf};
 use lote_types::protocol::tunnel::{
     BLOCK_MAX, TunnelFrame, TunnelRequest, TunnelResponse, TunnelTarget,

@@ -6,7 +6,7 @@
 //! none of the machine's own folders. Relative paths are below the attempt's stage.
 
 use super::staging_folder::HOME_FOLDER;
-use lote_keeper::mounts::MountStep;
+use lote_keeper::isolation::mounts::MountStep;
 use lote_types::spec::folder_snapshot::{Snapshot, is_sendable_folder};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{CString, OsString};

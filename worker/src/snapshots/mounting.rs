@@ -12,7 +12,7 @@ use crate::users::TaskUser;
 use crate::users::output_files::as_user;
 use crate::users::permissions::{self, TreeOwnership};
 use crate::users::user_namespace::is_real_root;
-use lote_keeper::mounts::{MountStep, NamespacePlan};
+use lote_keeper::isolation::mounts::{MountStep, NamespacePlan};
 use lote_keeper::remove_tree::remove_tree;
 use std::collections::BTreeMap;
 use std::ffi::{CString, OsString};
@@ -239,7 +239,7 @@ impl MachineFiles for ThisMachine {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lote_keeper::users::UnixCredentials;
+    use lote_keeper::launch::users::UnixCredentials;
 
     #[test]
     #[ignore = "needs root"]

@@ -9,7 +9,7 @@ use super::{SnapshotStore, blocking, remove};
 use crate::disk::layout::TaskLayout;
 use crate::transfer::Retries;
 use crate::users::TaskUser;
-use lote_keeper::mounts::NamespacePlan;
+use lote_keeper::isolation::mounts::NamespacePlan;
 use lote_shared::snapshots::index::{EntryContent, TreeIndex, as_path, split};
 use lote_types::spec::folder_snapshot::Snapshot;
 use std::collections::BTreeSet;

@@ -5,7 +5,7 @@ use super::{SnapshotStore, blocking};
 use crate::users::local_users::LocalPeople;
 use crate::users::output_files::as_user;
 use crate::users::{TaskUser, TaskUsers, user_process};
-use lote_keeper::wire::UnixCredentials;
+use lote_keeper::protocol::wire::UnixCredentials;
 use lote_shared::keyed_lock::KeyedLock;
 use lote_types::model::Person;
 use lote_types::protocol::folder::{

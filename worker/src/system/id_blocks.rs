@@ -5,7 +5,7 @@
 
 use crate::users::ids::is_listed;
 use crate::users::user_namespace::has_ids;
-use lote_keeper::users::POOL_IDS_FIRST;
+use lote_keeper::launch::users::POOL_IDS_FIRST;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::ops::Range;

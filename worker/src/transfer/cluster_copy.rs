@@ -3,8 +3,8 @@
 use super::cluster_store::TransferTracker;
 use futures::future::BoxFuture;
 use lote_shared::chunks::file_trailer::Seal;
-use lote_shared::chunks::hash_tree::OFFSET_MAX;
 use lote_shared::chunks::{self, CHUNK, ChunkId, ChunkPosition, ChunkStore, ChunkWalk, Manifest};
+use lote_types::content::hash_tree::OFFSET_MAX;
 use serde::{Deserialize, Serialize};
 use std::io::{self, Read};
 use std::path::PathBuf;

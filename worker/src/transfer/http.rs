@@ -86,7 +86,7 @@ pub struct HttpStore {
 impl HttpStore {
     pub fn new(limits: HttpLimits) -> Result<HttpStore, Error> {
         // Fails only if a provider is already installed, which is fine.
-        #[expect(deprecated, reason = "see `lote_api::credentials::crypto_provider`")]
+        #[expect(deprecated, reason = "see `lote_api::access::credentials::crypto_provider`")]
         let _ = rustls::crypto::ring::default_provider().install_default();
 
         let redirects = redirect::Policy::custom(|attempt| {

@@ -5,7 +5,7 @@
 //! in the worker's folder.
 
 use super::user_namespace::has_ids;
-use lote_keeper::users::{POOL_IDS_FIRST, POOL_IDS_MASK};
+use lote_keeper::launch::users::{POOL_IDS_FIRST, POOL_IDS_MASK};
 use lote_shared::user_database::UserDatabase;
 use lote_types::model::{FaultSubject, MachineFault};
 use parking_lot::Mutex;

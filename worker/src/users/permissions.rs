@@ -13,7 +13,7 @@
 //! The worker is root and other people's processes run beside it. So it writes into a task's
 //! directory only before handing it to the task's user, or as that user.
 
-use lote_keeper::wire::UnixCredentials;
+use lote_keeper::protocol::wire::UnixCredentials;
 use rustix::fs::Stat;
 use rustix::process::Uid;
 use std::fs::{self, File, Permissions};
@@ -21,7 +21,7 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, lchown};
 use std::path::Path;
 
-pub use lote_keeper::users::{acting_as, acting_with_groups};
+pub use lote_keeper::launch::users::{acting_as, acting_with_groups};
 
 /// The mode of a directory that the pool's users may read.
 const GROUP_READABLE_MODE: u32 = 0o750;

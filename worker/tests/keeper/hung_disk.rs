@@ -1,7 +1,7 @@
 //! The keeper while the disk of its directory blocks every write. This test needs root.
 
 use super::*;
-use lote_keeper::wire::LEASE_OVER;
+use lote_keeper::protocol::wire::LEASE_OVER;
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 

@@ -7,13 +7,13 @@ mod other_users;
 #[path = "../../keeper/src/small_disk.rs"]
 mod small_disk;
 
-use lote_keeper::client::{KeeperConfig, KeeperConnection, connect};
+use lote_keeper::launch::terminals;
 use lote_keeper::process::ProcessSpec;
-use lote_keeper::sys::boottime_ms;
-use lote_keeper::terminals;
-use lote_keeper::wire::{
+use lote_keeper::protocol::client::{KeeperConfig, KeeperConnection, connect};
+use lote_keeper::protocol::wire::{
     AttemptExit, ExitCause, KeeperEvent, KeeperRequest, SpawnError, UnixCredentials,
 };
+use lote_keeper::sys::boottime_ms;
 use lote_types::model::TerminalSize;
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;

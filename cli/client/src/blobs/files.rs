@@ -7,7 +7,7 @@ use super::md5_thread::Md5Thread;
 use super::reader::BlobReader;
 use super::upload_body::UploadBody;
 use super::{BlobFingerprint, blob_path};
-use crate::retry_policy::RetryPolicy;
+use crate::connection::retry_policy::RetryPolicy;
 use crate::{Client, error_code, error_status};
 use anyhow::{Context, ensure};
 use base64::Engine as _;

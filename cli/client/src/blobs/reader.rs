@@ -2,7 +2,7 @@
 
 use super::blob_path;
 use super::requests::{BlobRequest, IF_MATCH_HEADER};
-use crate::coordinator_failover::ResendPolicy;
+use crate::connection::coordinator_failover::ResendPolicy;
 use crate::{Client, StreamingResponse, error_status};
 use anyhow::bail;
 use bytes::Bytes;

@@ -4,11 +4,12 @@
 //! another one. So a write names the version that it replaces, and its late duplicate is refused.
 
 use super::upload_body::UploadBody;
-use crate::coordinator_failover::ResendPolicy;
-use crate::retry_policy::{Retries, RetryPolicy};
+use crate::connection::coordinator_failover::ResendPolicy;
+use crate::connection::retry_policy::{Retries, RetryPolicy};
+use crate::identity::selected_account;
 use crate::{
     BLOB_VERSION, Client, StreamingResponse, check_status, error_code, error_status, http_date_now,
-    selected_account, unanswered_kind,
+    unanswered_kind,
 };
 use anyhow::Context;
 use lote_shared::sign_in::CoordinatorUrls;

@@ -6,7 +6,7 @@
 //! gets no answer and another coordinator is ready.
 
 use super::retry_policy::RetryPolicy;
-use crate::api_error::ApiError;
+use crate::reporting::api_error::ApiError;
 use futures::future::select_ok;
 use lote_shared::sign_in::CoordinatorUrls;
 use std::fmt;
@@ -349,8 +349,13 @@ impl CoordinatorSelector {
 
     /// Reads `lote.env` again; returns whether it names a coordinator that was not known.
     fn reload(&self) -> bool {
-        let env = self.env_file.as_deref().and_then(|path| crate::env_file::read_env(path).ok());
-        let Some(all) = env.and_then(|env| crate::env_file::parse_coordinators(&env).ok()) else {
+        let env = self
+            .env_file
+            .as_deref()
+            .and_then(|path| crate::identity::env_file::read_env(path).ok());
+        let Some(all) =
+            env.and_then(|env| crate::identity::env_file::parse_coordinators(&env).ok())
+        else {
             return false;
         };
 

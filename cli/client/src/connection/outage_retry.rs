@@ -1,7 +1,8 @@
 //! Repeats a request while the cluster is briefly away.
 
-use crate::retry_policy::RetryPolicy;
-use crate::{api_error, is_transient};
+use crate::connection::retry_policy::RetryPolicy;
+use crate::is_transient;
+use crate::reporting::api_error;
 use lote_terminal::note;
 use std::time::Duration;
 

@@ -22,7 +22,7 @@ impl RetryPolicy {
     /// For a transfer whose coordinator has been lost.
     pub(crate) const TRANSFER: Self = Self { timeout: Duration::from_secs(10), ..Self::CONFLICT };
     pub(crate) const SHORT_OUTAGE: Self = Self {
-        pause_max: crate::outage_retry::RETRY_INTERVAL,
+        pause_max: crate::connection::outage_retry::RETRY_INTERVAL,
         retries_max: u32::MAX,
         timeout: Duration::from_secs(30),
     };

@@ -1,13 +1,11 @@
 //! HTTP clients that trust only the cluster's certificate authority.
 
 use anyhow::Context;
-use lote_api::credentials::pin::{self, fingerprint};
+use lote_api::access::credentials::pin;
+use lote_api::access::credentials::pin::fingerprint;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use std::path::Path;
-
-#[doc(hidden)]
-pub use crate::released_paths::tls::*;
 
 /// An HTTP client that trusts only the certificate authority in `ca_file`.
 pub fn http_client(ca_file: Option<&Path>) -> anyhow::Result<reqwest::ClientBuilder> {

@@ -9,7 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use futures::stream::{SplitSink, SplitStream};
 use futures::{SinkExt, StreamExt};
-use lote_api::websocket_fragments::Fragments;
+use lote_api::task_details::websocket_fragments::Fragments;
 use lote_shared::sign_in::CoordinatorUrls;
 use reqwest::{Method, Upgraded};
 use std::sync::Arc;

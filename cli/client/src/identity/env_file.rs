@@ -1,10 +1,12 @@
 //! `lote.env`: the variables that tell clients where a cluster is, and its key.
 
-use crate::data_dir::{self, ACCOUNT_FILE, EmbeddedAccount, SERVICE_DATA_DIR};
-use crate::sign_in::is_loopback;
-use crate::{personal_queue, text_encoding};
+use crate::identity::sign_in::is_loopback;
+use crate::local_cluster::data_dir;
+use crate::local_cluster::data_dir::{ACCOUNT_FILE, EmbeddedAccount, SERVICE_DATA_DIR};
+use crate::local_cluster::personal_queue;
+use crate::text_encoding;
 use anyhow::Context;
-use lote_api::credentials::access_token::AccessTokenClaims;
+use lote_api::access::credentials::access_token::AccessTokenClaims;
 use lote_shared::ca_bundle;
 use lote_shared::sign_in::CoordinatorUrls;
 use lote_shared::voucher::SOCKETS_FOLDER;
@@ -12,9 +14,6 @@ use lote_types::model::Person;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-
-#[doc(hidden)]
-pub use crate::released_paths::env_file::*;
 
 /// The file from which clients read endpoints and keys.
 pub const ENV_FILE: &str = "lote.env";

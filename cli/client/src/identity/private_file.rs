@@ -6,9 +6,6 @@ use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-#[doc(hidden)]
-pub use crate::released_paths::private_file::*;
-
 /// Writes a file atomically and durably, readable only by its owner.
 pub fn write_private(path: &Path, content: &[u8]) -> anyhow::Result<()> {
     write_with_mode(path, content, 0o600)

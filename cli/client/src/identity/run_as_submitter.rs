@@ -1,12 +1,13 @@
 //! Runs tasks as their submitter. A worker on this machine vouches for the submitter: it confirms
 //! the user's identity in a voucher that is sent with the request.
 
-use crate::sign_in::PassSource;
-use crate::{Client, error_status, find_members, is_transient, local_worker};
+use crate::identity::sign_in::PassSource;
+use crate::local_cluster::local_worker;
+use crate::{Client, error_status, find_members, is_transient};
 use anyhow::{Context, bail, ensure};
+use lote_api::cluster::status::HostStatusReport;
 use lote_api::routes::{RouteRequest, Vouchable};
 use lote_api::states::MemberState;
-use lote_api::status::HostStatusReport;
 use lote_shared::sign_in::SOCKET_SUFFIX;
 use lote_shared::voucher::{SOCKETS_FOLDER, Voucher, root_socket_name};
 use lote_types::model::Person as Known;
@@ -15,9 +16,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
-
-#[doc(hidden)]
-pub use crate::released_paths::person::*;
 
 /// Timeout for the worker's answer. It is long, because the worker looks up the user in the
 /// directory service.

@@ -1,7 +1,7 @@
 //! Keeps secrets out of the process list.
 
 use anyhow::Context;
-use lote_api::credentials::join_token::JoinToken;
+use lote_api::access::credentials::join_token::JoinToken;
 use lote_terminal::Output;
 use rustix::io::{FdFlags, fcntl_setfd};
 use std::convert::Infallible;

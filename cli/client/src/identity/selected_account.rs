@@ -3,7 +3,8 @@
 //! The selection holds for the whole process, so that no client of a command can fall back to the
 //! operator's own account, where a pool or job may have the same name.
 
-use crate::{Client, sign_in};
+use crate::Client;
+use crate::identity::sign_in;
 use anyhow::ensure;
 use lote_api::routes;
 use lote_terminal::note;

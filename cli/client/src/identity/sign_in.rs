@@ -4,8 +4,8 @@
 //! Both kinds list the coordinators' endpoints, and are stored in files that only their owner can
 //! read.
 
-use crate::local_worker;
-use crate::private_file::write_private;
+use crate::identity::private_file::write_private;
+use crate::local_cluster::local_worker;
 use anyhow::{Context, anyhow, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -330,7 +330,7 @@ pub fn delete_login() -> anyhow::Result<bool> {
 
 fn config_folder() -> Option<PathBuf> {
     let base = absolute_path_from_env("XDG_CONFIG_HOME")
-        .or_else(|| Some(crate::data_dir::home_dir()?.join(".config")))?;
+        .or_else(|| Some(crate::local_cluster::data_dir::home_dir()?.join(".config")))?;
     is_owned_by_user(&base).then(|| base.join("lote"))
 }
 

@@ -1,18 +1,16 @@
 //! Keeps the cluster's credentials on this machine: they are not sent with tasks.
 
-use crate::data_dir::{self, ACCOUNT_FILE, EmbeddedAccount};
-use crate::env_file::ENV_FILE;
-use crate::sign_in;
+use crate::identity::env_file::ENV_FILE;
+use crate::identity::sign_in;
+use crate::local_cluster::data_dir;
+use crate::local_cluster::data_dir::{ACCOUNT_FILE, EmbeddedAccount};
 use anyhow::ensure;
-use lote_api::credentials::access_token::AccessTokenClaims;
-use lote_api::credentials::join_token::JoinToken;
+use lote_api::access::credentials::access_token::AccessTokenClaims;
+use lote_api::access::credentials::join_token::JoinToken;
 use lote_shared::ca_bundle;
 use lote_terminal::note;
 use std::fs;
 use std::path::Path;
-
-#[doc(hidden)]
-pub use crate::released_paths::secrets::*;
 
 /// The variables that `lote.env` sets, except `LOTE_…` and the paths of certificate authorities.
 const ENV_FILE_VARIABLES: [&str; 9] = [
@@ -113,7 +111,7 @@ pub fn should_withhold(entry: &walkdir::DirEntry) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env_file::{ClientEndpoints, client_variables};
+    use crate::identity::env_file::{ClientEndpoints, client_variables};
 
     #[test]
     fn all_that_lote_env_can_have_stays_and_what_is_peoples_own_goes() {

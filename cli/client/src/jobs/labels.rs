@@ -4,18 +4,15 @@
 
 use crate::common_options::stdout_is_terminal;
 use crate::{Client, error_status, is_unknown_route};
-use lote_api::job_mentions;
-use lote_api::job_names::JobMatches;
-use lote_api::jobs::JobSummary;
+use lote_api::job_status::job_mentions;
+use lote_api::job_status::job_names::JobMatches;
+use lote_api::job_status::jobs::JobSummary;
 use lote_api::routes::{self, RouteRequest};
 use lote_terminal::Output;
 use lote_terminal::output::one_line;
 use lote_types::model::JobLabel;
 use std::time::Duration;
 use tokio::time::timeout;
-
-#[doc(hidden)]
-pub use crate::released_paths::jobs_labels::*;
 
 /// A lookup that only improves a message must not hold up the command during an outage.
 pub(super) const OPTIONAL_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);

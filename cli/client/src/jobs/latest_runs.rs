@@ -4,14 +4,11 @@
 use crate::batch_types::{BatchTask, ResourceId, WithJson};
 use crate::{Client, encode_segment, has_any_code};
 use lote_api::errors::Code;
-use lote_api::retry::JobRuns;
+use lote_api::job_control::retry::JobRuns;
 use lote_api::routes;
-use lote_api::task_table::TaskRow;
+use lote_api::task_details::task_table::TaskRow;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
-
-#[doc(hidden)]
-pub use crate::released_paths::jobs_runs::*;
 
 /// Fetches a job's runs. An older coordinator or an unknown job yields no retries; the caller's
 /// next request reports a missing job.

@@ -8,24 +8,21 @@
 use super::labels::{self, OPTIONAL_LOOKUP_TIMEOUT};
 use crate::batch_types::BatchJob;
 use crate::common_options::stdout_is_terminal;
-use crate::error_report::cluster_error;
+use crate::reporting::error_report::cluster_error;
 use crate::{Client, encode_segment, has_code};
 use anyhow::bail;
 use lote_api::errors::Code;
-use lote_api::job_filter::{QueueFilter, TaskDetail};
-use lote_api::job_names::JobMatches;
-use lote_api::jobs::JobSummary;
+use lote_api::job_status::job_filter::{QueueFilter, TaskDetail};
+use lote_api::job_status::job_names::JobMatches;
+use lote_api::job_status::jobs::JobSummary;
 use lote_api::routes;
 use lote_terminal::note;
 use lote_terminal::output::one_line;
 use lote_types::model::{JobId, JobLabel, NOTIFY_METADATA};
 use tokio::time::timeout;
 
-#[doc(hidden)]
-pub use crate::released_paths::jobs_reference::*;
-
 /// The latest job is looked for among this many, and then among the larger number.
-const LATEST_SEARCH_LIMITS: [usize; 2] = [20, lote_api::jobs::LISTED_JOBS_MAX];
+const LATEST_SEARCH_LIMITS: [usize; 2] = [20, lote_api::job_status::jobs::LISTED_JOBS_MAX];
 
 /// A command that takes only ids here was given the name of a job.
 #[derive(Debug, thiserror::Error)]

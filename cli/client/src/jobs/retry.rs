@@ -1,11 +1,12 @@
 //! Asks the cluster to run tasks again.
 
-use crate::run_as_submitter::VouchedSubmitter;
-use crate::sign_in::LoginEnded;
-use crate::{Client, api_error, has_code, known_code};
+use crate::identity::run_as_submitter::VouchedSubmitter;
+use crate::identity::sign_in::LoginEnded;
+use crate::reporting::api_error;
+use crate::{Client, has_code, known_code};
 use anyhow::anyhow;
 use lote_api::errors::Code;
-use lote_api::retry::{RetryRequest, RetryResponse};
+use lote_api::job_control::retry::{RetryRequest, RetryResponse};
 use lote_api::routes;
 use lote_terminal::output;
 
@@ -53,7 +54,7 @@ async fn post(
 ) -> anyhow::Result<RetryResponse> {
     let retry =
         routes::RETRY_JOB.at([&request.job]).creating(request.id.as_deref().unwrap_or_default());
-    let retry = crate::run_as_submitter::vouched_request(retry, person, request).await?;
+    let retry = crate::identity::run_as_submitter::vouched_request(retry, person, request).await?;
 
     client.ask(retry).await.map_err(|error| match known_code(&error) {
         Some(Code::InvalidUri | Code::UnsupportedHttpVerb) => anyhow!(

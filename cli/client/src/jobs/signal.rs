@@ -3,9 +3,9 @@
 use crate::{Client, has_code};
 use futures::{StreamExt, stream};
 use lote_api::errors::Code;
-use lote_api::job_views::{JobView, TaskView};
+use lote_api::job_status::job_views::{JobView, TaskView};
 use lote_api::routes;
-use lote_api::running_tasks;
+use lote_api::task_details::running_tasks;
 use lote_types::model::signal_number;
 
 const CONCURRENT_REQUESTS_MAX: usize = 16;

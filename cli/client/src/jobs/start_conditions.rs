@@ -7,9 +7,6 @@ use lote_api::errors::Code;
 use lote_api::routes;
 use lote_types::spec::{DependencyTarget, StartChange, StartConditions};
 
-#[doc(hidden)]
-pub use crate::released_paths::jobs_start::*;
-
 /// Makes the change; returns the conditions that the job had before.
 pub async fn change(
     client: &Client,

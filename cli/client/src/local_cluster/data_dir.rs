@@ -1,7 +1,8 @@
 //! Finds a cluster's data folder, and tells what kind of folder it is.
 
-use crate::env_file::ENV_FILE;
-use crate::{personal_queue, sign_in};
+use crate::identity::env_file::ENV_FILE;
+use crate::identity::sign_in;
+use crate::local_cluster::personal_queue;
 use anyhow::Context;
 use base64::Engine as _;
 use clap::builder::{PathBufValueParser, TypedValueParser};
@@ -14,9 +15,6 @@ use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Once;
-
-#[doc(hidden)]
-pub use crate::released_paths::data_dir::*;
 
 pub const CLUSTER_FILE: &str = "cluster.json";
 pub const CA_FILE: &str = "ca.pem";

@@ -1,7 +1,7 @@
 //! Tells a user whose personal queue is running that commands go to another cluster.
 
-use crate::env_file::ENV_FILE;
-use crate::{data_dir, personal_queue};
+use crate::identity::env_file::ENV_FILE;
+use crate::local_cluster::{data_dir, personal_queue};
 use lote_terminal::note;
 use std::fs;
 use std::os::unix::fs::MetadataExt;

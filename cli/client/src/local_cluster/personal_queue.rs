@@ -4,8 +4,9 @@ mod machine_record;
 
 pub use machine_record::is_on_local_disk;
 
-use crate::private_file::write_private;
-use crate::{data_dir, text_encoding};
+use crate::identity::private_file::write_private;
+use crate::local_cluster::data_dir;
+use crate::text_encoding;
 use anyhow::Context;
 use lote_shared::machine_id;
 use lote_terminal::note;

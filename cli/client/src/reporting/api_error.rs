@@ -4,8 +4,8 @@
 use crate::Method;
 use crate::batch_types::NameValue;
 use lote_api::errors::{BLOB_AUTHENTICATION_FAILED, Code, WRONG_SIGNATURE};
-use lote_api::job_files::COMMAND_LINE_START;
-use lote_types::model::pool::POOLS_MAX;
+use lote_api::file_storage::job_files::COMMAND_LINE_START;
+use lote_types::model::pools::pool::POOLS_MAX;
 use percent_encoding::percent_decode_str;
 use serde::Deserialize;
 use serde_json::Value;

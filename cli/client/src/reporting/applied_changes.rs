@@ -25,7 +25,7 @@ impl AppliedChanges {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api_error::format_error;
+    use crate::reporting::api_error::format_error;
 
     #[test]
     fn an_error_names_the_changes_before_it() {

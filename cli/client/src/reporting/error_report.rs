@@ -1,10 +1,11 @@
 //! Reports errors and notes to programs. With `--output json`, the text on standard error is
 //! followed by one line of JSON with a stable code; standard output stays as it is.
 
-use crate::api_error::{ApiError, format_error};
+use crate::identity::sign_in::LoginEnded;
 use crate::jobs::reference::NameInsteadOfId;
-use crate::sign_in::LoginEnded;
-use crate::{UnansweredKind, hidden_queue, unanswered_kind};
+use crate::local_cluster::hidden_queue;
+use crate::reporting::api_error::{ApiError, format_error};
+use crate::{UnansweredKind, unanswered_kind};
 use lote_api::command_codes::CommandCode;
 use lote_api::errors::Code;
 use lote_terminal::output::OutputFormat;

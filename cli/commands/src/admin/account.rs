@@ -3,12 +3,14 @@
 use crate::admin::account_token::{self, AccountTokenCommand};
 use crate::piped;
 use anyhow::{Context, ensure};
-use lote_api::accounts::{AccountSummary, NewAccount};
+use lote_api::access::accounts::{AccountSummary, NewAccount};
 use lote_api::routes;
 use lote_client::common_options::{ClientOptions, client, stdout_is_terminal};
-use lote_client::data_dir::{self, CA_FILE, write_gitignore};
-use lote_client::env_file::{self, ClientEndpoints, ENV_FILE, format_env};
-use lote_client::private_file::write_private;
+use lote_client::identity::env_file;
+use lote_client::identity::env_file::{ClientEndpoints, ENV_FILE, format_env};
+use lote_client::identity::private_file::write_private;
+use lote_client::local_cluster::data_dir;
+use lote_client::local_cluster::data_dir::{CA_FILE, write_gitignore};
 use lote_client::{Answer, Client};
 use lote_terminal::note;
 use lote_terminal::output::{OutputFormat, one_line, or_dash, print_result, table};

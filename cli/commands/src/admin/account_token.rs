@@ -1,7 +1,7 @@
 //! `lote account token`: access tokens, which programs use instead of the account's key.
 
 use crate::piped;
-use lote_api::accounts::{AccessTokenRequest, AccessTokenSummary, AccessTokens};
+use lote_api::access::accounts::{AccessTokenRequest, AccessTokenSummary, AccessTokens};
 use lote_api::routes;
 use lote_api::states::RightsKind;
 use lote_client::common_options::{ClientOptions, client};

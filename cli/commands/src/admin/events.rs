@@ -1,6 +1,6 @@
 //! `lote events`: prints task events as they happen.
 
-use lote_api::events::{AuditEntries, AuditEntry, DiagnosticEvent, EventPage};
+use lote_api::job_status::events::{AuditEntries, AuditEntry, DiagnosticEvent, EventPage};
 use lote_api::routes;
 use lote_api::states::AgentKind;
 use lote_client::common_options::{

@@ -2,8 +2,8 @@
 
 use crate::piped;
 use anyhow::{Context, ensure};
+use lote_api::capacity::usage::{FairShare, FairShareChange, PersonShare};
 use lote_api::routes;
-use lote_api::usage::{FairShare, FairShareChange, PersonShare};
 use lote_client::common_options::{ClientOptions, client};
 use lote_terminal::output::{self, TableColumn};
 use lote_types::parse::duration::Seconds;

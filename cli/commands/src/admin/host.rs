@@ -3,7 +3,7 @@
 use super::members::format_load;
 use crate::{piped, times};
 use anyhow::{Context, bail, ensure};
-use lote_api::hosts::{HostDetails, JobOnHost, RebootPhase};
+use lote_api::cluster::hosts::{HostDetails, JobOnHost, RebootPhase};
 use lote_api::routes;
 use lote_client::common_options::{ClientOptions, client};
 use lote_client::{Client, find_members, is_transient, is_unknown_route};

@@ -3,15 +3,19 @@
 use crate::job::history;
 use crate::piped;
 use anyhow::Context;
-use lote_api::inspect_job_and_task::{AttemptDetails, JobDetails, TaskDetails};
-use lote_api::inspect_pool_and_node::{ActorGroup, NodeDetails, NodeSummary, PoolDetails};
-use lote_api::job_files::JobFiles;
-use lote_api::job_overview::JobOverview;
-use lote_api::job_views::JobStatus;
-use lote_api::jobs::{FailureSummary, JobSummary};
-use lote_api::resource_usage::{JobUse, MachineUse, SEES_NO_GPU_NOTE, WAITS_FOR_STORAGE_NOTE};
+use lote_api::capacity::inspect_pool_and_node::{
+    ActorGroup, NodeDetails, NodeSummary, PoolDetails,
+};
+use lote_api::file_storage::job_files::JobFiles;
+use lote_api::job_status::inspect_job_and_task::{AttemptDetails, JobDetails, TaskDetails};
+use lote_api::job_status::job_overview::JobOverview;
+use lote_api::job_status::job_views::JobStatus;
+use lote_api::job_status::jobs::{FailureSummary, JobSummary};
 use lote_api::routes::{self, RouteRequest};
-use lote_api::task_table::TaskStatus;
+use lote_api::task_details::resource_usage::{
+    JobUse, MachineUse, SEES_NO_GPU_NOTE, WAITS_FOR_STORAGE_NOTE,
+};
+use lote_api::task_details::task_table::TaskStatus;
 use lote_api::wording;
 use lote_client::common_options::{
     ClientOptions, choose_wording, plain_sentence, stdout_is_terminal,
@@ -41,7 +45,7 @@ pub struct InspectArguments {
         long,
         env = "LOTE_DATA_DIR",
         default_value = ".lote",
-        value_parser = lote_client::data_dir::parser(),
+        value_parser = lote_client::local_cluster::data_dir::parser(),
         global = true
     )]
     data_dir: PathBuf,

@@ -1,13 +1,13 @@
 //! `lote limit`: limits on resources that all jobs share, such as licences, and per-person quotas.
 
 use crate::piped;
+use lote_api::capacity::usage::{LimitChange, LimitList, LimitUse, PersonalLimit};
 use lote_api::routes;
-use lote_api::usage::{LimitChange, LimitList, LimitUse, PersonalLimit};
 use lote_client::common_options::{ClientOptions, client};
-use lote_client::selected_account;
+use lote_client::identity::selected_account;
 use lote_terminal::output::{self, TableColumn, one_line, or_dash};
 use lote_types::model::Mib;
-use lote_types::model::task_resources::{MEMORY_LIMIT, STORAGE_QUOTA};
+use lote_types::model::jobs::task_resources::{MEMORY_LIMIT, STORAGE_QUOTA};
 use lote_types::parse::MemorySize;
 use serde_json::json;
 use std::process::ExitCode;

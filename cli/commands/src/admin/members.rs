@@ -1,15 +1,15 @@
 //! `lote token` and `lote host`: join tokens, and listing, draining and removing members.
 
 use crate::{piped, times};
-use lote_api::members::{
+use lote_api::cluster::members::{
     ANY_SIZE, ClusterTimeStatus, JoinTokenList, JoinTokenRequest, LeaseStatus, LoadSummary,
     MachineSummary, MaintenanceRequest, MaintenanceResponse, MemberDetails, MemberListing,
     MemberRemoval, NewLease, TokenView, TrustRequest,
 };
+use lote_api::cluster::status::shared_mark;
+use lote_api::file_storage::storage_room::excess_bytes_without;
 use lote_api::routes;
 use lote_api::states::MemberState;
-use lote_api::status::shared_mark;
-use lote_api::storage_room::excess_bytes_without;
 use lote_client::Client;
 use lote_client::common_options::{ClientOptions, client, stdout_is_terminal};
 use lote_client::find_members::{

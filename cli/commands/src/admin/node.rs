@@ -2,9 +2,9 @@
 
 use crate::admin::inspect;
 use crate::piped;
+use lote_api::capacity::inspect_pool_and_node::PoolDetails;
+use lote_api::capacity::pools::{AllowReimageRequest, NodeChangeRequest, NodeTaskHandling};
 use lote_api::errors::Code;
-use lote_api::inspect_pool_and_node::PoolDetails;
-use lote_api::pools::{AllowReimageRequest, NodeChangeRequest, NodeTaskHandling};
 use lote_api::{routes, wording};
 use lote_client::batch_types::{BatchNode, ResourceId, WithJson};
 use lote_client::common_options::{ClientOptions, client, plain_sentence};

@@ -1,7 +1,7 @@
 //! `lote person`: the people who use the cluster.
 
 use crate::piped;
-use lote_api::people::{PersonRemoval, PersonView};
+use lote_api::access::people::{PersonRemoval, PersonView};
 use lote_api::routes;
 use lote_client::common_options::{ClientOptions, client};
 use lote_terminal::note;

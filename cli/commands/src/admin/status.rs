@@ -2,14 +2,14 @@
 
 use crate::{job, piped};
 use anyhow::{Context, bail};
-use lote_api::jobs::JobSummary;
-use lote_api::remotes::RemoteStatus;
-use lote_api::routes;
-use lote_api::states::MemberState;
-use lote_api::status::{
+use lote_api::cluster::remotes::RemoteStatus;
+use lote_api::cluster::status::{
     ClusterStatus, CoordinatorReport, FRESH_TICKET, HostStatusReport, MemberReport, NEW_TICKET,
     PoolReport, TICKET_PARAMETER,
 };
+use lote_api::job_status::jobs::JobSummary;
+use lote_api::routes;
+use lote_api::states::MemberState;
 use lote_client::Client;
 use lote_client::common_options::stdout_is_terminal;
 use lote_client::jobs::labels;
@@ -18,7 +18,7 @@ use lote_terminal::output::{OutputFormat, TableColumn, one_line, or_dash, table}
 use lote_terminal::{note, outln, say};
 use lote_types::format;
 use lote_types::model::PoolState;
-use lote_types::model::member::CLOCK_OFF_MS;
+use lote_types::model::hosts::member::CLOCK_OFF_MS;
 use lote_types::parse::duration::Seconds;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -41,7 +41,7 @@ pub struct StatusArguments {
         long,
         env = "LOTE_DATA_DIR",
         default_value = ".lote",
-        value_parser = lote_client::data_dir::parser()
+        value_parser = lote_client::local_cluster::data_dir::parser()
     )]
     data_dir: PathBuf,
     #[arg(long, value_enum, default_value_t)]
@@ -169,7 +169,7 @@ async fn wait_until_safe(data_dir: &Path, limit: Option<Seconds>) -> anyhow::Res
 /// Fails only without a data folder or another way to a cluster. A starting coordinator has a
 /// folder long before it writes its addresses.
 fn require_cluster(data_dir: &Path) -> anyhow::Result<()> {
-    if !data_dir.exists() || lote_client::data_dir::is_unavailable(data_dir) {
+    if !data_dir.exists() || lote_client::local_cluster::data_dir::is_unavailable(data_dir) {
         Client::for_own_coordinator(data_dir)?;
     }
     Ok(())

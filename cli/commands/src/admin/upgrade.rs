@@ -1,9 +1,9 @@
 //! `lote upgrade`: holds and releases the cluster version. While the version is held, a downgrade
 //! to the older build stays possible.
 
+use lote_api::cluster::status::ClusterStatus;
+use lote_api::cluster::upgrade::{BlockingCoordinator, UpgradeStatus};
 use lote_api::routes;
-use lote_api::status::ClusterStatus;
-use lote_api::upgrade::{BlockingCoordinator, UpgradeStatus};
 use lote_client::common_options::{ClientOptions, choose_wording, client};
 use lote_terminal::output::print_result;
 use serde_json::json;

@@ -3,8 +3,8 @@
 use crate::piped;
 use crate::times::Since;
 use anyhow::Context;
+use lote_api::capacity::usage::{UsageGroup, UsageLine, UsageReport};
 use lote_api::routes;
-use lote_api::usage::{UsageGroup, UsageLine, UsageReport};
 use lote_client::common_options::{ClientOptions, client};
 use lote_terminal::output::{self, OutputFormat, TableColumn, one_line};
 use lote_terminal::{Output, note};

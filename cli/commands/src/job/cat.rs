@@ -7,7 +7,7 @@ use super::history;
 use anyhow::{Context, bail};
 use lote_api::errors::Code;
 use lote_api::routes;
-use lote_api::task_history::TaskAttempt;
+use lote_api::task_details::task_history::TaskAttempt;
 use lote_client::batch_types::{self, BatchTask, ResourceId};
 use lote_client::common_options::stdout_is_terminal;
 use lote_client::jobs::{latest_runs, reference};
@@ -19,9 +19,6 @@ use std::cell::RefCell;
 use std::io::Write;
 use std::num::NonZeroU32;
 use std::path::PathBuf;
-
-#[doc(hidden)]
-pub use crate::released_paths::job_cat::*;
 
 /// The codes of the errors for a task that has no files yet.
 const NO_FILES_CODES: [Code; 2] = [Code::TaskFilesUnavailable, Code::FileNotFound];
@@ -68,7 +65,7 @@ pub struct CatArguments {
         long,
         env = "LOTE_DATA_DIR",
         default_value = ".lote",
-        value_parser = lote_client::data_dir::parser()
+        value_parser = lote_client::local_cluster::data_dir::parser()
     )]
     data_dir: PathBuf,
 }

@@ -1,7 +1,7 @@
 //! Tells the user about a task's earlier attempts, and about the peaks and means of a job's usage.
 
 use lote_api::routes;
-use lote_api::task_history::{JobHistory, TaskAttempt};
+use lote_api::task_details::task_history::{JobHistory, TaskAttempt};
 use lote_client::{Client, error_status, is_unknown_route};
 use lote_terminal::output::one_line;
 

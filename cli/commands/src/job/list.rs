@@ -5,8 +5,8 @@ use anyhow::{Context, ensure};
 use clap::builder::NonEmptyStringValueParser;
 use futures::{StreamExt, stream};
 use lote_api::errors::Code;
-use lote_api::job_views::JobStatus;
-use lote_api::jobs::{
+use lote_api::job_status::job_views::JobStatus;
+use lote_api::job_status::jobs::{
     JobStatusInputs, JobSummary, LISTED_JOBS_MAX, NewestJobs, QueuePosition, ReportedTaskCounts,
 };
 use lote_api::routes;
@@ -22,9 +22,6 @@ use serde_json::json;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt::Write;
-
-#[doc(hidden)]
-pub use crate::released_paths::job_list::*;
 
 /// Maximum number of concurrent requests of a command.
 pub const CONCURRENT_REQUESTS_MAX: usize = 4;

@@ -2,16 +2,13 @@
 
 use crate::piped;
 use anyhow::{Context, bail};
-use lote_api::jobs::RetentionBody;
+use lote_api::job_status::jobs::RetentionBody;
 use lote_api::routes;
 use lote_client::common_options::{ClientOptions, client};
 use lote_terminal::output::{self, one_line};
 use lote_types::format;
 use lote_types::parse::duration::Seconds;
 use serde_json::json;
-
-#[doc(hidden)]
-pub use crate::released_paths::job_retention::*;
 
 /// A retention period.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

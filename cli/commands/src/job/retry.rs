@@ -5,13 +5,15 @@
 use super::set::NewResourceOptions;
 use crate::piped;
 use anyhow::{bail, ensure};
-use lote_api::retry::{RetryRequest, RetryResponse, RetrySelection};
+use lote_api::job_control::retry::{RetryRequest, RetryResponse, RetrySelection};
 use lote_client::common_options::{ClientOptions, client, print_json_value};
 use lote_client::jobs::retry::{plan, run};
 use lote_client::jobs::{labels, python_calls, reference};
-use lote_client::{Client, encode_segment, hints};
+use lote_client::reporting::hints;
+use lote_client::{Client, encode_segment};
 use lote_jobs::sent_files::origin_record::{CollectRecord, FileChanges};
-use lote_jobs::submit::{table_rows, warn_about_newer_script};
+use lote_jobs::submit::expansion::table_rows;
+use lote_jobs::submit::warn_about_newer_script;
 use lote_jobs::{follow, local_programs, sent_files};
 use lote_terminal::output::OutputFormat;
 use lote_terminal::{Output, note, output, say};
@@ -19,9 +21,6 @@ use lote_types::parse::array_ranges::TaskNumbers;
 use lote_types::parse::duration::Seconds;
 use serde_json::json;
 use std::process::ExitCode;
-
-#[doc(hidden)]
-pub use crate::released_paths::job_retry::*;
 
 /// Maximum number of tasks in `--tasks`.
 const SELECTED_TASKS_MAX: u64 = 10_000;

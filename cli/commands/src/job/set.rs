@@ -2,16 +2,17 @@
 
 use crate::piped;
 use anyhow::{Context, ensure};
-use lote_api::change_resources::{GpuRequest, NeedsChange, TaskNeeds};
 use lote_api::errors::Code;
-use lote_api::retry::JobRuns;
+use lote_api::job_control::change_resources::{GpuRequest, NeedsChange, TaskNeeds};
+use lote_api::job_control::retry::JobRuns;
+use lote_api::job_control::submission::Submission;
 use lote_api::routes;
-use lote_api::submission::Submission;
-use lote_client::applied_changes::AppliedChanges;
 use lote_client::batch_types::{self, BatchJob, BatchTask, NameValue, add_members};
 use lote_client::common_options::{ClientOptions, client};
 use lote_client::jobs::{change_resources, first_task, labels, latest_runs, reference};
-use lote_client::{Client, encode_segment, has_code, personal_queue};
+use lote_client::local_cluster::personal_queue;
+use lote_client::reporting::applied_changes::AppliedChanges;
+use lote_client::{Client, encode_segment, has_code};
 use lote_shared::clock;
 use lote_terminal::{note, output};
 use lote_types::format;
@@ -21,9 +22,6 @@ use lote_types::parse::duration::Seconds;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
-
-#[doc(hidden)]
-pub use crate::released_paths::job_set::*;
 
 #[derive(Debug, clap::Args)]
 pub struct JobSetArguments {

@@ -3,18 +3,15 @@
 use crate::piped;
 use anyhow::ensure;
 use lote_api::errors::Code;
-use lote_api::job_filter::{QueueFilter, TaskDetail};
-use lote_api::running_tasks;
+use lote_api::job_status::job_filter::{QueueFilter, TaskDetail};
+use lote_api::task_details::running_tasks;
 use lote_client::common_options::{ClientOptions, client};
-use lote_client::error_report::cluster_error;
 use lote_client::jobs::signal::{parse, send};
 use lote_client::jobs::{labels, reference};
+use lote_client::reporting::error_report::cluster_error;
 use lote_terminal::output;
 use lote_types::model::{SignalTarget, TaskState};
 use serde_json::json;
-
-#[doc(hidden)]
-pub use crate::released_paths::job_signal::*;
 
 #[derive(Debug, clap::Args)]
 pub struct JobSignalArguments {

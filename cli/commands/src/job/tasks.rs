@@ -2,7 +2,7 @@
 
 use crate::admin::node;
 use crate::{spreadsheet, times};
-use lote_api::task_table::{TaskRow, TaskStatus};
+use lote_api::task_details::task_table::{TaskRow, TaskStatus};
 use lote_client::Client;
 use lote_client::batch_types::{BatchTask, WithJson};
 use lote_client::common_options::{ClientOptions, client, plain_failure, plain_sentence};
@@ -14,9 +14,6 @@ use lote_types::model::{JobState, TaskState};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::time::Duration;
-
-#[doc(hidden)]
-pub use crate::released_paths::job_tasks::*;
 
 /// Maximum number of tasks in the table.
 const SHOWN_MAX: usize = 10_000;

@@ -2,8 +2,8 @@
 
 use super::list::{format_queue_position, state_label};
 use crate::times;
-use lote_api::job_overview::JobOverview;
-use lote_api::jobs::JobSummary;
+use lote_api::job_status::job_overview::JobOverview;
+use lote_api::job_status::jobs::JobSummary;
 use lote_terminal::output::{self, TableColumn, or_dash};
 use lote_types::format;
 

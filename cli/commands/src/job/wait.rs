@@ -2,12 +2,12 @@
 
 use super::list::{JobListFilter, fetch_newest};
 use crate::times::Since;
-use lote_api::job_views::JobStatus;
-use lote_api::jobs::{JobSummary, LISTED_JOBS_MAX};
+use lote_api::job_status::job_views::JobStatus;
+use lote_api::job_status::jobs::{JobSummary, LISTED_JOBS_MAX};
 use lote_client::Client;
 use lote_client::common_options::{ClientOptions, client};
+use lote_client::connection::outage_retry::with_retries;
 use lote_client::jobs::reference;
-use lote_client::outage_retry::with_retries;
 use lote_jobs::follow::progress::{INTERRUPTED_EXIT_CODE, wait_for_all, wait_for_each};
 use lote_terminal::note;
 use lote_types::model::Timestamp;

@@ -2,13 +2,14 @@
 
 use super::list::{self, JobListFilter, fetch_newest};
 use anyhow::{Context, anyhow, ensure};
-use lote_api::job_views::JobStatus;
-use lote_api::jobs::JobSummary;
-use lote_api::partitions::PartitionHost;
+use lote_api::capacity::partitions::PartitionHost;
+use lote_api::job_status::job_views::JobStatus;
+use lote_api::job_status::jobs::JobSummary;
 use lote_api::routes;
 use lote_api::states::MemberState;
+use lote_client::Client;
 use lote_client::common_options::{ClientOptions, client, stdout_is_terminal};
-use lote_client::{Client, api_error};
+use lote_client::reporting::api_error;
 use lote_terminal::output::{self, OutputFormat, TableColumn, one_line};
 use lote_terminal::screen::Screen;
 use std::cmp::Reverse;

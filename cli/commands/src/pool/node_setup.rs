@@ -3,14 +3,15 @@
 
 use super::{fetch_details, fetch_pool};
 use anyhow::{Context, bail, ensure};
-use lote_api::applications::parse_reference;
+use lote_api::capacity::azure_pool;
 use lote_api::errors::Code;
-use lote_api::{azure_pool, wording};
-use lote_client::applied_changes::AppliedChanges;
+use lote_api::file_storage::applications::parse_reference;
+use lote_api::wording;
 use lote_client::batch_types::add_members;
+use lote_client::reporting::applied_changes::AppliedChanges;
 use lote_client::{Client, encode_segment, known_code, text_encoding};
 use lote_terminal::note;
-use lote_types::model::pool::WHOLE_MACHINE;
+use lote_types::model::pools::pool::WHOLE_MACHINE;
 use lote_types::model::{AllocationState, NodeState};
 use serde_json::{Value, json};
 use std::convert::Infallible;

@@ -2,19 +2,16 @@
 
 use super::node_setup::NodeSetupOptions;
 use crate::piped;
-use lote_api::pools::PoolRulesView;
+use lote_api::capacity::pools::PoolRulesView;
 use lote_api::routes;
-use lote_client::applied_changes::AppliedChanges;
 use lote_client::common_options::{ClientOptions, client};
+use lote_client::reporting::applied_changes::AppliedChanges;
 use lote_terminal::output::print_result;
 use lote_types::format::duration;
 use lote_types::model::{IfCutOff, Mib, PoolRules};
 use lote_types::parse::MemorySize;
 use lote_types::parse::duration::Seconds;
 use lote_types::spec::PoolRulesPatch;
-
-#[doc(hidden)]
-pub use crate::released_paths::pool_rules::*;
 
 /// The value of a rule; `None` removes the rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,10 +1,10 @@
 //! `lote pool create --os`, and how the operating systems of a pool's nodes are shown.
 
 use anyhow::ensure;
-use lote_api::inspect_pool_and_node::PoolDetails;
+use lote_api::capacity::inspect_pool_and_node::PoolDetails;
 use lote_api::{routes, wording};
 use lote_client::Client;
-use lote_types::model::node_system::system_name;
+use lote_types::model::pools::node_system::system_name;
 use std::collections::BTreeSet;
 
 /// The first cluster version in which nodes can have their own system.

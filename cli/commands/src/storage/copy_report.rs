@@ -4,7 +4,7 @@ use super::arguments::CopyOptions;
 use super::mirror::Deletions;
 use crate::piped;
 use indicatif::BinaryBytes;
-use lote_api::job_files::count_files;
+use lote_api::file_storage::job_files::count_files;
 use lote_client::common_options::choose_wording;
 use lote_terminal::output::{self, OutputFormat, one_line};
 use serde_json::{Value, json};

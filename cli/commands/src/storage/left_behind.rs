@@ -3,7 +3,7 @@
 
 use super::local_folder::LocalFolder;
 use super::partial_file;
-use lote_api::job_files::count_files;
+use lote_api::file_storage::job_files::count_files;
 use lote_terminal::output::one_line;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

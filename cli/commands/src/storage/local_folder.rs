@@ -1,7 +1,7 @@
 //! Lists a local folder for an upload.
 
 use anyhow::Context;
-use lote_client::withhold_credentials;
+use lote_client::identity::withhold_credentials;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};

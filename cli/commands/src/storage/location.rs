@@ -1,7 +1,7 @@
 //! Decides whether a path of `lote storage` is local or in a container of the cluster.
 
 use anyhow::{bail, ensure};
-use lote_client::hints;
+use lote_client::reporting::hints;
 use std::path::{Path, PathBuf};
 
 /// This prefix marks a path as being on the cluster.

@@ -3,8 +3,10 @@
 use crate::piped;
 use anyhow::ensure;
 use indicatif::{BinaryBytes, ProgressBar, ProgressStyle};
+use lote_api::file_storage::storage::{
+    ChunkStoreStatus, CoordinatorStorage, MaintenancePass, StorageStatus,
+};
 use lote_api::routes::{self, Route};
-use lote_api::storage::{ChunkStoreStatus, CoordinatorStorage, MaintenancePass, StorageStatus};
 use lote_client::Client;
 use lote_client::common_options::{ClientOptions, choose_wording, client, stdout_is_terminal};
 use lote_terminal::note;

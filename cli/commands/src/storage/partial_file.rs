@@ -4,7 +4,7 @@
 //! locks the file. The locks of a network file system may hold only within one machine, so each
 //! machine has its own name there. Without a working lock, the name is random and nothing resumes.
 
-use lote_client::personal_queue::is_on_local_disk;
+use lote_client::local_cluster::personal_queue::is_on_local_disk;
 use lote_shared::machine_id;
 use lote_terminal::note;
 use std::fs::{self, File, Permissions, TryLockError};

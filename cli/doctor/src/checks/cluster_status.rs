@@ -2,7 +2,7 @@
 
 use crate::DoctorArguments;
 use crate::report::{CheckOutcome, DoctorCheck, Finding};
-use lote_api::status::ClusterHealth;
+use lote_api::cluster::status::ClusterHealth;
 
 /// These kinds of problem may be intended, or end without an operator.
 const WARNING_KINDS: [&str; 6] =

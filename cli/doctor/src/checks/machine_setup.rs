@@ -8,7 +8,7 @@ use crate::probe_programs::systemd::{
     BACKUP_SERVICE, BACKUP_TIMER, COORDINATOR_UNIT, ServiceProbeResult, UnitStatus,
 };
 use crate::report::{CheckOutcome, DoctorCheck};
-use lote_types::model::member::CLOCK_OFF_MS;
+use lote_types::model::hosts::member::CLOCK_OFF_MS;
 use lote_types::spec::process::{ProcessSettings, ProgramKind};
 use lote_types::spec::slurm::mail::Mail;
 use lote_types::spec::slurm::{RareOptions, SlurmJobOptions};

@@ -9,7 +9,7 @@ use crate::probe_programs::network::{
 };
 use crate::report::{CheckOutcome, DoctorCheck};
 use futures::future::join_all;
-use lote_client::sign_in::is_loopback;
+use lote_client::identity::sign_in::is_loopback;
 use std::net::IpAddr;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};

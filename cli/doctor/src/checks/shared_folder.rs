@@ -6,7 +6,7 @@ use crate::probe_programs::{Probe, snapshot_round_trip};
 use crate::report::{CheckOutcome, DoctorCheck};
 use anyhow::Context;
 use futures::future::join_all;
-use lote_api::submitter_folder::HostProbeResult;
+use lote_api::file_storage::submitter_folder::HostProbeResult;
 use lote_jobs::snapshot::doctor_folder::{self, TrialFolder};
 use lote_jobs::snapshot::pull;
 use lote_terminal::note;

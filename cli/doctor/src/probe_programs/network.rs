@@ -8,7 +8,7 @@
 use super::{print_answer, run_tool};
 use anyhow::Context;
 use futures::future::join_all;
-use lote_client::sign_in::accepts_connections;
+use lote_client::identity::sign_in::accepts_connections;
 use lote_steps::hosts::ports;
 use serde::{Deserialize, Serialize};
 use std::io;

@@ -2,8 +2,8 @@
 //! failed. That stage is the one to retry.
 
 use super::failures::fetch_groups_so_far;
-use lote_api::job_views::JobStatus;
-use lote_api::jobs::{FailureSummary, JobSummary};
+use lote_api::job_status::job_views::JobStatus;
+use lote_api::job_status::jobs::{FailureSummary, JobSummary};
 use lote_client::Client;
 use lote_client::jobs::{details, labels};
 use lote_types::model::FailureInfo;

@@ -2,7 +2,7 @@
 
 use super::last_output;
 use crate::piped;
-use lote_api::jobs::{FailureGroupList, FailureSummary};
+use lote_api::job_status::jobs::{FailureGroupList, FailureSummary};
 use lote_api::routes;
 use lote_client::batch_types::BatchTask;
 use lote_client::common_options::{
@@ -18,9 +18,6 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 use std::time::Duration;
-
-#[doc(hidden)]
-pub use crate::released_paths::follow_failures::*;
 
 /// Maximum number of failed tasks that are listed individually.
 const LISTED_TASKS_MAX: usize = 200;

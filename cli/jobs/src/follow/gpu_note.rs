@@ -1,7 +1,7 @@
 //! Tells a user who watches a job that its task sees no GPU, because all of them are held.
 
-use lote_api::resource_usage::SEES_NO_GPU_NOTE;
 use lote_api::routes;
+use lote_api::task_details::resource_usage::SEES_NO_GPU_NOTE;
 use lote_client::Client;
 use lote_terminal::{Output, note};
 use std::pin::pin;

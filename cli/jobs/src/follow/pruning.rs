@@ -2,12 +2,12 @@
 
 use anyhow::Context;
 use futures::{StreamExt, stream};
-use lote_api::job_files::count_files;
+use lote_api::file_storage::job_files::count_files;
 use lote_api::routes;
 use lote_api::stored_jobs::aside;
 use lote_api::stored_jobs::pruning::{ObsoleteFile, PrunePlan, PruneRequest, needs_confirmation};
 use lote_client::Client;
-use lote_client::outage_retry::with_retries;
+use lote_client::connection::outage_retry::with_retries;
 use lote_terminal::output::one_line;
 use lote_terminal::{Output, confirmation, note};
 use lote_types::spec::stored_job::StoredFolder;

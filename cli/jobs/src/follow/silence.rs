@@ -1,6 +1,6 @@
 //! Notices that a machine of a followed job has stopped responding.
 
-use lote_api::job_overview::SilentMachine;
+use lote_api::job_status::job_overview::SilentMachine;
 use lote_api::routes;
 use lote_client::Client;
 use std::time::Duration;

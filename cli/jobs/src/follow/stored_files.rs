@@ -3,7 +3,7 @@
 
 use indicatif::BinaryBytes;
 use lote_api::errors::Code;
-use lote_api::job_files::{JobFiles, StoredResults, count_files};
+use lote_api::file_storage::job_files::{JobFiles, StoredResults, count_files};
 use lote_api::routes::{self, RouteRequest};
 use lote_client::{Client, has_code, is_unknown_route};
 use lote_terminal::note;

@@ -7,7 +7,7 @@ use super::silence::SilenceWatch;
 use super::task_events::TaskEventPoller;
 use anyhow::{bail, ensure};
 use lote_api::errors::Code;
-use lote_api::inspect_job_and_task::TaskDetails;
+use lote_api::job_status::inspect_job_and_task::TaskDetails;
 use lote_api::routes;
 use lote_client::batch_types::{self, BatchJob, BatchNode, BatchTask, WithJson};
 use lote_client::jobs::waiting_reason;
@@ -19,9 +19,6 @@ use std::io::Write;
 use std::process::ExitCode;
 use std::time::Duration;
 use tokio::time::Instant;
-
-#[doc(hidden)]
-pub use crate::released_paths::follow_task::*;
 
 /// The exit code that shells report after SIGPIPE.
 pub(crate) const CLOSED_PIPE_EXIT_CODE: u8 = 141;

@@ -1,7 +1,7 @@
 //! Lets a command that polls a job notice at once that a task has started or ended.
 
 use futures::future::LocalBoxFuture;
-use lote_api::events::EventPage;
+use lote_api::job_status::events::EventPage;
 use lote_api::routes;
 use lote_client::Client;
 use serde::de::IgnoredAny;

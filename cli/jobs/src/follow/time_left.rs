@@ -1,7 +1,7 @@
 //! The time left on the progress bar of a job.
 
-use lote_api::job_overview::JobOverview;
-use lote_api::jobs::{ReportedTaskCounts, estimate_left_ms};
+use lote_api::job_status::job_overview::JobOverview;
+use lote_api::job_status::jobs::{ReportedTaskCounts, estimate_left_ms};
 use lote_api::routes;
 use lote_client::Client;
 use lote_types::format;

@@ -1,7 +1,7 @@
 //! The summary after a job: the resources that it requested and used, and its stopped writers.
 
-use lote_api::resource_usage::JobUse;
 use lote_api::routes;
+use lote_api::task_details::resource_usage::JobUse;
 use lote_client::Client;
 use lote_client::jobs::labels;
 use lote_terminal::output::one_line;

@@ -3,9 +3,9 @@
 use crate::sent_files::{self, keep_attributes};
 use anyhow::{Context, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
-use lote_client::api_error::format_error;
 use lote_client::batch_types::{BatchFile, BatchJob, WithJson};
 use lote_client::jobs::latest_runs::LatestRuns;
+use lote_client::reporting::api_error::format_error;
 use lote_client::{Client, encode_path, encode_segment, error_status};
 use lote_shared::clock;
 use lote_shared::file_pattern::{FilePattern, matches_path};

@@ -8,7 +8,7 @@ use crate::sent_files::{
     FileSet, FileSource, FingerprintedFiles, SentFile, fingerprint_files, list_sent_files,
 };
 use anyhow::{Context, anyhow};
-use lote_api::retry::NewFiles;
+use lote_api::job_control::retry::NewFiles;
 use lote_client::{Client, text_encoding};
 use lote_shared::clock;
 use lote_types::spec::process::{INPUT_FILE as INPUT, SCRIPT_FILE as SCRIPT, SUMS_FILE, TREE_FILE};
@@ -146,7 +146,7 @@ fn read_record<T: DeserializeOwned>(folder: &Path, name: &str) -> Option<T> {
 }
 
 fn records_folder() -> Option<PathBuf> {
-    Some(lote_client::data_dir::state_home()?.join("lote/sent"))
+    Some(lote_client::local_cluster::data_dir::state_home()?.join("lote/sent"))
 }
 
 fn record_name(client: &Client, job: &str, container: &str) -> String {

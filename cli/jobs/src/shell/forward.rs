@@ -7,11 +7,12 @@ use anyhow::Context;
 use bytes::{Bytes, BytesMut};
 use futures::{SinkExt, StreamExt};
 use lote_api::routes;
-use lote_client::jobs::reference;
-use lote_client::websocket::{
+use lote_client::Client;
+use lote_client::connection::websocket::{
     WebSocketMessage, WebSocketReceiver, WebSocketSender, wait_with_keep_alive,
 };
-use lote_client::{Client, api_error};
+use lote_client::jobs::reference;
+use lote_client::reporting::api_error;
 use lote_terminal::{Output, note, outln};
 use std::io;
 use std::net::Ipv4Addr;
@@ -20,9 +21,6 @@ use std::str::FromStr;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio_util::io::StreamReader;
-
-#[doc(hidden)]
-pub use crate::released_paths::shell_forward::*;
 
 /// Size of one message. The cluster's limit is about twice this.
 const BLOCK_BYTES: usize = 16 * 1024;
@@ -70,7 +68,7 @@ pub struct ForwardArguments {
         long,
         env = "LOTE_DATA_DIR",
         default_value = ".lote",
-        value_parser = lote_client::data_dir::parser()
+        value_parser = lote_client::local_cluster::data_dir::parser()
     )]
     data_dir: PathBuf,
 }

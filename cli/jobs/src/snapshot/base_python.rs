@@ -8,7 +8,7 @@ use super::home_dir;
 use super::python_environments::{self, list_folder, site_packages};
 use super::scan::FolderScan;
 use super::warnings::{expand_home, script_and_arguments, uncommented_words};
-use lote_api::submission::Submission;
+use lote_api::job_control::submission::Submission;
 use std::path::{Path, PathBuf};
 
 /// The paths in a job's variables, command and script.

@@ -6,7 +6,8 @@
 use super::abbreviated_list;
 use futures::{StreamExt, stream};
 use lote_api::routes;
-use lote_client::{Client, api_error};
+use lote_client::Client;
+use lote_client::reporting::api_error;
 use lote_terminal::output::one_line;
 use lote_terminal::{Output, note};
 use lote_types::model::JobLabel;

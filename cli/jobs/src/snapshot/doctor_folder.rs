@@ -4,9 +4,9 @@
 use super::take_snapshot::SnapshotListing;
 use super::{hash_cache, probe_hosts, scan, upload};
 use anyhow::Context;
-use lote_api::submission::Submission;
-use lote_api::submitter_folder::{FolderProbeResults, deleted_results_path};
-use lote_client::run_as_submitter::VouchedSubmitter;
+use lote_api::file_storage::submitter_folder::{FolderProbeResults, deleted_results_path};
+use lote_api::job_control::submission::Submission;
+use lote_client::identity::run_as_submitter::VouchedSubmitter;
 use lote_client::{Client, error_status};
 use lote_types::spec::folder_snapshot::Snapshot;
 use std::path::{Path, PathBuf};

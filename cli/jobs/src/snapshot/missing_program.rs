@@ -2,7 +2,7 @@
 //! only after a long wait in the queue.
 
 use super::first_program;
-use lote_api::submission::Submission;
+use lote_api::job_control::submission::Submission;
 use lote_terminal::output::plain;
 use lote_types::spec::process::FUNCTION_PREFIX;
 use std::os::unix::fs::PermissionsExt;

@@ -3,8 +3,8 @@
 //! The choice holds for all tasks of the job. Otherwise one sweep could run two versions of the
 //! code.
 
-use lote_api::submission::Submission;
-use lote_api::submitter_folder::{FolderProbeResults, HostProbeResult};
+use lote_api::file_storage::submitter_folder::{FolderProbeResults, HostProbeResult};
+use lote_api::job_control::submission::Submission;
 use lote_types::model::{TaskResources, is_gpu_type};
 use lote_types::protocol::folder::FolderVisibility;
 
@@ -180,7 +180,7 @@ pub fn choose_without_snapshot(hosts: &[HostProbeResult]) -> FolderPlacement {
 mod tests {
     use super::*;
     use FolderVisibility::{Closed, Missing, Other, Unknown};
-    use lote_api::submitter_folder::HostSize;
+    use lote_api::file_storage::submitter_folder::HostSize;
     use lote_types::model::{HostKey, Resources};
 
     const SAME: FolderVisibility = FolderVisibility::Same { inode: 1, is_owner: true };

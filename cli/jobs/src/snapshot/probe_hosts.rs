@@ -1,14 +1,16 @@
 //! Asks the cluster which hosts have the submitter's folder.
 
 use super::placement::{JobRequirements, is_silent};
-use lote_api::routes::{self, RouteRequest};
-use lote_api::submission::Submission;
-use lote_api::submitter_folder::{
+use lote_api::file_storage::submitter_folder::{
     COURIER_ONLY_QUERY, FolderProbe, FolderProbeResults, UNSEEN_JOBS_QUERY, UnseenJob,
     WAIT_FOR_ALL_QUERY,
 };
-use lote_client::run_as_submitter::{self, VouchedSubmitter};
-use lote_client::{Client, is_unknown_route, outage_retry};
+use lote_api::job_control::submission::Submission;
+use lote_api::routes::{self, RouteRequest};
+use lote_client::connection::outage_retry;
+use lote_client::identity::run_as_submitter;
+use lote_client::identity::run_as_submitter::VouchedSubmitter;
+use lote_client::{Client, is_unknown_route};
 use lote_shared::machine_id;
 use lote_types::protocol::folder::marker_name;
 use std::fs::{self, File};

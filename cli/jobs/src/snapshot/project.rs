@@ -22,11 +22,11 @@ use super::{
 };
 use anyhow::Context;
 pub use compared_files::ComparedFiles;
-use lote_api::submission::Submission;
-use lote_api::submitter_folder::FolderProbeResults;
+use lote_api::file_storage::submitter_folder::FolderProbeResults;
+use lote_api::job_control::submission::Submission;
 use lote_client::Client;
 use lote_terminal::note;
-use lote_types::model::result_stamp::{Digest, DigestHasher};
+use lote_types::model::files::result_stamp::{Digest, DigestHasher};
 use lote_types::spec::folder_snapshot::{ProjectMount, Snapshot};
 use lote_types::spec::stored_job::Project;
 use matched_files::MatchedFiles;

@@ -6,7 +6,7 @@ use super::python_environments::is_installation;
 use super::{abbreviated_list, display_path, home_dir};
 use anyhow::{Context, bail, ensure};
 use indicatif::DecimalBytes;
-use lote_client::withhold_credentials;
+use lote_client::identity::withhold_credentials;
 use lote_shared::snapshots::index::{ENTRIES_MAX, as_path};
 use lote_shared::snapshots::{PRIVATE_NAMES, is_python_environment};
 use lote_terminal::note;

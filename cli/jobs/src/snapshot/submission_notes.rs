@@ -3,7 +3,7 @@
 use super::placement::{JobRequirements, lacks_folder};
 use super::upload_report::UploadReport;
 use super::{abbreviated_list, display_path, host_names};
-use lote_api::submitter_folder::{FolderProbeResults, UnseenJob};
+use lote_api::file_storage::submitter_folder::{FolderProbeResults, UnseenJob};
 use lote_terminal::output::plain;
 
 /// The note about an uploaded snapshot.

@@ -7,7 +7,7 @@ use super::scan::{FolderScan, ScanPurpose};
 use super::upload_report::{OtherFolder, OutwardLinks, UploadReport};
 use super::{abbreviated_list, base_python, display_path, home_dir, needed_libc, upload, warnings};
 use anyhow::{Context, ensure};
-use lote_api::submitter_folder::FolderProbeResults;
+use lote_api::file_storage::submitter_folder::FolderProbeResults;
 use lote_client::Client;
 use lote_shared::c_library::libc_version;
 use lote_shared::snapshots::index::{TreeIndex, as_path};

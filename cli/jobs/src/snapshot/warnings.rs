@@ -9,7 +9,7 @@ use super::{
     abbreviated_list, display_path, first_command, first_program, hash_cache, home_dir, scan,
 };
 use crate::find_script::find_script;
-use lote_api::submission::{Submission, SubmissionTasks};
+use lote_api::job_control::submission::{Submission, SubmissionTasks};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 

@@ -2,14 +2,11 @@
 //! the same user.
 
 use anyhow::{Context, ensure};
-use lote_api::submission::Notification;
+use lote_api::job_control::submission::Notification;
 use lote_types::model::EnvironmentSetting;
 
 /// This metadata item of a notification job names the job that it reports on.
 pub use lote_types::model::NOTIFY_METADATA as METADATA;
-
-#[doc(hidden)]
-pub use crate::released_paths::submit_notify::*;
 /// This variable can replace `--notify`. A chat's webhook URL is a secret, and every user of a
 /// machine can read arguments.
 pub const VARIABLE: &str = "LOTE_NOTIFY";

@@ -1,26 +1,28 @@
 //! Fills the [`Submission`] of a command from its options, and finds where and as whom its tasks
 //! run.
 
-use super::command_source::CommandSource;
-use super::output::{self, PatternValues};
+use super::checks::file_warnings;
+use super::expansion::command_source::CommandSource;
+use super::expansion::task_command::CommandWithFiles;
+use super::expansion::task_set::list_entries;
+use super::options::output;
+use super::options::output::PatternValues;
+use super::options::{remote_option, start_conditions};
+use super::placement::workdir_and_env::PlaceArguments;
+use super::placement::{default_pool, script_variables};
 use super::stored_job::local_digest::{self, LocalDigest, LocalFiles};
 use super::stored_job::warn_about_widened_input;
-use super::task_command::CommandWithFiles;
-use super::task_set::list_entries;
-use super::workdir_and_env::PlaceArguments;
-use super::{
-    ResolvedJob, TasksToSubmit, default_pool, file_warnings, generate_id, notify, remote_option,
-    script_variables, start_conditions, stored_job,
-};
+use super::{ResolvedJob, TasksToSubmit, generate_id, notify, stored_job};
 use crate::sent_files::FileSet;
 use crate::sent_files::origin_record::FileOrigins;
 use crate::snapshot;
 use anyhow::{Context, anyhow, ensure};
+use lote_api::job_control::submission::{Submission, SubmissionTasks};
 use lote_api::stored_jobs::checks;
-use lote_api::submission::{Submission, SubmissionTasks};
 use lote_client::batch_types::{self, BatchPool};
-use lote_client::run_as_submitter::VouchedSubmitter;
-use lote_client::{Client, encode_segment, personal_queue};
+use lote_client::identity::run_as_submitter::VouchedSubmitter;
+use lote_client::local_cluster::personal_queue;
+use lote_client::{Client, encode_segment};
 use lote_terminal::note;
 use lote_terminal::output::one_line;
 use lote_types::model::{EnvironmentSetting, RemoteChoice};

@@ -8,14 +8,16 @@ mod tests;
 
 pub use kept_results::warn_about_newer_script;
 
-use super::task_set::list_entries;
+use super::expansion::task_set::list_entries;
 use super::{ResolvedJob, TasksToSubmit};
 use anyhow::{Context, ensure};
 use earlier_stages::EarlierStage;
 use lote_api::errors::Code;
+use lote_api::job_control::submission::{
+    NextRun, ResumeTarget, Submission, SubmissionTasks, append_number,
+};
 use lote_api::routes;
-use lote_api::submission::{NextRun, ResumeTarget, Submission, SubmissionTasks, append_number};
-use lote_api::task_table::{TaskRow, TaskStatus};
+use lote_api::task_details::task_table::{TaskRow, TaskStatus};
 use lote_client::jobs::{labels, latest_runs};
 use lote_client::{Client, has_code};
 use lote_terminal::note;

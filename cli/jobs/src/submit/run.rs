@@ -1,12 +1,14 @@
 //! `lote run`: runs a command on a pool as if it were local. It forwards input, output and the exit
 //! code, and a signal that ends `lote` also ends the command.
 
-use super::{DirectiveUse, ResolvedJob, SubmitArguments, create, dry_run, generate_id, stdin};
+use super::checks::dry_run;
+use super::expansion::stdin;
+use super::{DirectiveUse, ResolvedJob, SubmitArguments, create, generate_id};
 use crate::follow;
 use crate::follow::task::{CLOSED_PIPE_EXIT_CODE, cancel_job, task_exit_code};
 use crate::sent_files::collect;
 use anyhow::{bail, ensure};
-use lote_api::job_filter::{QueueFilter, TaskDetail};
+use lote_api::job_status::job_filter::{QueueFilter, TaskDetail};
 use lote_client::Client;
 use lote_client::batch_types::{self, BatchTask};
 use lote_client::common_options::client;
@@ -21,9 +23,6 @@ use std::path::Path;
 use std::pin::pin;
 use std::process::ExitCode;
 use std::time::Duration;
-
-#[doc(hidden)]
-pub use crate::released_paths::submit_run::*;
 
 /// The error for a job that did not start within the time of Slurm's `--immediate`.
 #[derive(Debug)]

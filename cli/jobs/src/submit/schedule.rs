@@ -4,10 +4,10 @@ use super::prepare::{PreparedJob, SubmitDestination};
 use super::{DirectiveUse, ResolvedJob, SubmitArguments, TasksToSubmit};
 use crate::snapshot;
 use anyhow::bail;
+use lote_api::job_control::schedule::{ScheduleReceipt, ScheduleSubmission, UnschedulableOption};
 use lote_api::routes;
-use lote_api::schedule::{ScheduleReceipt, ScheduleSubmission, UnschedulableOption};
-use lote_client::outage_retry::with_retries;
-use lote_client::run_as_submitter::{VouchedSubmitter, vouched_request};
+use lote_client::connection::outage_retry::with_retries;
+use lote_client::identity::run_as_submitter::{VouchedSubmitter, vouched_request};
 use lote_client::{Client, is_unknown_route};
 use lote_terminal::note;
 

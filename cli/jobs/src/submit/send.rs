@@ -1,24 +1,22 @@
 //! Sends a submission to the cluster, and repeats the request until the cluster has answered it.
 
-use super::start_conditions;
+use super::options::start_conditions;
 use anyhow::anyhow;
 use indicatif::{ProgressBar, ProgressStyle};
 use lote_api::errors::Code;
-use lote_api::jobs::ArrayProgress;
+use lote_api::job_control::submission::warnings;
+use lote_api::job_control::submission::warnings::UNMATCHED_SHOWN_MAX;
+use lote_api::job_control::submission::{Submission, SubmissionReceipt, UnmatchedInput};
+use lote_api::job_status::jobs::ArrayProgress;
 use lote_api::routes;
-use lote_api::submission::warnings::{self, UNMATCHED_SHOWN_MAX};
-use lote_api::submission::{Submission, SubmissionReceipt, UnmatchedInput};
-use lote_client::api_error;
+use lote_client::connection::outage_retry::{EXPLAIN_AFTER, RETRY_INTERVAL, with_retries};
+use lote_client::identity::run_as_submitter::{VouchedSubmitter, vouched_request};
 use lote_client::jobs::labels;
-use lote_client::outage_retry::{EXPLAIN_AFTER, RETRY_INTERVAL, with_retries};
-use lote_client::run_as_submitter::{VouchedSubmitter, vouched_request};
+use lote_client::reporting::api_error;
 use lote_client::{Client, encode_segment, has_code, is_transient, is_unknown_route};
 use lote_terminal::{Output, note};
 use std::fmt;
 use tokio::time::{sleep, timeout};
-
-#[doc(hidden)]
-pub use crate::released_paths::submit_send::*;
 
 /// The error for a submission that the cluster did not confirm, so that the job may or may not
 /// exist.

@@ -13,9 +13,6 @@ use lote_types::model::{Terminal, TerminalSize};
 use std::ops::ControlFlow;
 use std::process::ExitCode;
 
-#[doc(hidden)]
-pub use crate::released_paths::submit_shell::*;
-
 /// Begins the id of a shell's job.
 const DEFAULT_NAME: &str = "shell";
 /// Enters the user's current folder if the machine has it, and starts the shell of the task's user.

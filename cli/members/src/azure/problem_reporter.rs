@@ -2,9 +2,9 @@
 //! tasks have failed. It writes only to standard error, and never changes the exit code.
 
 use anyhow::anyhow;
-use lote_api::inspect_pool_and_node::{FormulaRun, PoolDetails, PoolShortfall};
-use lote_api::job_filter::{QueueFilter, TaskDetail};
-use lote_api::job_views::JobView;
+use lote_api::capacity::inspect_pool_and_node::{FormulaRun, PoolDetails, PoolShortfall};
+use lote_api::job_status::job_filter::{QueueFilter, TaskDetail};
+use lote_api::job_status::job_views::JobView;
 use lote_api::routes;
 use lote_client::Client;
 use lote_client::batch_types::{BatchPool, WithJson};

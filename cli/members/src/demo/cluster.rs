@@ -2,13 +2,13 @@
 //! `lote coordinator` and `lote worker`.
 
 use super::processes::{DemoMember, MemberProcesses};
-use crate::allow_join::{create_token, worker_token_request};
+use crate::embedded::allow_join::{create_token, worker_token_request};
 use anyhow::{Context, ensure};
-use lote_api::members::JoinTokenRequest;
+use lote_api::cluster::members::JoinTokenRequest;
+use lote_api::cluster::status::ClusterStatus;
 use lote_api::routes;
-use lote_api::status::ClusterStatus;
 use lote_client::Client;
-use lote_client::env_file::ENV_FILE;
+use lote_client::identity::env_file::ENV_FILE;
 use lote_types::model::MemberRole;
 use lote_worker::transfer::swarm::{DOWNLOAD_LOG_TARGET, DownloadedBytes};
 use serde::Deserialize;

@@ -6,7 +6,7 @@
 //!          NAME.log          the output of a member
 //! ```
 
-use crate::temp_data_dir::stop_keeper;
+use crate::embedded::temp_data_dir::stop_keeper;
 use anyhow::{Context, bail, ensure};
 use lote_shared::clock;
 use lote_terminal::note;

@@ -7,14 +7,15 @@
 use super::https;
 use super::locked_data_dir::LockedDataDir;
 use super::up_settings::{JoinSettings, UpSettings};
-use crate::guessed_address::GuessedAddress;
-use crate::saved_membership::{self, SavedCoordinator};
+use crate::membership::guessed_address::GuessedAddress;
+use crate::membership::saved_membership;
+use crate::membership::saved_membership::SavedCoordinator;
 use anyhow::{Context, ensure};
-use lote_api::members::JoinTokenRequest;
+use lote_api::cluster::members::JoinTokenRequest;
 use lote_api::routes;
 use lote_client::Client;
-use lote_client::data_dir::JOINABLE_FILE;
-use lote_coordinator::join::JoinConfig;
+use lote_client::local_cluster::data_dir::JOINABLE_FILE;
+use lote_coordinator::membership::join::JoinConfig;
 use lote_core::state::Cluster;
 use lote_shared::network::PeerId;
 use lote_shared::voucher::{SOCKETS_FOLDER, root_socket_name};
@@ -26,9 +27,6 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
-
-#[doc(hidden)]
-pub use crate::released_paths::allow_join::*;
 
 const TOKEN_LIFETIME_S: u64 = 60 * 60;
 

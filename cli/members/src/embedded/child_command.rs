@@ -1,9 +1,9 @@
 //! Runs the user's command under `lote up` or `lote azure`: passes signals on to it, and returns
 //! its exit code.
 
-use crate::stop_signals::{StopSignal, StopSignals};
+use crate::servers::stop_signals::{StopSignal, StopSignals};
 use anyhow::Context;
-use lote_keeper::process_stat::ProcessStat;
+use lote_keeper::monitoring::process_stat::ProcessStat;
 use lote_terminal::note;
 use rustix::process::{Pid, Signal, kill_process};
 use std::ffi::OsString;

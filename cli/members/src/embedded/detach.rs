@@ -3,15 +3,18 @@
 //! The command prepares the data folder, and runs itself again with `--background`. That process
 //! logs into the folder, and prints one line when it is ready.
 
-use crate::locked_data_dir::LockedDataDir;
-use crate::up_process::UpProcess;
-use crate::up_settings::{ALL, UpArguments, UpSettings};
-use crate::{allow_join, other_instances, piped};
+use crate::embedded::locked_data_dir::LockedDataDir;
+use crate::embedded::up_process::UpProcess;
+use crate::embedded::up_settings::{ALL, UpArguments, UpSettings};
+use crate::embedded::{allow_join, other_instances};
+use crate::piped;
 use anyhow::{Context, ensure};
-use lote_client::data_dir::{self, ACCOUNT_FILE};
-use lote_client::env_file::{ENV_FILE, read_env};
-use lote_client::hidden_queue;
-use lote_client::personal_queue::{self, PersonalQueue};
+use lote_client::identity::env_file::{ENV_FILE, read_env};
+use lote_client::local_cluster::data_dir;
+use lote_client::local_cluster::data_dir::ACCOUNT_FILE;
+use lote_client::local_cluster::hidden_queue;
+use lote_client::local_cluster::personal_queue;
+use lote_client::local_cluster::personal_queue::PersonalQueue;
 use lote_terminal::{Output, note, outln};
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, BufRead, BufReader};
@@ -197,7 +200,8 @@ pub fn enter_background(arguments: UpArguments) -> anyhow::Result<UpSettings> {
     // Machines that have joined know the earlier port, which 0 selects.
     let has_saved_port = allow_join::read_saved(&data_dir)?.is_some();
     let is_usable = |port| {
-        let is_replaced = has_saved_port && port == crate::member_settings::P2P_BIND.port();
+        let is_replaced =
+            has_saved_port && port == crate::servers::member_settings::P2P_BIND.port();
         !has_other_instance && !is_replaced && other_instances::is_port_free(port)
     };
     let wants_all_gpus = arguments.gpus == Some(ALL);

@@ -1,20 +1,18 @@
 //! `lote down`: stops a `lote up` that runs on this machine, and its remotes.
 
-use crate::locked_data_dir::LockedDataDir;
-use crate::up_process::UpProcess;
-use crate::{detach, other_instances, piped, remote, up};
+use crate::embedded::locked_data_dir::LockedDataDir;
+use crate::embedded::up_process::UpProcess;
+use crate::embedded::{detach, other_instances, up};
+use crate::{piped, remote};
 use anyhow::{Context, ensure};
-use lote_api::job_filter::{QueueFilter, TaskDetail};
+use lote_api::job_status::job_filter::{QueueFilter, TaskDetail};
 use lote_client::Client;
-use lote_client::data_dir::ACCOUNT_FILE;
+use lote_client::local_cluster::data_dir::ACCOUNT_FILE;
 use lote_terminal::outln;
 use lote_types::model::TaskState;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
-
-#[doc(hidden)]
-pub use crate::released_paths::down::*;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const EXIT_TIMEOUT: Duration = up::STOP_TIMEOUT.saturating_add(Duration::from_secs(10));

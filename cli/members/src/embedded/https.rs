@@ -1,18 +1,15 @@
 //! HTTPS for `lote up`. The data folder has its own certificate authority, which `lote init` later
 //! takes over.
 
-use crate::locked_data_dir::LockedDataDir;
-use crate::saved_membership;
+use crate::embedded::locked_data_dir::LockedDataDir;
+use crate::membership::saved_membership;
 use anyhow::{Context, anyhow};
-use lote_client::data_dir::CA_FILE;
-use lote_client::private_file::write_private;
-use lote_coordinator::join::HttpsConfig;
-use lote_coordinator::join::authority::Authority;
+use lote_client::identity::private_file::write_private;
+use lote_client::local_cluster::data_dir::CA_FILE;
+use lote_coordinator::membership::join::HttpsConfig;
+use lote_coordinator::membership::join::authority::Authority;
 use lote_shared::clock;
 use std::fs;
-
-#[doc(hidden)]
-pub use crate::released_paths::https::*;
 
 const AUTHORITY_FILE: &str = "authority.json";
 /// Subdomains of this domain also resolve to loopback.

@@ -21,13 +21,15 @@
 //!            workers/N/      identity, keeper, nodes
 //! ```
 
-use crate::guessed_address;
-use crate::up_process::UpProcess;
+use crate::embedded::up_process::UpProcess;
+use crate::membership::guessed_address;
 use anyhow::{Context, anyhow, bail, ensure};
 use base64::Engine as _;
-use lote_client::data_dir::{ACCOUNT_FILE, CA_FILE, EmbeddedAccount, state_home, write_gitignore};
-use lote_client::env_file::{ENV_FILE, STOPPED_ENV_FILE, format_env, read_env};
-use lote_client::private_file::{sync_directory, write_private, write_with_mode};
+use lote_client::identity::env_file::{ENV_FILE, STOPPED_ENV_FILE, format_env, read_env};
+use lote_client::identity::private_file::{sync_directory, write_private, write_with_mode};
+use lote_client::local_cluster::data_dir::{
+    ACCOUNT_FILE, CA_FILE, EmbeddedAccount, state_home, write_gitignore,
+};
 use lote_shared::disk_monitor;
 use lote_worker::users::permissions::allow_traversal;
 use rand::RngCore;
@@ -61,7 +63,10 @@ pub fn default_for_worker() -> Option<PathBuf> {
     if rustix::process::geteuid().is_root() {
         return Some("/var/lib/lote-worker".into());
     }
-    Some(state_home()?.join(format!("lote/worker-{}", crate::saved_membership::machine_name())))
+    Some(
+        state_home()?
+            .join(format!("lote/worker-{}", crate::membership::saved_membership::machine_name())),
+    )
 }
 
 /// A locked data folder.
@@ -203,9 +208,9 @@ impl LockedDataDir {
     /// coordinators is renamed instead, so that commands can still find those coordinators.
     pub fn remove_env(&self) -> anyhow::Result<()> {
         let path = self.env_path();
-        if read_env(&path)
-            .is_ok_and(|env| env.contains_key(lote_client::env_file::OTHER_COORDINATORS_VARIABLE))
-        {
+        if read_env(&path).is_ok_and(|env| {
+            env.contains_key(lote_client::identity::env_file::OTHER_COORDINATORS_VARIABLE)
+        }) {
             fs::rename(&path, self.path.join(STOPPED_ENV_FILE))
                 .with_context(|| format!("could not rename {}", path.display()))
         } else {

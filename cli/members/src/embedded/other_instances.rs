@@ -1,6 +1,7 @@
 //! Finds other Lotes on this machine, so that two schedulers do not hand out the same GPUs.
 
-use lote_client::{local_worker, sign_in};
+use lote_client::identity::sign_in;
+use lote_client::local_cluster::local_worker;
 use lote_shared::voucher::SOCKETS_FOLDER;
 use std::fs;
 use std::io::Read;

@@ -5,14 +5,14 @@
 //! `--allow-join`, is never remembered. Neither is a value from a variable or a settings file,
 //! because removing it there would then have no effect.
 
-use crate::locked_data_dir::LockedDataDir;
-use crate::saved_membership;
-use crate::up_settings::{
+use crate::embedded::locked_data_dir::LockedDataDir;
+use crate::embedded::up_settings::{
     ALL, NODE_IMAGE_VARIABLE, TASKS_PER_GPU_VARIABLE, UpArguments, UpSettings, parse_count_or_all,
 };
-use lote_client::personal_queue;
+use crate::membership::saved_membership;
+use lote_client::local_cluster::personal_queue;
 use lote_terminal::note;
-use lote_types::model::node_system::{NO_IMAGES, NodeImage};
+use lote_types::model::pools::node_system::{NO_IMAGES, NodeImage};
 use lote_worker::machine::{VisibleGpuLists, unless_in_task};
 use serde::{Deserialize, Serialize};
 use std::path::Path;

@@ -4,19 +4,24 @@
 mod embedded_worker_shares;
 
 use self::embedded_worker_shares::{SharedMachine, WorkerTemplate};
-use crate::allow_join::{self, JoinEndpoints};
-use crate::locked_data_dir::LockedDataDir;
-use crate::remembered_options::RememberedOptions;
-use crate::up_process::UpProcess;
-use crate::up_settings::{UpArguments, UpSettings};
-use crate::write_env_file::write_when_ready;
-use crate::{detach, discovery_switch, https, remote};
+use crate::embedded::allow_join;
+use crate::embedded::allow_join::JoinEndpoints;
+use crate::embedded::locked_data_dir::LockedDataDir;
+use crate::embedded::remembered_options::RememberedOptions;
+use crate::embedded::up_process::UpProcess;
+use crate::embedded::up_settings::{UpArguments, UpSettings};
+use crate::embedded::write_env_file::write_when_ready;
+use crate::embedded::{detach, https};
+use crate::membership::discovery_switch;
+use crate::remote;
 use anyhow::{Context, ensure};
-use lote_client::data_dir::{self, CA_FILE, DEFAULT_DATA_DIR, EmbeddedAccount};
-use lote_client::env_file::ClientEndpoints;
-use lote_client::personal_queue::{self, PersonalQueue};
-use lote_client::private_file::write_private;
-use lote_coordinator::join::{PublicEndpoints, base_url};
+use lote_client::identity::env_file::ClientEndpoints;
+use lote_client::identity::private_file::write_private;
+use lote_client::local_cluster::data_dir;
+use lote_client::local_cluster::data_dir::{CA_FILE, DEFAULT_DATA_DIR, EmbeddedAccount};
+use lote_client::local_cluster::personal_queue;
+use lote_client::local_cluster::personal_queue::PersonalQueue;
+use lote_coordinator::membership::join::{PublicEndpoints, base_url};
 use lote_coordinator::service::{Coordinator, CoordinatorConfig};
 use lote_core::state::AdmissionRequest;
 use lote_shared::network::PeerIdentity;
@@ -32,9 +37,6 @@ use std::process::ExitCode;
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 
-#[doc(hidden)]
-pub use crate::released_paths::up::*;
-
 /// Timeout for stopping the cluster. A slower stop counts as a failure.
 pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait for the workers to connect.
@@ -44,7 +46,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 pub fn main(arguments: UpArguments) -> anyhow::Result<ExitCode> {
     if !arguments.command.is_empty() {
-        return crate::up_with_command::main(arguments);
+        return crate::embedded::up_with_command::main(arguments);
     }
 
     let is_in_background = arguments.background;
@@ -67,7 +69,7 @@ pub fn main(arguments: UpArguments) -> anyhow::Result<ExitCode> {
         let mut cluster = EmbeddedCluster::start(&settings).await?;
         // Listen for signals before announcing the start, because a script may send a signal at
         // once.
-        let mut signals = crate::stop_signals::StopSignals::listen()?;
+        let mut signals = crate::servers::stop_signals::StopSignals::listen()?;
         // Outlive a closed terminal. The signal is caught and not ignored, because child processes
         // would inherit that.
         let _hangups = signal(SignalKind::hangup())?;
@@ -104,7 +106,7 @@ pub fn main(arguments: UpArguments) -> anyhow::Result<ExitCode> {
             outln!("ready");
         } else {
             cluster.print_banner(allows_join).await;
-            lote_client::hidden_queue::point_out();
+            lote_client::local_cluster::hidden_queue::point_out();
         }
 
         let failure = loop {

@@ -1,15 +1,15 @@
 //! Records which process runs a `lote up`, so that other commands can find and stop it.
 
-use crate::locked_data_dir::LockedDataDir;
-use crate::saved_membership;
+use crate::embedded::locked_data_dir::LockedDataDir;
+use crate::membership::saved_membership;
 use anyhow::Context;
-use lote_client::private_file::write_private;
-use lote_keeper::process_stat::ProcessStat;
+use lote_client::identity::private_file::write_private;
+use lote_keeper::monitoring::process_stat::ProcessStat;
 use rustix::process::{Pid, Signal, getpid, kill_process};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 
-pub use lote_client::data_dir::PID_FILE;
+pub use lote_client::local_cluster::data_dir::PID_FILE;
 
 const PROCESS_FILE: &str = "process.json";
 

@@ -1,14 +1,14 @@
 //! Settings of `lote up`. Flags override the environment, which overrides the file. What a personal
 //! queue remembers comes last.
 
-use crate::discovery_switch;
-use crate::member_settings::{JOIN_PORT, P2P_BIND};
-use crate::remembered_options::{ChosenGpus, RememberedOptions};
+use crate::embedded::remembered_options::{ChosenGpus, RememberedOptions};
+use crate::membership::discovery_switch;
+use crate::servers::member_settings::{JOIN_PORT, P2P_BIND};
 use anyhow::Context;
-use lote_client::personal_queue;
+use lote_client::local_cluster::personal_queue;
 use lote_coordinator::chunks::maintenance;
 use lote_types::model::PortRange;
-use lote_types::model::node_system::NodeImage;
+use lote_types::model::pools::node_system::NodeImage;
 use lote_types::spec::slurm;
 use lote_worker::machine::VisibleGpuLists;
 use lote_worker::users::{AccountGroups, TaskUsers};
@@ -307,11 +307,11 @@ impl UpArguments {
 
         let data_dir = match self.data_dir.or(file.data_dir) {
             Some(named) => named,
-            None if self.detach => crate::detach::default_data_dir()?,
+            None if self.detach => crate::embedded::detach::default_data_dir()?,
             None => DEFAULT_DATA_DIR.into(),
         };
 
-        let becomes_personal = self.detach && crate::detach::is_new(&data_dir);
+        let becomes_personal = self.detach && crate::embedded::detach::is_new(&data_dir);
         let machine_cores: u32 =
             std::thread::available_parallelism().map_or(1, usize::from).try_into()?;
         let (default_workers, default_cores) =
@@ -381,7 +381,7 @@ impl UpArguments {
                 .or(file.grace_seconds)
                 .unwrap_or(DEFAULT_GRACE_SECONDS)
                 .saturating_mul(1000),
-            storage: crate::member_settings::storage_settings(
+            storage: crate::servers::member_settings::storage_settings(
                 self.storage_grace_seconds.or(file.storage_grace_seconds),
             )?,
             task_users: self.task_users.or(file.task_users),
@@ -406,39 +406,6 @@ impl UpArguments {
 }
 
 impl UpSettings {
-    /// A cluster on any free ports. Only programs written for a release call this.
-    #[doc(hidden)]
-    pub fn embedded(data_dir: &Path) -> UpSettings {
-        UpSettings {
-            data_dir: data_dir.to_owned(),
-            join: None,
-            workers: DEFAULT_WORKERS,
-            cores: DEFAULT_CORES,
-            gpus: None,
-            gpu_lists: VisibleGpuLists::from_environment(),
-            tasks_per_gpu: 1,
-            batch_port: 0,
-            blob_port: 0,
-            tls: false,
-            domain: None,
-            origins: Vec::new(),
-            certificate_names: Vec::new(),
-            p2p_port: 0,
-            lease_ms: DEFAULT_LEASE_SECONDS * 1000,
-            grace_ms: DEFAULT_GRACE_SECONDS * 1000,
-            slurm_grace_ms: slurm::GRACE_MS,
-            storage: maintenance::MaintenanceSettings::default(),
-            // The demo's folder is private and short-lived, so tasks run as the user.
-            task_users: Some(TaskUsers::Worker),
-            account_groups: AccountGroups::default(),
-            node_users: None,
-            node_images: Vec::new(),
-            step_ports: PortRange::default(),
-            ready_file: None,
-            kept_logs: None,
-        }
-    }
-
     fn check(&self) -> anyhow::Result<()> {
         anyhow::ensure!(
             (1..=64).contains(&self.workers),

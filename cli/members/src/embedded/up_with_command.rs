@@ -3,13 +3,13 @@
 //!
 //! `lote` prints nothing of its own, and exits with the command's exit code.
 
-use crate::child_command;
-use crate::stop_signals::StopSignals;
-use crate::temp_data_dir::TempDataDir;
-use crate::up::{EmbeddedCluster, worker_data_dir};
-use crate::up_settings::UpArguments;
+use crate::embedded::child_command;
+use crate::embedded::temp_data_dir::TempDataDir;
+use crate::embedded::up::{EmbeddedCluster, worker_data_dir};
+use crate::embedded::up_settings::UpArguments;
+use crate::servers::stop_signals::StopSignals;
 use anyhow::anyhow;
-use lote_client::hints;
+use lote_client::reporting::hints;
 use lote_terminal::note;
 use lote_worker::node_files::kept_logs;
 use lote_worker::users::TaskUsers;

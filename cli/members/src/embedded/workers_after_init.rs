@@ -3,14 +3,15 @@
 //! removes them.
 
 use super::locked_data_dir::LockedDataDir;
-use crate::member_settings::{CoordinatorSettings, WorkerArguments, WorkerCommand};
-use crate::saved_membership::{SavedCoordinator, SavedWorker};
-use crate::stop_signals::StopSignals;
-use crate::{up, worker};
+use crate::embedded::up;
+use crate::membership::saved_membership::{SavedCoordinator, SavedWorker};
+use crate::servers::member_settings::{CoordinatorSettings, WorkerArguments, WorkerCommand};
+use crate::servers::stop_signals::StopSignals;
+use crate::servers::worker;
 use actix_rt::task::JoinHandle;
 use clap::{Args, FromArgMatches};
-use lote_client::data_dir;
-use lote_coordinator::join::message::ListedMember;
+use lote_client::local_cluster::data_dir;
+use lote_coordinator::membership::join::message::ListedMember;
 use lote_coordinator::service::Coordinator;
 use lote_core::state::AdmissionRequest;
 use lote_shared::network::PeerIdentity;

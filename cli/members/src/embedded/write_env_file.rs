@@ -1,11 +1,11 @@
 //! Tells clients where a cluster is: waits until its interfaces answer, then writes `lote.env`.
 
-use crate::locked_data_dir::LockedDataDir;
+use crate::embedded::locked_data_dir::LockedDataDir;
 use anyhow::bail;
-use lote_api::status::{LOCAL_FAULT_HEADER, STORAGE_FAULT_CODE};
-use lote_client::data_dir::EmbeddedAccount;
-use lote_client::env_file::{ClientEndpoints, client_variables};
-use lote_client::tls::http_client;
+use lote_api::cluster::status::{LOCAL_FAULT_HEADER, STORAGE_FAULT_CODE};
+use lote_client::connection::tls::http_client;
+use lote_client::identity::env_file::{ClientEndpoints, client_variables};
+use lote_client::local_cluster::data_dir::EmbeddedAccount;
 use lote_terminal::note;
 use std::collections::BTreeMap;
 use std::time::Duration;

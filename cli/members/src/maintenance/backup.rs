@@ -15,17 +15,18 @@ mod room;
 pub(crate) mod rotation;
 mod schedule;
 
-use crate::locked_data_dir::{LockedDataDir, has_only, remove_if_exists};
-use crate::saved_membership::{self, SavedCoordinator};
+use crate::embedded::locked_data_dir::{LockedDataDir, has_only, remove_if_exists};
+use crate::membership::saved_membership;
+use crate::membership::saved_membership::SavedCoordinator;
 use anyhow::{Context, anyhow, bail, ensure};
 use content::{copy_content, fetch_content};
+use lote_api::file_storage::storage::LostFile;
 use lote_api::routes;
-use lote_api::storage::LostFile;
 use lote_client::common_options::stdout_is_terminal;
 use lote_client::{Client, is_unknown_route};
 use lote_coordinator::chunks::{folder_marker, lost_files};
 use lote_coordinator::hold_after_restore;
-use lote_coordinator::replication::recover::{read_snapshot, restore as restore_state};
+use lote_coordinator::replication::data_dir::recover::{read_snapshot, restore as restore_state};
 use lote_core::state::{Cluster, ClusterVersion};
 use lote_keeper::remove_tree::remove_tree;
 use lote_shared::chunks::{ChunkId, ChunkStore};
@@ -56,7 +57,7 @@ const UNFINISHED_FILE: &str = "unfinished";
 /// Small files of the data folder that describe the cluster rather than this machine. Some may be
 /// missing.
 const CLUSTER_FILES: [&str; 4] =
-    ["account.json", "cluster.json", "ca.pem", lote_client::data_dir::JOINABLE_FILE];
+    ["account.json", "cluster.json", "ca.pem", lote_client::local_cluster::data_dir::JOINABLE_FILE];
 /// Size limit for each file in `CLUSTER_FILES`.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 /// How many lost files a message names.
@@ -84,7 +85,7 @@ pub struct BackupArguments {
         long,
         env = "LOTE_DATA_DIR",
         default_value = ".lote",
-        value_parser = lote_client::data_dir::parser()
+        value_parser = lote_client::local_cluster::data_dir::parser()
     )]
     data_dir: PathBuf,
     #[arg(long, value_enum, default_value_t)]
@@ -274,7 +275,7 @@ fn prepare_destination(folder: &Path) -> anyhow::Result<()> {
             "{} is not empty; choose another destination",
             folder.display()
         );
-        return lote_client::private_file::write_private(&unfinished, b"");
+        return lote_client::identity::private_file::write_private(&unfinished, b"");
     }
 
     for path in CLUSTER_FILES.into_iter().chain([SNAPSHOT_FILE]).map(|path| folder.join(path)) {
@@ -305,7 +306,7 @@ fn copy_file(name: &str, from: &Path, to: &Path) -> anyhow::Result<()> {
         path.display()
     );
     let content = fs::read(&path).with_context(|| format!("could not read {}", path.display()))?;
-    lote_client::private_file::write_private(&to.join(name), &content)
+    lote_client::identity::private_file::write_private(&to.join(name), &content)
 }
 
 /// Makes a backup in `folder`, which shares its unchanged content with the `previous` backup.
@@ -315,7 +316,7 @@ async fn create_backup(
     previous: Option<&Path>,
 ) -> anyhow::Result<BackupInfo> {
     prepare_destination(folder)?;
-    lote_client::data_dir::write_gitignore(folder)?;
+    lote_client::local_cluster::data_dir::write_gitignore(folder)?;
     let client = Client::from_env_file(&arguments.data_dir.join("lote.env"))?;
 
     create_private_dir(&folder.join(CONTENT_DIR))?;
@@ -410,7 +411,7 @@ async fn fill_backup(
         lost_files,
         is_loss_certain,
     };
-    lote_client::private_file::write_private(
+    lote_client::identity::private_file::write_private(
         &folder.join(INFO_FILE),
         &serde_json::to_vec_pretty(&info)?,
     )?;
@@ -660,7 +661,7 @@ mod tests {
     #[test]
     fn a_restore_keeps_a_linked_disk_and_refuses_one_that_is_in_use() {
         let [data_dir, disk] = [(); 2].map(|()| tempfile::tempdir().unwrap());
-        let has_data = || crate::locked_data_dir::has_data(data_dir.path()).unwrap();
+        let has_data = || crate::embedded::locked_data_dir::has_data(data_dir.path()).unwrap();
         let folder = data_dir.path().join("coordinator");
         fs::create_dir(&folder).unwrap();
         fs::create_dir(disk.path().join("lost+found")).unwrap();

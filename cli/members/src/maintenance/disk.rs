@@ -12,9 +12,6 @@ use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-#[doc(hidden)]
-pub use crate::released_paths::disk::*;
-
 const LISTED_MAX: usize = 20;
 /// How many folder levels below the data folder are reported separately; enough for
 /// `workers/0/chunks`.
@@ -48,7 +45,7 @@ pub struct DataDirArguments {
         long,
         env = "LOTE_DATA_DIR",
         default_value = ".lote",
-        value_parser = lote_client::data_dir::parser()
+        value_parser = lote_client::local_cluster::data_dir::parser()
     )]
     data_dir: PathBuf,
 }

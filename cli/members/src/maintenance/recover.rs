@@ -1,12 +1,12 @@
 //! `lote recover`: builds a single-coordinator cluster from the best state left in a folder that is
 //! damaged or has lost its quorum.
 
-use crate::backup::name_files;
+use crate::maintenance::backup::name_files;
 use anyhow::{Context, bail, ensure};
-use lote_api::storage::LostFile;
+use lote_api::file_storage::storage::LostFile;
 use lote_coordinator::chunks::lost_files;
-use lote_coordinator::replaced_coordinators::{OldCoordinator, find_running};
-use lote_coordinator::replication::recover::{Recovery, prepare};
+use lote_coordinator::membership::replaced_coordinators::{OldCoordinator, find_running};
+use lote_coordinator::replication::data_dir::recover::{Recovery, prepare};
 use lote_core::state::Cluster;
 use lote_shared::chunks::ChunkStore;
 use lote_shared::network::PeerIdentity;
@@ -17,9 +17,6 @@ use std::io::IsTerminal;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
-
-#[doc(hidden)]
-pub use crate::released_paths::recover::*;
 
 #[derive(Debug, clap::Args)]
 pub struct RecoverArguments {

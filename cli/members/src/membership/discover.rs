@@ -3,9 +3,10 @@
 //! Multicast only supplies addresses. The token authenticates the coordinator there, as at any
 //! other address.
 
-use lote_coordinator::join::client::{self, Error, JoiningMember};
-use lote_coordinator::join::message::JoinResponse;
-use lote_coordinator::join::token::{ADDRESSES_MAX, JoinToken};
+use lote_api::access::credentials::join_token::{ADDRESSES_MAX, JoinToken};
+use lote_coordinator::membership::join::client;
+use lote_coordinator::membership::join::client::{Error, JoiningMember};
+use lote_coordinator::membership::join::message::JoinResponse;
 use lote_shared::network::{Multiaddr, Network, NetworkConfig, PeerIdentity, multiaddr};
 use lote_terminal::outln;
 use std::collections::BTreeSet;

@@ -1,7 +1,7 @@
 //! Decides whether a member uses multicast and name look-ups to find the others.
 
-use crate::locked_data_dir::LockedDataDir;
-use crate::saved_membership;
+use crate::embedded::locked_data_dir::LockedDataDir;
+use crate::membership::saved_membership;
 use lote_terminal::note;
 use serde::{Deserialize, Serialize};
 

@@ -4,9 +4,10 @@
 //! change of the default route. The data folder records it, and the coordinator stays in that
 //! network for as long as the machine does.
 
-use crate::local_networks::{self, LocalNetwork};
-use crate::locked_data_dir::LockedDataDir;
-use crate::saved_membership;
+use crate::embedded::locked_data_dir::LockedDataDir;
+use crate::membership::local_networks;
+use crate::membership::local_networks::LocalNetwork;
+use crate::membership::saved_membership;
 use lote_terminal::note;
 use serde::{Deserialize, Serialize};
 use std::net::Ipv4Addr;
@@ -155,7 +156,7 @@ fn push_bounded(list: &mut Vec<Ipv4Addr>, address: Ipv4Addr) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::local_networks::Route;
+    use crate::membership::local_networks::Route;
 
     /// A machine with these addresses, each in a network of 256. `default:` marks the address on
     /// the default route, and `bridge:` one on a virtual device.

@@ -4,8 +4,9 @@
 //! ids of their coordinators differ. A worker must never serve both.
 
 use anyhow::{Context, anyhow};
-use lote_keeper::client::{self, KeeperConfig};
-use lote_keeper::wire::KeeperRequest;
+use lote_keeper::protocol::client;
+use lote_keeper::protocol::client::KeeperConfig;
+use lote_keeper::protocol::wire::KeeperRequest;
 use lote_terminal::outln;
 use lote_worker::Coordinator;
 use lote_worker::session::{coordinators, saved_ends};

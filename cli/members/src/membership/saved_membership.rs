@@ -7,16 +7,16 @@
 //!            server.json   this coordinator's certificate and key
 //! ```
 
-pub use crate::local_networks::{address_towards, local_addresses, outward_address};
-use crate::locked_data_dir::LockedDataDir;
-use crate::{allow_join, https};
+use crate::embedded::locked_data_dir::LockedDataDir;
+use crate::embedded::{allow_join, https};
+pub use crate::membership::local_networks::{address_towards, local_addresses, outward_address};
 use anyhow::{Context, anyhow, bail, ensure};
-use lote_client::data_dir::{CA_FILE, CLUSTER_FILE};
-use lote_client::private_file::write_private;
-use lote_coordinator::join::authority::{Authority, ServerCertificate, hex};
-use lote_coordinator::join::message::ListedMember;
-use lote_coordinator::join::token::JoinToken;
-use lote_coordinator::members;
+use lote_api::access::credentials::join_token::JoinToken;
+use lote_client::identity::private_file::write_private;
+use lote_client::local_cluster::data_dir::{CA_FILE, CLUSTER_FILE};
+use lote_coordinator::membership::join::authority::{Authority, ServerCertificate, hex};
+use lote_coordinator::membership::join::message::ListedMember;
+use lote_coordinator::membership::members;
 use lote_core::state::ClusterSettings;
 use lote_shared::clock;
 pub use lote_shared::machine_id::name as machine_name;
@@ -255,7 +255,7 @@ pub fn certificate_names(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lote_client::tls::pem_fingerprint;
+    use lote_client::connection::tls::pem_fingerprint;
 
     #[test]
     fn a_certificate_is_kept_until_its_names_change() {

@@ -1,8 +1,8 @@
 //! Finds the address that a worker announces: the one in the network over which the machines reach
 //! the coordinators.
 
-use crate::local_networks::{address_towards, local_addresses, outward_address};
-use crate::member_settings::WorkerSettings;
+use crate::membership::local_networks::{address_towards, local_addresses, outward_address};
+use crate::servers::member_settings::WorkerSettings;
 use lote_shared::network::{Multiaddr, host_and_port, is_loopback};
 use lote_worker::Coordinator;
 use lote_worker::machine::address::AnnouncedAddress;

@@ -7,7 +7,7 @@ use super::slurm::SlurmArgs;
 use anyhow::{Context, anyhow, bail, ensure};
 use clap::builder::NonEmptyStringValueParser;
 use lote_client::common_options::{ClientOptions, client};
-use lote_client::{data_dir, personal_queue};
+use lote_client::local_cluster::{data_dir, personal_queue};
 use lote_shared::clock;
 use lote_terminal::output::print_result;
 use lote_types::model::RemoteName;

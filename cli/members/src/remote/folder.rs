@@ -13,8 +13,8 @@
 //! ```
 
 use anyhow::{Context, ensure};
-use lote_client::private_file::write_private;
-use lote_coordinator::join::token::{ADDRESSES_MAX, JoinToken};
+use lote_api::access::credentials::join_token::{ADDRESSES_MAX, JoinToken};
+use lote_client::identity::private_file::write_private;
 use lote_keeper::remove_tree::remove_tree;
 use lote_worker::parcels::Outbox;
 use std::fmt;

@@ -4,7 +4,9 @@ use super::gateway_client::GatewayClient;
 use super::protocol::WorkerProcess;
 use super::reporter::Reporter;
 use anyhow::bail;
-use lote_api::remotes::{RemoteFailure, RemotePause, RemoteReport, RemoteWorker, ReportAnswer};
+use lote_api::cluster::remotes::{
+    RemoteFailure, RemotePause, RemoteReport, RemoteWorker, ReportAnswer,
+};
 use lote_shared::clock;
 use lote_types::model::{AllocationId, RemoteName};
 use std::time::Duration;

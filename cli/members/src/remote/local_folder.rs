@@ -10,10 +10,10 @@
 //! ```
 
 use super::options::RemoteOptions;
-use crate::saved_membership;
+use crate::membership::saved_membership;
 use anyhow::Context;
-use lote_client::private_file::{sync_directory, write_private};
-use lote_keeper::sockets;
+use lote_client::identity::private_file::{sync_directory, write_private};
+use lote_keeper::protocol::sockets;
 use lote_types::model::RemoteName;
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, ErrorKind};

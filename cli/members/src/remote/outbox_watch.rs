@@ -2,7 +2,7 @@
 //! end until then. The coordinator would otherwise start their tasks again.
 
 use super::gateway_client::GatewayClient;
-use lote_api::remotes::{RemoteReport, ReportAnswer};
+use lote_api::cluster::remotes::{RemoteReport, ReportAnswer};
 use std::time::Duration;
 use tokio::time::Instant;
 

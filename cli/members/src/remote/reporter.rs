@@ -3,11 +3,11 @@
 
 use super::local_folder::LocalFolder;
 use anyhow::anyhow;
-use lote_api::remotes::{
+use lote_api::cluster::remotes::{
     OpenRequest, OpenedRemote, REPORT_INTERVAL_MS, RemotePorts, RemoteReport, ReportAnswer,
 };
 use lote_api::routes;
-use lote_client::env_file::ENV_FILE;
+use lote_client::identity::env_file::ENV_FILE;
 use lote_client::{Client, error_status};
 use std::time::Duration;
 use tokio::sync::watch;

@@ -6,7 +6,7 @@ use super::host_worker::HostWorker;
 use super::options::RemoteOptions;
 use super::reporter::Reporter;
 use super::slurm::Allocations;
-use lote_api::remotes::{RemoteReport, ReportAnswer};
+use lote_api::cluster::remotes::{RemoteReport, ReportAnswer};
 use lote_types::model::RemoteName;
 
 /// Lives across reconnections, and is replaced by each `lote remote add`.

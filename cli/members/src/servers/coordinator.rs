@@ -1,22 +1,26 @@
 //! `lote coordinator`: runs one coordinator, which creates a new cluster or joins an existing one.
 
-use crate::guessed_address::GuessedAddress;
-use crate::locked_data_dir::LockedDataDir;
-use crate::member_settings::{CoordinatorArguments, CoordinatorSettings};
-use crate::saved_membership::{self, SavedCoordinator, SavedJoin};
-use crate::stop_signals::StopSignals;
-use crate::workers_after_init::EmbeddedWorkers;
-use crate::write_env_file::write_when_ready;
-use crate::{discover, discovery_switch};
+use crate::embedded::locked_data_dir::LockedDataDir;
+use crate::embedded::workers_after_init::EmbeddedWorkers;
+use crate::embedded::write_env_file::write_when_ready;
+use crate::membership::guessed_address::GuessedAddress;
+use crate::membership::saved_membership;
+use crate::membership::saved_membership::{SavedCoordinator, SavedJoin};
+use crate::membership::{discover, discovery_switch};
+use crate::servers::member_settings::{CoordinatorArguments, CoordinatorSettings};
+use crate::servers::stop_signals::StopSignals;
 use anyhow::{Context, bail, ensure};
 use futures::FutureExt as _;
-use lote_client::data_dir::{CA_FILE, EmbeddedAccount};
-use lote_client::env_file::{self, ClientEndpoints};
-use lote_client::secret_arguments;
-use lote_coordinator::join::client::JoiningMember;
-use lote_coordinator::join::message::check_name;
-use lote_coordinator::join::token::JoinToken;
-use lote_coordinator::join::{HttpsConfig, JoinConfig, PublicEndpoints, batch_and_blob_urls};
+use lote_api::access::credentials::join_token::JoinToken;
+use lote_client::identity::env_file;
+use lote_client::identity::env_file::ClientEndpoints;
+use lote_client::identity::secret_arguments;
+use lote_client::local_cluster::data_dir::{CA_FILE, EmbeddedAccount};
+use lote_coordinator::membership::join::client::JoiningMember;
+use lote_coordinator::membership::join::message::check_name;
+use lote_coordinator::membership::join::{
+    HttpsConfig, JoinConfig, PublicEndpoints, batch_and_blob_urls,
+};
 use lote_coordinator::service::{Coordinator, CoordinatorConfig};
 use lote_core::state::AdmissionRequest;
 use lote_shared::network::{PeerIdentity, multiaddr};
@@ -34,7 +38,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
 
 pub fn main(mut arguments: CoordinatorArguments) -> anyhow::Result<ExitCode> {
     arguments.join = secret_arguments::take_token(arguments.join)?;
-    crate::misspelt_settings::warn();
+    crate::servers::misspelt_settings::warn();
     let settings = arguments.resolve()?;
     let token = settings.join.clone();
 
@@ -247,7 +251,7 @@ impl CoordinatorSetup {
 }
 
 fn check_not_superseded(data_dir: &LockedDataDir) -> anyhow::Result<()> {
-    let mark = data_dir.path().join(lote_client::data_dir::SUPERSEDED_FILE);
+    let mark = data_dir.path().join(lote_client::local_cluster::data_dir::SUPERSEDED_FILE);
     ensure!(
         !mark.try_exists()?,
         "this coordinator has been replaced or removed from its cluster, and starting it would run \

@@ -1,23 +1,21 @@
 //! `lote init`: prepares the data folder of a cluster's first coordinator, from an empty folder or
 //! from a folder that `lote up` created.
 
-use crate::locked_data_dir::LockedDataDir;
-use crate::saved_membership::{self, SavedCoordinator};
+use crate::embedded::locked_data_dir::LockedDataDir;
+use crate::membership::saved_membership;
+use crate::membership::saved_membership::SavedCoordinator;
 use anyhow::{bail, ensure};
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use lote_client::common_options::print_json_value;
-use lote_client::data_dir;
-use lote_coordinator::join::authority::hex;
-use lote_coordinator::join::message::check_name;
+use lote_client::local_cluster::data_dir;
+use lote_coordinator::membership::join::authority::hex;
+use lote_coordinator::membership::join::message::check_name;
 use lote_terminal::outln;
 use lote_terminal::output::OutputFormat;
 use lote_types::parse::duration::Seconds;
 use serde_json::json;
 use std::path::PathBuf;
 use std::process::ExitCode;
-
-#[doc(hidden)]
-pub use crate::released_paths::init::*;
 
 #[derive(Debug, clap::Args)]
 pub struct InitArguments {

@@ -1,15 +1,17 @@
 //! Settings of `lote coordinator` and `lote worker`. Flags override the environment, which
 //! overrides the file.
 
-use crate::temporary_worker::TemporaryArguments;
-use crate::up_settings::{self, read_settings_file};
-use crate::{discovery_switch, locked_data_dir};
+use crate::embedded::locked_data_dir;
+use crate::embedded::up_settings;
+use crate::embedded::up_settings::read_settings_file;
+use crate::membership::discovery_switch;
+use crate::servers::temporary_worker::TemporaryArguments;
 use anyhow::{Context, anyhow, bail, ensure};
-use lote_client::data_dir;
+use lote_client::local_cluster::data_dir;
 use lote_coordinator::chunks::maintenance;
 use lote_shared::network::{Multiaddr, multiaddr};
 use lote_types::model::PortRange;
-use lote_types::model::node_system::NodeImage;
+use lote_types::model::pools::node_system::NodeImage;
 use lote_types::spec::slurm;
 use lote_worker::WorkerOptions;
 use lote_worker::hooks::Hooks;
@@ -19,9 +21,6 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::num::NonZeroU32;
 use std::path::PathBuf;
 use std::time::Duration;
-
-#[doc(hidden)]
-pub use crate::released_paths::member_settings::*;
 
 const BATCH_BIND: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 11_000);
 const BLOB_BIND: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 11_001);

@@ -2,7 +2,7 @@
 //!
 //! Only near matches count, because clients, tasks and hooks have variables with the same prefix.
 
-use crate::member_settings::{CoordinatorArguments, WorkerCommand};
+use crate::servers::member_settings::{CoordinatorArguments, WorkerCommand};
 use clap::{Args, Command};
 use lote_terminal::note;
 

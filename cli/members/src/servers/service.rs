@@ -19,18 +19,15 @@ pub(crate) mod settings_watch;
 mod superseded;
 mod system_tools;
 
-use crate::member_settings::{CoordinatorArguments, WorkerArguments};
+use crate::servers::member_settings::{CoordinatorArguments, WorkerArguments};
 use anyhow::{bail, ensure};
-use lote_client::secret_arguments;
-use lote_coordinator::join::token::JoinToken;
+use lote_api::access::credentials::join_token::JoinToken;
+use lote_client::identity::secret_arguments;
 use lote_terminal::{note, outln};
 use machine_survey::Survey;
 use plan::{InstallPlan, InstallRequest, InstallStep};
 use std::path::Path;
 use std::process::ExitCode;
-
-#[doc(hidden)]
-pub use crate::released_paths::service::*;
 
 #[derive(Debug, clap::Subcommand)]
 pub enum ServiceCommand {
@@ -89,7 +86,7 @@ impl SetUpOptions {
     fn check(&self) -> anyhow::Result<()> {
         if let Some(host) = &self.advertise {
             ensure!(
-                crate::up_settings::is_host(host),
+                crate::embedded::up_settings::is_host(host),
                 "--advertise {host}: give a name or an address, without a port"
             );
         }
@@ -149,7 +146,7 @@ fn install(arguments: InstallArguments) -> anyhow::Result<()> {
 
     outln!("Lote runs on this machine, and starts at boot.");
     if plan.creates_cluster {
-        invite::print(Path::new(lote_client::data_dir::SERVICE_DATA_DIR), false)?;
+        invite::print(Path::new(lote_client::local_cluster::data_dir::SERVICE_DATA_DIR), false)?;
     } else if request.token.is_none() {
         outln!("To add machines, run `lote service invite` on a coordinator's machine.");
     }

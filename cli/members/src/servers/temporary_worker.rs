@@ -19,16 +19,16 @@ mod login_variables;
 
 pub use arguments::TemporaryArguments;
 
-use crate::locked_data_dir::LockedDataDir;
-use crate::member_settings::WorkerCommand;
+use crate::embedded::locked_data_dir::LockedDataDir;
+use crate::membership::saved_membership::machine_name;
 use crate::remote::folder::RemoteFolder;
-use crate::saved_membership::machine_name;
-use crate::stop_signals::{StopSignal, StopSignalsAndHangup};
-use crate::worker::{MachineSetup, started_line, worker_config};
+use crate::servers::member_settings::WorkerCommand;
+use crate::servers::stop_signals::{StopSignal, StopSignalsAndHangup};
+use crate::servers::worker::{MachineSetup, started_line, worker_config};
 use data_folder::DataFolder;
 use joining::Route;
 use lifetime::{Lifetime, StopReason};
-use lote_coordinator::join::message::NAME_MAX;
+use lote_coordinator::membership::join::message::NAME_MAX;
 use lote_keeper::sys::boottime_ms;
 use lote_terminal::{note, outln};
 use lote_types::format::duration;
@@ -313,7 +313,7 @@ fn unique_name(prefix: &str, random: u32) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lote_coordinator::join::message::check_name;
+    use lote_coordinator::membership::join::message::check_name;
 
     #[test]
     fn the_longest_host_name_still_gives_a_valid_name() {

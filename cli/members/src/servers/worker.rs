@@ -4,23 +4,24 @@
 //! data folder. SIGTERM ends this process and leaves the tasks to the keeper, so that the next
 //! worker process adopts them, as in an upgrade. Ctrl-C also ends the tasks, and so does SIGTERM
 //! while systemd shuts the machine down. A worker with `--temporary` lives differently; see
-//! [`crate::temporary_worker`].
+//! [`crate::servers::temporary_worker`].
 
-use crate::discover;
-use crate::leave_cluster;
-use crate::locked_data_dir::LockedDataDir;
-use crate::member_settings::{WorkerArguments, WorkerCommand, WorkerSettings};
-use crate::saved_membership::{self, SavedWorker};
-use crate::stop_signals::{StopSignal, StopSignals};
-use crate::temporary_worker;
+use crate::embedded::locked_data_dir::LockedDataDir;
+use crate::membership::discover;
+use crate::membership::leave_cluster;
+use crate::membership::saved_membership;
+use crate::membership::saved_membership::SavedWorker;
+use crate::servers::member_settings::{WorkerArguments, WorkerCommand, WorkerSettings};
+use crate::servers::stop_signals::{StopSignal, StopSignals};
+use crate::servers::temporary_worker;
 use anyhow::{Context, anyhow, bail, ensure};
-use lote_client::secret_arguments;
+use lote_client::identity::secret_arguments;
 use lote_terminal::{note, outln};
 
-use lote_coordinator::join::client::JoiningMember;
-use lote_coordinator::join::message::{ListedMember, check_name};
-use lote_coordinator::join::token::JoinToken;
-use lote_keeper::systemd_scope::is_machine_stopping;
+use lote_api::access::credentials::join_token::JoinToken;
+use lote_coordinator::membership::join::client::JoiningMember;
+use lote_coordinator::membership::join::message::{ListedMember, check_name};
+use lote_keeper::isolation::systemd_scope::is_machine_stopping;
 use lote_shared::network::{PeerId, PeerIdentity, multiaddr};
 use lote_types::model::{HostCapacity, MemberRole};
 use lote_worker::machine::address::AnnouncedAddress;
@@ -46,7 +47,7 @@ pub fn main(arguments: WorkerArguments) -> anyhow::Result<ExitCode> {
 
 pub fn execute(mut command: WorkerCommand) -> anyhow::Result<ExitCode> {
     command.arguments.join = secret_arguments::take_token(command.arguments.join)?;
-    crate::misspelt_settings::warn();
+    crate::servers::misspelt_settings::warn();
 
     // Leave the cores to the tasks. One thread handles several Gbit/s, and extra threads mostly
     // wake each other.
@@ -172,9 +173,9 @@ pub(crate) async fn worker_config(
         settings.name.clone().unwrap_or_else(|| saved.name.clone()),
         coordinators,
         machine.capacity,
-        crate::up::keeper_command()?,
+        crate::embedded::up::keeper_command()?,
     );
-    config.address = crate::worker_address::find(settings, &config.coordinators).await;
+    config.address = crate::membership::worker_address::find(settings, &config.coordinators).await;
     config.step_ports = settings.step_ports;
     let bind = settings.p2p_bind.unwrap_or_else(|| default_p2p_bind(&config.address));
     config.listen = vec![multiaddr(&bind.ip().to_string(), bind.port())];
@@ -184,7 +185,7 @@ pub(crate) async fn worker_config(
     config.machine = machine_id(settings);
     config.discover = settings.allows_discovery;
     config.coordinator_names = saved.coordinators.iter().filter_map(peer_and_name).collect();
-    config.external_faults = crate::service::settings_watch::start(folder.path());
+    config.external_faults = crate::servers::service::settings_watch::start(folder.path());
     config.task_users = Some(machine.task_users);
     config.account_groups = settings.account_groups.clone();
     config.login_port = settings.node_users;

@@ -5,9 +5,9 @@
 
 use anyhow::Context;
 use clap::{Arg, Command};
-use lote_api::jobs::JobSummary;
+use lote_api::capacity::usage::LimitList;
+use lote_api::job_status::jobs::JobSummary;
 use lote_api::routes;
-use lote_api::usage::LimitList;
 use lote_client::batch_types::ResourceId;
 use lote_client::common_options::{ClientOptions, client};
 use lote_client::jobs::reference;

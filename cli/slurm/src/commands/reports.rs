@@ -6,11 +6,11 @@ pub mod sprio;
 pub mod sshare;
 pub mod sstat;
 
+use lote_api::capacity::usage::{FairShare, PersonShare};
 use lote_api::routes;
-use lote_api::usage::{FairShare, PersonShare};
 use lote_client::Client;
-use lote_jobs::submit::getopt::ValueKind::{Nothing, Value};
-use lote_jobs::submit::getopt::{OptionSpec, works};
+use lote_jobs::submit::options::getopt::ValueKind::{Nothing, Value};
+use lote_jobs::submit::options::getopt::{OptionSpec, works};
 
 const FORMAT: OptionSpec = works("format", 'o', Value, "the columns to print");
 const HELP: OptionSpec = works("help", ' ', Nothing, "lists the supported options");

@@ -10,11 +10,11 @@ use crate::formats::{json, times, user_names};
 use crate::invocation::{self, SlurmCommand, SlurmInvocation};
 use crate::selection::JobSelection;
 use anyhow::Context;
-use lote_api::job_filter::TaskDetail;
-use lote_jobs::submit::getopt::ValueKind::{Maybe, Nothing, Value};
-use lote_jobs::submit::getopt::{OptionSpec, alias, ignored, refused, warns, works};
-use lote_jobs::submit::slurm::rare_options::PRIORITY_BASE;
-use lote_jobs::submit::slurm::timestamps;
+use lote_api::job_status::job_filter::TaskDetail;
+use lote_jobs::submit::options::getopt::ValueKind::{Maybe, Nothing, Value};
+use lote_jobs::submit::options::getopt::{OptionSpec, alias, ignored, refused, warns, works};
+use lote_jobs::submit::options::slurm::rare_options::PRIORITY_BASE;
+use lote_jobs::submit::options::slurm::timestamps;
 use lote_shared::clock;
 use std::process::ExitCode;
 

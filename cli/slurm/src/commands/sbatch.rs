@@ -16,9 +16,9 @@ use crate::invocation::{self, EarlyExit, SlurmCommand, SlurmInvocation};
 use lote_api::errors::Code;
 use lote_client::known_code;
 use lote_jobs::submit;
+use lote_jobs::submit::options::slurm::{OPTIONS, find_foreign_directive};
 use lote_jobs::submit::run::NotStartedInTime;
 use lote_jobs::submit::send::UnconfirmedSubmission;
-use lote_jobs::submit::slurm::{OPTIONS, find_foreign_directive};
 use lote_terminal::{errln, outln};
 use std::process::ExitCode;
 
@@ -59,7 +59,7 @@ pub fn submission_failure(error: &anyhow::Error) -> EarlyExit {
         Some(Code::PoolNotFound) => failure(format!(
             "invalid partition specified: {}\nBatch job submission failed: Invalid partition name \
              specified",
-            lote_client::api_error::format_error(error)
+            lote_client::reporting::api_error::format_error(error)
         )),
         _ => failure(format!("Batch job submission failed: {}", invocation::format_error(error))),
     }

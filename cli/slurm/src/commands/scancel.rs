@@ -7,14 +7,14 @@ use crate::invocation::{self, SlurmCommand, SlurmInvocation};
 use crate::selection::{JobSelection, StepId};
 use anyhow::{anyhow, bail, ensure};
 use lote_api::errors::Code;
-use lote_api::job_filter::{QueueFilter, TaskDetail};
-use lote_api::running_tasks::SignalRequest;
+use lote_api::job_status::job_filter::{QueueFilter, TaskDetail};
+use lote_api::task_details::running_tasks::SignalRequest;
 use lote_client::jobs::latest_runs::LatestRuns;
 use lote_client::jobs::signal;
 use lote_client::{Client, encode_segment, has_any_code};
 use lote_jobs::snapshot::cancelled_files;
-use lote_jobs::submit::getopt::ValueKind::{Nothing, Value};
-use lote_jobs::submit::getopt::{OptionSpec, ignored, refused, works};
+use lote_jobs::submit::options::getopt::ValueKind::{Nothing, Value};
+use lote_jobs::submit::options::getopt::{OptionSpec, ignored, refused, works};
 use lote_terminal::errln;
 use lote_types::model::SignalTarget;
 use serde_json::json;
@@ -39,7 +39,7 @@ const OPTIONS: &[OptionSpec] = &[
     refused("interactive", 'i', Nothing, "list the jobs with squeue, and cancel them by number"),
     works("jobname", 'n', Value, "selects only jobs with this name"),
     works("me", ' ', Nothing, "selects only your own jobs"),
-    lote_jobs::submit::getopt::alias("name", "jobname", Value),
+    lote_jobs::submit::options::getopt::alias("name", "jobname", Value),
     works("nodelist", 'w', Value, "selects only jobs on these hosts"),
     works("partition", 'p', Value, "selects only jobs in this partition"),
     works("qos", 'q', Value, "selects only jobs with this QOS"),

@@ -10,11 +10,11 @@ use crate::formats::times::{self, TimeFormat};
 use crate::formats::{json, machine_as_node, step_rows, user_names};
 use crate::invocation::{self, EarlyExit, SlurmCommand, SlurmInvocation};
 use crate::selection::{JobSelection, admits};
-use lote_api::job_filter::{JobQuery, TaskDetail};
+use lote_api::job_status::job_filter::{JobQuery, TaskDetail};
 use lote_client::Client;
-use lote_jobs::submit::getopt::ValueKind::{Maybe, Nothing, Value};
-use lote_jobs::submit::getopt::{OptionSpec, ignored, refused, works};
-use lote_jobs::submit::slurm::dependency;
+use lote_jobs::submit::options::getopt::ValueKind::{Maybe, Nothing, Value};
+use lote_jobs::submit::options::getopt::{OptionSpec, ignored, refused, works};
+use lote_jobs::submit::options::slurm::dependency;
 use lote_shared::clock;
 use std::process::ExitCode;
 
@@ -296,7 +296,7 @@ async fn fetch_rows(
         } else {
             clock::wall().0.saturating_sub(MIN_JOB_AGE_MS)
         };
-        selection.filter = lote_api::job_filter::QueueFilter {
+        selection.filter = lote_api::job_status::job_filter::QueueFilter {
             open: selection.states.is_none(),
             since,
             ..row_filter.clone()

@@ -9,7 +9,7 @@ pub use options::COMMAND;
 pub use outside_job::take_input;
 
 use crate::invocation::{self, EarlyExit, SlurmInvocation};
-use lote_api::remotes::REMOTE_VARIABLE;
+use lote_api::cluster::remotes::REMOTE_VARIABLE;
 use lote_steps::enclosing_job::{EnclosingJob, FIRST_AGENT_VARIABLE};
 use lote_steps::inherited_environment::variable;
 use lote_steps::request::StepRequest;

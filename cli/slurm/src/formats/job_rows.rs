@@ -2,7 +2,7 @@
 
 use crate::formats::job_states::{SlurmState, StateReason};
 use crate::hostlist;
-use lote_api::job_views::{JobList, JobView, WaitingTasks};
+use lote_api::job_status::job_views::{JobList, JobView, WaitingTasks};
 use lote_client::encode_segment;
 use lote_types::model::{JobState, Resources};
 use lote_types::spec::slurm::SlurmJobOptions;
@@ -10,7 +10,7 @@ use lote_types::spec::slurm::steps::StepExit;
 use std::ops::Deref;
 use std::rc::Rc;
 
-pub use lote_api::job_views::TaskView as Task;
+pub use lote_api::job_status::job_views::TaskView as Task;
 
 /// The jobs that a query has found, in the order of their numbers.
 #[derive(Debug)]

@@ -2,7 +2,7 @@
 //! values.
 
 use crate::formats::job_rows::{SlurmJob, Task};
-use lote_api::job_views::{FailureCause, JobStatus, JobView, WaitCause, WaitDetail};
+use lote_api::job_status::job_views::{FailureCause, JobStatus, JobView, WaitCause, WaitDetail};
 use lote_types::model::TaskState;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,8 +1,8 @@
 //! Presents machines as the nodes of `sinfo` and `scontrol show`. Pure.
 
 use crate::formats::accounting_table::MemoryUnits;
-use lote_api::hosts::RebootPhase;
-use lote_api::partitions::PartitionHost;
+use lote_api::capacity::partitions::PartitionHost;
+use lote_api::cluster::hosts::RebootPhase;
 use lote_api::states::MemberState;
 use lote_types::model::Resources;
 

@@ -1,6 +1,6 @@
 //! Times and durations as Slurm writes them.
 
-use lote_jobs::submit::slurm::timestamps::to_local;
+use lote_jobs::submit::options::slurm::timestamps::to_local;
 use std::fmt::Write;
 
 /// How times are written.
@@ -65,7 +65,7 @@ fn split_duration(seconds: u64) -> (u64, u64, u64, u64) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lote_jobs::submit::slurm::timestamps::{parse, parse_future};
+    use lote_jobs::submit::options::slurm::timestamps::{parse, parse_future};
 
     #[test]
     fn durations_are_those_of_each_command() {

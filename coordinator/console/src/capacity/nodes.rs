@@ -2,13 +2,15 @@
 //! one node.
 
 use crate::format::{self, count, counted, node_class, optional_timestamp, timestamp};
+use crate::job_status::job_labels;
 use crate::layout::{FormAction, HtmlPage, button};
 use crate::page_url::{PageUrl, encode, link};
-use crate::{PageRequest, ROOT, job_labels, task_inputs};
-use lote_api::inspect_pool_and_node::NodeDetails;
+use crate::task_details::task_inputs;
+use crate::{PageRequest, ROOT};
+use lote_api::capacity::inspect_pool_and_node::NodeDetails;
 use lote_api::wording;
 use lote_coordinator::api::batch::operations::Operation;
-use lote_coordinator::api::native::inspect::node_details;
+use lote_coordinator::api::native::job_status::inspect::node_details;
 use lote_core::state::{Cluster, NodeRecord};
 use lote_types::model::{NodeKey, NodeState, PoolKey, SchedulingState, Timestamp};
 use maud::{Markup, html};

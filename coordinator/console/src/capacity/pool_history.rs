@@ -3,7 +3,7 @@
 
 use super::usage::chart::StackedChart;
 use lote_core::autoscale::SAMPLE_INTERVAL_MS;
-use lote_core::state::autoscale::{PoolCounts, PoolSampleHistory};
+use lote_core::state::pools::autoscale::{PoolCounts, PoolSampleHistory};
 use lote_types::model::Timestamp;
 use maud::{Markup, html};
 

@@ -1,18 +1,21 @@
 //! Pool pages: current and target sizes, what keeps a pool from its target, its jobs, and the use
 //! of its nodes.
 
+use crate::PageRequest;
+use crate::capacity::{nodes, pool_history};
+use crate::cluster::cluster_page;
 use crate::format::{self, counted, state};
+use crate::job_status::jobs;
 use crate::layout::{FormAction, HtmlPage, button, form, unseen_heading};
 use crate::page_url::{encode, link};
-use crate::{PageRequest, cluster_page, jobs, nodes, pool_history};
-use lote_api::inspect_pool_and_node::{PoolDetails, PoolShortfall};
-use lote_api::members::LoadSummary;
+use lote_api::capacity::inspect_pool_and_node::{PoolDetails, PoolShortfall};
+use lote_api::cluster::members::LoadSummary;
 use lote_api::wording;
 use lote_coordinator::api::batch::operations::Operation;
-use lote_coordinator::api::native::inspect::pool_details;
+use lote_coordinator::api::native::job_status::inspect::pool_details;
 use lote_core::scheduling::{explain_no_capacity, explain_resize_error};
 use lote_core::state::{Cluster, JobRecord, NodeRecord};
-use lote_types::model::pool::WHOLE_MACHINE;
+use lote_types::model::pools::pool::WHOLE_MACHINE;
 use lote_types::model::{NodeState, PoolKey};
 use maud::{Markup, html};
 use serde_json::Value;

@@ -5,11 +5,12 @@ mod past_usage_charts;
 
 pub use past_usage_charts::PastUsageCache;
 
+use crate::PageRequest;
+use crate::capacity::nodes;
 use crate::format::{count, counted, timestamp};
+use crate::job_status::wait_reasons::PageForecast;
 use crate::layout::HtmlPage;
 use crate::page_url::PageUrl;
-use crate::wait_reasons::PageForecast;
-use crate::{PageRequest, nodes};
 use chart::{Chart, ChartResource};
 use lote_types::model::{AccountId, NodeState};
 use maud::{Markup, html};

@@ -5,12 +5,16 @@ use crate::PageRequest;
 use crate::button_actions::{ActionOutcome, SubmittedForm};
 use actix_web::HttpResponse;
 use actix_web::body::to_bytes;
-use lote_api::members::{CreatedJoinToken, JoinTokenRequest};
+use lote_api::cluster::members::{CreatedJoinToken, JoinTokenRequest};
 use lote_coordinator::api::error::{Code, Error};
-use lote_coordinator::api::native::chunk_status::{CoordinatorStores, start_on_all_coordinators};
-use lote_coordinator::api::native::members::{self, AdminContext};
+use lote_coordinator::api::native::cluster::members;
+use lote_coordinator::api::native::cluster::members::AdminContext;
+use lote_coordinator::api::native::file_storage::chunk_status::{
+    CoordinatorStores, start_on_all_coordinators,
+};
+use lote_core::state::Action;
 use lote_core::state::blobs::BlobAction;
-use lote_core::state::{Action, keys};
+use lote_core::state::persistence::keys;
 use lote_types::model::{AccountId, MemberRole, TokenId};
 use lote_types::protocol::storage::MaintenanceKind;
 use serde_json::Value;

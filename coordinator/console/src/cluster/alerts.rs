@@ -1,17 +1,19 @@
 //! Shows up to three alerts above the job list. Each names a problem that needs a user's action,
 //! and links to a page that helps.
 
+use crate::PageRequest;
 use crate::format::count;
-use crate::job_failures::result_text;
+use crate::job_status::job_failures::result_text;
+use crate::job_status::job_labels;
+use crate::job_status::specs::SpecRedaction;
+use crate::job_status::wait_reasons;
 use crate::page_url::link;
-use crate::specs::SpecRedaction;
-use crate::wait_reasons;
-use crate::{PageRequest, job_labels};
 use lote_coordinator::api::batch::BatchCaller;
-use lote_coordinator::api::native::health::{self, ProblemKind};
-use lote_coordinator::api::native::job_names;
-use lote_coordinator::api::native::jobs::{JobListOrder, jobs_after};
-use lote_coordinator::api::native::status::StatusViewer;
+use lote_coordinator::api::native::cluster::health;
+use lote_coordinator::api::native::cluster::health::ProblemKind;
+use lote_coordinator::api::native::cluster::status::StatusViewer;
+use lote_coordinator::api::native::job_status::job_names;
+use lote_coordinator::api::native::job_status::jobs::{JobListOrder, jobs_after};
 use lote_coordinator::api::retries;
 use lote_coordinator::auth::rights::{Principal, Right, is_allowed};
 use lote_core::state::query::WaitReason;

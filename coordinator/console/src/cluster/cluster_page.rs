@@ -3,13 +3,13 @@
 use crate::PageRequest;
 use crate::format::{optional_timestamp, sentence, state};
 use crate::layout::{FormAction, HtmlPage, button, form, unseen_heading};
-use lote_api::members::LoadSummary;
-use lote_api::remotes::RemoteStatus;
+use lote_api::cluster::members::LoadSummary;
+use lote_api::cluster::remotes::RemoteStatus;
+use lote_api::cluster::status::{HostStatusReport, shared_mark};
+use lote_api::cluster::upgrade::{BlockingCoordinator, UpgradeStatus};
 use lote_api::states::{MemberState, TokenState};
-use lote_api::status::{HostStatusReport, shared_mark};
-use lote_api::upgrade::{BlockingCoordinator, UpgradeStatus};
-use lote_coordinator::api::native::members::tokens as tokens_of;
-use lote_coordinator::api::native::status::build_status;
+use lote_coordinator::api::native::cluster::members::tokens as tokens_of;
+use lote_coordinator::api::native::cluster::status::build_status;
 use lote_types::model::{HostKey, Mib, Timestamp};
 use maud::{Markup, html};
 

@@ -1,13 +1,14 @@
 //! Application pages: the versions of each application, the pools that use them, and the form that
 //! uploads a version.
 
+use crate::PageRequest;
 use crate::button_actions::{ActionOutcome, SubmittedForm};
+use crate::file_storage::package_contents;
 use crate::format::{state, timestamp};
 use crate::layout::{FormAction, HtmlPage, button, form, unseen_heading};
 use crate::page_url::{PageUrl, link};
-use crate::{PageRequest, package_contents};
 use lote_coordinator::api::error::Error;
-use lote_coordinator::api::native::applications;
+use lote_coordinator::api::native::file_storage::applications;
 use lote_core::state::{ApplicationRecord, Cluster, PackageRecord, PoolRecord};
 use lote_types::format::size;
 use lote_types::model::{ApplicationId, PackageReference};

@@ -14,7 +14,8 @@ pub mod stored_folder_zip;
 pub mod zip;
 
 use crate::page_url::{encode, encode_path};
-use crate::task_files::{self, TaskFileEntry};
+use crate::task_details::task_files;
+use crate::task_details::task_files::TaskFileEntry;
 use crate::{PageRequest, ROOT};
 use actix_web::http::header::{HeaderMap, HeaderName, HeaderValue};
 use bytes::Bytes;

@@ -1,14 +1,17 @@
 //! The storage page: containers, their blobs, and whether all copies exist.
 
 use super::results::{ResultFile, ResultLocation, preview, stored_folder_zip};
+use crate::file_storage::delete_files;
 use crate::format::{counted, error_text, sentence, state, timestamp, warning};
 use crate::layout::{FormAction, HtmlPage, button, form, unseen_heading};
 use crate::page_url::{PageUrl, encode, encode_path, link};
-use crate::{PageRequest, ROOT, delete_files};
-use lote_api::storage::{CoordinatorStorage, StorageStatus};
+use crate::{PageRequest, ROOT};
+use lote_api::file_storage::storage::{CoordinatorStorage, StorageStatus};
 use lote_coordinator::api::blob::reserved_containers;
-use lote_coordinator::api::native::chunk_status::{CoordinatorStores, storage_status};
-use lote_coordinator::api::native::provenance;
+use lote_coordinator::api::native::file_storage::chunk_status::{
+    CoordinatorStores, storage_status,
+};
+use lote_coordinator::api::native::file_storage::provenance;
 use lote_coordinator::auth::rights::Right;
 use lote_coordinator::chunks::container_rights;
 use lote_core::state::Refusal;

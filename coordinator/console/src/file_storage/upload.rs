@@ -7,7 +7,7 @@ use actix_web::{HttpResponse, web};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures::StreamExt;
-use lote_coordinator::api::native::applications;
+use lote_coordinator::api::native::file_storage::applications;
 use lote_coordinator::auth::rights::Right;
 use serde::Deserialize;
 use serde_json::json;

@@ -5,10 +5,10 @@
 //! Kept settings become part of a [`Submission`], so they pass the checks of `lote submit`.
 
 use super::copy::NotCopyable;
-use lote_api::submission::Submission;
-use lote_coordinator::api::native::submission::specs;
+use lote_api::job_control::submission::Submission;
+use lote_coordinator::api::native::job_control::submission::specs;
+use lote_core::state::jobs::retention::KEEP;
 use lote_core::state::people::SHARE_PROPERTY;
-use lote_core::state::retention::KEEP;
 use lote_types::model::{
     AFTER_VARIABLE, FILES_METADATA, FaultRules, IfCutOff, JobId, Span, TaskFailureAction,
     TaskResources, Terminal, WarnBefore,

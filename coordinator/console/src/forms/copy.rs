@@ -4,10 +4,12 @@
 use super::copied_settings::{CopiedSettings, CopyContext};
 use super::new_job::{JobFormData, TaskValues};
 use crate::PageRequest;
-use lote_api::submission::{Notification, Submission};
+use lote_api::job_control::submission::{Notification, Submission};
 use lote_coordinator::api::error::{Code, Error};
-use lote_coordinator::api::native::submission::input_and_store;
-use lote_coordinator::api::native::submission::specs::{ARRAY_INDEX_VARIABLE, ENTRY_VARIABLE};
+use lote_coordinator::api::native::job_control::submission::input_and_store;
+use lote_coordinator::api::native::job_control::submission::specs::{
+    ARRAY_INDEX_VARIABLE, ENTRY_VARIABLE,
+};
 use lote_coordinator::api::retries;
 use lote_coordinator::auth::rights::Right;
 use lote_core::state::{Cluster, JobRecord};
@@ -412,7 +414,7 @@ fn format_ranges(numbers: impl Iterator<Item = String>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lote_coordinator::api::native::submission::specs::SubmissionSpecs;
+    use lote_coordinator::api::native::job_control::submission::specs::SubmissionSpecs;
     use lote_coordinator::auth::rights::Principal;
     use lote_types::spec::process::ProcessSettings;
 
@@ -477,7 +479,9 @@ mod tests {
         assert!(numbered.command().ends_with(options), "{}", numbered.command());
 
         let listed = JobFormData {
-            packages: vec![lote_api::applications::parse_reference("tool:1.0").unwrap()],
+            packages: vec![
+                lote_api::file_storage::applications::parse_reference("tool:1.0").unwrap(),
+            ],
             inputs: vec!["tools".to_owned(), "scenes/{}".to_owned()],
             ..form("x {} -o {}.png", TaskValues::Lines(vec!["a b".to_owned(), "c".to_owned()]))
         };

@@ -3,13 +3,13 @@
 use super::new_job::{JobFormData, TaskValues};
 use super::{FormValues, TextField, copy_job, packages, stored_job};
 use crate::PageRequest;
+use crate::file_storage::results::{BLOBS_MAX, BlobListing, list_stored_blobs};
 use crate::page_url::{PageUrl, link};
-use crate::results::{BLOBS_MAX, BlobListing, list_stored_blobs};
-use lote_api::submission::{ResultUpload, Submission, warnings};
+use lote_api::job_control::submission::{ResultUpload, Submission, warnings};
 use lote_coordinator::api::blob::reserved_containers;
 use lote_coordinator::api::error::Error;
-use lote_coordinator::api::native::results_container;
-use lote_coordinator::api::native::submission::specs::ENTRY_VARIABLE;
+use lote_coordinator::api::native::file_storage::results_container;
+use lote_coordinator::api::native::job_control::submission::specs::ENTRY_VARIABLE;
 use lote_coordinator::auth::rights::Right;
 use lote_shared::file_selection::FileSelection;
 use lote_types::model::{JobId, Resources, TaskResources};

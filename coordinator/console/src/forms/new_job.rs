@@ -2,12 +2,12 @@
 //! no I/O.
 
 use super::copied_settings::CopiedSettings;
+use lote_api::job_control::submission::{ResultUpload, Submission, SubmissionTasks};
 use lote_api::stored_jobs::has_stored_paths;
 use lote_api::stored_jobs::local_facts::form_digest;
-use lote_api::submission::{ResultUpload, Submission, SubmissionTasks};
 use lote_coordinator::api::blob::reserved_containers::RESULTS;
 use lote_shared::file_selection::FileSelection;
-use lote_types::model::file::FILES_PREFIX;
+use lote_types::model::files::file::FILES_PREFIX;
 use lote_types::model::{EnvironmentSetting, PackageReference, TaskResources};
 use lote_types::parse::array_ranges::TaskNumbers;
 use lote_types::parse::duration::Seconds;

@@ -2,7 +2,7 @@
 
 use super::{FormValues, TextField};
 use crate::PageRequest;
-use lote_api::applications::parse_reference;
+use lote_api::file_storage::applications::parse_reference;
 use lote_types::model::PackageReference;
 use maud::Markup;
 

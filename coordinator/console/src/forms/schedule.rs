@@ -3,10 +3,10 @@
 use super::{FormValues, TextField, job};
 use crate::PageRequest;
 use crate::page_url::link;
-use lote_api::schedule::{ScheduleSubmission, ScheduleTimes};
-use lote_api::submission::Submission;
+use lote_api::job_control::schedule::{ScheduleSubmission, ScheduleTimes};
+use lote_api::job_control::submission::Submission;
 use lote_coordinator::api::error::Error;
-use lote_coordinator::api::native::submission::schedule;
+use lote_coordinator::api::native::job_control::submission::schedule;
 use lote_types::model::Timestamp;
 use lote_types::parse::duration::Seconds;
 use lote_types::parse::{shell, timestamp};

@@ -3,22 +3,23 @@
 
 use super::FormValues;
 use crate::PageRequest;
+use lote_api::job_control::submission::{Submission, SubmissionReceipt, warnings};
 use lote_api::stored_jobs::local_facts::is_inherited_variable;
 use lote_api::stored_jobs::plan::{PlanRequest, SubmissionPlan};
 use lote_api::stored_jobs::pruning::ObsoleteFile;
 use lote_api::stored_jobs::selection::StoredJobCluster;
 use lote_api::stored_jobs::submitting::{PlannedJob, SubmissionTarget};
 use lote_api::stored_jobs::{StampsPage, StampsRequest, checks};
-use lote_api::submission::{Submission, SubmissionReceipt, warnings};
-use lote_api::task_table::TaskRow;
+use lote_api::task_details::task_table::TaskRow;
 use lote_coordinator::api::batch::{BatchApi, BatchCaller};
 use lote_coordinator::api::error::{Code, Error};
-use lote_coordinator::api::native::submission::{self, plan, resume, stored};
-use lote_coordinator::api::native::task_table;
+use lote_coordinator::api::native::job_control::submission;
+use lote_coordinator::api::native::job_control::submission::{plan, resume, stored};
+use lote_coordinator::api::native::task_details::task_table;
 use lote_coordinator::api::retries;
 use lote_coordinator::chunks::storage::FileStorage;
 use lote_core::state::{Action, Precondition};
-use lote_types::model::result_stamp::Fingerprint;
+use lote_types::model::files::result_stamp::Fingerprint;
 use lote_types::model::{AFTER_VARIABLE, EnvironmentSetting, FILES_METADATA, JobId, TaskId};
 use lote_types::spec::stored_job::StoredFolder;
 use lote_types::spec::{JobSpec, TaskSpec};

@@ -3,9 +3,9 @@
 use crate::PageRequest;
 use crate::button_actions::{ActionOutcome, SubmittedForm};
 use crate::layout::{FormAction, form};
-use lote_api::change_resources::{NeedsChange, TaskNeeds};
+use lote_api::job_control::change_resources::{NeedsChange, TaskNeeds};
 use lote_coordinator::api::error::Error;
-use lote_coordinator::api::native::change_resources;
+use lote_coordinator::api::native::job_control::change_resources;
 use lote_coordinator::auth::rights::Right;
 use lote_core::state::JobRecord;
 use lote_types::parse::MemorySize;

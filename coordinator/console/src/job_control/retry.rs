@@ -2,7 +2,7 @@
 //! new snapshot, so tasks that ran as a user or in a snapshot need `lote job retry`.
 
 use crate::PageRequest;
-use lote_api::retry::{RetryRequest, RetryResponse, RetrySelection};
+use lote_api::job_control::retry::{RetryRequest, RetryResponse, RetrySelection};
 use lote_coordinator::api::error::Error;
 use lote_coordinator::api::retries;
 use lote_coordinator::auth::rights::Right;

@@ -1,11 +1,12 @@
 //! Schedule pages: when each schedule creates its next job, and which jobs it has created.
 
+use crate::PageRequest;
 use crate::button_actions::{ActionOutcome, SubmittedForm};
 use crate::format::{state, timestamp};
+use crate::job_status::specs::SpecRedaction;
+use crate::job_status::{job_labels, jobs};
 use crate::layout::{FormAction, HtmlPage, button};
 use crate::page_url::link;
-use crate::specs::SpecRedaction;
-use crate::{PageRequest, job_labels, jobs};
 use lote_coordinator::api::batch::access::AccessProperties;
 use lote_coordinator::api::batch::operations::Operation;
 use lote_coordinator::api::error::{Code, Error};

@@ -1,8 +1,9 @@
 //! Parses a form's task selection: ticked checkboxes and typed entries. `7` and `100-150` select
 //! tasks by number, and `first..last` by position in the grid.
 
+use crate::PageRequest;
 use crate::button_actions::SubmittedForm;
-use crate::{PageRequest, retried_tasks};
+use crate::task_details::retried_tasks;
 use futures::{StreamExt, TryStreamExt, stream};
 use lote_coordinator::api::batch::operations::Operation;
 use lote_coordinator::api::error::{Code, Error};

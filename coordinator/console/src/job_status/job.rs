@@ -5,21 +5,23 @@ use super::job_overview::{self, OnlyTask};
 use super::jobs::{blocked_reason, estimate_time_left, is_over, job_wording, render_status};
 use super::wait_reasons::PageForecast;
 use super::{job_labels, pipeline_graph};
+use crate::PageRequest;
+use crate::file_storage::results;
 use crate::format::{self, DisplayState, count, timestamp};
 use crate::forms::copy_job;
-use crate::job_tasks::TaskFilter;
+use crate::job_control::job_resources;
+use crate::job_control::retry;
+use crate::job_control::retry::Retryable;
+use crate::job_status::{job_charts, job_failures, job_tabs, stored_job_warnings};
 use crate::layout::{FormAction, HtmlPage, button, form, main_button};
 use crate::page_url::{PageUrl, encode, link};
-use crate::retry::{self, Retryable};
-use crate::{
-    PageRequest, job_charts, job_failures, job_resources, job_tabs, job_tasks, results,
-    stored_job_warnings,
-};
-use lote_api::resource_usage::SEES_NO_GPU_NOTE;
-use lote_coordinator::api::native::gpu_notes::has_task_without_gpu;
-use lote_coordinator::api::native::inspect::results_report;
-use lote_coordinator::api::native::job_names;
-use lote_coordinator::api::native::job_overview::display_name;
+use crate::task_details::job_tasks;
+use crate::task_details::job_tasks::TaskFilter;
+use lote_api::task_details::resource_usage::SEES_NO_GPU_NOTE;
+use lote_coordinator::api::native::job_status::gpu_notes::has_task_without_gpu;
+use lote_coordinator::api::native::job_status::inspect::results_report;
+use lote_coordinator::api::native::job_status::job_names;
+use lote_coordinator::api::native::job_status::job_overview::display_name;
 use lote_coordinator::auth::rights::Right;
 use lote_core::state::{Cluster, JobRecord};
 use lote_types::model::{JobId, JobKey, JobState};

@@ -4,12 +4,13 @@
 use super::job_charts::group_letter;
 use super::jobs::job_wording;
 use super::specs::SpecRedaction;
+use crate::PageRequest;
 use crate::format::{count, counted, machine};
-use crate::job_tasks::{TaskFilter, parse_filter};
+use crate::job_control::retry::Retryable;
 use crate::layout::{FormAction, button, unseen_heading};
 use crate::page_url::PageUrl;
-use crate::retry::Retryable;
-use crate::{PageRequest, task_inputs};
+use crate::task_details::job_tasks::{TaskFilter, parse_filter};
+use crate::task_details::task_inputs;
 use lote_core::state::{Cluster, FailureGroup, TaskRecord};
 use lote_types::model::{JobKey, TaskKey};
 use maud::{Markup, html};

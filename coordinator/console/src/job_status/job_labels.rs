@@ -1,7 +1,7 @@
 //! The labels by which the console calls jobs, such as `@3 align`, for pages that know only an id.
 
 use crate::PageRequest;
-use lote_coordinator::api::native::job_names;
+use lote_coordinator::api::native::job_status::job_names;
 use lote_types::model::{JobId, JobLabel};
 
 fn find(request: &PageRequest, id: &str) -> Option<JobLabel> {

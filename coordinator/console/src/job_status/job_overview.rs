@@ -1,12 +1,14 @@
 //! A job's command, resources and times, and the view of a job that has one task.
 
 use super::specs::SpecRedaction;
+use crate::PageRequest;
 use crate::page_url::link;
-use crate::task_attempts::TaskAttempts;
-use crate::{PageRequest, task, task_charts, task_files};
-use lote_api::job_overview::JobOverview;
+use crate::task_details::task_attempts::TaskAttempts;
+use crate::task_details::{task, task_charts, task_files};
+use lote_api::job_status::job_overview::JobOverview;
 use lote_api::stored_jobs::BASH_PREFIX;
-use lote_coordinator::api::native::{job_overview, resource_usage};
+use lote_coordinator::api::native::job_status::job_overview;
+use lote_coordinator::api::native::task_details::resource_usage;
 use lote_core::state::Cluster;
 use lote_types::model::{JobKey, TaskKey, TaskState};
 use maud::{Markup, html};

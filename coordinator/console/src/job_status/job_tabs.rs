@@ -1,13 +1,14 @@
 //! The Events and Settings tabs of a job.
 
 use super::specs::{self, SpecRedaction};
+use crate::PageRequest;
 use crate::format::{state, timestamp};
 use crate::forms::copy_job;
 use crate::page_url::link;
-use crate::{PageRequest, task_inputs};
+use crate::task_details::task_inputs;
 use lote_api::wording;
 use lote_coordinator::api::batch::operations::Operation;
-use lote_coordinator::api::native::events::TaskEventBuffer;
+use lote_coordinator::api::native::job_status::events::TaskEventBuffer;
 use lote_core::state::{TaskEventKind, TaskLifecycleEvent};
 use lote_types::model::JobId;
 use maud::{Markup, html};

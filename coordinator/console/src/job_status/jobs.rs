@@ -2,15 +2,18 @@
 //! its retries, in the place of its current run.
 
 use super::wait_reasons::PageForecast;
+use crate::PageRequest;
+use crate::cluster::alerts;
 use crate::format::{self, DisplayState, JobWording, count, timestamp};
+use crate::job_status::{job_charts, job_overview};
 use crate::layout::HtmlPage;
 use crate::page_url::{PageUrl, link};
-use crate::{PageRequest, alerts, job_charts, job_overview};
-use lote_api::job_overview::JobOverview;
-use lote_api::jobs::estimate_left_ms;
+use lote_api::job_status::job_overview::JobOverview;
+use lote_api::job_status::jobs::estimate_left_ms;
 use lote_coordinator::api::batch::BatchCaller;
-use lote_coordinator::api::native::job_names;
-use lote_coordinator::api::native::jobs::{self, JobCursor, JobListOrder, JobStatus, find};
+use lote_coordinator::api::native::job_status::job_names;
+use lote_coordinator::api::native::job_status::jobs;
+use lote_coordinator::api::native::job_status::jobs::{JobCursor, JobListOrder, JobStatus, find};
 use lote_core::state::{Cluster, JobRecord};
 use lote_types::format::duration;
 use lote_types::model::{AFTER_VARIABLE, JobKey, JobState, Timestamp};

@@ -5,7 +5,8 @@ use super::graph_layout::{Cell, assign_cells};
 use crate::PageRequest;
 use crate::format::{count, counted, error_text, state, warning};
 use crate::page_url::link;
-use lote_coordinator::pipeline::{self, Pipeline, PipelineStage};
+use lote_coordinator::stored_jobs::pipeline;
+use lote_coordinator::stored_jobs::pipeline::{Pipeline, PipelineStage};
 use lote_types::model::JobKey;
 use maud::{Markup, html};
 
@@ -322,7 +323,7 @@ fn render_table(in_order: &[&StageBox<'_>], stages: &[PipelineStage]) -> Markup 
 mod tests {
     use super::*;
     use lote_api::stored_jobs::problems::{Problem, ProblemKind};
-    use lote_coordinator::pipeline::StageTasks;
+    use lote_coordinator::stored_jobs::pipeline::StageTasks;
 
     fn current(earlier: &[usize]) -> PipelineStage {
         let mut stage = PipelineStage::default();

@@ -1,12 +1,14 @@
 //! The search page: finds jobs by name or command, and tasks, pools and nodes by name.
 
+use crate::PageRequest;
+use crate::capacity::nodes::for_each_node;
+use crate::job_status::{job_labels, job_overview};
 use crate::layout::HtmlPage;
-use crate::nodes::for_each_node;
 use crate::page_url::{PageUrl, link};
-use crate::{PageRequest, job_labels, job_overview, task_inputs};
+use crate::task_details::task_inputs;
 use lote_api::wording;
 use lote_coordinator::api::error::Error;
-use lote_coordinator::api::native::job_search;
+use lote_coordinator::api::native::job_status::job_search;
 use lote_core::state::{Cluster, JobRecord};
 use lote_types::model::{JobId, JobKey, PoolKey, TaskId};
 use maud::html;

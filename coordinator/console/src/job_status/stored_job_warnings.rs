@@ -2,8 +2,8 @@
 
 use crate::PageRequest;
 use crate::format::{error_text, sentence, warning};
-use lote_api::job_files::JobFiles;
-use lote_coordinator::api::native::job_files;
+use lote_api::file_storage::job_files::JobFiles;
+use lote_coordinator::api::native::file_storage::job_files;
 use lote_types::model::JobKey;
 use maud::{Markup, html};
 

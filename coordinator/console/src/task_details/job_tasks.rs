@@ -2,11 +2,13 @@
 
 use super::shown_tasks::ShownTasks;
 use super::sweep_columns::{self, SortKey, TaskInput};
+use crate::PageRequest;
 use crate::format::{self, DisplayState, count, optional_timestamp, state};
-use crate::jobs::{is_over, job_wording, pagination_links};
+use crate::job_control::retry::Retryable;
+use crate::job_status::job_failures;
+use crate::job_status::jobs::{is_over, job_wording, pagination_links};
 use crate::page_url::{PageUrl, link};
-use crate::retry::Retryable;
-use crate::{PageRequest, job_failures, last_lines, retried_tasks, task_files, task_inputs};
+use crate::task_details::{last_lines, retried_tasks, task_files, task_inputs};
 use lote_coordinator::api::batch::lookup::{ListSlice, collect_slice};
 use lote_coordinator::clock::monotonic;
 use lote_coordinator::engine::ReadBudget;

@@ -5,7 +5,7 @@
 
 use super::sweep_columns::SortKey;
 use crate::PageRequest;
-use crate::specs::SpecRedaction;
+use crate::job_status::specs::SpecRedaction;
 use actix_web::http::header::{HeaderMap, HeaderName, HeaderValue};
 use actix_web::rt;
 use futures::{StreamExt, TryStreamExt, stream};

@@ -3,7 +3,7 @@
 
 use super::retried_tasks;
 use crate::PageRequest;
-use lote_coordinator::api::native::job_files;
+use lote_coordinator::api::native::file_storage::job_files;
 use lote_core::state::{Cluster, JobRecord, TaskRecord};
 use lote_types::model::{JobKey, TaskId};
 use parking_lot::Mutex;

@@ -1,11 +1,13 @@
 //! Lists stuck tasks: running tasks that have written no output for a long time. For the
 //! longest-running tasks, the page asks the hosts when the logs last grew.
 
+use crate::PageRequest;
 use crate::format::{self, count};
+use crate::job_control::retry::Retryable;
+use crate::job_status::job_labels;
 use crate::layout::{FormAction, HtmlPage, button, unseen_heading};
 use crate::page_url::{PageUrl, link};
-use crate::retry::Retryable;
-use crate::{PageRequest, job_labels, task_inputs};
+use crate::task_details::task_inputs;
 use futures::future::join_all;
 use lote_types::format::duration;
 use lote_types::model::{JobKey, NodeKey, TaskKey, Timestamp, task_directory};

@@ -2,15 +2,16 @@
 
 use super::task_files::{self, FileContentQuery};
 use crate::format;
+use crate::job_status::specs::SpecRedaction;
 use crate::layout::unseen_heading;
 use crate::page_url::{PageUrl, encode};
-use crate::specs::SpecRedaction;
 use crate::{PageRequest, ROOT};
 use actix_web::{HttpResponse, web};
-use lote_api::task_history::TaskAttempt;
+use lote_api::task_details::task_history::TaskAttempt;
 use lote_api::wording;
 use lote_coordinator::api::error::Code;
-use lote_coordinator::api::native::task_history::{self, LocatedAttempt};
+use lote_coordinator::api::native::task_details::task_history;
+use lote_coordinator::api::native::task_details::task_history::LocatedAttempt;
 use lote_coordinator::node_files::HostFiles;
 use lote_types::format::duration;
 use lote_types::model::{Timestamp, TransferTimes};

@@ -1,8 +1,8 @@
 //! Charts of an attempt's CPU, memory and GPU usage over time, against what it has reserved.
 
 use crate::PageRequest;
-use lote_api::task_history::{UsageFigures, UsageQuantity, UsageSummary};
-use lote_coordinator::api::native::task_history::LocatedAttempt;
+use lote_api::task_details::task_history::{UsageFigures, UsageQuantity, UsageSummary};
+use lote_coordinator::api::native::task_details::task_history::LocatedAttempt;
 use lote_coordinator::node_files::HostFiles;
 use lote_types::model::{UsageLevel, UsagePoint, UsageSeries};
 use maud::{Markup, html};

@@ -1,8 +1,8 @@
 //! Serves files of tasks and nodes, as log text or as a download. The browser never interprets a
 //! task's output as a page.
 
+use crate::file_storage::results::{ResultLocation, preview};
 use crate::page_url::{self, encode};
-use crate::results::{ResultLocation, preview};
 use crate::{PageRequest, ROOT, format, with_security_headers};
 use actix_web::body::SizedStream;
 use actix_web::http::StatusCode;

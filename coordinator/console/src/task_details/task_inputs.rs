@@ -5,8 +5,9 @@
 //! not call them inside `Engine::read`.
 
 use super::sweep_columns::TaskInput;
-use crate::specs::SpecRedaction;
-use crate::{PageRequest, retried_tasks, with_security_headers};
+use crate::job_status::specs::SpecRedaction;
+use crate::task_details::retried_tasks;
+use crate::{PageRequest, with_security_headers};
 use actix_web::{HttpResponse, web};
 use lote_types::model::{JobId, TaskId, TaskKey};
 use parking_lot::Mutex;

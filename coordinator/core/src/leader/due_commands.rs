@@ -2,7 +2,7 @@
 //! next steps of long operations.
 
 use crate::state::command::Precondition;
-use crate::state::keys::CLUSTER;
+use crate::state::persistence::keys::CLUSTER;
 use crate::state::{Action, Cluster, ClusterVersion, Deadline};
 use lote_types::model::{AccountId, JobKey, Timestamp};
 

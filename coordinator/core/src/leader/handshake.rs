@@ -13,15 +13,11 @@
 //! between the comparison and the opening of the session.
 
 use super::reconcile::{Reconciliation, next_take_back_command, resume_commands};
-use crate::state::{
-    Action, Cluster, ClusterVersion, CommandOutcome, Refusal, RefusalCode, Reply, keys,
-};
+use crate::state::persistence::keys;
+use crate::state::{Action, Cluster, ClusterVersion, CommandOutcome, Refusal, RefusalCode, Reply};
 use lote_types::model::{AccountId, BootId, HostKey, Timestamp};
 use lote_types::protocol::host::Hello;
 use std::collections::VecDeque;
-
-#[doc(hidden)]
-pub use crate::released_paths::leader_handshake::*;
 
 /// The next action for the caller of [`Handshake::next`].
 #[derive(Debug, PartialEq)]

@@ -1,7 +1,8 @@
 //! Translates messages from hosts into commands or replies.
 
 use crate::state::members::worker_history::REPORTED_NAME_MAX;
-use crate::state::{Action, Cluster, ClusterVersion, keys};
+use crate::state::persistence::keys;
+use crate::state::{Action, Cluster, ClusterVersion};
 use lote_types::format::printable;
 use lote_types::model::{
     AccountId, AttemptRef, BootReport, HookReport, HostHealth, HostKey, HostSurvey, MachineLoad,
@@ -11,9 +12,6 @@ use lote_types::protocol::host::{HostMessage, LeaderMessage};
 use lote_types::spec::process::PROCESS_PROTOCOL;
 use lote_types::spec::slurm::steps;
 use lote_types::versions::host::AttemptDetailList;
-
-#[doc(hidden)]
-pub use crate::released_paths::leader_reports::*;
 
 /// Maximum number of attempts in one command. A command touches at most 1 000 records, and a report
 /// touches a few per attempt.

@@ -14,7 +14,8 @@
 
 use super::host_messages::ATTEMPTS_PER_COMMAND;
 use crate::state::command::CursorKey;
-use crate::state::{Action, AwaitedEnd, Cluster, JobRecord, TaskRecord, keys};
+use crate::state::persistence::keys;
+use crate::state::{Action, AwaitedEnd, Cluster, JobRecord, TaskRecord};
 use lote_types::model::{AccountId, AttemptOutcome, AttemptRef, HostKey, NodeKey, Timestamp};
 use lote_types::protocol::host::{AttemptEnd, AttemptReport, Hello, KillReason, LeaderMessage};
 use std::collections::BTreeSet;

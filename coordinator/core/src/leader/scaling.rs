@@ -2,17 +2,14 @@
 //! results become.
 //!
 //! The only local state is the time of the last sample, and which empty pools were tried since. The
-//! replicated state ([`crate::state::autoscale`]) determines which formulas are due and what their
+//! replicated state ([`crate::state::pools::autoscale`]) determines which formulas are due and what their
 //! inputs are, so a new leader continues where the previous one stopped.
 
 use crate::autoscale::{Formula, FormulaInputs, FormulaOutcome, SAMPLE_INTERVAL_MS, Targets};
-use crate::state::autoscale::{POOLS_SAMPLED_MAX, PoolSampleHistory, ScalingRun, TaskSums};
+use crate::state::pools::autoscale::{POOLS_SAMPLED_MAX, PoolSampleHistory, ScalingRun, TaskSums};
 use crate::state::{Action, Cluster};
 use lote_types::model::{PoolKey, Timestamp};
 use std::collections::BTreeSet;
-
-#[doc(hidden)]
-pub use crate::released_paths::leader_scaling::*;
 
 /// Interval between checks for due autoscaling work. Polling delays a formula's evaluation by at
 /// most this time.

@@ -10,10 +10,10 @@ pub mod machine_pools;
 mod node_preemption;
 mod personal_machine;
 
-use super::size_catalogue::{Catalogue, FALLBACK_NAME, NodeSize};
 use crate::state::{Action, Cluster, HostRecord, HostState, NodeRecord, PoolRecord};
 use core_quota::{QUOTA_REACHED, QuotaRoom};
 use lote_types::model::azure_names::AZURE_NAMES_PROTOCOL;
+use lote_types::model::pools::size_catalogue::{Catalogue, FALLBACK_NAME, NodeSize};
 use lote_types::model::{
     AllocationState, DeallocationOption, HostKey, Mib, NodeKey, NodeState, PoolKey, PoolState,
     ResizeError, Resources, Timestamp,

@@ -10,11 +10,11 @@ mod waits_within_limits;
 use self::machine_loads::MachineLoads;
 use self::waits_within_limits::tasks_waiting_within_limits;
 use super::{DispatchDecision, Dispatcher};
+use crate::state::attempts::preemption::RUN_BEFORE_PREEMPTION_MS;
 use crate::state::cluster_version::NEWEST;
 use crate::state::command::{AdmissionRequest, FirstTasks, JobWithTasks, TaskAdd};
 use crate::state::people::OWNER_PROPERTY;
-use crate::state::per_machine_pools::{SLOTS_MAX, WHOLE_MACHINE};
-use crate::state::preemption::RUN_BEFORE_PREEMPTION_MS;
+use crate::state::pools::per_machine_pools::{SLOTS_MAX, WHOLE_MACHINE};
 use crate::state::{
     Action, Cluster, Command, CommandOutcome, INSTANCES_MAX, IdempotencyKey, LogStamp, Refusal,
     ReplacementMode, StateEvent, WriteBatch,
@@ -28,9 +28,6 @@ use lote_types::model::{
 use lote_types::protocol::host::{AttemptEnd, AttemptReport, KillReason, NodePhase};
 use lote_types::spec::{JobSpec, MultiInstance, PoolRulesPatch, PoolSpec, TaskSpec};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-
-#[doc(hidden)]
-pub use crate::released_paths::scheduling_replay::*;
 
 const ACCOUNT: AccountId = AccountId(1);
 /// The start time of a replay. The value is arbitrary, but must not be the default, which means

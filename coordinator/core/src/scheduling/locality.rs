@@ -12,9 +12,6 @@ use lote_types::model::{JobKey, NodeKey, PoolKey, TaskKey, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-#[doc(hidden)]
-pub use crate::released_paths::scheduling_locality::*;
-
 /// Maximum number of upcoming tasks whose inputs are looked up in advance.
 const UPCOMING_MAX: usize = 512;
 /// Maximum number of one user's jobs among which the upcoming tasks are shared equally.

@@ -6,7 +6,7 @@
 //! at all.
 
 use super::resources_and_slots::Footprint;
-use crate::state::preemption::Victim;
+use crate::state::attempts::preemption::Victim;
 use lote_types::model::{AttemptRef, Timestamp};
 use std::cmp::Reverse;
 

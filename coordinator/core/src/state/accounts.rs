@@ -9,14 +9,14 @@ pub mod audit;
 pub mod certificates;
 mod core_quota;
 
-use super::apply_context::ApplyContext;
+use super::applying::apply_context::ApplyContext;
+use super::applying::stored_message::StoredMessage;
 use super::cluster::{Cluster, StateEvent};
 use super::command::KeyChange;
 use super::index::IndexedAccount;
-use super::keys;
+use super::persistence::keys;
 use super::records::AccountRecord;
 use super::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
-use super::stored_message::StoredMessage;
 use lote_types::model::AccountId;
 
 pub const KEYS_MAX: usize = 2;
@@ -62,7 +62,7 @@ impl Cluster {
             _ if self.blobs.list_containers(id, "", "", 1).items.is_empty()
                 && self
                     .blobs
-                    .containers_with(id, super::results::CONTAINER_PREFIX)
+                    .containers_with(id, super::jobs::results::CONTAINER_PREFIX)
                     .next()
                     .is_some() =>
             {

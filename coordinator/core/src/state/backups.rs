@@ -4,10 +4,10 @@
 //! Only a scheduled backup can be late. A cluster that has no backups, or only those made by hand,
 //! is healthy.
 
-use super::apply_context::ApplyContext;
+use super::applying::apply_context::ApplyContext;
 use super::cluster::Cluster;
-use super::keys;
 use super::members::refuse;
+use super::persistence::keys;
 use super::records::MemberRecord;
 use super::reply::{CommandOutcome, MembershipCode, Reply};
 use lote_types::model::Timestamp;

@@ -42,7 +42,7 @@ pub use records::{
 pub use referenced_content::{ManifestCursor, ReferencedContent};
 
 use super::cluster_version::ClusterVersion;
-use super::keys::StoreTable;
+use super::persistence::keys::StoreTable;
 use super::reply::{RefusalCode, Reply};
 use super::{LogStamp, Precondition, WriteBatch};
 use leases::LeaseChange;
@@ -52,10 +52,7 @@ use records::{BlobRow, BlockRow, BlockSetRow, ContainerRow, ExtrasRow};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-pub use lote_types::model::file::COPIES_MAX;
-
-#[doc(hidden)]
-pub use crate::released_paths::state_blobs::*;
+pub use lote_types::model::files::file::COPIES_MAX;
 
 /// Maximum number of rows that one sweep removes.
 pub const SWEEP_MAX: usize = 900;

@@ -10,10 +10,10 @@
 //! version 14, the cluster's time follows such a step by the same offset, and deletions ignore the
 //! step until an operator confirms it.
 
-use super::apply_context::ApplyContext;
+use super::applying::apply_context::ApplyContext;
 use super::cluster::{Cluster, StateEvent};
 use super::cluster_version::ClusterVersion;
-use super::keys;
+use super::persistence::keys;
 use super::reply::{CommandOutcome, Reply};
 use lote_types::model::Timestamp;
 use serde::{Deserialize, Serialize};

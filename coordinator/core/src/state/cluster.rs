@@ -8,7 +8,9 @@
 //! whichever action triggers it.
 
 use super::accounts::audit::AuditIndex;
-use super::apply_context::ApplyContext;
+use super::applying::apply_context::ApplyContext;
+use super::applying::idempotency::ReplyCache;
+use super::applying::long_operations::CursorRecord;
 use super::attempts::containers::ContainerRecord;
 use super::attempts::gang_ends::GangEnd;
 use super::attempts::gangs::Gang;
@@ -18,9 +20,8 @@ use super::attempts::restarts::RestartRecord;
 use super::backups::BackupSchedules;
 use super::blobs::BlobCatalog;
 use super::cluster_version::{Unsupported, UpgradeState};
+use super::collections::dense_map::DenseMap;
 use super::command::{Action, CursorKey};
-use super::dense_map::DenseMap;
-use super::idempotency::ReplyCache;
 use super::index::{
     Deadline, IndexedAccount, IndexedHost, IndexedJob, IndexedNode, IndexedPool, IndexedSchedule,
     TaskIndexEntry, VisibleTaskState,
@@ -29,7 +30,6 @@ use super::jobs::element_numbers::ElementNumbers;
 use super::jobs::failures::FailureIndex;
 use super::jobs::job_dependencies::Followers;
 use super::jobs::unfit_hosts::UnfitHosts;
-use super::long_operations::CursorRecord;
 use super::members::Membership;
 use super::members::hook_faults::HookFaults;
 use super::members::lease_length::LeaseSetting;
@@ -39,6 +39,8 @@ use super::people::Person;
 use super::people::known_people::PersonRecord;
 use super::people::recent_usage::FairShareRules;
 use super::people::usage_ledger::TaskRunTimes;
+use super::persistence::keys;
+use super::persistence::write_batch::WriteBatch;
 use super::pools::ResizeRequest;
 use super::pools::resources::ResourceAccounting;
 use super::records::{AwaitedEnd, ChoreRecord, HostRecord, SubtaskRecord, TaskPlace, TaskRecord};
@@ -47,8 +49,7 @@ use super::reply::{RecordVersion, Refusal, RefusalCode};
 use super::tasks::RequestedConstraints;
 use super::tasks::task_events::TaskLifecycleEvent;
 use super::tasks::task_records::TaskRecords;
-use super::write_batch::WriteBatch;
-use super::{Command, Reply, keys};
+use super::{Command, Reply};
 use lote_types::model::{
     AccountId, Attempt, AttemptRef, HostKey, IdleQuestion, JobKey, NodeKey, PoolId, PoolKey,
     ScheduleKey, TaskKey, Timestamp,
@@ -275,7 +276,7 @@ impl Cluster {
     }
 
     /// Applies one committed command. Never panics, and never touches more than
-    /// [`RECORDS_MAX`](super::apply_context::RECORDS_MAX) records. A command must not refer to
+    /// [`RECORDS_MAX`](super::applying::apply_context::RECORDS_MAX) records. A command must not refer to
     /// another account's records: names are looked up inside the command's account, and keys come
     /// only from the coordinator's own code.
     pub fn apply(&mut self, stamp: LogStamp, command: &Command, batch: &mut WriteBatch) -> Reply {

@@ -15,14 +15,15 @@
 mod specs;
 
 use self::specs::JobUse;
-use super::access_tokens::{AccessChange, Rights};
-use super::apply_context::{ApplyContext, ROW_VERSION};
-use super::audit::AuditActor;
+use super::accounts::access_tokens::{AccessChange, Rights};
+use super::accounts::audit::AuditActor;
+use super::applying::apply_context::{ApplyContext, ROW_VERSION};
+use super::applying::stored_message::StoredMessage;
 use super::cluster::Cluster;
 use super::command::{Action, NodeChange, PackageChange, ScheduleOperation};
+use super::persistence::keys;
 use super::reply::{CommandOutcome, MembershipCode as Code, Refusal, RefusalCode, Reply};
-use super::stored_message::StoredMessage;
-use super::{keys, versions};
+use super::versions;
 use lote_types::build_name;
 use lote_types::model::Timestamp;
 use lote_types::protocol::build_report::BuildReport;

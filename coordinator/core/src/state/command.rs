@@ -42,9 +42,6 @@ use lote_types::spec::{
 use lote_types::versions::job::ResourceRequest;
 use serde::{Deserialize, Serialize};
 
-#[doc(hidden)]
-pub use crate::released_paths::state_command::*;
-
 /// Maximum size of an encoded command, in bytes.
 pub const SIZE_MAX: u64 = 256 * 1024;
 

@@ -38,8 +38,8 @@ use super::records::{
 use super::tasks::arrays::Arrays;
 use super::tasks::task_set::TaskBitSet;
 use super::versions::rows::{JobRows, PoolRows};
-use lote_types::model::node_system::NodeSystem;
-use lote_types::model::result_stamp::Digest;
+use lote_types::model::files::result_stamp::Digest;
+use lote_types::model::pools::node_system::NodeSystem;
 use lote_types::model::{
     ApplicationId, DeallocationOption, HostHealth, HostKey, HostSurvey, JobId, JobKey, JobState,
     MachineLoad, NodeKey, NodeState, PoolId, PoolKey, ScheduleId, ScheduleKey, TaskKey, Timestamp,

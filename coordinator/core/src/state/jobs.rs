@@ -30,19 +30,20 @@ pub(super) mod task_start_conditions;
 pub(super) mod timetable;
 pub(super) mod unfit_hosts;
 
-use super::apply_context::ApplyContext;
+use super::applying::apply_context::ApplyContext;
+use super::applying::long_operations::{CursorOperation, CursorRecord};
+use super::applying::stored_message::StoredMessage;
 use super::cluster::{Cluster, LoadError, StateEvent};
 use super::cluster_version::ClusterVersion;
 use super::command::{CursorKey, Precondition};
 use super::index::{Deadline, IndexedJob};
-use super::long_operations::{CursorOperation, CursorRecord};
+use super::people;
 use super::people::quotas::QueuedCounts;
+use super::persistence::keys;
+use super::persistence::spec_rows::JobRowChange;
 use super::records::JobRecord;
 use super::reply::{CommandOutcome, RecordVersion, Refusal, RefusalCode, Reply};
-use super::spec_rows::JobRowChange;
-use super::stored_message::StoredMessage;
 use super::tasks::directory_cleanup;
-use super::{keys, people};
 use hosts_and_begin::JobHostsAndStart;
 use lote_types::model::{
     AccountId, AllTasksAction, DisableTasks, ExitJobAction, JobId, JobKey, JobState, ScheduleId,

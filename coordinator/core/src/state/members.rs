@@ -18,23 +18,20 @@ pub mod worker_history;
 pub(super) mod worker_removal;
 
 use self::worker_removal::Draining;
-use super::apply_context::{ApplyContext, ROW_VERSION};
+use super::applying::apply_context::{ApplyContext, ROW_VERSION};
+use super::applying::long_operations::AttemptEndCause;
+use super::applying::stored_message::StoredMessage;
 use super::cluster::{Cluster, StateEvent};
 use super::command::{AdmissionRequest, TokenClaim};
-use super::keys;
-use super::long_operations::AttemptEndCause;
+use super::persistence::keys;
+use super::persistence::spec_rows::PoolRowChange;
 use super::records::{ClusterSettings, HostState, MemberRecord, TokenRecord};
 use super::reply::{CommandOutcome, MembershipCode as Code, Refusal, RefusalCode, Reply};
-use super::spec_rows::PoolRowChange;
-use super::stored_message::StoredMessage;
 use lote_types::model::{
     AllocationState, HostKey, MemberName, MemberRole, PoolState, Timestamp, TokenId,
 };
 use lote_types::protocol::codec;
 use std::collections::{BTreeMap, BTreeSet};
-
-#[doc(hidden)]
-pub use crate::released_paths::state_members::*;
 
 /// Maximum number of members, coordinators and workers together.
 pub const MEMBERS_MAX: usize = 10_000;

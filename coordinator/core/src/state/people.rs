@@ -19,20 +19,17 @@ pub mod user_limits;
 
 use self::overdue::TaskSizes;
 use self::recent_usage::{DecayingUsage, RecentUsage};
-use super::apply_context::ApplyContext;
+use super::applying::apply_context::ApplyContext;
 use super::cluster::Cluster;
 use super::cluster_version::ClusterVersion;
 use super::index::{IndexedJob, IndexedNode, NodeRequirements, OccupancyPhase, TaskIndexEntry};
-use super::keys;
+use super::persistence::keys;
 use lote_types::model::{AccountId, JobKey, NodeKey, Owner, Resources, TaskKey};
 use lote_types::spec::JobSpec;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-
-#[doc(hidden)]
-pub use crate::released_paths::state_people::*;
 
 /// Name of the job property (in `ExtraProperties`) that holds the owner's user name.
 pub const OWNER_PROPERTY: &str = JobSpec::OWNER;

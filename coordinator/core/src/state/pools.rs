@@ -16,16 +16,16 @@ mod rules;
 mod start_packages;
 
 use self::autoscale::AutoscaleState;
-use super::apply_context::ApplyContext;
+use super::applying::apply_context::ApplyContext;
+use super::applying::long_operations::CursorOperation;
+use super::applying::stored_message::StoredMessage;
 use super::cluster::{Cluster, LoadError, StateEvent};
 use super::cluster_version::ClusterVersion;
 use super::command::Precondition;
 use super::index::IndexedPool;
-use super::long_operations::CursorOperation;
+use super::persistence::spec_rows::PoolRowChange;
 use super::records::PoolRecord;
 use super::reply::{CommandOutcome, RecordVersion, Refusal, RefusalCode, Reply};
-use super::spec_rows::PoolRowChange;
-use super::stored_message::StoredMessage;
 use crate::autoscale::Targets;
 use lote_types::model::{
     AccountId, AllocationState, DeallocationOption, ExtraProperties, IfCutOff, NodeKey, PoolId,
@@ -36,7 +36,7 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-pub use lote_types::model::pool::POOLS_MAX;
+pub use lote_types::model::pools::pool::POOLS_MAX;
 
 /// Decides [`PoolSpec::identity_opens_containers`] for a pool that is created, or that gains or
 /// loses its identity.

@@ -14,9 +14,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-#[doc(hidden)]
-pub use crate::released_paths::state_queue::*;
-
 /// A job's sort key: highest priority first, then fewest slots in use, then served longest ago.
 type UseOrderKey = (Reverse<i16>, u64, u64, JobKey);
 

@@ -23,6 +23,3 @@ pub use prepare_release::{ChoreKind, ChorePlace, ChoreRecord};
 pub use schedule::ScheduleRecord;
 pub use subtask::{GangRecord, SubtaskPlace, SubtaskRecord};
 pub use task::{AwaitedEnd, TaskPlace, TaskRecord};
-
-#[doc(hidden)]
-pub use crate::released_paths::state_records::*;

@@ -21,10 +21,10 @@ pub use self::obstacles::RemoteObstacle;
 pub use self::placement::WorkerEnd;
 pub use super::members::temporary_hosts::TemporaryHost;
 
-use super::apply_context::ApplyContext;
+use super::applying::apply_context::ApplyContext;
 use super::cluster::Cluster;
-use super::keys;
 use super::members::refuse;
+use super::persistence::keys;
 use super::records::{HostRecord, HostState, TokenRecord};
 use super::reply::{CommandOutcome, MembershipCode, Refusal, RefusalCode, Reply};
 use lote_types::model::{

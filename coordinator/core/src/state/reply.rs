@@ -4,9 +4,6 @@ use super::blobs::leases::LeaseCode;
 use lote_types::model::{AttemptRef, HostKey, NodeKey, TaskId, Timestamp};
 use serde::{Deserialize, Serialize};
 
-#[doc(hidden)]
-pub use crate::released_paths::state_reply::*;
-
 /// The answer to one command. A refusal changed nothing.
 pub type Reply = Result<CommandOutcome, Refusal>;
 

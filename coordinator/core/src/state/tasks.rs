@@ -11,18 +11,18 @@ pub mod task_set;
 pub(super) mod wait_reason;
 
 use self::arrays::StoredTaskRows;
-use super::apply_context::ApplyContext;
+use super::applying::apply_context::ApplyContext;
+use super::applying::stored_message::StoredMessage;
 use super::attempts::exit_conditions::FinalEnd;
 use super::cluster::{Cluster, StateEvent};
 use super::cluster_version::ClusterVersion;
 use super::command::{Precondition, TaskAdd};
 use super::index::IndexedJob;
 use super::jobs::run_times::TaskTimes;
-use super::keys;
 use super::people::usage_ledger::TaskRunTimes;
+use super::persistence::keys;
 use super::records::{AwaitedEnd, GangRecord, JobRecord, TaskPlace, TaskRecord};
 use super::reply::{CommandOutcome, RecordVersion, Refusal, RefusalCode, Reply};
-use super::stored_message::StoredMessage;
 use lote_types::model::{
     ExitOptions, JobId, JobKey, JobState, NodeKey, RestartCause, Span, TaskConstraints,
     TaskDependencyRules, TaskFailureAction, TaskId, TaskKey, TaskResult,

@@ -4,10 +4,10 @@
 //! recognise those URLs as the cluster's own, or workers would take the files to another host.
 //! Authentication never reads these rows.
 
-use super::apply_context::ApplyContext;
+use super::applying::apply_context::ApplyContext;
 use super::cluster::Cluster;
 use super::cluster_version::ClusterVersion;
-use super::keys;
+use super::persistence::keys;
 use super::records::MemberRecord;
 use lote_types::model::AccountId;
 

@@ -8,13 +8,10 @@ use super::request_context::BatchCall;
 use super::{BatchApi, BatchCaller};
 use crate::auth::rights::{Principal, ResourceRef, Right, is_allowed, refusal_message};
 use lote_core::state::Cluster;
-use lote_core::state::access_tokens::Rights;
+use lote_core::state::accounts::access_tokens::Rights;
 use lote_core::state::people::SHARE_PROPERTY;
 use lote_types::model::{AccountId, JobId, Owner, ScheduleId};
 use lote_types::spec::JobSpec;
-
-#[doc(hidden)]
-pub use crate::released_paths::api_batch_access::*;
 
 /// The properties of a job or schedule that access checks use.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -6,8 +6,8 @@ use super::errors::{Code, Error};
 use super::{BatchApi, BatchCaller};
 use crate::auth::rights::Principal;
 use actix_web::HttpRequest;
-use lote_api::accounts::ACCOUNT_HEADER;
-use lote_core::state::audit::AuditActor;
+use lote_api::access::accounts::ACCOUNT_HEADER;
+use lote_core::state::accounts::audit::AuditActor;
 use lote_core::state::{Cluster, ClusterVersion};
 
 impl BatchCaller {

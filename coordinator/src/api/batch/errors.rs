@@ -5,9 +5,6 @@ use lote_types::model::Timestamp;
 
 pub use crate::api::error::{Code, Error, code_for_refusal};
 
-#[doc(hidden)]
-pub use crate::released_paths::api_batch_errors::*;
-
 impl Error {
     /// Writes the properties of the error body into `object`.
     pub fn write(&self, object: &mut ObjectWriter, request_id: &str, now: Timestamp) {

@@ -13,9 +13,6 @@ use futures::stream::BoxStream;
 use lote_core::state::reply::RecordVersion;
 use lote_types::model::Timestamp;
 
-#[doc(hidden)]
-pub use crate::released_paths::api_batch_response::*;
-
 const JSON_CONTENT_TYPE: &str = "application/json; odata=minimalmetadata";
 
 /// A handler's result.

@@ -3,9 +3,6 @@
 
 use lote_types::model::{Span, Timestamp};
 
-#[doc(hidden)]
-pub use crate::released_paths::api_batch_json::*;
-
 /// The top-level properties that a client selected. An `Option<Select>` of `None` selects all
 /// properties.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -23,9 +23,6 @@ use lote_types::versions::host::is_first_release;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-#[doc(hidden)]
-pub use crate::released_paths::api_batch_lookup::*;
-
 /// Part of a list, and the position at which the list continues.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListSlice<T> {

@@ -5,9 +5,6 @@ use crate::auth::percent_decode;
 use crate::auth::rights::Right;
 use std::sync::OnceLock;
 
-#[doc(hidden)]
-pub use crate::released_paths::api_batch_operations::*;
-
 const TABLE: &str = include_str!("operations.txt");
 
 macro_rules! operations {

@@ -1,7 +1,7 @@
 //! Copies of records from which responses are built. They are copied under the read lock and
 //! serialised after it is released.
 
-use lote_core::state::autoscale::ScalingRecord;
+use lote_core::state::pools::autoscale::ScalingRecord;
 use lote_core::state::{
     ChoreRecord, JobRecord, NodeRecord, PoolRecord, ScheduleRecord, SubtaskRecord, TaskRecord,
     TaskTimes,
@@ -11,9 +11,6 @@ use lote_types::model::{
 };
 use lote_types::spec::{PoolSpec, TaskSpec};
 use std::sync::Arc;
-
-#[doc(hidden)]
-pub use crate::released_paths::api_batch_views::*;
 
 /// How long tasks took, and how they ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

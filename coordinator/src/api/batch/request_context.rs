@@ -15,9 +15,6 @@ use lote_core::state::{Action, Cluster, ClusterVersion, CommandOutcome, Precondi
 use lote_types::model::azure_names::NormalHost;
 use lote_types::model::{AccountId, Timestamp};
 
-#[doc(hidden)]
-pub use crate::released_paths::api_batch_call::*;
-
 /// Supported API versions (`batch-wire.md` §1). They differ only in the shape of their messages, so
 /// one superset serves them all.
 pub const VERSIONS: [&str; 19] = [

@@ -25,9 +25,6 @@ use super::schema::schema;
 use lote_types::model::{ExtraProperties, Span, Timestamp};
 use serde_json::{Map, Value};
 
-#[doc(hidden)]
-pub use crate::released_paths::api_batch_requests::*;
-
 /// Parses a required body.
 pub fn parse_body(bytes: &[u8], model: &'static str) -> Result<ValidatedObject, Error> {
     ValidatedObject::new(model, parse_json(bytes)?)

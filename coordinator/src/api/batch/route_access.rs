@@ -22,7 +22,7 @@ use actix_web::{
     FromRequest, Handler, HttpMessage, HttpRequest, Responder, Route, dev, guard, web,
 };
 use futures::future::{LocalBoxFuture, Ready, ready};
-use lote_core::state::access_tokens::Rights;
+use lote_core::state::accounts::access_tokens::Rights;
 use lote_types::model::Timestamp;
 
 /// Who may call a route.

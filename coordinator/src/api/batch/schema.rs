@@ -13,9 +13,6 @@ use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
-#[doc(hidden)]
-pub use crate::released_paths::api_batch_schema::*;
-
 const TABLES: &str = include_str!("schema.txt");
 
 /// Spellings from the management API and from the output of `az`, which users copy into their

@@ -13,7 +13,7 @@ use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use lote_api::storage::INCLUDE_ONLY_INTACT;
+use lote_api::file_storage::storage::INCLUDE_ONLY_INTACT;
 use lote_core::state::CommandOutcome;
 use lote_core::state::blobs::{BlobAction, BlobContainer, BlobListEntry, owners};
 use lote_core::state::reply::RecordVersion;

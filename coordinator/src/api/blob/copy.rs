@@ -399,7 +399,7 @@ static RESTRICTED_CLIENT: LazyClient =
 /// Builds a client that reuses no connections and follows no redirects, so that the source is
 /// exactly the given URL.
 fn client_builder() -> reqwest::ClientBuilder {
-    let _ = lote_api::credentials::crypto_provider().install_default();
+    let _ = lote_api::access::credentials::crypto_provider().install_default();
     reqwest::Client::builder()
         .redirect(reqwest::redirect::Policy::none())
         .connect_timeout(CONNECT_TIMEOUT)

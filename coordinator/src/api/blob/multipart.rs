@@ -4,9 +4,6 @@
 use super::error::{Code, Error};
 use actix_web::http::header::{HeaderMap, HeaderName, HeaderValue};
 
-#[doc(hidden)]
-pub use crate::released_paths::api_blob_multipart::*;
-
 /// Maximum number of parts in one request.
 const PARTS_MAX: usize = 256;
 /// Maximum size of a part, equal to the HTTP server's limit for the headers of an ordinary request.

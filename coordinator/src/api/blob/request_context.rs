@@ -18,7 +18,7 @@ use actix_web::HttpRequest;
 use actix_web::http::header::HeaderMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use lote_core::state::audit::AuditActor;
+use lote_core::state::accounts::audit::AuditActor;
 use lote_core::state::blobs::{BlobAction, Headers, Metadata};
 use lote_core::state::reply::RecordVersion;
 use lote_core::state::{CommandOutcome, Precondition, Refusal, RefusalCode, Reply};

@@ -7,10 +7,10 @@ use crate::auth::pool_identity::RESERVED_PREFIX as PREFIX;
 use crate::stored_jobs::private_containers::PrivateContainer;
 use lote_core::state::blobs::BlobCatalog;
 pub use lote_core::state::blobs::owners::SNAPSHOTS;
-use lote_types::model::file::FILES_PREFIX;
+use lote_types::model::files::file::FILES_PREFIX;
 use lote_types::model::{AccountId, Owner};
 
-pub use lote_types::model::application::APPLICATIONS_CONTAINER;
+pub use lote_types::model::files::application::APPLICATIONS_CONTAINER;
 
 const SUBSTITUTE_TAG_LENGTH: usize = 8;
 /// Where the account's results are stored by default.

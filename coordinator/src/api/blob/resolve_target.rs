@@ -6,8 +6,8 @@ use crate::auth::blob::{self as auth, BlobAccess, Denied, Level};
 use crate::chunks::blob_address::{self, AccountHints, BlobAddress};
 use crate::chunks::state_backend::AccountAccess;
 use crate::engine::Unavailable;
-use lote_core::state::access_tokens::Rights;
-use lote_core::state::audit::AuditActor;
+use lote_core::state::accounts::access_tokens::Rights;
+use lote_core::state::accounts::audit::AuditActor;
 use lote_types::model::Owner;
 
 /// The account and the resource in it that a request addresses.

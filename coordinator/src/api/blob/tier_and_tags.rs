@@ -15,7 +15,7 @@ use actix_web::http::StatusCode;
 use lote_core::state::blobs::{BlobAction, Metadata};
 use lote_core::state::{ClusterVersion, CommandOutcome, Precondition};
 use lote_types::model::Timestamp;
-use lote_types::model::result_stamp::STAMP_METADATA;
+use lote_types::model::files::result_stamp::STAMP_METADATA;
 use lote_types::protocol::content_transfer::TAGS_HEADER;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use std::collections::BTreeSet;

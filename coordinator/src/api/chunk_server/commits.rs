@@ -10,7 +10,7 @@ use lote_core::state::blobs::{BlobAction, Headers};
 use lote_core::state::{CommandOutcome, Precondition, RefusalCode};
 use lote_shared::chunks::Manifest;
 use lote_shared::protocol_io::data::{BlobHeaders, DataResponse, Error};
-use lote_types::model::result_stamp::ResultStamp;
+use lote_types::model::files::result_stamp::ResultStamp;
 use lote_types::model::{AccountId, Producer};
 use lote_types::protocol::content_transfer::TAGS_HEADER;
 

@@ -8,7 +8,7 @@ use lote_core::state::{Precondition, RefusalCode};
 use lote_shared::protocol_io::data::Error;
 use lote_types::content::Manifest;
 use lote_types::model::AccountId;
-use lote_types::model::result_stamp::{ResultStamp, STAMP_METADATA, StampExtras};
+use lote_types::model::files::result_stamp::{ResultStamp, STAMP_METADATA, StampExtras};
 
 impl ChunkServer<'_> {
     /// The condition under which a file with this stamp may be written as `blob`. It holds only

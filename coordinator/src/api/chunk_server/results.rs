@@ -3,7 +3,7 @@
 
 use super::{ChunkServer, refusal_error};
 use lote_core::state::blobs::BlobAction;
-use lote_core::state::results::ResultSlot;
+use lote_core::state::jobs::results::ResultSlot;
 use lote_core::state::{Cluster, RefusalCode};
 use lote_shared::chunks::Manifest;
 use lote_shared::protocol_io::data::{DataResponse, Error};

@@ -1,7 +1,7 @@
 //! Tests client and server over an in-memory pipe.
 
 use super::*;
-use crate::api::blob::test_rig::{KEY, Rig};
+use crate::api::blob::tests::rig::{KEY, Rig};
 use crate::auth::blob::sas::{ContainerSas, sign_container};
 use lote_core::state::blobs::BlobAction;
 use lote_shared::chunks::fetch::DataClient;

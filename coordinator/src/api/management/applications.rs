@@ -4,8 +4,8 @@
 use super::{ManagementCall, ManagementResponse};
 use crate::api::blob::reserved_containers::APPLICATIONS_CONTAINER;
 use crate::api::error::{Code, Error};
-use crate::api::native::applications::blob_name;
-use crate::api::native::results_container;
+use crate::api::native::file_storage::applications::blob_name;
+use crate::api::native::file_storage::results_container;
 use crate::auth::blob::sas::{ContainerSas, sign_container};
 use lote_core::state::blobs::BlobAction;
 use lote_core::state::command::PackageChange;

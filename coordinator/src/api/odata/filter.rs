@@ -14,9 +14,6 @@ use lote_types::model::Timestamp;
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
-#[doc(hidden)]
-pub use crate::released_paths::api_odata_filter::*;
-
 const LENGTH_MAX: usize = 16 * 1024;
 const DEPTH_MAX: usize = 32;
 const COMPARISONS_MAX: usize = 512;

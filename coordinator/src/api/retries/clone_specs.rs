@@ -5,11 +5,13 @@ use super::task_selection::{CopyUnit, RetryScope, TasksToRetry};
 use super::{Retrier, corrected_rows};
 use crate::api::batch::access;
 use crate::api::error::{Code, Error};
-use crate::api::native::submission::{COMMAND_BYTES_MAX, TASKS_PER_COMMAND, estimate_size};
-use crate::api::native::{change_resources, vouched_tasks};
+use crate::api::native::job_control::submission::{
+    COMMAND_BYTES_MAX, TASKS_PER_COMMAND, estimate_size,
+};
+use crate::api::native::job_control::{change_resources, vouched_tasks};
 use lote_core::state::command::{TaskAdd, TaskArray};
 use lote_core::state::{ClusterVersion, JobRecord};
-use lote_types::model::result_stamp::Digest;
+use lote_types::model::files::result_stamp::Digest;
 use lote_types::model::{
     AFTER_VARIABLE, AllTasksAction, DependsOn, FILES_METADATA, JobId, ResourceFile, ResourceSource,
     TaskId, TaskIdRange, TaskKey, Terminal, UserIdentity,

@@ -6,7 +6,7 @@
 
 use super::task_selection::{READ_BATCH_SIZE, TaskToRetry, submitted_task};
 use crate::api::error::{Code, Error};
-use crate::api::native::submission::specs::ENTRY_VARIABLE;
+use crate::api::native::job_control::submission::specs::ENTRY_VARIABLE;
 use crate::engine::Engine;
 use lote_core::state::JobRecord;
 use lote_types::model::{JobId, TaskId, TaskKey, UserIdentity};

@@ -2,7 +2,7 @@
 //! their owner knows whether that matters, so they do not run again by themselves.
 
 use crate::engine::Engine;
-use lote_api::retry::RetrySelection;
+use lote_api::job_control::retry::RetrySelection;
 use lote_core::state::{Cluster, JobRecord, TaskRecord};
 use lote_types::model::{JobKey, JobState, NOTIFY_METADATA, TaskId};
 use lote_types::spec::DependencyEvent;

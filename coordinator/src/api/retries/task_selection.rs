@@ -4,7 +4,7 @@
 use super::corrected_rows::CorrectedRows;
 use crate::api::error::{Code, Error};
 use crate::engine::Engine;
-use lote_api::retry::RetrySelection;
+use lote_api::job_control::retry::RetrySelection;
 use lote_core::state::command::SteppedRange;
 use lote_core::state::{Cluster, JobRecord, TaskPlace, TaskRecord};
 use lote_types::model::{

@@ -2,11 +2,12 @@
 
 use crate::api::batch::{BatchApi, BatchCaller, RouteAccess};
 use crate::api::error::Error;
-use crate::api::native::{CustomAnswer, TableRoutes, queue};
+use crate::api::native::job_status::queue;
+use crate::api::native::{CustomAnswer, TableRoutes};
 use crate::auth::rights::Right;
 use actix_web::{HttpResponse, web};
-use lote_api::job_filter::{QueueFilter, TaskDetail};
-use lote_api::job_views::{JobList, JobStatus, JobView, WaitCause};
+use lote_api::job_status::job_filter::{QueueFilter, TaskDetail};
+use lote_api::job_status::job_views::{JobList, JobStatus, JobView, WaitCause};
 use lote_api::routes;
 use lote_types::model::JobState;
 use lote_types::versions::slurm::metadata_item;

@@ -12,9 +12,6 @@ use super::sas::QueryFields;
 use lote_types::model::Timestamp;
 use uuid::Uuid;
 
-#[doc(hidden)]
-pub use crate::released_paths::auth_blob_delegation::*;
-
 /// The version of the key's format, which clients send back as `skv`.
 pub const VERSION: &str = "2021-12-02";
 /// The key's parameters that a signed URL repeats, in order.

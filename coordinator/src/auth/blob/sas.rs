@@ -11,9 +11,6 @@ use lote_types::model::Timestamp;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::net::IpAddr;
 
-#[doc(hidden)]
-pub use crate::released_paths::auth_blob_sas::*;
-
 /// The SAS version of the signatures that Lote creates.
 const VERSION: &str = "2021-12-02";
 

@@ -9,9 +9,6 @@ use super::{BlobSignedRequest, Denied, header, query_pairs_literal};
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-#[doc(hidden)]
-pub use crate::released_paths::auth_blob_shared_key::*;
-
 /// Headers whose values are signed, in this order, after the HTTP method. `Date` is signed as empty
 /// if `x-ms-date` is present.
 const SIGNED_HEADERS: [&str; 11] = [

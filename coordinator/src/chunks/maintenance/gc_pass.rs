@@ -336,7 +336,7 @@ fn remove(
 mod tests {
     use super::super::MaintenanceSettings;
     use super::*;
-    use crate::api::blob::test_rig::Rig;
+    use crate::api::blob::tests::rig::Rig;
     use crate::chunks::copies_status::CopiesStatus;
     use crate::chunks::peer_coordinators::{LeavingCoordinators, PeerCoordinators};
     use lote_shared::chunks::store::DiskReservation;

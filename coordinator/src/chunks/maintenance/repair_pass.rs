@@ -499,7 +499,7 @@ impl ReferenceSample {
 mod tests {
     use super::super::MaintenanceSettings;
     use super::*;
-    use crate::api::blob::test_rig::Rig;
+    use crate::api::blob::tests::rig::Rig;
     use crate::chunks::copies_status::CopiesStatus;
     use crate::chunks::peer_coordinators::LeavingCoordinators;
     use crate::chunks::storage::FileStorage;

@@ -121,7 +121,7 @@ fn save_finished_time(store: &ChunkStore) {
 mod tests {
     use super::super::MaintenanceSettings;
     use super::*;
-    use crate::api::blob::test_rig::Rig;
+    use crate::api::blob::tests::rig::Rig;
     use crate::chunks::copies_status::CopiesStatus;
     use crate::chunks::peer_coordinators::{LeavingCoordinators, PeerCoordinators};
     use lote_shared::network::{Network, NetworkConfig, PeerIdentity};

@@ -77,9 +77,9 @@ fn chunk_lengths(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::blob::test_rig::Rig;
-    use lote_shared::chunks::hash_tree::CHUNK;
+    use crate::api::blob::tests::rig::Rig;
     use lote_shared::chunks::write::FileWriter;
+    use lote_types::content::hash_tree::CHUNK;
 
     #[actix_rt::test]
     async fn a_chunk_counts_once_while_any_file_has_it() {

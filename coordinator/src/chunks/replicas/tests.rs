@@ -1,7 +1,7 @@
 //! Three coordinators' stores over the real network.
 
 use super::*;
-use crate::api::blob::test_rig::Rig;
+use crate::api::blob::tests::rig::Rig;
 use crate::api::chunk_server::{StreamPeer, serve_stream};
 use lote_shared::chunks::{CHUNK, read};
 use lote_shared::network::{NetworkConfig, PeerIdentity, PeerRole};

@@ -1,6 +1,6 @@
 //! The cluster's certificate authority. `lote init` creates the authority, and every coordinator
 //! uses the authority's key to issue its own server certificate. Lote checks certificates by the
-//! authority's fingerprint ([`super::pin`]). Their host names are only for clients that check by
+//! authority's fingerprint ([`lote_api::access::credentials::pin`]). Their host names are only for clients that check by
 //! name.
 
 mod renewal;
@@ -18,7 +18,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use super::pin::{fingerprint, hex};
+pub use lote_api::access::credentials::pin::{fingerprint, hex};
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 const AUTHORITY_DAYS: u64 = 30 * 365;
@@ -190,7 +190,7 @@ impl Authority {
             CertificateDer::from_pem_slice(server.certificate.as_bytes()).map_err(damaged)?;
         let key = PrivateKeyDer::from_pem_slice(server.key.as_bytes()).map_err(damaged)?;
 
-        let provider = Arc::new(lote_api::credentials::crypto_provider());
+        let provider = Arc::new(lote_api::access::credentials::crypto_provider());
         let config = rustls::ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?
             .with_no_client_auth()

@@ -2,17 +2,14 @@
 
 use super::authority::hex;
 use super::message::{BUILD_HEADER, JoinErrorResponse, JoinRequest, JoinResponse, PATH};
-use super::pin;
-use super::token::JoinToken;
 use crate::clock;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use lote_api::access::credentials::join_token::JoinToken;
+use lote_api::access::credentials::pin;
 use lote_core::state::cluster_version;
 use lote_shared::network::PeerIdentity;
 use std::time::Duration;
-
-#[doc(hidden)]
-pub use crate::released_paths::join_client::*;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);

@@ -7,9 +7,6 @@ use lote_core::state::AdmissionRequest;
 use lote_types::model::{MemberRole, Timestamp, TokenId};
 use serde::{Deserialize, Serialize};
 
-#[doc(hidden)]
-pub use crate::released_paths::join_message::*;
-
 /// The URL path of the join request.
 pub const PATH: &str = "/lote/join";
 /// The header with the newcomer's build and supported versions. Older coordinators would refuse an

@@ -5,8 +5,8 @@
 //! start completes an interrupted one.
 
 use crate::engine::Engine;
-use crate::members::{Error, propose_with_retry};
-use lote_core::state::per_machine_pools::FIRST_POOL;
+use crate::membership::members::{Error, propose_with_retry};
+use lote_core::state::pools::per_machine_pools::FIRST_POOL;
 use lote_core::state::{Action, AdmissionRequest, ClusterSettings};
 
 /// Returns the workers started by `lote up` that are not yet recorded as trusted or distrusted;

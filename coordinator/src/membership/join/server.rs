@@ -7,19 +7,21 @@ use super::message::{
     JoinResponse, ListedMember, PATH,
 };
 use super::throttle::Throttle;
-use super::token;
+use crate::clock;
 use crate::engine::{Engine, Unavailable};
-use crate::{clock, members};
+use crate::membership::members;
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, HttpResponse, web};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures::future::BoxFuture;
+use lote_api::access::credentials::join_token as token;
 use lote_core::state::cluster_version::{SupportedVersions, Unsupported};
+use lote_core::state::persistence::keys;
 use lote_core::state::{
     Action, AdmissionRequest, Cluster, ClusterSettings, ClusterVersion, CommandOutcome, HostState,
     MemberRecord, MembershipCode, Refusal, RefusalCode, ReplacementMode, TokenClaim,
-    cluster_version, keys,
+    cluster_version,
 };
 use lote_shared::network::identity;
 use lote_types::model::MemberRole;

@@ -5,12 +5,13 @@ use super::client::{self, JoiningMember};
 use super::message::JoinRequest;
 use super::server::{self, JoinPort};
 use super::throttle::Throttle;
-use super::token::{Error as TokenError, JoinToken, hash};
 use crate::clock;
 use crate::engine::{Engine, direct};
 use crate::sled_store::MemoryStore;
 use actix_web::{App, HttpServer};
-use lote_core::state::{Action, Cluster, ClusterSettings, ClusterVersion, keys};
+use lote_api::access::credentials::join_token::{Error as TokenError, JoinToken, hash};
+use lote_core::state::persistence::keys;
+use lote_core::state::{Action, Cluster, ClusterSettings, ClusterVersion};
 use lote_shared::network::PeerIdentity;
 use lote_types::model::{MemberRole, Timestamp, TokenId};
 use std::net::TcpListener;
@@ -245,7 +246,9 @@ async fn nobody_joins_for_somebody_else() {
     let token = port.token();
     let http = reqwest::Client::builder()
         .no_proxy()
-        .use_preconfigured_tls(super::pin::client_config(token.authority).unwrap())
+        .use_preconfigured_tls(
+            lote_api::access::credentials::pin::client_config(token.authority).unwrap(),
+        )
         .build()
         .unwrap();
     let url = format!("https://{}/lote/join", port.address);

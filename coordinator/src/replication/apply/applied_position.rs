@@ -5,7 +5,8 @@ use crate::replication::data_dir::log::EntryId;
 use crate::replication::openraft_types::{
     MemberId, MembershipRow, RaftMember, from_entry_id, stored_membership,
 };
-use lote_core::state::{WriteBatch, keys};
+use lote_core::state::WriteBatch;
+use lote_core::state::persistence::keys;
 use lote_types::model::Timestamp;
 use lote_types::protocol::codec;
 use openraft::{LogId, SnapshotMeta, StoredMembership};

@@ -3,8 +3,9 @@
 use crate::engine::Engine;
 use crate::replication::openraft_types::MemberId;
 use crate::sled_store::{self, RowStore, RowWrite, SwitchStore};
+use lote_core::state::persistence::keys;
 use lote_core::state::{
-    Cluster, ClusterVersion, Command, LoadError, LogStamp, Reply, WriteBatch, cluster_version, keys,
+    Cluster, ClusterVersion, Command, LoadError, LogStamp, Reply, WriteBatch, cluster_version,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;

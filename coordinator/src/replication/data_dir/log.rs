@@ -23,9 +23,6 @@ mod segment;
 pub mod simulated;
 mod writer;
 
-#[doc(hidden)]
-pub use crate::released_paths::replication_data_dir_log::*;
-
 #[cfg(test)]
 mod tests;
 

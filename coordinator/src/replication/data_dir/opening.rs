@@ -13,9 +13,6 @@ use lote_types::model::Timestamp;
 use openraft::EntryPayload;
 use std::sync::Arc;
 
-#[doc(hidden)]
-pub use crate::released_paths::replication_data_dir_opening::*;
-
 /// The number of the first member of a cluster.
 pub const FIRST_MEMBER: MemberId = 1;
 

@@ -11,7 +11,7 @@ use super::log::salvage::{SalvagedLog, salvage};
 use super::log::{self, EntryId, FolderDisk, RaftLog};
 use super::{CoordinatorDataDir, io_error};
 use crate::engine::Engine;
-use crate::replaced_coordinators;
+use crate::membership::replaced_coordinators;
 use crate::replication::apply::applied_position::Applied;
 use crate::replication::apply::applier::{self, Applier, MemoryStoreFactory};
 use crate::replication::apply::command_machine::{CommandMachine, EngineMachine, load_cluster};

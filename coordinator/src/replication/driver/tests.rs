@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::engine::Engine;
-use crate::replication::log::simulated::SimulatedDisk;
-use crate::replication::log::{LogOptions, RaftLog};
+use crate::replication::data_dir::log::simulated::SimulatedDisk;
+use crate::replication::data_dir::log::{LogOptions, RaftLog};
 use crate::replication::tests::toy::{Toy, command};
 use crate::replication::{
     Applier, LogStore, MemoryStoreFactory, RaftTransport, Snapshots, StateMachine, SystemClocks,

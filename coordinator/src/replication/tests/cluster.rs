@@ -4,8 +4,8 @@
 use super::toy::{Toy, command};
 use crate::engine::{Engine, Unavailable};
 use crate::leadership::Leadership;
-use crate::replication::log::simulated::SimulatedDisk;
-use crate::replication::log::{LogOptions, RaftLog};
+use crate::replication::data_dir::log::simulated::SimulatedDisk;
+use crate::replication::data_dir::log::{LogOptions, RaftLog};
 use crate::replication::{
     Applier, ApplierStatus, ClockCore, DriverParts, LogStore, MemberId, MemoryStoreFactory,
     NO_LEADER_TIMEOUT, RaftDriver, RaftMember, RaftTransport, Snapshots, StateMachine,

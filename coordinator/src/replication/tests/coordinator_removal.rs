@@ -2,10 +2,11 @@
 //! a removed coordinator.
 
 use super::members::{Node, leader, same_state, until, voters, voting};
-use crate::members::{CoordinatorRoster, propose_removal};
+use crate::membership::members::{CoordinatorRoster, propose_removal};
 use crate::replication::MemberId;
+use lote_core::state::persistence::keys;
 use lote_core::state::{
-    Action, AdmissionRequest, CommandOutcome, MembershipCode, RefusalCode, ReplacementMode, keys,
+    Action, AdmissionRequest, CommandOutcome, MembershipCode, RefusalCode, ReplacementMode,
 };
 use lote_shared::network::{PeerId, PeerRole};
 use lote_types::model::MemberRole;

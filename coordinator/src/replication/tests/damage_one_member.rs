@@ -7,7 +7,7 @@
 //! (`LOTE_SLOW=1`: 1 000), and `LOTE_SEED` the first seed.
 
 use crate::engine::Engine;
-use crate::replication::recover::{force_single, read_snapshot, restore};
+use crate::replication::data_dir::recover::{force_single, read_snapshot, restore};
 use crate::replication::{
     self, EngineMachine, Error, Replica, ReplicationConfig, StartMode, TimeReading, TimeSource,
 };
@@ -438,7 +438,7 @@ async fn a_snapshot_restored_elsewhere_has_the_same_hash_and_goes_on_alone() {
     let from = base.path().join("from");
     let to = base.path().join("to");
     let hashes = write(&from).await;
-    let snapshot = crate::replication::recover::newest_snapshot(&from).unwrap();
+    let snapshot = crate::replication::data_dir::recover::newest_snapshot(&from).unwrap();
     let (index, hash, cluster) = read_snapshot(&snapshot).unwrap();
     assert_eq!(hashes.get(&index.unwrap()), Some(&hash));
     let restored = restore(&snapshot, &to).unwrap();
@@ -450,7 +450,12 @@ async fn a_snapshot_restored_elsewhere_has_the_same_hash_and_goes_on_alone() {
     let status = member.replica.status();
     assert!(status.applied > index && status.member == 2, "{status:?}");
     let action = Action::AccountAdd { name: "other".to_owned(), keys: vec![vec![1; 40]] };
-    member.engine.propose(lote_core::state::keys::CLUSTER, action).await.unwrap().unwrap();
+    member
+        .engine
+        .propose(lote_core::state::persistence::keys::CLUSTER, action)
+        .await
+        .unwrap()
+        .unwrap();
     let before = member.seen();
     member.replica.shutdown().await;
     let member = Member::start(&to).await.unwrap();

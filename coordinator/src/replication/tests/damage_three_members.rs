@@ -12,7 +12,7 @@
 
 use super::damage_one_member::{Dice, copy, damage, number};
 use super::members::{Desired, Node, Stopped, introduce, leader, same_state, three, until, voters};
-use crate::replication::recover::force_single;
+use crate::replication::data_dir::recover::force_single;
 use crate::replication::{MemberId, RaftRole};
 use lote_core::state::Cluster;
 use std::collections::{BTreeMap, BTreeSet};

@@ -21,21 +21,21 @@ use crate::engine::Engine;
 use crate::replication::apply::applier::{Applier, MemoryStoreFactory};
 use crate::replication::apply::command_machine::{EngineMachine, load_cluster};
 use crate::replication::apply::snapshot::Snapshots;
-use crate::replication::log::{EntryId, FolderDisk, LogOptions, RaftLog};
+use crate::replication::data_dir::log::{EntryId, FolderDisk, LogOptions, RaftLog};
 use crate::replication::openraft_types::{self, TypeConfig};
 use crate::replication::{Payload, ReplicationConfig, open};
 use crate::sled_store::{self, MemoryStore, SwitchStore};
-use lote_core::state::access_tokens::{AccessChange, AccessToken, Rights};
+use lote_core::state::accounts::access_tokens::{AccessChange, AccessToken, Rights};
+use lote_core::state::accounts::certificates::CertificateChange;
 use lote_core::state::blobs::{AccessPolicy, BlobAction, BlobExtra, CompletedCopy, Headers};
-use lote_core::state::certificates::CertificateChange;
 use lote_core::state::cluster_version::OLDEST;
 use lote_core::state::command::{CursorKey, KeyChange, PackageChange, SteppedRange, TaskArray};
-use lote_core::state::keys::StoreTable;
+use lote_core::state::persistence::keys;
+use lote_core::state::persistence::keys::StoreTable;
 use lote_core::state::testing::{ACCOUNT, World, job_id, job_spec, random, task_add, task_id};
-use lote_core::state::{
-    Action, Cluster, ClusterVersion, Command, IdempotencyKey, Precondition, keys,
-};
-use lote_shared::chunks::{ChunkLayout, ChunkPosition, Manifest, hash_tree};
+use lote_core::state::{Action, Cluster, ClusterVersion, Command, IdempotencyKey, Precondition};
+use lote_shared::chunks::{ChunkLayout, ChunkPosition, Manifest};
+use lote_types::content::hash_tree;
 use lote_types::model::{
     ApplicationId, Attempt, AttemptRef, JobEnd, JobKey, ReportedAttemptDetails, Resources, TaskKey,
     Timestamp,

@@ -2,7 +2,8 @@
 
 use super::toy::{self, PANIC, Running, config, start};
 use crate::engine::Unavailable;
-use crate::replication::{Error, RaftRole, log};
+use crate::replication::data_dir::log;
+use crate::replication::{Error, RaftRole};
 use lote_core::state::CommandOutcome;
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Write};

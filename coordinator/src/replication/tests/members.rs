@@ -13,8 +13,9 @@ use crate::replication::{
     TimeReading, TimeSource, open_member, open_member_with_clock,
 };
 use lote_core::state::cluster_version::NEWEST;
+use lote_core::state::persistence::keys;
 use lote_core::state::testing::{ACCOUNT, job_id, job_spec, pool_id, pool_spec, task_add, task_id};
-use lote_core::state::{Action, Command, CommandOutcome, IdempotencyKey, keys};
+use lote_core::state::{Action, Command, CommandOutcome, IdempotencyKey};
 use lote_shared::network::{
     self as net, Multiaddr, Network, PeerId, PeerIdentity, PeerRole, Protocol,
 };

@@ -2,8 +2,8 @@
 
 use super::toy::Toy;
 use crate::replication::apply::applier::{Applier, MemoryStoreFactory};
-use crate::replication::log::simulated::SimulatedDisk;
-use crate::replication::log::{LogOptions, RaftLog};
+use crate::replication::data_dir::log::simulated::SimulatedDisk;
+use crate::replication::data_dir::log::{LogOptions, RaftLog};
 use crate::replication::{LogStore, MemberId, Snapshots, StateMachine, TypeConfig};
 use openraft::StorageError;
 use openraft::testing::{StoreBuilder, Suite};

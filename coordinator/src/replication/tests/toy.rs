@@ -6,9 +6,10 @@ use crate::replication::{
 };
 use crate::sled_store::{self, MemoryStore, RowStore, RowWrite, SwitchStore};
 use lote_core::state::cluster_version::NEWEST;
+use lote_core::state::persistence::keys;
 use lote_core::state::{
     Action, Cluster, ClusterVersion, Command, CommandOutcome, IdempotencyKey, LoadError, LogStamp,
-    Reply, WriteBatch, keys,
+    Reply, WriteBatch,
 };
 use lote_types::model::AccountId;
 use parking_lot::Mutex;

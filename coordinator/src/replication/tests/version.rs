@@ -6,7 +6,8 @@ use crate::replication::data_dir::record_version;
 use crate::replication::{Error, Replica, ReplicationConfig, open};
 use crate::sled_store::{RowStore, SledStore};
 use lote_core::state::cluster_version::{NEWEST, Unsupported};
-use lote_core::state::{Action, ClusterVersion, CommandOutcome, keys};
+use lote_core::state::persistence::keys;
+use lote_core::state::{Action, ClusterVersion, CommandOutcome};
 use lote_types::model::Timestamp;
 use lote_types::protocol::codec;
 use std::path::Path;
@@ -70,7 +71,7 @@ async fn a_member_stops_at_a_raise_that_its_build_does_not_support_and_stores_no
     // Recovery with this build must fail too, because it would lose the entries after the version
     // upgrade.
     let error = loop {
-        match crate::replication::recover::force_single(folder.path()) {
+        match crate::replication::data_dir::recover::force_single(folder.path()) {
             // Retry: the member that failed to start has not unlocked its folder yet.
             Err(Error::Locked { .. }) => tokio::time::sleep(Duration::from_millis(20)).await,
             recovered => break recovered.unwrap_err(),

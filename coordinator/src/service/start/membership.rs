@@ -4,12 +4,18 @@
 use super::StartContext;
 use crate::background::BackgroundTasks;
 use crate::chunks::peer_coordinators::LeavingCoordinators;
-use crate::discovery::{self, DirectoryPublisher, MemberDirectory};
-use crate::members::{self, CoordinatorRoster, InitialClusterSetup, MemberPublisher, OwnMember};
-use crate::replaced_coordinators::{self, OldCoordinator};
+use crate::hold_after_restore;
+use crate::membership::discovery;
+use crate::membership::discovery::{DirectoryPublisher, MemberDirectory};
+use crate::membership::join;
+use crate::membership::members;
+use crate::membership::members::{
+    CoordinatorRoster, InitialClusterSetup, MemberPublisher, OwnMember,
+};
+use crate::membership::replaced_coordinators;
+use crate::membership::replaced_coordinators::OldCoordinator;
+use crate::membership::version_upgrade::VersionTracker;
 use crate::service::{CoordinatorConfig, Error};
-use crate::version_upgrade::VersionTracker;
-use crate::{hold_after_restore, join};
 use lote_core::state::CoordinatorEndpoints;
 use lote_shared::network::{
     DiscoveryMode, Multiaddr, Network, NetworkConfig, PeerIdentity, multiaddr,

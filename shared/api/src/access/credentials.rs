@@ -7,9 +7,6 @@ pub mod pin;
 use hmac::{Hmac, Mac};
 use sha2::Sha256;
 
-#[doc(hidden)]
-pub use crate::released_paths::credentials::*;
-
 /// The first part of each kind of bearer token.
 pub mod token_prefix {
     pub const JOB: &str = "lote1";

@@ -3,9 +3,6 @@
 use crate::routes;
 use serde::{Deserialize, Serialize};
 
-#[doc(hidden)]
-pub use crate::released_paths::people::*;
-
 pub const PATH: &str = routes::LIST_PEOPLE.declaration.path;
 
 /// A person with the usage that counts against that person's limits, summed over all accounts.

@@ -1,14 +1,11 @@
 //! Builds the Batch API's requests that create and change a pool, for commands and the console.
 
 use lote_types::model::PackageReference;
-use lote_types::model::node_system::NODE_AGENT_PREFIX;
-use lote_types::model::pool::WHOLE_MACHINE;
-use lote_types::model::size_catalogue::{Catalogue, name_for_cores};
+use lote_types::model::pools::node_system::NODE_AGENT_PREFIX;
+use lote_types::model::pools::pool::WHOLE_MACHINE;
+use lote_types::model::pools::size_catalogue::{Catalogue, name_for_cores};
 use lote_types::parse::shell;
 use serde_json::{Value, json};
-
-#[doc(hidden)]
-pub use crate::released_paths::azure_pool::*;
 
 /// The query parameter with which Lote's own clients say which system a new pool's nodes get:
 /// [`MACHINE_SYSTEM`] or [`NAMED_SYSTEM`].

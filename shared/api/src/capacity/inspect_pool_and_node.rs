@@ -1,7 +1,7 @@
 //! The answers of `/lote/inspect` for a pool and a node. Times are in RFC 3339.
 
 use crate::states::Reported;
-use lote_types::model::node_system::NodeSystem;
+use lote_types::model::pools::node_system::NodeSystem;
 use lote_types::model::{AllocationState, NodeState, PoolState, SchedulingState};
 use serde::{Deserialize, Serialize};
 

@@ -1,15 +1,12 @@
 //! The pools of an account with their machines, for Slurm's commands.
 
-use crate::hosts::RebootPhase;
-use crate::members::LoadSummary;
+use crate::cluster::hosts::RebootPhase;
+use crate::cluster::members::LoadSummary;
 use crate::routes;
 use crate::states::{MemberState, Reported};
 use lote_types::model::{HostCapacity, HostChoice, PoolState, RemoteName};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-
-#[doc(hidden)]
-pub use crate::released_paths::partitions::*;
 
 pub const PATH: &str = routes::PARTITIONS.declaration.path;
 

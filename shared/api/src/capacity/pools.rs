@@ -4,9 +4,6 @@ use crate::routes;
 use lote_types::model::{DeallocationOption, PoolRules};
 use serde::{Deserialize, Serialize};
 
-#[doc(hidden)]
-pub use crate::released_paths::pools::*;
-
 /// `GET` answers with a list of [`PoolRulesView`]. `POST PATH/{pool}/rules` takes a
 /// `PoolRulesPatch` and returns the pool's view.
 pub const PATH: &str = routes::LIST_POOL_RULES.declaration.path;

@@ -1,6 +1,6 @@
 //! One worker with its history, and the request to reboot its machine. Times are RFC 3339 text.
 
-use crate::members::MachineSummary;
+use crate::cluster::members::MachineSummary;
 use crate::routes;
 use serde::{Deserialize, Serialize};
 

@@ -1,13 +1,10 @@
 //! The members of a cluster, their join tokens, and the answers to changes of both. Times are RFC
 //! 3339 text.
 
-use crate::remotes::RemoteStatus;
+use crate::cluster::remotes::RemoteStatus;
 use crate::states::{MemberState, Reported, TokenState};
 use lote_types::model::{MachineFault, MachineLoad, MemberRole};
 use serde::{Deserialize, Serialize};
-
-#[doc(hidden)]
-pub use crate::released_paths::members::*;
 
 /// The answer of `/lote/members`; with [`MachineSummary`], the answer of `/lote/machines`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

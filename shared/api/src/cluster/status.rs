@@ -1,17 +1,14 @@
 //! The overview of a cluster: its health, members, pools and newest jobs.
 
-use crate::jobs::JobSummary;
-use crate::members::{Drain, LoadSummary};
-use crate::remotes::RemoteStatus;
+use crate::cluster::members::{Drain, LoadSummary};
+use crate::cluster::remotes::RemoteStatus;
+use crate::cluster::upgrade::{SupportedVersionRange, UpgradeStatus};
+use crate::job_status::jobs::JobSummary;
 use crate::routes;
 use crate::states::{MemberState, Reported};
-use crate::upgrade::{SupportedVersionRange, UpgradeStatus};
 use lote_types::model::{AllocationState, MemberRole, PoolState};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-
-#[doc(hidden)]
-pub use crate::released_paths::status::*;
 
 pub const PATH: &str = routes::STATUS.declaration.path;
 /// With this query parameter, an operator asks whether maintenance is safe now, which needs a new

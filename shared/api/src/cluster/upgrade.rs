@@ -3,9 +3,6 @@
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-#[doc(hidden)]
-pub use crate::released_paths::upgrade::*;
-
 /// The answer of `/lote/upgrade/hold` and `/lote/upgrade/release`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]

@@ -2,7 +2,7 @@
 
 use crate::routes;
 use crate::stored_jobs::problems::StageCheck;
-use lote_types::model::result_stamp::Digest;
+use lote_types::model::files::result_stamp::Digest;
 use lote_types::parse::shell;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,6 +1,6 @@
 //! Calculates how many bytes of files fit on the coordinators' disks, with all their copies.
 
-use crate::storage::{ChunkStoreStatus, StorageStatus};
+use crate::file_storage::storage::{ChunkStoreStatus, StorageStatus};
 
 pub fn largest_first(sizes: impl Iterator<Item = u64>) -> Vec<u64> {
     let mut sizes: Vec<u64> = sizes.collect();
@@ -42,7 +42,7 @@ pub fn excess_bytes_without(status: &StorageStatus, leaving: &[&str]) -> Option<
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::CoordinatorStorage;
+    use crate::file_storage::storage::CoordinatorStorage;
 
     #[test]
     fn files_must_fit_on_the_coordinators_that_stay() {

@@ -10,9 +10,6 @@ use lote_types::spec::JobDependency;
 use lote_types::spec::folder_snapshot::{AwaitedResults, Snapshot};
 use serde::{Deserialize, Serialize};
 
-#[doc(hidden)]
-pub use crate::released_paths::folder::*;
-
 /// Checks which hosts can access a folder. Takes a `POST` with a [`FolderProbe`] and an optional
 /// voucher (a worker's signed statement of who the caller is), and returns [`FolderProbeResults`].
 pub const PROBE_PATH: &str = routes::PROBE_FOLDER.declaration.path;

@@ -1,6 +1,6 @@
 //! Retries of a job's tasks, and the runs of a job that has retries.
 
-use crate::change_resources::TaskNeeds;
+use crate::job_control::change_resources::TaskNeeds;
 use crate::states::Reported;
 use lote_types::model::JobState;
 use lote_types::spec::folder_snapshot::Snapshot;
@@ -8,9 +8,6 @@ use lote_types::spec::process::FileSums;
 use lote_types::spec::table_row::TableVersion;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
-
-#[doc(hidden)]
-pub use crate::released_paths::retry::*;
 
 /// Asks for tasks of a job to run again; posted to `/lote/jobs/{job}/retry`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

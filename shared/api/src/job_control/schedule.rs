@@ -1,12 +1,9 @@
 //! A schedule as a user submits it: a job, and the times at which it is created.
 
+use crate::job_control::submission::{Submission, SubmissionTasks};
 use crate::routes;
-use crate::submission::{Submission, SubmissionTasks};
 use lote_types::model::Timestamp;
 use serde::{Deserialize, Serialize};
-
-#[doc(hidden)]
-pub use crate::released_paths::schedule::*;
 
 pub const PATH: &str = routes::SUBMIT_SCHEDULE.declaration.path;
 

@@ -1,7 +1,7 @@
 //! Changes the Slurm options that are stored with a job: `POST` a [`SlurmOptionChange`] to
 //! [`path`].
 
-use crate::change_resources::GpuRequest;
+use crate::job_control::change_resources::GpuRequest;
 use crate::routes;
 use lote_types::model::TaskResources;
 use lote_types::spec::slurm::SlurmJobOptions;

@@ -16,9 +16,6 @@ use lote_types::spec::stored_job::{Project, StoredJob};
 use serde::{Deserialize, Serialize};
 use std::num::NonZeroU32;
 
-#[doc(hidden)]
-pub use crate::released_paths::submission::*;
-
 pub const PATH: &str = routes::SUBMIT.declaration.path;
 
 /// A range with more tasks than this is stored as one array instead of as separate tasks.

@@ -4,9 +4,6 @@ use crate::states::{AgentKind, Reported};
 use lote_types::model::EndCause;
 use serde::{Deserialize, Serialize};
 
-#[doc(hidden)]
-pub use crate::released_paths::events::*;
-
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct EventPage<T = DiagnosticEvent> {

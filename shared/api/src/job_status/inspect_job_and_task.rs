@@ -1,8 +1,8 @@
 //! The answers of `/lote/inspect` for a job and a task. Times are in RFC 3339.
 
-use crate::jobs::{JobSummary, ReportedTaskCounts};
+use crate::job_status::jobs::{JobSummary, ReportedTaskCounts};
 use crate::states::Reported;
-use crate::task_table::TaskStatus;
+use crate::task_details::task_table::TaskStatus;
 use lote_types::model::{
     BYTES_FROM_WORKERS_PROPERTY, JobState, RemoteChoice, TaskState, TransferTimes,
 };
@@ -11,9 +11,6 @@ use lote_types::spec::StartConditions;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Map, Value};
-
-#[doc(hidden)]
-pub use crate::released_paths::inspect::*;
 
 /// One run of a job, without its retries.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]

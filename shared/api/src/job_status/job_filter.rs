@@ -2,12 +2,12 @@
 //!
 //! A coordinator refuses unknown fields, since an ignored condition would select too many jobs.
 
-use crate::job_views::JobStatus;
+use crate::job_status::job_views::JobStatus;
 use crate::routes;
 use serde::{Deserialize, Serialize};
 
 /// Lists jobs. Takes a `GET` with a [`JobQuery`] as JSON in the parameter `query`, and returns a
-/// [`JobPage`](crate::job_views::JobPage).
+/// [`JobPage`](crate::job_status::job_views::JobPage).
 pub const JOBS_PATH: &str = routes::LIST_JOBS.declaration.path;
 /// Cancels jobs. Takes a `POST` with a [`CancelRequest`], and returns [`CancelResponse`].
 pub const CANCEL_PATH: &str = routes::CANCEL_JOBS.declaration.path;

@@ -1,6 +1,6 @@
 //! Finds jobs by the words that users type: an id, a name, or a part of either.
 
-use crate::jobs::JobSummary;
+use crate::job_status::jobs::JobSummary;
 use crate::routes;
 use lote_types::model::JobLabel;
 use serde::{Deserialize, Serialize};

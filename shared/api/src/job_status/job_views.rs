@@ -3,7 +3,7 @@
 //! Later builds may add fields. A reader ignores unknown fields, and uses defaults for missing
 //! fields.
 
-use crate::job_filter::JobCursor;
+use crate::job_status::job_filter::JobCursor;
 use lote_types::model::{HostChoice, JobState, Ranks, Resources, RestartCause, TaskState};
 use lote_types::protocol::results_delivery::ResultsReport;
 use lote_types::spec::StartConditions;

@@ -1,15 +1,12 @@
 //! Job lists, failure groups and the retention of jobs. Times are in RFC 3339.
 
-use crate::job_overview::JobOverview;
-use crate::job_views::JobStatus;
+use crate::job_status::job_overview::JobOverview;
+use crate::job_status::job_views::JobStatus;
 use crate::routes;
 use crate::states::Reported;
 use lote_types::model::{EndCause, JobLabel, JobState};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-
-#[doc(hidden)]
-pub use crate::released_paths::jobs::*;
 
 pub const RELEASE_RESTORED_PATH: &str = routes::RELEASE_RESTORED.declaration.path;
 

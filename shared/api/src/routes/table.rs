@@ -6,56 +6,60 @@
 use super::{
     ByteStream, Repetition, Route, RouteDeclaration, RouteMethod, Vouchable, count_parameters,
 };
-use crate::accounts::{
+use crate::access::accounts::{
     AccessTokenRequest, AccessTokens, AccountKeys, AccountList, CallerIdentity, ConsoleLink,
     LoginRequest, NewAccessToken, NewAccount, NewKey, RemovedKey, SignInRequest,
 };
-use crate::applications::{ActivationRequest, ApplicationList, ApplicationSettingsRequest};
-use crate::backups::BackupScheduleReport;
-use crate::change_resources::{ChangedNeeds, NeedsChange};
-use crate::events::{AuditEntries, EventPage};
-use crate::hosts::{HostDetails, RebootRequest};
-use crate::inspect_job_and_task::{JobDetails, TaskDetails};
-use crate::inspect_pool_and_node::{NodeDetails, PoolDetails};
-use crate::job_cleanup::{CleanRequest, CleanResponse};
-use crate::job_files::JobFiles;
-use crate::job_filter::{CancelRequest, CancelResponse};
-use crate::job_names::JobMatches;
-use crate::job_overview::JobOverview;
-use crate::job_views::JobPage;
-use crate::jobs::{
-    ArrayProgress, FailedTasks, FailureGroupList, JobRetention, NewestJobs, ReleasedJobs,
-    RetentionBody,
-};
-use crate::members::{
+use crate::access::people::{PersonRemoval, PersonView};
+use crate::capacity::inspect_pool_and_node::{NodeDetails, PoolDetails};
+use crate::capacity::partitions::Partitions;
+use crate::capacity::pools::{AllowReimageRequest, NodeChangeRequest, PoolRulesView};
+use crate::capacity::usage::{FairShare, FairShareChange, LimitChange, LimitList, UsageReport};
+use crate::cluster::backups::BackupScheduleReport;
+use crate::cluster::hosts::{HostDetails, RebootRequest};
+use crate::cluster::members::{
     ClusterTimeStatus, CreatedJoinToken, JoinTokenList, JoinTokenRequest, LeaseStatus,
     MachineSummary, MaintenanceRequest, MaintenanceResponse, MemberListing, MemberRemoval,
     NewLease, TrustRequest,
 };
-use crate::partitions::Partitions;
-use crate::people::{PersonRemoval, PersonView};
-use crate::pools::{AllowReimageRequest, NodeChangeRequest, PoolRulesView};
-use crate::remotes::{OpenRequest, OpenedRemote, RemoteList, RemoteReport, ReportAnswer};
-use crate::resource_usage::{JobUse, MachineUse};
-use crate::retry::{JobRuns, RetryRequest, RetryResponse};
-use crate::running_tasks::{SignalRequest, SignalResponse};
-use crate::schedule::{ScheduleReceipt, ScheduleSubmission};
-use crate::slurm_options::SlurmOptionChange;
-use crate::status::ClusterStatus;
-use crate::storage::{LinkRequest, SetCopiesRequest, SignedLink, StorageStatus};
+use crate::cluster::remotes::{OpenRequest, OpenedRemote, RemoteList, RemoteReport, ReportAnswer};
+use crate::cluster::status::ClusterStatus;
+use crate::cluster::upgrade::CurrentVersion;
+use crate::file_storage::applications::{
+    ActivationRequest, ApplicationList, ApplicationSettingsRequest,
+};
+use crate::file_storage::job_files::JobFiles;
+use crate::file_storage::storage::{LinkRequest, SetCopiesRequest, SignedLink, StorageStatus};
+use crate::file_storage::submitter_folder::{FolderProbe, FolderProbeResults, FolderResults};
+use crate::job_control::change_resources::{ChangedNeeds, NeedsChange};
+use crate::job_control::job_cleanup::{CleanRequest, CleanResponse};
+use crate::job_control::retry::{JobRuns, RetryRequest, RetryResponse};
+use crate::job_control::schedule::{ScheduleReceipt, ScheduleSubmission};
+use crate::job_control::slurm_options::SlurmOptionChange;
+use crate::job_control::submission::{
+    NextRun, StoreGrant, StoreRequest, Submission, SubmissionReceipt,
+};
+use crate::job_status::events::{AuditEntries, EventPage};
+use crate::job_status::inspect_job_and_task::{JobDetails, TaskDetails};
+use crate::job_status::job_filter::{CancelRequest, CancelResponse};
+use crate::job_status::job_names::JobMatches;
+use crate::job_status::job_overview::JobOverview;
+use crate::job_status::job_views::JobPage;
+use crate::job_status::jobs::{
+    ArrayProgress, FailedTasks, FailureGroupList, JobRetention, NewestJobs, ReleasedJobs,
+    RetentionBody,
+};
 use crate::stored_jobs::aside::{AsideReport, MoveRequest};
 use crate::stored_jobs::plan::{PlanRequest, SubmissionPlan};
 use crate::stored_jobs::provenance::Provenance;
 use crate::stored_jobs::pruning::{PrunePlan, PruneRequest};
 use crate::stored_jobs::stage_setup::{SetupRequest, StageSetup};
 use crate::stored_jobs::{StampsPage, StampsRequest};
-use crate::submission::{NextRun, StoreGrant, StoreRequest, Submission, SubmissionReceipt};
-use crate::submitter_folder::{FolderProbe, FolderProbeResults, FolderResults};
-use crate::task_history::{JobHistory, TaskAttempt};
-use crate::task_table::TaskPage;
-use crate::upgrade::CurrentVersion;
-use crate::usage::{FairShare, FairShareChange, LimitChange, LimitList, UsageReport};
-use lote_types::model::result_stamp::Fingerprint;
+use crate::task_details::resource_usage::{JobUse, MachineUse};
+use crate::task_details::running_tasks::{SignalRequest, SignalResponse};
+use crate::task_details::task_history::{JobHistory, TaskAttempt};
+use crate::task_details::task_table::TaskPage;
+use lote_types::model::files::result_stamp::Fingerprint;
 use lote_types::protocol::folder::Delivery;
 use lote_types::spec::{PoolRulesPatch, StartChange, StartConditions};
 use serde_json::Value;

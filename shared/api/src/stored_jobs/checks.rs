@@ -1,6 +1,6 @@
 //! Refuses a stored job whose mistakes can be seen without looking at the storage.
 
-use crate::submission::{Submission, SubmissionTasks};
+use crate::job_control::submission::{Submission, SubmissionTasks};
 use lote_types::parse::file_templates::literal_path;
 use lote_types::parse::parallel_placeholders::{SweepEntry, placeholders};
 use lote_types::spec::stored_job::{InputPath, STORAGE_PREFIX, StoredFolder, StoredJob, is_folder};

@@ -1,7 +1,7 @@
 //! What only the submitter's machine knows about a stored job, beyond its digest. No fingerprint
 //! covers it. The recipe keeps it, so that Lote can warn about changes that stamps miss.
 
-use lote_types::model::result_stamp::Digest;
+use lote_types::model::files::result_stamp::Digest;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 

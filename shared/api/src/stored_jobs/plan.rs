@@ -14,9 +14,9 @@ use super::problems::{NameClaim, StageCheck};
 use super::pruning::ObsoleteFile;
 use super::recipe::SentFiles;
 use super::resume::ResumePlan;
+use crate::job_control::submission::{Submission, SubmissionTasks, UnmatchedInput};
 use crate::routes;
-use crate::submission::{Submission, SubmissionTasks, UnmatchedInput};
-use lote_types::model::result_stamp::Digest;
+use lote_types::model::files::result_stamp::Digest;
 use serde::{Deserialize, Serialize};
 
 /// Takes a [`PlanRequest`], and answers with a [`SubmissionPlan`], or with `null` if the job gets

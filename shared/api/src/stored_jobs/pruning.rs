@@ -3,7 +3,7 @@
 use super::recipe::{RecipeTask, StageId, unique};
 use super::state::{Finding, JudgedFile, Verdict};
 use crate::routes;
-use lote_types::model::result_stamp::Digest;
+use lote_types::model::files::result_stamp::Digest;
 use lote_types::spec::stored_job::is_folder;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -187,7 +187,7 @@ mod tests {
     use super::*;
     use crate::stored_jobs::state::EachInput::{Exists, Gone, Unknown};
     use crate::stored_jobs::state::tests::{OTHER_INPUT, SEALED, TODAY, current, stage};
-    use lote_types::model::result_stamp::{Fingerprint, StampExtras};
+    use lote_types::model::files::result_stamp::{Fingerprint, StampExtras};
 
     #[test]
     fn only_sealed_files_that_were_obsolete_by_the_submission_are_pruned() {

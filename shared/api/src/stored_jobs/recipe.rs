@@ -3,7 +3,7 @@
 
 use super::aside::AsideRecord;
 use super::local_facts::{Division, LocalPrograms, Locale, StageOrigin};
-use lote_types::model::result_stamp::Digest;
+use lote_types::model::files::result_stamp::Digest;
 use lote_types::model::{Owner, PackageReference, PoolId};
 use lote_types::parse::parallel_placeholders::placeholders;
 use lote_types::spec::stored_job::{StoredFolder, StoredJob};

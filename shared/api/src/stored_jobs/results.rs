@@ -1,6 +1,6 @@
 //! The results of one stored job, grouped by the tasks that made them.
 
-use lote_types::model::result_stamp::{Digest, ResultStamp};
+use lote_types::model::files::result_stamp::{Digest, ResultStamp};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -3,9 +3,9 @@
 use super::results::{ResultIndex, TaskResults};
 use super::state::LatestRun;
 use super::task_values;
-use crate::submission::{ResumeTarget, Submission, SubmissionTasks};
-use crate::task_table::{TaskRow, TaskStatus};
-use lote_types::model::result_stamp::{Digest, Fingerprint};
+use crate::job_control::submission::{ResumeTarget, Submission, SubmissionTasks};
+use crate::task_details::task_table::{TaskRow, TaskStatus};
+use lote_types::model::files::result_stamp::{Digest, Fingerprint};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -198,9 +198,9 @@ fn find_reason(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::job_control::submission::ResultUpload;
     use crate::stored_jobs::results::ResultFile;
-    use crate::submission::ResultUpload;
-    use lote_types::model::result_stamp::{ResultStamp, TaskStamp};
+    use lote_types::model::files::result_stamp::{ResultStamp, TaskStamp};
     use lote_types::parse::file_templates::{FileTemplates, RowSource};
     use lote_types::parse::parallel_placeholders::{SweepEntry, SweepList};
 

@@ -4,9 +4,9 @@
 use super::results::ResultIndex;
 use super::resume::{JobEvidence, ResumePlan, ResumeRefusal, abandoned_tasks};
 use super::{StampsPage, StampsRequest, task_values};
-use crate::submission::Submission;
-use crate::task_table::TaskRow;
-use lote_types::model::result_stamp::{Digest, Fingerprint};
+use crate::job_control::submission::Submission;
+use crate::task_details::task_table::TaskRow;
+use lote_types::model::files::result_stamp::{Digest, Fingerprint};
 use std::collections::BTreeSet;
 
 /// Maximum number of dropped values that a job records. The others are recorded once the results of

@@ -9,7 +9,7 @@ pub(super) mod tests;
 use super::recipe::RecipeTask;
 use super::results::{ResultFile, ResultIndex, TaskResults};
 use super::resume::RunReason;
-use lote_types::model::result_stamp::{Digest, Fingerprint, StampExtras};
+use lote_types::model::files::result_stamp::{Digest, Fingerprint, StampExtras};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 

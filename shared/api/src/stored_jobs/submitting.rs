@@ -11,8 +11,8 @@
 use super::plan::{PlanRequest, RECIPE_TASKS_MAX, REQUEST_BYTES_MAX, SubmissionPlan};
 use super::pruning::ObsoleteFile;
 use super::selection::{self, StoredJobCluster};
-use crate::job_files::count_files;
-use crate::submission::{Submission, SubmissionReceipt};
+use crate::file_storage::job_files::count_files;
+use crate::job_control::submission::{Submission, SubmissionReceipt};
 use lote_types::spec::stored_job::{StoredFolder, StoredJob};
 
 const OPTIONS_THAT_NEED_A_RECIPE: &str =

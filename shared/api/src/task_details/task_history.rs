@@ -1,7 +1,7 @@
 //! The attempts of a task across its job's retries, and what a job's tasks have used over time.
 //! Only a caller who may read the job gets these answers.
 
-use crate::inspect_job_and_task::AttemptDetails;
+use crate::job_status::inspect_job_and_task::AttemptDetails;
 use crate::routes;
 use lote_types::format::duration;
 use lote_types::model::{Mib, Resources, Timestamp, UsageLevel, UsagePoint, UsageSeries};

@@ -1,7 +1,7 @@
 //! The tasks of a job with their inputs and results: the answer of `/lote/jobs/{job}/table`.
 
 use lote_types::model::TaskState;
-use lote_types::model::result_stamp::{Digest, Fingerprint};
+use lote_types::model::files::result_stamp::{Digest, Fingerprint};
 use lote_types::spec::table_row::RowKey;
 use serde::{Deserialize, Serialize};
 

@@ -3,9 +3,6 @@
 use super::hash_tree::{CHUNK, ChunkId};
 use serde::{Deserialize, Serialize};
 
-#[doc(hidden)]
-pub use crate::released_paths::content_manifest::*;
-
 /// Maximum depth of a chunk list; enough for 64 million GiB.
 pub const DEPTH_MAX: u8 = 3;
 

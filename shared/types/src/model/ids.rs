@@ -10,9 +10,6 @@ use smol_str::{SmolStr, format_smolstr};
 use std::fmt;
 use std::str::FromStr;
 
-#[doc(hidden)]
-pub use crate::released_paths::model_ids::*;
-
 /// Why a text is not a valid name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidName {

@@ -4,7 +4,7 @@
 //! Slots divide nodes, whose sizes need not match the hardware: `lote up` offers 64 cores to sized
 //! pools on any machine. Only the resources requested here are checked against the real machine.
 
-use super::node::HostCapacity;
+use super::pools::node::HostCapacity;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 

@@ -1,7 +1,7 @@
 //! Fills the placeholders of `--input` and `--store` for each entry of a list.
 
 use super::parallel_placeholders::{SweepEntry, fill_with};
-use crate::model::result_stamp::Digest;
+use crate::model::files::result_stamp::Digest;
 use crate::spec::stored_job::{InputPath, is_folder};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

@@ -11,9 +11,6 @@ use serde::{Deserialize, Deserializer, Serialize};
 use std::cell::Cell;
 use std::io::{self, Write};
 
-#[doc(hidden)]
-pub use crate::released_paths::protocol_codec::*;
-
 /// Format byte for bincode 1.3 with variable-width integers. A future format would get another
 /// byte.
 const FORMAT_BINCODE: u8 = 1;

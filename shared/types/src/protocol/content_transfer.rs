@@ -23,9 +23,6 @@ use crate::content::{ChunkId, ChunkLayout, Manifest};
 use crate::model::Producer;
 use serde::{Deserialize, Serialize};
 
-#[doc(hidden)]
-pub use crate::released_paths::protocol_data::*;
-
 /// Version of the messages.
 pub const VERSION: u8 = 1;
 /// The maximum size of a frame, in bytes.

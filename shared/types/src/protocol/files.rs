@@ -12,9 +12,6 @@ use crate::model::{AttemptRef, HostKey, LiveUsage, NodeKey, SignalTarget, TaskKe
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-#[doc(hidden)]
-pub use crate::released_paths::protocol_files::*;
-
 /// Name of the host label that is set if users may log in to the host
 /// ([`NodeFileOperation::Login`]). Its value is the SSH server's port.
 pub const LOGINS_LABEL: &str = "lote.logins";

@@ -9,9 +9,6 @@ use crate::model::{JobId, Person, TaskId};
 use crate::versions::delivery::{ReleasedDelivery, without_names};
 use serde::{Deserialize, Serialize};
 
-#[doc(hidden)]
-pub use crate::released_paths::protocol_folder::*;
-
 /// The first version of the hosts' protocol with these requests.
 pub const FOLDER_PROTOCOL: u32 = 11;
 /// The first version of the hosts' protocol with [`FolderAction::WriteWithNames`].

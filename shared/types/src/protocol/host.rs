@@ -8,7 +8,7 @@
 use super::input_hints::InputHints;
 use super::members::Member;
 use super::session::SessionResume;
-use crate::model::node_system::NodeSystem;
+use crate::model::pools::node_system::NodeSystem;
 use crate::model::{
     AccountId, AttemptOutcome, AttemptRef, BootId, BootReport, EnvironmentSetting, Grant,
     HookReport, HostCapacity, HostHealth, HostKey, HostSurvey, IdleQuestion, IdleReport,
@@ -19,9 +19,6 @@ use crate::spec::{StartTask, TaskSpec};
 use crate::versions;
 use serde::{Deserialize, Serialize};
 use smol_str::SmolStr;
-
-#[doc(hidden)]
-pub use crate::released_paths::protocol_host::*;
 
 /// A coordinator's first reply to a connecting host: whether it is the leader.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

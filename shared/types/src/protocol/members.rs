@@ -3,9 +3,6 @@
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-#[doc(hidden)]
-pub use crate::released_paths::protocol_members::*;
-
 /// The maximum number of members to read from one list; no cluster has more.
 pub const MEMBERS_MAX: usize = 10_000;
 /// The maximum number of addresses to read per member.

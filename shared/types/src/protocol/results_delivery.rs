@@ -12,9 +12,6 @@ use crate::spec::{is_default, stored_as_text};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-#[doc(hidden)]
-pub use crate::released_paths::protocol_delivery::*;
-
 /// The outcome of copying task results into the submitter's folder.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(remote = "Self")]

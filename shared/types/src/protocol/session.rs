@@ -34,9 +34,6 @@ mod acks;
 mod inbox;
 mod lease;
 mod outbox;
-
-#[doc(hidden)]
-pub use crate::released_paths::protocol_session::*;
 #[cfg(test)]
 mod tests;
 

@@ -10,9 +10,6 @@ use crate::model::{JobId, JobKey, Producer, TaskId, Timestamp};
 use crate::spec::folder_snapshot::FolderIdentity;
 use serde::{Deserialize, Serialize};
 
-#[doc(hidden)]
-pub use crate::released_paths::protocol_results::*;
-
 /// The first version of the hosts' protocol with these types.
 pub const RESULTS_PROTOCOL: u32 = 12;
 

@@ -8,9 +8,6 @@
 use crate::content::ChunkId;
 use serde::{Deserialize, Serialize};
 
-#[doc(hidden)]
-pub use crate::released_paths::protocol_storage::*;
-
 /// The maximum number of chunk ids in one [`StorageRequest::Holds`].
 pub const HOLDS_MAX: usize = 4096;
 

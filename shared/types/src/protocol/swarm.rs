@@ -28,9 +28,6 @@ use crate::content::ChunkId;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-#[doc(hidden)]
-pub use crate::released_paths::protocol_swarm::*;
-
 /// The minimum size for peer-to-peer transfer. Smaller files come straight from the coordinator,
 /// singly or in bundles.
 pub const SWARM_BYTES_MIN: u64 = 256 * 1024;

@@ -8,9 +8,6 @@
 use crate::model::{AttemptRef, NodeKey, TerminalSize};
 use serde::{Deserialize, Serialize};
 
-#[doc(hidden)]
-pub use crate::released_paths::protocol_tunnel::*;
-
 /// The maximum number of data bytes in one frame.
 pub const BLOCK_MAX: usize = 32 * 1024;
 

@@ -2,8 +2,9 @@
 
 use super::is_default;
 use crate::model::azure_names::AzureRoute;
-use crate::model::node_system::{self, NodeSystem, SystemChoice};
-use crate::model::pool::CONTAINERS_METADATA;
+use crate::model::pools::node_system;
+use crate::model::pools::node_system::{NodeSystem, SystemChoice};
+use crate::model::pools::pool::CONTAINERS_METADATA;
 use crate::model::{
     Container, EnvironmentSetting, ExtraProperties, FillType, JobOrder, MetadataItem,
     PackageReference, PoolId, PoolRules, Registry, ResourceFile, Span, UserIdentity,

@@ -13,9 +13,6 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::Path;
 
-#[doc(hidden)]
-pub use crate::released_paths::spec_process::*;
-
 /// The variable that names [`ProcessSettings::folder`].
 pub const FOLDER_VARIABLE: &str = "LOTE_SUBMIT_DIR";
 /// The file in the task's working directory that holds the script.

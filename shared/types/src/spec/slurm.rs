@@ -11,9 +11,6 @@ use serde::{Deserialize, Serialize};
 use std::ops::Range;
 use std::sync::LazyLock;
 
-#[doc(hidden)]
-pub use crate::released_paths::spec_slurm::*;
-
 /// The environment variable that holds a task's [`SlurmJobOptions`] as JSON.
 pub const OPTIONS_VARIABLE: &str = "LOTE_SLURM";
 /// The coordination command that connects the nodes of a job on several machines.

@@ -3,7 +3,7 @@
 
 use super::folder_snapshot::{ProjectMount, Snapshot};
 use super::is_default;
-use crate::model::result_stamp::Digest;
+use crate::model::files::result_stamp::Digest;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 

@@ -3,7 +3,7 @@
 use super::is_default;
 use super::process::{ImpliedVariables, ProcessSettings};
 use super::table_row::TableRow;
-use crate::model::result_stamp::Digest;
+use crate::model::files::result_stamp::Digest;
 use crate::model::{
     Assignment, Container, EnvironmentSetting, ExtraProperties, OutputFile, OutputTo,
     PackageReference, ResourceFile, TaskId, UserIdentity,

@@ -9,9 +9,6 @@ use crate::protocol::snapshot_results::{
 };
 use serde::{Deserialize, Serialize};
 
-#[doc(hidden)]
-pub use crate::released_paths::versions_delivery::*;
-
 /// A [`Delivery`] without its remarks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReleasedDelivery([FileTally; 6]);

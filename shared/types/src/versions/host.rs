@@ -17,9 +17,6 @@ use crate::protocol::host::{
 use crate::protocol::members::Member;
 use serde::{Deserialize, Serialize};
 
-#[doc(hidden)]
-pub use crate::released_paths::versions_host::*;
-
 /// Host labels that advertise features. A leader of an older release uses a feature only if the
 /// host has its label.
 pub const FEATURE_LABELS: [(&str, &str); 8] = [

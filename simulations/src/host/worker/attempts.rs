@@ -7,7 +7,7 @@ use super::{
 use crate::host::keeper::KeeperExit;
 use crate::host::process::coordination_ms;
 use crate::planted_bugs::Sabotage;
-use lote_keeper::wire::ExitCause;
+use lote_keeper::protocol::wire::ExitCause;
 use lote_types::model::{AttemptOutcome, AttemptRef, NodeKey};
 use lote_types::protocol::host::{AttemptRole, TaskLaunch};
 use lote_worker::attempt::assigned_attempt::AssignedAttempt;

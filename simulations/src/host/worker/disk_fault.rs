@@ -4,7 +4,7 @@
 use super::{SimulatedWorker, StartRun, WorkerEnvironment, WorkerTimer};
 use crate::oracle::disks_fail_no_task::{DISK_EXIT_CODE, disk_failure};
 use crate::planted_bugs::Sabotage;
-use lote_keeper::wire::ExitCause;
+use lote_keeper::protocol::wire::ExitCause;
 use lote_types::model::{AttemptOutcome, AttemptRef, NodeKey};
 use lote_types::protocol::disk_health::DiskState;
 use lote_worker::attempt::disk_fault::{needs_probe, outcome_after_probe};

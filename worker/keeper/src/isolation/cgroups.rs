@@ -12,9 +12,9 @@
 //! <control group of the keeper>/lote-<keeper's id>/<number>
 //! ```
 
+use crate::isolation::{core_pinning, device_filter};
 use crate::process::ProcessSpec;
-use crate::wire::CgroupSupport;
-use crate::{core_pinning, device_filter};
+use crate::protocol::wire::CgroupSupport;
 use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
 use std::collections::BTreeMap;

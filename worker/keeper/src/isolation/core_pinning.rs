@@ -1,13 +1,11 @@
 //! Pins attempts to their cores, and moves attempts on shared cores when the reservations change.
 
-use crate::{Keeper, KeeperState, deadlines, process_tree};
+use crate::monitoring::process_tree;
+use crate::{Keeper, KeeperState, deadlines};
 use rustix::process::Pid;
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use std::sync::Arc;
 use std::time::Duration;
-
-#[doc(hidden)]
-pub use crate::released_paths::cores::*;
 
 /// The pause between two re-pinnings. Short tasks reserve cores hundreds of times a second, and
 /// re-pinning may have to scan all processes.

@@ -9,7 +9,7 @@
 #![allow(unsafe_code)]
 
 use super::unmount::DeferredUnmount;
-use crate::users::UnixCredentials;
+use crate::launch::users::UnixCredentials;
 use rustix::fs::{Mode, OFlags, StatVfsMountFlags};
 use rustix::io::{Errno, Result};
 use rustix::mount::{self, MountFlags, MountPropagationFlags};
@@ -24,9 +24,6 @@ use std::sync::mpsc::sync_channel;
 use std::thread;
 use std::time::Duration;
 use tokio::sync::Semaphore;
-
-#[doc(hidden)]
-pub use crate::released_paths::mounts::*;
 
 /// The timeout for mounting, because a path may be on an unreachable file server.
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(30);

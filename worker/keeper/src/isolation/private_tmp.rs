@@ -3,8 +3,9 @@
 //! `/tmp` is a folder on the worker's disk. `/dev/shm` is a new tmpfs, which disappears when the
 //! attempt's last process exits.
 
+use crate::isolation::mounts;
+use crate::log_line;
 use crate::remove_tree::remove_tree;
-use crate::{log_line, mounts};
 use rustix::fs::{Mode, OFlags};
 use rustix::mount::{MountFlags, MountPropagationFlags, mount, mount_bind_recursive, mount_change};
 use std::fs::{self, File, Permissions};

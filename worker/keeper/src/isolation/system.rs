@@ -8,10 +8,11 @@
 #![allow(unsafe_code)]
 
 use super::mounts::Namespaces;
-use crate::process_stat::ProcessStat;
-use crate::spawn::{SpawnFailure, launch_failure};
-use crate::wire::SpawnError;
-use crate::{process_tree, vfork_choice};
+use crate::launch::spawn::{SpawnFailure, launch_failure};
+use crate::launch::vfork_choice;
+use crate::monitoring::process_stat::ProcessStat;
+use crate::monitoring::process_tree;
+use crate::protocol::wire::SpawnError;
 use rustix::fs::{Mode, OFlags};
 use rustix::io::DupFlags;
 use rustix::process::{

@@ -7,15 +7,12 @@
 //! The scope also orders a shutdown: systemd stops it before the worker, the network and the
 //! mounts, and leaves the tasks to the keeper.
 
+use crate::isolation::{cgroups, core_pinning};
 use crate::shutdown::SCOPE_SIGNAL;
-use crate::{cgroups, core_pinning};
 use std::ffi::OsStr;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
-
-#[doc(hidden)]
-pub use crate::released_paths::scope::*;
 
 const SYSTEMD_RUN: &str = "/usr/bin/systemd-run";
 /// This folder exists if systemd has booted the machine.

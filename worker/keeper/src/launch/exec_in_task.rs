@@ -5,9 +5,11 @@
 //! is the guest's standard input.
 
 use super::spawn::{self, ProcessHandles};
+use crate::Keeper;
+use crate::isolation::priorities;
 use crate::process::ProcessSpec;
-use crate::sockets::socket_path;
-use crate::{Keeper, priorities, wire};
+use crate::protocol::sockets::socket_path;
+use crate::protocol::wire;
 use std::fs::File;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::{UnixListener, UnixStream};

@@ -3,11 +3,11 @@
 
 use super::user_setup::PreparedSetup;
 use super::users::acting_with_groups;
-use crate::core_pinning::with_affinity;
-use crate::mounts::Namespaces;
+use crate::isolation::core_pinning::with_affinity;
+use crate::isolation::mounts::Namespaces;
 use crate::process::{DEV_NULL, ProcessSpec};
+use crate::protocol::wire::SpawnError;
 use crate::sys;
-use crate::wire::SpawnError;
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 use std::ffi::{CString, NulError};
 use std::fs::{File, OpenOptions};

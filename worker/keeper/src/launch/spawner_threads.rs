@@ -7,11 +7,13 @@
 
 use super::exec_in_task::GuestTemplate;
 use super::spawn::{ProcessHandles, SpawnFailure, launch_failure};
-use crate::mounts::Namespaces;
+use crate::isolation::mounts::Namespaces;
+use crate::isolation::{priorities, private_tmp};
+use crate::launch::{spawn, vfork_choice};
 use crate::pid_records::MainProcessId;
 use crate::process::ProcessSpec;
-use crate::wire::{ExitCause, LEASE_OVER, SpawnError};
-use crate::{Keeper, KeeperState, log_line, priorities, private_tmp, spawn, sys, vfork_choice};
+use crate::protocol::wire::{ExitCause, LEASE_OVER, SpawnError};
+use crate::{Keeper, KeeperState, log_line, sys};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;

@@ -3,8 +3,9 @@
 //! cannot carry descriptors.
 
 use crate::Keeper;
-use crate::sockets::socket_path;
-use crate::wire::{self, KEY_LENGTH_MAX};
+use crate::protocol::sockets::socket_path;
+use crate::protocol::wire;
+use crate::protocol::wire::KEY_LENGTH_MAX;
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
     SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
@@ -18,9 +19,6 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-
-#[doc(hidden)]
-pub use crate::released_paths::terminals::*;
 
 /// Name of the socket in the keeper's directory.
 pub const SOCKET: &str = "terminals.sock";

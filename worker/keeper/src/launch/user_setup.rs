@@ -18,9 +18,6 @@ use std::path::Path;
 use std::sync::LazyLock;
 use std::{io, ptr};
 
-#[doc(hidden)]
-pub use crate::released_paths::setup::*;
-
 /// The exit code that shells use for a program that cannot be executed.
 const CANNOT_RUN: i32 = 126;
 /// The exit code that shells use for a program that does not exist.
@@ -107,11 +104,6 @@ pub struct PreparedSetup {
     environment: PreparedEnvironment,
     failure_mark: Option<CString>,
     errno_messages: &'static [String],
-}
-
-#[doc(hidden)]
-pub fn resource(limit: ProcessLimit) -> Resource {
-    limit.resource()
 }
 
 fn capped_limit(limit: ProcessLimit, requested: Option<u64>) -> (Resource, Rlimit) {

@@ -6,9 +6,6 @@ use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 use serde::{Deserialize, Serialize};
 use std::{io, iter};
 
-#[doc(hidden)]
-pub use crate::released_paths::users::*;
-
 /// The user and groups that an attempt's processes run as.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnixCredentials {

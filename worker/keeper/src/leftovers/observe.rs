@@ -1,10 +1,11 @@
 //! Reads from `/proc` what an attempt's leftover processes do, with the rights of the task's user.
 
 use super::wait::{Leftover, WrittenFile};
+use crate::launch::users::UnixCredentials;
+use crate::monitoring::process_tree;
+use crate::monitoring::process_tree::ProcessInfo;
 use crate::process::ProcessSpec;
-use crate::process_tree::{self, ProcessInfo};
 use crate::sys;
-use crate::users::UnixCredentials;
 use rustix::fs::{FileType, Mode, OFlags};
 use std::collections::BTreeSet;
 use std::fs::{self, Metadata};

@@ -1,8 +1,11 @@
 //! Measures the resource usage of running attempts. The worker asks on a separate socket, one
 //! request per connection.
 
-use crate::sockets::socket_path;
-use crate::{Keeper, deadlines, memory_watch, priorities, process_tree, sys, wire};
+use crate::isolation::priorities;
+use crate::monitoring::{memory_watch, process_tree};
+use crate::protocol::sockets::socket_path;
+use crate::protocol::wire;
+use crate::{Keeper, deadlines, sys};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::net::{UnixListener, UnixStream};
@@ -10,9 +13,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
-
-#[doc(hidden)]
-pub use crate::released_paths::measure::*;
 
 pub const SOCKET: &str = "measure.sock";
 /// The sampling interval for CPU usage.

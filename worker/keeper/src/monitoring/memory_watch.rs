@@ -10,8 +10,10 @@
 //! over their limit, each on its own thread. The longer a measurement takes, the less often it is
 //! repeated.
 
-use crate::wire::ExitCause;
-use crate::{Keeper, KeeperState, deadlines, priorities, process_tree, sys};
+use crate::isolation::priorities;
+use crate::monitoring::process_tree;
+use crate::protocol::wire::ExitCause;
+use crate::{Keeper, KeeperState, deadlines, sys};
 use lote_types::spec::slurm::steps::OverMemory;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;

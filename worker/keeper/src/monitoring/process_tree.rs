@@ -16,9 +16,10 @@
 //! Rule 4 is conservative: a stray never dies while another attempt could own it.
 
 use super::process_stat::{ProcessStat, TICK_MS};
+use crate::isolation::system;
+use crate::launch::spawn::MARKER;
 use crate::pid_records::MainProcessId;
-use crate::spawn::MARKER;
-use crate::{sys, system};
+use crate::sys;
 use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open, pidfd_send_signal};
 use std::collections::{BTreeMap, BTreeSet};

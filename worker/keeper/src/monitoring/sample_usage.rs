@@ -5,8 +5,11 @@
 //! releases lack.
 
 use super::measure_usage::{RESPONSE_TIMEOUT, find_processes_by_key};
-use crate::sockets::socket_path;
-use crate::{Keeper, memory_watch, priorities, process_tree, sys, wire};
+use crate::isolation::priorities;
+use crate::monitoring::{memory_watch, process_tree};
+use crate::protocol::sockets::socket_path;
+use crate::protocol::wire;
+use crate::{Keeper, sys};
 use serde::{Deserialize, Serialize};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;

@@ -10,7 +10,8 @@ use super::request_queue::RequestQueue;
 use super::sockets::socket_path;
 use super::versions::{KeeperFeatures, greeting};
 use super::wire::{self, AttemptExit, KeeperEvent, KeeperRequest, ListedAttempt};
-use crate::{BOOT_VARIABLE, SOCKET, systemd_scope};
+use crate::isolation::systemd_scope;
+use crate::{BOOT_VARIABLE, SOCKET};
 use std::ffi::OsString;
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
@@ -23,9 +24,6 @@ use tokio::net::unix::pipe;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
-
-#[doc(hidden)]
-pub use crate::released_paths::client::*;
 
 /// The time limit for a new keeper to open its socket, and for any keeper to answer.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -359,7 +357,7 @@ mod tests {
         keeper_end.read_to_end(&mut received).await.unwrap();
         let mut frames = received.strip_prefix(&greeting::first_frame().unwrap()[..]).unwrap();
         let mut requests = Vec::new();
-        while let Some(batch) = crate::versions::read_requests(&mut frames).unwrap() {
+        while let Some(batch) = crate::protocol::versions::read_requests(&mut frames).unwrap() {
             requests.extend(batch);
         }
 

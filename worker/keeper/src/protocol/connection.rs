@@ -5,7 +5,8 @@
 //! for the socket, and leaves to the writer what does not fit.
 
 use super::wire::{self, KeeperEvent};
-use crate::{Keeper, KeeperState, log_line, sys, versions};
+use crate::protocol::versions;
+use crate::{Keeper, KeeperState, log_line, sys};
 use rustix::net::{SendFlags, send};
 use std::io::{self, Write};
 use std::os::unix::net::UnixStream;

@@ -2,11 +2,11 @@
 
 use super::versions::greeting;
 use super::wire::{self, ExitCause, KeeperEvent, KeeperRequest, SpawnError};
+use crate::launch::spawn::{ProcessHandles, SpawnFailure, launch_failure};
+use crate::launch::terminals::PseudoTerminal;
 use crate::leftovers::LeftoverView;
 use crate::process::ProcessSpec;
 use crate::shutdown::ShutdownReason;
-use crate::spawn::{ProcessHandles, SpawnFailure, launch_failure};
-use crate::terminals::PseudoTerminal;
 use crate::{Keeper, KeeperState, deadlines, sys};
 
 const SPAWNS_QUEUED_MAX: usize = 20_000;

@@ -16,12 +16,10 @@ pub(crate) mod greeting;
 pub mod released_requests;
 
 use crate::process::LEVEL;
-use crate::wire::{self, CgroupSupport, KeeperEvent, KeeperRequest, REQUEST_VERSION};
+use crate::protocol::wire;
+use crate::protocol::wire::{CgroupSupport, KeeperEvent, KeeperRequest, REQUEST_VERSION};
 use lote_types::protocol::codec;
 use std::io::{self, Read};
-
-#[doc(hidden)]
-pub use crate::released_paths::versions::*;
 
 /// The first level whose keepers read frames of [`REQUEST_VERSION`].
 const PROCESS_SPEC_LEVEL: u32 = 2;

@@ -16,10 +16,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::io::{self, Read, Write};
 
-pub use crate::users::UnixCredentials;
-
-#[doc(hidden)]
-pub use crate::released_paths::wire::*;
+pub use crate::launch::users::UnixCredentials;
 
 /// The version of all frames but those with a [`KeeperRequest`].
 pub const VERSION: u8 = 1;

@@ -8,9 +8,6 @@ use std::env::split_paths;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-#[doc(hidden)]
-pub use crate::released_paths::mpi_library::*;
-
 const LIBRARY_NAME: &str = "libpmix.so.2";
 /// This variable overrides the library's path.
 pub const OVERRIDE_VARIABLE: &str = "LOTE_PMIX";

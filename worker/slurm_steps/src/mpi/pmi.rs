@@ -5,9 +5,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-#[doc(hidden)]
-pub use crate::released_paths::mpi_pmi::*;
-
 /// Maximum length of a request in bytes.
 pub const LINE_MAX: usize = 4_096;
 const KEY_MAX: usize = 256;

@@ -18,9 +18,6 @@ use std::ptr::{null, null_mut};
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::sync::{Arc, OnceLock};
 
-#[doc(hidden)]
-pub use crate::released_paths::mpi_pmix::*;
-
 type Status = c_int;
 const SUCCESS: Status = 0;
 /// The call is complete, and no callback follows.

@@ -5,7 +5,7 @@ use crate::attempt::diagnose::FULL_DURING_OVERLAP;
 use crate::attempt::state_machine::{AttemptEvent, ProcessEnd};
 use crate::attempt::step_machine::StepInput;
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
-use lote_keeper::wire::ExitCause;
+use lote_keeper::protocol::wire::ExitCause;
 use lote_types::model::OutputTo;
 use std::sync::Arc;
 

@@ -12,7 +12,7 @@ use crate::disk::layout::safe_relative_path;
 use crate::node::state_machine::prepared_tasks::{EarlyInputFacts, Preparation};
 use crate::transfer;
 use crate::transfer::cluster_store::SmallInput;
-use lote_types::model::result_stamp::Digest;
+use lote_types::model::files::result_stamp::Digest;
 use lote_types::model::{AttemptRef, FailureInfo, ResourceSource};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;

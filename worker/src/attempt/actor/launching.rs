@@ -13,7 +13,7 @@ use crate::users::permissions::acting_as;
 use crate::users::{TaskUsers, pool_group_id};
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use lote_keeper::process::ProcessSpec;
-use lote_keeper::wire::{KeeperRequest, SpawnError};
+use lote_keeper::protocol::wire::{KeeperRequest, SpawnError};
 use lote_shared::machine_id::is_nosuid;
 use lote_types::model::{
     Assignment, Container, EnvironmentSetting, FailureInfo, Terminal, TerminalSize, UserIdentity,

@@ -11,7 +11,7 @@ use crate::attempt::upload::store_rules::needs_input_record;
 use crate::attempt::{directories, fetch, mounts, redirect_output, sent_files, unpack};
 use crate::users::output_files;
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
-use lote_types::model::result_stamp::{Digest, StampedInputs};
+use lote_types::model::files::result_stamp::{Digest, StampedInputs};
 use lote_types::model::{AttemptOutcome, FailureInfo, OutputFile, ResourceFile, StoreRules};
 use lote_types::protocol::host::AttemptRole;
 use std::path::Path;

@@ -6,10 +6,10 @@ use crate::attempt::diagnose::SETUP_MARKER_FILE;
 use crate::attempt::state_machine::{AttemptEvent, ProcessEnd};
 use crate::system::{ROOT_ID, SystemContainer, TASK_USER_ID, path_inside};
 use crate::users::TaskUser;
+use lote_keeper::isolation::system::{SYSTEM_LOST, SystemEntry};
+use lote_keeper::launch::user_setup::NOT_FOUND;
 use lote_keeper::process::ProcessSpec;
-use lote_keeper::system::{SYSTEM_LOST, SystemEntry};
-use lote_keeper::user_setup::NOT_FOUND;
-use lote_keeper::wire::SpawnError;
+use lote_keeper::protocol::wire::SpawnError;
 use lote_types::model::{FailureInfo, UserIdentity};
 use std::path::PathBuf;
 

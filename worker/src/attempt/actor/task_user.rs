@@ -8,7 +8,7 @@ use crate::system::TASK_USER_ID;
 use crate::users::permissions::TreeOwnership;
 use crate::users::{TaskUser, TaskUsers, pool_group_id};
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
-use lote_keeper::wire::UnixCredentials;
+use lote_keeper::protocol::wire::UnixCredentials;
 use lote_types::model::{FailureInfo, ResourceFile, ResourceSource, UserIdentity};
 use std::path::PathBuf;
 use std::sync::Arc;

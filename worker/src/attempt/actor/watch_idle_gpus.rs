@@ -3,8 +3,8 @@
 use super::{AttemptActor, AttemptSubject};
 use crate::attempt::idle_gpus::{Activity, IdleWatch};
 use actix::{ActorFutureExt, AsyncContext, Context, Handler, Message, WrapFuture};
-use lote_keeper::measure_usage;
-use lote_keeper::measure_usage::MeasuredUsage;
+use lote_keeper::monitoring::measure_usage;
+use lote_keeper::monitoring::measure_usage::MeasuredUsage;
 use lote_types::format::duration;
 use lote_types::model::{IdleQuestion, IdleReport};
 use lote_types::protocol::host::HostMessage;

@@ -5,7 +5,7 @@ use super::{AttemptActor, AttemptName, AttemptProgress, AttemptSubject};
 use crate::attempt::state_machine::{AttemptEvent, ProcessEnd};
 use crate::attempt::{container, coordination_command};
 use actix::{AsyncContext, Context};
-use lote_keeper::wire::{ExitCause, KeeperRequest};
+use lote_keeper::protocol::wire::{ExitCause, KeeperRequest};
 use lote_types::protocol::host::AttemptRole;
 use std::path::PathBuf;
 use std::time::Duration;

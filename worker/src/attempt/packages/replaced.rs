@@ -9,7 +9,7 @@
 //! its stamp says that its results are not current.
 
 use crate::attempt::assigned_attempt::AssignedAttempt;
-use lote_types::model::result_stamp::Digest;
+use lote_types::model::files::result_stamp::Digest;
 use lote_types::model::{
     ApplicationId, PackageVersion, ResourceSource, StoreRules, package_directory,
 };

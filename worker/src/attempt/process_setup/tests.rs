@@ -2,7 +2,7 @@
 //! shell command line for older releases.
 
 use super::*;
-use lote_keeper::spawn::{ProcessHandles, spawn};
+use lote_keeper::launch::spawn::{ProcessHandles, spawn};
 use lote_types::model::{EnvironmentSetting, TaskId};
 use lote_types::parse::shell;
 use lote_types::spec::TaskSpec;

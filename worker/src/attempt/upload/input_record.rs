@@ -7,7 +7,7 @@ use super::store_rules::may_store_input;
 use crate::disk::layout::TaskLayout;
 use crate::node_files::open_below;
 use lote_types::model::OutputFile;
-use lote_types::model::result_stamp::{Digest, DigestHasher};
+use lote_types::model::files::result_stamp::{Digest, DigestHasher};
 use std::collections::BTreeSet;
 use std::fs::{File, Metadata};
 use std::io::{self, Read, Write};

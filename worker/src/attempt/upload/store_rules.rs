@@ -4,11 +4,11 @@
 use super::input_record::InputRecord;
 use super::{OutputMatches, PlannedUpload, SearchScope, UploadContext, find_in, shortened};
 use crate::attempt::environment::expand;
-use crate::attempt::pattern::SearchProblem;
 use crate::transfer::Error;
 use lote_shared::file_names::as_text;
+use lote_shared::file_pattern::SearchProblem;
 use lote_shared::file_pattern::matches_path;
-use lote_types::model::result_stamp::{
+use lote_types::model::files::result_stamp::{
     Digest, ResultStamp, STAMP_METADATA, StampExtras, TaskStamp,
 };
 use lote_types::model::{FailureInfo, OutputFile, StoreRules};

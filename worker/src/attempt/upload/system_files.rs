@@ -4,9 +4,9 @@
 //! machine, so it fails the upload, and the worker does not look there.
 
 use super::{OutputMatches, PlannedUpload, SearchScope, UploadContext, blob_name};
-use crate::attempt::pattern::SearchProblem;
 use crate::disk::safe_open::open_beneath;
 use crate::system::{AZURE_ROOT, path_inside, path_outside};
+use lote_shared::file_pattern::SearchProblem;
 use lote_types::model::OutputFile;
 use rustix::fs::OFlags;
 use std::fs::File;

@@ -8,7 +8,7 @@ use super::startup::MissingPrerequisites;
 use super::{JournalRecord, NodeEffect, NodeMachine, RemovalState, lost};
 use crate::machine::clock::HostTime;
 use crate::node::start_task::StartTaskProgress;
-use lote_keeper::system::SYSTEM_LOST;
+use lote_keeper::isolation::system::SYSTEM_LOST;
 use lote_types::model::{AttemptOutcome, Timestamp};
 use lote_types::protocol::host::{HostMessage, KillReason, NodeGrant, NodePhase};
 

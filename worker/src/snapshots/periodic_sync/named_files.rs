@@ -4,7 +4,7 @@ use super::activity::QUIET_TIME;
 use crate::snapshots::changes::{BaseFiles, is_bytecode_folder};
 use crate::snapshots::staging_folder::{Stage, StageRecord};
 use crate::snapshots::upper_layer::{LayerEntry, Listing, UpperLayer};
-use lote_keeper::users::{UnixCredentials, acting_as};
+use lote_keeper::launch::users::{UnixCredentials, acting_as};
 use lote_shared::snapshots::index::{EntryContent, parents};
 use lote_shared::snapshots::open_writers::probe_with_lease;
 use lote_shared::snapshots::sqlite_files;

@@ -1,7 +1,7 @@
 //! The messages between a worker and a user's child process. Both are of the same build, so the
 //! format may change freely.
 
-use lote_keeper::wire::{UnixCredentials, read_frame, write_frame};
+use lote_keeper::protocol::wire::{UnixCredentials, read_frame, write_frame};
 use lote_types::protocol::results_delivery::Delivery;
 use lote_types::protocol::snapshot_results::DeliveryRequest;
 use serde::de::DeserializeOwned;

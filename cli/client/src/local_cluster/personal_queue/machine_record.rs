@@ -3,7 +3,7 @@
 //! The machine's id alone is not enough: machines from one disk image have the same id, and may
 //! share home folders. Taking another machine's queue would be worse than missing one's own.
 
-use crate::private_file::write_private;
+use crate::identity::private_file::write_private;
 use crate::text_encoding;
 use lote_shared::machine_id;
 use serde::{Deserialize, Serialize};

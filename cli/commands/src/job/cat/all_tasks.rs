@@ -3,9 +3,10 @@
 use super::{CatArguments, TaskOutputSource};
 use anyhow::{bail, ensure};
 use futures::{StreamExt, stream};
-use lote_api::task_table::{TaskRow, TaskStatus};
+use lote_api::task_details::task_table::{TaskRow, TaskStatus};
+use lote_client::Client;
 use lote_client::jobs::latest_runs;
-use lote_client::{Client, api_error};
+use lote_client::reporting::api_error;
 use lote_terminal::output::one_line;
 use lote_terminal::{Output, note};
 use std::io::{self, BufWriter, Write};

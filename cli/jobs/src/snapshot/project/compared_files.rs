@@ -8,7 +8,7 @@ use crate::snapshot::stored_snapshot::fetch_tree_index;
 use lote_client::Client;
 use lote_shared::snapshots::index::{EntryContent, TreeEntry, TreeIndex, as_path, split};
 use lote_shared::snapshots::is_python_environment;
-use lote_types::model::result_stamp::{Digest, DigestHasher};
+use lote_types::model::files::result_stamp::{Digest, DigestHasher};
 use lote_types::spec::folder_snapshot::Snapshot;
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::ffi::OsStrExt;

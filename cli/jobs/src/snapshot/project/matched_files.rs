@@ -3,7 +3,7 @@
 
 use crate::snapshot::abbreviated_list;
 use crate::snapshot::ignore_rules::IGNORE_FILE;
-use lote_api::submission::{Submission, SubmissionTasks};
+use lote_api::job_control::submission::{Submission, SubmissionTasks};
 use lote_shared::file_pattern::matches_path;
 use lote_types::parse::file_templates::literal_path;
 use lote_types::parse::parallel_placeholders::fill_plain;

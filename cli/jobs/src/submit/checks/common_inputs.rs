@@ -1,7 +1,7 @@
 //! Points out large inputs that all tasks have in common, because each task gets its own copy.
 
-use lote_api::job_files::count_files;
-use lote_api::submission::Submission;
+use lote_api::file_storage::job_files::count_files;
+use lote_api::job_control::submission::Submission;
 use lote_client::Client;
 use lote_terminal::note;
 use lote_types::format::size;

@@ -1,14 +1,14 @@
 //! `--dry-run`: prints the command of each task, as a shell would read it.
 
-use crate::submit::command_source::CommandSource;
+use crate::submit::expansion::command_source::CommandSource;
 use crate::submit::prepare::SubmitDestination;
 use crate::submit::resume::ResumedJob;
 use crate::submit::send::warn_about_inputs;
 use crate::submit::stored_job::StoredSubmission;
 use crate::submit::{ResolvedJob, TasksToSubmit};
+use lote_api::job_control::submission::{Submission, SubmissionTasks};
 use lote_api::stored_jobs::resume::RunReason;
 use lote_api::stored_jobs::submitting::PlannedJob;
-use lote_api::submission::{Submission, SubmissionTasks};
 use lote_client::common_options::{client, print_json_value, stdout_is_terminal};
 use lote_terminal::output::{OutputFormat, one_line};
 use lote_terminal::{note, outln};

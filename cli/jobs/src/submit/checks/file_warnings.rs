@@ -1,11 +1,11 @@
 //! Finds the mistakes with which a job succeeds, but reads or stores other files than the user
 //! means, and paths that were given to the wrong option. Pure.
 
-use crate::submit::job_kind::KindOptions;
+use crate::submit::options::job_kind::KindOptions;
 use anyhow::bail;
-use lote_api::submission::Submission;
-use lote_api::submission::warnings::{find_variables, unused_versions};
-use lote_client::hints::explain_url;
+use lote_api::job_control::submission::Submission;
+use lote_api::job_control::submission::warnings::{find_variables, unused_versions};
+use lote_client::reporting::hints::explain_url;
 use lote_types::parse::file_templates::literal_path;
 use lote_types::parse::parallel_placeholders::placeholders;
 use lote_types::spec::stored_job::{STORAGE_PREFIX, split_path, without_prefix};

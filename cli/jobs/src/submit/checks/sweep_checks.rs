@@ -8,10 +8,10 @@ mod placeholders;
 mod shell_syntax;
 
 use crate::submit::TaskTemplate;
-use crate::submit::column_names::used_columns;
-use crate::submit::command_source::CommandSource;
-use crate::submit::slurm::parse_directives;
-use crate::submit::task_set::Sweep;
+use crate::submit::expansion::column_names::used_columns;
+use crate::submit::expansion::command_source::CommandSource;
+use crate::submit::expansion::task_set::Sweep;
+use crate::submit::options::slurm::parse_directives;
 use anyhow::ensure;
 use lote_types::model::OutputTo;
 use lote_types::parse::parallel_placeholders::{fill, fill_path, fill_plain};

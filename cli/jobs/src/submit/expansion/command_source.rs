@@ -1,6 +1,7 @@
 //! Decides where a job's command comes from, and what becomes of standard input.
 
-use crate::submit::{SubmitArguments, lists, stdin};
+use crate::submit::SubmitArguments;
+use crate::submit::expansion::{lists, stdin};
 use anyhow::{bail, ensure};
 use lote_terminal::note;
 use std::io::IsTerminal;

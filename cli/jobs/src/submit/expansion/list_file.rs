@@ -5,7 +5,7 @@
 //! read only once, so it is kept in memory while it is counted.
 
 use anyhow::{Context, ensure};
-use lote_api::size_limits::{INPUT_BYTES_MAX, LIST_FILE_BYTES_MAX, LIST_ROWS_MAX};
+use lote_api::job_control::size_limits::{INPUT_BYTES_MAX, LIST_FILE_BYTES_MAX, LIST_ROWS_MAX};
 use lote_client::text_encoding;
 use std::fs::File;
 use std::io::Read;

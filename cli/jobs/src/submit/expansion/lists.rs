@@ -6,16 +6,13 @@ use super::list_file::{ListFormat, check_row_count, display_name, read_bytes, re
 use super::table::{self, Header, InputTable};
 use super::table_rows;
 use anyhow::{Context, ensure};
-use lote_api::size_limits::{LIST_ROWS_MAX, LIST_TASKS_MAX};
+use lote_api::job_control::size_limits::{LIST_ROWS_MAX, LIST_TASKS_MAX};
 use lote_terminal::note;
 use lote_terminal::output::one_line;
 pub use lote_types::parse::parallel_placeholders::SweepList;
 use lote_types::spec::table_row::TableVersion;
 use std::ffi::OsStr;
 use std::path::Path;
-
-#[doc(hidden)]
-pub use crate::released_paths::submit_lists::*;
 
 /// Maximum total number of values in all tasks.
 const VALUES_MAX: usize = 20_000_000;

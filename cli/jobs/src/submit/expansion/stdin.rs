@@ -8,7 +8,7 @@
 //! byte.
 
 use anyhow::{Context, ensure};
-use lote_api::size_limits::INPUT_BYTES_MAX;
+use lote_api::job_control::size_limits::INPUT_BYTES_MAX;
 use lote_terminal::note;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::Pid;

@@ -9,9 +9,6 @@ pub(in crate::submit) use detect_layout::InputTable;
 use anyhow::{Context, bail, ensure};
 use lote_types::parse::parallel_placeholders::{SweepList, placeholders};
 
-#[doc(hidden)]
-pub use crate::released_paths::submit_table::*;
-
 /// The separators that errors suggest, each as it is typed.
 const SEPARATORS: [(&str, &str); 5] =
     [("\t", r"'\t'"), (";", "';'"), (",", "','"), ("|", "'|'"), (" ", "' '")];

@@ -6,7 +6,7 @@ use crate::sent_files::FileSet;
 use crate::sent_files::collect::matches_pattern;
 use crate::snapshot::missing_program::is_executable;
 use crate::submit::ResolvedJob;
-use crate::submit::workdir_and_env::PlaceArguments;
+use crate::submit::placement::workdir_and_env::PlaceArguments;
 use anyhow::Context;
 use lote_client::text_encoding;
 use lote_terminal::note;

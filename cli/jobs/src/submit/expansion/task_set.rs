@@ -4,11 +4,11 @@ use super::command_source::{CommandSource, is_empty_command, shell_command};
 use super::lists::{self, SweepList};
 use super::table::Header;
 use crate::snapshot::missing_program::{is_executable, is_in_search_path};
-use crate::submit::{
-    ResolvedJob, TaskTemplate, column_names, stdin, stored_job, sweep_checks, table_rows,
-};
+use crate::submit::checks::sweep_checks;
+use crate::submit::expansion::{column_names, stdin, table_rows};
+use crate::submit::{ResolvedJob, TaskTemplate, stored_job};
 use anyhow::{bail, ensure};
-use lote_api::submission::SubmissionTasks;
+use lote_api::job_control::submission::SubmissionTasks;
 use lote_terminal::output::one_line;
 use lote_terminal::{Output, note};
 use lote_types::model::OutputTo;

@@ -11,7 +11,7 @@ use crate::local_programs;
 use crate::submit::stored_job::PendingJob;
 use crate::submit::{CreatedJob, ResolvedJob};
 use anyhow::Context;
-use lote_api::job_files::JobFiles;
+use lote_api::file_storage::job_files::JobFiles;
 use lote_api::stored_jobs::aside::{MoveKind, MovePlan};
 use lote_api::stored_jobs::problems::{Problem, ProblemKind, StageCheck};
 use lote_api::stored_jobs::pruning::PruneRequest;
@@ -20,7 +20,7 @@ use lote_api::stored_jobs::task_values;
 use lote_client::{Client, interrupts};
 use lote_terminal::note;
 use lote_terminal::output::OutputFormat;
-use lote_types::model::result_stamp::Digest;
+use lote_types::model::files::result_stamp::Digest;
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 

@@ -5,7 +5,7 @@
 use crate::result_folder;
 use crate::sent_files::FileOptions;
 use anyhow::{Context, bail, ensure};
-use lote_client::withhold_credentials;
+use lote_client::identity::withhold_credentials;
 use lote_shared::file_selection::FileSelection;
 use lote_terminal::note;
 use lote_terminal::output::one_line;

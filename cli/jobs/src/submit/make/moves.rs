@@ -4,7 +4,7 @@ use crate::follow::pruning::{PruneOutcome, Pruning};
 use crate::submit::resume::fetch_next_run;
 use anyhow::Context;
 use futures::{StreamExt, TryStreamExt, stream};
-use lote_api::job_files::{count_files, removal_line};
+use lote_api::file_storage::job_files::{count_files, removal_line};
 use lote_api::routes;
 use lote_api::stored_jobs::StampsRequest;
 use lote_api::stored_jobs::aside::{
@@ -13,10 +13,10 @@ use lote_api::stored_jobs::aside::{
 use lote_api::stored_jobs::pruning::{PrunePlan, PruneRequest};
 use lote_api::stored_jobs::recipe::StageId;
 use lote_client::Client;
-use lote_client::outage_retry::with_retries;
+use lote_client::connection::outage_retry::with_retries;
 use lote_terminal::note;
 use lote_terminal::output::one_line;
-use lote_types::model::result_stamp::Digest;
+use lote_types::model::files::result_stamp::Digest;
 use std::collections::BTreeSet;
 
 const CONCURRENT_DELETIONS_MAX: usize = 64;

@@ -3,10 +3,9 @@
 use super::deliver::LocalFolder;
 use super::local_inputs::{self, InputOptions, is_local_path};
 use super::{check_size, shell_line};
-use crate::submit::resolved_job::resolve_resumed_id;
-use crate::submit::{
-    DirectiveUse, ListArguments, ResolvedJob, SubmitArguments, SubmittingCommand, lists,
-};
+use crate::submit::expansion::lists;
+use crate::submit::options::resolved_job::resolve_resumed_id;
+use crate::submit::{DirectiveUse, ListArguments, ResolvedJob, SubmitArguments, SubmittingCommand};
 use anyhow::{Context, bail, ensure};
 use clap::builder::Resettable;
 use clap::{Arg, value_parser};

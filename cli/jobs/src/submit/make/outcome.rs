@@ -1,7 +1,7 @@
 //! Reports whether a stage is current: in words, as JSON, and by the exit code.
 
 use crate::follow::progress::{EndedJob, batch_counts};
-use lote_api::jobs::ReportedTaskCounts;
+use lote_api::job_status::jobs::ReportedTaskCounts;
 use lote_api::stored_jobs::problems::{Problem, StageCheck};
 use lote_client::Client;
 use lote_client::common_options::print_json_value;

@@ -5,15 +5,16 @@
 
 use crate::follow::failures::lacks_only_results;
 use crate::snapshot::missing_program::is_executable;
-use crate::submit::command_source::is_empty_command;
-use crate::submit::script_options::SCRIPT_BYTES_MAX;
-use crate::submit::slurm::parse_directives;
+use crate::submit::ResolvedJob;
+use crate::submit::checks::sweep_checks::SHELLS;
+use crate::submit::expansion::command_source::is_empty_command;
+use crate::submit::expansion::task_command::note_windows_line_endings;
+use crate::submit::options::script_options::SCRIPT_BYTES_MAX;
+use crate::submit::options::slurm::parse_directives;
+use crate::submit::placement::script_variables;
 use crate::submit::stored_job::local_digest::find_programs;
-use crate::submit::sweep_checks::SHELLS;
-use crate::submit::task_command::note_windows_line_endings;
-use crate::submit::{ResolvedJob, script_variables};
 use anyhow::{Context, ensure};
-use lote_api::jobs::FailureSummary;
+use lote_api::job_status::jobs::FailureSummary;
 use lote_api::stored_jobs::BASH_PREFIX;
 use lote_terminal::note;
 use lote_types::model::EnvironmentSetting;

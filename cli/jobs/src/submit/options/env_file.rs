@@ -7,9 +7,6 @@
 use anyhow::anyhow;
 use std::collections::{BTreeMap, BTreeSet};
 
-#[doc(hidden)]
-pub use crate::released_paths::submit_env_file::*;
-
 /// References to variables with this prefix stay unexpanded, because nodes set and expand them.
 const NODE_VARIABLE_PREFIX: &str = "AZ_BATCH_";
 

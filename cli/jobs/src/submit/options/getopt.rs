@@ -1,9 +1,6 @@
 //! Parses the options of Slurm's commands as `getopt_long` does: a long name may be shortened to a
 //! unique prefix, and short options may be combined.
 
-#[doc(hidden)]
-pub use crate::released_paths::submit_getopt::*;
-
 /// Whether an option takes a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ValueKind {

@@ -6,7 +6,7 @@ use super::store_option::StoreArguments;
 use crate::sent_files::FileOptions;
 use crate::snapshot::SnapshotArguments;
 use crate::submit::make::StageSettings;
-use crate::submit::workdir_and_env::PlaceArguments;
+use crate::submit::placement::workdir_and_env::PlaceArguments;
 use anyhow::{bail, ensure};
 use lote_api::stored_jobs::{checks, has_stored_paths};
 use lote_shared::file_selection::FileSelection;

@@ -1,6 +1,7 @@
 //! The options that give a job one task for each line, row, value or stored file.
 
-use crate::submit::{lists, stored_job};
+use crate::submit::expansion::lists;
+use crate::submit::stored_job;
 use std::path::{Path, PathBuf};
 
 #[derive(Debug, Default, clap::Args)]

@@ -1,18 +1,15 @@
 //! The options for a task's output files, and for the warning signal before its time limit.
 
-use crate::submit::workdir_and_env::PlaceArguments;
+use crate::submit::placement::workdir_and_env::PlaceArguments;
 use anyhow::{Context, bail, ensure};
-use lote_api::submission::SubmissionTasks;
+use lote_api::job_control::submission::SubmissionTasks;
 use lote_client::Client;
-use lote_client::run_as_submitter::VouchedSubmitter;
+use lote_client::identity::run_as_submitter::VouchedSubmitter;
 use lote_terminal::note;
 use lote_types::model::{OutputTo, WarnBefore, signal_number};
 use lote_types::parse::slurm_file_patterns;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
-
-#[doc(hidden)]
-pub use crate::released_paths::submit_output::*;
 
 /// The default lead time of `--signal`, as in Slurm.
 const DEFAULT_LEAD_TIME_S: u32 = 60;

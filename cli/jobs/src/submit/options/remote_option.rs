@@ -6,9 +6,9 @@
 use crate::submit::new_job_id;
 use crate::submit::send::send_request;
 use anyhow::ensure;
-use lote_api::submission::Submission;
+use lote_api::job_control::submission::Submission;
 use lote_client::Client;
-use lote_client::run_as_submitter::VouchedSubmitter;
+use lote_client::identity::run_as_submitter::VouchedSubmitter;
 use lote_types::model::RemoteChoice;
 use lote_types::spec::StartConditions;
 

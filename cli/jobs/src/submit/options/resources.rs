@@ -1,12 +1,9 @@
 //! The options with which tasks request cores, memory, GPUs, hosts and shared limits.
 
-use lote_api::change_resources::GpuRequest;
+use lote_api::job_control::change_resources::GpuRequest;
 use lote_types::model::{HostChoice, Ranks, Resources, TaskResources};
 pub use lote_types::parse::MemorySize;
 use std::str::FromStr;
-
-#[doc(hidden)]
-pub use crate::released_paths::submit_resources::*;
 
 /// The factor of `--retry-memory`: `x2` or `2`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -22,6 +22,3 @@ pub use directives::{Directive, Directives, find_foreign_directive, parse_direct
 pub use job_resources::{JobSize, SizeRequest, parse_gpus, parse_node_range};
 pub use options::OPTIONS;
 pub use request::{ArrayRequest, JobRequest, RequestDefaults};
-
-#[doc(hidden)]
-pub use crate::released_paths::submit_slurm::*;

@@ -2,8 +2,9 @@
 
 use anyhow::{anyhow, ensure};
 use lote_api::errors::Code;
-use lote_client::error_report::cluster_error;
-use lote_client::{api_error, known_code};
+use lote_client::known_code;
+use lote_client::reporting::api_error;
+use lote_client::reporting::error_report::cluster_error;
 use lote_terminal::output::cell;
 use lote_types::model::{JobId, TaskId, Timestamp};
 use lote_types::spec::{

@@ -3,10 +3,10 @@
 use crate::submit::ResolvedJob;
 use anyhow::Context;
 use lote_api::errors::Code;
+use lote_api::job_control::submission::{ResultUpload, StoreGrant, StoreRequest};
 use lote_api::routes;
-use lote_api::submission::{ResultUpload, StoreGrant, StoreRequest};
 use lote_client::Client;
-use lote_client::error_report::cluster_error;
+use lote_client::reporting::error_report::cluster_error;
 use lote_terminal::note;
 use lote_types::spec::stored_job::{STORAGE_PREFIX, StoredFolder};
 

@@ -2,15 +2,17 @@
 
 use crate::local_pool;
 use anyhow::{Context, bail};
+use lote_api::capacity::azure_pool;
+use lote_api::cluster::status::HostStatusReport;
 use lote_api::errors::Code;
-use lote_api::status::HostStatusReport;
-use lote_api::{azure_pool, routes};
+use lote_api::routes;
 use lote_client::batch_types::{self, BatchPool, WithJson};
-use lote_client::run_as_submitter::VouchedSubmitter;
-use lote_client::{Client, data_dir, find_members, has_code, personal_queue};
+use lote_client::identity::run_as_submitter::VouchedSubmitter;
+use lote_client::local_cluster::{data_dir, personal_queue};
+use lote_client::{Client, find_members, has_code};
 use lote_terminal::note;
 use lote_types::model::PoolState;
-use lote_types::model::pool::FIRST_POOL as FIRST;
+use lote_types::model::pools::pool::FIRST_POOL as FIRST;
 use lote_types::spec::PoolRulesPatch;
 use serde_json::Value;
 use std::path::Path;

@@ -4,12 +4,12 @@
 //! that describe the machine are missing.
 
 use crate::submit::ResolvedJob;
+use crate::submit::options::script_options::{ScriptKind, SubmittedScript};
+use crate::submit::options::slurm::ArrayRequest;
 use crate::submit::prepare::SubmitDestination;
-use crate::submit::script_options::{ScriptKind, SubmittedScript};
-use crate::submit::slurm::ArrayRequest;
 use lote_api::stored_jobs::local_facts::Division;
 use lote_terminal::note;
-use lote_types::model::result_stamp::Digest;
+use lote_types::model::files::result_stamp::Digest;
 use lote_types::spec::slurm::variables::JobAllocation;
 use lote_types::spec::slurm::{SlurmJobOptions, variables};
 use std::collections::{BTreeMap, BTreeSet};

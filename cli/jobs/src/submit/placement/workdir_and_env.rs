@@ -1,13 +1,14 @@
 //! Where the tasks of a submitted command run, and with which variables.
 
 use crate::local_pool::HERE_METADATA_KEY;
-use crate::submit::env_file;
+use crate::submit::options::env_file;
 use anyhow::{Context, ensure};
 use lote_api::stored_jobs::local_facts::{form_digest, is_inherited_variable};
 use lote_client::batch_types::{self, BatchPool};
-use lote_client::{text_encoding, withhold_credentials};
+use lote_client::identity::withhold_credentials;
+use lote_client::text_encoding;
 use lote_terminal::note;
-use lote_types::model::result_stamp::Digest;
+use lote_types::model::files::result_stamp::Digest;
 use lote_types::spec::process::{FUNCTION_PREFIX as FUNCTION, ImpliedVariables, ProcessSettings};
 use lote_types::spec::slurm::variables::is_job_variable;
 use rustix::fs::Mode;

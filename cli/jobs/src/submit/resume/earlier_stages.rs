@@ -4,8 +4,8 @@
 //! failed, but gets a new id in a stage in which it has succeeded. So a new task takes the id that
 //! its row has in the earlier stage, and a task that must keep its id gets a dependency instead.
 
-use crate::submit::start_conditions::AfterSpec;
-use lote_api::task_table::TaskRow;
+use crate::submit::options::start_conditions::AfterSpec;
+use lote_api::task_details::task_table::TaskRow;
 use lote_client::jobs::latest_runs;
 use lote_client::{Client, error_status};
 use lote_terminal::note;

@@ -3,7 +3,7 @@
 //! No stamp covers the locale, because cron and ssh would otherwise run a stage again. So that a
 //! stage still has the results of one locale, its new tasks get that of the tasks that it keeps.
 
-use crate::submit::workdir_and_env::PlaceArguments;
+use crate::submit::placement::workdir_and_env::PlaceArguments;
 use lote_api::stored_jobs::local_facts::Locale;
 use lote_api::stored_jobs::plan::PlanRequest;
 use lote_terminal::note;

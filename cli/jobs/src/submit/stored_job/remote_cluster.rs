@@ -1,12 +1,13 @@
 //! Carries out the steps of a stored job's submission as requests to the cluster.
 
 use crate::follow::pruning;
+use crate::submit::options::start_conditions::{AfterSpec, explain_refusal};
 use crate::submit::send::{send_request, send_run};
-use crate::submit::start_conditions::{AfterSpec, explain_refusal};
 use anyhow::{bail, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use lote_api::errors::Code;
-use lote_api::retry::JobRuns;
+use lote_api::job_control::retry::JobRuns;
+use lote_api::job_control::submission::{Submission, SubmissionReceipt};
 use lote_api::routes::{self, Route, RouteRequest};
 use lote_api::stored_jobs::local_facts::LocalFacts;
 use lote_api::stored_jobs::plan::{PlanRequest, REQUEST_BYTES_MAX, SubmissionPlan};
@@ -14,14 +15,13 @@ use lote_api::stored_jobs::pruning::ObsoleteFile;
 use lote_api::stored_jobs::selection::StoredJobCluster;
 use lote_api::stored_jobs::submitting::SubmissionTarget;
 use lote_api::stored_jobs::{StampsPage, StampsRequest};
-use lote_api::submission::{Submission, SubmissionReceipt};
-use lote_api::task_table::TaskRow;
+use lote_api::task_details::task_table::TaskRow;
+use lote_client::connection::outage_retry::with_retries;
 use lote_client::jobs::latest_runs;
-use lote_client::outage_retry::with_retries;
 use lote_client::{Client, encode_segment, has_code, is_unknown_route};
 use lote_terminal::note;
 use lote_terminal::output::one_line;
-use lote_types::model::result_stamp::Fingerprint;
+use lote_types::model::files::result_stamp::Fingerprint;
 use lote_types::spec::stored_job::{STORAGE_PREFIX, StoredFolder};
 use serde::de::DeserializeOwned;
 

@@ -2,10 +2,10 @@
 //! users that their tasks run as.
 
 use super::{EmbeddedCluster, admission, keeper_command, worker_data_dir, worker_name};
-use crate::locked_data_dir::LockedDataDir;
-use crate::up_settings::UpSettings;
+use crate::embedded::locked_data_dir::LockedDataDir;
+use crate::embedded::up_settings::UpSettings;
 use anyhow::{Context, bail, ensure};
-use lote_client::personal_queue;
+use lote_client::local_cluster::personal_queue;
 use lote_core::state::AdmissionRequest;
 use lote_shared::network::{PeerIdentity, multiaddr};
 use lote_terminal::note;

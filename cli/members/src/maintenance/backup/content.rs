@@ -4,7 +4,7 @@
 use super::room::{BackupRoom, ensure_restore_fits};
 use anyhow::{Context, anyhow, ensure};
 use futures::{StreamExt, TryStreamExt, future};
-use lote_api::backups::CHUNK_LOST_CODE;
+use lote_api::cluster::backups::CHUNK_LOST_CODE;
 use lote_api::routes;
 use lote_client::{Client, error_code, is_transient};
 use lote_shared::chunks::file_trailer::{self, Seal};
@@ -71,7 +71,7 @@ pub(super) async fn fetch_content(
 /// Hard-links an intact chunk. A chunk that cannot be linked stays missing, and is fetched.
 fn link_chunk(from: &ChunkStore, to: &ChunkStore, id: ChunkId) -> anyhow::Result<()> {
     if fs::hard_link(from.path(id), to.path(id)).is_ok() && to.read(id).is_err() {
-        crate::locked_data_dir::remove_if_exists(&to.path(id))?;
+        crate::embedded::locked_data_dir::remove_if_exists(&to.path(id))?;
     }
     Ok(())
 }

@@ -5,8 +5,8 @@
 
 use super::{BackupInfo, INFO_FILE, create_private_dir, hash_file};
 use anyhow::Context;
-use lote_client::data_dir::{ACCOUNT_FILE, CA_FILE};
-use lote_client::private_file::sync_directory;
+use lote_client::identity::private_file::sync_directory;
+use lote_client::local_cluster::data_dir::{ACCOUNT_FILE, CA_FILE};
 use lote_keeper::remove_tree::remove_tree;
 use lote_shared::clock;
 use lote_types::model::Timestamp;

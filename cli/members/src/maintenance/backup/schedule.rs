@@ -3,9 +3,9 @@
 
 use super::BackupInfo;
 use anyhow::{Context, ensure};
-use lote_api::backups::{BackupEvent, BackupScheduleReport};
+use lote_api::cluster::backups::{BackupEvent, BackupScheduleReport};
 use lote_api::routes;
-use lote_client::env_file::ENV_FILE;
+use lote_client::identity::env_file::ENV_FILE;
 use lote_client::{Client, is_unknown_route};
 use lote_shared::network::PeerIdentity;
 use lote_terminal::note;

@@ -3,7 +3,7 @@
 //! Every user of a login node can connect to it. The coordinator authenticates the callers, and
 //! drops those that fail. This module only limits how many connections they can hold until then.
 
-use crate::local_networks::local_addresses;
+use crate::membership::local_networks::local_addresses;
 use crate::remote::folder::GatewayAddress;
 use crate::remote::multiplexer::{RELAYS_MAX, StreamOpener, relay};
 use crate::remote::protocol::{CoordinatorPort, FIRST_BYTE_TIMEOUT};

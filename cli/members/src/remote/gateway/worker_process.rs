@@ -1,13 +1,13 @@
 //! Starts, finds and stops the worker of a plain host. The worker outlives the gateway, so a record
 //! in the remote's folder identifies its process.
 
+use crate::embedded::up_process::UpProcess;
+use crate::membership::saved_membership;
 use crate::remote::folder::{RemoteFolder, WORKER_RECORD_FILE};
 use crate::remote::last_lines::last_lines_of_log;
 use crate::remote::protocol::WorkerProcess;
-use crate::saved_membership;
-use crate::up_process::UpProcess;
 use anyhow::Context;
-use lote_client::private_file::write_private;
+use lote_client::identity::private_file::write_private;
 use lote_types::model::AllocationId;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File};

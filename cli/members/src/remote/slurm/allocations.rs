@@ -8,7 +8,7 @@ use super::{SlurmSettings, sbatch_options};
 use crate::remote::control::Requester;
 use crate::remote::gateway_client::GatewayClient;
 use anyhow::{Context, anyhow, bail};
-use lote_api::remotes::{RemoteReport, ReportAnswer, SlurmReport};
+use lote_api::cluster::remotes::{RemoteReport, ReportAnswer, SlurmReport};
 use lote_shared::clock;
 use lote_types::model::RemoteName;
 use std::time::Duration;

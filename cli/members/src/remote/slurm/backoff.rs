@@ -1,6 +1,6 @@
 //! Counts failed allocations, and pauses the requests for more. It reads no clock.
 
-use lote_api::remotes::{RemoteFailure, RemotePause};
+use lote_api::cluster::remotes::{RemoteFailure, RemotePause};
 use std::time::Duration;
 
 /// The pauses after the first and the second failure in a row. The third stops the requests.

@@ -1,6 +1,6 @@
 //! A remote's jobs in Slurm's queue, and how they are read from the output of `squeue`.
 
-use crate::temporary_worker::exit_code;
+use crate::servers::temporary_worker::exit_code;
 use anyhow::{Context, ensure};
 use lote_types::parse::duration::slurm_seconds;
 use serde::{Deserialize, Serialize};

@@ -5,8 +5,9 @@
 //! those of a site's plug-ins, are left to `sbatch`.
 
 use anyhow::bail;
-use lote_jobs::submit::getopt::{self, ParsedArgument};
-use lote_jobs::submit::slurm::OPTIONS;
+use lote_jobs::submit::options::getopt;
+use lote_jobs::submit::options::getopt::ParsedArgument;
+use lote_jobs::submit::options::slurm::OPTIONS;
 use lote_types::parse::duration::slurm_seconds;
 
 /// Fails with the reason if one of the options cannot work.

@@ -8,7 +8,7 @@
 
 use super::backoff::{Backoff, Round};
 use super::listing::{JobEnd, JobState, ListedJob};
-use lote_api::remotes::{
+use lote_api::cluster::remotes::{
     Allocation, RemoteDemand, RemoteFailure, RemotePause, ReportAnswer, ResourceAmounts,
 };
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -3,7 +3,7 @@
 use super::environment_file;
 use super::install_paths::{self, BACKUP_DIR, BACKUP_SERVICE, BACKUP_SETTINGS, BACKUP_TIMER, USER};
 use super::system_tools::{self, run, tool};
-use lote_client::data_dir;
+use lote_client::local_cluster::data_dir;
 use lote_types::model::{FaultSubject, MachineFault, MemberRole};
 use std::path::Path;
 

@@ -4,12 +4,13 @@
 //! as the service reads them, and no file ever holds the token.
 
 use super::superseded;
-use crate::locked_data_dir::LockedDataDir;
-use crate::member_settings::{CoordinatorArguments, WorkerArguments};
-use crate::saved_membership::{self, SavedWorker};
-use crate::worker::{request_join, save_join};
-use lote_client::data_dir;
-use lote_coordinator::join::token::JoinToken;
+use crate::embedded::locked_data_dir::LockedDataDir;
+use crate::membership::saved_membership;
+use crate::membership::saved_membership::SavedWorker;
+use crate::servers::member_settings::{CoordinatorArguments, WorkerArguments};
+use crate::servers::worker::{request_join, save_join};
+use lote_api::access::credentials::join_token::JoinToken;
+use lote_client::local_cluster::data_dir;
 use lote_shared::network::PeerIdentity;
 use lote_worker::users::TaskUsers;
 
@@ -24,8 +25,8 @@ pub fn coordinator(arguments: CoordinatorArguments) -> anyhow::Result<()> {
     let Some(token) = token else { return Ok(()) };
 
     let data_dir = LockedDataDir::open(&settings.data_dir)?;
-    crate::coordinator::choose_address(&mut settings, &data_dir);
-    crate::block_on(crate::coordinator::join(&settings, &data_dir, &token))?.map(drop)
+    crate::servers::coordinator::choose_address(&mut settings, &data_dir);
+    crate::block_on(crate::servers::coordinator::join(&settings, &data_dir, &token))?.map(drop)
 }
 
 pub fn worker(arguments: WorkerArguments) -> anyhow::Result<()> {

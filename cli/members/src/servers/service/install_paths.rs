@@ -70,8 +70,8 @@ pub fn unit(role: MemberRole) -> &'static str {
 
 pub fn member_dir(role: MemberRole) -> &'static Path {
     Path::new(match role {
-        MemberRole::Coordinator => lote_client::data_dir::SERVICE_DATA_DIR,
-        MemberRole::Worker => lote_client::data_dir::SERVICE_WORKER_DIR,
+        MemberRole::Coordinator => lote_client::local_cluster::data_dir::SERVICE_DATA_DIR,
+        MemberRole::Worker => lote_client::local_cluster::data_dir::SERVICE_WORKER_DIR,
     })
 }
 

@@ -1,10 +1,11 @@
 //! `lote service invite`: prints the line with which other machines join.
 
-use crate::allow_join::{create_token, worker_token_request};
-use lote_api::members::JoinTokenRequest;
+use crate::embedded::allow_join::{create_token, worker_token_request};
+use lote_api::access::credentials::join_token::JoinToken;
+use lote_api::cluster::members::JoinTokenRequest;
+use lote_client::Client;
 use lote_client::async_runtime::block_on_current_thread;
-use lote_client::{Client, data_dir};
-use lote_coordinator::join::token::JoinToken;
+use lote_client::local_cluster::data_dir;
 use lote_terminal::{errln, note, outln};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

@@ -3,11 +3,12 @@
 use super::environment_file::Variables;
 use super::install_paths::{self, ShippedFile};
 use super::{running_members, superseded, system_tools};
-use crate::backup::{hash_file, rotation};
-use crate::locked_data_dir;
-use crate::saved_membership::{self, SavedCoordinator, SavedWorker};
+use crate::embedded::locked_data_dir;
+use crate::maintenance::backup::{hash_file, rotation};
+use crate::membership::saved_membership;
+use crate::membership::saved_membership::{SavedCoordinator, SavedWorker};
 use anyhow::{Context, bail, ensure};
-use lote_client::data_dir;
+use lote_client::local_cluster::data_dir;
 use lote_coordinator::hold_after_restore;
 use lote_types::model::MemberRole;
 use lote_types::spec::slurm;
@@ -183,8 +184,8 @@ fn check_no_other_set_up() -> anyhow::Result<()> {
              worker with `lote host remove`, delete its folder, and join again",
             worker_dir.display()
         );
-    } else if let Some(other) =
-        crate::locked_data_dir::default_for_worker().filter(|other| data_dir::is_member(other))
+    } else if let Some(other) = crate::embedded::locked_data_dir::default_for_worker()
+        .filter(|other| data_dir::is_member(other))
     {
         bail!(
             "this machine has a worker in {}; stop it with Ctrl-C, and rename that folder to {}",

@@ -5,12 +5,12 @@
 
 use super::system_tools::{self, run, tool};
 use super::{InstallArguments, print_and_run};
-use crate::detach;
-use crate::up_process::{PID_FILE, UpProcess};
-use crate::up_settings::UpArguments;
+use crate::embedded::detach;
+use crate::embedded::up_process::{PID_FILE, UpProcess};
+use crate::embedded::up_settings::UpArguments;
 use anyhow::{Context, anyhow, ensure};
 use clap::{Args, FromArgMatches};
-use lote_client::{data_dir, personal_queue};
+use lote_client::local_cluster::{data_dir, personal_queue};
 use lote_shared::{clock, machine_id};
 use lote_terminal::outln;
 use std::path::{Path, PathBuf};
@@ -74,7 +74,7 @@ pub fn uninstall(dry_run: bool) -> anyhow::Result<()> {
 
     print_and_run(format!("disable and delete {}", path.display()), dry_run, || {
         systemctl(&["disable", &unit_name()])?;
-        crate::locked_data_dir::remove_if_exists(&path)?;
+        crate::embedded::locked_data_dir::remove_if_exists(&path)?;
         systemctl(&["daemon-reload"])
     })?;
     outln!("Your jobs are kept, and a running queue stays up until `lote down`.");

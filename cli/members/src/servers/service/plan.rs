@@ -10,7 +10,7 @@ use super::machine_survey::{
 };
 use crate::piped;
 use anyhow::{bail, ensure};
-use lote_coordinator::join::token::JoinToken;
+use lote_api::access::credentials::join_token::JoinToken;
 use lote_types::model::MemberRole;
 use std::fmt;
 use std::path::PathBuf;

@@ -6,9 +6,11 @@
 use super::machine_survey::Survey;
 use super::plan::{self, RestoreRequest};
 use super::{SetUpOptions, install_paths, invite, run_plan, system_tools};
-use crate::backup::{self, VerifiedBackup, rotation};
+use crate::maintenance::backup;
+use crate::maintenance::backup::{VerifiedBackup, rotation};
 use anyhow::{Context, ensure};
-use lote_coordinator::replaced_coordinators::{self, OldCoordinator, STOP_COMMAND};
+use lote_coordinator::membership::replaced_coordinators;
+use lote_coordinator::membership::replaced_coordinators::{OldCoordinator, STOP_COMMAND};
 use lote_core::state::{Cluster, ClusterVersion};
 use lote_terminal::outln;
 use lote_types::model::MemberRole;

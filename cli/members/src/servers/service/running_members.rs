@@ -3,9 +3,9 @@
 
 use super::environment_file::Variables;
 use super::{install_paths, system_tools};
-use crate::member_settings::{CoordinatorArguments, WorkerCommand};
-use crate::other_instances;
-use crate::up_process::UpProcess;
+use crate::embedded::other_instances;
+use crate::embedded::up_process::UpProcess;
+use crate::servers::member_settings::{CoordinatorArguments, WorkerCommand};
 use anyhow::{Context, ensure};
 use clap::Args;
 use clap::parser::ValueSource;
@@ -162,7 +162,8 @@ fn as_variables(
 
     // This flag has no variable of its own.
     if matches.get_flag("no_discover") {
-        variables.insert(crate::discovery_switch::VARIABLE.to_owned(), "false".to_owned());
+        variables
+            .insert(crate::membership::discovery_switch::VARIABLE.to_owned(), "false".to_owned());
     }
 
     variables.retain(|name, _| !DROPPED_VARIABLES.contains(&name.as_str()));

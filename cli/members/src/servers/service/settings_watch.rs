@@ -5,8 +5,8 @@
 //! files, so the worker checks them, and `lote doctor` shows its findings.
 
 use super::{backup_folder, execute, install_paths};
-use crate::misspelt_settings;
-use lote_client::data_dir;
+use crate::servers::misspelt_settings;
+use lote_client::local_cluster::data_dir;
 use lote_shared::clock;
 use lote_terminal::note;
 use lote_types::model::{FaultSubject, MachineFault, MemberRole};

@@ -5,13 +5,14 @@
 //! a mark, and keeps all its data.
 
 use super::{install_paths, running_members};
-use crate::locked_data_dir::remove_if_exists;
+use crate::embedded::locked_data_dir::remove_if_exists;
 use anyhow::ensure;
-use lote_client::data_dir::{self, SUPERSEDED_FILE};
-use lote_client::env_file::{ENV_FILE, STOPPED_ENV_FILE};
-use lote_client::private_file::write_with_mode;
-use lote_coordinator::join::message::ListedMember;
-use lote_coordinator::replaced_coordinators::STOP_COMMAND;
+use lote_client::identity::env_file::{ENV_FILE, STOPPED_ENV_FILE};
+use lote_client::identity::private_file::write_with_mode;
+use lote_client::local_cluster::data_dir;
+use lote_client::local_cluster::data_dir::SUPERSEDED_FILE;
+use lote_coordinator::membership::join::message::ListedMember;
+use lote_coordinator::membership::replaced_coordinators::STOP_COMMAND;
 use lote_shared::network::PeerIdentity;
 use lote_types::model::MemberRole;
 

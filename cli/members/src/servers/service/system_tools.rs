@@ -110,7 +110,7 @@ pub fn write(path: &Path, content: &[u8], mode: u32) -> anyhow::Result<()> {
         fs::create_dir_all(folder)
             .with_context(|| format!("could not create {}", folder.display()))?;
     }
-    lote_client::private_file::write_with_mode(path, content, mode)
+    lote_client::identity::private_file::write_with_mode(path, content, mode)
 }
 
 /// Repeats `attempt` until it succeeds, for a limited time and while `should_retry`. Otherwise

@@ -1,16 +1,16 @@
 //! Joins a temporary worker to its cluster, directly or through a remote's gateway. The worker
 //! tries again while no coordinator answers, because it may be started only once.
 
-use crate::locked_data_dir::LockedDataDir;
-use crate::member_settings::WorkerSettings;
+use crate::embedded::locked_data_dir::LockedDataDir;
+use crate::membership::saved_membership::SavedWorker;
 use crate::remote::folder::{GatewayAddress, RemoteFolder};
-use crate::saved_membership::SavedWorker;
-use crate::worker::request_join;
+use crate::servers::member_settings::WorkerSettings;
+use crate::servers::worker::request_join;
 use anyhow::{Context, ensure};
 use futures::FutureExt;
 use futures::future::select_ok;
-use lote_coordinator::join::client::Error as JoinError;
-use lote_coordinator::join::token::JoinToken;
+use lote_api::access::credentials::join_token::JoinToken;
+use lote_coordinator::membership::join::client::Error as JoinError;
 use lote_shared::network::{GatewayLookup, PeerIdentity, multiaddr};
 use lote_terminal::outln;
 use lote_worker::users::TaskUsers;

@@ -7,7 +7,7 @@ use crate::formats::{times, user_names};
 use crate::invocation::{self, SlurmCommand, SlurmInvocation};
 use crate::selection::JobSelection;
 use anyhow::ensure;
-use lote_api::job_filter::TaskDetail;
+use lote_api::job_status::job_filter::TaskDetail;
 use lote_terminal::output::one_line;
 use std::process::ExitCode;
 

@@ -9,9 +9,9 @@ use crate::formats::job_states::SlurmState;
 use crate::invocation::{self, SlurmCommand, SlurmInvocation};
 use crate::selection::JobSelection;
 use anyhow::anyhow;
-use lote_api::job_filter::TaskDetail;
-use lote_jobs::submit::getopt::ValueKind::{Nothing, Value};
-use lote_jobs::submit::getopt::{refused, works};
+use lote_api::job_status::job_filter::TaskDetail;
+use lote_jobs::submit::options::getopt::ValueKind::{Nothing, Value};
+use lote_jobs::submit::options::getopt::{refused, works};
 use std::process::ExitCode;
 
 pub const COMMAND: SlurmCommand = SlurmCommand {

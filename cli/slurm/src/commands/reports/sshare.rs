@@ -4,8 +4,8 @@ use super::{FORMAT, FairShareUsage, HELP, NO_HEADER, PARSABLE, PARSABLE_2, VERSI
 use crate::formats::accounting_table::{AccountingTable, ColumnWidths};
 use crate::formats::user_names;
 use crate::invocation::{self, SlurmCommand, SlurmInvocation};
-use lote_jobs::submit::getopt::ValueKind::{Nothing, Value};
-use lote_jobs::submit::getopt::{ignored, refused, works};
+use lote_jobs::submit::options::getopt::ValueKind::{Nothing, Value};
+use lote_jobs::submit::options::getopt::{ignored, refused, works};
 use std::collections::BTreeSet;
 use std::process::ExitCode;
 

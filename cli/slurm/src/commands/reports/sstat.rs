@@ -8,10 +8,10 @@ use crate::formats::times;
 use crate::invocation::{self, SlurmCommand, SlurmInvocation};
 use crate::selection::{JobSelection, StepId};
 use anyhow::{Context, ensure};
-use lote_api::job_filter::TaskDetail;
+use lote_api::job_status::job_filter::TaskDetail;
 use lote_api::routes;
-use lote_jobs::submit::getopt::ValueKind::{Nothing, Value};
-use lote_jobs::submit::getopt::{alias, works};
+use lote_jobs::submit::options::getopt::ValueKind::{Nothing, Value};
+use lote_jobs::submit::options::getopt::{alias, works};
 use lote_terminal::errln;
 use std::process::ExitCode;
 

@@ -2,8 +2,8 @@
 
 use super::{COMMAND, failure};
 use crate::invocation::{EarlyExit, SlurmInvocation};
-use lote_jobs::submit::getopt::lookalike_hint;
-use lote_jobs::submit::slurm::{Directive, Directives, OPTIONS, parse_directives};
+use lote_jobs::submit::options::getopt::lookalike_hint;
+use lote_jobs::submit::options::slurm::{Directive, Directives, OPTIONS, parse_directives};
 
 /// Variables that have another name than their option.
 const RENAMED_VARIABLES: [(&str, &str); 4] =

@@ -2,9 +2,9 @@
 
 use super::failure;
 use crate::invocation::{EarlyExit, SlurmInvocation};
-use lote_api::size_limits::SCRIPT_BYTES_MAX;
+use lote_api::job_control::size_limits::SCRIPT_BYTES_MAX;
 use lote_client::text_encoding;
-use lote_jobs::submit::getopt::lookalike_hint;
+use lote_jobs::submit::options::getopt::lookalike_hint;
 use std::fs;
 use std::io::Read;
 use std::path::{Path, PathBuf};

@@ -4,7 +4,7 @@ use crate::commands::squeue::fetch_jobs;
 use crate::formats::job_rows::{FetchedJobs, JobRow};
 use crate::formats::job_states::SlurmState;
 use crate::invocation::EarlyExit;
-use lote_api::job_filter::{JobQuery, TaskDetail};
+use lote_api::job_status::job_filter::{JobQuery, TaskDetail};
 use lote_client::Client;
 use std::time::Duration;
 

@@ -6,7 +6,7 @@ use crate::formats::machine_as_node::SlurmNode;
 use crate::formats::times::{self, TimeFormat};
 use crate::invocation::{self, EarlyExit};
 use crate::{VERSION, hostlist, partitions};
-use lote_api::partitions::{Partition, PartitionHost};
+use lote_api::capacity::partitions::{Partition, PartitionHost};
 use lote_client::common_options::ClientOptions;
 use lote_types::model::PoolState;
 

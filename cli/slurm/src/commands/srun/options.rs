@@ -1,8 +1,8 @@
 //! The options of `srun`.
 
 use crate::invocation::SlurmCommand;
-use lote_jobs::submit::getopt::ValueKind::{Maybe, Nothing, Value};
-use lote_jobs::submit::getopt::{OptionSpec, alias, ignored, refused, warns, works};
+use lote_jobs::submit::options::getopt::ValueKind::{Maybe, Nothing, Value};
+use lote_jobs::submit::options::getopt::{OptionSpec, alias, ignored, refused, warns, works};
 
 pub const COMMAND: SlurmCommand =
     SlurmCommand { name: "srun", options: OPTIONS, operands: "PROGRAM [ARGUMENT…]" };

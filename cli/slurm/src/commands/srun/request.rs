@@ -1,7 +1,7 @@
 //! Reads the step that the options and variables of `srun` ask for. Pure.
 
 use crate::invocation::SlurmInvocation;
-use lote_jobs::submit::slurm::{export, parse_gpus, parse_node_range};
+use lote_jobs::submit::options::slurm::{export, parse_gpus, parse_node_range};
 use lote_steps::placement::{GpuBinding, GpuDemand, StepDemand};
 use lote_steps::request::{StepRequest, StreamTarget};
 use lote_steps::state_machine::EndingRules;

@@ -5,7 +5,7 @@ use super::{exit_code, merge, number, optional, plain_time, time, time_limit};
 use crate::formats::job_rows::JobRow;
 use crate::formats::step_rows::{self, CpuTime, JobStep};
 use crate::hostlist;
-use lote_jobs::submit::slurm::rare_options::PRIORITY_BASE;
+use lote_jobs::submit::options::slurm::rare_options::PRIORITY_BASE;
 use serde_json::{Value, json};
 
 /// The type, name and id of a trackable resource.

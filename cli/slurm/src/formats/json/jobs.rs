@@ -5,7 +5,7 @@ use crate::commands::squeue::{ValueStyle, field_value, uid};
 use crate::formats::job_rows::{JobRow, RowScope};
 use crate::formats::machine_as_node::gres;
 use crate::formats::step_rows::JobStep;
-use lote_jobs::submit::slurm::rare_options::PRIORITY_BASE;
+use lote_jobs::submit::options::slurm::rare_options::PRIORITY_BASE;
 use serde_json::{Value, json};
 
 pub fn render_jobs(rows: &[JobRow]) -> String {

@@ -3,7 +3,7 @@
 use super::{infinite, merge, number, optional, plain_time, text_or_empty, time, time_limit};
 use crate::formats::machine_as_node::{AllocationTally, SlurmNode};
 use crate::{VERSION, hostlist};
-use lote_api::partitions::{Partition, PartitionHost};
+use lote_api::capacity::partitions::{Partition, PartitionHost};
 use lote_types::model::PoolState;
 use serde_json::{Value, json};
 

@@ -4,9 +4,9 @@
 //! Horizontal positions are percentages, so the drawing fits any screen while its text keeps its
 //! size.
 
+use crate::capacity::usage::chart::{COLORS, ChartUser, color, format_amount};
 use crate::format::{counted, planned_time, state, timestamp};
 use crate::page_url::link;
-use crate::usage::chart::{COLORS, ChartUser, color, format_amount};
 use lote_types::format::{age, duration};
 use lote_types::model::{JobLabel, Timestamp};
 use maud::{Markup, html};

@@ -5,7 +5,7 @@ use super::UsagePeriod;
 use super::chart::{Amount, Chart, ChartColumn, ChartUser, UsageByUser};
 use crate::PageRequest;
 use actix_web::web;
-use lote_coordinator::api::native::usage::by_day;
+use lote_coordinator::api::native::capacity::usage::by_day;
 use lote_core::state::people::usage_ledger::{Day, UsageTotals};
 use lote_core::state::people::usage_samples::{RETENTION_MINUTES, UsageSample, minute};
 use lote_types::model::{AccountId, Timestamp};

@@ -9,7 +9,7 @@ use actix_web::web;
 use bytes::Bytes;
 use futures::StreamExt;
 use lote_coordinator::api::error::{Code, Error};
-use lote_core::state::access_tokens::Rights;
+use lote_core::state::accounts::access_tokens::Rights;
 use lote_types::model::{JobId, Timestamp};
 use std::collections::VecDeque;
 use std::fs::{self, File};

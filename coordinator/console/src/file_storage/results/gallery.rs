@@ -6,10 +6,12 @@ use super::{
     BLOBS_MAX, ResultFile, ResultFinder, ResultLocation, RunSpan, SharedFolders, TaskResults,
     folder, list_stored_blobs, stored_folder_zip, stored_job_folder,
 };
+use crate::PageRequest;
+use crate::file_storage::storage;
 use crate::format::{DisplayState, count, error_text, state};
-use crate::jobs::{is_over, pagination_links};
+use crate::job_status::jobs::{is_over, pagination_links};
 use crate::page_url::{PageUrl, encode, link};
-use crate::{PageRequest, retried_tasks, storage, task_inputs};
+use crate::task_details::{retried_tasks, task_inputs};
 use futures::{StreamExt, stream};
 use lote_coordinator::auth::rights::Right;
 use lote_coordinator::clock::monotonic;

@@ -2,9 +2,10 @@
 
 use super::zip::{FILES_MAX, download, sanitise_path};
 use super::{ResultFile, ResultLocation};
+use crate::file_storage::storage;
 use crate::format::count;
 use crate::page_url::{PageUrl, encode, link};
-use crate::{PageRequest, layout, storage};
+use crate::{PageRequest, layout};
 use actix_web::{HttpResponse, web};
 use lote_coordinator::auth::rights::Right;
 use lote_types::parse::shell;

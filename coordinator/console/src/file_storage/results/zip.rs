@@ -7,7 +7,8 @@ use super::{
 };
 use crate::format::{DisplayState, count, counted, error_text};
 use crate::page_url::{encode, link};
-use crate::{PageRequest, layout, retried_tasks, with_security_headers};
+use crate::task_details::retried_tasks;
+use crate::{PageRequest, layout, with_security_headers};
 use actix_web::http::header;
 use actix_web::{HttpResponse, error, rt, web};
 use bytes::Bytes;

@@ -2,7 +2,8 @@
 
 use super::TaskScan;
 use crate::format::{DisplayState, count, counted};
-use crate::{Console, PageRequest, task_inputs};
+use crate::task_details::task_inputs;
+use crate::{Console, PageRequest};
 use lote_core::state::TaskRecord;
 use lote_types::format::duration;
 use lote_types::model::{JobKey, NodeKey, TaskId, TaskKey, Timestamp};

@@ -5,8 +5,8 @@
 
 use super::machine_pools::cores_of;
 use super::{Allocator, resize_deadline};
-use crate::scheduling::size_catalogue::Catalogue;
 use crate::state::{Cluster, NodeRecord, PoolRecord};
+use lote_types::model::pools::size_catalogue::Catalogue;
 use lote_types::model::{AccountId, HostKey, PoolState, ResizeError, Timestamp};
 use std::collections::BTreeMap;
 

@@ -14,7 +14,7 @@ use lote_types::model::{
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-pub use lote_types::model::pool::GIVES_WAY_METADATA;
+pub use lote_types::model::pools::pool::GIVES_WAY_METADATA;
 
 fn awaits_first_node(cluster: &Cluster, pool: &PoolRecord) -> bool {
     pool.state == PoolState::Active

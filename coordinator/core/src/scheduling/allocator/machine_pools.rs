@@ -2,8 +2,8 @@
 //! and are placed on the machines where the pool has no node yet.
 
 use super::{Allocator, AllocatorDecision, DECISIONS_MAX};
-use crate::scheduling::size_catalogue::{Catalogue, NodeSize};
 use crate::state::{Cluster, NodeRecord, PoolRecord};
+use lote_types::model::pools::size_catalogue::{Catalogue, NodeSize};
 use lote_types::model::{HostKey, Timestamp};
 use std::collections::BTreeSet;
 

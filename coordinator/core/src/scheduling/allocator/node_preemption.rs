@@ -9,8 +9,8 @@ use super::{
     Allocator, AllocatorDecision, DECISIONS_MAX, FreeCapacity, RemovalKey, removal_key,
     reserved_size, supports_pool, target,
 };
-use crate::scheduling::size_catalogue::NodeSize;
 use crate::state::{Cluster, PoolRecord};
+use lote_types::model::pools::size_catalogue::NodeSize;
 use lote_types::model::{AllocationState, HostKey, NodeKey, NodeState, PoolKey, Timestamp};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

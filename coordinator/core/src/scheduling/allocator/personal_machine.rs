@@ -6,8 +6,8 @@
 
 use super::machine_pools::ZERO_SIZE;
 use super::{Allocator, AllocatorDecision, DECISIONS_MAX, FreeCapacity, supports_pool, target};
-use crate::scheduling::size_catalogue::NodeSize;
 use crate::state::{Cluster, HostRecord, HostState, NodeRecord, PoolRecord};
+use lote_types::model::pools::size_catalogue::NodeSize;
 use lote_types::model::{HostCapacity, HostKey, Timestamp};
 use std::collections::BTreeMap;
 

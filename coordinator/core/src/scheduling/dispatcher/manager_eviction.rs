@@ -125,8 +125,8 @@ impl Dispatcher {
 mod tests {
     use super::super::tests::Rig;
     use super::*;
+    use crate::state::attempts::preemption::RUN_BEFORE_PREEMPTION_MS;
     use crate::state::command::Action;
-    use crate::state::preemption::RUN_BEFORE_PREEMPTION_MS;
     use crate::state::testing::*;
     use lote_types::model::*;
     use lote_types::spec::*;

@@ -10,7 +10,7 @@ use crate::scheduling::DispatchDecision;
 use crate::scheduling::locality::ContentHolders;
 use crate::scheduling::locality_rank::InputFile;
 use crate::state::Action;
-use crate::state::per_machine_pools::SLOTS_MAX;
+use crate::state::pools::per_machine_pools::SLOTS_MAX;
 use crate::state::testing::*;
 use lote_types::content::ChunkId;
 use lote_types::model::*;

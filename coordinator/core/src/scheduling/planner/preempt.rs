@@ -8,8 +8,8 @@ use crate::scheduling::order::OrderEntry;
 use crate::scheduling::preemption_victims::{Candidate, Occupancy, PreemptionSet};
 use crate::scheduling::resources_and_slots::Footprint;
 use crate::state::TaskRecord;
+use crate::state::attempts::preemption::{PreemptionGround, RUN_BEFORE_PREEMPTION_MS};
 use crate::state::planner_view::WaitingTask;
-use crate::state::preemption::{PreemptionGround, RUN_BEFORE_PREEMPTION_MS};
 use lote_types::model::{AttemptRef, HostKey, JobKey, Resources, TaskKey, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 

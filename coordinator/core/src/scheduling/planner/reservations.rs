@@ -12,9 +12,9 @@ use super::free_resources_over_time::{Certainty, EarliestFit, ResourceRelease, T
 use crate::scheduling::order::OrderEntry;
 use crate::scheduling::resources_and_slots::Footprint;
 use crate::state::TaskRecord;
+use crate::state::attempts::preemption::RUN_BEFORE_PREEMPTION_MS;
 use crate::state::people::run_time_estimates::RunTimeEstimate;
 use crate::state::planner_view::WaitingTask;
-use crate::state::preemption::RUN_BEFORE_PREEMPTION_MS;
 use lote_types::model::{HostKey, JobKey, Resources, TaskKey, Timestamp};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -4,16 +4,13 @@
 //! The cluster state records a token's number, name, rights and expiry. The holder's token text
 //! contains the number and is signed with a key of the account, so these records contain no secret.
 
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
+use crate::state::applying::stored_message::StoredMessage;
 use crate::state::cluster::Cluster;
-use crate::state::keys;
+use crate::state::persistence::keys;
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
-use crate::state::stored_message::StoredMessage;
 use lote_types::model::{AccountId, JobKey, MetadataItem, PoolKey, Timestamp};
 use serde::{Deserialize, Serialize};
-
-#[doc(hidden)]
-pub use crate::released_paths::state_accounts_access::*;
 
 /// Maximum number of unexpired tokens per account.
 pub const TOKENS_MAX: usize = 1_000;

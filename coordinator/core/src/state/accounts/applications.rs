@@ -4,13 +4,13 @@
 //! The content of a package is a blob of the account's own storage, written before it is activated
 //! here.
 
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
+use crate::state::applying::stored_message::StoredMessage;
 use crate::state::cluster::{Cluster, LoadError};
 use crate::state::command::PackageChange;
-use crate::state::keys;
+use crate::state::persistence::keys;
 use crate::state::records::{ApplicationRecord, PackageRecord};
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
-use crate::state::stored_message::StoredMessage;
 use lote_types::model::{AccountId, ApplicationId, PackageReference, PackageVersion};
 use std::collections::BTreeSet;
 

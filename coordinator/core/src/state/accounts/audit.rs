@@ -3,16 +3,13 @@
 //! A command names its requester ([`Action::By`]), so the change and its audit row are written
 //! atomically. Consecutive equal changes share one row with a count.
 
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::{Cluster, LoadError};
 use crate::state::command::Action;
-use crate::state::keys;
+use crate::state::persistence::keys;
 use lote_types::model::{AccountId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
-
-#[doc(hidden)]
-pub use crate::released_paths::state_accounts_audit::*;
 
 /// How long audit rows are kept: 90 days.
 pub const RETENTION_MS: u64 = 90 * 24 * 60 * 60 * 1000;
@@ -155,7 +152,7 @@ impl Cluster {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::apply_context::ROW_VERSION;
+    use crate::state::applying::apply_context::ROW_VERSION;
     use crate::state::testing::*;
     use lote_types::protocol::codec;
 

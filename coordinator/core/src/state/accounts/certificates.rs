@@ -3,9 +3,9 @@
 //!
 //! Lote does not use certificates, so it keeps only their public part.
 
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
-use crate::state::keys;
+use crate::state::persistence::keys;
 use crate::state::reply::{CommandOutcome, RefusalCode, Reply};
 use lote_types::model::{AccountId, Timestamp};
 use serde::{Deserialize, Serialize};

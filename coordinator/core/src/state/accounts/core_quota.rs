@@ -3,9 +3,9 @@
 //! Tasks can reserve more cores than their nodes have. The quota does not forbid that, but such
 //! tasks go after those of other accounts.
 
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::{Cluster, StateEvent};
-use crate::state::keys;
+use crate::state::persistence::keys;
 use crate::state::reply::{CommandOutcome, Reply};
 use lote_types::model::AccountId;
 

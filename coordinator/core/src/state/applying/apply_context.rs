@@ -4,18 +4,18 @@
 use super::stored_message::StoredMessage;
 use crate::state::cluster::StateEvent;
 use crate::state::cluster_version::ClusterVersion;
-use crate::state::dirty_set::DirtySet;
-use crate::state::keys::RowKey;
+use crate::state::collections::dirty_set::DirtySet;
 use crate::state::people::usage_ledger::Day;
+use crate::state::persistence::keys::RowKey;
+use crate::state::persistence::write_batch::WriteBatch;
 use crate::state::reply::{Refusal, RefusalCode};
-use crate::state::write_batch::WriteBatch;
 use lote_types::model::{
     AccountId, ExitJobAction, JobKey, NodeKey, PoolKey, ScheduleKey, TaskKey, Timestamp,
 };
 use serde::Serialize;
 use std::collections::BTreeMap;
 
-/// The format version byte of rows without specs (see [`crate::state::spec_rows`] for the others).
+/// The format version byte of rows without specs (see [`crate::state::persistence::spec_rows`] for the others).
 /// Add variants to stored enums only at the end.
 pub const ROW_VERSION: u8 = 1;
 /// Maximum records that one command may touch (`ARCHITECTURE.md`, invariants). Larger operations

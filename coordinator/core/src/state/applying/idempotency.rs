@@ -11,8 +11,9 @@
 use super::apply_context::ApplyContext;
 use crate::state::cluster_version::ClusterVersion;
 use crate::state::command::{Action, Command, IdempotencyKey, TaskAdd};
+use crate::state::persistence::keys;
 use crate::state::reply::{CommandOutcome, RecordVersion, Refusal, Reply};
-use crate::state::{keys, versions};
+use crate::state::versions;
 use lote_types::model::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};

@@ -11,7 +11,7 @@ use super::apply_context::ApplyContext;
 use crate::state::attempts::exit_conditions::FinalEnd;
 use crate::state::cluster::{Cluster, StateEvent};
 use crate::state::command::CursorKey;
-use crate::state::keys;
+use crate::state::persistence::keys;
 use crate::state::records::AwaitedEnd;
 use crate::state::reply::{CommandOutcome, Reply};
 use crate::state::tasks::task_set::TaskBitSet;

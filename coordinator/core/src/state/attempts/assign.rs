@@ -2,7 +2,7 @@
 //! command is applied.
 
 use super::prepare_release::PreparationStatus;
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::{Cluster, StateEvent};
 use crate::state::pools::resources::TakenResources;
 use crate::state::records::{AwaitedEnd, ChoreKind, TaskPlace};

@@ -5,10 +5,10 @@
 //! only a job's total usage is kept in memory; the details of single attempts stay on disk until a
 //! request reads them.
 
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
 use crate::state::cluster_version::ClusterVersion;
-use crate::state::keys;
+use crate::state::persistence::keys;
 use crate::state::records::PAST_ATTEMPTS_MAX;
 use crate::state::reply::{CommandOutcome, Reply};
 use lote_types::model::{

@@ -2,12 +2,12 @@
 //! the queue (`task-execution.md` §9).
 
 use super::exit_conditions::{FinalEnd, exit_actions};
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
+use crate::state::applying::stored_message::StoredMessage;
 use crate::state::cluster::{Cluster, StateEvent};
 use crate::state::cluster_version::ClusterVersion;
 use crate::state::records::{AwaitedEnd, PastOutcome, TaskPlace, TaskRecord};
 use crate::state::reply::{CommandOutcome, Reply};
-use crate::state::stored_message::StoredMessage;
 use crate::state::tasks::task_events::TaskEventKind;
 use lote_types::model::{
     AttemptOutcome, DependencyAction, ExitJobAction, FailureInfo, NodeKey, RestartCause, TaskKey,

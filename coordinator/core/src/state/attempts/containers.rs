@@ -1,9 +1,9 @@
 //! The containers in which attempts run or ran (`containerInfo`). Hosts report them; no decision
 //! depends on them.
 
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
-use crate::state::keys;
+use crate::state::persistence::keys;
 use lote_types::model::{AccountId, Attempt, AttemptRef, TaskKey};
 use serde::{Deserialize, Serialize};
 

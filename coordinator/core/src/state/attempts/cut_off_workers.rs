@@ -6,9 +6,9 @@
 //! host returns before such a task is reassigned, the old attempt continues; otherwise the host
 //! ends the attempt.
 
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
+use crate::state::applying::long_operations::AttemptEndCause;
 use crate::state::cluster::Cluster;
-use crate::state::long_operations::AttemptEndCause;
 use crate::state::pools::resources::TakenResources;
 use crate::state::records::{AwaitedEnd, HostState, TaskPlace};
 use crate::state::reply::{CommandOutcome, RefusalCode, Reply};

@@ -1,9 +1,10 @@
 //! Stores the earlier attempts of tasks that ran more than once.
 
-use crate::state::apply_context::ApplyContext;
+use crate::state::ClusterVersion;
+use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
+use crate::state::persistence::keys;
 use crate::state::records::{PAST_ATTEMPTS_MAX, PastAttempt, PastOutcome, TaskPlace, TaskRecord};
-use crate::state::{ClusterVersion, keys};
 use lote_types::model::{
     Attempt, AttemptOutcome, FailureInfo, NodeKey, RestartCause, TaskKey, TaskState, Timestamp,
 };

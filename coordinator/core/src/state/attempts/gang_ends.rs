@@ -8,12 +8,12 @@
 //! Azure's multi-instance tasks need no confirmation, and neither do subtasks on the workers of
 //! releases.
 
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
+use crate::state::applying::stored_message::StoredMessage;
 use crate::state::cluster::Cluster;
 use crate::state::cluster_version::ClusterVersion;
-use crate::state::keys;
+use crate::state::persistence::keys;
 use crate::state::records::{AwaitedEnd, SubtaskPlace, SubtaskRecord, TaskPlace};
-use crate::state::stored_message::StoredMessage;
 use lote_types::model::{
     AccountId, AttemptOutcome, AttemptRef, NodeKey, RestartCause, SHUTDOWN_PROTOCOL, TaskKey,
     Timestamp,

@@ -19,10 +19,11 @@
 
 use super::attempt_ends::AttemptVerdict;
 use super::prepare_release::PreparationStatus;
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
+use crate::state::applying::stored_message::StoredMessage;
 use crate::state::cluster::{Cluster, LoadError, StateEvent};
 use crate::state::index::{IndexedJob, IndexedNode, OccupancyPhase};
-use crate::state::keys;
+use crate::state::persistence::keys;
 use crate::state::pools::resources::TakenResources;
 use crate::state::query::WaitReason;
 use crate::state::records::{
@@ -30,7 +31,6 @@ use crate::state::records::{
     TaskRecord,
 };
 use crate::state::reply::{CommandOutcome, Reply};
-use crate::state::stored_message::StoredMessage;
 use lote_types::model::{
     AccountId, AttemptOutcome, AttemptRef, FailureInfo, JobKey, JobState, NodeKey, TaskKey,
     Timestamp,

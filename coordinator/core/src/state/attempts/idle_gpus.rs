@@ -7,9 +7,9 @@
 
 use super::attempt_ends::Completion;
 use super::exit_conditions::FinalEnd;
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::{Cluster, StateEvent};
-use crate::state::keys;
+use crate::state::persistence::keys;
 use crate::state::records::{AwaitedEnd, TaskPlace, TaskRecord};
 use crate::state::reply::{CommandOutcome, Reply};
 use lote_types::model::{

@@ -1,9 +1,9 @@
 //! Ends the runs of a node that leaves, fails, restarts or is lost (`task-execution.md` §14, §15).
 
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
+use crate::state::applying::long_operations::AttemptEndCause;
 use crate::state::cluster::Cluster;
 use crate::state::cluster_version::ClusterVersion;
-use crate::state::long_operations::AttemptEndCause;
 use crate::state::records::{AwaitedEnd, ChoreKind, PastOutcome, SubtaskPlace, TaskPlace};
 use lote_types::model::{DeallocationOption, NodeKey, RestartCause, TaskKey};
 

@@ -2,7 +2,7 @@
 
 use super::attempt_ends::clamp;
 use super::{LatestRun, RunRecordKind};
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
 use crate::state::records::{AwaitedEnd, RecentTask, TaskPlace};
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};

@@ -7,7 +7,7 @@
 //! The dispatcher chooses the victims. This module checks the choice when it is applied, by the
 //! same rule as the dispatcher.
 
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
 use crate::state::cluster_version::ClusterVersion;
 use crate::state::index::IndexedJob;
@@ -16,9 +16,6 @@ use crate::state::records::{AwaitedEnd, JobRecord, TaskPlace, TaskRecord};
 use crate::state::reply::{CommandOutcome, Reply};
 use lote_types::model::{AttemptRef, JobKey, NodeKey, TaskKey, Timestamp};
 use std::cmp::Ordering;
-
-#[doc(hidden)]
-pub use crate::released_paths::state_attempts_preemption::*;
 
 /// Minimum running time, in milliseconds, before a task may be preempted.
 pub const RUN_BEFORE_PREEMPTION_MS: u64 = 30_000;

@@ -9,13 +9,13 @@
 //! once no release task is pending or unfinished.
 
 use super::attempt_ends::backoff_ms;
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
+use crate::state::applying::long_operations::{CursorOperation, CursorRecord};
 use crate::state::cluster::{Cluster, LoadError, StateEvent};
 use crate::state::cluster_version::ClusterVersion;
 use crate::state::command::CursorKey;
 use crate::state::index::{Deadline, IndexedJob, IndexedNode};
-use crate::state::keys;
-use crate::state::long_operations::{CursorOperation, CursorRecord};
+use crate::state::persistence::keys;
 use crate::state::pools::nodes::is_broken;
 use crate::state::records::{ChoreKind, ChorePlace, ChoreRecord, HostState, TaskPlace};
 use crate::state::tasks::task_events::TaskEventKind;

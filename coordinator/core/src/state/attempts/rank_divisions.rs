@@ -4,10 +4,10 @@
 //! is a [gang](super::gangs) for one attempt, with a part of its own size on each node. The parts
 //! are kept for display until the next attempt is assigned.
 
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
 use crate::state::index::{IndexedJob, IndexedNode};
-use crate::state::keys;
+use crate::state::persistence::keys;
 use crate::state::pools::resources::TakenResources;
 use crate::state::records::{GangRecord, TaskRecord};
 use crate::state::reply::{CommandOutcome, Reply};

@@ -7,7 +7,7 @@
 use super::RunRecordKind;
 use super::attempt_ends::Completion;
 use super::exit_conditions::FinalEnd;
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::{Cluster, StateEvent};
 use crate::state::records::{AwaitedEnd, TaskPlace};
 use crate::state::reply::{CommandOutcome, Reply};

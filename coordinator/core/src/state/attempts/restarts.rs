@@ -6,12 +6,12 @@
 
 use super::attempt_ends::Completion;
 use super::exit_conditions::FinalEnd;
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
+use crate::state::applying::stored_message::StoredMessage;
 use crate::state::cluster::Cluster;
 use crate::state::cluster_version::ClusterVersion;
-use crate::state::keys;
+use crate::state::persistence::keys;
 use crate::state::records::{AwaitedEnd, TaskRecord};
-use crate::state::stored_message::StoredMessage;
 use lote_types::model::{
     AccountId, Attempt, AttemptOutcome, FailureInfo, JobState, NodeKey, RestartCause,
     SchedulingState, TaskKey, Timestamp,

@@ -6,11 +6,11 @@
 //! `maxParallelTasks` treat it as before. But it holds no slots, cores, memory or GPUs, and its
 //! owner is no longer charged for them.
 
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
 use crate::state::cluster_version::ClusterVersion;
-use crate::state::keys;
 use crate::state::people::usage_ledger::TaskRunTimes;
+use crate::state::persistence::keys;
 use crate::state::records::{AwaitedEnd, TaskPlace, TaskRecord};
 use crate::state::reply::{CommandOutcome, Reply};
 use crate::state::tasks::task_set::TaskBitSet;

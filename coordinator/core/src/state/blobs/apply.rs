@@ -1,6 +1,7 @@
 //! Applying actions to one account's containers and blobs.
 
-use super::super::keys::{self, StoreTable};
+use super::super::persistence::keys;
+use super::super::persistence::keys::StoreTable;
 use super::super::reply::{CommandOutcome, RecordVersion, Refusal, RefusalCode, Reply};
 use super::super::{Precondition, WriteBatch};
 use super::blob_map::BlobMap;

@@ -5,9 +5,6 @@
 use lote_types::model::Timestamp;
 use serde::{Deserialize, Serialize};
 
-#[doc(hidden)]
-pub use crate::released_paths::state_blobs_leases::*;
-
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StorageLease {
     pub id: u128,

@@ -4,12 +4,9 @@
 //! These metadata names contain a capital letter, so no request can set them.
 
 use super::{BlobAction, BlobCatalog, BlobContainer, BlockSet, Metadata};
-use crate::state::results::CONTAINER_PREFIX;
+use crate::state::jobs::results::CONTAINER_PREFIX;
 use lote_types::content::Manifest;
 use lote_types::model::{AccountId, Owner, Timestamp};
-
-#[doc(hidden)]
-pub use crate::released_paths::state_blobs_owners::*;
 
 /// The container for the snapshots of the account's folders, and the name prefix of each person's.
 pub const SNAPSHOTS: &str = "lote-snapshots";

@@ -1,6 +1,6 @@
 //! Removes detached and expired records in bounded batches.
 
-use super::super::keys::StoreTable;
+use super::super::persistence::keys::StoreTable;
 use super::apply::BlobRowWriter;
 use super::{AccountBlobs, STAGED_MAX_AGE_MS, SWEEP_MAX};
 use lote_types::model::Timestamp;

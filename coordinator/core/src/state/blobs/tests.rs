@@ -45,7 +45,7 @@ impl Rig {
     fn reloaded(&self) -> BlobCatalog {
         let mut blobs = BlobCatalog::default();
         for (key, value) in &self.rows {
-            let (account, table, rest) = crate::state::keys::split(key).unwrap();
+            let (account, table, rest) = crate::state::persistence::keys::split(key).unwrap();
             blobs.load(account, table, rest, value).unwrap();
         }
         blobs

@@ -6,7 +6,7 @@
 use super::{ClusterVersion, OLDEST};
 use crate::state::command::{JobWithTasks, TaskAdd};
 use lote_types::model::FaultRules;
-use lote_types::model::node_system::SystemChoice;
+use lote_types::model::pools::node_system::SystemChoice;
 use lote_types::spec::process::ImpliedVariables;
 use lote_types::spec::stored_job::StoredJob;
 use lote_types::spec::{JobPatch, JobSpec, PoolSpec, TaskSpec};

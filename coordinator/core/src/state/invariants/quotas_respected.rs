@@ -5,7 +5,7 @@
 //! A job may exceed `maxParallelTasks` after that limit was lowered, as long as no further task is
 //! assigned.
 
-use super::super::idempotency::REPLIES_MAX;
+use super::super::applying::idempotency::REPLIES_MAX;
 use super::super::pools::POOLS_MAX;
 use super::super::pools::nodes::DEPARTED_MAX;
 use super::{Observation, TaskSummary, ensure};

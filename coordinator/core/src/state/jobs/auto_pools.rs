@@ -1,12 +1,12 @@
 //! Pools that are made for a job, or for all jobs of a schedule (`jobs-and-tasks.md` §8).
 
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
+use crate::state::applying::stored_message::StoredMessage;
 use crate::state::cluster::Cluster;
 use crate::state::cluster_version::ClusterVersion;
 use crate::state::index::IndexedJob;
+use crate::state::persistence::spec_rows::ScheduleRowChange;
 use crate::state::reply::{Refusal, RefusalCode};
-use crate::state::spec_rows::ScheduleRowChange;
-use crate::state::stored_message::StoredMessage;
 use lote_types::model::{AccountId, FailureInfo, JobKey, JobState, PoolId, PoolState, ScheduleKey};
 use lote_types::spec::{AutoPool, JobSpec, PoolLifetime, PoolSpec};
 

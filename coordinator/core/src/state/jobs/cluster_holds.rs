@@ -7,10 +7,10 @@
 //! A held job only offers no tasks. It keeps its state and ETag, so Azure's clients read a restored
 //! job exactly as it was stored.
 
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
+use crate::state::applying::long_operations::{CursorOperation, CursorRecord};
 use crate::state::cluster::Cluster;
 use crate::state::command::CursorKey;
-use crate::state::long_operations::{CursorOperation, CursorRecord};
 use crate::state::records::JobRecord;
 use crate::state::reply::{CommandOutcome, Reply};
 use lote_types::model::{HostKey, JobKey};

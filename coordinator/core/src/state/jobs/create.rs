@@ -3,14 +3,14 @@
 
 use super::JobRecord;
 use super::job_dependencies::{dependencies_from_ends, to_awaited_jobs};
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
+use crate::state::applying::stored_message::StoredMessage;
 use crate::state::cluster::Cluster;
 use crate::state::cluster_version::ClusterVersion;
 use crate::state::command::{FirstTasks, JobWithTasks};
 use crate::state::index::IndexedJob;
 use crate::state::people::owner_of;
 use crate::state::reply::{CommandOutcome, RecordVersion, Refusal, RefusalCode, Reply};
-use crate::state::stored_message::StoredMessage;
 use crate::state::tasks::check_task_count;
 use lote_types::model::{AwaitedJob, DisableTasks, JobId, JobKey, TaskKey};
 use lote_types::spec::{IfNever, JobSpec, StartConditions};

@@ -3,10 +3,10 @@
 //! An array takes a range of [`ELEMENT_NUMBERS`] from a counter. The counter wraps around, and then
 //! skips the ranges of arrays that have not ended.
 
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
 use crate::state::command::TaskAdd;
-use crate::state::keys;
+use crate::state::persistence::keys;
 use crate::state::records::JobRecord;
 use crate::state::tasks::arrays::ARRAY_MAX;
 use lote_types::model::JobKey;

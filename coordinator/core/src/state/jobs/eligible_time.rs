@@ -1,10 +1,10 @@
 //! Records when a job became *eligible*: from then on it waited only for machines or limits. No
 //! rule depends on it.
 
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
 use crate::state::cluster_version::ClusterVersion;
-use crate::state::keys;
+use crate::state::persistence::keys;
 use crate::state::records::JobRecord;
 use lote_types::model::{JobKey, Timestamp};
 

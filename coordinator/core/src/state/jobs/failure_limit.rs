@@ -5,7 +5,7 @@
 //! count. Each run of a job has a count of its own, which leaves out the tasks that failed in an
 //! earlier run. Otherwise a few bad inputs would stop every retry before it reached the rest.
 
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
 use crate::state::command::CursorKey;
 use crate::state::records::{JobRecord, TaskPlace, TaskRecord};

@@ -4,11 +4,11 @@
 //! comparison ignores digits, because frames, line numbers and addresses differ for the same cause.
 //! A task leaves its group when it restarts or is removed.
 
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
 use crate::state::cluster_version::ClusterVersion;
 use crate::state::index::IndexedJob;
-use crate::state::keys;
+use crate::state::persistence::keys;
 use crate::state::records::{HostRecord, TaskPlace, TaskRecord};
 use crate::state::tasks::task_set::TaskBitSet;
 use lote_types::format::printable;

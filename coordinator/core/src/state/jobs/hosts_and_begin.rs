@@ -2,11 +2,11 @@
 //! use. The spec stores both as JSON text.
 
 use super::deadlines;
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
 use crate::state::cluster_version::ClusterVersion;
 use crate::state::index::{IndexedJob, IndexedNode};
-use crate::state::spec_rows::JobRowChange;
+use crate::state::persistence::spec_rows::JobRowChange;
 use lote_types::model::{HostChoice, JobKey, Timestamp};
 use lote_types::spec::JobSpec;
 use serde_json::Value;

@@ -9,14 +9,14 @@
 //! terminated as soon as one ends otherwise.
 
 use super::start_conditions::check_hold;
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
+use crate::state::applying::stored_message::StoredMessage;
 use crate::state::cluster::Cluster;
 use crate::state::cluster_version::ClusterVersion;
 use crate::state::command::{CursorKey, Precondition};
+use crate::state::persistence::spec_rows::JobRowChange;
 use crate::state::records::{JobRecord, TaskPlace};
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
-use crate::state::spec_rows::JobRowChange;
-use crate::state::stored_message::StoredMessage;
 use crate::state::{JobFilter, NOT_ENDED};
 use lote_types::model::{
     AFTER_VARIABLE, AwaitedJob, DisableTasks, EnvironmentSetting, JobEnd, JobId, JobKey, JobState,

@@ -1,7 +1,7 @@
 //! The manager task of a job (`jobs-and-tasks.md` §9). Job preparation and release tasks are in
 //! `attempts::prepare_release`.
 
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
 use crate::state::attempts::exit_conditions::FinalEnd;
 use crate::state::cluster::Cluster;
 use crate::state::command::TaskAdd;

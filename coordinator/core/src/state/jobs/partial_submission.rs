@@ -5,7 +5,7 @@
 //! incomplete job never runs, even if the client or a coordinator fails.
 
 use super::EMPTY_GRACE_MS;
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
 use crate::state::reply::{CommandOutcome, RefusalCode, Reply};
 use lote_types::model::{AllTasksAction, JobKey, Timestamp};

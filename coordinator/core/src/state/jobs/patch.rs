@@ -2,15 +2,16 @@
 
 use super::auto_pools::check_auto_pool_patch;
 use super::retention;
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
+use crate::state::applying::stored_message::StoredMessage;
 use crate::state::cluster::Cluster;
 use crate::state::cluster_version::ClusterVersion;
 use crate::state::command::Precondition;
+use crate::state::people;
+use crate::state::persistence::keys;
+use crate::state::persistence::spec_rows::JobRowChange;
 use crate::state::records::{JobRecord, TaskPlace};
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
-use crate::state::spec_rows::JobRowChange;
-use crate::state::stored_message::StoredMessage;
-use crate::state::{keys, people};
 use lote_types::model::{AllTasksAction, JobId, JobKey, JobState, TaskKey, TaskResources};
 use lote_types::spec::JobPatch;
 use std::sync::Arc;

@@ -1,16 +1,13 @@
 //! Retention of ended jobs, per account. Jobs are kept for ever unless an operator sets a retention
 //! time.
 
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
-use crate::state::keys;
+use crate::state::persistence::keys;
 use crate::state::records::JobRecord;
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
 use lote_types::model::{AccountId, JobKey, JobState, Timestamp};
 use std::collections::BTreeSet;
-
-#[doc(hidden)]
-pub use crate::released_paths::state_jobs_retention::*;
 
 /// Name of the job property (in [`lote_types::model::ExtraProperties`]) that exempts the
 /// job from automatic deletion.

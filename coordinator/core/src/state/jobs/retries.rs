@@ -7,12 +7,12 @@
 //! stored.
 
 use super::job_dependencies::REASON_SKIPPED;
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
+use crate::state::applying::stored_message::StoredMessage;
 use crate::state::cluster::Cluster;
 use crate::state::index::{ConstEmpty, IndexedJob, TaskIndexEntry};
 use crate::state::records::{JobRecord, JobTaskCounts, TaskRecord};
 use crate::state::reply::{Refusal, RefusalCode};
-use crate::state::stored_message::StoredMessage;
 use crate::state::tasks::task_set::TaskBitSet;
 use lote_types::model::{AccountId, JobKey, JobState, TaskId, TaskKey};
 use lote_types::spec::DependencyEvent;

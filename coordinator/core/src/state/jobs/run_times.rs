@@ -5,9 +5,9 @@
 //! follows by subtraction. A task's record lacks the time of its earlier attempts. That time has a
 //! separate row, which most tasks never need.
 
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
-use crate::state::keys;
+use crate::state::persistence::keys;
 use crate::state::records::{TaskPlace, TaskRecord};
 use lote_types::model::{JobKey, TaskKey, TaskState, Timestamp};
 

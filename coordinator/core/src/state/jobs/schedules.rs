@@ -6,16 +6,16 @@
 //! ([`Deadline::Schedule`]).
 
 use super::timetable::Timetable;
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
+use crate::state::applying::long_operations::{CursorOperation, CursorRecord};
 use crate::state::cluster::{Cluster, LoadError, StateEvent};
 use crate::state::command::{CursorKey, Precondition, ScheduleOperation};
 use crate::state::index::{Deadline, IndexedSchedule};
-use crate::state::long_operations::{CursorOperation, CursorRecord};
 use crate::state::people::owner_of;
 use crate::state::people::quotas::QueuedCounts;
+use crate::state::persistence::{keys, spec_rows};
 use crate::state::records::ScheduleRecord;
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
-use crate::state::{keys, spec_rows};
 use lote_types::model::{
     AccountId, JobId, JobKey, JobState, MetadataItem, NOTIFY_METADATA, NOTIFY_SUFFIX, ScheduleId,
     ScheduleKey, ScheduleState, Timestamp,

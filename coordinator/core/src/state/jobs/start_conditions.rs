@@ -9,13 +9,13 @@
 //! three conditions by the state `disabled`. The field is added when a condition first changes.
 
 use super::job_dependencies::REASON_SKIPPED;
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
+use crate::state::applying::stored_message::StoredMessage;
 use crate::state::cluster::Cluster;
 use crate::state::cluster_version::ClusterVersion;
 use crate::state::command::{CursorKey, Precondition};
 use crate::state::records::JobRecord;
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
-use crate::state::stored_message::StoredMessage;
 use crate::state::tasks::wait_reason::WaitReason;
 use lote_types::model::{DisableTasks, JobId, JobKey, JobState, TaskId, Timestamp};
 use lote_types::spec::{

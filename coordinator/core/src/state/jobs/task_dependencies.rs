@@ -12,13 +12,14 @@
 //! ([`TaskDependencies::is_unsatisfied`]), so the stored rows alone determine which task watches
 //! which dependency.
 
-use crate::state::apply_context::{ApplyContext, ROW_VERSION};
+use crate::state::applying::apply_context::{ApplyContext, ROW_VERSION};
+use crate::state::applying::long_operations::{CursorOperation, CursorRecord};
 use crate::state::cluster::{Cluster, LoadError};
+use crate::state::collections::interval_set::Intervals;
 use crate::state::command::CursorKey;
 use crate::state::index::{ConstEmpty, IndexedJob};
-use crate::state::interval_set::Intervals;
-use crate::state::keys::{self, RowKey};
-use crate::state::long_operations::{CursorOperation, CursorRecord};
+use crate::state::persistence::keys;
+use crate::state::persistence::keys::RowKey;
 use crate::state::records::TaskPlace;
 use lote_types::model::{AccountId, DependsOn, JobKey, TaskDependencyRules, TaskId, TaskKey};
 use lote_types::protocol::codec;

@@ -1,7 +1,7 @@
 //! Index of a job's tasks by name. Neighbouring names are packed into blocks, so that a task costs
 //! only a few bytes.
 
-use crate::state::delta_encoding::{
+use crate::state::collections::delta_encoding::{
     TextBuffer, put_difference, put_text, take_difference, take_text,
 };
 use lote_types::model::{TaskId, TaskKey, compare_names};

@@ -6,10 +6,10 @@
 //! multi-step operation rechecks all tasks of the job.
 
 use super::start_conditions::StartObstacle;
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
+use crate::state::applying::long_operations::{CursorOperation, CursorRecord};
 use crate::state::cluster::Cluster;
 use crate::state::command::CursorKey;
-use crate::state::long_operations::{CursorOperation, CursorRecord};
 use crate::state::records::{TaskPlace, TaskRecord};
 use lote_types::model::{FailureInfo, JobKey, JobState, TaskKey};
 use lote_types::spec::{DependencyEvent, IfNever, JobDependency, StartConditions};

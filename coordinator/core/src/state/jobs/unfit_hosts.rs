@@ -5,13 +5,13 @@
 //! task, the task fails and the job may use all hosts again. If another host does start it, the
 //! first host is at fault, and `lote status` names that host.
 
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
+use crate::state::applying::stored_message::StoredMessage;
 use crate::state::cluster::Cluster;
 use crate::state::cluster_version::ClusterVersion;
 use crate::state::index::{IndexedJob, IndexedNode};
-use crate::state::keys;
+use crate::state::persistence::keys;
 use crate::state::records::{TaskPlace, TaskRecord};
-use crate::state::stored_message::StoredMessage;
 use lote_types::format::printable;
 use lote_types::model::{
     AttemptOutcome, HostKey, InaccessibleResource, JobKey, NodeKey, TaskKey, Timestamp,

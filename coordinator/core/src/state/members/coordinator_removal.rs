@@ -10,12 +10,12 @@
 //! [`Action::CoordinatorLeft`]: crate::state::command::Action::CoordinatorLeft
 
 use super::refuse;
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
+use crate::state::applying::stored_message::StoredMessage;
 use crate::state::cluster::{Cluster, StateEvent};
-use crate::state::keys;
+use crate::state::persistence::keys;
 use crate::state::records::MemberRecord;
 use crate::state::reply::{CommandOutcome, MembershipCode as Code, Refusal, Reply};
-use crate::state::stored_message::StoredMessage;
 use lote_types::model::MemberRole;
 use std::collections::BTreeSet;
 

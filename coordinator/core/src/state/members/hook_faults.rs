@@ -18,9 +18,9 @@
 //! operator ends a *lasting* drain, and a host with one has no record here.
 
 use super::planned_drain::PlannedDrain;
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
-use crate::state::keys;
+use crate::state::persistence::keys;
 use crate::state::reply::{CommandOutcome, RefusalCode, Reply};
 use lote_types::model::{
     DeallocationOption, HookReport, HostKey, JobKey, NodeKey, SchedulingState, TaskKey,

@@ -4,11 +4,11 @@
 //! longest earlier length, until one coordinator has been the leader for that long without
 //! interruption.
 
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
+use crate::state::applying::stored_message::StoredMessage;
 use crate::state::cluster::Cluster;
-use crate::state::keys;
+use crate::state::persistence::keys;
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
-use crate::state::stored_message::StoredMessage;
 use serde::{Deserialize, Serialize};
 use std::ops::RangeInclusive;
 

@@ -2,13 +2,13 @@
 //! the host only if the task's time limit ends before the drain begins.
 
 use super::worker_history::HostEvent;
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
+use crate::state::applying::stored_message::StoredMessage;
 use crate::state::cluster::{Cluster, LoadError, StateEvent};
 use crate::state::cluster_version::ClusterVersion;
 use crate::state::index::Deadline;
-use crate::state::keys;
+use crate::state::persistence::keys;
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
-use crate::state::stored_message::StoredMessage;
 use lote_types::format::printable;
 use lote_types::model::{HostKey, Timestamp};
 use serde::{Deserialize, Serialize};

@@ -12,12 +12,12 @@
 use super::planned_drain::PlannedDrain;
 use super::refuse;
 use super::worker_history::HostEvent;
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
+use crate::state::applying::stored_message::StoredMessage;
 use crate::state::cluster::Cluster;
-use crate::state::keys;
+use crate::state::persistence::keys;
 use crate::state::records::{HostRecord, HostState};
 use crate::state::reply::{CommandOutcome, MembershipCode, Refusal, RefusalCode, Reply};
-use crate::state::stored_message::StoredMessage;
 use lote_types::model::{
     BootReport, HostKey, MachineBoot, REBOOT_PROTOCOL, REBOOT_TIMEOUT_MS, RebootOrder, Timestamp,
 };

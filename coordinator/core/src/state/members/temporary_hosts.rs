@@ -9,11 +9,11 @@
 //! From version 14 on, a remote's worker outlasts its end time, because it may have left results on
 //! the remote. Its allocation is reported as ended only after these have been delivered.
 
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::{Cluster, StateEvent};
 use crate::state::cluster_version::ClusterVersion;
 use crate::state::index::Deadline;
-use crate::state::keys;
+use crate::state::persistence::keys;
 use crate::state::records::{HostRecord, HostState};
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
 use lote_types::model::{AllocationId, HostCapacity, HostKey, RemoteName, Timestamp};

@@ -2,13 +2,13 @@
 //! can act as any of its users, so an operator must first mark the worker as trusted.
 
 use super::refuse;
-use crate::state::access_tokens::OsUser;
-use crate::state::apply_context::ApplyContext;
+use crate::state::accounts::access_tokens::OsUser;
+use crate::state::applying::apply_context::ApplyContext;
+use crate::state::applying::stored_message::StoredMessage;
 use crate::state::cluster::Cluster;
-use crate::state::keys;
+use crate::state::persistence::keys;
 use crate::state::records::TokenRecord;
 use crate::state::reply::{CommandOutcome, MembershipCode as Code, Reply};
-use crate::state::stored_message::StoredMessage;
 use lote_types::model::{MemberRole, Timestamp, TokenId};
 
 /// Sentinel in the trusted set: records that an operator has trusted or distrusted a worker at

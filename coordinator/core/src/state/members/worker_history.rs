@@ -2,10 +2,10 @@
 //! version 12.
 
 use super::planned_drain::PlannedDrain;
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
 use crate::state::cluster_version::ClusterVersion;
-use crate::state::keys;
+use crate::state::persistence::keys;
 use crate::state::records::{HostRecord, HostState};
 use lote_types::format::printable;
 use lote_types::model::{HostKey, Machine, Resources, Timestamp};

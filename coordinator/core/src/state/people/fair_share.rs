@@ -2,14 +2,14 @@
 
 use super::recent_usage::{DecayingUsage, FairShareRules, fair_share_score};
 use super::{ComputeAmount, HeldAmounts, HeldResources, Person};
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
+use crate::state::applying::stored_message::StoredMessage;
 use crate::state::cluster::Cluster;
 use crate::state::index::IndexedJob;
-use crate::state::keys;
+use crate::state::persistence::keys;
 use crate::state::query::{ReadyJob, ReadyPool};
 use crate::state::queue::PoolQueue;
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
-use crate::state::stored_message::StoredMessage;
 use lote_types::model::{AccountId, JobKey, TaskResources, Timestamp};
 
 /// One user's recent usage and currently held resources, which decide the fair-share order.

@@ -1,18 +1,15 @@
 //! The people who have signed in: which user id each name stands for, and whom an operator has
 //! removed.
 
-use crate::state::access_tokens::{OsUser, check_user_name};
-use crate::state::apply_context::ApplyContext;
+use crate::state::accounts::access_tokens::{OsUser, check_user_name};
+use crate::state::applying::apply_context::ApplyContext;
+use crate::state::applying::stored_message::StoredMessage;
 use crate::state::cluster::Cluster;
 use crate::state::cluster_version::ClusterVersion;
-use crate::state::keys;
+use crate::state::persistence::keys;
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
-use crate::state::stored_message::StoredMessage;
 use lote_types::model::Owner;
 use serde::{Deserialize, Serialize};
-
-#[doc(hidden)]
-pub use crate::released_paths::state_people_roster::*;
 
 pub const PEOPLE_MAX: usize = 100_000;
 

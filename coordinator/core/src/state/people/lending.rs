@@ -5,10 +5,10 @@
 use super::HeldAmounts;
 use super::borrowers::ExceededLimits;
 use super::user_limits::{CORES, GPUS, MEMORY, UserLimit};
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
 use crate::state::index::IndexedJob;
-use crate::state::keys;
+use crate::state::persistence::keys;
 use crate::state::query::WaitReason;
 use lote_types::model::{PoolKey, TaskKey};
 

@@ -6,11 +6,11 @@
 //! free, and switch fair share off.
 
 use super::{HeldAmounts, Person};
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
 use crate::state::cluster_version::ClusterVersion;
 use crate::state::index::IndexedJob;
-use crate::state::keys;
+use crate::state::persistence::keys;
 use crate::state::query::ReadyPool;
 use crate::state::queue::{JobShape, SameShapeJobs};
 use lote_types::model::{AccountId, JobKey, Timestamp};

@@ -4,20 +4,17 @@
 //! Operators set them like the limits of [`super::user_limits`]. A task beyond such a limit waits;
 //! a request beyond a quota is refused.
 
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
+use crate::state::applying::stored_message::StoredMessage;
 use crate::state::blobs::BlobAction;
 use crate::state::cluster::{Cluster, LogStamp};
 use crate::state::cluster_version::ClusterVersion;
 use crate::state::command::CursorKey;
 use crate::state::index::{IndexedAccount, IndexedJob};
 use crate::state::reply::{Refusal, RefusalCode, Reply};
-use crate::state::stored_message::StoredMessage;
 use crate::state::{ARRAY_MAX, JOBS_ACTIVE_MAX};
-use lote_types::model::task_resources::STORAGE_QUOTA;
+use lote_types::model::jobs::task_resources::STORAGE_QUOTA;
 use lote_types::model::{AccountId, JobState, Mib};
-
-#[doc(hidden)]
-pub use crate::released_paths::state_people_quotas::*;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Quota {

@@ -9,9 +9,6 @@ use crate::state::index::{IndexedJob, TaskIndexEntry, VisibleTaskState};
 use lote_types::model::{AccountId, HostKey, JobKey, Resources, TaskKey, Timestamp};
 use std::collections::BTreeMap;
 
-#[doc(hidden)]
-pub use crate::released_paths::state_people_estimates::*;
-
 /// The estimated run time of a task whose job and owner have not run any task yet.
 const DEFAULT_ESTIMATE_MS: u64 = 600_000;
 /// Maximum number of a job's running tasks that are read to find the longest run time. Tasks start

@@ -6,19 +6,16 @@
 //! million entries take no memory and are read within a second. The state keeps only the last day
 //! of each page, and drops the page when that day is old enough.
 
-use crate::state::apply_context::{ApplyContext, ROW_VERSION};
+use crate::state::applying::apply_context::{ApplyContext, ROW_VERSION};
 use crate::state::cluster::Cluster;
 use crate::state::cluster_version::ClusterVersion;
 use crate::state::index::{OccupancyPhase, TaskIndexEntry, VisibleTaskState};
-use crate::state::keys;
+use crate::state::persistence::keys;
 use crate::state::records::TaskRecord;
 use lote_types::model::{AccountId, JobKey, NodeKey, TaskKey, Timestamp, Usage};
 use lote_types::protocol::codec;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-
-#[doc(hidden)]
-pub use crate::released_paths::state_people_ledger::*;
 
 pub const RETENTION_DAYS: u32 = 400;
 /// Number of ledger entries that are stored together in one row (a page).

@@ -13,9 +13,6 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-#[doc(hidden)]
-pub use crate::released_paths::state_people_samples::*;
-
 pub const RETENTION_MINUTES: u32 = 24 * 60;
 /// Maximum number of users listed in one sample. The remaining, smallest users are summed up in
 /// `others`.

@@ -6,16 +6,16 @@
 
 use super::quotas::Quota;
 use super::{HeldAmounts, HeldResources};
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
+use crate::state::applying::stored_message::StoredMessage;
 use crate::state::cluster::Cluster;
 use crate::state::cluster_version::ClusterVersion;
 use crate::state::index::{IndexedJob, IndexedNode};
-use crate::state::keys;
+use crate::state::persistence::keys;
 use crate::state::pools::resources::check_limit_name;
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
-use crate::state::stored_message::StoredMessage;
 
-pub use lote_types::model::task_resources::MEMORY_LIMIT as MEMORY;
+pub use lote_types::model::jobs::task_resources::MEMORY_LIMIT as MEMORY;
 
 /// The name of the built-in limit on cores.
 pub const CORES: &str = "cores";

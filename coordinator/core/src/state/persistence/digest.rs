@@ -7,7 +7,7 @@
 //! Most parts are hashed as their `Debug` text, which contains the names of types and fields. So
 //! only digests of the same build can be compared, and no digest is stored.
 
-use crate::state::apply_context::ROW_VERSION;
+use crate::state::applying::apply_context::ROW_VERSION;
 use crate::state::cluster::Cluster;
 use crate::state::index::{
     IndexedAccount, IndexedHost, IndexedJob, IndexedNode, IndexedPool, IndexedSchedule,

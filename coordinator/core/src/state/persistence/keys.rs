@@ -15,9 +15,6 @@ use lote_types::model::{
 };
 use smallvec::SmallVec;
 
-#[doc(hidden)]
-pub use crate::released_paths::state_keys::*;
-
 /// The pseudo account id used in the keys of cluster-wide rows.
 pub const CLUSTER: AccountId = AccountId(0);
 

@@ -3,7 +3,8 @@
 use super::keys::{self, StoreTable};
 use crate::state::accounts::access_tokens::AccessToken;
 use crate::state::accounts::certificates::Certificate;
-use crate::state::apply_context::ROW_VERSION;
+use crate::state::applying::apply_context::ROW_VERSION;
+use crate::state::applying::long_operations::CursorRecord;
 use crate::state::attempts::containers::ContainerRecord;
 use crate::state::cluster::LoadError;
 use crate::state::index::{
@@ -11,10 +12,10 @@ use crate::state::index::{
     TaskIndexEntry,
 };
 use crate::state::jobs::task_dependencies::DependencyRow;
-use crate::state::long_operations::CursorRecord;
 use crate::state::people::Person;
 use crate::state::people::recent_usage::DecayingUsage;
 use crate::state::people::usage_samples::UsageSample;
+use crate::state::persistence::spec_rows;
 use crate::state::pools::autoscale::AutoscaleState;
 use crate::state::pools::node_changes::NodeTransition;
 use crate::state::records::{
@@ -22,9 +23,9 @@ use crate::state::records::{
 };
 use crate::state::tasks::arrays::{ArrayRecord, ArraySegmentRecord};
 use crate::state::versions::load::ReleasedRecords;
-use crate::state::{Cluster, cluster_version, spec_rows};
-use lote_types::model::node_system::NodeSystem;
-use lote_types::model::result_stamp::Digest;
+use crate::state::{Cluster, cluster_version};
+use lote_types::model::files::result_stamp::Digest;
+use lote_types::model::pools::node_system::NodeSystem;
 use lote_types::model::{
     AccountId, HostKey, JobKey, NodeKey, PoolKey, RemoteName, TaskId, TaskKey, Timestamp, Usage,
 };

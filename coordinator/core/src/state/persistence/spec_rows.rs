@@ -6,7 +6,7 @@
 //! until its next change.
 
 use super::keys::{self, RowKey};
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster_version::ClusterVersion;
 use crate::state::index::{IndexedJob, IndexedPool, IndexedSchedule};
 use crate::state::tasks::arrays::ArrayRecord;

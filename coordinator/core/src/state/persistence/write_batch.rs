@@ -1,7 +1,7 @@
 //! The output of applying one log entry: rows for the store, and events for the leader's I/O tasks.
 
 use super::keys::{self, RowKey};
-use crate::state::apply_context::ROW_VERSION;
+use crate::state::applying::apply_context::ROW_VERSION;
 use crate::state::cluster::StateEvent;
 use lote_types::protocol::codec;
 use serde::Serialize;

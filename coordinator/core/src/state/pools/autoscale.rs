@@ -13,17 +13,17 @@
 //! that an idle cluster writes nothing. The omitted samples are filled in when they are read.
 
 use crate::autoscale::{FormulaOutcome, SAMPLE_INTERVAL_MS, SampleSource, SampledMetric, Targets};
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
+use crate::state::applying::long_operations::CursorOperation;
+use crate::state::applying::stored_message::StoredMessage;
 use crate::state::cluster::{Cluster, StateEvent};
 use crate::state::cluster_version::ClusterVersion;
 use crate::state::command::Precondition;
 use crate::state::index::IndexedPool;
-use crate::state::keys;
-use crate::state::long_operations::CursorOperation;
+use crate::state::persistence::keys;
+use crate::state::persistence::spec_rows::PoolRowChange;
 use crate::state::records::PoolRecord;
 use crate::state::reply::{CommandOutcome, RecordVersion, Refusal, RefusalCode, Reply};
-use crate::state::spec_rows::PoolRowChange;
-use crate::state::stored_message::StoredMessage;
 use lote_types::model::{
     AccountId, AllocationState, DeallocationOption, JobKey, JobState, NodeState, PoolId, PoolKey,
     PoolState, Span, Timestamp,
@@ -32,9 +32,6 @@ use lote_types::spec::AutoScale;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::Bound;
-
-#[doc(hidden)]
-pub use crate::released_paths::state_pools_autoscale::*;
 
 pub const INTERVAL_DEFAULT_MS: u64 = 15 * 60_000;
 pub const INTERVAL_MIN_MS: u64 = 5 * 60_000;

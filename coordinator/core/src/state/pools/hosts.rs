@@ -1,11 +1,11 @@
 //! Tracks the hosts that have joined the cluster (`pools-and-nodes.md` §1, §7.2, §9.5).
 
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
+use crate::state::applying::long_operations::AttemptEndCause;
 use crate::state::cluster::{Cluster, StateEvent};
 use crate::state::index::IndexedHost;
-use crate::state::keys;
-use crate::state::long_operations::AttemptEndCause;
 use crate::state::members::worker_history::HostEvent;
+use crate::state::persistence::keys;
 use crate::state::records::{HostRecord, HostState};
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
 use lote_types::model::{

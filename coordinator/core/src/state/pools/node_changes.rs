@@ -14,13 +14,13 @@
 //! it.
 
 use super::nodes::{deallocation_precedence, wants_revoke};
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
+use crate::state::applying::long_operations::AttemptEndCause;
 use crate::state::cluster::{Cluster, StateEvent};
 use crate::state::cluster_version::ClusterVersion;
 use crate::state::command::{CursorKey, NodeChange};
 use crate::state::index::IndexedNode;
-use crate::state::keys;
-use crate::state::long_operations::AttemptEndCause;
+use crate::state::persistence::keys;
 use crate::state::records::{HostState, NodeRecord};
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
 use lote_types::model::{

@@ -8,10 +8,10 @@
 
 use super::node_changes::NodeTransition;
 use super::nodes::wants_revoke;
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
+use crate::state::applying::long_operations::AttemptEndCause;
 use crate::state::cluster::{Cluster, StateEvent};
 use crate::state::index::IndexedNode;
-use crate::state::long_operations::AttemptEndCause;
 use crate::state::records::HostState;
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
 use lote_types::model::{DeallocationOption, HostKey, NodeKey, PoolState};

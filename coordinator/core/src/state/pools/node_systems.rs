@@ -3,11 +3,11 @@
 //! The decision is made when the node is placed on a host, and is stored with the node. So a worker
 //! that restarts with other images changes none of its nodes until they are reimaged.
 
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
-use crate::state::keys;
+use crate::state::persistence::keys;
 use crate::state::records::{HostState, PoolRecord};
-use lote_types::model::node_system::{NodeSystem, SystemChoice};
+use lote_types::model::pools::node_system::{NodeSystem, SystemChoice};
 use lote_types::model::{HostKey, NodeKey, PoolKey};
 
 impl Cluster {

@@ -3,16 +3,16 @@
 
 use super::node_changes::NodeTransition;
 use crate::scheduling::Catalogue;
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
+use crate::state::applying::long_operations::AttemptEndCause;
 use crate::state::cluster::{Cluster, DepartedNode, LoadError, StateEvent};
 use crate::state::cluster_version::ClusterVersion;
 use crate::state::command::CursorKey;
 use crate::state::index::{IndexedNode, NodeLoad};
-use crate::state::keys;
-use crate::state::long_operations::AttemptEndCause;
+use crate::state::persistence::keys;
+use crate::state::persistence::spec_rows::PoolRowChange;
 use crate::state::records::{HostState, NodeRecord};
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
-use crate::state::spec_rows::PoolRowChange;
 use lote_types::model::{
     AllocationState, DeallocationOption, HostKey, NodeError, NodeKey, NodeState, PoolKey,
     PoolState, SchedulingState, StartTaskInfo,

@@ -7,22 +7,22 @@
 
 pub use super::rules::FIRST_POOL;
 use crate::autoscale::Targets;
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
+use crate::state::applying::long_operations::CursorOperation;
+use crate::state::applying::stored_message::StoredMessage;
 use crate::state::cluster::{Cluster, StateEvent};
 use crate::state::cluster_version::ClusterVersion;
 use crate::state::command::Precondition;
-use crate::state::long_operations::CursorOperation;
+use crate::state::persistence::spec_rows::PoolRowChange;
 use crate::state::records::{HostRecord, HostState, NodeRecord};
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
-use crate::state::spec_rows::PoolRowChange;
-use crate::state::stored_message::StoredMessage;
 use lote_types::model::{
     AllocationState, DeallocationOption, HostKey, IfCutOff, Machine, NodeKey, PoolId, PoolKey,
     PoolState,
 };
 use std::collections::BTreeSet;
 
-pub use lote_types::model::pool::WHOLE_MACHINE;
+pub use lote_types::model::pools::pool::WHOLE_MACHINE;
 
 /// Maximum slots per node in a per-machine pool.
 pub const SLOTS_MAX: u16 = 256;

@@ -6,10 +6,10 @@
 //! limits. Jobs created before cluster version 11 keep the rules of older releases until they end.
 
 use super::resources::{ResourceClaim, TakenResources};
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
 use crate::state::index::{IndexedJob, IndexedNode, NodeRequirements, TaskIndexEntry};
-use crate::state::keys;
+use crate::state::persistence::keys;
 use crate::state::records::{SubtaskRecord, TaskRecord};
 use lote_types::model::{
     HostCapacity, HostKey, JobKey, Machine, NodeKey, PoolKey, Ranks, Resources, TaskKey,

@@ -5,16 +5,17 @@
 //! assignment to a node until its processes have ended, so neither a machine nor a limit is ever
 //! promised twice, whichever pools, nodes and hosts share it.
 
-use crate::state::apply_context::ApplyContext;
+use crate::state::INSTANCES_MAX;
+use crate::state::applying::apply_context::ApplyContext;
+use crate::state::applying::stored_message::StoredMessage;
 use crate::state::cluster::Cluster;
 use crate::state::cluster_version::ClusterVersion;
 use crate::state::index::{IndexedJob, IndexedNode};
+use crate::state::persistence::keys;
+use crate::state::persistence::spec_rows::JobRowChange;
 use crate::state::records::TaskRecord;
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
-use crate::state::spec_rows::JobRowChange;
-use crate::state::stored_message::StoredMessage;
 use crate::state::tasks::wait_reason::WaitReason;
-use crate::state::{INSTANCES_MAX, keys};
 use lote_types::model::{
     AccountId, AttemptOutcome, Grant, HostCapacity, HostKey, JobId, JobKey, Machine, NodeKey,
     Resources, TaskKey, TaskResources,

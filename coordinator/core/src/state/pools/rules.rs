@@ -1,16 +1,16 @@
 //! Applies a pool's rules (`lote pool set`): the default pool, and the time limit and memory that
 //! new jobs and tasks get.
 
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
+use crate::state::applying::stored_message::StoredMessage;
 use crate::state::cluster::{Cluster, StateEvent};
 use crate::state::cluster_version::ClusterVersion;
 use crate::state::command::{Precondition, TaskAdd};
 use crate::state::index::IndexedJob;
 use crate::state::jobs::auto_pools::is_auto_pool;
+use crate::state::persistence::spec_rows::PoolRowChange;
 use crate::state::records::PoolRecord;
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
-use crate::state::spec_rows::PoolRowChange;
-use crate::state::stored_message::StoredMessage;
 use lote_types::format::duration;
 use lote_types::model::{
     AccountId, JobKey, PoolId, PoolKey, PoolRules, PoolState, Span, TaskConstraints,
@@ -18,7 +18,7 @@ use lote_types::model::{
 use lote_types::spec::{JobSpec, PoolRulesPatch};
 use std::sync::{Arc, LazyLock};
 
-pub use lote_types::model::pool::FIRST_POOL;
+pub use lote_types::model::pools::pool::FIRST_POOL;
 
 /// Maximum number of preemptible QOS names in a pool, and of bytes in each.
 const QOS_MAX: usize = 64;

@@ -2,10 +2,11 @@
 //! may install an application, so such a node may keep running a version that has been replaced.
 //! Since cluster version 16.
 
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
+use crate::state::persistence::keys;
 use crate::state::records::PoolRecord;
-use crate::state::{Cluster, ClusterVersion, NodeRecord, keys};
-use lote_types::model::result_stamp::Digest;
+use crate::state::{Cluster, ClusterVersion, NodeRecord};
+use lote_types::model::files::result_stamp::Digest;
 use lote_types::model::{NodeKey, PackageReference};
 use std::collections::BTreeSet;
 

@@ -12,7 +12,7 @@ use crate::leader::due_commands;
 use crate::scheduling::{Allocator, DispatchDecision, Dispatcher};
 use crate::state::command::{FirstTasks, JobWithTasks, TaskAdd};
 use crate::state::invariants::InvariantChecker;
-use crate::state::per_machine_pools::SLOTS_MAX;
+use crate::state::pools::per_machine_pools::SLOTS_MAX;
 use crate::state::testing::*;
 use crate::state::{Action, CommandOutcome, ReplacementMode, TaskPlace, TokenClaim};
 use lote_types::model::*;

@@ -7,17 +7,17 @@
 //! changes; one bit in the segment marks that the task has its own row or was removed.
 
 use super::check_dependencies_and_exits;
-use crate::state::apply_context::{ApplyContext, RECORDS_MAX};
+use crate::state::applying::apply_context::{ApplyContext, RECORDS_MAX};
+use crate::state::applying::long_operations::{CursorOperation, CursorRecord};
+use crate::state::applying::stored_message::StoredMessage;
 use crate::state::cluster::{Cluster, LoadError};
 use crate::state::cluster_version::ClusterVersion;
 use crate::state::command::{CursorKey, SteppedRange, TaskArray};
 use crate::state::index::{ConstEmpty, IndexedJob};
 use crate::state::jobs::task_dependencies::canonical_number;
-use crate::state::keys;
-use crate::state::long_operations::{CursorOperation, CursorRecord};
+use crate::state::persistence::keys;
 use crate::state::records::{TaskPlace, TaskRecord};
 use crate::state::reply::{CommandOutcome, RecordVersion, Refusal, RefusalCode, Reply};
-use crate::state::stored_message::StoredMessage;
 use lote_types::model::{
     AccountId, EnvironmentSetting, JobId, JobKey, NodeKey, OutputTo, ResourceSource,
     TaskConstraints, TaskDependencyRules, TaskId, TaskKey,

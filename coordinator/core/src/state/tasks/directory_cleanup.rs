@@ -6,13 +6,13 @@
 //! message, or may have run only an earlier attempt, so each host periodically reports the
 //! directories that it keeps ([`Cluster::leftovers`]).
 
-use crate::state::apply_context::{ApplyContext, RECORDS_MAX};
+use crate::state::applying::apply_context::{ApplyContext, RECORDS_MAX};
 use crate::state::attempts::prepare_release::chore_directory;
 use crate::state::cluster::{Cluster, StateEvent};
 use crate::state::index::Deadline;
+use crate::state::persistence::spec_rows::JobRowChange;
 use crate::state::records::{ChoreKind, JobRecord};
 use crate::state::reply::{CommandOutcome, RefusalCode, Reply};
-use crate::state::spec_rows::JobRowChange;
 use lote_types::model::{HostKey, JobId, JobKey, JobState, NodeKey, TaskKey, Timestamp};
 
 /// Sorts after every node key. In `preparations_removed` it means that the directories are removed

@@ -1,8 +1,8 @@
 //! Compresses ended tasks to a few dozen bytes each, by storing each row as its difference from the
 //! previous row.
 
-use crate::state::apply_context::ROW_VERSION;
-use crate::state::delta_encoding::{TextBuffer, put_text, take_text};
+use crate::state::applying::apply_context::ROW_VERSION;
+use crate::state::collections::delta_encoding::{TextBuffer, put_text, take_text};
 use crate::state::records::TaskRecord;
 use lote_types::model::{AccountId, Attempt, JobKey, TaskId, TaskKey};
 use lote_types::protocol::codec;

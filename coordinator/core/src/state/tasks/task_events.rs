@@ -1,7 +1,7 @@
 //! Task events for subscribers (`task-execution.md` §17). The state neither acts on events nor
 //! stores them: every coordinator produces the same events, since it applies the same log.
 
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::{Cluster, StateEvent};
 use crate::state::records::{ChoreKind, ChoreRecord, TaskRecord};
 use lote_types::model::{

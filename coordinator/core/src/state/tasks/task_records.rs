@@ -6,7 +6,7 @@
 //! times.
 
 use super::packed_ended_tasks::{GROUP_TASKS, PackGroup, PackedTasks};
-use crate::state::dense_map::{DenseMap, SequentialKey};
+use crate::state::collections::dense_map::{DenseMap, SequentialKey};
 use crate::state::records::{TaskPlace, TaskRecord};
 use lote_types::model::{AccountId, AttemptRef, JobKey, TaskKey};
 use std::borrow::Borrow;

@@ -6,9 +6,6 @@ use lote_types::model::TaskKey;
 use std::collections::{VecDeque, vec_deque};
 use std::fmt;
 
-#[doc(hidden)]
-pub use crate::released_paths::state_tasks_task_set::*;
-
 const WORD_BITS: u64 = 64;
 
 /// A set of tasks in creation order.

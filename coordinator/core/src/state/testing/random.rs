@@ -6,7 +6,7 @@ mod resources;
 mod scaling;
 mod start_conditions;
 
-use crate::state::audit::{AuditActor, AuditedChange};
+use crate::state::accounts::audit::{AuditActor, AuditedChange};
 use crate::state::cluster_version::{self, VersionSupportReport};
 use crate::state::command::{
     Action, AdmissionRequest, Command, CursorKey, FirstTasks, JobWithTasks, PackageChange,

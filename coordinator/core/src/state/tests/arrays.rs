@@ -2,7 +2,7 @@
 
 use crate::state::command::{Action, CursorKey, Precondition, SteppedRange, TaskArray};
 use crate::state::invariants::InvariantChecker;
-use crate::state::keys::StoreTable;
+use crate::state::persistence::keys::StoreTable;
 use crate::state::testing::*;
 use crate::state::{RefusalCode, TaskPlace};
 use lote_types::model::*;

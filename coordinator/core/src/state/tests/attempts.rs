@@ -2,10 +2,11 @@
 //! state machine decides).
 
 use crate::state::command::{Action, TaskAdd};
+use crate::state::persistence::keys;
 use crate::state::testing::*;
 use crate::state::{
     AwaitedEnd, ClusterVersion, INTERNAL_FAULTS_MAX, PastAttempt, PastOutcome, ROW_VERSION,
-    RefusalCode, StateEvent, TaskPlace, TaskRecord, held_slots_max, keys,
+    RefusalCode, StateEvent, TaskPlace, TaskRecord, held_slots_max,
 };
 use lote_types::model::*;
 use lote_types::protocol::codec;

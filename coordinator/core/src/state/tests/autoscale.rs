@@ -2,9 +2,12 @@
 
 use crate::autoscale::{SampleSource, SampledMetric, Targets};
 use crate::leader::scaling::sample_commands;
-use crate::state::autoscale::{PoolCounts, ScalingChange, ScalingError, ScalingRun, TaskSums};
 use crate::state::command::{Action, Precondition};
-use crate::state::keys::{self, StoreTable};
+use crate::state::persistence::keys;
+use crate::state::persistence::keys::StoreTable;
+use crate::state::pools::autoscale::{
+    PoolCounts, ScalingChange, ScalingError, ScalingRun, TaskSums,
+};
 use crate::state::testing::*;
 use crate::state::{RefusalCode as Code, Reply, TaskPlace};
 use lote_types::model::*;

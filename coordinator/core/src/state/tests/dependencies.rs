@@ -421,8 +421,8 @@ fn a_range_of_many_costs_one_watch_and_goes_with_its_job() {
     w.delete("j").unwrap();
     w.obey();
     assert!(w.cluster.job_by_id(ACCOUNT, &job_id("j")).is_none());
-    let left = w.rows.keys().filter_map(|key| crate::state::keys::split(key));
-    use crate::state::keys::StoreTable;
+    let left = w.rows.keys().filter_map(|key| crate::state::persistence::keys::split(key));
+    use crate::state::persistence::keys::StoreTable;
     let tables = [
         StoreTable::Task,
         StoreTable::TaskSpec,

@@ -431,7 +431,11 @@ fn a_large_job_is_deleted_in_slices() {
     w.obey();
     assert_eq!(w.cluster.all_tasks_count(), 0);
     assert!(w.cluster.job_by_id(ACCOUNT, &job_id("j")).is_none());
-    assert!(!w.rows.keys().any(|key| key[4] == crate::state::keys::StoreTable::TaskSpec as u8));
+    assert!(
+        !w.rows
+            .keys()
+            .any(|key| key[4] == crate::state::persistence::keys::StoreTable::TaskSpec as u8)
+    );
 }
 
 #[test]

@@ -1,8 +1,9 @@
 //! Replay and reload, idempotency. (Random histories are in `random`.)
 
 use crate::state::command::{Action, Command, IdempotencyKey};
+use crate::state::persistence::keys;
 use crate::state::testing::*;
-use crate::state::{Cluster, CommandOutcome, LogStamp, WriteBatch, keys};
+use crate::state::{Cluster, CommandOutcome, LogStamp, WriteBatch};
 
 /// A cluster with the job `j`, which has the task `b`.
 fn world_with_task() -> World {

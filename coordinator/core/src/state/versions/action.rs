@@ -1,15 +1,15 @@
 //! An exact copy of the command types of release 430dd06. [`crate::state::Action`] documents them.
 
 use crate::autoscale::Targets;
-use crate::state::access_tokens::AccessChange;
-use crate::state::autoscale::{PoolCounts, ScalingChange, ScalingRun};
+use crate::state::accounts::access_tokens::AccessChange;
+use crate::state::accounts::certificates::CertificateChange;
 use crate::state::blobs::BlobAction;
-use crate::state::certificates::CertificateChange;
 use crate::state::cluster_version::{ClusterVersion, VersionSupportReport};
 use crate::state::command::{
     AdmissionRequest, CursorKey, IdempotencyKey, KeyChange, NodeChange, PackageChange,
     Precondition, SteppedRange, TokenClaim,
 };
+use crate::state::pools::autoscale::{PoolCounts, ScalingChange, ScalingRun};
 use crate::state::records::ClusterSettings;
 use lote_types::model::{
     AccountId, ApplicationId, AttemptRef, BootId, DeallocationOption, DisableTasks, HostCapacity,

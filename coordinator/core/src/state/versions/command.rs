@@ -1,7 +1,7 @@
 //! Converts commands to and from the format of the older releases.
 
 use super::{RELEASED_FORMAT_VERSION, action as released};
-use crate::state::audit::AuditedChange;
+use crate::state::accounts::audit::AuditedChange;
 use crate::state::cluster_version::ClusterVersion;
 use crate::state::command::{
     Action, Command, ReplacementMode, SIZE_MAX, ScheduleOperation, TaskAdd, TaskArray,

@@ -5,7 +5,7 @@ use super::rows::ReleasedRows;
 use super::{RELEASED_FORMAT_VERSION, records as released};
 use crate::state::cluster::LoadError;
 use crate::state::index::{IndexedJob, IndexedPool, IndexedSchedule};
-use crate::state::keys::StoreTable;
+use crate::state::persistence::keys::StoreTable;
 use crate::state::records::{JobRecord, JobTaskCounts, PoolRecord, ScheduleRecord};
 use crate::state::tasks::arrays::ArrayRecord;
 use lote_types::protocol::codec;

@@ -1,8 +1,8 @@
 //! The wording of stored messages below cluster version 13. These texts are part of the replicated
 //! state, so they must never change.
 
+use crate::state::applying::stored_message::StoredMessage;
 use crate::state::people::quotas::Quota;
-use crate::state::stored_message::StoredMessage;
 use lote_types::model::{Mib, RestartCause};
 
 pub(in crate::state) fn before_version_13(message: StoredMessage<'_>) -> String {

@@ -4,11 +4,12 @@
 //! ("cold") fields, and a list of fields added later ("extras"). A task's spec has up to two rows.
 
 use super::records as released;
-use crate::state::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
 use crate::state::index::{IndexedJob, IndexedPool, IndexedSchedule};
-use crate::state::keys::{self, RowKey, StoreTable};
+use crate::state::persistence::keys;
+use crate::state::persistence::keys::{RowKey, StoreTable};
+use crate::state::persistence::spec_rows::{JobRowChange, PoolRowChange, ScheduleRowChange};
 use crate::state::records::{JobRecord, PoolRecord, ScheduleRecord};
-use crate::state::spec_rows::{JobRowChange, PoolRowChange, ScheduleRowChange};
 use crate::state::tasks::arrays::ArrayRecord;
 use lote_types::model::{AccountId, TaskKey};
 use lote_types::spec;

@@ -1,8 +1,9 @@
-use crate::state::audit::{AuditActor, AuditedChange};
+use crate::state::accounts::audit::{AuditActor, AuditedChange};
 use crate::state::command::{
     Action, Command, IdempotencyKey, SIZE_MAX, ScheduleOperation, TaskAdd,
 };
-use crate::state::keys::{self, StoreTable};
+use crate::state::persistence::keys;
+use crate::state::persistence::keys::StoreTable;
 use crate::state::testing::*;
 use crate::state::{ClusterVersion, CommandOutcome, Precondition, read_task_spec};
 use lote_types::model::*;
@@ -143,7 +144,7 @@ fn an_add_that_is_proposed_twice_gets_the_first_answer() {
 
 #[test]
 fn a_command_that_is_nested_too_deeply_is_an_error() {
-    use crate::state::audit::{AuditActor, AuditedChange};
+    use crate::state::accounts::audit::{AuditActor, AuditedChange};
     use crate::state::blobs::BlobAction;
     let by = |depth: usize| {
         let deed = Box::new(AuditedChange {

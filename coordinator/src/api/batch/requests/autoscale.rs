@@ -3,7 +3,7 @@
 use super::{ValidatedObject, parse_body};
 use crate::api::batch::errors::{Code, Error};
 use lote_core::autoscale::{Formula, SyntaxError};
-use lote_core::state::autoscale::{
+use lote_core::state::pools::autoscale::{
     INTERVAL_DEFAULT_MS, INTERVAL_MAX_MS, INTERVAL_MIN_MS, ScalingChange,
 };
 use lote_types::spec::AutoScale;

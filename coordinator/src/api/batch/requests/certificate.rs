@@ -7,9 +7,6 @@ use base64::prelude::BASE64_STANDARD as BASE64;
 use lote_types::model::ExtraProperties;
 use serde_json::{Value, json};
 
-#[doc(hidden)]
-pub use crate::released_paths::api_batch_requests_certificate::*;
-
 const DATA_MAX: usize = 10 * 1024;
 
 /// Parses `POST /certificates` into the thumbprint and the public data. Lote never needs the

@@ -6,9 +6,6 @@ use crate::api::batch::errors::Error;
 use lote_types::model::{Container, ContainerSettings, Mount, MountSource, Registry};
 use serde_json::{Value, json};
 
-#[doc(hidden)]
-pub use crate::released_paths::api_batch_requests_container::*;
-
 const MOUNTS: &str = "containerHostBatchBindMounts";
 
 /// Parses the task's `containerSettings`, if present.

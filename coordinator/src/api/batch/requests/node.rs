@@ -2,13 +2,10 @@
 
 use super::{ValidatedObject, parse_body, parse_optional_body};
 use crate::api::batch::errors::Error;
-use crate::api::batch::files::LogUploadRequest;
 use crate::api::batch::identity_reference;
+use crate::node_files::host_requests::LogUploadRequest;
 use lote_types::model::{DeallocationOption, Timestamp};
 use lote_types::protocol::files::{LoginChange, LoginCredentials};
-
-#[doc(hidden)]
-pub use crate::released_paths::api_batch_requests_node::*;
 
 /// How long a login stays valid if the request sets no expiry time.
 const LOGIN_LIFETIME_MS: u64 = 24 * 3_600_000;

@@ -4,8 +4,8 @@ use super::common::{display_name, metadata, packages, required_name, start_task}
 use super::container::registry;
 use super::{ValidatedObject, autoscale, certificate, missing_secrets, parse_body};
 use crate::api::batch::errors::{Code, Error};
-use lote_core::state::per_machine_pools;
-use lote_core::state::per_machine_pools::WHOLE_MACHINE;
+use lote_core::state::pools::per_machine_pools;
+use lote_core::state::pools::per_machine_pools::WHOLE_MACHINE;
 use lote_types::model::{DeallocationOption, FillType, JobOrder, PoolId, Registry, Span};
 use lote_types::spec::{PoolPatch, PoolSpec};
 use serde_json::Value;

@@ -9,16 +9,13 @@ use super::dependencies::parse_ties;
 use super::process_settings::parse_extensions;
 use super::{ValidatedObject, checks, parse_body, parse_json};
 use crate::api::batch::errors::{Code, Error};
-use lote_api::azure_pool;
+use lote_api::capacity::azure_pool;
 use lote_core::state::command::TaskAdd;
 use lote_types::model::{
     Container, ExtraProperties, PackageReference, Span, TaskConstraints, TaskId, Terminal,
 };
 use lote_types::spec::{MultiInstance, TaskSpec};
 use serde_json::{Map, Value};
-
-#[doc(hidden)]
-pub use crate::released_paths::api_batch_requests_task::*;
 
 const TOKEN_SETTINGS: &str = "authenticationTokenSettings";
 pub(crate) const MULTI_INSTANCE: &str = "multiInstanceSettings";

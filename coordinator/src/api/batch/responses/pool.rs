@@ -3,7 +3,7 @@
 use super::{write_metadata, write_packages, write_start_task};
 use crate::api::batch::json_writer::{ObjectWriter, name_value};
 use crate::api::batch::record_copies::BatchPoolView;
-use lote_core::state::autoscale::ScalingRun;
+use lote_core::state::pools::autoscale::ScalingRun;
 use lote_types::model::{AllocationState, FillType, JobOrder, Span};
 use lote_types::spec::{AutoScale, PoolSpec};
 

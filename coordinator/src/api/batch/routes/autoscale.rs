@@ -8,7 +8,7 @@ use crate::api::batch::request_context::BatchCall;
 use crate::api::batch::requests::autoscale as requests;
 use crate::api::batch::{lookup, responses};
 use lote_core::leader::scaling::FormulaContext;
-use lote_core::state::autoscale::ScalingRun;
+use lote_core::state::pools::autoscale::ScalingRun;
 use lote_core::state::{Action, Precondition};
 use lote_types::model::PoolState;
 

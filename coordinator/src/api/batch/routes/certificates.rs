@@ -12,7 +12,7 @@ use crate::api::odata::{FilterField, FilterFieldKind, FilterOperators, FilterVal
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD as BASE64;
 use lote_core::state::Action;
-use lote_core::state::certificates::{Certificate, CertificateChange};
+use lote_core::state::accounts::certificates::{Certificate, CertificateChange};
 use lote_types::model::ExtraProperties;
 
 const FILTER_FIELDS: [FilterField; 2] = [

@@ -4,7 +4,6 @@
 
 use super::{field, list_response};
 use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::files::NodeFileListRequest;
 use crate::api::batch::http_response::{BatchResponse, BatchResponseBody, row};
 use crate::api::batch::lookup;
 use crate::api::batch::request_context::BatchCall;
@@ -13,6 +12,7 @@ use crate::api::batch::responses::file as answers;
 use crate::api::odata::{FilterField, FilterFieldKind, FilterOperators};
 use crate::auth::rights::{Right, is_allowed};
 use crate::node_files::StoredLog;
+use crate::node_files::host_requests::NodeFileListRequest;
 use crate::node_files::host_requests::{NodeFileAccess, NodeFileContent};
 use futures::StreamExt;
 use lote_core::state::{Cluster, TaskPlace};

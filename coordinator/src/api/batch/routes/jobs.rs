@@ -13,7 +13,7 @@ use crate::api::batch::record_copies::BatchJobView;
 use crate::api::batch::request_context::BatchCall;
 use crate::api::batch::requests::job as requests;
 use crate::api::batch::responses::{job as answers, manager_tasks, stats};
-use crate::api::native::change_resources;
+use crate::api::native::job_control::change_resources;
 use crate::api::odata::{FilterField, FilterFieldKind, FilterOperators};
 use crate::api::versions;
 use lote_core::state::{Action, Cluster};

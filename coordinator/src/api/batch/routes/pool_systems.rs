@@ -6,9 +6,10 @@
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::request_context::BatchCall;
 use actix_web::http::header::USER_AGENT;
-use lote_api::azure_pool::{self, MACHINE_SYSTEM, NAMED_SYSTEM, SYSTEM_PARAMETER};
+use lote_api::capacity::azure_pool;
+use lote_api::capacity::azure_pool::{MACHINE_SYSTEM, NAMED_SYSTEM, SYSTEM_PARAMETER};
 use lote_core::state::ClusterVersion;
-use lote_types::model::node_system::SystemChoice;
+use lote_types::model::pools::node_system::SystemChoice;
 use lote_types::spec::JobSpec;
 use serde_json::Value;
 

@@ -13,14 +13,15 @@ use crate::api::batch::record_copies::{BatchTaskView, TaskWithSpec};
 use crate::api::batch::request_context::BatchCall;
 use crate::api::batch::requests::task::{self as requests};
 use crate::api::batch::responses::task as answers;
-use crate::api::native::change_resources::operator_required;
-use crate::api::native::pool_rules::operator_required_reason;
+use crate::api::native::capacity::pool_rules::operator_required_reason;
+use crate::api::native::job_control::change_resources::operator_required;
 use crate::api::odata::{FilterField, FilterFieldKind, FilterOperators};
 use crate::auth::rights::{Right, is_allowed};
 use lote_core::state::command::{SIZE_MAX, TaskAdd};
+use lote_core::state::persistence::keys;
 use lote_core::state::reply::RecordVersion;
 use lote_core::state::{
-    Action, Cluster, ClusterVersion, CommandOutcome, PAST_ATTEMPTS_MAX, ROW_VERSION, command, keys,
+    Action, Cluster, ClusterVersion, CommandOutcome, PAST_ATTEMPTS_MAX, ROW_VERSION, command,
 };
 use lote_types::model::{Attempt, TaskId, Usage};
 use lote_types::protocol::codec;

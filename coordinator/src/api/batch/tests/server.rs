@@ -1,14 +1,14 @@
 //! An in-process test server, and a client that signs its requests.
 
-use crate::api::batch::files::{
-    LogUploadRequest, NodeFileAccess, NodeFileContent, NodeFileListRequest,
-};
 use crate::api::batch::schema::{check_responses, schema};
 use crate::api::batch::{BatchApi, service};
-use crate::api::native::monitoring::Monitoring;
+use crate::api::native::cluster::monitoring::Monitoring;
 use crate::api::native::{self, PrometheusMetrics};
 use crate::auth::{encode_signature, query_pairs, sign};
 use crate::engine::{Engine, direct};
+use crate::node_files::host_requests::{
+    LogUploadRequest, NodeFileAccess, NodeFileContent, NodeFileListRequest,
+};
 use crate::sled_store::{self, RowStore, RowWrite};
 use actix_web::dev::ServiceResponse;
 use actix_web::http::Method;
@@ -307,7 +307,7 @@ impl Server {
             leadership,
         };
         let app = App::new()
-            .configure(|config| native::monitoring::service(config, ops))
+            .configure(|config| native::cluster::monitoring::service(config, ops))
             .configure(|config| service(config, self.api.clone()));
         let app = test::init_service(app).await;
         let mut request = test::TestRequest::with_uri(target)

@@ -7,15 +7,16 @@ use crate::api::native::TableRoutes;
 use actix_web::web;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use lote_api::accounts::{
+use lote_api::access::accounts::{
     AccountKeys, AccountList, AccountResources, AccountSummary, KeySummary, NewAccount, NewKey,
     RemovedKey,
 };
 use lote_api::routes;
 use lote_core::scheduling::NodeTotals;
-use lote_core::state::access_tokens::AccessChange;
+use lote_core::state::accounts::access_tokens::AccessChange;
 use lote_core::state::command::KeyChange;
-use lote_core::state::{AccountRecord, Action, Cluster, keys};
+use lote_core::state::persistence::keys;
+use lote_core::state::{AccountRecord, Action, Cluster};
 use lote_types::model::AccountId;
 use rand::RngCore;
 use serde_json::{Value, json};

@@ -6,11 +6,12 @@ use crate::api::native::TableRoutes;
 use crate::auth::rights::{Principal, Right};
 use crate::engine::Engine;
 use actix_web::web;
-use lote_api::events::{AuditEntries, AuditEntry};
+use lote_api::job_status::events::{AuditEntries, AuditEntry};
 use lote_api::routes;
 use lote_api::states::AgentKind;
-use lote_core::state::audit::{AuditActor, AuditRow, ROWS_MAX};
-use lote_core::state::{Cluster, ROW_VERSION, keys};
+use lote_core::state::accounts::audit::{AuditActor, AuditRow, ROWS_MAX};
+use lote_core::state::persistence::keys;
+use lote_core::state::{Cluster, ROW_VERSION};
 use lote_types::model::JobId;
 use lote_types::protocol::codec;
 use serde::Deserialize;
@@ -162,7 +163,7 @@ mod tests {
     use super::*;
     use crate::remotes::tests::engine_of;
     use lote_core::state::Action;
-    use lote_core::state::audit::AuditedChange;
+    use lote_core::state::accounts::audit::AuditedChange;
     use lote_core::state::testing::World;
     use lote_types::model::{AccountId, Timestamp};
 

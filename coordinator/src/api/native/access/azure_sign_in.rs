@@ -13,11 +13,13 @@ use crate::api::native::TableRoutes;
 use crate::auth::bearer::{self, TokenAudience, signed_token};
 use crate::auth::rights::Right;
 use actix_web::{HttpRequest, HttpResponse, web};
-use lote_api::accounts::{AccessTokenRequest, AccessTokenSummary, AccessTokens, NewAccessToken};
+use lote_api::access::accounts::{
+    AccessTokenRequest, AccessTokenSummary, AccessTokens, NewAccessToken,
+};
 use lote_api::routes;
 use lote_api::states::RightsKind;
 use lote_core::state::Action;
-use lote_core::state::access_tokens::{AccessChange, AccessToken, Rights};
+use lote_core::state::accounts::access_tokens::{AccessChange, AccessToken, Rights};
 use lote_types::model::azure_names::NormalHost;
 use lote_types::model::{JobId, Timestamp};
 use rand::RngCore;

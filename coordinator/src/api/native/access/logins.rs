@@ -7,9 +7,9 @@ use crate::api::native::{CustomAnswer, TableRoutes};
 use crate::auth::rights::Principal;
 use crate::sign_in::{self, PassIssuer};
 use actix_web::{HttpResponse, web};
-use lote_api::accounts::{CallerIdentity, LoginRequest};
+use lote_api::access::accounts::{CallerIdentity, LoginRequest};
 use lote_api::routes;
-use lote_core::state::access_tokens::OsUser;
+use lote_core::state::accounts::access_tokens::OsUser;
 use serde_json::Value;
 
 /// Registers the routes; call this before registering any catch-all route.

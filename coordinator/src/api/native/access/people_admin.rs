@@ -8,13 +8,14 @@ use crate::chunks::quota::Payer;
 use crate::chunks::storage::FileStorage;
 use actix_web::web;
 use futures::{StreamExt, stream};
-use lote_api::people::{PersonRemoval, PersonView};
+use lote_api::access::people::{PersonRemoval, PersonView};
 use lote_api::routes;
-use lote_core::state::access_tokens::AccessChange;
+use lote_core::state::accounts::access_tokens::AccessChange;
 use lote_core::state::blobs::BlobAction;
 use lote_core::state::command::ScheduleOperation;
 use lote_core::state::people::known_people::PersonChange;
-use lote_core::state::{Action, Cluster, JobFilter, NOT_ENDED, Precondition, keys};
+use lote_core::state::persistence::keys;
+use lote_core::state::{Action, Cluster, JobFilter, NOT_ENDED, Precondition};
 use lote_types::model::{AccountId, JobState, ScheduleState};
 use std::time::Duration;
 

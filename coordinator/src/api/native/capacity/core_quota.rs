@@ -2,7 +2,7 @@
 
 use crate::api::batch::BatchApi;
 use crate::api::error::{Code, Error};
-use lote_api::usage::{LimitChange, LimitUse};
+use lote_api::capacity::usage::{LimitChange, LimitUse};
 use lote_core::scheduling::NodeTotals;
 use lote_core::state::people::user_limits::CORES;
 use lote_core::state::{Action, Cluster};

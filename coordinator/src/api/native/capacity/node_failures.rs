@@ -3,7 +3,7 @@
 
 use crate::api::batch::BatchCaller;
 use lote_core::state::{Cluster, JobRecord, NodeRecord};
-use lote_types::model::node_system::AutoImage;
+use lote_types::model::pools::node_system::AutoImage;
 use lote_types::model::{FailureInfo, FaultSubject, NodeState, task_directory};
 use lote_types::protocol::host::NodePhase;
 

@@ -5,7 +5,7 @@ use crate::api::batch::{self, BatchApi, BatchCaller, RouteAccess};
 use crate::api::error::{Code, Error};
 use crate::api::native::TableRoutes;
 use actix_web::web;
-use lote_api::pools::{AllowReimageRequest, NodeChangeRequest};
+use lote_api::capacity::pools::{AllowReimageRequest, NodeChangeRequest};
 use lote_api::routes;
 use lote_core::state::Action;
 use lote_core::state::command::NodeChange;

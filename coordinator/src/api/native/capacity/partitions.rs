@@ -4,11 +4,11 @@
 use crate::api::batch::{BatchApi, BatchCaller, RouteAccess};
 use crate::api::error::Error;
 use crate::api::native::TableRoutes;
-use crate::api::native::status::{host_state, machine_cores};
+use crate::api::native::cluster::status::{host_state, machine_cores};
 use crate::auth::rights::Right;
 use crate::engine::{Engine, ReadBudget};
 use actix_web::web;
-use lote_api::partitions::{Outage, Partition, PartitionHost, Partitions, PersonLimits};
+use lote_api::capacity::partitions::{Outage, Partition, PartitionHost, Partitions, PersonLimits};
 use lote_api::routes;
 use lote_core::state::people::user_limits::{CORES, GPUS, MEMORY};
 use lote_core::state::{Cluster, ClusterVersion, HostRecord, HostState, NodeRecord};
@@ -151,7 +151,7 @@ fn describe_host(cluster: &Cluster, key: HostKey, totals: &HostTotals) -> Option
         load: cluster.machine_load(key).map(Into::into),
         kernel: cluster.boot_of(key).map(|record| record.boot.kernel.clone()),
         booted: cluster.boot_of(key).map(|record| record.boot.since.0),
-        reboot: crate::api::native::host_show_and_reboot::reboot_phase(cluster, key),
+        reboot: crate::api::native::cluster::host_show_and_reboot::reboot_phase(cluster, key),
         remote: cluster.remote_of_host(key).cloned(),
         outage: outage(cluster, host)
             .map(|(since, reason)| Outage { since: since.0, reason: reason.to_owned() }),

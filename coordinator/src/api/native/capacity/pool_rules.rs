@@ -8,7 +8,7 @@ use crate::auth::rights::Right;
 use crate::clock;
 use actix_web::http::StatusCode;
 use actix_web::web;
-use lote_api::pools::PoolRulesView;
+use lote_api::capacity::pools::PoolRulesView;
 use lote_api::routes;
 use lote_core::scheduling::Forecast;
 use lote_core::state::{Action, Cluster, PoolRecord, Precondition, TaskRecord};
@@ -16,9 +16,6 @@ use lote_types::format::duration;
 use lote_types::model::{PoolId, PoolKey, Span};
 use lote_types::spec::{JobPatch, PoolRulesPatch};
 use std::cell::OnceCell;
-
-#[doc(hidden)]
-pub use crate::released_paths::api_native_pool_rules::*;
 
 /// Registers the routes; call this before any catch-all service is registered.
 pub fn service(config: &mut web::ServiceConfig) {
@@ -74,10 +71,9 @@ async fn set_may_idle(
     SignedJson(may_idle): SignedJson<bool>,
 ) -> Result<CustomAnswer<()>, Error> {
     api.engine.linearize().await?;
-    for run in api
-        .engine
-        .read(|cluster| crate::api::native::change_resources::open_runs(cluster, account, &job))?
-    {
+    for run in api.engine.read(|cluster| {
+        crate::api::native::job_control::change_resources::open_runs(cluster, account, &job)
+    })? {
         let patch = Box::new(JobPatch { may_idle: Some(may_idle), ..JobPatch::default() });
         api.engine
             .propose(

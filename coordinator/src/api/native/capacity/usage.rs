@@ -8,14 +8,15 @@ use crate::auth::rights::{Principal, Right};
 use crate::clock;
 use crate::engine::Engine;
 use actix_web::web;
-use lote_api::routes;
-use lote_api::usage::{
+use lote_api::capacity::usage::{
     FairShare, FairShareChange, PersonShare, UsageGroup, UsageLine, UsageReport,
 };
+use lote_api::routes;
 use lote_core::state::people::fair_share::PersonUsage;
 use lote_core::state::people::recent_usage::FairShareRules;
 use lote_core::state::people::usage_ledger::{Day, UsageLedgerEntry, UsageLedgerPage, UsageTotals};
-use lote_core::state::{Action, Cluster, keys};
+use lote_core::state::persistence::keys;
+use lote_core::state::{Action, Cluster};
 use lote_types::model::{AccountId, JobKey, Timestamp};
 use serde::Deserialize;
 use serde_json::{Value, json};

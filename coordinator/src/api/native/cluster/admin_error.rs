@@ -3,7 +3,7 @@
 
 use crate::api::error::Code;
 use crate::engine::Unavailable;
-use crate::members;
+use crate::membership::members;
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
 use lote_core::state::{MembershipCode, Refusal, RefusalCode};

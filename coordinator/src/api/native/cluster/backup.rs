@@ -12,21 +12,19 @@ use crate::api::batch::{RouteAccess, SignedJson};
 use crate::api::native::TableRoutes;
 use crate::api::native::cluster::admin_error::AdminError;
 use crate::chunks::maintenance::ChunkMaintenance;
-use crate::replication::recover::newest_snapshot;
+use crate::replication::data_dir::recover::newest_snapshot;
 use actix_web::{HttpResponse, web};
 use bytes::Bytes;
-use lote_api::backups::{BackupEvent, BackupScheduleReport, CHUNK_LOST_CODE};
+use lote_api::cluster::backups::{BackupEvent, BackupScheduleReport, CHUNK_LOST_CODE};
 use lote_api::routes;
-use lote_core::state::{Action, BackupScheduleChange, ClusterVersion, keys};
+use lote_core::state::persistence::keys;
+use lote_core::state::{Action, BackupScheduleChange, ClusterVersion};
 use lote_shared::chunks::{self, ChunkId, ChunkStore};
 use lote_types::format::printable;
 use lote_types::protocol::storage::MaintenanceKind;
 use std::io::Read;
 use std::path::PathBuf;
 use std::time::Duration;
-
-#[doc(hidden)]
-pub use crate::released_paths::api_native_backup::*;
 
 /// Number of polls after which the snapshot is requested again, in case Raft was busy with another
 /// snapshot.

@@ -14,11 +14,11 @@ pub use self::safety::SafetyRequest;
 use self::diagnosis::diagnose;
 use super::status::{StatusSources, StatusViewer};
 use crate::chunks::census::{Evidence, SpareLosses, Ticket, Verdict, Voter, VoterProgress, judge};
-use crate::health_exchange::refuses_clients;
+use crate::health::health_exchange::refuses_clients;
 use crate::membership::peer_monitor::PeerPoll;
-use crate::replaced_coordinators::OldCoordinator;
+use crate::membership::replaced_coordinators::OldCoordinator;
 use crate::replication::{CLOCK_OFF_MS, ClockStep, MemberId, MemberStatus};
-use lote_api::status::{ClusterHealth, WaitProgress};
+use lote_api::cluster::status::{ClusterHealth, WaitProgress};
 use lote_core::state::blobs::COPIES_DEFAULT;
 use lote_core::state::{
     BackupFault, BlockedWorker, Cluster, HostRecord, HostState, MemberRecord, PoolRecord,
@@ -28,9 +28,6 @@ use lote_types::protocol::coordinator_health::CoordinatorCondition;
 use lote_types::protocol::disk_health::{CoordinatorDiskFaults, DiskFault};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-
-#[doc(hidden)]
-pub use crate::released_paths::api_native_health::*;
 
 /// Timeout for confirming with the leader that the local state is current.
 const LINEARIZE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -331,7 +328,7 @@ async fn is_current(sources: &StatusSources) -> bool {
 
 /// A fault of this coordinator's own machine that keeps it from serving clients.
 pub(in crate::api::native) struct LocalFault {
-    /// The value of [`lote_api::status::LOCAL_FAULT_HEADER`].
+    /// The value of [`lote_api::cluster::status::LOCAL_FAULT_HEADER`].
     pub code: &'static str,
     pub description: String,
 }

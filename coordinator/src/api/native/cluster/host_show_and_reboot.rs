@@ -8,10 +8,11 @@ use crate::auth::rights::{Principal, Right};
 use crate::clock;
 use actix_web::http::StatusCode;
 use actix_web::web;
-use lote_api::hosts::{HistoryEntry, HostDetails, JobOnHost, RebootPhase, RebootRequest};
-use lote_api::members::MachineSummary;
+use lote_api::cluster::hosts::{HistoryEntry, HostDetails, JobOnHost, RebootPhase, RebootRequest};
+use lote_api::cluster::members::MachineSummary;
 use lote_api::routes;
-use lote_core::state::{Action, Cluster, ClusterVersion, HostRecord, HostState, keys};
+use lote_core::state::persistence::keys;
+use lote_core::state::{Action, Cluster, ClusterVersion, HostRecord, HostState};
 use lote_types::model::{AccountId, HostKey, MemberRole};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -10,12 +10,14 @@ use crate::api::native::{CustomAnswer, TableRoutes};
 use crate::auth::rights::Right;
 use crate::chunks::peer_coordinators::LeavingCoordinators;
 use crate::engine::Engine;
-use crate::join::server::JoinPort;
-use crate::join::token::{self, JoinToken};
-use crate::{clock, clock_steps, members};
+use crate::membership::join::server::JoinPort;
+use crate::membership::members;
+use crate::{clock, clock_steps};
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, HttpResponse, web};
-use lote_api::members::{
+use lote_api::access::credentials::join_token as token;
+use lote_api::access::credentials::join_token::JoinToken;
+use lote_api::cluster::members::{
     ANY_SIZE, ClusterTimeStatus, CreatedJoinToken, JoinTokenList, JoinTokenRequest, LeaseStatus,
     LoadSummary, MachineSummary, MaintenanceRequest, MaintenanceResponse, MemberDetails,
     MemberEndpoints, MemberListing, MemberRemoval, NewLease, TokenView, TrustRequest,
@@ -23,14 +25,12 @@ use lote_api::members::{
 use lote_api::routes;
 use lote_api::states::{MemberState, Reported, TokenState};
 use lote_core::scheduling::{Forecast, free_capacity_by_host};
-use lote_core::state::{Action, Cluster, keys};
+use lote_core::state::persistence::keys;
+use lote_core::state::{Action, Cluster};
 use lote_types::model::{MemberRole, Timestamp, TokenId};
 use rand::RngCore;
 use serde_json::{Value, json};
 use std::time::Duration;
-
-#[doc(hidden)]
-pub use crate::released_paths::api_native_members::*;
 
 const BODY_MAX: usize = 4 * 1024;
 const USES_MAX: u32 = 10_000;
@@ -98,7 +98,7 @@ async fn add_token(
         return Err(AdminError::new(
             StatusCode::CONFLICT,
             "NotJoinable",
-            crate::join::server::ONLY_WORKERS,
+            crate::membership::join::server::ONLY_WORKERS,
         ));
     }
 

@@ -7,7 +7,7 @@ use super::health::{self, ProblemKind};
 use super::status::{self, StatusSources};
 use crate::api::batch::lookup;
 use crate::engine::Engine;
-use crate::health_exchange::OwnHealth;
+use crate::health::health_exchange::OwnHealth;
 use lote_core::state::{Cluster, HostRecord, HostState};
 use lote_types::model::NodeState;
 use lote_types::protocol::disk_health::DiskState;

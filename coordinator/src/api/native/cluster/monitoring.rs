@@ -2,11 +2,11 @@
 //! names.
 
 use super::metrics::PrometheusMetrics;
-use crate::api::native::{health, status};
+use crate::api::native::cluster::{health, status};
 use crate::engine::Engine;
 use crate::leadership::Leadership;
 use actix_web::{HttpResponse, web};
-use lote_api::status::{LOCAL_FAULT_HEADER, STORAGE_FAULT_CODE};
+use lote_api::cluster::status::{LOCAL_FAULT_HEADER, STORAGE_FAULT_CODE};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;

@@ -7,16 +7,18 @@ use crate::api::error::{Code, Error};
 use crate::api::native::TableRoutes;
 use crate::auth::rights::{Principal, Right};
 use crate::engine::Engine;
-use crate::join::token::{self, JoinToken};
 use crate::remotes::join_port::{self, OpenPort, RemoteJoinPort};
 use crate::remotes::{self, reports};
 use actix_web::{HttpRequest, web};
-use lote_api::remotes::{
+use lote_api::access::credentials::join_token as token;
+use lote_api::access::credentials::join_token::JoinToken;
+use lote_api::cluster::remotes::{
     ConnectionState, OpenRequest, OpenedRemote, RemoteList, RemoteReport, ReportAnswer,
 };
 use lote_api::routes;
+use lote_core::state::persistence::keys;
 use lote_core::state::remotes::RemoteChange;
-use lote_core::state::{Action, Cluster, ClusterVersion, RefusalCode, keys};
+use lote_core::state::{Action, Cluster, ClusterVersion, RefusalCode};
 use lote_types::model::{RemoteName, TokenId};
 use rand::RngCore;
 use serde_json::{Value, json};

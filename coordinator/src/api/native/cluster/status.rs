@@ -5,23 +5,29 @@ use crate::actors::input_locator::InputLocator;
 use crate::actors::{LeaderActors, PoolActorStatus};
 use crate::api::batch::{BatchCaller, RouteAccess};
 use crate::api::error::Error;
-use crate::api::native::chunk_status::{self, CoordinatorStores};
-use crate::api::native::health::{self, Assessment, SafetyQuestion};
-use crate::api::native::{TableRoutes, jobs, resource_usage, upgrade};
+use crate::api::native::TableRoutes;
+use crate::api::native::cluster::health;
+use crate::api::native::cluster::health::{Assessment, SafetyQuestion};
+use crate::api::native::cluster::upgrade;
+use crate::api::native::file_storage::chunk_status;
+use crate::api::native::file_storage::chunk_status::CoordinatorStores;
+use crate::api::native::job_status::jobs;
+use crate::api::native::task_details::resource_usage;
 use crate::auth::rights::{Principal, Right};
 use crate::chunks::census::Ticket;
 use crate::clock;
 use crate::engine::Engine;
-use crate::health_exchange::OwnHealth;
+use crate::health::health_exchange::OwnHealth;
+use crate::membership::version_upgrade::{CoordinatorBuild, VersionTracker};
 use crate::remotes::reports::RemoteReports;
 use crate::replication::{MemberId, MemberStatus, Replica};
-use crate::version_upgrade::{CoordinatorBuild, VersionTracker};
 use actix_web::web;
-use lote_api::jobs::JobSummary;
-use lote_api::members::{Drain, LoadSummary};
+use lote_api::cluster::members::{Drain, LoadSummary};
+use lote_api::cluster::status as view;
+use lote_api::cluster::status::{ClusterStatus, FRESH_TICKET, TICKET_PARAMETER};
+use lote_api::job_status::jobs::JobSummary;
 use lote_api::routes;
 use lote_api::states::MemberState;
-use lote_api::status::{self as view, ClusterStatus, FRESH_TICKET, TICKET_PARAMETER};
 use lote_core::leader::HostSessionStatus;
 use lote_core::scheduling::{Forecast, NodeTotals};
 use lote_core::state::{Cluster, HostRecord, HostState, JobRecord, MemberRecord, cluster_version};
@@ -30,9 +36,6 @@ use lote_types::model::{AccountId, CONTAINERS_LABEL, HostKey, USER_LABEL, USERS_
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
-
-#[doc(hidden)]
-pub use crate::released_paths::api_native_status::*;
 
 /// Maximum number of jobs shown, newest first; the status is only an overview.
 const JOBS_MAX: usize = 20;

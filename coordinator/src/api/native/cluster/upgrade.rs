@@ -6,17 +6,15 @@ use crate::api::batch::RouteAccess;
 use crate::api::native::TableRoutes;
 use crate::api::native::cluster::admin_error::AdminError;
 use crate::engine::Engine;
-use crate::version_upgrade::VersionTracker;
+use crate::membership::version_upgrade::VersionTracker;
 use actix_web::web;
-use lote_api::routes;
-use lote_api::upgrade::{
+use lote_api::cluster::upgrade::{
     BlockingCoordinator, CurrentVersion, SupportedVersionRange, UpgradeStatus,
 };
+use lote_api::routes;
 use lote_core::state::cluster_version::{SupportedVersions, UpgradePlan};
-use lote_core::state::{Action, Cluster, keys};
-
-#[doc(hidden)]
-pub use crate::released_paths::api_native_upgrade::*;
+use lote_core::state::persistence::keys;
+use lote_core::state::{Action, Cluster};
 
 /// Registers the routes. They need the [`AdminContext`] that `members::service` registers.
 pub fn service(config: &mut web::ServiceConfig) {

@@ -10,7 +10,7 @@ use crate::api::error::{Code, Error};
 use crate::api::native::TableRoutes;
 use crate::auth::rights::{ResourceRef, Right};
 use actix_web::web;
-use lote_api::applications::{
+use lote_api::file_storage::applications::{
     ActivationRequest, ApplicationList, ApplicationSettingsRequest, ApplicationSummary,
     PackageSummary,
 };
@@ -21,7 +21,7 @@ use lote_core::state::{Action, ApplicationRecord, Cluster, PackageRecord, Precon
 use lote_types::model::{AccountId, ApplicationId, Owner, PackageVersion};
 use serde_json::{Value, json};
 
-pub use lote_types::model::application::blob_name;
+pub use lote_types::model::files::application::blob_name;
 
 /// The container for this caller's package zips.
 fn package_container(api: &BatchApi, caller: &BatchCaller) -> String {

@@ -5,8 +5,8 @@
 use crate::api::batch::{self, BatchCaller, RouteAccess};
 use crate::api::error::Error;
 use crate::api::native::cluster::admin_error::AdminError;
-use crate::api::native::health::copy_evidence;
-use crate::api::native::members::AdminContext;
+use crate::api::native::cluster::health::copy_evidence;
+use crate::api::native::cluster::members::AdminContext;
 use crate::api::native::{CustomAnswer, TableRoutes};
 use crate::chunks::capacity::StorageCapacity;
 use crate::chunks::census::{Doubt, judge};
@@ -14,14 +14,14 @@ use crate::chunks::copies_status::CopiesStatus;
 use crate::chunks::maintenance::{ChunkMaintenance, rpc};
 use crate::chunks::peer_coordinators::PeerCoordinatorsFn;
 use crate::engine::Engine;
-use crate::version_upgrade::VersionTracker;
+use crate::membership::version_upgrade::VersionTracker;
 use actix_web::http::StatusCode;
 use actix_web::web;
 use futures::future::join_all;
-use lote_api::routes;
-use lote_api::storage::{
+use lote_api::file_storage::storage::{
     ChunkStoreStatus, CoordinatorStorage, MaintenancePass, SetCopiesRequest, StorageStatus,
 };
+use lote_api::routes;
 use lote_core::state::Action;
 use lote_core::state::blobs::{BlobAction, BlobCatalog};
 use lote_shared::network::{Network, PeerId};
@@ -33,9 +33,6 @@ use lote_types::protocol::storage::{
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
-
-#[doc(hidden)]
-pub use crate::released_paths::api_native_storage::*;
 
 /// Timeout for a coordinator's answer. A slower coordinator is shown as not answering.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);

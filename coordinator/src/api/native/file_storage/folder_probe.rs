@@ -4,19 +4,19 @@ use super::folder_snapshots::snapshot_container;
 use crate::api::batch::{BatchApi, BatchCaller, RouteAccess, SignedJson};
 use crate::api::error::Error;
 use crate::api::native::TableRoutes;
-use crate::api::native::vouched_tasks::VouchedRequest;
+use crate::api::native::job_control::vouched_tasks::VouchedRequest;
 use crate::auth::rights::Right;
 use crate::engine::Engine;
 use crate::node_files::HostFiles;
 use actix_web::{HttpRequest, web};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use lote_api::routes;
-use lote_api::submitter_folder::{
+use lote_api::file_storage::submitter_folder::{
     COURIER_ONLY_QUERY, FolderProbe, FolderProbeResults, HostProbeResult, HostSize,
     UNSEEN_JOBS_QUERY, UnseenJob, WAIT_FOR_ALL_QUERY,
 };
-use lote_core::state::results::PendingJob;
+use lote_api::routes;
+use lote_core::state::jobs::results::PendingJob;
 use lote_core::state::{Cluster, ClusterVersion, HostRecord, HostState};
 use lote_types::model::{HostKey, Machine, PoolId};
 use lote_types::protocol::folder::{
@@ -37,7 +37,7 @@ const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 const EXTENDED_RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Registers the route. It needs the app data that [`crate::api::native::tunnels::service`]
+/// Registers the route. It needs the app data that [`crate::api::native::task_details::tunnels::service`]
 /// registers.
 pub fn service(config: &mut web::ServiceConfig) {
     config.serve(routes::PROBE_FOLDER, RouteAccess::May(Right::Add), probe_folder);

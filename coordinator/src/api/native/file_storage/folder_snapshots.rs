@@ -1,18 +1,19 @@
-//! Accepts a job's snapshot, and serves its results: the routes of [`lote_api::submitter_folder`]
+//! Accepts a job's snapshot, and serves its results: the routes of [`lote_api::file_storage::submitter_folder`]
 //! apart from [`super::folder_probe`].
 
 use crate::api::batch::{BatchApi, BatchCaller, RouteAccess, SignedJson, lookup};
 use crate::api::blob::reserved_containers;
 use crate::api::error::{Code, Error};
-use crate::api::native::{CustomAnswer, TableRoutes, results_container};
+use crate::api::native::file_storage::results_container;
+use crate::api::native::{CustomAnswer, TableRoutes};
 use crate::auth::percent_decode;
 use crate::auth::rights::Right;
 use crate::folder_snapshots::propose;
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, HttpResponse, web};
+use lote_api::file_storage::submitter_folder::{FolderResults, FolderTaskResult};
 use lote_api::routes;
-use lote_api::submitter_folder::{FolderResults, FolderTaskResult};
-use lote_core::state::results::JobResults;
+use lote_core::state::jobs::results::JobResults;
 use lote_core::state::{Cluster, ClusterVersion, JobRecord};
 use lote_shared::chunks::{ChunkStore, read};
 use lote_shared::snapshots::sync_patterns::SyncPatterns;

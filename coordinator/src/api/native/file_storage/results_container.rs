@@ -9,8 +9,8 @@ use crate::api::native::TableRoutes;
 use crate::auth::rights::{ResourceRef, Right};
 use crate::chunks::blob_address::is_container_name;
 use actix_web::web;
+use lote_api::job_control::submission::{StoreGrant, StoreRequest};
 use lote_api::routes;
-use lote_api::submission::{StoreGrant, StoreRequest};
 use lote_core::state::blobs::{BlobAction, owners};
 use lote_core::state::{Action, Cluster, ClusterVersion, RefusalCode};
 

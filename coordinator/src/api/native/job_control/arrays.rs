@@ -8,7 +8,7 @@ use crate::api::error::{Code, Error};
 use crate::api::native::{ReadsBody, TableRoutes};
 use crate::auth::rights::Right;
 use actix_web::web;
-use lote_api::jobs::ArrayProgress;
+use lote_api::job_status::jobs::ArrayProgress;
 use lote_api::routes;
 use lote_core::state::Action;
 use lote_core::state::command::{SteppedRange, TaskArray};

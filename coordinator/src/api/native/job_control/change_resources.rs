@@ -3,16 +3,18 @@
 
 use crate::api::batch::{BatchApi, BatchCaller, RouteAccess, SignedJson, lookup};
 use crate::api::error::{Code, Error};
-use crate::api::native::pool_rules::operator_required_reason;
-use crate::api::native::{TableRoutes, start_conditions, submission};
+use crate::api::native::TableRoutes;
+use crate::api::native::capacity::pool_rules::operator_required_reason;
+use crate::api::native::job_control::{start_conditions, submission};
 use crate::auth::rights::{Principal, Right, is_allowed};
 use crate::engine::Engine;
-use crate::{audit, clock, members};
+use crate::membership::members;
+use crate::{audit, clock};
 use actix_web::web;
 use futures::future::join_all;
-use lote_api::change_resources::{ChangedNeeds, NeedsChange, TaskNeeds};
+use lote_api::job_control::change_resources::{ChangedNeeds, NeedsChange, TaskNeeds};
+use lote_api::job_control::slurm_options::SlurmOptionChange;
 use lote_api::routes;
-use lote_api::slurm_options::SlurmOptionChange;
 use lote_core::state::{Action, Cluster, JobRecord, Precondition, RefusalCode, TaskRecord};
 use lote_types::format::duration;
 use lote_types::model::{AccountId, JobId, JobKey, PoolId, Span, TaskId, TaskKey, TaskState};

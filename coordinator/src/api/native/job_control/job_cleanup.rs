@@ -10,7 +10,9 @@ use crate::auth::rights::{ResourceRef, Right};
 use crate::engine::Engine;
 use actix_web::web;
 use futures::{StreamExt, stream};
-use lote_api::job_cleanup::{CleanRequest, CleanResponse, JOBS_MAX, SpareReason, SparedJob};
+use lote_api::job_control::job_cleanup::{
+    CleanRequest, CleanResponse, JOBS_MAX, SpareReason, SparedJob,
+};
 use lote_api::routes;
 use lote_core::state::command::Precondition;
 use lote_core::state::{Action, Cluster, JobRecord};

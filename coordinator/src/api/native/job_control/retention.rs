@@ -7,7 +7,7 @@ use crate::api::error::Error;
 use crate::api::native::TableRoutes;
 use crate::auth::rights::Right;
 use actix_web::web;
-use lote_api::jobs::{JobRetention, OutdatedJobs, RetentionBody};
+use lote_api::job_status::jobs::{JobRetention, OutdatedJobs, RetentionBody};
 use lote_api::routes;
 use lote_core::state::Action;
 use serde::Deserialize;

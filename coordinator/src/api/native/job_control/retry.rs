@@ -9,7 +9,7 @@ use crate::api::retries;
 use crate::audit;
 use crate::auth::rights::Right;
 use actix_web::web;
-use lote_api::retry::{JobRuns, RetryRequest, RetryResponse};
+use lote_api::job_control::retry::{JobRuns, RetryRequest, RetryResponse};
 use lote_api::routes;
 use serde_json::Value;
 use tracing::Instrument;

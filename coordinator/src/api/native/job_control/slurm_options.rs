@@ -3,12 +3,13 @@
 
 use crate::api::batch::{BatchApi, BatchCaller, RouteAccess, SignedJson, access, lookup};
 use crate::api::error::{Code, Error};
-use crate::api::native::{CustomAnswer, TableRoutes, change_resources};
+use crate::api::native::job_control::change_resources;
+use crate::api::native::{CustomAnswer, TableRoutes};
 use crate::auth::rights::Right;
 use actix_web::http::StatusCode;
 use actix_web::web;
+use lote_api::job_control::slurm_options::SlurmOptionChange;
 use lote_api::routes;
-use lote_api::slurm_options::SlurmOptionChange;
 use lote_core::state::{Action, Cluster, Precondition};
 use lote_types::model::{AccountId, FaultRules, is_qos_among};
 use lote_types::spec::slurm::{SlurmJobOptions, priority_of_nice};

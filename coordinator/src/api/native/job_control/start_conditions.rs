@@ -8,7 +8,7 @@ use crate::api::native::TableRoutes;
 use crate::auth::rights::Right;
 use crate::hold_after_restore;
 use actix_web::web;
-use lote_api::jobs::ReleasedJobs;
+use lote_api::job_status::jobs::ReleasedJobs;
 use lote_api::routes;
 use lote_core::state::{Action, Cluster, ClusterVersion, JobRecord, Precondition};
 use lote_types::model::{AccountId, DisableTasks, ExtraProperties, JobEnd, JobId};

@@ -28,15 +28,15 @@ use super::vouched_tasks::{self, VouchedRequest};
 use crate::api::batch::{self, BatchApi, BatchCaller, RouteAccess};
 use crate::api::error::{Code, Error};
 use crate::api::native::TableRoutes;
-use crate::api::native::status::StatusSources;
+use crate::api::native::cluster::status::StatusSources;
 use crate::api::retries;
 use crate::audit;
 use crate::auth::rights::{Principal, Right};
 use crate::auth::store_grant;
 use actix_web::web;
 use futures::{StreamExt, TryStreamExt, stream};
+use lote_api::job_control::submission::{Submission, SubmissionReceipt};
 use lote_api::routes;
-use lote_api::submission::{Submission, SubmissionReceipt};
 use lote_core::state::command::{FirstTasks, JobWithTasks, TaskAdd, TaskArray};
 use lote_core::state::query::WaitReason;
 use lote_core::state::{
@@ -54,9 +54,6 @@ use std::collections::BTreeSet;
 use std::iter::Peekable;
 use std::time::Duration;
 use tracing::Instrument;
-
-#[doc(hidden)]
-pub use crate::released_paths::api_native_submission::*;
 
 /// Maximum bytes of specs in one command; this leaves a margin below the command size limit.
 pub(crate) const COMMAND_BYTES_MAX: usize = 240_000;
@@ -224,7 +221,10 @@ async fn complete_specs<'a>(
     }
     if let Some(snapshot) = &submission.snapshot {
         specs.set_snapshot(
-            crate::api::native::folder_snapshots::accept(api, caller, snapshot, person).await?,
+            crate::api::native::file_storage::folder_snapshots::accept(
+                api, caller, snapshot, person,
+            )
+            .await?,
         )?;
     }
     if !submission.dry_run {
@@ -378,7 +378,7 @@ pub(crate) fn warnings(cluster: &Cluster, key: JobKey) -> Vec<String> {
     let obstacle = cluster.waiting(key).map(|waiting| waiting.reason).find(is_about_request);
     gpu_warning
         .into_iter()
-        .chain(crate::api::native::gpu_notes::warning_about_shares(cluster, job))
+        .chain(crate::api::native::job_status::gpu_notes::warning_about_shares(cluster, job))
         .chain(
             obstacle.map(|reason| format!("the job was accepted, but nothing runs yet: {reason}")),
         )

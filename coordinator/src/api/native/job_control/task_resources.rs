@@ -3,11 +3,12 @@
 
 use crate::api::batch::{self, BatchApi, BatchCaller, RouteAccess};
 use crate::api::error::{Code, Error};
-use crate::api::native::{CustomAnswer, ReadsBody, TableRoutes, core_quota};
+use crate::api::native::capacity::core_quota;
+use crate::api::native::{CustomAnswer, ReadsBody, TableRoutes};
 use crate::auth::rights::Right;
 use actix_web::{HttpResponse, web};
+use lote_api::capacity::usage::{LimitChange, LimitList, LimitUse, PersonalLimit};
 use lote_api::routes;
-use lote_api::usage::{LimitChange, LimitList, LimitUse, PersonalLimit};
 use lote_core::state::Action;
 use lote_types::model::{JobId, Resources, TaskResources};
 use serde::{Deserialize, Serialize};

@@ -11,7 +11,7 @@ use crate::api::native::TableRoutes;
 use crate::auth::rights::Right;
 use crate::engine::Engine;
 use actix_web::{HttpResponse, web};
-use lote_api::events::{
+use lote_api::job_status::events::{
     DiagnosticEvent, EventConstraints, EventExecution, EventFailure, EventInstances, EventNode,
     EventPage, EventProperties,
 };
@@ -28,9 +28,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::watch;
-
-#[doc(hidden)]
-pub use crate::released_paths::api_native_events::*;
 
 /// Maximum number of events in the buffer.
 const BUFFERED_MAX: usize = 10_000;

@@ -6,7 +6,7 @@ use crate::api::error::{Code, Error};
 use crate::api::native::TableRoutes;
 use crate::auth::rights::Right;
 use actix_web::web;
-use lote_api::jobs::{FailedTasks, FailureGroupList, FailureSummary};
+use lote_api::job_status::jobs::{FailedTasks, FailureGroupList, FailureSummary};
 use lote_api::routes;
 use lote_core::state::{Cluster, TaskRecord};
 use lote_types::model::{AccountId, FailureCategory, JobId, JobKey, TaskKey};

@@ -1,6 +1,6 @@
 //! Tells a job's owner about GPUs that its tasks do not get, although they might expect them.
 
-use crate::api::native::resource_usage::{EXAMINED_MAX, has_marked_task};
+use crate::api::native::task_details::resource_usage::{EXAMINED_MAX, has_marked_task};
 use crate::engine::Engine;
 use lote_core::state::{Cluster, JobRecord};
 use lote_types::model::{HostChoice, JobKey, Machine, SEES_NO_GPU_PROPERTY};

@@ -6,30 +6,32 @@
 
 use crate::actors::pool_mounts;
 use crate::api::batch::{BatchCaller, RouteAccess};
-use crate::api::native::status::StatusSources;
-use crate::api::native::{TableRoutes, node_failures};
+use crate::api::native::TableRoutes;
+use crate::api::native::capacity::node_failures;
+use crate::api::native::cluster::status::StatusSources;
 use crate::auth::rights::Right;
 use crate::engine::Engine;
 use crate::remotes::reports::RemoteReports;
 use crate::{clock, sled_store};
 use actix_web::{HttpResponse, web};
-use lote_api::inspect_job_and_task::{
-    AttemptDetails, HeldInput, JobDetails, LargeInput, TaskDetails, WaitingTaskGroup,
-};
-use lote_api::inspect_pool_and_node::{
+use lote_api::capacity::inspect_pool_and_node::{
     ActorGroup, AttemptOnNode, FormulaRun, NodeDetails, NodeSummary, PoolDetails,
     RESIZE_AGAIN_ADVICE,
 };
-use lote_api::jobs::JobSummary;
+use lote_api::job_status::inspect_job_and_task::{
+    AttemptDetails, HeldInput, JobDetails, LargeInput, TaskDetails, WaitingTaskGroup,
+};
+use lote_api::job_status::jobs::JobSummary;
 use lote_api::routes;
 use lote_core::scheduling::locality_rank::NodeLocality;
 use lote_core::scheduling::{
     Forecast, can_resize_again, explain_no_capacity, explain_queue_position, explain_resize_error,
 };
+use lote_core::state::persistence::keys;
 use lote_core::state::query::WaitReason;
 use lote_core::state::{
     AwaitedEnd, Cluster, JobRecord, NodeRecord, PAST_ATTEMPTS_MAX, PastAttempt, PastOutcome,
-    PoolRecord, ROW_VERSION, TaskPlace, TaskRecord, keys,
+    PoolRecord, ROW_VERSION, TaskPlace, TaskRecord,
 };
 use lote_types::model::{
     Attempt, ExtraProperties, JobId, JobState, Mib, NodeKey, PoolId, PoolKey, ResizeError,
@@ -40,9 +42,6 @@ use lote_types::protocol::results_delivery::ResultsReport;
 use serde_json::{Value, json};
 use std::ops::ControlFlow;
 
-#[doc(hidden)]
-pub use crate::released_paths::api_native_inspect::*;
-
 /// Maximum number of attempts shown for a node.
 const NODE_ATTEMPTS_MAX: usize = 100;
 /// Maximum number of nodes listed as holding a task's input.
@@ -50,7 +49,7 @@ const INPUT_HOLDERS_MAX: usize = 8;
 /// Maximum accepted size of a past attempt's row, in bytes.
 const ATTEMPT_ROW_BYTES_MAX: u64 = 64 * 1024;
 
-/// Registers the routes. They need the app data that [`crate::api::native::status::service`]
+/// Registers the routes. They need the app data that [`crate::api::native::cluster::status::service`]
 /// registers.
 pub fn service(config: &mut web::ServiceConfig) {
     config
@@ -308,7 +307,7 @@ fn describe_task(
         pool: job.spec.pool.to_string(),
         task: task.id.to_string(),
         state: task.state().into(),
-        standing: Some(crate::api::native::task_table::task_status(cluster, task)),
+        standing: Some(crate::api::native::task_details::task_table::task_status(cluster, task)),
         waits_because: cluster
             .explain_task(task.key)
             .map(|reason| describe_job_wait(cluster, caller, remotes, job, &reason)),

@@ -3,13 +3,14 @@
 
 use crate::api::batch::{BatchApi, BatchCaller, RouteAccess, lookup};
 use crate::api::error::{Code, Error};
-use crate::api::native::{TableRoutes, inspect, queue};
+use crate::api::native::TableRoutes;
+use crate::api::native::job_status::{inspect, queue};
 use crate::api::retries;
 use crate::auth::rights::Right;
 use crate::clock;
 use crate::engine::Engine;
 use actix_web::web;
-use lote_api::job_overview::{JobOverview, SilentMachine};
+use lote_api::job_status::job_overview::{JobOverview, SilentMachine};
 use lote_api::{routes, wording};
 use lote_core::state::{Cluster, HostState, JobRecord, TaskRecord};
 use lote_types::model::{EndCause, FailureInfo, JobKey, TaskKey, TaskState, Timestamp};
@@ -17,9 +18,6 @@ use lote_types::parse::script;
 use lote_types::protocol::session::lost_after_ms;
 use lote_types::spec::{FailureLimit, TaskSpec};
 use std::collections::BTreeSet;
-
-#[doc(hidden)]
-pub use crate::released_paths::api_native_overview::*;
 
 /// Maximum length of a command, in characters.
 const COMMAND_CHARS_MAX: usize = 2_000;

@@ -7,7 +7,7 @@ use super::jobs::{JobListOrder, find};
 use crate::api::batch::BatchCaller;
 use crate::api::error::Error;
 use crate::engine::Engine;
-use lote_api::job_names::name_contains;
+use lote_api::job_status::job_names::name_contains;
 use lote_core::state::{Cluster, JobRecord};
 use lote_types::model::JobKey;
 

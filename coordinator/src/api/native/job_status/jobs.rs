@@ -5,12 +5,13 @@
 
 use crate::api::batch::{BatchApi, BatchCaller, RouteAccess};
 use crate::api::error::{Code, Error};
-use crate::api::native::{TableRoutes, job_overview, job_search, queue, queue_position};
+use crate::api::native::TableRoutes;
+use crate::api::native::job_status::{job_overview, job_search, queue, queue_position};
 use crate::auth::rights::Right;
 use crate::engine::Engine;
 use actix_web::web;
-pub use lote_api::job_views::JobStatus;
-use lote_api::jobs::{JobSummary, NewestJobs, ReportedTaskCounts};
+pub use lote_api::job_status::job_views::JobStatus;
+use lote_api::job_status::jobs::{JobSummary, NewestJobs, ReportedTaskCounts};
 use lote_api::routes;
 use lote_core::state::{Cluster, JobRecord};
 use lote_types::model::{AccountId, JobKey, JobState, Timestamp};
@@ -18,10 +19,7 @@ use serde::Deserialize;
 use std::iter;
 use std::ops::ControlFlow;
 
-pub use lote_api::jobs::{JobStatusInputs, LISTED_JOBS_MAX};
-
-#[doc(hidden)]
-pub use crate::released_paths::api_native_jobs::*;
+pub use lote_api::job_status::jobs::{JobStatusInputs, LISTED_JOBS_MAX};
 
 /// Names the unfinished jobs that this job waits for: `align`, `align and 3 more`.
 fn describe_awaited_jobs(

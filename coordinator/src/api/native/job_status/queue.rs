@@ -9,23 +9,23 @@ mod search;
 
 use crate::api::batch::{BatchApi, BatchCaller, RouteAccess};
 use crate::api::error::{Code, Error};
-use crate::api::native::resource_usage::read_row;
-use crate::api::native::{TableRoutes, inspect};
+use crate::api::native::TableRoutes;
+use crate::api::native::job_status::inspect;
+use crate::api::native::task_details::resource_usage::read_row;
 use crate::auth::rights::Right;
 use crate::clock;
 use crate::engine::Engine;
 use actix_web::web;
-use lote_api::job_filter::{JobCursor, JobQuery, TaskDetail};
-use lote_api::job_views::{
+use lote_api::job_status::job_filter::{JobCursor, JobQuery, TaskDetail};
+use lote_api::job_status::job_views::{
     FailureCause, JobPage, JobView, TaskView, WaitCause, WaitDetail, WaitingTasks,
 };
 use lote_api::routes;
 use lote_core::scheduling::Forecast;
 use lote_core::state::people::user_limits;
+use lote_core::state::persistence::keys;
 use lote_core::state::query::WaitReason;
-use lote_core::state::{
-    AwaitedEnd, Cluster, JobRecord, StartObstacle, TaskPlace, TaskRecord, keys,
-};
+use lote_core::state::{AwaitedEnd, Cluster, JobRecord, StartObstacle, TaskPlace, TaskRecord};
 use lote_types::model::{
     AccountId, Attempt, ENDING_SIGNAL_PROPERTY, EndCause, ExtraProperties, FailureInfo, JobKey,
     TaskId, TaskKey, TaskState, Usage,
@@ -314,7 +314,8 @@ fn add_usage(
     task: TaskKey,
     attempt: Attempt,
 ) {
-    view.peak_mib = crate::api::native::resource_usage::peak_mib(engine, account, task, attempt);
+    view.peak_mib =
+        crate::api::native::task_details::resource_usage::peak_mib(engine, account, task, attempt);
     let usage = read_row::<Usage>(engine, &keys::usage(account, task, attempt));
     view.cpu_ms = usage.map(|usage| usage.user_ms.saturating_add(usage.kernel_ms));
     view.kernel_ms = usage.map(|usage| usage.kernel_ms);

@@ -2,7 +2,7 @@
 
 use crate::clock;
 use crate::engine::Engine;
-use lote_api::jobs::QueuePosition;
+use lote_api::job_status::jobs::QueuePosition;
 use lote_core::scheduling::{Forecast, queue_positions};
 use lote_core::state::JobRecord;
 use lote_types::model::{AccountId, JobKey, PoolId};

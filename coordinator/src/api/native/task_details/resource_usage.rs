@@ -10,9 +10,10 @@ use crate::engine::Engine;
 use crate::node_files::HostFiles;
 use actix_web::web;
 use futures::{StreamExt, stream};
-use lote_api::resource_usage::{JobUse, MachineUse};
 use lote_api::routes;
-use lote_core::state::{Cluster, ROW_VERSION, TaskPlace, TaskRecord, keys};
+use lote_api::task_details::resource_usage::{JobUse, MachineUse};
+use lote_core::state::persistence::keys;
+use lote_core::state::{Cluster, ROW_VERSION, TaskPlace, TaskRecord};
 use lote_types::format::duration;
 use lote_types::model::{
     AccountId, Attempt, AttemptRef, ExtraProperties, FAULTS_PROTOCOL, GPU_PERCENT_PROPERTY,
@@ -159,7 +160,8 @@ pub fn job_usage(engine: &Engine, account: AccountId, id: &str) -> Result<JobUse
         };
         Ok::<_, Error>((job.key, total, tasks.cloned().collect::<Vec<_>>()))
     })?;
-    total.sees_no_gpu = crate::api::native::gpu_notes::has_task_without_gpu(engine, key);
+    total.sees_no_gpu =
+        crate::api::native::job_status::gpu_notes::has_task_without_gpu(engine, key);
     total.waits_for_storage = has_marked_task(engine, key, WAITED_FOR_STORAGE_PROPERTY, 0);
     total.transfer_percent = transfer_percent(engine, key);
 

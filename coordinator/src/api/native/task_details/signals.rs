@@ -7,7 +7,7 @@ use crate::auth::rights::Right;
 use crate::node_files::HostFiles;
 use actix_web::web;
 use lote_api::routes;
-use lote_api::running_tasks::{SignalRequest, SignalResponse};
+use lote_api::task_details::running_tasks::{SignalRequest, SignalResponse};
 use lote_core::state::{Cluster, TaskPlace, TaskRecord};
 use lote_types::model::{FAULTS_PROTOCOL, NodeKey, signal_number, task_directory};
 use lote_types::protocol::files::NodeFileOperation;

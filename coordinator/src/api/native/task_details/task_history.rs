@@ -6,7 +6,8 @@
 
 use crate::api::batch::{BatchApi, BatchCaller, RouteAccess, access, lookup};
 use crate::api::error::{Code, Error};
-use crate::api::native::{TableRoutes, inspect};
+use crate::api::native::TableRoutes;
+use crate::api::native::job_status::inspect;
 use crate::auth::rights::{ResourceRef, Right};
 use crate::clock;
 use crate::engine::Engine;
@@ -14,9 +15,9 @@ use crate::node_files::HostFiles;
 use crate::node_files::host_requests::NodeFileAccess;
 use actix_web::{HttpResponse, web};
 use futures::future::join_all;
-use lote_api::inspect_job_and_task::AttemptDetails;
+use lote_api::job_status::inspect_job_and_task::AttemptDetails;
 use lote_api::routes;
-use lote_api::task_history::{JobHistory, TaskAttempt, UsageSummary};
+use lote_api::task_details::task_history::{JobHistory, TaskAttempt, UsageSummary};
 use lote_core::state::{Cluster, JobRecord, PAST_ATTEMPTS_MAX, TaskRecord};
 use lote_types::model::{
     Attempt, AttemptRef, EndCause, FailureInfo, NodeKey, TaskId, TaskState, Timestamp, UsageSeries,
@@ -318,7 +319,8 @@ async fn job_history(
     // A task that a user has restarted in its open job is not counted as restarted by the state.
     let only_task = engine.read(|cluster| {
         let job = cluster.job(lookup::job_key(cluster, caller.account, id).ok()?)?;
-        crate::api::native::job_overview::only_task(cluster, job).map(|task| task.id.to_string())
+        crate::api::native::job_status::job_overview::only_task(cluster, job)
+            .map(|task| task.id.to_string())
     });
     if let Some(task) = only_task.or(history.example_task.take()) {
         let attempts = list(engine, caller, id, &task)?.into_iter().map(|found| found.attempt);

@@ -14,8 +14,9 @@ pub use crate::node_files::OpenTunnels;
 use crate::api::as_sentence;
 use crate::api::batch::{self, BatchApi, BatchCaller, RouteAccess, lookup};
 use crate::api::error::{Code, Error};
-use crate::api::native::vouched_tasks::VouchedRequest;
-use crate::api::native::{TableRoutes, signals};
+use crate::api::native::TableRoutes;
+use crate::api::native::job_control::vouched_tasks::VouchedRequest;
+use crate::api::native::task_details::signals;
 use crate::auth::rights::Right;
 use crate::node_files::HostFiles;
 use actix_http::ws::{self, CloseCode, Message};
@@ -25,7 +26,7 @@ use bytes::{Bytes, BytesMut};
 use futures::channel::mpsc;
 use futures::{SinkExt, StreamExt, TryStreamExt};
 use lote_api::routes;
-use lote_api::running_tasks::StreamStart;
+use lote_api::task_details::running_tasks::StreamStart;
 use lote_core::state::people::quotas::Quota;
 use lote_core::state::{Cluster, TaskPlace};
 use lote_shared::network::PeerStream;
@@ -294,7 +295,7 @@ async fn relay(
     };
 
     let reads = async {
-        let mut fragments = lote_api::websocket_fragments::Fragments::default();
+        let mut fragments = lote_api::task_details::websocket_fragments::Fragments::default();
         while let Ok(Some(Ok(message))) = timeout(IDLE_TIMEOUT, messages.next()).await {
             let Some(message) = fragments.join(message) else { continue };
             let frame = match message {

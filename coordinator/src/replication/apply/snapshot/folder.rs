@@ -3,8 +3,8 @@
 use super::{Error, SnapshotWriter, verify};
 use crate::replication::apply::applied_position::Applied;
 use crate::replication::data_dir::disk_space::DiskSpaceCheck;
-use crate::replication::log::EntryId;
-use crate::replication::log::disk::{create_folder, sync_folder};
+use crate::replication::data_dir::log::EntryId;
+use crate::replication::data_dir::log::disk::{create_folder, sync_folder};
 use crate::sled_store::{self, RowStore};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};

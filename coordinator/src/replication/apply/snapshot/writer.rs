@@ -5,7 +5,7 @@ use super::{END_MARKER, Error, HashingStream, MAGIC, VERSION};
 use crate::private_file;
 use crate::replication::apply::applied_position::Applied;
 use crate::replication::data_dir::disk_space::DiskSpaceCheck;
-use crate::replication::log::disk::sync_folder;
+use crate::replication::data_dir::log::disk::sync_folder;
 use crate::sled_store::Row;
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write as _};

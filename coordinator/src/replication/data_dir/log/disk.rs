@@ -9,9 +9,6 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-#[doc(hidden)]
-pub use crate::released_paths::replication_data_dir_log_disk::*;
-
 /// A folder of log files. Methods take plain file names, not paths.
 pub trait LogDisk: Debug + Send + Sync + 'static {
     fn list(&self) -> io::Result<Vec<String>>;

@@ -13,9 +13,6 @@
 
 use bytes::Bytes;
 
-#[doc(hidden)]
-pub use crate::released_paths::replication_data_dir_log_record::*;
-
 /// Maximum size of a record on disk. The driver keeps entries far smaller.
 pub const SIZE_MAX: usize = 16 * 1024 * 1024;
 /// The size of a record's length and checksum fields.

@@ -10,9 +10,6 @@ use super::segment::{self, RecordScanner};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
-#[doc(hidden)]
-pub use crate::released_paths::replication_data_dir_log_salvage::*;
-
 /// The readable part of a damaged log.
 #[derive(Debug, Default)]
 pub struct SalvagedLog {

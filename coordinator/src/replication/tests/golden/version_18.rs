@@ -1,9 +1,9 @@
 //! The history for the log `version-18/new`: the raise to version 18, and the samples of pools
 //! without a formula.
 
-use lote_core::state::autoscale::{PoolCounts, ScalingChange};
 use lote_core::state::cluster_version::{OLDEST, SupportedVersions, VersionSupportReport};
 use lote_core::state::invariants::InvariantChecker;
+use lote_core::state::pools::autoscale::{PoolCounts, ScalingChange};
 use lote_core::state::testing::*;
 use lote_core::state::{Action, ClusterVersion, Precondition};
 

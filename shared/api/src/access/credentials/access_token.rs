@@ -8,9 +8,6 @@ use super::sign;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
-#[doc(hidden)]
-pub use crate::released_paths::credentials_access_token::*;
-
 const PREFIX: &str = super::token_prefix::ACCESS;
 /// Maximum length of a token in bytes; longer texts are rejected.
 const LENGTH_MAX: usize = 256;

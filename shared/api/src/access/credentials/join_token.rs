@@ -10,9 +10,6 @@ use lote_types::model::{MemberRole, TokenId};
 use lote_types::protocol::codec;
 use serde::{Deserialize, Serialize};
 
-#[doc(hidden)]
-pub use crate::released_paths::credentials_join_token::*;
-
 const PREFIX: &str = "lote1.";
 const VERSION: u8 = 1;
 const CHECKSUM_BYTES: usize = 4;

@@ -15,9 +15,6 @@ use rustls::{DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use sha2::{Digest, Sha256};
 use std::sync::Arc;
 
-#[doc(hidden)]
-pub use crate::released_paths::credentials_pin::*;
-
 #[derive(Debug)]
 struct PinnedAuthorityVerifier {
     fingerprint: [u8; 32],

@@ -1,7 +1,7 @@
 use super::*;
 use crate::stored_jobs::state::tests::{OTHER_INPUT, SEALED, TODAY};
 use crate::stored_jobs::state::{StageResults, TaskInputs, judge};
-use lote_types::model::result_stamp::{ResultStamp, TaskStamp};
+use lote_types::model::files::result_stamp::{ResultStamp, TaskStamp};
 
 const OTHER_COMMAND: Fingerprint = Fingerprint { command: Digest(2), ..TODAY };
 

@@ -1,5 +1,5 @@
 use super::*;
-use lote_types::model::result_stamp::{ResultStamp, TaskStamp};
+use lote_types::model::files::result_stamp::{ResultStamp, TaskStamp};
 
 pub const TODAY: Fingerprint =
     Fingerprint { command: Digest(1), inputs: Digest(1), versions: Digest(1), packages: Digest(1) };

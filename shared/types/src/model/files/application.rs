@@ -4,9 +4,6 @@ use crate::model::ids::{ApplicationId, PackageVersion};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-#[doc(hidden)]
-pub use crate::released_paths::model_application::*;
-
 /// The container for the account's package zips.
 pub const APPLICATIONS_CONTAINER: &str = "lote-applications";
 

@@ -4,9 +4,6 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
 
-#[doc(hidden)]
-pub use crate::released_paths::model_member::*;
-
 /// A member whose clock is further than this from the median may not lead.
 pub const CLOCK_OFF_MS: u64 = 5_000;
 

@@ -1,7 +1,7 @@
 //! What a worker that is meant to end tells the leader, and how it divides its time.
 
 use super::remote::AllocationId;
-use crate::model::node::HostCapacity;
+use crate::model::pools::node::HostCapacity;
 use serde::{Deserialize, Serialize};
 
 /// The first protocol version with temporary workers.

@@ -2,9 +2,9 @@
 
 use crate::model::TaskKey;
 use crate::model::azure_names::AzureRoute;
+use crate::model::files::result_stamp::{StampedInputs, TaskStamp};
 use crate::model::owner::Owner;
-use crate::model::result_stamp::{StampedInputs, TaskStamp};
-use crate::model::task::FailureInfo;
+use crate::model::tasks::task::FailureInfo;
 use crate::spec::folder_snapshot::MountedSnapshot;
 use crate::spec::is_default;
 use serde::{Deserialize, Serialize};

@@ -1,6 +1,6 @@
 //! Which hosts a job may use.
 
-use crate::model::node::HostCapacity;
+use crate::model::pools::node::HostCapacity;
 use serde::{Deserialize, Serialize};
 
 /// A job's `hosts` property. An empty list restricts nothing.

@@ -1,6 +1,6 @@
 //! Nodes, hosts and start tasks (`pools-and-nodes.md` §1, §7, §9).
 
-use crate::model::task::{FailureInfo, TaskResult};
+use crate::model::tasks::task::{FailureInfo, TaskResult};
 use crate::model::time::Timestamp;
 use serde::{Deserialize, Serialize};
 

@@ -2,9 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-#[doc(hidden)]
-pub use crate::released_paths::model_pool::*;
-
 /// The pool metadata key that lists the containers that the pool's tasks may use: `NAME` or
 /// `NAME:read`, separated by commas.
 pub const CONTAINERS_METADATA: &str = "lote-containers";

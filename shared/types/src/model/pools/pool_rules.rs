@@ -1,7 +1,7 @@
 //! The rules that an operator sets for a pool with `lote pool set`.
 
 use crate::model::duration::Span;
-use crate::model::fault_policy::IfCutOff;
+use crate::model::jobs::fault_policy::IfCutOff;
 use crate::spec::is_default;
 use serde::{Deserialize, Serialize};
 

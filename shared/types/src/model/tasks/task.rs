@@ -2,8 +2,8 @@
 //! `task-execution.md`).
 
 use crate::model::duration::Span;
-use crate::model::fault_policy::{RestartCause, SetupFailure};
 use crate::model::ids::{JobId, TaskId};
+use crate::model::jobs::fault_policy::{RestartCause, SetupFailure};
 use crate::model::resources::Mib;
 use serde::{Deserialize, Serialize};
 

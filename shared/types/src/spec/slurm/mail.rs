@@ -2,9 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-#[doc(hidden)]
-pub use crate::released_paths::spec_slurm_mail::*;
-
 /// Name of the label of hosts that have a `sendmail`.
 pub const MAIL_LABEL: &str = "lote.mail";
 const ADDRESSES_MAX: usize = 10;

@@ -5,9 +5,6 @@
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-#[doc(hidden)]
-pub use crate::released_paths::spec_slurm_steps::*;
-
 /// The folder for the steps' files, relative to the task's directory.
 pub const FOLDER: &str = "slurm-steps";
 /// The log of step records, relative to the task's directory.

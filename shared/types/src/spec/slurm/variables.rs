@@ -4,9 +4,6 @@
 use super::SlurmJobOptions;
 use crate::parse::hostlist;
 
-#[doc(hidden)]
-pub use crate::released_paths::spec_slurm_variables::*;
-
 /// The variable with the id of the script's process.
 pub const PROCESS_ID: &str = "SLURM_TASK_PID";
 /// The default value of `TMPDIR`.

@@ -5,9 +5,9 @@ use super::released_requests::{
     BaseSpawn, Confinement, ReleasedRequest, SpawnLimits, SpawnTerminal, StartOptions,
     UserAndCleanUp,
 };
+use crate::launch::users::is_pool_id;
 use crate::process::ProcessSpec;
-use crate::users::is_pool_id;
-use crate::wire::KeeperRequest;
+use crate::protocol::wire::KeeperRequest;
 use lote_types::model::TerminalSize;
 use std::io;
 

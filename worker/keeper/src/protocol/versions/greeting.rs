@@ -7,7 +7,8 @@
 use super::released_requests::ReleasedRequest;
 use crate::attempt_table::AttemptTable;
 use crate::process::LEVEL;
-use crate::wire::{self, CgroupSupport, KeeperEvent};
+use crate::protocol::wire;
+use crate::protocol::wire::{CgroupSupport, KeeperEvent};
 
 pub const PROBES: [&str; 9] = [
     wire::USAGE_PROBE,

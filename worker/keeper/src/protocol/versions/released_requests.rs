@@ -1,9 +1,9 @@
 //! The requests of the releases up to 7732dae. **Frozen**, in the order and the names of all fields
 //! and variants.
 
-use crate::mounts::NamespacePlan;
+use crate::isolation::mounts::NamespacePlan;
+use crate::launch::users::UnixCredentials;
 use crate::process::UserSetup;
-use crate::users::UnixCredentials;
 use lote_types::model::TerminalSize;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;

@@ -2,8 +2,8 @@
 
 use super::released_requests::{BaseSpawn, ReleasedRequest, UserAndCleanUp};
 use super::*;
+use crate::launch::users::{POOL_IDS_FIRST, UnixCredentials};
 use crate::process::ProcessSpec;
-use crate::users::{POOL_IDS_FIRST, UnixCredentials};
 use lote_types::model::TerminalSize;
 
 fn keeper(level: u32) -> KeeperFeatures {

@@ -4,7 +4,7 @@
 use crate::attempt::container::ContainerPaths;
 use crate::attempt::container::options::option_values;
 use crate::users::permissions::acting_with_groups;
-use lote_keeper::wire::UnixCredentials;
+use lote_keeper::protocol::wire::UnixCredentials;
 use rustix::fs::{Mode, OFlags, fchmod, mkdirat, open, openat};
 use rustix::io::Errno;
 use std::io;

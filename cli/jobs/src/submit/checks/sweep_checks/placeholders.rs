@@ -4,9 +4,10 @@
 use super::shell_syntax::{SHELLS, program_name};
 use crate::find_script::{INTERPRETERS, PYTHON};
 use crate::submit::TaskTemplate;
-use crate::submit::column_names::{self, find_braced, is_built_in, looks_like_name};
-use crate::submit::command_source::{CommandSource, is_empty_command};
-use crate::submit::task_set::Sweep;
+use crate::submit::expansion::column_names;
+use crate::submit::expansion::column_names::{find_braced, is_built_in, looks_like_name};
+use crate::submit::expansion::command_source::{CommandSource, is_empty_command};
+use crate::submit::expansion::task_set::Sweep;
 use anyhow::ensure;
 
 /// Options whose placeholders are replaced and have their own checks, or whose braces are data.

@@ -1,8 +1,8 @@
 //! Finds values that a shell would interpret, and shell syntax that no shell will read. Pure.
 
 use crate::submit::TaskTemplate;
-use crate::submit::column_names::is_built_in;
-use crate::submit::command_source::CommandSource;
+use crate::submit::expansion::column_names::is_built_in;
+use crate::submit::expansion::command_source::CommandSource;
 use lote_types::parse::parallel_placeholders::{SweepList, fill};
 use lote_types::parse::script::ShellLine;
 use lote_types::parse::shell;

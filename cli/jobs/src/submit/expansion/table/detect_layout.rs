@@ -8,7 +8,7 @@ use super::{
     Header, InputRow, SAMPLE_LINES, check_values, count_titles, split_rows, split_with_sentinel,
     starts_with_names, suggest_separator, unescape_separator,
 };
-use crate::submit::column_names;
+use crate::submit::expansion::column_names;
 use anyhow::{bail, ensure};
 
 /// No text has this separator, so it yields one column.

@@ -5,9 +5,6 @@ use lote_types::parse::array_ranges::TaskNumbers;
 use lote_types::spec::slurm::split_job_id;
 use lote_types::spec::{DependencyEvent, DependencyTarget, JobDependency, StartConditions};
 
-#[doc(hidden)]
-pub use crate::released_paths::submit_slurm_dependency::*;
-
 /// Slurm's names for the kinds of dependency.
 pub const KINDS: [(&str, DependencyEvent); 5] = [
     ("after", DependencyEvent::Started),

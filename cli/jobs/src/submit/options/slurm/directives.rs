@@ -1,7 +1,8 @@
 //! Finds the `#SBATCH` lines of a script, and splits them into options.
 
 use super::OPTIONS;
-use crate::submit::getopt::{self, ParsedArgument};
+use crate::submit::options::getopt;
+use crate::submit::options::getopt::ParsedArgument;
 use anyhow::anyhow;
 use std::fmt;
 use std::str::FromStr;

@@ -1,8 +1,5 @@
 //! Parses the list of `--export`.
 
-#[doc(hidden)]
-pub use crate::released_paths::submit_slurm_export::*;
-
 const KEYWORDS: [&str; 3] = ["ALL", "NONE", "NIL"];
 const QUOTES: [char; 2] = ['\'', '"'];
 

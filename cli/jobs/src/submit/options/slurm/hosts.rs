@@ -3,9 +3,6 @@
 use lote_types::model::HostChoice;
 use lote_types::parse::hostlist;
 
-#[doc(hidden)]
-pub use crate::released_paths::submit_slurm_hosts::*;
-
 /// Converts `a&b`, `a|b` or `(a|b)&c` into label conditions, all of which a host must meet.
 fn parse_constraint(text: &str) -> Result<Vec<String>, String> {
     if let Some(letter) = text.chars().find(|letter| "*!".contains(*letter)) {
@@ -90,7 +87,7 @@ pub fn parse(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lote_api::partitions::PartitionHost;
+    use lote_api::capacity::partitions::PartitionHost;
 
     #[test]
     fn constraints_are_labels_that_hosts_have() {

@@ -2,7 +2,7 @@
 //! of its machines.
 
 use super::{Directive, Directives};
-use crate::submit::resources::{GpuSpec, MemorySize, ResourceArguments};
+use crate::submit::options::resources::{GpuSpec, MemorySize, ResourceArguments};
 use anyhow::{anyhow, bail, ensure};
 use lote_types::model::Ranks;
 use lote_types::spec::slurm::SlurmJobOptions;

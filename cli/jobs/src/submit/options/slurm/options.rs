@@ -1,7 +1,7 @@
 //! The table of `sbatch`'s options, from which the parser, the help and the manual are made.
 
-use crate::submit::getopt::ValueKind::{Maybe, Nothing, Value};
-use crate::submit::getopt::{OptionSpec, alias, ignored, refused, warns, works};
+use crate::submit::options::getopt::ValueKind::{Maybe, Nothing, Value};
+use crate::submit::options::getopt::{OptionSpec, alias, ignored, refused, warns, works};
 
 /// All options of `sbatch`, and how that command treats them. `lote job submit` supports only some
 /// (`script_options.rs`).

@@ -2,8 +2,8 @@
 
 use super::dependency::{self, JobNaming};
 use super::{Directive, Directives, JobSize, SizeRequest, export, hosts, rare_options, timestamps};
-use crate::submit::output::WarningSignal;
-use crate::submit::resources::ResourceArguments;
+use crate::submit::options::output::WarningSignal;
+use crate::submit::options::resources::ResourceArguments;
 use anyhow::{Context, Error, anyhow, bail};
 use lote_types::model::{HostChoice, Timestamp};
 use lote_types::parse::array_ranges::TaskNumbers;

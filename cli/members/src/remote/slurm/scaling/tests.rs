@@ -1,7 +1,7 @@
 //! Runs the scaling rule against a model of Slurm and the coordinator, one second at a time.
 
 use super::*;
-use lote_api::remotes::{RemotePorts, RemoteWorker, TaskGroup};
+use lote_api::cluster::remotes::{RemotePorts, RemoteWorker, TaskGroup};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
@@ -308,7 +308,7 @@ fn allocations_that_fail_together_count_once_and_are_retried_singly() {
 
 #[test]
 fn a_site_that_cannot_mount_snapshots_costs_one_allocation() {
-    let cannot_mount = crate::temporary_worker::exit_code::CANNOT_MOUNT;
+    let cannot_mount = crate::servers::temporary_worker::exit_code::CANNOT_MOUNT;
     let mut world = World::new(Site::WorkersExit(cannot_mount), 10);
     world.run(10_000);
 

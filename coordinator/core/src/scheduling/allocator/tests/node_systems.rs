@@ -1,7 +1,7 @@
 //! Where the nodes of a pool that names a system are placed, and which image they get.
 
 use super::*;
-use lote_types::model::node_system::{NodeImage, SystemChoice};
+use lote_types::model::pools::node_system::{NodeImage, SystemChoice};
 use serde_json::json;
 
 fn pool_of_two(choice: SystemChoice) -> Rig {

@@ -5,7 +5,7 @@ use crate::leader::due_commands;
 use crate::scheduling::{DispatchDecision, Dispatcher, Forecast};
 use crate::state::command::{FirstTasks, JobWithTasks, TaskAdd};
 use crate::state::invariants::InvariantChecker;
-use crate::state::per_machine_pools::SLOTS_MAX;
+use crate::state::pools::per_machine_pools::SLOTS_MAX;
 use crate::state::testing::*;
 use crate::state::{Action, StateEvent};
 use lote_types::model::*;

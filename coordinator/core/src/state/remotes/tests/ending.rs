@@ -3,7 +3,8 @@
 use super::*;
 use crate::leader::host_messages::{MessageHandling, translate};
 use crate::leader::{Hosts, HostsEffect, LeaderTime, TICK_MS};
-use crate::state::keys::{self, StoreTable};
+use crate::state::persistence::keys;
+use crate::state::persistence::keys::StoreTable;
 use crate::state::{ClusterVersion, RefusalCode};
 use lote_types::protocol::host::HostMessage;
 use std::collections::BTreeSet;

@@ -2,7 +2,7 @@
 //! failure output).
 
 use super::{Op, attempts, outcome};
-use crate::state::access_tokens::{AccessChange, AccessToken, Rights};
+use crate::state::accounts::access_tokens::{AccessChange, AccessToken, Rights};
 use crate::state::command::Action;
 use crate::state::people::recent_usage::FairShareRules;
 use crate::state::testing::capacity;

@@ -4,7 +4,7 @@ use crate::chunks::census::{CountBasis, Evidence, Holder};
 use crate::chunks::copies_status::CopiesStatus;
 use crate::chunks::peer_coordinators::holders_hash;
 use crate::engine::Engine;
-use crate::version_upgrade::VersionTracker;
+use crate::membership::version_upgrade::VersionTracker;
 use lote_core::state::blobs::COPIES_DEFAULT;
 use lote_core::state::{Cluster, MemberRecord};
 

@@ -2,10 +2,10 @@
 
 use super::{Assessment, CoordinatorHealth, HealthInputs, Problem, ProblemKind, verdict};
 use crate::chunks::census::{Doubt, STALLED_AFTER_MS, SpareLosses, Verdict};
-use crate::health_exchange::refuses_clients;
-use crate::replaced_coordinators::STOP_COMMAND;
+use crate::health::health_exchange::refuses_clients;
+use crate::membership::replaced_coordinators::STOP_COMMAND;
 use crate::replication::CLOCK_OFF_MS;
-use lote_api::status::WaitProgress;
+use lote_api::cluster::status::WaitProgress;
 use lote_core::state::BackupFault;
 use lote_types::format::{age, size};
 use lote_types::model::FullWorkerDisk;

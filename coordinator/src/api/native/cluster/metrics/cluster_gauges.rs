@@ -2,7 +2,7 @@
 //! no series outlives its subject.
 
 use super::{gauge_value, register};
-use crate::api::native::status::host_state;
+use crate::api::native::cluster::status::host_state;
 use lote_core::state::{Cluster, HostRecord, HostState};
 use lote_types::model::{GpuProblem, Timestamp};
 use prometheus_client::encoding::EncodeLabelSet;

@@ -15,7 +15,7 @@ use lote_api::stored_jobs::state::StageResults;
 use lote_core::state::{Cluster, ClusterVersion, JobRecord};
 use lote_shared::file_selection::FileSelection;
 use lote_types::model::AccountId;
-use lote_types::model::result_stamp::Digest;
+use lote_types::model::files::result_stamp::Digest;
 use lote_types::parse::file_templates::value_in_container;
 use lote_types::spec::stored_job::{StoredFolder, StoredJob};
 use lote_types::spec::{DependencyTarget, JobDependency, TaskSpec};

@@ -2,16 +2,13 @@
 
 use crate::api::batch::requests::checks;
 use crate::api::error::Error;
-use lote_api::submission::ResultUpload;
+use lote_api::job_control::submission::ResultUpload;
 use lote_types::model::{
     ContainerDestination, OutputFile, ResourceFile, ResourceSource, UploadCondition,
 };
 use lote_types::parse::file_templates::EntryFiles;
 use lote_types::spec::TaskSpec;
 use lote_types::spec::stored_job::{InputPath, StoredFolder};
-
-#[doc(hidden)]
-pub use crate::released_paths::api_native_submission_files::*;
 
 /// Stands for each task's own number or input line.
 pub(super) const PLACEHOLDER: &str = "{}";

@@ -4,7 +4,7 @@ use super::draft_recipe::DraftRecipe;
 use super::{obsolete, versions};
 use crate::api::batch::{BatchApi, BatchCaller, SignedJson};
 use crate::api::error::{Code, Error};
-use crate::api::native::results_container;
+use crate::api::native::file_storage::results_container;
 use crate::api::retries::{self, RerunKind};
 use crate::chunks::storage::FileStorage;
 use crate::stored_jobs::aside::AsideFolder;
@@ -23,7 +23,7 @@ use lote_api::stored_jobs::state::Verdict;
 use lote_core::state::blobs::BlobAction;
 use lote_core::state::{Action, Cluster, ClusterVersion, Precondition, RefusalCode};
 use lote_types::model::AccountId;
-use lote_types::model::result_stamp::STAMP_METADATA;
+use lote_types::model::files::result_stamp::STAMP_METADATA;
 use std::collections::BTreeSet;
 
 /// Moves that are proposed together share the syncs of the log.

@@ -2,7 +2,7 @@
 //! neither the machine's files nor its users and devices.
 
 use crate::api::error::{Code, Error};
-use lote_api::submission::Submission;
+use lote_api::job_control::submission::Submission;
 use lote_core::state::Cluster;
 use lote_types::model::AccountId;
 use lote_types::spec::JobSpec;

@@ -9,7 +9,8 @@ use crate::stored_jobs::aside::AsideFolder;
 use crate::stored_jobs::earlier_stages::{EarlierStages, direct_stages};
 use crate::stored_jobs::stage::{Stage, StageReader, read_stages};
 use actix_web::web;
-use lote_api::job_files::{COMMAND_PATHS_MAX, count_files, removal_line};
+use lote_api::file_storage::job_files::{COMMAND_PATHS_MAX, count_files, removal_line};
+use lote_api::job_control::submission::Submission;
 use lote_api::stored_jobs::aside::{
     AsideReport, MoveKind, ResultMove, find_replaced, find_unreplaced, is_leftover,
 };
@@ -20,7 +21,6 @@ use lote_api::stored_jobs::pruning::{
 };
 use lote_api::stored_jobs::results::ResultFile;
 use lote_api::stored_jobs::state::{JudgedFile, Verdict};
-use lote_api::submission::Submission;
 use lote_core::state::reply::RecordVersion;
 use lote_types::model::Timestamp;
 use lote_types::parse::parallel_placeholders::placeholders;

@@ -5,8 +5,8 @@
 
 use super::versions;
 use crate::api::error::{Code, Error};
-use crate::api::native::status::StatusSources;
-use lote_api::submission::Submission;
+use crate::api::native::cluster::status::StatusSources;
+use lote_api::job_control::submission::Submission;
 use lote_core::state::{Cluster, ClusterVersion};
 use lote_types::model::{AccountId, RemoteChoice, RemoteName, longest_task_ms};
 use lote_types::parse::duration::Seconds;

@@ -11,11 +11,14 @@ use crate::api::batch::requests::checks;
 use crate::api::batch::requests::schedule::PLACEHOLDER_ID;
 use crate::api::batch::{BatchApi, BatchCaller, SignedJson};
 use crate::api::error::{Code, Error};
-use crate::api::native::vouched_tasks::{self, VouchedRequest};
+use crate::api::native::job_control::vouched_tasks;
+use crate::api::native::job_control::vouched_tasks::VouchedRequest;
 use crate::auth::rights::{Principal, ResourceRef, Right};
 use actix_web::web;
-use lote_api::schedule::{ScheduleReceipt, ScheduleSubmission, ScheduleTimes, UnschedulableOption};
-use lote_api::submission::{Notification, Submission};
+use lote_api::job_control::schedule::{
+    ScheduleReceipt, ScheduleSubmission, ScheduleTimes, UnschedulableOption,
+};
+use lote_api::job_control::submission::{Notification, Submission};
 use lote_core::state::command::ScheduleOperation;
 use lote_core::state::{Action, Cluster, ClusterVersion, Precondition, ScheduleRecord};
 use lote_types::model::{AccountId, IfCutOff, Person, Recurrence, ScheduleId, Timestamp};

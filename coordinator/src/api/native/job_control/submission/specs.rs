@@ -5,7 +5,9 @@ use super::{input_and_store, template};
 use crate::api::batch::access;
 use crate::api::error::Error;
 use crate::auth::rights::Principal;
-use lote_api::submission::{Notification, SINGLE_TASKS_MAX, Submission, SubmissionTasks};
+use lote_api::job_control::submission::{
+    Notification, SINGLE_TASKS_MAX, Submission, SubmissionTasks,
+};
 use lote_core::state::Cluster;
 use lote_core::state::command::{FirstTasks, JobWithTasks, SteppedRange, TaskAdd, TaskArray};
 use lote_types::model::{
@@ -23,9 +25,6 @@ use lote_types::spec::slurm::SlurmJobOptions;
 use lote_types::spec::slurm::mail::MailEvent;
 use lote_types::spec::{JobSpec, TaskSpec};
 use lote_types::versions::process_settings_as_shell::to_shell_line;
-
-#[doc(hidden)]
-pub use crate::released_paths::api_native_submission_specs::*;
 
 /// The environment variable that gives a task its array index.
 pub const ARRAY_INDEX_VARIABLE: &str = "LOTE_ARRAY_INDEX";

@@ -3,7 +3,7 @@
 use super::name_claim;
 use crate::api::batch::{BatchApi, BatchCaller, SignedJson};
 use crate::api::error::Error;
-use crate::api::native::results_container;
+use crate::api::native::file_storage::results_container;
 use crate::chunks::storage::FileStorage;
 use crate::stored_jobs::private_containers::PrivateContainer;
 use crate::stored_jobs::recipes::{self, SavedRecipe};

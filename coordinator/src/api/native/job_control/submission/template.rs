@@ -4,9 +4,9 @@ use super::{estimate_size, input_and_store};
 use crate::api::batch::requests::checks;
 use crate::api::batch::requests::task::{CommandSetup, MULTI_INSTANCE};
 use crate::api::error::{Code, Error};
-use crate::api::native::vouched_tasks;
+use crate::api::native::job_control::vouched_tasks;
 use crate::auth::rights::Principal;
-use lote_api::submission::{Submission, SubmissionTasks};
+use lote_api::job_control::submission::{Submission, SubmissionTasks};
 use lote_core::state::command::TaskAdd;
 use lote_core::state::people::SHARE_PROPERTY;
 use lote_types::model::{

@@ -3,7 +3,7 @@
 
 use super::input_and_store::PLACEHOLDER;
 use crate::stored_jobs::StorageReader;
-use lote_api::submission::{Submission, SubmissionTasks, UnmatchedInput};
+use lote_api::job_control::submission::{Submission, SubmissionTasks, UnmatchedInput};
 use lote_types::parse::parallel_placeholders::{SweepEntry, fill_plain};
 use lote_types::spec::stored_job::InputPath;
 

@@ -4,7 +4,7 @@
 use super::JobWriter;
 use super::specs::SubmissionSpecs;
 use crate::api::error::{Code, Error};
-use lote_api::submission::Submission;
+use lote_api::job_control::submission::Submission;
 use lote_core::state::command::{FirstTasks, JobWithTasks};
 use lote_core::state::{Action, ClusterVersion, Precondition};
 use lote_types::model::{

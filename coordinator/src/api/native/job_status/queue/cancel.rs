@@ -7,7 +7,7 @@ use crate::api::error::{Code, Error};
 use crate::auth::rights::{ResourceRef, Right};
 use actix_web::web;
 use futures::{StreamExt, stream};
-use lote_api::job_filter::{CancelRequest, CancelResponse, QueueFilter};
+use lote_api::job_status::job_filter::{CancelRequest, CancelResponse, QueueFilter};
 use lote_core::state::command::Precondition;
 use lote_core::state::{Action, Cluster, JobRecord};
 use lote_types::model::{JobKey, JobState};

@@ -4,9 +4,9 @@
 //! search therefore moves to a place that the search has yet to reach, and is not missed.
 
 use crate::api::batch::BatchCaller;
-use crate::api::native::jobs::has_status;
+use crate::api::native::job_status::jobs::has_status;
 use crate::engine::Engine;
-use lote_api::job_filter::{JobCursor, QueueFilter};
+use lote_api::job_status::job_filter::{JobCursor, QueueFilter};
 use lote_core::state;
 use lote_core::state::{Cluster, JobRecord, NOT_ENDED};
 use lote_types::model::{JobId, JobKey, JobState, Timestamp};
