@@ -233,6 +233,18 @@ def add_stages(user: User) -> None:
     user.lote("make total --pool slots --input lote:sizes/ --store total", "cat *.size > total")
 
 
+def add_local_stages(user: User) -> None:
+    (user.folder / "texts").mkdir()
+    for name in "abc":
+        (user.folder / f"texts/{name}.txt").write_text(f"{name}\n")
+    stage = "make local --pool slots --each texts/ --store {/.}.size"
+    user.lote(stage, "wc -c < {} > {/.}.size")
+
+    # The second run sets one result aside.
+    (user.folder / "texts/c.txt").unlink()
+    user.lote(stage, "wc -c < {} > {/.}.size")
+
+
 # What each release stores beyond the earlier ones, oldest first.
 ADDITIONS = {
     "07d097f": add_azure_resources,
@@ -245,6 +257,7 @@ ADDITIONS = {
     "a6ab4321": add_stored_jobs_and_quotas,
     "d3852c45": add_recipes,
     "2086a74e": add_stages,
+    "a077ad85": add_local_stages,
 }
 
 
@@ -300,6 +313,10 @@ def read_contents(user: User, release: str) -> dict:
     if "2086a74e" in releases_up_to(release):
         paths = ["/lote/jobs/sizes/files", "/lote/jobs/total/files", "/lote/storage/provenance/total%2Ftotal"]
         contents |= {path: user.get(path) for path in paths}
+    if "a077ad85" in releases_up_to(release):
+        paths = ["/lote/jobs/local/files", "/lote/storage/provenance/local%2Fa.size"]
+        contents |= {path: user.get(path) for path in paths}
+        contents["local stage"] = [blob.name for blob in user.storage.get_container_client("local").list_blobs()]
     return without_transient(contents)
 
 

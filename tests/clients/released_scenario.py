@@ -1,8 +1,7 @@
-"""Fills a cluster, and calls every route below `/lote` and every command with `--output json` of the releases.
+"""Fills a cluster, and calls the routes below `/lote` and every command with `--output json` of the last release.
 
-The calls are those of the releases: add to them, but do not adapt them to a later build. These are pinned only in part:
+These are pinned only in part:
 
-- `POST /lote/jobs/{job}/vouched` by its refusal, because only a worker that is root signs vouchers.
 - The two WebSockets up to their handshake. `test_shell_and_forward.py` tests what they carry.
 - The two routes below `/lote/backup` by their status, because they answer with bytes.
 
@@ -30,14 +29,14 @@ from member_processes import Members
 from released_calls import Calls
 
 
-def play(release: str) -> Calls:
+def play() -> Calls:
     members = Members()
     try:
         members.found()
         calls = Calls(members)
         with Gate() as gate:
             calls.names["gate"] = gate.wait
-            for part in PARTS[release]:
+            for part in PARTS:
                 part(calls)
         return calls
     finally:
@@ -93,7 +92,7 @@ def limits(c: Calls):
     c.lote("limit set spare 3 --each 2")
     c.lote("limit remove spare")
     c.route("POST /lote/turns", {"halfLifeHours": 12, "gpuCores": 8})
-    c.lote("turn set --half-life 7d --gpu-cores 4")
+    c.lote("fairshare set --half-life 7d --gpu-cores 4")
     c.route("POST /lote/retention", {"keepMs": 86_400_000})
     c.lote("job retention 30d")
 
@@ -160,8 +159,7 @@ def job_of_a_person(c: Calls):
     login = c.route("POST /lote/logins", {"person": "nobody", "user": 65534, "account": None, "seconds": 3600})
     as_person = {"Authorization": f"Bearer {login['token']}"}
     c.route("GET /lote/whoami", headers=as_person)
-    job = {"id": "owned", "poolInfo": {"poolId": "main"}, "onAllTasksComplete": "terminatejob"}
-    c.route("POST /lote/jobs", {"jobs": [{"job": job, "tasks": [{"id": "1", "commandLine": "true"}]}]}, as_person)
+    c.route("POST /lote/submissions", {"key": "owned", "id": "owned", "pool": "main", "command": ["true"]}, as_person)
     c.until("/lote/inspect/jobs/owned", lambda job: job["state"] == "completed")
 
 
@@ -173,24 +171,9 @@ def jobs_that_stay(c: Calls):
     c.lote("job hold held")
     c.lote("job release held")
     c.lote("job hold held")
-    task, pool = {"commandLine": "true"}, {"poolId": "absent"}
-    few = {"job": {"id": "few", "poolInfo": pool}, "after": [], "resources": None, "tasks": [{"id": "1", **task}]}
-    many = {
-        "job": {"id": "many", "poolInfo": pool, "onAllTasksComplete": "terminatejob"},
-        "after": [{"id": "few", "end": "succeeded"}],
-        "resources": {"cores": 1, "memoryMiB": 100, "gpus": 0, "memoryGrowth": 2, "limits": ["licence"]},
-        "array": {"first": 1, "last": 3, "step": 1, "task": task},
-    }
-    c.route("POST /lote/jobs", {"jobs": [few, many]})
-    c.raw.send("POST", "/jobs", body={"id": "steps", "poolInfo": pool}).expect(201)
-    c.route("POST /lote/jobs/steps/resources", many["resources"])
-    c.route("POST /lote/jobs/steps/after", {"jobs": [{"id": "running", "end": "any"}, {"id": "few", "end": "failed"}]})
-    c.route("POST /lote/jobs/steps/array", many["array"])
-    c.route("GET /lote/jobs/steps/array")
-    person = {"name": "nobody", "user": 65534, "group": 65534, "groups": []}
-    unsigned = {"peer": "", "public_key": [], "person": person, "until": 0, "signature": []}
-    c.route("POST /lote/jobs/steps/vouched", {"request": "steps\n[]", "voucher": unsigned}, refused=True)
-    c.route("GET /lote/jobs/steps/vouched?tasks=1,2")
+    c.lote("job submit --id few --pool absent -- true")
+    c.lote("job submit --id many --pool absent --after few --cores 1 --memory 100M --needs licence --array 1-3 -- true")
+    c.route("GET /lote/jobs/many/array")
     c.plain("slurm sbatch --job-name=slurm --begin=now+1hour --time=10 --constraint=fast --wrap=true")
     c.until("/lote/inspect/tasks/running/1", lambda task: task["state"] == "running")
 
@@ -214,9 +197,6 @@ def views(c: Calls):
         "audit?most=100&job=held",
         "events?wait=0",
         "events?wait=0&job=failed",
-        "queue?open=true",
-        "queue?ids=done,failed,cancelled,owned&used=true",
-        "queue?name=slurm",
         "inspect/jobs?most=50",
         "inspect/jobs?most=50&standing=failed",
         "inspect/jobs/running",
@@ -241,7 +221,6 @@ def views(c: Calls):
         "pool list",
         "node list main",
         "limit list",
-        "turn list",
         "usage",
         "usage --by job",
         "events",
@@ -251,8 +230,8 @@ def views(c: Calls):
         "job tasks running",
         "job failures failed",
         "job retention",
-        "inspect job running",
-        "inspect job many",
+        "show running",
+        "show many",
         "inspect task done 1",
         "inspect task failed 1",
         "inspect task running 2",
@@ -272,8 +251,9 @@ def web_sockets(c: Calls):
         "Sec-WebSocket-Version": "13",
         "Sec-WebSocket-Key": "dGhlIHNhbXBsZSBub25jZQ==",
     }
-    task = {"id": "1", "commandLine": c.names["gate"], "terminal": {"rows": 24, "columns": 80, "term": "xterm"}}
-    c.route("POST /lote/jobs", {"jobs": [{"job": {"id": "shell", "poolInfo": {"poolId": "main"}}, "tasks": [task]}]})
+    terminal = {"rows": 24, "columns": 80, "term": "xterm"}
+    shell = {"key": "shell", "id": "shell", "pool": "main", "command": ["sh", "-c", c.names["gate"]]}
+    c.route("POST /lote/submissions", shell | {"terminal": terminal})
     c.until("/lote/inspect/tasks/shell/1", lambda task: task["state"] == "running")
     c.route("GET /lote/jobs/shell/tasks/1/terminal?rows=24&columns=80", headers=upgrade)
     with socket.create_server(("127.0.0.1", 0)) as server:
@@ -352,7 +332,7 @@ def upkeep(c: Calls):
     c.lote("init --data-dir founded")
 
 
-def jobs_of_7732dae(c: Calls):
+def job_control(c: Calls):
     c.route("POST /lote/submissions", {"key": "once", "id": "posted", "pool": "absent", "command": ["true"]})
     c.route("POST /lote/jobs/posted/start", {"hold": []})
     c.route("POST /lote/queue/cancel", {"filter": {"ids": ["posted"]}})
@@ -361,7 +341,7 @@ def jobs_of_7732dae(c: Calls):
     c.route("POST /lote/folders/look", {"pool": "main"})
     for path in ("queue/jobs", "jobs/failed/runs", "jobs/failed/resume", "jobs/failed/table"):
         c.route(f"GET /lote/{path}")
-    c.names["slurm"] = c.look("/lote/queue?name=slurm")["jobs"][0]["id"]
+    c.names["slurm"] = next(job["id"] for job in c.look("/lote/queue/jobs")["jobs"] if job["name"] == "slurm")
     c.route("POST /lote/jobs/{slurm}/label", {"comment": "a note"})
     c.route("GET /lote/jobs/{slurm}/script")
     c.route("GET /lote/jobs/done/folder")
@@ -369,7 +349,7 @@ def jobs_of_7732dae(c: Calls):
         c.lote(command)
 
 
-def operating_of_7732dae(c: Calls):
+def leases_and_users(c: Calls):
     c.route("POST /lote/lease", {"leaseMs": 60_000})
     c.route("POST /lote/clock", {})
     c.route("POST /lote/pools/main/rules", {})
@@ -382,7 +362,7 @@ def operating_of_7732dae(c: Calls):
         c.lote(command)
 
 
-def jobs_of_5a9d32bd(c: Calls):
+def resized_jobs(c: Calls):
     c.lote("submit --id sized --name fit --hold --cores 1 --time-limit 1h --shell 'true | cat'")
     c.lote("submit --dry-run -- echo ::: a b")
     c.route("POST /lote/jobs/sized/needs", {"needs": {"timeLimitS": 7_200, "memoryMiB": 200}})
@@ -395,7 +375,7 @@ def jobs_of_5a9d32bd(c: Calls):
     c.route("POST /lote/schedules", {"id": "daily", "times": {"everyS": 86_400}, "job": job})
 
 
-def operating_of_5a9d32bd(c: Calls):
+def machines(c: Calls):
     worker = c.members.members()["w1"]
     c.names["peer"] = worker["peer"]
     c.route("GET /lote/machines/{peer}")
@@ -407,7 +387,7 @@ def operating_of_5a9d32bd(c: Calls):
     c.lote("backup rotated --keep 2")
 
 
-def jobs_of_da4d1c04(c: Calls):
+def job_histories(c: Calls):
     c.lote("submit --id twice --name flaky --retries 1 --max-failures 1 --wait -- false", fails=True)
     c.route("GET /lote/jobs/twice/history")
     c.route("GET /lote/jobs/twice/tasks/1/attempts")
@@ -418,14 +398,14 @@ def jobs_of_da4d1c04(c: Calls):
     c.lote("job clean --name flaky --yes")
 
 
-def operating_of_da4d1c04(c: Calls):
+def backup_schedules(c: Calls):
     c.lote("backup daily --every 1d")
     c.route("POST /lote/backup/schedule", {"coordinator": c.members.members()["c1"]["peer"], "event": "forget"})
     c.route("GET /lote/remotes")
     c.lote("remote list")
 
 
-def packages_of_c1bbbf64(c: Calls):
+def pools_with_packages(c: Calls):
     (c.folder / "unpacked").mkdir()
     (c.folder / "unpacked/tool").write_text("true")
     c.lote("app package add unpacked 1.0 unpacked --default")
@@ -435,7 +415,7 @@ def packages_of_c1bbbf64(c: Calls):
     c.lote("submit --id packaged --pool system --app unpacked -- true")
 
 
-def stored_jobs_of_a6ab4321(c: Calls):
+def stored_jobs(c: Calls):
     files = "--each lote:files/*.txt --store {{.}}.sum --store-in lote:sums"
     command = "cksum {{}} > {{.}}.sum"
     submit = f"submit --id stored --resume --pool main {files} --shell '{command}'"
@@ -450,7 +430,7 @@ def stored_jobs_of_a6ab4321(c: Calls):
     c.route("POST /lote/submissions/fingerprints", submission | {"stored": {"command": ["true"]}})
 
 
-def teams_of_a6ab4321(c: Calls):
+def teams(c: Calls):
     c.plain("account add team")
     c.lote("limit set cores 3 --account team")
     c.lote("limit list --account team")
@@ -458,7 +438,7 @@ def teams_of_a6ab4321(c: Calls):
     c.lote("limit remove cores --account team")
 
 
-def recipes_of_d3852c45(c: Calls):
+def recipes(c: Calls):
     files = "--each lote:files/*.txt --store {{1.}}-{{2}}.sum --store-in lote:pairs"
     submit = f"submit --id pairs --resume --pool main {files}"
     command = "cp {{1}} {{1.}}-{{2}}.sum"
@@ -476,7 +456,7 @@ def recipes_of_d3852c45(c: Calls):
     c.lote("storage cp --delete mirrored lote:mirror")
 
 
-def stages_of_2086a74e(c: Calls):
+def stages(c: Calls):
     first = "make sizes --pool main --each lote:files/*.txt --store {{.}}.size"
     c.lote(f"{first} -- 'wc -c <{{{{}}}} >{{{{.}}}}.size'")
     c.lote("make total --pool main --input lote:sizes/ --store total -- 'cat *.size >total'")
@@ -489,7 +469,7 @@ def stages_of_2086a74e(c: Calls):
     c.route("GET /lote/status?ticket=new")
 
 
-PARTS_OF_8974E15 = (
+PARTS = (
     hosts,
     pools,
     limits,
@@ -506,20 +486,15 @@ PARTS_OF_8974E15 = (
     keys,
     access,
     upkeep,
+    job_control,
+    leases_and_users,
+    resized_jobs,
+    machines,
+    job_histories,
+    backup_schedules,
+    pools_with_packages,
+    stored_jobs,
+    teams,
+    recipes,
+    stages,
 )
-PARTS_OF_7732DAE = (*PARTS_OF_8974E15, jobs_of_7732dae, operating_of_7732dae)
-PARTS_OF_5A9D32BD = (*PARTS_OF_7732DAE, jobs_of_5a9d32bd, operating_of_5a9d32bd)
-PARTS_OF_DA4D1C04 = (*PARTS_OF_5A9D32BD, jobs_of_da4d1c04, operating_of_da4d1c04)
-PARTS_OF_C1BBBF64 = (*PARTS_OF_DA4D1C04, packages_of_c1bbbf64)
-PARTS_OF_A6AB4321 = (*PARTS_OF_C1BBBF64, stored_jobs_of_a6ab4321, teams_of_a6ab4321)
-PARTS_OF_D3852C45 = (*PARTS_OF_A6AB4321, recipes_of_d3852c45)
-PARTS = {
-    "8974e15": PARTS_OF_8974E15,
-    "7732dae": PARTS_OF_7732DAE,
-    "5a9d32bd": PARTS_OF_5A9D32BD,
-    "da4d1c04": PARTS_OF_DA4D1C04,
-    "c1bbbf64": PARTS_OF_C1BBBF64,
-    "a6ab4321": PARTS_OF_A6AB4321,
-    "d3852c45": PARTS_OF_D3852C45,
-    "2086a74e": (*PARTS_OF_D3852C45, stages_of_2086a74e),
-}

@@ -136,9 +136,9 @@ def test_inspect(own):
     seen = said_as_json("inspect", "task", "j", "wide", *folder)
     assert seen["waitsBecause"] == "needs 3 slots, the largest node has 2"
     code, said = run("inspect", "pool", "p", *folder)
-    assert code == 0 and "group generation" in said and "tvm-" in said
+    assert code == 0 and "scheduler instance number" in said and "tvm-" in said
     node = said_as_json("inspect", "pool", "p", *folder)["nodes"][0]["node"]
     code, said = run("inspect", "node", "p", node, *folder)
-    assert code == 0 and "it holds no task" in said
+    assert code == 0 and "the node has no tasks" in said
     code, said = run("inspect", "task", "j", "none", *folder)
     assert code != 0 and "there is no task `j/none`" in said

@@ -173,7 +173,7 @@ def test_two_coordinators_are_removed_at_the_same_time(members):
     with ThreadPoolExecutor() as pool:
         one, two = pool.submit(remove, first, leader), pool.submit(remove, second, second)
         code, said = one.result()
-        assert code == 0 and "is removed" in said, said
+        assert code == 0 and "has been removed" in said, said
         code, said = two.result()
     # It cannot see its own end.
     assert code == 0 and "is leaving" in said, said

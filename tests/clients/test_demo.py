@@ -25,7 +25,7 @@ STEPS = [
     "5. Add tasks",
     "6. Monitor the job and fetch the results",
 ]
-RIGHT = "every count equals the local computation"
+RIGHT = "all counts match those computed locally"
 UNSHARE_CALL = {"x86_64": 272, "aarch64": 97}
 
 

@@ -1,14 +1,12 @@
-"""With `--output json`, errors have stable codes. The Python module decides by them, or by a release's sentences."""
+"""With `--output json`, errors have stable codes. The Python module decides by them."""
 
 from __future__ import annotations
 
 import json
 import logging
 import os
-from pathlib import Path
 
 import pytest
-from harness.releases import release
 from lote import LoteError
 from lote._command import Command
 from lote._messages import Note, read_messages
@@ -72,20 +70,8 @@ def test_a_command_for_several_jobs_reports_each_failure_with_its_job(lote, held
     assert errors == [("JobNotFound", "missing"), ("JobNotFound", "absent")]
 
 
-def test_the_sentences_that_the_python_module_of_5a9d32bd_looks_for_stay(lote, held_job):
-    """A unit test in `cli/jobs/src/snapshot/pull.rs` pins the note about `lote job pull`."""
-    for verb in ("show", "tasks", "cancel"):
-        assert "there is no job" in lote("job", verb, "--output=json", "missing")[2].splitlines()[0]
-    assert "did not come along" in lote("job", "pull", "--output=json", held_job)[2].splitlines()[0]
-
-    assert lote("job", "submit", "--gpu=1", "--help")[2].startswith("error: ")
-    assert "--name " in lote("job", "submit", "--here", "--help")[1]
-
-
-@pytest.mark.parametrize("build", ["this", "5a9d32bd"])
-def test_the_python_module_gets_the_codes_from_any_build(cluster, held_job, build, tmp_path, monkeypatch, caplog):
-    program = binary() if build == "this" else Path(release(build, tmp_path))
-    (tmp_path / "lote").symlink_to(program)
+def test_the_python_module_gets_the_codes(cluster, held_job, tmp_path, monkeypatch, caplog):
+    (tmp_path / "lote").symlink_to(binary())
     monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
     command = Command(cluster.data_dir)
 
@@ -114,4 +100,3 @@ def test_a_code_counts_more_than_a_sentence():
 
     notes = 'lote: fetch them\n{"note":{"code":"ResultsNeedPull","message":"fetch them"}}\nlote: see `lote job pull`\n'
     assert read_messages(notes).notes == [Note("fetch them", "ResultsNeedPull"), Note("see `lote job pull`", None)]
-    assert read_messages("lote: see `lote job pull`\n").notes == [Note("see `lote job pull`", "ResultsNeedPull")]

@@ -61,7 +61,7 @@ def test_a_wrong_pattern_is_one_failure_and_no_view_prints_escape_codes(ann):
 def test_a_watched_pipe_is_told_that_a_pool_is_deleted(ann):
     ann("lote pool create farm --nodes 0")
     assert "being deleted" in in_terminal(ann, "lote pool delete farm >said")
-    assert ann("cat said") == "pool farm is given up\n"
+    assert ann("cat said") == "pool farm is being deleted\n"
 
 
 def test_a_nightly_script_resumes_a_stored_job(ann):

@@ -131,7 +131,7 @@ def test_tasks_of_an_array_are_ordinary_tasks(own):
 
 def test_one_command_is_followed_later(own):
     code, said = lote(own, "submit", "--pool", "p", "--id", "one", "--", "/bin/echo", "a b", "{}")
-    assert code == 0 and "`lote job wait one` follows it" in said, said
+    assert code == 0 and "`lote job wait one` waits for it" in said, said
     code, said = lote(own, "wait", "one")
     assert code == 0 and "1 succeeded, 0 failed" in said, said
     batch = RawBatch(own.endpoints)
@@ -151,7 +151,7 @@ def test_all_of_it_by_the_command(own, gate, second_gate):
     command = f'test -e $AZ_BATCH_NODE_SHARED_DIR/ready && echo one && ({gate.wait}) && echo two && echo three >&2'
     start = "/bin/touch $AZ_BATCH_NODE_SHARED_DIR/ready"
     code, text = said("pool", "create", "own", "--nodes", "1", "--slots", "2", "--start", f"/bin/sh -c '{start}'", "--wait")
-    assert (code, text) == (0, "pool own has 1 node(s)\n")
+    assert (code, text) == (0, "pool own is ready (nodes: 1)\n")
     code, text = said("pool", "list")
     assert re.search(r"^own +active +1 of 1 +0 of 0 +standard_a1_v2 +2$", text, re.M), text
     code, text = lote(own, "submit", "--pool", "own", "--id", "says", "--", "/bin/sh", "-c", command)
@@ -188,9 +188,9 @@ def test_all_of_it_by_the_command(own, gate, second_gate):
     assert said("job", "list")[1].splitlines()[1].startswith("endless "), "the newest is the first"
     assert said("job", "delete", "endless") == (0, "job endless is being removed\n")
     wait_for("the job to go", lambda: "endless" not in said("job", "list")[1], 30)
-    assert said("pool", "resize", "own", "--low-priority", "1", "--wait") == (0, "pool own has 2 node(s)\n")
-    assert said("pool", "resize", "own", "--nodes", "0", "--wait") == (0, "pool own has 1 node(s)\n")
-    assert said("pool", "delete", "own") == (0, "pool own is given up\n")
+    assert said("pool", "resize", "own", "--low-priority", "1", "--wait") == (0, "pool own is ready (nodes: 2)\n")
+    assert said("pool", "resize", "own", "--nodes", "0", "--wait") == (0, "pool own is ready (nodes: 1)\n")
+    assert said("pool", "delete", "own") == (0, "pool own is being deleted\n")
     wait_for("the pool to go", lambda: not re.search("^own ", said("pool", "list")[1], re.M), 30)
     large = ["pool", "create", "large", "--nodes", "900", "--size", "standard_d32s_v3", "--wait"]
     waiting = subprocess.Popen([str(binary()), *large, *folder], stderr=subprocess.PIPE, text=True)
@@ -216,8 +216,8 @@ def test_several_jobs_at_a_time(own, gate):
     shown = in_terminal([str(binary()), "job", "list", "--data-dir", str(own.data_dir)], lines=14, columns=80)
     assert len(shown) <= 12 and max(map(len, shown)) <= 80 and re.match(r"@\d+ +plot ", shown[1]), shown
     assert said("hold", "sort")[0] == 0
-    assert "is released and still waits for the job align" in said("release", "sort")[1]
-    assert said("hold", "align") == (0, "job align starts no more tasks; `lote job release` lets it continue\n")
+    assert "has been released, but is still waiting for the job align" in said("release", "sort")[1]
+    assert said("hold", "align") == (0, "job align is on hold and will not start any more tasks until you run `lote job release`\n")
     assert '"align"' in said("list", "--state", "disabled", "--output", "json")[1]
     assert said("release", "align") == (0, "job align continues\n")
     code, text = said("cancel", "sort", "plot", "nobody")
@@ -228,7 +228,7 @@ def test_several_jobs_at_a_time(own, gate):
     assert said("release", "early")[1] == "job early starts without waiting for the job align\n"
     code, text = said("cancel", "--all")
     assert code == 0 and "job align ends" in text and "job early ends" in text, text
-    assert said("cancel", "--all") == (0, "no job is left to end\n")
+    assert said("cancel", "--all") == (0, "there are no jobs to cancel\n")
     code, text = said("wait", "align", "sort")
     assert code != 0 and "job align: 0 succeeded, 1 failed" in text, text
     assert "lote: job sort: the job `sort` was cancelled, with 0 of its 1 tasks completed" in text, text
@@ -300,7 +300,7 @@ def test_what_goes_wrong_names_the_next_step(own):
 
     # A resize takes the place of one that cannot end.
     assert said("pool", "resize", "odd", "--nodes", "5000")[0] == 0
-    assert said("pool", "resize", "odd", "--nodes", "0", "--wait") == (0, "pool odd has 0 node(s)\n")
+    assert said("pool", "resize", "odd", "--nodes", "0", "--wait") == (0, "pool odd is ready, and has no nodes at present\n")
 
     code, text = lote(own, "submit", "--pool", "odd", "--id", "tries", "--array", "1-3", "--", "/bin/sh", "-c", "exit {}")
     assert code == 0, text
@@ -314,7 +314,7 @@ def test_what_goes_wrong_names_the_next_step(own):
     assert re.findall(r"^(\d) +failed +(\d) +worker-\d .* ago ", tasks, re.M) == [("1", "1"), ("2", "2"), ("3", "3")]
     counted = lambda: re.search(r"^tries +failed +odd +0 +0 +0 +3 ", said("job", "list")[1], re.M)
     wait_for("the job to end", counted, 30)
-    assert said("job", "cancel", "tries") == (0, "job tries had ended already\n")
+    assert said("job", "cancel", "tries") == (0, "job tries had already ended\n")
     assert lote(own, "submit", "--pool", "nowhere", "--id", "never", "--", "/bin/true")[0] == 0
     assert said("job", "cancel", "never") == (0, "job never ends\n")
     code, text = said("job", "cat", "never", "--follow")

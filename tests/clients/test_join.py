@@ -189,7 +189,7 @@ def test_a_removed_host_never_runs_what_runs_elsewhere(how):
         code, said = members.run(
             "host", "remove", "w1", *more, "--data-dir", str(members.data("c1")), timeout=120
         )
-        assert code == 0 and "is removed" in said, said
+        assert code == 0 and "has been removed" in said, said
         if how == "drained":
             assert time.time() - before < 45, "it did not wait for the lease"
             assert "1 nodes to give up" in said, said

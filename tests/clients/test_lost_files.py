@@ -114,7 +114,7 @@ def test_a_lost_file_is_named_until_it_is_uploaded_again(stocked, own_cluster, t
     assert "backup" in json.loads(attempt(stocked, "status", "--output", "json")[1])["health"]["kinds"]
     restore_all_but_one_file(incomplete, own_cluster("fresh", workers=1))
 
-    assert "1 file(s) copied" in attempt(stocked, "storage", "cp", tmp_path / "files", "lote:box")[1]
+    assert "1 file copied" in attempt(stocked, "storage", "cp", tmp_path / "files", "lote:box")[1]
     wait_for("the repair", lambda: not lost_now(stocked))
     assert attempt(stocked, *nightly)[0] == 0
     assert len(list(series.glob("lote-*"))) == 1

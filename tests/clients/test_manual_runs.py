@@ -104,7 +104,7 @@ def test_the_first_screen(tmp_path):
     # Other tests have the usual ports.
     any_ports = "LOTE_BATCH_PORT=0 LOTE_BLOB_PORT=0"
 
-    assert "every count equals the local computation" in first(demo)
+    assert "all counts match those computed locally" in first(demo)
     try:
         first(f"{with_alias}{any_ports} {up}")
         for line in workflow:

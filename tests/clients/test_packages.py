@@ -20,7 +20,7 @@ from manual import lab_set_up, lines_of
 __all__ = ["packages"]
 pytestmark = [pytest.mark.once, pytest.mark.timeout(420)]
 
-RIGHT = "every count equals the local computation"
+RIGHT = "all counts match those computed locally"
 #: No setting of this run gets to what is installed.
 CLEAN = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LANG": "C.UTF-8"}
 

@@ -83,7 +83,7 @@ def test_a_held_job_runs_while_its_task_does_and_has_its_user(ann, gate):
     wait_for("the end of the tasks", lambda: not gate.waiting())
 
     for shown in (ann("lote job show sweep"), in_terminal(ann, "lote job show sweep")):
-        assert "not run" in shown and "WAITS BECAUSE" not in shown, shown
+        assert "not run" in shown and "REASON FOR WAITING" not in shown, shown
         assert "REASON FOR WAITING" not in shown, shown
 
 

@@ -72,12 +72,14 @@ def test_a_machine_reboots_once_when_it_is_idle_and_then_takes_tasks(members, lo
     lote("slurm", "sbatch", "-J", "long", "--wrap", f"{gate.wait}; echo first >> {calls}")
     wait_for("the first job", gate.waiting)
 
-    assert "when its 1 task(s) have ended" in lote("host", "reboot", "w1", "--reason", "new kernel")
+    assert "when its running tasks (1 at present) have finished" in lote(
+        "host", "reboot", "w1", "--reason", "new kernel"
+    )
     waiter = members.start("waiter", "host", "reboot", "w1", "--wait")
-    wait_for("the repeated request", lambda: "gets no more tasks" in members.log("waiter"))
+    wait_for("the repeated request", lambda: "accepts no new tasks" in members.log("waiter"))
     lote("slurm", "sbatch", "--wrap", f"echo second >> {calls}")
     shown = lote("host", "show", "w1")
-    assert "waits until the machine is idle" in shown and "long" in shown
+    assert "waiting until the machine is idle" in shown and "long" in shown
 
     members.kill("c1")
     members.coordinator("c1")
@@ -92,7 +94,7 @@ def test_a_machine_reboots_once_when_it_is_idle_and_then_takes_tasks(members, lo
     assert members.operate("host", "show", "w1")["reboot"] == "issued"
 
     boot_again(members, "w1", *stand_in)
-    assert waiter.wait(60) == 0 and "w1 has rebooted, and gets tasks again" in members.log("waiter")
+    assert waiter.wait(60) == 0 and "w1 has rebooted and is accepting tasks again" in members.log("waiter")
     wait_for("the second job", lambda: states(lote) == ["COMPLETED"] * 2)
     assert lines(members, "calls") == ["first", "stand-in", "second"]
     assert history(members, "w1")[-2:] == [f"rebooted into Linux {os.uname().release}", "resumed"]

@@ -1,16 +1,15 @@
-"""A program that was written against a release can still read the routes below `/lote` and `--output json`.
+"""A program that was written against the last release can still read the routes below `/lote` and `--output json`.
 
 `released_scenario.py` makes the calls, and says which it leaves out. A later build may add members to an answer. It may
 not drop one, change its type, or change the status or the exit code.
 
 The record comes from the release's binary and from no other. After adding calls, record it again in this folder:
 
-    LOTE_BIN=THE_BINARY_OF_THE_RELEASE PYTHONPATH=.. python test_released_interface.py COMMIT
+    LOTE_BIN=THE_BINARY_OF_THE_RELEASE PYTHONPATH=.. python test_released_interface.py
 """
 
 from __future__ import annotations
 
-import sys
 from pathlib import Path
 
 import pytest
@@ -19,8 +18,7 @@ from json_shapes import Rules, breaks, from_text, shape_of, to_text
 
 pytestmark = pytest.mark.once
 
-RECORDS = Path(__file__).resolve().parents[1] / "released"
-RELEASES = list(released_scenario.PARTS)
+RECORD = Path(__file__).resolve().parents[1] / "released/a077ad85"
 
 RULES = Rules(
     enumerations=r"""\.(state|jobState|standing|allocation|allocationState|scheduling|role|rights|result|outcome|why
@@ -35,9 +33,9 @@ RULES = Rules(
 )
 
 
-def observe(release: str) -> dict[str, dict]:
+def observe() -> dict[str, dict]:
     """The shapes of this build's answers, by the file of their record and by call."""
-    calls = released_scenario.play(release)
+    calls = released_scenario.play()
     files = {"routes.txt": calls.routes, "json-output.txt": calls.commands}
     return {name: {call: shape(answers) for call, answers in made.items()} for name, made in files.items()}
 
@@ -49,16 +47,13 @@ def shape(answers: list[tuple[int, list]]):
 
 @pytest.fixture(scope="module")
 def observed():
-    return observe(RELEASES[-1])
+    return observe()
 
 
 @pytest.mark.parametrize("name", ["routes.txt", "json-output.txt"])
-@pytest.mark.parametrize("release", RELEASES)
-def test_answers_keep_the_shapes_of_the_release(observed, release, name):
-    recorded, found = from_text((RECORDS / release / name).read_text()), observed[name]
-    assert recorded.keys() <= found.keys(), "the scenario lacks calls of the record"
-    if release == RELEASES[-1]:
-        assert found.keys() <= recorded.keys(), "the record lacks calls of the scenario"
+def test_answers_keep_the_shapes_of_the_release(observed, name):
+    recorded, found = from_text((RECORD / name).read_text()), observed[name]
+    assert recorded.keys() == found.keys(), "the record and the scenario have different calls"
     broken = [f"{call}: {one}" for call in recorded for one in breaks(recorded[call], found[call])]
     assert not broken, "\n".join(broken)
 
@@ -82,7 +77,6 @@ def test_the_comparison_allows_additions_and_nothing_else(status, jobs, expected
 
 
 if __name__ == "__main__":
-    record = RECORDS / sys.argv[1]
-    record.mkdir(exist_ok=True)
-    for name, shapes in observe(record.name).items():
-        (record / name).write_text(to_text(shapes))
+    RECORD.mkdir(exist_ok=True)
+    for name, shapes in observe().items():
+        (RECORD / name).write_text(to_text(shapes))

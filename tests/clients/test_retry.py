@@ -172,7 +172,7 @@ def test_a_repaired_job_is_done_and_its_dependents_run(own, lote, tmp_path, mend
 def test_a_large_retry_is_held_and_cancelled_by_the_name_of_its_job(own, lote, gate):
     submit(lote, "large", "--hold", "--array", "1-3000:2,7000", "--", *gate.words)
     lote("job", "cancel", "large")
-    assert "job large-retry-1: 1501 task(s) run again" in lote("job", "retry", "large")[1]
+    assert "job large-retry-1: retrying 1501 of its tasks" in lote("job", "retry", "large")[1]
     wait_for("its tasks", lambda: read(own, "/lote/jobs/large/runs")["running"] > 0)
     assert read(own, "/jobs/large-retry-1/tasks/2999")["commandLine"] == gate.wait
     assert lote("job", "retry", "large")[1] == "no task of large failed\n"

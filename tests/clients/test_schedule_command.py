@@ -46,7 +46,7 @@ def test_a_schedule_from_its_first_job_to_its_end(own, tmp_path):
         own, "schedule", "create", "nightly", "--every", "1d", "--window", "2h", "--end", "30d", "--pool", "p",
         "--env", "TEAM=ours", "--file", str(script), "--time-limit", "10m", "--", "python3", "report.py",
     )  # fmt: skip
-    assert code == 0 and "creates its next job in" in said, said
+    assert code == 0 and "will create its next job in" in said, said
     first = "nightly:job-1"
     wait_for(
         "the end of the first job", lambda: '"completed"' in lote(own, "inspect", "job", first, "--output", "json")[1]

@@ -180,7 +180,7 @@ def test_a_pool_has_rules_and_one_pool_is_the_default(lote, slurm):
         slurm.run("scancel", str(job))
         assert "pool `other` allows at most 1 h" in slurm.call("sbatch", "-t", "61", "--wrap", "true").stderr
         assert "above the longest" in lote("pool", "set", "other", "--max-time", "5m")[2]
-        assert "longest time limit: none" in lote("pool", "set", "other", "--max-time", "none")[1]
+        assert "maximum time limit: none" in lote("pool", "set", "other", "--max-time", "none")[1]
     finally:
         lote("pool", "delete", "other")
 
@@ -188,7 +188,7 @@ def test_a_pool_has_rules_and_one_pool_is_the_default(lote, slurm):
 def test_before_a_drain_only_tasks_start_that_end_in_time(lote):
     members = json.loads(lote("host", "list", "--output", "json")[1])["members"]
     (host,) = [member["name"] for member in members if member["role"] == "worker"]
-    assert "is drained at" in lote("host", "drain", host, "--at", "1h", "--reason", "new fans")[1]
+    assert "will be drained at" in lote("host", "drain", host, "--at", "1h", "--reason", "new fans")[1]
     try:
         assert "new fans" in lote("host", "list")[1]
         submit(lote, "too-long", "--time-limit 2h")
@@ -276,7 +276,7 @@ def test_the_commands_of_the_manual(tmp_path):
         (host,) = [member["name"] for member in members if member["role"] == "worker"]
         lines = lines_of("docs/concepts/scheduling.md", "lote pool set")
         rules, _, _ = [cluster.lote(*shlex.split(line.replace("gpu2", host), comments=True)[1:]) for line in lines]
-        assert "pool main, the default" in rules and "7 days" in rules and "cores kept per GPU: 2" in rules
+        assert "pool main, the default" in rules and "7 days" in rules and "cores reserved per idle GPU: 2" in rules
         assert "256 GiB" in cluster.lote("limit", "list") and "new fans" in cluster.lote("host", "list")
     finally:
         cluster.remove()

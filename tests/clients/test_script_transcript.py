@@ -1,7 +1,7 @@
-"""Pins the values that scripts read: piped output, exit codes and JSON, for each state of a job.
+"""Pins the values that scripts read, for each state of a job: exit codes, JSON, and the text that is meant for scripts.
 
 `tests/released/transcript.txt` is what the last release printed. `transcript_changes.txt` has the commands whose result
-was wrong there, with their present result. JSON may gain members. To record a release, run this file's test with
+has changed on purpose, with their present result. JSON may gain members. To record a release, run this file's test with
 `LOTE_BIN` set to its binary and `UPDATE_EXPECT=1`, and empty the list of changes.
 """
 
@@ -25,6 +25,8 @@ CHANGES = RECORDED.with_name("transcript_changes.txt")
 ENDED = ("done", "failed", "retried", "skipped", "cancelled", "stopped", "limited")
 OPEN = ("held", "running", "paused", "waiting", "follower", "delayed")
 VIEWS = ("show {}", "job tasks {}", "job failures {}")
+#: The commands whose text the manual describes for scripts. Any other text may be reworded.
+TEXT_FOR_SCRIPTS = ("queue", "logs ", "job last", "job tasks ", "slurm ")
 
 #: Text that differs from run to run, with its replacement.
 VARYING_TEXT = {
@@ -80,7 +82,10 @@ class Script:
 
     def __call__(self, line: str) -> None:
         code, printed, complaint = self.lote(*shlex.split(line.replace("GATE", self.gate.wait)))
-        lines = [json.dumps(steady(json.loads(printed)))] if printed.startswith("{") else steady(printed).splitlines()
+        if printed.startswith("{"):
+            lines = [json.dumps(steady(json.loads(printed)))]
+        else:
+            lines = steady(printed).splitlines() if line.startswith(TEXT_FOR_SCRIPTS) else []
         errors = [json.loads(error)["error"] for error in complaint.splitlines() if error.startswith('{"error"')]
 
         assert line not in self.results

@@ -67,7 +67,7 @@ def test_every_command_takes_a_number(lab, people, gate):
     ):
         anna.ok(line.format(job))
     assert "numbered/1" in anna.ok(f"events --job {job}")
-    assert "`numbered` did not come along" in anna.refused(f"job pull {job}")
+    assert "`numbered` was not copied to other machines" in anna.refused(f"job pull {job}")
     lab.lote("account", "token", "issue", "one", "--job", job)
     assert "job numbered" in lab.lote("account", "token", "list")
     assert anna.ok(f"job delete {job}") == "job numbered is being removed\n"
@@ -117,7 +117,7 @@ def test_more_time_keeps_the_rules_by_every_way_in(lab, people, gate):
     for option in ("--time-limit", "--task-time-limit"):
         assert "has already passed" in anna.refused(f"job set {job} {option} 1s")
     _, printed, note = anna("job", "set", job, "--time-limit", "9h")
-    assert printed == "job timed is changed\n" and "after its creation" in note
+    assert printed == "job timed has been updated\n" and "after its creation" in note
 
     reserved = ben.submit("--gpus 2")
     elsewhere = anna.submit("--pool slots --hold --time-limit 6h")

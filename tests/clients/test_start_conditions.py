@@ -154,7 +154,7 @@ def test_lote_job_submit_has_all_three_conditions(own, lote, tmp_path, who):
     assert submit("a", "--hold", "--array", "1-2", "--", "test", "{}", "=", "1")[0] == 0
     assert submit("each", "--after", f"{who}-a:each", "--array", "1-2", "--", "true")[0] == 0
     assert submit("late", "--hold", "--begin", "1h", "--after", f"{who}-a/1", "--", "true")[0] == 0
-    assert "is released and still waits for the job" in lote("job", "release", f"{who}-late")[1]
+    assert "has been released, but is still waiting for the job" in lote("job", "release", f"{who}-late")[1]
     assert lote("job", "release", f"{who}-a")[0] == 0
     code, said, _ = lote("job", "wait", f"{who}-each")
     assert code == 1 and "1 succeeded, 1 failed" in said and "task 2 failed" in said, said

@@ -250,7 +250,7 @@ def test_jobs_are_steered(lote, gate):
     assert code == 0, complained
     wait_for("the tasks", lambda: len(gate.waiting()) >= 3)
     assert lote("job", "last")[1] == "long\n"
-    assert "1 task(s) of job long end" in lote("job", "cancel", "long", "2")[1]
+    assert "cancelling 1 of the tasks of job long" in lote("job", "cancel", "long", "2")[1]
     wait_for("the end of one", lambda: "2 running" in lote("job", "list")[1] or len(gate.waiting()) == 2)
     assert lote("job", "set", "long", "--priority", "7", "--max-parallel", "1")[0] == 0
     assert "give --priority" in lote("job", "set", "long")[2]

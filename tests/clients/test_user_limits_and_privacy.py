@@ -115,7 +115,7 @@ def test_who_has_left_is_shut_out_and_a_namesake_inherits_nothing(shared, tmp_pa
     assert read() == 200 and "secret" in browser("/jobs/old/t")
 
     assert ben("person", "remove", "anna")[0] == 1
-    assert "logins 2, schedules 1, jobs 1, containers' links 1" in cluster.lote("person", "remove", "anna")
+    assert "Logins revoked: 2. Schedules ended: 1. Jobs cancelled: 1." in cluster.lote("person", "remove", "anna")
     with promise(RIGHTS_ARE_KEPT):
         assert anna.send("GET", "/jobs").status >= 400 and "secret" not in browser("/jobs/old/t")
         assert (read(), write()) == (403, 403)

@@ -216,7 +216,7 @@ def test_a_failing_prolog(network, folder):
 
     said = lab.type("anna", "lote doctor --only folder --host bad")[1].splitlines()
     assert "its prolog" in said[1]
-    assert said[2:] == ["0 passed, 0 failed, 0 with a warning, 5 not made"]
+    assert said[2:] == ["0 passed, 0 failed, 0 with a warning, 5 skipped"]
 
 
 def test_a_driver_that_does_not_match_its_library(lab):

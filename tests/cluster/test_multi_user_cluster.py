@@ -23,7 +23,7 @@ def test_people_share_two_machines(lab):
 
     # Each line of the page, as it stands there, on the machine without a coordinator.
     follow("docs/guides/lab.md", lab.reader)
-    assert lab.reader("lote whoami").startswith("anna, by the word of this machine")
+    assert "as anna, using your Unix login on this machine" in lab.reader("lote whoami")
 
     # What is whose: the outline for all, the rest for its owner, changes for its owner and the operator.
     code, _, complained = lab.person("ben", "lote job submit --id bens --wait -- echo secret")

@@ -71,7 +71,7 @@ def test_people_see_what_their_gpus_do(lab, gate):
     gpu, process = lab.start("anna", "train", busy, "--gpus 1 --memory 1G").split()
     assert gpu == "1"
     (lab.gpus / "process-1").write_text(process)
-    line = "uses on node1, GPU 1: 87 % load, 2 GiB of 80 GiB"
+    line = "current usage on node1, GPU 1: 87 % load, 2 GiB of 80 GiB"
     wait_for("the load", lambda: line in lab.ok("anna", "lote inspect task train 1"))
 
     def is_measured() -> bool:
@@ -79,7 +79,7 @@ def test_people_see_what_their_gpus_do(lab, gate):
         return 0 < machine["used"]["cpuPercent"] <= 110 and 0 < machine["used"]["memoryMiB"] < 50
 
     wait_for("processor time and memory", is_measured)
-    assert "uses on" not in lab.ok("ben", "lote inspect task train 1")
+    assert "current usage on" not in lab.ok("ben", "lote inspect task train 1")
 
     (lab.gpus / "load-1").write_text("0")
     (lab.gpus / "later").write_text("3700")

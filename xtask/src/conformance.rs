@@ -48,7 +48,7 @@ pub fn save_nextest_results(profile: &str) -> Result<usize> {
     Ok(count_passed(&text))
 }
 
-pub fn count_passed(junit: &str) -> usize {
+fn count_passed(junit: &str) -> usize {
     test_cases(junit).iter().filter(|(_, passed)| *passed).count()
 }
 

@@ -86,10 +86,6 @@ fn run_part(steps: &mut Steps, part: &Part, binaries: &Path) {
             }
         }
         PartTests::ReleasedFolders => released::open_data_folders(steps, released::commits()),
-        PartTests::ReleasedClients(commit) => {
-            let tools = TestTools::all(steps, &[]);
-            released::client_tests(steps, &tools, Some(commit), &[]);
-        }
         PartTests::Lab => clients::real_lab(steps, &[]),
         PartTests::FuzzAndDeny => {
             fuzzing::run(steps);

@@ -4,9 +4,9 @@
 //! each retried test, so that the race gets fixed. `tests/harness/failures.py` decides which
 //! failures are final.
 
+use crate::isolation;
 use crate::steps::Steps;
 use crate::workspace::{self, target};
-use crate::{conformance, isolation};
 use anyhow::{Context, Result, bail, ensure};
 use serde::Deserialize;
 use std::collections::BTreeMap;
@@ -29,13 +29,11 @@ const SECOND_TRIES_MAX: usize = 5;
 pub struct Pytest {
     python: PathBuf,
     folder: PathBuf,
-    plugins: Vec<&'static str>,
     variables: Vec<(&'static str, OsString)>,
     /// The `--dist` mode of xdist; `None` runs the tests one at a time.
     dist_mode: Option<&'static str>,
     /// The caller's own arguments for pytest. They may select no test at all.
     extra_args: Vec<String>,
-    junit_file: Option<PathBuf>,
 }
 
 /// The report that `tests/harness/failures.py` writes.
@@ -43,8 +41,7 @@ pub struct Pytest {
 struct PytestReport {
     /// Whether every test that was selected has run.
     is_complete: bool,
-    /// How many tests passed. The harness of a release does not count them.
-    passed: Option<usize>,
+    passed: usize,
     /// Each failed test, with the reason if it gets no second try.
     failed: BTreeMap<String, Option<String>>,
     /// How many tests were skipped, by reason.
@@ -53,15 +50,7 @@ struct PytestReport {
 
 impl Pytest {
     pub fn new(python: PathBuf, folder: PathBuf) -> Pytest {
-        Pytest {
-            python,
-            folder,
-            plugins: Vec::new(),
-            variables: Vec::new(),
-            dist_mode: None,
-            extra_args: Vec::new(),
-            junit_file: None,
-        }
+        Pytest { python, folder, variables: Vec::new(), dist_mode: None, extra_args: Vec::new() }
     }
 
     pub fn variable(mut self, name: &'static str, value: impl Into<OsString>) -> Pytest {
@@ -69,18 +58,8 @@ impl Pytest {
         self
     }
 
-    pub fn plugin(mut self, module: &'static str) -> Pytest {
-        self.plugins.push(module);
-        self
-    }
-
     pub fn more(self, with_extra_args: &[String]) -> Pytest {
         Pytest { extra_args: with_extra_args.to_vec(), ..self }
-    }
-
-    /// Counts the passed tests in this new JUnit file, for a harness that does not count them.
-    pub fn count_from_junit(self, file: PathBuf) -> Pytest {
-        Pytest { junit_file: Some(file), ..self }
     }
 
     /// Runs two tests on each core, as they mostly wait for processes. `dist_mode` is a value of
@@ -109,8 +88,8 @@ impl Pytest {
             Ok(())
         });
 
-        steps.count_tests(report.passed.unwrap_or(0) + passed.len(), report.skipped.values().sum());
-        if report.passed == Some(0) && report.failed.is_empty() {
+        steps.count_tests(report.passed + passed.len(), report.skipped.values().sum());
+        if report.passed == 0 && report.failed.is_empty() {
             steps.mark_last_as_skipped();
         }
         notes.into_iter().for_each(|note| steps.note(format!("{name}: {note}")));
@@ -125,13 +104,8 @@ impl Pytest {
                 format!("--numprocesses={}", 2 * workspace::cores()),
             ]);
         }
-        arguments
-            .extend(self.junit_file.iter().map(|file| format!("--junitxml={}", file.display())));
 
-        let (code, mut report) = self.invoke(&arguments)?;
-        if let Some(file) = self.junit_file.as_ref().filter(|file| file.exists()) {
-            report.passed = Some(conformance::count_passed(&fs::read_to_string(file)?));
-        }
+        let (code, report) = self.invoke(&arguments)?;
 
         notes.extend(
             fs::read_to_string(scratch_path("notes.txt"))
@@ -171,7 +145,6 @@ impl Pytest {
         command
             .current_dir(&self.folder)
             .args(["-m", "pytest", "-q", "-p", "no:cacheprovider"])
-            .args(self.plugins.iter().flat_map(|module| ["-p", module]))
             .arg(format!("--failures={}", report.display()))
             .args(arguments)
             .envs(self.variables.iter().cloned())

@@ -35,7 +35,7 @@ pub const SHORT_CLIENT_TESTS: &[&str] = &[
     "test_service.py::test_one_command_for_each_machine",
     "test_restart.py::test_tasks_run_on_while_the_service_is_away",
     "test_backup.py::test_backup_under_load_and_restore",
-    "test_released_data.py::test_the_folder_of_a_release_opens_whole[2086a74e]",
+    "test_released_data.py::test_the_folder_of_a_release_opens_whole[a077ad85]",
 ];
 
 /// The tests of `tests/cluster` in the short suite.
@@ -51,7 +51,7 @@ pub const CI_CLUSTER_TESTS_ALONE: &[&str] = &[
     "test_small_tasks.py::test_prepared_tasks_run_once_and_store_their_results",
     "test_disk.py::test_the_only_disk_is_full",
     "test_kills.py::test_any_process_is_killed_at_random[3-4-10]",
-    "test_upgrade.py::test_upgrade_from_the_last_release_under_load[2086a74e]",
+    "test_upgrade.py::test_upgrade_from_the_last_release_under_load[a077ad85]",
 ];
 
 /// The other tests of `tests/cluster` that CI adds. They mostly wait, so they run side by side.
@@ -154,7 +154,6 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     "test_account_selection.py",
     // These tests start releases.
     "test_current_results.py::test_an_unchanged_resume_runs_nothing_after_the_upgrade",
-    "test_error_codes.py::test_the_python_module_gets_the_codes_from_any_build",
     "test_front_ends.py::test_a_resume_that_the_console_refuses",
     "test_front_ends.py::test_an_unchanged_resume_runs_nothing_after_the_upgrade",
     "test_make.py::test_an_older_cluster",

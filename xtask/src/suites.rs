@@ -23,7 +23,7 @@ pub enum Suite {
     Clients,
     /// Several hosts as network namespaces, and what goes wrong between them; needs root.
     Cluster,
-    /// What worked with the releases: their own client tests, and folders that they have written.
+    /// The larger data folders and the backups of all releases.
     Released,
     /// The Debian package in a virtual machine with systemd, NFS and reboots; needs root and qemu.
     Lab,
@@ -73,11 +73,7 @@ pub fn run(steps: &mut Steps, suite: Suite, parts: &[String], extra_args: &[Stri
         }
         Suite::Cluster => cluster::run_alone(steps, &[], extra_args),
         Suite::Lab => clients::real_lab(steps, extra_args),
-        Suite::Released => {
-            released::open_data_folders(steps, released::commits());
-            let tools = TestTools::all(steps, extra_args);
-            released::client_tests(steps, &tools, None, extra_args);
-        }
+        Suite::Released => released::open_data_folders(steps, released::commits()),
     }
 }
 

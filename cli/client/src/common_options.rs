@@ -24,14 +24,13 @@ pub fn client(common: &ClientOptions) -> anyhow::Result<Client> {
     Client::from_data_dir(&common.data_dir)
 }
 
-/// Chooses the wording of a line that scripts match: `plain` for a terminal, and the wording of
-/// earlier releases for a pipe. Fixed texts belong in the crate's `piped.rs` instead.
-pub fn choose_wording<T>(plain: T, legacy: T) -> T {
-    if stdout_is_terminal() { plain } else { legacy }
+/// Chooses a name for a state, node, size or failure: `plain` for a terminal, and Azure's for a
+/// script.
+pub fn choose_wording<T>(plain: T, for_scripts: T) -> T {
+    if stdout_is_terminal() { plain } else { for_scripts }
 }
 
-/// Whether the output goes to a terminal. Text that goes to a pipe keeps the form of earlier
-/// releases.
+/// Whether the output goes to a terminal, and not to a script.
 pub fn stdout_is_terminal() -> bool {
     Output::Stdout.is_terminal()
 }

@@ -20,7 +20,6 @@ pub mod identity;
 pub mod interrupts;
 pub mod jobs;
 pub mod local_cluster;
-mod piped;
 pub mod reporting;
 pub mod testing;
 pub mod text_encoding;

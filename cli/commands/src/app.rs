@@ -2,7 +2,6 @@
 
 mod pack_folder;
 
-use crate::piped;
 use anyhow::{Context, ensure};
 use lote_api::errors::Code;
 use lote_api::file_storage::applications::{
@@ -101,14 +100,14 @@ pub fn main(command: AppCommand) -> anyhow::Result<ExitCode> {
                 add_package(&client, &name, &version, &zip, default).await?;
 
                 let package = PackageReference { application: name, version: Some(version) };
-                let text = piped::package_added(&package);
+                let text = format!("{package} has been added and is ready to use");
                 print_result(common.output, &json!({ "added": package.to_string() }), &text)?;
             }
             AppCommand::Package(PackageCommand::Delete { name, version, common }) => {
                 delete_package(&client(&common)?, &name, &version).await?;
 
                 let package = PackageReference { application: name, version: Some(version) };
-                let text = piped::deleted(&package);
+                let text = format!("{package} has been deleted");
                 print_result(common.output, &json!({ "deleted": package.to_string() }), &text)?;
             }
             AppCommand::List { common } => {
@@ -127,7 +126,7 @@ pub fn main(command: AppCommand) -> anyhow::Result<ExitCode> {
                     client.call(routes::SET_APPLICATION.at([name.as_str()]).body(&body)?).await;
                 explain_missing_version(&client, &name, default_version.as_ref(), changed).await?;
 
-                let text = piped::application_updated(&name);
+                let text = format!("{name} has been updated");
                 print_result(common.output, &json!({ "changed": name.to_string() }), &text)?;
             }
             AppCommand::Delete { name, common } => {
@@ -139,7 +138,7 @@ pub fn main(command: AppCommand) -> anyhow::Result<ExitCode> {
                     deleted => drop(deleted?),
                 }
 
-                let text = piped::deleted(&name);
+                let text = format!("{name} has been deleted");
                 print_result(common.output, &json!({ "deleted": name.to_string() }), &text)?;
             }
         }

@@ -7,7 +7,6 @@ pub mod app;
 pub mod console;
 pub mod job;
 pub mod login;
-mod piped;
 pub mod pool;
 pub mod schedule;
 mod spreadsheet;

@@ -1,6 +1,5 @@
 //! `lote login`, `lote logout` and `lote whoami`: the user's identity in the cluster.
 
-use crate::piped;
 use anyhow::{Context, bail, ensure};
 use lote_api::access::accounts::{CallerIdentity, LoginRequest};
 use lote_api::access::people::EndedLogins;
@@ -126,7 +125,10 @@ fn login_from_stdin(common: &ClientOptions) -> anyhow::Result<ExitCode> {
 
     let report =
         json!({ "person": pass.person, "expires": pass.expires.to_string(), "file": file });
-    let text = piped::signed_in(&pass.person, pass.expires);
+    let text = format!(
+        "you are signed in as {} until {}; `lote logout` signs you out",
+        pass.person, pass.expires
+    );
     output::print_result(common.output, &report, &text)?;
     Ok(ExitCode::SUCCESS)
 }
@@ -199,9 +201,9 @@ pub fn logout(arguments: &LogoutArguments) -> anyhow::Result<ExitCode> {
     };
 
     let text = match (ended, is_deleted) {
-        (Some(ended), _) => piped::logins_revoked(ended),
-        (None, true) => piped::signed_out().to_owned(),
-        (None, false) => piped::no_saved_login().to_owned(),
+        (Some(ended), _) => format!("revoked {ended} of your logins for other machines"),
+        (None, true) => "you are signed out on this machine".to_owned(),
+        (None, false) => "there is no saved login on this machine".to_owned(),
     };
     output::print_result(
         arguments.common.output,
@@ -227,7 +229,9 @@ pub fn whoami(arguments: &WhoamiArguments) -> anyhow::Result<ExitCode> {
             report["expires"] = expires.to_string().into();
             ("login", format!("`lote login`, until {expires}"))
         }
-        Some((_, PassSource::Machine(_))) => ("machine", piped::unix_login().to_owned()),
+        Some((_, PassSource::Machine(_))) => {
+            ("machine", "your Unix login on this machine".to_owned())
+        }
     };
     (report["by"], report["endpoint"]) = (method.into(), endpoint.clone().into());
 
@@ -237,7 +241,7 @@ pub fn whoami(arguments: &WhoamiArguments) -> anyhow::Result<ExitCode> {
         (None, true) => format!("an operator (account {account})"),
         (None, false) => format!("account {account}"),
     };
-    let text = piped::current_identity(endpoint, identity, method_text);
+    let text = format!("signed in to {endpoint} as {identity}, using {method_text}");
     output::print_result(common.output, &report, &text)?;
     Ok(ExitCode::SUCCESS)
 }

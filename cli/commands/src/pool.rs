@@ -6,7 +6,6 @@ mod systems;
 
 use crate::admin::inspect::render_node_failures;
 use crate::admin::node::RunningTaskPolicy;
-use crate::piped;
 use anyhow::{Context, bail, ensure};
 use indicatif::{ProgressBar, ProgressStyle};
 use lote_api::capacity::azure_pool;
@@ -21,7 +20,7 @@ use lote_client::reporting::hints;
 use lote_client::{Client, encode_segment, error_status, has_code};
 use lote_jobs::local_pool::{HERE_METADATA_KEY, local_cores, pool_definition};
 use lote_terminal::output::{self, OutputFormat, one_line, or_dash, print_result};
-use lote_terminal::{Output, note, outln};
+use lote_terminal::{note, outln};
 use lote_types::model::pools::pool::{CONTAINERS_METADATA, GIVES_WAY_METADATA, WHOLE_MACHINE};
 use lote_types::model::pools::size_catalogue::{Catalogue, parse_cores};
 use lote_types::model::{AllocationState, NodeState, PoolState};
@@ -229,16 +228,11 @@ pub fn main(command: PoolCommand) -> anyhow::Result<ExitCode> {
                     deleted => drop(deleted?),
                 }
 
-                let state = piped::nodes_being_deleted();
                 print_result(
                     common.output,
                     &json!({ "deleting": pool }),
-                    &format!("pool {pool} is {state}"),
+                    &format!("pool {pool} is being deleted"),
                 )?;
-                // A pipe keeps the released words, which tell a user who is watching too little.
-                if !Output::Stdout.is_terminal() && Output::Stderr.is_terminal() {
-                    note!("pool {pool} is being deleted");
-                }
             }
         }
 
@@ -392,13 +386,19 @@ async fn report_or_wait(
 
         if !should_wait {
             let text = if details.vm_size == WHOLE_MACHINE {
-                piped::pool_on_each_machine(pool)
+                format!(
+                    "pool {pool} will have one node on each machine; `lote pool list` shows the \
+                     current number of nodes"
+                )
             } else if has_formula {
                 format!(
                     "pool {pool} will be sized by its formula; `lote pool list` shows the result"
                 )
             } else {
-                piped::pool_resizing(pool, target)
+                format!(
+                    "pool {pool} has a target size of {target}; `lote pool list` shows the \
+                     current number of nodes"
+                )
             };
             return print_result(output, &json!({ "pool": pool, "nodes": target }), &text);
         }
@@ -448,9 +448,9 @@ async fn report_or_wait(
 
     wait_until_ready(client, pool).await?;
     let text = if target == 0 {
-        piped::pool_ready_without_nodes(pool)
+        format!("pool {pool} is ready, and has no nodes at present")
     } else {
-        piped::pool_ready(pool, target)
+        format!("pool {pool} is ready (nodes: {target})")
     };
     print_result(output, &json!({ "pool": pool, "nodes": target }), &text)
 }

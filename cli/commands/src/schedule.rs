@@ -1,6 +1,5 @@
 //! `lote schedule`: jobs that are created at set times.
 
-use crate::piped;
 use crate::times::{self, FutureTime};
 use anyhow::{Context, ensure};
 use lote_api::job_control::schedule::{ScheduleSubmission, ScheduleTimes};
@@ -149,14 +148,23 @@ pub fn main(command: ScheduleCommand) -> anyhow::Result<ExitCode> {
                 report_next_job(&client, &schedule, common.output).await?;
             }
             ScheduleCommand::Disable(arguments) => {
-                let text = piped::schedule_disabled();
+                let text =
+                    "is disabled and will not create jobs until you run `lote schedule enable`";
                 arguments.send_action("disable", "disabled", text).await?;
             }
             ScheduleCommand::Enable(arguments) => {
-                arguments.send_action("enable", "enabled", piped::schedule_enabled()).await?
+                arguments
+                    .send_action("enable", "enabled", "is enabled and will create jobs again")
+                    .await?
             }
             ScheduleCommand::End(arguments) => {
-                arguments.send_action("terminate", "ended", piped::schedule_ended()).await?
+                arguments
+                    .send_action(
+                        "terminate",
+                        "ended",
+                        "is being ended, and its running job is being cancelled",
+                    )
+                    .await?
             }
             ScheduleCommand::Delete(ScheduleIdArguments { schedule, common }) => {
                 let client = client(&common)?;
@@ -234,10 +242,12 @@ async fn report_next_job(
     output: OutputFormat,
 ) -> anyhow::Result<()> {
     let details: WithJson<BatchSchedule> = client.fetch(&schedule_path(schedule)).await?;
-    let latest = latest_job(&details).map(piped::latest_output_hint).unwrap_or_default();
+    let latest = latest_job(&details)
+        .map(|job| format!("; `lote logs {job}` shows the output of its latest job"))
+        .unwrap_or_default();
     let next = match details.execution_info.next_run_time.as_deref() {
-        None => piped::no_next_job().to_owned(),
-        next => piped::next_job(times::when(next)),
+        None => "will not create any more jobs".to_owned(),
+        next => format!("will create its next job {}", times::when(next)),
     };
 
     output::print_result(output, &details.json, &format!("schedule {schedule} {next}{latest}"))

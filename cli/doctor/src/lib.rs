@@ -12,7 +12,6 @@
 
 mod checks;
 mod find_machines;
-mod piped;
 mod probe_jobs;
 pub mod probe_programs;
 mod report;
@@ -85,7 +84,7 @@ async fn run(arguments: &DoctorArguments) -> anyhow::Result<ExitCode> {
     output::print_result(
         arguments.common.output,
         &serde_json::to_value(&report)?,
-        &report.render(piped::checks_skipped()),
+        &report.render(),
     )?;
     let lacks_answers =
         runner.has_given_up() || cluster.machines.iter().any(|machine| machine.is_down);

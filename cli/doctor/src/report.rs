@@ -210,8 +210,8 @@ impl DoctorReport {
     }
 
     /// Machines with the same outcome share a line. Failures come last, where a terminal still
-    /// shows them. `skipped` is the label of the checks that did not run.
-    pub fn render(&self, skipped: &str) -> String {
+    /// shows them.
+    pub fn render(&self) -> String {
         let mut groups: Vec<(&Finding, Vec<&str>)> = Vec::new();
         for finding in self.checks.iter().filter(|finding| finding.is_listed) {
             let is_same =
@@ -231,7 +231,7 @@ impl DoctorReport {
         for (first, hosts) in groups {
             let (label, detail, remedy) = match &first.outcome {
                 CheckOutcome::Passed { detail } => ("ok", detail, None),
-                CheckOutcome::NotMade { detail } => (skipped, detail, None),
+                CheckOutcome::NotMade { detail } => ("skipped", detail, None),
                 CheckOutcome::Warning { detail, remedy } => ("warning", detail, Some(remedy)),
                 CheckOutcome::Failed { detail, remedy } => ("FAILED", detail, Some(remedy)),
             };
@@ -244,7 +244,7 @@ impl DoctorReport {
         }
         let DoctorReport { passed, failed, warnings, not_made, .. } = self;
         lines.push(format!(
-            "{passed} passed, {failed} failed, {warnings} with a warning, {not_made} {skipped}"
+            "{passed} passed, {failed} failed, {warnings} with a warning, {not_made} skipped"
         ));
 
         lines.iter().map(|line| one_line(line)).collect::<Vec<_>>().join("\n")

@@ -14,7 +14,6 @@ pub mod follow;
 pub mod local_pool;
 pub mod local_programs;
 pub mod local_time;
-mod piped;
 mod result_folder;
 pub mod sent_files;
 pub mod shell;

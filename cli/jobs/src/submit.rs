@@ -26,14 +26,14 @@ use crate::follow::progress::StoredResume;
 use crate::sent_files::origin_record::FileOrigins;
 use crate::sent_files::{FileOptions, collect, origin_record};
 use crate::snapshot::pull::EndedRuns;
-use crate::{follow, local_time, piped, snapshot};
+use crate::{follow, local_time, snapshot};
 use anyhow::ensure;
 use clap::builder::TypedValueParser;
 use expansion::task_set::TasksToSubmit;
 use lote_api::errors::Code;
 use lote_api::file_storage::applications::parse_reference;
 use lote_api::job_control::submission::{Submission, SubmissionReceipt};
-use lote_client::common_options::{ClientOptions, choose_wording, client, print_json_value};
+use lote_client::common_options::{ClientOptions, client, print_json_value};
 use lote_client::jobs::labels;
 use lote_client::reporting::hints;
 use lote_client::{Client, has_code};
@@ -249,14 +249,12 @@ pub async fn submit(mut arguments: SubmitArguments) -> anyhow::Result<ExitCode> 
         }
         OutputFormat::Text => {
             let all_flag = if count > 1 || job.resumes { " --all" } else { "" };
-            let wait_effect = piped::waits_for_job();
-            let logs_effect = piped::shows_output();
             let hint = format!(
-                "`lote job wait {id}` {wait_effect}, `lote job cat {id}{all_flag}` {logs_effect}"
+                "`lote job wait {id}` waits for it, `lote job cat {id}{all_flag}` shows its output"
             );
             let hint = hints::next_step(hint, &format!("tasks/{id}"));
 
-            let noun = choose_wording(if count == 1 { "task" } else { "tasks" }, "task(s)");
+            let noun = if count == 1 { "task" } else { "tasks" };
             say!("job {}: {count} {noun}; {hint}", labels::label(&id))
         }
     }

@@ -8,7 +8,6 @@ pub mod demo;
 pub mod embedded;
 pub mod maintenance;
 pub mod membership;
-mod piped;
 pub mod remote;
 pub mod servers;
 pub mod sim;

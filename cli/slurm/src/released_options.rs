@@ -1,19 +1,10 @@
-//! Checks that Slurm's commands still accept every option that a release accepted.
+//! Checks that Slurm's commands still accept every option that the last release accepted.
 
 use crate::invocation::{EarlyExit, SlurmCommand};
 use crate::reference_docs::COMMANDS;
 use lote_jobs::submit::options::getopt::ValueKind;
 
-const RELEASES: [&str; 8] = [
-    include_str!("../../tests/release-8974e15-slurm.txt"),
-    include_str!("../../tests/release-7732dae-slurm.txt"),
-    include_str!("../../tests/release-5a9d32bd-slurm.txt"),
-    include_str!("../../tests/release-da4d1c04-slurm.txt"),
-    include_str!("../../tests/release-c1bbbf64-slurm.txt"),
-    include_str!("../../tests/release-a6ab4321-slurm.txt"),
-    include_str!("../../tests/release-d3852c45-slurm.txt"),
-    include_str!("../../tests/release-2086a74e-slurm.txt"),
-];
+const LAST_RELEASE: &str = include_str!("../../tests/release-a077ad85-slurm.txt");
 
 /// Whether the command reads this word as an option, and does not refuse it. A word that ends with
 /// `=` takes a value.
@@ -60,7 +51,7 @@ fn find_missing(line: &str) -> Vec<String> {
 }
 
 #[test]
-fn all_options_of_the_releases_are_accepted() {
+fn all_options_of_the_last_release_are_accepted() {
     if let Ok(commit) = std::env::var("LOTE_RECORD_RELEASE") {
         let head = format!(
             "# Every option that Slurm's commands accept in release {commit}; `=` takes a value."
@@ -68,8 +59,7 @@ fn all_options_of_the_releases_are_accepted() {
         let text = format!("{head}\n{}\n", COMMANDS.map(record_line).join("\n"));
         std::fs::write(format!("../tests/release-{commit}-slurm.txt"), text).unwrap();
     }
-    let lines =
-        RELEASES.iter().flat_map(|release| release.lines()).filter(|line| !line.starts_with('#'));
+    let lines = LAST_RELEASE.lines().filter(|line| !line.starts_with('#'));
     let found: Vec<String> = lines.flat_map(find_missing).collect();
     assert!(found.is_empty(), "scripts written against a release break:\n{}", found.join("\n"));
     assert_eq!(

@@ -42,25 +42,6 @@ macro_rules! note {
     ($($text:tt)+) => { $crate::Output::Stderr.print_message("lote: ", &format!($($text)+)) };
 }
 
-/// Defines a function for each line that has been reworded since a release. The first wording is
-/// for a terminal. The second is the released one, which a pipe still gets, as scripts match it.
-#[macro_export]
-macro_rules! wordings {
-    ($($name:ident $(($($value:ident),+))?: $terminal:literal, $pipe:literal;)+) => {
-        $($crate::wordings!(@function $name [$($($value)+)?] $terminal $pipe);)+
-    };
-    (@function $name:ident [] $terminal:literal $pipe:literal) => {
-        pub(crate) fn $name() -> &'static str {
-            if $crate::Output::Stdout.is_terminal() { $terminal } else { $pipe }
-        }
-    };
-    (@function $name:ident [$($value:ident)+] $terminal:literal $pipe:literal) => {
-        pub(crate) fn $name($($value: impl std::fmt::Display),+) -> String {
-            if $crate::Output::Stdout.is_terminal() { format!($terminal) } else { format!($pipe) }
-        }
-    };
-}
-
 /// The first write that failed for another reason than a closed pipe.
 static FIRST_FAILURE: OnceLock<String> = OnceLock::new();
 /// The labels of the jobs that the command has looked up, by lower-case id.

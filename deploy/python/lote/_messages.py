@@ -1,20 +1,13 @@
-"""Reads what `lote … --output json` writes to standard error: text for people, and lines of JSON with codes.
-
-A `lote` of release 5a9d32bd or earlier writes no codes, so they are inferred from its sentences.
-"""
+"""Reads what `lote … --output json` writes to standard error: text for people, and lines of JSON with codes."""
 
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
 from dataclasses import dataclass
 
 JOB_NOT_FOUND = "JobNotFound"
 NO_SNAPSHOT = "NoSnapshot"
 RESULTS_NEED_PULL = "ResultsNeedPull"
-
-_RELEASED_ERRORS = {"there is no job": JOB_NOT_FOUND, "did not come along": NO_SNAPSHOT}
-_RELEASED_NOTES = {"`lote job pull": RESULTS_NEED_PULL}
 
 
 @dataclass(frozen=True)
@@ -49,10 +42,10 @@ def read_messages(stderr: str) -> Messages:
     notes = []
     for line in lines:
         note = line.removeprefix("lote: ")
-        notes.append(Note(note, note_codes.get(note) if note_codes else _infer_code(note, _RELEASED_NOTES)))
+        notes.append(Note(note, note_codes.get(note)))
 
     text = "\n".join(lines).strip()
-    return Messages(text, notes, error_code or _infer_code(text, _RELEASED_ERRORS))
+    return Messages(text, notes, error_code)
 
 
 def _parse_report(line: str) -> object:
@@ -61,7 +54,3 @@ def _parse_report(line: str) -> object:
         return json.loads(line)
     except ValueError:
         return None
-
-
-def _infer_code(text: str, codes_by_phrase: Mapping[str, str]) -> str | None:
-    return next((code for phrase, code in codes_by_phrase.items() if phrase in text), None)

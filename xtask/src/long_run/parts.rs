@@ -4,7 +4,6 @@
 //! part without being listed. If a part takes too long, add or move a boundary.
 
 use crate::clients::REAL_LAB;
-use crate::released;
 use crate::workspace::{self, root};
 use anyhow::Result;
 
@@ -29,8 +28,6 @@ pub enum PartTests {
     NewerClients,
     Cluster(FileRange),
     ReleasedFolders,
-    /// The client tests of the release with this commit.
-    ReleasedClients(&'static str),
     Lab,
     FuzzAndDeny,
     /// The links in the comments of the Rust code.
@@ -56,10 +53,6 @@ pub fn all() -> Vec<Part> {
     parts.extend(divide("cluster", CLUSTER_BOUNDARIES, PartTests::Cluster));
 
     parts.push(part("released-folders", PartTests::ReleasedFolders));
-    for commit in released::commits() {
-        parts.push(part(&format!("released-{commit}"), PartTests::ReleasedClients(commit)));
-    }
-
     parts.push(part("lab", PartTests::Lab));
     parts.push(part("fuzz-and-deny", PartTests::FuzzAndDeny));
     parts.push(part("rustdoc", PartTests::Rustdoc));

@@ -1,7 +1,7 @@
 //! Changes the start conditions of a job: its hold, its begin time and its dependencies.
 
 use super::labels;
-use crate::{Client, has_any_code, piped};
+use crate::{Client, has_any_code};
 use anyhow::bail;
 use lote_api::errors::Code;
 use lote_api::routes;
@@ -35,6 +35,9 @@ pub fn describe_release(before: &StartConditions) -> String {
     match awaited_job.or(before.not_before.map(|at| format!("its begin time, {at}"))) {
         None => "continues".to_owned(),
         Some(condition) if !before.has_hold() => format!("starts without waiting for {condition}"),
-        Some(condition) => piped::released_but_waiting(condition),
+        Some(condition) => format!(
+            "has been released, but is still waiting for {condition}; release it again to start \
+             it now"
+        ),
     }
 }

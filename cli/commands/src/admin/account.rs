@@ -1,11 +1,10 @@
 //! `lote account`: accounts and their keys.
 
 use crate::admin::account_token::{self, AccountTokenCommand};
-use crate::piped;
 use anyhow::{Context, ensure};
 use lote_api::access::accounts::{AccountSummary, NewAccount};
 use lote_api::routes;
-use lote_client::common_options::{ClientOptions, client, stdout_is_terminal};
+use lote_client::common_options::{ClientOptions, client};
 use lote_client::identity::env_file;
 use lote_client::identity::env_file::{ClientEndpoints, ENV_FILE, format_env};
 use lote_client::identity::private_file::write_private;
@@ -113,20 +112,22 @@ pub fn main(command: AccountCommand) -> anyhow::Result<ExitCode> {
             AccountCommand::Allow { name, user, common } => {
                 let response =
                     client(&common)?.call(routes::ADD_ACCOUNT_USER.at([&name, &user])).await?;
-                let text = piped::account_granted(user, name);
+                let text =
+                    format!("{user} can now use account {name} by setting LOTE_ACCOUNT={name}");
                 print_result(common.output, &response.json()?, &text)?;
                 return Ok(ExitCode::SUCCESS);
             }
             AccountCommand::Disallow { name, user, common } => {
                 let response =
                     client(&common)?.call(routes::REMOVE_ACCOUNT_USER.at([&name, &user])).await?;
-                let text = piped::account_withdrawn(user, name);
+                let text =
+                    format!("{user} can no longer use account {name} without the account's key");
                 print_result(common.output, &response.json()?, &text)?;
                 return Ok(ExitCode::SUCCESS);
             }
             AccountCommand::Remove { name, common } => {
                 client(&common)?.call(routes::REMOVE_ACCOUNT.at([&name])).await?;
-                let text = piped::account_removed(&name);
+                let text = format!("account {name} has been removed");
                 print_result(common.output, &json!({ "removed": name }), &text)?;
                 return Ok(ExitCode::SUCCESS);
             }
@@ -157,7 +158,11 @@ pub fn main(command: AccountCommand) -> anyhow::Result<ExitCode> {
                 let response = client(&common)?.ask(routes::REMOVE_KEY.at([&id])).await?;
                 warn_of_unfinished_jobs(&response.unfinished_jobs);
                 warn_of_storing_jobs(&response.storing_jobs);
-                print_result(common.output, &json!(response), &piped::key_removed(id))?;
+                print_result(
+                    common.output,
+                    &json!(response),
+                    &format!("key {id} has been removed"),
+                )?;
             }
         }
 
@@ -168,31 +173,23 @@ pub fn main(command: AccountCommand) -> anyhow::Result<ExitCode> {
 async fn list(common: &ClientOptions) -> anyhow::Result<()> {
     let list = client(common)?.ask(routes::LIST_ACCOUNTS).await?;
 
-    // Piped text keeps its released columns.
-    let shows_use = stdout_is_terminal();
-    let mut headings = vec!["ACCOUNT", "POOLS", "JOBS"];
-    if shows_use {
-        headings.extend(["NODES", "CORES", "QUOTA", "RESERVED", "STORED"]);
-    }
-    headings.push("");
+    let headings =
+        ["ACCOUNT", "POOLS", "JOBS", "NODES", "CORES", "QUOTA", "RESERVED", "STORED", ""];
 
     let row = |account: &AccountSummary| {
-        let mut cells =
-            vec![one_line(&account.name), account.pools.to_string(), account.jobs.to_string()];
-        if shows_use {
-            let resources = list.resources.get(&account.name);
-            cells.extend([
-                or_dash(resources.map(|held| held.nodes)),
-                or_dash(resources.map(|held| held.cores)),
-                or_dash(resources.and_then(|held| held.core_quota)),
-                or_dash(resources.and_then(|held| held.reserved_cores)),
-                or_dash(resources.map(|held| format::size(held.bytes))),
-            ]);
-        }
-
-        let role = if account.is_operator { piped::administers_cluster() } else { "" };
-        cells.push(role.to_owned());
-        cells
+        let resources = list.resources.get(&account.name);
+        let role = if account.is_operator { "administers the cluster" } else { "" };
+        vec![
+            one_line(&account.name),
+            account.pools.to_string(),
+            account.jobs.to_string(),
+            or_dash(resources.map(|held| held.nodes)),
+            or_dash(resources.map(|held| held.cores)),
+            or_dash(resources.and_then(|held| held.core_quota)),
+            or_dash(resources.and_then(|held| held.reserved_cores)),
+            or_dash(resources.map(|held| format::size(held.bytes))),
+            role.to_owned(),
+        ]
     };
     let rows: Vec<Vec<String>> = list.accounts.iter().map(row).collect();
     print_result(common.output, &json!(list), &table(&headings, &rows))
@@ -268,7 +265,10 @@ async fn add(name: &str, folder: &Path, common: &ClientOptions) -> anyhow::Resul
     };
 
     let report = json!({ "name": name, "settings": file });
-    let text = piped::account_created(name, folder.display());
+    let text = format!(
+        "created account {name}; give the folder {} to the users of the account",
+        folder.display()
+    );
     print_result(common.output, &report, &text)
 }
 

@@ -1,6 +1,5 @@
 //! `lote account token`: access tokens, which programs use instead of the account's key.
 
-use crate::piped;
 use lote_api::access::accounts::{AccessTokenRequest, AccessTokenSummary, AccessTokens};
 use lote_api::routes;
 use lote_api::states::RightsKind;
@@ -89,7 +88,7 @@ pub async fn main(command: AccountTokenCommand) -> anyhow::Result<ExitCode> {
         }
         AccountTokenCommand::Revoke { name, common } => {
             client(&common)?.call(routes::REVOKE_ACCESS_TOKEN.at([&name])).await?;
-            let text = piped::token_revoked(&name);
+            let text = format!("token {name} has been revoked");
             output::print_result(common.output, &json!({ "revoked": name }), &text)?;
         }
     }

@@ -1,6 +1,5 @@
 //! `lote fairshare`: the recent usage that orders the queue, and its settings.
 
-use crate::piped;
 use anyhow::{Context, ensure};
 use lote_api::capacity::usage::{FairShare, FairShareChange, PersonShare};
 use lote_api::routes;
@@ -47,8 +46,8 @@ pub fn main(command: FairshareCommand) -> anyhow::Result<ExitCode> {
                 let FairShare { people, .. } = client(&common)?.ask(routes::FAIR_SHARE).await?;
 
                 let columns = [
-                    TableColumn::Name(piped::user_heading()),
-                    TableColumn::Number(piped::recent_usage_heading()),
+                    TableColumn::Name("USER"),
+                    TableColumn::Number("RECENT CORE HOURS"),
                     TableColumn::Number("CORES NOW"),
                     TableColumn::Number("GPUS NOW"),
                 ];
@@ -72,7 +71,10 @@ pub fn main(command: FairshareCommand) -> anyhow::Result<ExitCode> {
                 let rules = response.json()?;
                 let FairShare { half_life_hours, gpu_cores, .. } = FairShare::deserialize(&rules)?;
 
-                let text = piped::fairshare_weights(half_life_hours, gpu_cores);
+                let text = format!(
+                    "the weight of past usage is halved every {half_life_hours} hours, and one \
+                     GPU counts as {gpu_cores} cores"
+                );
                 output::print_result(common.output, &rules, &text)?;
             }
         }

@@ -1,7 +1,7 @@
 //! `lote host show` and `lote host reboot`.
 
 use super::members::format_load;
-use crate::{piped, times};
+use crate::times;
 use anyhow::{Context, bail, ensure};
 use lote_api::cluster::hosts::{HostDetails, JobOnHost, RebootPhase};
 use lote_api::routes;
@@ -76,7 +76,13 @@ fn render_properties(details: &HostDetails) -> String {
         ("labels", summary.labels.as_ref().map(|labels| labels.join(", "))),
         ("pools", Some(details.pools.join(", "))),
         ("tasks", Some(details.tasks.to_string())),
-        ("folders", summary.no_snapshots.as_ref().map(piped::no_snapshots)),
+        (
+            "folders",
+            summary
+                .no_snapshots
+                .as_ref()
+                .map(|reason| format!("cannot run tasks in folder snapshots: {reason}")),
+        ),
         ("booted", details.booted.as_deref().map(ago)),
         ("kernel", details.kernel.clone()),
         ("software", Some(details.software.clone())),
@@ -96,8 +102,8 @@ pub(super) fn describe_gpu_shares(tasks_per_gpu: u32) -> String {
 
 fn describe_reboot_phase(phase: RebootPhase) -> String {
     match phase {
-        RebootPhase::Requested => piped::reboot_waiting().to_owned(),
-        RebootPhase::Issued => piped::reboot_in_progress().to_owned(),
+        RebootPhase::Requested => "waiting until the machine is idle".to_owned(),
+        RebootPhase::Issued => "in progress".to_owned(),
         RebootPhase::Overdue => format!("not finished within {}", format::age(REBOOT_TIMEOUT_MS)),
     }
 }
@@ -145,8 +151,12 @@ pub async fn reboot(
     let client = client(common)?;
     let (peer, before) = find_members::reboot(&client, common, host, reason).await?;
     let plan = match before.tasks {
-        0 => piped::host_rebooting(host),
-        tasks => piped::host_will_reboot(host, tasks, common.host_command("resume", host)),
+        0 => format!("{host} is rebooting, and will accept tasks again when it is back"),
+        tasks => format!(
+            "{host} accepts no new tasks, and will reboot when its running tasks ({tasks} at \
+             present) have finished; `{}` cancels the reboot",
+            common.host_command("resume", host)
+        ),
     };
     if !should_wait {
         return output::print_result(
@@ -170,8 +180,8 @@ pub async fn reboot(
     }
 
     let text = match drain {
-        None => piped::host_rebooted(host),
-        Some(reason) => piped::host_rebooted_but_drained(host, reason),
+        None => format!("{host} has rebooted and is accepting tasks again"),
+        Some(reason) => format!("{host} has rebooted, but is drained for another reason: {reason}"),
     };
     output::print_result(common.output, &json!({ "peer": peer, "hasRebooted": true }), &text)
 }

@@ -1,7 +1,6 @@
 //! `lote inspect`: shows why a task waits, how its attempts ended, and the state of a pool or node.
 
 use crate::job::history;
-use crate::piped;
 use anyhow::Context;
 use lote_api::capacity::inspect_pool_and_node::{
     ActorGroup, NodeDetails, NodeSummary, PoolDetails,
@@ -402,7 +401,7 @@ fn remotes_pair(job: &JobDetails) -> Option<(&'static str, String)> {
 }
 
 fn render_waiting_tasks(job: &JobDetails, active_in_run: u64) -> Vec<String> {
-    let none_waiting = piped::no_tasks_waiting();
+    let none_waiting = "no tasks are waiting";
     let mut lines = vec![String::new()];
     if is_over(job) {
         lines.push(none_waiting.to_owned());
@@ -414,10 +413,10 @@ fn render_waiting_tasks(job: &JobDetails, active_in_run: u64) -> Vec<String> {
     let rows = job.waiting.iter().map(|group| {
         vec![group.tasks.to_string(), one_line(&group.example), plain_sentence(&group.because)]
     });
-    let if_empty = if assigned > 0 { piped::no_other_tasks_waiting() } else { none_waiting };
-    lines.push(table_or(if_empty, &["TASKS", "FIRST", piped::wait_reason_heading()], rows));
+    let if_empty = if assigned > 0 { "no other tasks are waiting" } else { none_waiting };
+    lines.push(table_or(if_empty, &["TASKS", "FIRST", "REASON FOR WAITING"], rows));
     if assigned > 0 {
-        lines.push(piped::assigned_tasks(assigned));
+        lines.push(format!("tasks that are assigned to a node and about to start: {assigned}"));
     }
     lines
 }
@@ -445,7 +444,7 @@ fn render_job_notes(job: &JobDetails, usage: Option<JobUse>) -> Vec<String> {
             .map(|line| one_line(&line)),
     );
 
-    let verdict = if is_over(job) { "never ran" } else { piped::can_never_start() };
+    let verdict = if is_over(job) { "never ran" } else { "can never start" };
     for waiting in &job.waiting {
         if let Some(reason) = &waiting.for_ever {
             lines.push(one_line(&format!("{} {verdict}: {reason}", waiting.example)));
@@ -476,10 +475,10 @@ fn render_task(
         ("command", command.command_line.as_deref()),
         ("storing", task.is_storing.then_some("the command has ended, and its slots are free")),
         (
-            if is_waiting { piped::wait_reason_label() } else { "reason for not running" },
+            if is_waiting { "reason for waiting" } else { "reason for not running" },
             waits_because.as_deref(),
         ),
-        (piped::can_never_start(), task.waits_for_ever.as_deref()),
+        ("can never start", task.waits_for_ever.as_deref()),
         ("failed with", failure.as_deref()),
     ];
     lines.extend(
@@ -488,15 +487,18 @@ fn render_task(
             .filter_map(|(name, text)| Some(format!("{name}: {}", one_line(text?)))),
     );
     lines.extend(
-        machines.iter().flat_map(MachineUse::lines).map(|line| piped::current_usage(plain(&line))),
+        machines
+            .iter()
+            .flat_map(MachineUse::lines)
+            .map(|line| format!("current usage on {}", plain(&line))),
     );
 
     if let Some(input) = &task.input {
-        lines.push(piped::large_inputs(input.files, input.bytes));
+        lines.push(format!("large input files: {} ({} bytes)", input.files, input.bytes));
         lines.push(String::new());
         lines.push(table_or(
-            piped::no_node_has_inputs(),
-            &[piped::input_holder_heading(), "BYTES"],
+            "no node of the pool is known to have a copy of these files",
+            &["NODE WITH A COPY", "BYTES"],
             input
                 .held_by
                 .iter()
@@ -552,16 +554,16 @@ fn render_pool(pool: &PoolDetails) -> String {
         ("tasks ready", or_dash(pool.tasks_ready)),
     ]);
 
-    lines.extend(pool.no_room.iter().map(piped::cannot_get_nodes));
+    lines.extend(pool.no_room.iter().map(|reason| format!("cannot get nodes: {reason}")));
     lines.extend(
         pool.resize_errors.iter().map(|error| format!("resize error: {}", one_line(error))),
     );
     if let Some(run) = &pool.scaled_by_formula {
         lines.extend(align_pairs(&[
-            (piped::formula_evaluated_label(), or_dash(run.last_run.as_ref())),
-            (piped::formula_result_label(), or_dash(run.results.as_ref())),
-            (piped::formula_error_label(), or_dash(run.error.as_ref())),
-            (piped::next_evaluation_label(), or_dash(run.next_run.as_ref())),
+            ("formula last evaluated", or_dash(run.last_run.as_ref())),
+            ("result", or_dash(run.results.as_ref())),
+            ("error", or_dash(run.error.as_ref())),
+            ("next evaluation", or_dash(run.next_run.as_ref())),
         ]));
     }
 
@@ -575,7 +577,7 @@ fn render_pool(pool: &PoolDetails) -> String {
         "STATE",
         "HOST",
         "SCHEDULING",
-        piped::accepts_tasks_heading(),
+        "ACCEPTS TASKS",
         "SLOTS",
         "RUNNING",
         "NOT STARTED",
@@ -602,18 +604,18 @@ fn render_pool(pool: &PoolDetails) -> String {
 
 fn render_pool_actors(group: &ActorGroup) -> Vec<String> {
     align_pairs(&[
-        (piped::scheduler_instance_label(), group.generation.to_string()),
-        (piped::scheduler_restarts_label(), group.restarts_last_minute.to_string()),
-        (piped::scheduler_backoff_label(), group.waits_for_back_off.to_string()),
-        (piped::scheduler_failure_label(), or_dash(group.last_failure.as_ref())),
+        ("scheduler instance number", group.generation.to_string()),
+        ("scheduler restarts in the last minute", group.restarts_last_minute.to_string()),
+        ("scheduler is waiting to restart", group.waits_for_back_off.to_string()),
+        ("last scheduler failure", or_dash(group.last_failure.as_ref())),
         ("nodes asking for work", or_dash(group.nodes_asking)),
-        (piped::uncommitted_changes_label(), or_dash(group.proposals_in_flight)),
-        (piped::scheduler_assignments_label(), or_dash(group.assigned_by_this_generation)),
+        ("state changes not yet committed", or_dash(group.proposals_in_flight)),
+        ("tasks assigned since the scheduler started", or_dash(group.assigned_by_this_generation)),
     ])
 }
 
 fn render_node(node: &NodeDetails) -> String {
-    let mut pairs = vec![
+    let pairs = [
         ("node", plain_sentence(&node.node)),
         ("pool", one_line(&node.pool)),
         ("host", or_dash(node.host.as_ref())),
@@ -621,13 +623,11 @@ fn render_node(node: &NodeDetails) -> String {
         ("state", one_line(node.state.as_str())),
         ("since", one_line(&node.state_changed)),
         ("scheduling", one_line(node.scheduling.as_str())),
-        (piped::accepts_tasks_label(), node.takes_tasks.to_string()),
+        ("accepts tasks", node.takes_tasks.to_string()),
         ("slots", node.slots.to_string()),
         ("tasks run", node.tasks_run.to_string()),
+        ("system", one_line(&wording::system(node.system.as_ref()))),
     ];
-    if node.system.is_some() || stdout_is_terminal() {
-        pairs.push(("system", one_line(&wording::system(node.system.as_ref()))));
-    }
 
     let mut lines = align_pairs(&pairs);
     lines.extend(node.failure.as_deref().map(plain_sentence));
@@ -648,7 +648,7 @@ fn render_node(node: &NodeDetails) -> String {
     });
     lines.push(String::new());
     lines.push(table_or(
-        piped::node_has_no_tasks(),
+        "the node has no tasks",
         &["JOB", "TASK", "ATTEMPT", "SLOTS", "STARTED", "ENDING"],
         rows,
     ));
@@ -690,7 +690,7 @@ mod tests {
             state  active
             since  c
             slots  4
-            waits because: needs 4 slots, largest free node has 2
+            reason for waiting: needs 4 slots, largest free node has 2
 
             ATTEMPT  NODE   STARTED  ENDED  EXIT CODE  MEMORY   OUTCOME
             2        tvm-1  s        e      3          199 MiB  ended by itself, retried

@@ -1,6 +1,5 @@
 //! `lote limit`: limits on resources that all jobs share, such as licences, and per-person quotas.
 
-use crate::piped;
 use lote_api::capacity::usage::{LimitChange, LimitList, LimitUse, PersonalLimit};
 use lote_api::routes;
 use lote_client::common_options::{ClientOptions, client};
@@ -96,12 +95,16 @@ fn parse_quota(text: &str) -> Result<PerUserQuota, String> {
 fn describe_limit(name: &str, total: Option<u32>, per_user: Option<PerUserQuota>) -> String {
     let total = total.map(|total| match selected_account::name() {
         Some(account) => format!("the core quota of account {account} is now {total}"),
-        None => piped::total_limit_set(total, name),
+        None => format!("at most {total} tasks may use `{name}` at a time"),
     });
     let per_user = per_user.map(|per_user| match per_user {
-        PerUserQuota::Number(per_user) => piped::user_limit_set(name, per_user),
-        PerUserQuota::Memory(mib) => piped::user_limit_set(name, Mib(mib.into())),
-        PerUserQuota::All => piped::user_limit_removed(name),
+        PerUserQuota::Number(per_user) => {
+            format!("the limit `{name}` is now {per_user} for each user")
+        }
+        PerUserQuota::Memory(mib) => {
+            format!("the limit `{name}` is now {} for each user", Mib(mib.into()))
+        }
+        PerUserQuota::All => format!("`{name}` is no longer limited per user"),
     });
     total.into_iter().chain(per_user).collect::<Vec<_>>().join("; ")
 }
@@ -143,9 +146,9 @@ pub fn main(command: LimitCommand) -> anyhow::Result<ExitCode> {
                 };
                 let columns = [
                     TableColumn::Name("LIMIT"),
-                    TableColumn::Number(piped::maximum_heading()),
+                    TableColumn::Number("MAXIMUM"),
                     TableColumn::Number("IN USE"),
-                    TableColumn::Number(piped::per_user_heading()),
+                    TableColumn::Number("PER USER"),
                 ];
                 output::print_list(common.output, "limits", &limits, &columns, row)?;
             }
@@ -153,7 +156,7 @@ pub fn main(command: LimitCommand) -> anyhow::Result<ExitCode> {
                 client(&common)?.call(routes::REMOVE_LIMIT.at([&name])).await?;
                 let text = match selected_account::name() {
                     Some(account) => format!("account {account} now has no core quota"),
-                    None => piped::limit_removed(&name),
+                    None => format!("limit {name} has been removed"),
                 };
                 output::print_result(common.output, &json!({ "removed": name }), &text)?;
             }
@@ -177,7 +180,7 @@ mod tests {
         assert!(parse_quota("some").is_err());
         assert_eq!(
             describe_limit("gpus", Some(8), Some(PerUserQuota::Number(4))),
-            "8 tasks may have `gpus` at a time; each person may have 4 of `gpus` at a time"
+            "at most 8 tasks may use `gpus` at a time; the limit `gpus` is now 4 for each user"
         );
     }
 }

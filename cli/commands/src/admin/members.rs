@@ -1,6 +1,6 @@
 //! `lote token` and `lote host`: join tokens, and listing, draining and removing members.
 
-use crate::{piped, times};
+use crate::times;
 use lote_api::cluster::members::{
     ANY_SIZE, ClusterTimeStatus, JoinTokenList, JoinTokenRequest, LeaseStatus, LoadSummary,
     MachineSummary, MaintenanceRequest, MaintenanceResponse, MemberDetails, MemberListing,
@@ -221,7 +221,11 @@ pub fn token(command: JoinTokenCommand) -> anyhow::Result<ExitCode> {
             JoinTokenCommand::Revoke { id, common } => {
                 client(&common)?.call(routes::REVOKE_JOIN_TOKEN.at([&id.to_string()])).await?;
                 let answer = json!({ "revoked": id.to_string() });
-                output::print_result(common.output, &answer, &piped::token_revoked(id))?;
+                output::print_result(
+                    common.output,
+                    &answer,
+                    &format!("token {id} has been revoked"),
+                )?;
             }
         }
 
@@ -295,18 +299,21 @@ async fn drain(
         && !in_maintenance
         && !wait
     {
-        piped::drain_planned(host, at.0, resume_command)
+        format!("{host} will be drained at {}; `{resume_command}` cancels this", at.0)
     } else if busy_nodes > 0 && !wait {
-        piped::host_draining(host, busy_nodes)
+        format!(
+            "{host} accepts no new tasks, but tasks are still running on {busy_nodes} of its \
+             nodes; `lote host list` shows when it is drained"
+        )
     } else {
-        piped::host_drained(host, resume_command)
+        format!("{host} is drained; `{resume_command}` lets it accept tasks again")
     };
     output::print_result(common.output, &response, &text)
 }
 
 async fn resume(common: &ClientOptions, host: &str) -> anyhow::Result<()> {
     let (.., response) = request_maintenance(common, host, &MaintenanceRequest::default()).await?;
-    output::print_result(common.output, &response, &piped::host_resumed(host))
+    output::print_result(common.output, &response, &format!("{host} is accepting tasks again"))
 }
 
 async fn remove(common: &ClientOptions, host: &str, force: bool) -> anyhow::Result<()> {
@@ -371,14 +378,22 @@ async fn warn_if_files_cannot_fit(
 fn describe_removal(host: &str, peer: &str, removal: &MemberRemoval) -> String {
     if removal.leaving.is_some() {
         let chunks = match removal.needed_for_chunks.flatten() {
-            Some(count) => piped::chunks_to_copy(count),
-            None => piped::uncounted_chunks_to_copy().to_owned(),
+            Some(count) => format!("{count} chunks of stored files"),
+            None => "its chunks of stored files".to_owned(),
         };
-        piped::coordinator_leaving(host, peer, chunks)
+        format!(
+            "{host} ({peer}) is leaving the cluster. Before it can leave, {chunks} must be \
+             copied to other coordinators, and any coordinator that replaces it as a voter must \
+             catch up. Keep {host} running until `lote host list` on another coordinator no \
+             longer shows it"
+        )
     } else if removal.nodes_until_lease_ends.unwrap_or(0) > 0 {
-        piped::worker_removed(host, peer)
+        format!(
+            "{host} ({peer}) has been removed; its tasks will restart on other machines when \
+             the worker's lease expires"
+        )
     } else {
-        piped::host_removed(host, peer)
+        format!("{host} ({peer}) has been removed")
     }
 }
 
@@ -420,7 +435,7 @@ async fn show_or_set_lease(common: &ClientOptions, lease_ms: Option<u64>) -> any
     let text = if lease == longest {
         format!("the lease is {lease}")
     } else {
-        piped::lease_shortened(lease, longest)
+        format!("the lease is {lease}; some workers may still hold an earlier lease of {longest}")
     };
     output::print_result(common.output, &response, &text)
 }
@@ -436,7 +451,10 @@ async fn set_trust(common: &ClientOptions, host: &str, is_trusted: bool) -> anyh
         client.call(routes::SET_TRUST.at([&peer]).body(&TrustRequest { is_trusted })?).await?;
 
     let text = if is_trusted {
-        piped::host_trusted(host)
+        format!(
+            "users of {host} can use the cluster under their own names; the administrator of \
+             {host} can act as any of them"
+        )
     } else {
         format!("users of {host} can no longer use the cluster without a key or a token")
     };
@@ -468,7 +486,10 @@ async fn wait_until_gone(
     let mut report = |nodes: Option<usize>| {
         let nodes = nodes.unwrap_or(0);
         if output == OutputFormat::Text && last_reported != Some(nodes) {
-            errln!("{}", piped::host_giving_up_nodes(host, nodes));
+            errln!(
+                "{host} is draining, and will be removed once its nodes have stopped ({nodes} \
+                 left)"
+            );
             last_reported = Some(nodes);
         }
     };
@@ -563,7 +584,10 @@ fn member_table(
             .drain
             .as_ref()
             .map(|drain| one_line(&format!("drain at {} {}", drain.at, drain.reason)));
-        let mounts = member.no_snapshots.as_ref().map(piped::no_snapshots);
+        let mounts = member
+            .no_snapshots
+            .as_ref()
+            .map(|reason| format!("cannot run tasks in folder snapshots: {reason}"));
         let remote = member.remote.as_ref().map(|name| format!("remote {}", one_line(name)));
         remote
             .into_iter()
@@ -582,7 +606,7 @@ fn member_table(
     let has_notes = machines().any(|member| !notes(member).is_empty());
 
     let limits = |member: &MachineSummary| {
-        let memory = if member.kernel_limits? { "kernel" } else { piped::polled_limits() };
+        let memory = if member.kernel_limits? { "kernel" } else { "polled" };
         Some(if member.gpu_filter == Some(true) {
             format!("{memory}, GPU filter")
         } else {

@@ -1,7 +1,6 @@
 //! `lote node`: operator actions on single nodes.
 
 use crate::admin::inspect;
-use crate::piped;
 use lote_api::capacity::inspect_pool_and_node::PoolDetails;
 use lote_api::capacity::pools::{AllowReimageRequest, NodeChangeRequest, NodeTaskHandling};
 use lote_api::errors::Code;
@@ -130,25 +129,25 @@ pub fn main(command: NodeCommand) -> anyhow::Result<ExitCode> {
             }
             NodeCommand::Disable(NodeActionArguments { target, tasks }) => {
                 let change = NodeChangeRequest::Disable { tasks: tasks.handling() };
-                change_node(&target, change, piped::node_disabled()).await?
+                change_node(&target, change, "accepts no new tasks").await?
             }
             NodeCommand::Enable(target) => {
-                change_node(&target, NodeChangeRequest::Enable, piped::node_enabled()).await?
+                change_node(&target, NodeChangeRequest::Enable, "is accepting tasks again").await?
             }
             NodeCommand::Reboot(NodeActionArguments { target, tasks }) => {
                 let change = NodeChangeRequest::Reboot { tasks: tasks.handling() };
-                change_node(&target, change, piped::node_rebooting()).await?
+                change_node(&target, change, "is restarting").await?
             }
             NodeCommand::Reimage(NodeActionArguments { target, tasks }) => {
                 let change = NodeChangeRequest::Reimage { tasks: tasks.handling() };
-                change_node(&target, change, piped::node_reimaging()).await?
+                change_node(&target, change, "is being wiped and restarted").await?
             }
             NodeCommand::Deallocate(NodeActionArguments { target, tasks }) => {
                 let change = NodeChangeRequest::Deallocate { tasks: tasks.handling() };
-                change_node(&target, change, piped::node_deallocating()).await?
+                change_node(&target, change, "is being deallocated").await?
             }
             NodeCommand::Start(target) => {
-                change_node(&target, NodeChangeRequest::Start, piped::node_starting()).await?
+                change_node(&target, NodeChangeRequest::Start, "is starting").await?
             }
             NodeCommand::AllowReimage { allow, common } => {
                 let body = AllowReimageRequest { is_allowed: allow };

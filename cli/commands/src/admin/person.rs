@@ -1,6 +1,5 @@
 //! `lote person`: the people who use the cluster.
 
-use crate::piped;
 use lote_api::access::people::{PersonRemoval, PersonView};
 use lote_api::routes;
 use lote_client::common_options::{ClientOptions, client};
@@ -54,7 +53,11 @@ pub fn main(command: PersonCommand) -> anyhow::Result<ExitCode> {
                     note!("`{user}` has never signed in; check the name with `lote person list`");
                 }
 
-                let text = piped::access_revoked(user, logins, schedules, jobs, containers);
+                let text = format!(
+                    "{user} can no longer sign in. Logins revoked: {logins}. Schedules ended: \
+                     {schedules}. Jobs cancelled: {jobs}. Storage containers whose download \
+                     links were revoked: {containers}"
+                );
                 output::print_result(common.output, &json!(removal), &text)?;
             }
             PersonCommand::Allow { user, common } => {
@@ -82,12 +85,6 @@ fn render_table(people: &[PersonView]) -> String {
         ]
     };
 
-    let headings = [
-        piped::user_heading(),
-        "STATE",
-        piped::unfinished_jobs_heading(),
-        "WAITING TASKS",
-        "STORAGE",
-    ];
+    let headings = ["USER", "STATE", "UNFINISHED JOBS", "WAITING TASKS", "STORAGE"];
     output::table(&headings, &people.iter().map(row).collect::<Vec<_>>())
 }

@@ -1,6 +1,6 @@
 //! `lote status`: what a running cluster consists of and is doing.
 
-use crate::{job, piped};
+use crate::job;
 use anyhow::{Context, bail};
 use lote_api::cluster::remotes::RemoteStatus;
 use lote_api::cluster::status::{
@@ -11,7 +11,6 @@ use lote_api::job_status::jobs::JobSummary;
 use lote_api::routes;
 use lote_api::states::MemberState;
 use lote_client::Client;
-use lote_client::common_options::stdout_is_terminal;
 use lote_client::jobs::labels;
 use lote_shared::clock;
 use lote_terminal::output::{OutputFormat, TableColumn, one_line, or_dash, table};
@@ -286,7 +285,7 @@ fn render_coordinators(status: &ClusterStatus) -> String {
             (false, false) => "learner",
         };
         let role = match (raft.leaving, raft.software.is_none()) {
-            (_, true) => piped::role_not_responding(role),
+            (_, true) => format!("{role}, not responding"),
             (true, false) => format!("{role}, leaving"),
             (false, false) => role.to_owned(),
         };
@@ -315,16 +314,19 @@ fn render_coordinators(status: &ClusterStatus) -> String {
 }
 
 fn render_workers(status: &ClusterStatus) -> String {
-    // Piped text keeps its released columns.
-    let names_accounts = status.names_accounts() && stdout_is_terminal();
+    let names_accounts = status.names_accounts();
 
     let row = |host: &HostStatusReport| {
         let state = match [host.silent_ms, host.lost_in_ms] {
             [Some(silent), Some(0)] if host.state == MemberState::Unknown => {
-                piped::no_response(format::age(silent))
+                format!("no response for {}", format::age(silent))
             }
             [Some(silent), Some(left)] if host.state == MemberState::Unknown => {
-                piped::soon_lost(format::age(silent), format::age(left))
+                format!(
+                    "no response for {}, will be marked lost in {}",
+                    format::age(silent),
+                    format::age(left)
+                )
             }
             _ => one_line(host.state.as_str()),
         };
@@ -470,7 +472,7 @@ mod tests {
         let expected = [
             "WORKER STATE CORES NODES SOFTWARE",
             "w joined 4 1 1",
-            "w silent for 40 s, lost in 14 s 4 1 1",
+            "w no response for 40 s, will be marked lost in 14 s 4 1 1",
         ];
         assert_eq!(lines, expected);
     }

@@ -4,7 +4,7 @@
 use lote_api::cluster::status::ClusterStatus;
 use lote_api::cluster::upgrade::{BlockingCoordinator, UpgradeStatus};
 use lote_api::routes;
-use lote_client::common_options::{ClientOptions, choose_wording, client};
+use lote_client::common_options::{ClientOptions, client};
 use lote_terminal::output::print_result;
 use serde_json::json;
 use std::process::ExitCode;
@@ -54,14 +54,8 @@ pub fn main(command: UpgradeCommand) -> anyhow::Result<ExitCode> {
 /// Describes the cluster version in `status`: its number, whether it is held, and what the next
 /// version waits for.
 pub fn describe_version(status: &ClusterStatus) -> String {
-    choose_wording(describe_for_terminal(status), describe_for_pipe(status))
-}
-
-fn describe_for_terminal(status: &ClusterStatus) -> String {
     let Some(UpgradeStatus { current, next, waits_for }) = &status.version else {
-        return "1 (assumed, because the coordinator that answered is too old to report the cluster \
-                version)"
-            .to_owned();
+        return "unknown".to_owned();
     };
 
     let mut text = current.cluster.to_string();
@@ -71,7 +65,7 @@ fn describe_for_terminal(status: &ClusterStatus) -> String {
 
     let Some(next) = next else { return text };
     let progress = if !waits_for.is_empty() {
-        let blockers: Vec<String> = waits_for.iter().map(describe_blocker_for_terminal).collect();
+        let blockers: Vec<String> = waits_for.iter().map(describe_blocker).collect();
         format!("is waiting for {}", blockers.join(", "))
     } else if current.held_since.is_some() {
         "will start when you run `lote upgrade release`".to_owned()
@@ -81,46 +75,11 @@ fn describe_for_terminal(status: &ClusterStatus) -> String {
     format!("{text}; the upgrade to version {next} {progress}")
 }
 
-fn describe_blocker_for_terminal(coordinator: &BlockingCoordinator) -> String {
+fn describe_blocker(coordinator: &BlockingCoordinator) -> String {
     let name = coordinator.name_or_peer();
     match &coordinator.supports {
         None => format!("{name} (not responding)"),
         Some(supports) => format!("{name} (supports only {supports})"),
-    }
-}
-
-/// The wording of earlier releases, which scripts may match.
-fn describe_for_pipe(status: &ClusterStatus) -> String {
-    let Some(UpgradeStatus { current, next, waits_for }) = &status.version else {
-        return "1 or unknown: the coordinator that answered runs a build that has no cluster \
-                versions"
-            .to_owned();
-    };
-
-    let mut text = current.cluster.to_string();
-    if let Some(since) = &current.held_since {
-        text.push_str(&format!(", held since {since}"));
-    }
-
-    let waits: Vec<String> = waits_for.iter().map(describe_blocker_for_pipe).collect();
-    match next {
-        None => {}
-        Some(next) if !waits.is_empty() => {
-            text.push_str(&format!("; {next} waits for {}", waits.join(", ")))
-        }
-        Some(next) if current.held_since.is_some() => {
-            text.push_str(&format!("; {next} waits for the release"))
-        }
-        Some(next) => text.push_str(&format!("; {next} comes in a moment")),
-    }
-    text
-}
-
-fn describe_blocker_for_pipe(coordinator: &BlockingCoordinator) -> String {
-    let name = coordinator.name_or_peer();
-    match &coordinator.supports {
-        None => format!("{name} (silent)"),
-        Some(supports) => format!("{name} (supports {supports})"),
     }
 }
 
@@ -136,44 +95,26 @@ mod tests {
             { "name": null, "peer": "p3", "supports": null },
         ]);
         for (version, expected) in [
-            (
-                json!(null),
-                "1 or unknown: the coordinator that answered runs a build that has no cluster \
-                 versions",
-            ),
             (json!({ "cluster": 2 }), "2"),
-            (json!({ "cluster": 2, "heldSince": "noon" }), "2, held since noon"),
-            (json!({ "cluster": 2, "next": 3 }), "2; 3 comes in a moment"),
+            (json!({ "cluster": 2, "heldSince": "noon" }), "2 (held since noon)"),
+            (json!({ "cluster": 2, "next": 3 }), "2; the upgrade to version 3 will start shortly"),
             (
                 json!({ "cluster": 2, "next": 3, "heldSince": "noon" }),
-                "2, held since noon; 3 waits for the release",
+                "2 (held since noon); the upgrade to version 3 will start when you run `lote \
+                 upgrade release`",
             ),
             (
                 json!({ "cluster": 2, "next": 3, "waitsFor": waiting }),
-                "2; 3 waits for c2 (supports 1-2), p3 (silent)",
+                "2; the upgrade to version 3 is waiting for c2 (supports only 1-2), p3 (not \
+                 responding)",
             ),
         ] {
             assert_eq!(
-                describe_for_pipe(
+                describe_version(
                     &ClusterStatus::deserialize(json!({ "version": version })).unwrap()
                 ),
                 expected
             );
-        }
-    }
-
-    #[test]
-    fn a_terminal_shows_what_the_upgrade_waits_for() {
-        let waiting = json!([{ "name": "c2", "peer": "p2", "supports": null }]);
-        for (version, expected) in [
-            (json!({ "cluster": 2 }), "2"),
-            (
-                json!({ "cluster": 2, "next": 3, "waitsFor": waiting }),
-                "2; the upgrade to version 3 is waiting for c2 (not responding)",
-            ),
-        ] {
-            let status = ClusterStatus::deserialize(json!({ "version": version })).unwrap();
-            assert_eq!(describe_for_terminal(&status), expected);
         }
     }
 }

@@ -1,6 +1,5 @@
 //! `lote usage`: compares used and requested resources.
 
-use crate::piped;
 use crate::times::Since;
 use anyhow::Context;
 use lote_api::capacity::usage::{UsageGroup, UsageLine, UsageReport};
@@ -71,21 +70,14 @@ pub fn main(arguments: &UsageArguments) -> anyhow::Result<ExitCode> {
         let mut columns: Vec<TableColumn> = key_fields
             .iter()
             .map(|name| match *name {
-                "person" => TableColumn::Name(piped::user_heading()),
+                "person" => TableColumn::Name("USER"),
                 "pool" => TableColumn::Name("POOL"),
                 "job" => TableColumn::Name("JOB"),
                 "account" => TableColumn::Name("ACCOUNT"),
                 _ => TableColumn::Whole("DAY"),
             })
             .collect();
-        let numbers = [
-            "TASKS",
-            "FAILED",
-            "CORE HOURS",
-            "GPU HOURS",
-            "CPU USED",
-            piped::peak_memory_heading(),
-        ];
+        let numbers = ["TASKS", "FAILED", "CORE HOURS", "GPU HOURS", "CPU USED", "PEAK MEMORY"];
         columns.extend(numbers.map(TableColumn::Number));
         output::print_list(common.output, "usage", &lines, &columns, table_row)?;
     }

@@ -2,7 +2,6 @@
 //! outcome for each.
 
 use crate::job::list::{CONCURRENT_REQUESTS_MAX, JobListFilter, fetch_newest};
-use crate::piped;
 use anyhow::{Context, bail};
 use futures::{StreamExt, stream};
 use lote_api::errors::Code;
@@ -81,7 +80,7 @@ impl JobAction {
         let path = format!("/jobs/{}", encode_segment(job));
         match self {
             JobAction::Cancel => {
-                let mut outcome = piped::job_already_ended();
+                let mut outcome = "had already ended";
                 for run in [job.to_owned()]
                     .into_iter()
                     .chain(latest_runs::fetch(client, job).await?.retries)
@@ -95,7 +94,7 @@ impl JobAction {
                                 &error,
                                 &[Code::JobCompleted, Code::JobBeingTerminated],
                             ) => {}
-                        result => outcome = result.map(|_| piped::job_cancelled())?,
+                        result => outcome = result.map(|_| "is being cancelled")?,
                     }
                 }
 
@@ -133,7 +132,9 @@ impl JobAction {
             }
             JobAction::Hold => {
                 start_conditions::change(client, job, &StartChange::Hold(Vec::new())).await?;
-                Ok(piped::job_held().to_owned())
+                Ok("is on hold and will not start any more tasks until you run `lote job \
+                     release`"
+                    .to_owned())
             }
             JobAction::Release => {
                 let before = start_conditions::change(client, job, &StartChange::Proceed).await?;
@@ -202,7 +203,7 @@ pub async fn cancel(arguments: &JobCancelArguments) -> anyhow::Result<ExitCode> 
         .await?;
         let names: Vec<String> = open.into_iter().map(|job| job.job).collect();
         if names.is_empty() && output == OutputFormat::Text {
-            outln!("{}", piped::no_jobs_to_cancel());
+            outln!("there are no jobs to cancel");
         }
 
         let exit_code = apply_to_each(&client, output, JobAction::Cancel, &names).await?;
@@ -241,10 +242,13 @@ pub async fn release(
     let mut lines = Vec::new();
     for job in &response.released {
         labels::look_up(&client, job).await;
-        lines.push(piped::job_released(labels::label(job)));
+        lines.push(format!("job {} has been released", labels::label(job)));
     }
-    let text =
-        if lines.is_empty() { piped::no_restored_jobs_held().to_owned() } else { lines.join("\n") };
+    let text = if lines.is_empty() {
+        "no jobs are on hold because of a restore".to_owned()
+    } else {
+        lines.join("\n")
+    };
     output::print_result(common.output, &json!(response), &text)?;
     Ok(ExitCode::SUCCESS)
 }
@@ -390,7 +394,7 @@ async fn cancel_tasks(
         }
     }
 
-    let text = piped::tasks_cancelled(ended.len(), labels::label(job));
+    let text = format!("cancelling {} of the tasks of job {}", ended.len(), labels::label(job));
     output::print_result(output, &json!({ "cancelled": ended }), &text)?;
     Ok(exit_code)
 }

@@ -1,6 +1,5 @@
 //! `lote job retention`: how long jobs are kept after their end.
 
-use crate::piped;
 use anyhow::{Context, bail};
 use lote_api::job_status::jobs::RetentionBody;
 use lote_api::routes;
@@ -95,7 +94,10 @@ fn duration_argument(ms: u64) -> String {
 
 fn describe_retention(keep_ms: Option<u64>) -> String {
     match keep_ms {
-        Some(ms) => piped::retention_set(format::duration(ms)),
+        Some(ms) => format!(
+            "jobs are deleted {} after they end, except those that are marked with --keep",
+            format::duration(ms)
+        ),
         None => "jobs are kept until you delete them".to_owned(),
     }
 }

@@ -3,7 +3,6 @@
 //! worker's confirmation of the caller's identity).
 
 use super::set::NewResourceOptions;
-use crate::piped;
 use anyhow::{bail, ensure};
 use lote_api::job_control::retry::{RetryRequest, RetryResponse, RetrySelection};
 use lote_client::common_options::{ClientOptions, client, print_json_value};
@@ -16,7 +15,7 @@ use lote_jobs::submit::expansion::table_rows;
 use lote_jobs::submit::warn_about_newer_script;
 use lote_jobs::{follow, local_programs, sent_files};
 use lote_terminal::output::OutputFormat;
-use lote_terminal::{Output, note, output, say};
+use lote_terminal::{note, output, say};
 use lote_types::parse::array_ranges::TaskNumbers;
 use lote_types::parse::duration::Seconds;
 use serde_json::json;
@@ -88,7 +87,7 @@ pub async fn main(arguments: &RetryArguments) -> anyhow::Result<ExitCode> {
             &json!({ "job": name, "tasks": 0 }),
             &format!("no task of {label} failed"),
         )?;
-        if arguments.tasks.is_none() && Output::Stdout.is_terminal() {
+        if arguments.tasks.is_none() {
             note!("to run successful tasks again, name them with --tasks");
         }
         return Ok(ExitCode::SUCCESS);
@@ -136,12 +135,17 @@ pub async fn main(arguments: &RetryArguments) -> anyhow::Result<ExitCode> {
     }
 
     labels::look_up(&client, &job).await;
-    let hint = hints::next_step(piped::retry_hint(&job), &format!("tasks/{job}"));
+    let hint = hints::next_step(
+        format!("`lote job wait {job}` shows the progress"),
+        &format!("tasks/{job}"),
+    );
     match output {
         OutputFormat::Json => {
             print_json_value(&json!({ "job": job, "tasks": tasks, "waitingAgain": waiting_again }))?
         }
-        OutputFormat::Text => say!("{}", piped::retry_started(labels::label(&job), tasks, hint)),
+        OutputFormat::Text => {
+            say!("job {}: retrying {tasks} of its tasks; {hint}", labels::label(&job))
+        }
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -1,6 +1,5 @@
 //! `lote job set`: changes a job that has been submitted.
 
-use crate::piped;
 use anyhow::{Context, ensure};
 use lote_api::errors::Code;
 use lote_api::job_control::change_resources::{GpuRequest, NeedsChange, TaskNeeds};
@@ -193,7 +192,7 @@ pub async fn main(arguments: &JobSetArguments) -> anyhow::Result<()> {
     });
     add_members(&mut changed, other_changes);
 
-    let text = piped::job_updated(labels::label(&job));
+    let text = format!("job {} has been updated", labels::label(&job));
     output::print_result(arguments.common.output, &changed, &text)?;
     for note in notes {
         note!("{}", output::one_line(&note));

@@ -1,6 +1,5 @@
 //! `lote job signal`: sends a signal to the running tasks of a job.
 
-use crate::piped;
 use anyhow::ensure;
 use lote_api::errors::Code;
 use lote_api::job_status::job_filter::{QueueFilter, TaskDetail};
@@ -66,6 +65,6 @@ pub async fn main(arguments: &JobSignalArguments) -> anyhow::Result<()> {
         "no task of job {label} is running; `lote job tasks {id}` shows the state of each task"
     );
 
-    let text = piped::signal_sent(count, label);
+    let text = format!("sent the signal to {count} of the tasks of job {label}");
     output::print_result(common.output, &json!({ "tasks": count }), &text)
 }

@@ -1,7 +1,6 @@
 //! `lote pool set`: changes a pool, and shows its scheduling rules.
 
 use super::node_setup::NodeSetupOptions;
-use crate::piped;
 use lote_api::capacity::pools::PoolRulesView;
 use lote_api::routes;
 use lote_client::common_options::{ClientOptions, client};
@@ -177,7 +176,7 @@ fn render_rules(PoolRulesView { pool, is_default, rules }: &PoolRulesView) -> St
     let cut_off = match rules.if_cut_off {
         Some(IfCutOff::Run) => "run",
         Some(IfCutOff::Stop) => "stop",
-        None => piped::default_cut_off_rule(),
+        None => "run (jobs from signed-in users and Slurm commands), stop (all other jobs)",
     };
     let yes_or_no = |rule: bool| if rule { "yes" } else { "no" }.to_owned();
     let qos = if rules.preemptible_qos.is_empty() {
@@ -188,16 +187,16 @@ fn render_rules(PoolRulesView { pool, is_default, rules }: &PoolRulesView) -> St
 
     let rows = [
         ("default time limit:", time(rules.default_time_s)),
-        (piped::time_limit_max_label(), time(rules.max_time_s)),
-        (piped::memory_per_core_label(), memory),
-        (piped::cores_per_gpu_label(), kept_cores),
-        (piped::overdue_label(), time(rules.overdue_s.or(Some(PoolRules::OVERDUE_S)))),
-        (piped::cut_off_label(), cut_off.to_owned()),
-        (piped::worker_wait_label(), time(rules.wait_s.or(Some(PoolRules::WAIT_S)))),
+        ("maximum time limit:", time(rules.max_time_s)),
+        ("default memory per core:", memory),
+        ("cores reserved per idle GPU:", kept_cores),
+        ("a waiting job goes first after:", time(rules.overdue_s.or(Some(PoolRules::OVERDUE_S)))),
+        ("tasks of a disconnected worker:", cut_off.to_owned()),
+        ("wait for a disconnected worker:", time(rules.wait_s.or(Some(PoolRules::WAIT_S)))),
         ("private /tmp:", yes_or_no(rules.private_tmp)),
-        (piped::lending_label(), yes_or_no(rules.lends)),
+        ("preemptible tasks may exceed limits:", yes_or_no(rules.lends)),
         ("preemptible QOS:", qos),
-        (piped::idle_gpus_label(), time(rules.reclaim_idle_s)),
+        ("reclaim idle GPUs after:", time(rules.reclaim_idle_s)),
     ];
     let width = rows.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
     let lines = rows.map(|(name, value)| format!("\n  {name:width$} {value}")).concat();

@@ -2,10 +2,8 @@
 
 use super::arguments::CopyOptions;
 use super::mirror::Deletions;
-use crate::piped;
 use indicatif::BinaryBytes;
 use lote_api::file_storage::job_files::count_files;
-use lote_client::common_options::choose_wording;
 use lote_terminal::output::{self, OutputFormat, one_line};
 use serde_json::{Value, json};
 
@@ -53,11 +51,11 @@ impl CopyReport {
 
     fn text(&self) -> String {
         let files = self.copied.len();
-        let noun = choose_wording(if files == 1 { "file" } else { "files" }, "file(s)");
+        let noun = if files == 1 { "file" } else { "files" };
         let mut text = list("deleted", &self.deletions.deleted);
         text += &format!("{files} {noun} copied, {}", BinaryBytes(self.bytes));
         if self.unchanged > 0 {
-            text += &format!("; {} {}", self.unchanged, piped::skipped_as_unchanged());
+            text += &format!("; {} skipped as unchanged", self.unchanged);
         }
         text
     }

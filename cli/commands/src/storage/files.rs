@@ -2,13 +2,12 @@
 
 use super::copy::{list_remote, select_at};
 use super::location::{RemotePath, parse_remote, wildcard_hint};
-use crate::piped;
 use anyhow::{bail, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use indicatif::BinaryBytes;
 use lote_api::file_storage::storage::{LinkRequest, SignedLink};
 use lote_api::routes;
-use lote_client::common_options::{print_json_value, stdout_is_terminal};
+use lote_client::common_options::print_json_value;
 use lote_client::reporting::error_report::CodedMessage;
 use lote_client::{Client, encode_path, error_status};
 use lote_jobs::local_time;
@@ -93,16 +92,15 @@ fn print_entries(
         return print_json_value(&objects.collect());
     }
 
-    let mut columns =
-        vec![TableColumn::Name("NAME"), TableColumn::Number("SIZE"), TableColumn::Number("FILES")];
-    // A pipe keeps its released columns, which scripts count from the end.
-    let has_times = stdout_is_terminal();
-    columns.extend(has_times.then_some(TableColumn::Words("MODIFIED")));
-
+    let columns = [
+        TableColumn::Name("NAME"),
+        TableColumn::Number("SIZE"),
+        TableColumn::Number("FILES"),
+        TableColumn::Words("MODIFIED"),
+    ];
     let rows = entries.iter().map(|(name, ListedEntry { bytes, files, modified })| {
-        let mut row = vec![one_line(name), BinaryBytes(*bytes).to_string(), files.to_string()];
-        row.extend(has_times.then(|| output::or_dash(modified.map(local_time::format_local))));
-        row
+        let modified = output::or_dash(modified.map(local_time::format_local));
+        vec![one_line(name), BinaryBytes(*bytes).to_string(), files.to_string(), modified]
     });
     outln!("{}", output::table(&columns, &Vec::from_iter(rows)));
     Ok(())
@@ -163,7 +161,7 @@ async fn remove(client: &Client, location: &str, is_confirmed: bool) -> anyhow::
 
     if location.name.is_empty() {
         client.delete_container(&location.container).await?;
-        return Ok(piped::container_deleted(location, count));
+        return Ok(format!("deleted container {location} and its files ({count} in total)"));
     }
 
     let folder = location.name.trim_end_matches('/');
@@ -179,7 +177,7 @@ async fn remove(client: &Client, location: &str, is_confirmed: bool) -> anyhow::
         }
     });
     deletions.buffer_unordered(CONCURRENT_DELETES_MAX).try_collect::<Vec<()>>().await?;
-    Ok(piped::files_deleted(count))
+    Ok(format!("files deleted: {count}"))
 }
 
 /// Creates a signed URL with which anyone can read one file.
@@ -202,5 +200,5 @@ pub async fn link(client: &Client, location: &str, expires: Seconds) -> anyhow::
 pub async fn revoke(client: &Client, location: &str) -> anyhow::Result<String> {
     let RemotePath { container, .. } = parse_remote(location)?;
     client.call(routes::REVOKE_LINKS.at([&container])).await?;
-    Ok(piped::links_revoked(container))
+    Ok(format!("revoked all links to files in `{container}`"))
 }

@@ -1,6 +1,5 @@
 //! Shows, verifies, repairs and frees the chunks of all coordinators.
 
-use crate::piped;
 use anyhow::ensure;
 use indicatif::{BinaryBytes, ProgressBar, ProgressStyle};
 use lote_api::file_storage::storage::{
@@ -8,7 +7,7 @@ use lote_api::file_storage::storage::{
 };
 use lote_api::routes::{self, Route};
 use lote_client::Client;
-use lote_client::common_options::{ClientOptions, choose_wording, client, stdout_is_terminal};
+use lote_client::common_options::{ClientOptions, client};
 use lote_terminal::note;
 use lote_terminal::output::{one_line, or_dash, print_result, table};
 use serde::Deserialize;
@@ -257,20 +256,25 @@ fn render_status(status: &StorageStatus) -> String {
     let caveat = if is_unknown { "; not all chunks have been checked yet" } else { "" };
 
     let noun = if status.copies == 1 { "coordinator" } else { "coordinators" };
-    let noun = choose_wording(noun, "coordinator(s)");
 
     let mut lines = vec![
         format!("files    {}, {}", status.files, BinaryBytes(status.file_bytes)),
-        piped::stored_chunks(
+        format!(
+            "chunks   {}, {}, each stored on {} {noun} (target: {}); deduplication ratio {ratio}",
             status.chunks,
             BinaryBytes(status.bytes),
             status.copies,
-            noun,
-            or_dash(status.copies_wanted),
-            ratio,
+            or_dash(status.copies_wanted)
         ),
-        piped::unused_chunks(status.unreferenced_chunks, BinaryBytes(status.unreferenced_bytes)),
-        piped::chunk_problems(status.under_replicated, status.lost, status.damaged, caveat),
+        format!(
+            "unused   {} chunks, {}, which will be deleted after a grace period",
+            status.unreferenced_chunks,
+            BinaryBytes(status.unreferenced_bytes)
+        ),
+        format!(
+            "problems {} chunks with too few copies, {} lost, {} corrupt and quarantined{caveat}",
+            status.under_replicated, status.lost, status.damaged
+        ),
     ];
 
     let rows: Vec<Vec<String>> = status.coordinators.iter().map(row).collect();
@@ -289,10 +293,7 @@ fn render_status(status: &StorageStatus) -> String {
             );
         }
     }
-    // The text in a pipe keeps its released lines.
-    if stdout_is_terminal() {
-        lines.extend(describe_space(status));
-    }
+    lines.extend(describe_space(status));
     lines.extend(describe_unreachable_chunks(status));
     lines.extend(describe_lost_files(status));
     lines.join("\n")
@@ -365,7 +366,7 @@ fn coordinator_name(coordinator: &CoordinatorStorage) -> String {
 
 fn row(coordinator: &CoordinatorStorage) -> Vec<String> {
     let Some(storage) = &coordinator.storage else {
-        return vec![coordinator_name(coordinator), piped::not_responding().to_owned()];
+        return vec![coordinator_name(coordinator), "not responding".to_owned()];
     };
 
     let mut cells = vec![
@@ -456,11 +457,11 @@ mod tests {
         let text = render_status(&StorageStatus::deserialize(&status).unwrap());
         for expected in [
             "files    2, 4.00 KiB",
-            "chunks   3, 1.50 MiB, on 2 coordinator",
-            " each (3 wanted); deduplication 1.50",
-            "trouble  1 with too few copies, 0 lost",
-            "c1           3       2.00 KiB  noon        1 of 3  noon",
-            "c2           silent",
+            "chunks   3, 1.50 MiB, each stored on 2 coordinators (target: 3)",
+            "deduplication ratio 1.50",
+            "problems 1 chunks with too few copies, 0 lost",
+            "c1           3               2.00 KiB  noon        1 of 3  noon",
+            "c2           not responding",
             "c1 repair: c3 is silent",
         ] {
             assert!(text.contains(expected), "{expected}\n{text}");

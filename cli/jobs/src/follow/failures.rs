@@ -1,7 +1,6 @@
 //! Shows why tasks failed, with their last output. The cluster groups equal failures.
 
 use super::last_output;
-use crate::piped;
 use lote_api::job_status::jobs::{FailureGroupList, FailureSummary};
 use lote_api::routes;
 use lote_client::batch_types::BatchTask;
@@ -293,7 +292,8 @@ pub async fn show(common: &ClientOptions, job: &str) -> anyhow::Result<()> {
     let rows = fetch_rows(&client, job, true).await?;
     let groups = only_groups(&rows);
 
-    let text = if rows.is_empty() { piped::no_failures().to_owned() } else { render_table(&rows) };
+    let text =
+        if rows.is_empty() { "no tasks have failed".to_owned() } else { render_table(&rows) };
     let answer = json!({ "groups": groups, "failed": task_count(&rows) });
     output::print_result(common.output, &answer, &text)?;
     if common.output == output::OutputFormat::Text {

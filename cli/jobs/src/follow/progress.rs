@@ -5,7 +5,6 @@ use super::silence::SilenceWatch;
 use super::task_events::TaskEventPoller;
 use super::time_left::Countdown;
 use super::{failure_origin, failures, stored_files, usage_summary};
-use crate::piped;
 use crate::snapshot::pull::{self, EndedRuns};
 use anyhow::{Context, ensure};
 use indicatif::{ProgressBar, ProgressStyle};
@@ -22,7 +21,7 @@ use lote_client::reporting::error_report::{CodedMessage, command_error};
 use lote_client::reporting::{api_error, hints};
 use lote_client::{Client, encode_segment, has_code, interrupts};
 use lote_terminal::output::OutputFormat;
-use lote_terminal::{Output, note, outln, say};
+use lote_terminal::{note, outln, say};
 use lote_types::model::JobState;
 use lote_types::spec::FailureLimit;
 use serde_json::{Value, json};
@@ -274,15 +273,17 @@ async fn failure_hint(
         return Ok(python_calls::RETRY_ADVICE.to_owned());
     }
 
-    // A retry would mix corrected code with the results of the old code. In a pipe, the hint keeps
-    // its released wording.
-    if resume.is_some() && Output::Stdout.is_terminal() {
+    // A retry would mix corrected code with the results of the old code.
+    if resume.is_some() {
         return Ok(format!(
             "`lote logs {job} --failed` shows the output of the failed tasks; fix the cause, and \
              repeat this command"
         ));
     }
-    Ok(piped::failed_tasks_hint(job))
+    Ok(format!(
+        "`lote logs {job} --failed` shows the output of the failed tasks, and `lote retry \
+         {job}` runs them again"
+    ))
 }
 
 /// A job that has run all of its tasks, or as many as its `--max-failures` allows.

@@ -5,7 +5,6 @@
 //! worker. A second writer could restore a file that the user has deleted in between.
 
 use super::{display_path, is_callers_folder, stored_snapshot};
-use crate::piped;
 use anyhow::{Context, ensure};
 use lote_api::command_codes::CommandCode;
 use lote_api::errors::Code;
@@ -113,11 +112,9 @@ pub async fn main(
     let job = &run.id.clone();
 
     if run.listing.runs.is_empty() {
-        // The Python module of release 5a9d32bd looks for "did not come along".
-        let problem = piped::folder_not_copied();
         let message = format!(
-            "the folder of job `{job}` {problem}; `lote job collect` fetches files from the tasks' \
-             own folders"
+            "the folder of job `{job}` was not copied to other machines; `lote job collect` \
+             fetches files from the tasks' own folders"
         );
         return Err(command_error(CommandCode::NoSnapshot, message));
     }

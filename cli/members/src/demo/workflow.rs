@@ -3,7 +3,6 @@
 
 use super::cluster::{CORES_PER_WORKER, DemoCluster, WORKERS};
 use super::{application, word_count};
-use crate::piped;
 use anyhow::{Context, bail, ensure};
 use lote_api::capacity::azure_pool;
 use lote_api::file_storage::applications::ActivationRequest;
@@ -261,8 +260,7 @@ async fn check_results(client: &Client, texts: &[String]) -> anyhow::Result<()> 
     check_counts(client, MERGED_BLOB, texts).await?;
 
     let word_count: u64 = word_count::count(texts).values().sum();
-    let verdict = piped::counts_match();
-    outln!("    The texts have {word_count} words; {verdict}.");
+    outln!("    The texts have {word_count} words; all counts match those computed locally.");
     Ok(())
 }
 

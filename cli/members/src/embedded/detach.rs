@@ -7,7 +7,6 @@ use crate::embedded::locked_data_dir::LockedDataDir;
 use crate::embedded::up_process::UpProcess;
 use crate::embedded::up_settings::{ALL, UpArguments, UpSettings};
 use crate::embedded::{allow_join, other_instances};
-use crate::piped;
 use anyhow::{Context, ensure};
 use lote_client::identity::env_file::{ENV_FILE, read_env};
 use lote_client::local_cluster::data_dir;
@@ -64,7 +63,7 @@ pub fn main(arguments: &UpArguments) -> anyhow::Result<ExitCode> {
         );
         save_export_choice(data_dir, arguments.export_choice())?;
 
-        outln!("lote is already up {} {}", piped::with_data_folder(), data_dir.display());
+        outln!("lote is already up with the data folder {}", data_dir.display());
         print_export_choice(arguments.export_choice());
         hidden_queue::point_out();
         return Ok(ExitCode::SUCCESS);

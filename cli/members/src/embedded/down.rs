@@ -3,7 +3,7 @@
 use crate::embedded::locked_data_dir::LockedDataDir;
 use crate::embedded::up_process::UpProcess;
 use crate::embedded::{detach, other_instances, up};
-use crate::{piped, remote};
+use crate::remote;
 use anyhow::{Context, ensure};
 use lote_api::job_status::job_filter::{QueueFilter, TaskDetail};
 use lote_client::Client;
@@ -34,7 +34,7 @@ pub fn main(arguments: DownArguments) -> anyhow::Result<ExitCode> {
             check_nothing_runs(&data_dir)?;
             remote::stop_remaining(&data_dir);
         }
-        outln!("lote is not running {} {}", piped::with_data_folder(), data_dir.display());
+        outln!("lote is not running with the data folder {}", data_dir.display());
         return Ok(ExitCode::SUCCESS);
     };
 

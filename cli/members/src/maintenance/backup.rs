@@ -22,7 +22,6 @@ use anyhow::{Context, anyhow, bail, ensure};
 use content::{copy_content, fetch_content};
 use lote_api::file_storage::storage::LostFile;
 use lote_api::routes;
-use lote_client::common_options::stdout_is_terminal;
 use lote_client::{Client, is_unknown_route};
 use lote_coordinator::chunks::{folder_marker, lost_files};
 use lote_coordinator::hold_after_restore;
@@ -241,15 +240,11 @@ fn print_summary(
         OutputFormat::Json => outln!("{}", serde_json::to_string_pretty(info)?),
         OutputFormat::Text => {
             let index = info.index.map_or("nothing".to_owned(), |index| index.to_string());
-            if stdout_is_terminal() {
-                outln!(
-                    "{action} the cluster's state (last log entry: {index}) and its stored files \
-                     (data chunks: {})",
-                    info.chunks
-                );
-            } else {
-                outln!("{action} the state as of entry {index} and {} chunks", info.chunks);
-            }
+            outln!(
+                "{action} the cluster's state (last log entry: {index}) and its stored files (data \
+                 chunks: {})",
+                info.chunks
+            );
             outln!("state hash {}", info.state_hash);
         }
     }

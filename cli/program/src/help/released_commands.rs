@@ -1,22 +1,11 @@
-//! Checks that this build accepts every command line that a release accepted.
+//! Checks that this build accepts every command line that the last release accepted.
 //!
 //! To record a release, run these tests and those of `cli/slurm/src/released_options.rs` with
 //! `LOTE_RECORD_RELEASE=COMMIT`.
 
 use clap::{Arg, Command, CommandFactory};
 
-const RELEASES: [&str; 10] = [
-    include_str!("../../../tests/release-07d097f.txt"),
-    include_str!("../../../tests/release-430dd06.txt"),
-    include_str!("../../../tests/release-8974e15.txt"),
-    include_str!("../../../tests/release-7732dae.txt"),
-    include_str!("../../../tests/release-5a9d32bd.txt"),
-    include_str!("../../../tests/release-da4d1c04.txt"),
-    include_str!("../../../tests/release-c1bbbf64.txt"),
-    include_str!("../../../tests/release-a6ab4321.txt"),
-    include_str!("../../../tests/release-d3852c45.txt"),
-    include_str!("../../../tests/release-2086a74e.txt"),
-];
+const LAST_RELEASE: &str = include_str!("../../../tests/release-a077ad85.txt");
 
 /// One line for this command and for each subcommand, in the format that [`find_missing`] reads.
 fn record_lines(command: &Command, path: &str) -> Vec<String> {
@@ -132,11 +121,10 @@ fn find_missing(lote: &Command, line: &str) -> Vec<String> {
 }
 
 #[test]
-fn all_commands_of_the_releases_are_understood() {
+fn all_commands_of_the_last_release_are_understood() {
     let mut lote = crate::LoteArguments::command();
     lote.build();
-    let lines =
-        RELEASES.iter().flat_map(|release| release.lines()).filter(|line| !line.starts_with('#'));
+    let lines = LAST_RELEASE.lines().filter(|line| !line.starts_with('#'));
     let found: Vec<String> = lines.flat_map(|line| find_missing(&lote, line)).collect();
     assert!(found.is_empty(), "programs written against a release break:\n{}", found.join("\n"));
     for (line, lack) in [
@@ -168,7 +156,7 @@ fn the_commands_of_this_build_can_be_recorded() {
     );
     if let Ok(commit) = std::env::var("LOTE_RECORD_RELEASE") {
         let head =
-            format!("# Every command of release {commit}, written as in `release-07d097f.txt`.");
+            format!("# Every command of release {commit}; an option with `=` takes a value.");
         std::fs::write(
             format!("../tests/release-{commit}.txt"),
             format!("{head}\n{}\n", lines.join("\n")),

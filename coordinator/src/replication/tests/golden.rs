@@ -52,11 +52,8 @@ const TOGETHER: usize = 5;
 const ENTRY_BYTES: usize = 1024 * 1024;
 /// The newest version that has a recorded log.
 const RECORDED: ClusterVersion = ClusterVersion::V18;
-/// Commits of the builds that users have.
-const RELEASES: [&str; 10] = [
-    "07d097f", "430dd06", "8974e15", "7732dae", "5a9d32bd", "da4d1c04", "c1bbbf64", "a6ab4321",
-    "d3852c45", "2086a74e",
-];
+/// Commits of the builds that users have, one on each line.
+const RELEASES: &str = include_str!("../../../../tests/released/commits.txt");
 
 fn folder(version: u32) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("golden/version-{version}"))
@@ -398,7 +395,7 @@ fn the_history_of_the_newest_version_can_be_recorded() {
 
 #[test]
 fn logs_of_released_clusters_come_to_the_state_that_the_release_told() {
-    let logs = RELEASES.iter().flat_map(|release| {
+    let logs = RELEASES.lines().flat_map(|release| {
         ["killed", "stopped", "cluster"].map(|name| format!("golden/release-{release}/{name}"))
     });
     for name in logs {

@@ -8,7 +8,6 @@ use super::install_paths::{self, ShippedFile};
 use super::machine_survey::{
     CoordinatorFolder, Installation, MemberProcess, MemberSurvey, SlurmLinkState, Survey,
 };
-use crate::piped;
 use anyhow::{bail, ensure};
 use lote_api::access::credentials::join_token::JoinToken;
 use lote_types::model::MemberRole;
@@ -468,8 +467,7 @@ impl fmt::Display for InstallStep {
                 write!(f, "check the settings in {}", install_paths::settings_file(*role).display())
             }
             Self::StopProcess(role, id) => {
-                let process = piped::with_process_id();
-                write!(f, "stop the {role} {process} {id}, and leave the tasks running")
+                write!(f, "stop the {role} with process id {id}, and leave the tasks running")
             }
             Self::HandOverFolder => {
                 write!(
@@ -501,15 +499,14 @@ impl fmt::Display for InstallStep {
                 write!(f, "keep {} enabled and running", install_paths::unit(*role))
             }
             Self::CreatePool => {
-                let scope = piped::with_all_machines();
-                write!(f, "create the pool {} {scope}", install_paths::POOL)
+                write!(f, "create the pool {} with all machines", install_paths::POOL)
             }
             Self::ScheduleBackups => write!(f, "enable the daily {}", install_paths::BACKUP_TIMER),
             Self::LinkSlurm => write!(f, "link Slurm's commands into {}", install_paths::LOCAL_BIN),
             Self::FinishCluster => write!(f, "make the first backup"),
             Self::FinishRestore => write!(f, "mark the restore as complete"),
             Self::EndTasks => {
-                write!(f, "{} the tasks on this machine", piped::stop())
+                write!(f, "stop the tasks on this machine")
             }
             Self::Disable(unit) => write!(f, "stop and disable {unit}"),
             Self::Delete(path) => write!(f, "delete {}", path.display()),
