@@ -91,11 +91,11 @@ def test_a_page_keeps_up_until_nobody_looks(farm, visit, gate):
     playwright.expect(page.locator(".log pre")).to_contain_text("begun")
     playwright.expect(page.locator("#progress")).to_contain_text("3 running")
     # By the keyboard alone.
-    page.get_by_role("button", name="Pause").focus()
+    page.get_by_role("button", name="Hold").focus()
     page.keyboard.press("Enter")
-    playwright.expect(page.get_by_role("button", name="Resume")).to_be_visible()
-    page.get_by_role("button", name="Resume").press("Enter")
-    playwright.expect(page.get_by_role("button", name="Pause")).to_be_visible()
+    playwright.expect(page.get_by_role("button", name="Release")).to_be_visible()
+    page.get_by_role("button", name="Release").press("Enter")
+    playwright.expect(page.get_by_role("button", name="Hold")).to_be_visible()
     assert len(streams) == 1
     page.evaluate(
         "Object.defineProperty(document, 'hidden', { value: true }); document.dispatchEvent(new Event('visibilitychange'))"

@@ -38,23 +38,23 @@ def page(farm, visit):
     return page
 
 
-def test_a_job_whose_only_task_runs_has_no_pause(farm, page, gate):
+def test_a_job_whose_only_task_runs_has_no_hold(farm, page, gate):
     submit(farm, "alone", "1-1", gate.wait)
     wait_for("its start", lambda: farm.sdk.get_task("alone", "1").state == "running")
     settled(page, "/jobs/alone")
     playwright.expect(page.get_by_role("button", name="Cancel")).to_be_visible()
-    playwright.expect(page.get_by_role("button", name="Pause")).to_have_count(0)
+    playwright.expect(page.get_by_role("button", name="Hold")).to_have_count(0)
 
 
 def test_jobs(farm, page, gate):
     sdk = farm.sdk
     submit(farm, "long", "1-101", gate.wait)
-    # A pause takes back what has not started, and these two are needed running below.
+    # A hold takes back what has not started, and these two are needed running below.
     wait_for("its first tasks", lambda: all(sdk.get_task("long", task).state == "running" for task in "12"))
     settled(page, "/jobs/long")
-    assert "no more tasks" in press(page, "Pause")
-    wait_for("the pause", lambda: sdk.get_job("long").state in ("disabling", "disabled"))
-    assert press(page, "Resume") == "The job has been resumed, and its tasks can start again."
+    assert "no more tasks" in press(page, "Hold")
+    wait_for("the hold", lambda: sdk.get_job("long").state in ("disabling", "disabled"))
+    assert "continues" in press(page, "Release")
     page.get_by_text("Priority", exact=True).click()
     page.get_by_label("Priority, −1000 to 1000").fill("7")
     press(page, "Set")

@@ -59,6 +59,21 @@ def test_a_job_and_the_same_with_changes(farm, visit):
     assert written(farm, of_lines, "2") == "it's \"; echo $0\n", "the shell reads no line as a command"
 
 
+def test_a_job_is_created_despite_its_warning(farm, visit):
+    page = visit(link(farm))
+    settled(page, "/new/job")
+    page.get_by_label("Command").fill("echo anyway")
+    page.get_by_label("Input files").fill("nowhere/missing.txt")
+    page.get_by_text("More", exact=True).click()
+    page.get_by_label("Job id").fill("warned")
+    create(page)
+    playwright.expect(page.locator("#form .warning")).to_contain_text("no storage container nowhere")
+    assert farm.sdk.is_gone(lambda: farm.sdk.get_job("warned"))
+
+    page.get_by_role("button", name="Create anyway").click()
+    assert job_of(page) == "warned"
+
+
 def test_nothing_is_lost_when_the_session_is_over(farm, browser):
     page = sign_in(browser.new_context().new_page(), link(farm))
     settled(page, "/new/job")

@@ -17,6 +17,7 @@ use lote_api::job_control::retry::{RetryResponse, RetrySelection};
 use lote_coordinator::api::batch::operations::Operation;
 use lote_coordinator::api::batch::{self, BatchCaller, lookup};
 use lote_coordinator::api::error::{Code, Error};
+use lote_coordinator::api::native::job_control::start_conditions;
 use lote_coordinator::audit;
 use lote_coordinator::auth::rights::Right;
 use lote_coordinator::clock::monotonic;
@@ -24,6 +25,7 @@ use lote_coordinator::membership::members;
 use lote_core::state::command::NodeChange;
 use lote_core::state::{Action, Cluster};
 use lote_types::model::{DeallocationOption, JobId, NodeState, PoolId, TaskId};
+use lote_types::spec::{StartChange, StartConditions};
 use maud::html;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -159,8 +161,10 @@ async fn perform_action(
         "task-again" => restart_task(request, job, task).await,
         "task-end" => cancel_task(request, job, task).await,
 
-        "pause" => pause_job(request, job).await,
-        "resume" => resume_job(request, job).await,
+        "hold" => hold_job(request, job).await,
+        // Unlike `Proceed`, a second click cannot remove the job's other conditions.
+        "release" => release_job(request, job, StartChange::Release(Vec::new())).await,
+        "start-now" => release_job(request, job, StartChange::Proceed).await,
         "end" => cancel_job(request, job).await,
         "delete" => delete_job(request, job).await,
         "priority" => set_job_priority(request, form, job).await,
@@ -254,15 +258,34 @@ async fn cancel_task(request: &PageRequest, job: &str, task: &str) -> Result<Act
     ActionOutcome::message("The task is being cancelled.")
 }
 
-async fn pause_job(request: &PageRequest, job: &str) -> Result<ActionOutcome, Error> {
-    let body = json!({ "disableTasks": "wait" });
-    request.perform(Operation::JobDisable, &[job], &body).await?;
-    ActionOutcome::message("The job will start no more tasks. Running tasks will finish.")
+async fn change_start(
+    request: &PageRequest,
+    job: &str,
+    change: StartChange,
+) -> Result<StartConditions, Error> {
+    request.check(Right::Change, job)?;
+    start_conditions::change(&request.console.api, request.visitor.caller.account, job, change)
+        .await
 }
 
-async fn resume_job(request: &PageRequest, job: &str) -> Result<ActionOutcome, Error> {
-    request.perform(Operation::JobEnable, &[job], &Value::Null).await?;
-    ActionOutcome::message("The job has been resumed, and its tasks can start again.")
+async fn hold_job(request: &PageRequest, job: &str) -> Result<ActionOutcome, Error> {
+    change_start(request, job, StartChange::Hold(Vec::new())).await?;
+    ActionOutcome::message("The job is on hold, and will start no more tasks until you release it.")
+}
+
+async fn release_job(
+    request: &PageRequest,
+    job: &str,
+    change: StartChange,
+) -> Result<ActionOutcome, Error> {
+    let only_lifts_hold = change != StartChange::Proceed;
+    let before = change_start(request, job, change).await?;
+
+    let has_conditions = before.unmet().next().is_some() || before.not_before.is_some();
+    if has_conditions && (only_lifts_hold || before.has_hold()) {
+        return ActionOutcome::message("The job is released, and still waits for its conditions.");
+    }
+    ActionOutcome::message("The job continues.")
 }
 
 async fn cancel_job(request: &PageRequest, job: &str) -> Result<ActionOutcome, Error> {

@@ -5,8 +5,8 @@ const say = (text) => {
 };
 
 /** Sends what is typed; gives the answer and its page, or nothing if it was not taken. */
-const send = async (form, submitter) => {
-  const answer = await fetch(form.action, { method: "POST", body: new URLSearchParams(new FormData(form, submitter)) }).catch(() => undefined);
+const send = async (form, body) => {
+  const answer = await fetch(form.action, { method: "POST", body }).catch(() => undefined);
   if (!answer) return say("The coordinator is not responding. Your input is still in the form, so you can try again.");
   if (answer.status === 401) {
     return say("You were signed out, so nothing was done. Run `lote console` and open its link in another tab, then try again. Your input is still in the form.");
@@ -16,19 +16,27 @@ const send = async (form, submitter) => {
   return { answer, page: new DOMParser().parseFromString(text, "text/html") };
 };
 
+const enableButtons = (form, isEnabled) => {
+  for (const button of form.querySelectorAll("button")) button.disabled = !isEnabled;
+};
+// The Back button may restore the page as it was left.
+window.addEventListener("pageshow", () => document.querySelectorAll("form.fields").forEach((form) => enableButtons(form, true)));
+
 document.addEventListener("submit", async (event) => {
   const form = event.target;
   if (!form.matches("form.fields")) return;
   event.preventDefault();
-  const buttons = [...form.querySelectorAll("button")];
-  for (const button of buttons) button.disabled = true;
-  const sent = await send(form, event.submitter);
-  for (const button of buttons) button.disabled = false;
-  if (!sent) return;
-  if (sent.answer.redirected) {
+  // A disabled button adds no value to its form, so read the form first.
+  const body = new URLSearchParams(new FormData(form, event.submitter));
+  enableButtons(form, false);
+  const sent = await send(form, body);
+  if (sent?.answer.redirected) {
+    // The buttons stay disabled while the next page loads, because another click would create a second job.
     location.href = sent.answer.url;
     return;
   }
+  enableButtons(form, true);
+  if (!sent) return;
   const section = form.closest("section");
   section.innerHTML = sent.page.getElementById(section.id)?.innerHTML ?? section.innerHTML;
   section.querySelector("[aria-invalid], [role=alert]")?.focus();

@@ -10,6 +10,7 @@ use lote_coordinator::api::blob::reserved_containers;
 use lote_coordinator::api::error::Error;
 use lote_coordinator::api::native::file_storage::results_container;
 use lote_coordinator::api::native::job_control::submission::specs::ENTRY_VARIABLE;
+use lote_coordinator::api::native::job_control::submission::unmatched_inputs;
 use lote_coordinator::auth::rights::Right;
 use lote_shared::file_selection::FileSelection;
 use lote_types::model::{JobId, Resources, TaskResources};
@@ -517,11 +518,21 @@ pub async fn create(
         }
     };
 
+    let code = new_submission.command.join("\n");
+    values.warnings.extend(warnings::unused_versions(&new_submission.packages, &code));
+
     let page = link(&["jobs", &id]);
     if job.is_stored_job() {
         new_submission.stored = Some(job.stored_job(folder));
         let is_submitted = stored_job::submit(request, values, new_submission, job.resumes).await?;
         return Ok(is_submitted.then_some(page));
+    }
+
+    let caller = &request.visitor.caller;
+    let unmatched = unmatched_inputs::preview(&request.console.api, caller, &new_submission);
+    values.warnings.extend(warnings::unmatched_inputs(&unmatched, false));
+    if !values.are_warnings_accepted() {
+        return Ok(None);
     }
 
     stored_job::send(request, new_submission).await?;

@@ -47,8 +47,6 @@ pub(super) async fn submit(
         keep_recorded_digest(&mut submission, &job, &task);
     }
 
-    let code = submission.command.join("\n");
-    values.warnings.extend(warnings::unused_versions(&submission.packages, &code));
     let whole = PlanRequest { submission, resumes, next_run, ..PlanRequest::default() };
     let planned = PlannedJob::new(&cluster, whole).await?;
 

@@ -150,12 +150,31 @@ impl JobPageContext<'_> {
         self.job.id.as_str()
     }
 
-    /// Whether a pause would keep any task from starting. It leaves running tasks alone. A job of
+    /// Whether a hold would keep any task from starting. It leaves running tasks alone. A job of
     /// Azure's interface may get more tasks at any time.
     fn has_tasks_to_start(&self) -> bool {
         let run = self.cluster.current_run(self.job);
         let may_get_more = !run.spec.faults.is_native() || run.spec.is_partial;
         may_get_more || self.job.counts.active > 0 || self.cluster.array_left(run.key) > 0
+    }
+
+    /// Renders the buttons for `lote job hold` and `lote job release`.
+    fn start_buttons(&self) -> Markup {
+        let start = self.cluster.start_conditions(self.job);
+        let targets = [("job", self.id())];
+        let action = |kind, confirmation| FormAction { kind, targets: &targets, confirmation };
+        let question = "Start the job now, without waiting for other jobs or for its begin time?";
+
+        html! {
+            @if !start.is_held() && self.has_tasks_to_start() {
+                (button(self.request, "Hold", &action("hold", None)))
+            }
+            @if start.has_hold() {
+                (button(self.request, "Release", &action("release", None)))
+            } @else if !start.is_empty() {
+                (button(self.request, "Start now …", &action("start-now", Some(question))))
+            }
+        }
     }
 
     fn head(&self) -> Markup {
@@ -170,14 +189,10 @@ impl JobPageContext<'_> {
             self.cluster.job(job.key).map_or(id, |job| self.cluster.current_run(job).id.as_str()),
         )];
 
-        // The pause and cancel buttons act on the job's unfinished run.
+        // The cancel button acts on the job's unfinished run.
         let action = |kind, confirmation| FormAction {
             kind,
-            targets: if ["pause", "resume", "end"].contains(&kind) {
-                &run_targets
-            } else {
-                &job_targets
-            },
+            targets: if kind == "end" { &run_targets } else { &job_targets },
             confirmation,
         };
 
@@ -237,15 +252,7 @@ impl JobPageContext<'_> {
                             &action("retry", None),
                         ))
                     }
-                    @match job.state {
-                        JobState::Active if self.has_tasks_to_start() => {
-                            (button(request, "Pause", &action("pause", None)))
-                        }
-                        JobState::Disabled | JobState::Disabling => {
-                            (button(request, "Resume", &action("resume", None)))
-                        }
-                        _ => {}
-                    }
+                    @if !is_over(job) { (self.start_buttons()) }
                     @if !is_over(job) {
                         (button(
                             request,

@@ -53,7 +53,7 @@ async fn post(
 
 /// Changes the conditions of a job, or of its retry if the retry has not ended. Returns the
 /// conditions before the change.
-pub(crate) async fn change(
+pub async fn change(
     api: &BatchApi,
     account: AccountId,
     job: &str,

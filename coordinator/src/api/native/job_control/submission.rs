@@ -21,7 +21,7 @@ pub mod specs;
 mod stage_setup;
 pub mod stored;
 mod template;
-mod unmatched_inputs;
+pub mod unmatched_inputs;
 mod versions;
 
 use super::vouched_tasks::{self, VouchedRequest};

@@ -2,6 +2,8 @@
 //! prefix, as in Azure, so its task would run without the file, and might even succeed.
 
 use super::input_and_store::PLACEHOLDER;
+use super::stored;
+use crate::api::batch::{BatchApi, BatchCaller};
 use crate::stored_jobs::StorageReader;
 use lote_api::job_control::submission::{Submission, SubmissionTasks, UnmatchedInput};
 use lote_types::parse::parallel_placeholders::{SweepEntry, fill_plain};
@@ -10,6 +12,15 @@ use lote_types::spec::stored_job::InputPath;
 /// Maximum number of inputs that one request looks up, so that large arrays stay fast.
 const LOOKUPS_MAX: usize = 20_000;
 const REPORTED_MAX: usize = 10;
+
+/// Finds what the receipt of this submission would report, for a form that asks before it submits.
+pub fn preview(
+    api: &BatchApi,
+    caller: &BatchCaller,
+    submission: &Submission,
+) -> Vec<UnmatchedInput> {
+    find(&stored::reader(api, caller), submission)
+}
 
 pub(super) fn find(storage: &StorageReader<'_>, submission: &Submission) -> Vec<UnmatchedInput> {
     // The jobs that this one waits for may still store its inputs.
