@@ -1,5 +1,5 @@
-//! Remembers the hashes of a folder's files by their inodes and times, as git does, so that only
-//! changed files are read. Blocking.
+//! Remembers the hashes of a folder's files by their paths, inodes and times, as git does, so that
+//! only changed files are read. Blocking.
 
 use lote_shared::clock;
 use lote_shared::snapshots::index::{BYTES_MAX, EntryContent};
@@ -13,13 +13,14 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-const VERSION: u8 = 1;
+const VERSION: u8 = 2;
 const FOLDERS_MAX: usize = 500;
 /// A file modified within this many seconds could change again without getting a new timestamp.
 const RECENT_S: i64 = 2;
 
 /// File metadata that changes whenever the file's content changes.
 pub type FileStamp = (u64, u64, [i64; 4]);
+type PathKey = [u8; 32];
 
 pub fn file_stamp(metadata: &Metadata) -> FileStamp {
     (
@@ -27,6 +28,12 @@ pub fn file_stamp(metadata: &Metadata) -> FileStamp {
         metadata.len(),
         [metadata.mtime(), metadata.mtime_nsec(), metadata.ctime(), metadata.ctime_nsec()],
     )
+}
+
+/// A stamp alone does not identify a file: sshfs and FAT number the inodes anew at each mount, and
+/// have coarse times. The path is hashed, so that long names do not fill the cache.
+fn path_key(path: &Path) -> PathKey {
+    blake3::hash(path.as_os_str().as_bytes()).into()
 }
 
 pub fn is_recent(metadata: &Metadata) -> bool {
@@ -37,8 +44,8 @@ pub fn is_recent(metadata: &Metadata) -> bool {
 /// folder. If the cache is not writable, all files are read each time.
 pub struct HashCache<T = EntryContent> {
     file: Option<File>,
-    known: BTreeMap<FileStamp, T>,
-    used: BTreeMap<FileStamp, T>,
+    known: BTreeMap<PathKey, (FileStamp, T)>,
+    used: BTreeMap<PathKey, (FileStamp, T)>,
 }
 
 fn cache_path(folder: &Path) -> Option<PathBuf> {
@@ -87,7 +94,8 @@ fn open_locked(path: &Path) -> Option<File> {
 
 impl HashCache {
     pub fn content(&mut self, path: &Path, metadata: &Metadata) -> io::Result<EntryContent> {
-        self.get_or_read(metadata, || EntryContent::of_file(File::open(path)?.take(metadata.len())))
+        let read = || EntryContent::of_file(File::open(path)?.take(metadata.len()));
+        self.get_or_read(path, metadata, read)
     }
 }
 
@@ -106,17 +114,27 @@ impl<T: Clone + PartialEq + Serialize + DeserializeOwned> HashCache<T> {
 
     pub fn get_or_read<E>(
         &mut self,
+        path: &Path,
         metadata: &Metadata,
         read: impl FnOnce() -> Result<T, E>,
     ) -> Result<T, E> {
+        let key = path_key(path);
+        let stamp = file_stamp(metadata);
         let is_recent = is_recent(metadata);
-        let content = match self.known.get(&file_stamp(metadata)) {
-            Some(cached) => cached.clone(),
-            None => read()?,
-        };
 
-        self.used.extend((!is_recent).then(|| (file_stamp(metadata), content.clone())));
+        let content = match self.known.get(&key) {
+            Some((known_stamp, content)) if *known_stamp == stamp => content.clone(),
+            _ => read()?,
+        };
+        if !is_recent {
+            self.used.insert(key, (stamp, content.clone()));
+        }
         Ok(content)
+    }
+
+    /// Drops a hash that the file's bytes have contradicted.
+    pub fn forget(&mut self, path: &Path) {
+        self.known.remove(&path_key(path));
     }
 
     /// Saves the hashes that were looked up, and drops the unused hashes.
@@ -130,5 +148,31 @@ impl<T: Clone + PartialEq + Serialize + DeserializeOwned> HashCache<T> {
         }
 
         self.known = std::mem::take(&mut self.used);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_hash_is_reused_only_for_the_same_path_and_stamp() {
+        let mut cache = HashCache { file: None, known: BTreeMap::new(), used: BTreeMap::new() };
+        let hash = |cache: &mut HashCache<u8>, path: &str, metadata: &Metadata, content: u8| {
+            let hash = cache.get_or_read(Path::new(path), metadata, || io::Result::Ok(content));
+            cache.known.append(&mut cache.used);
+            hash.unwrap()
+        };
+        // The stamp of a new file would be too recent to be remembered.
+        let old = fs::metadata("/bin/sh").unwrap();
+        let other = fs::metadata("/usr/bin/env").unwrap();
+
+        assert_eq!(hash(&mut cache, "a", &old, 1), 1);
+        assert_eq!(hash(&mut cache, "a", &old, 2), 1);
+        assert_eq!(hash(&mut cache, "b", &old, 3), 3);
+        assert_eq!(hash(&mut cache, "a", &other, 4), 4);
+
+        cache.forget(Path::new("b"));
+        assert_eq!(hash(&mut cache, "b", &old, 5), 5);
     }
 }

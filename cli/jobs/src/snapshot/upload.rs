@@ -18,11 +18,11 @@ use lote_shared::snapshots::index::{BYTES_MAX, EntryContent, TreeEntry, TreeInde
 use lote_types::content::hash_tree::UNIT;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, Read};
+use std::io::{ErrorKind, Read};
 use std::ops::Range;
 use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::FileExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// Small files share blocks of about this size. Block boundaries depend on the hashes of paths, so
 /// editing a file moves no boundary.
@@ -43,6 +43,14 @@ pub struct UploadedTree {
     pub bytes: u64,
     pub new_bytes: u64,
     pub(super) index: TreeIndex,
+}
+
+/// A file no longer has the bytes that were hashed.
+#[derive(Debug, thiserror::Error)]
+#[error("{} keeps changing; {remedy}", display_path(path))]
+struct ChangedFile {
+    path: PathBuf,
+    remedy: &'static str,
 }
 
 /// A range of a file.
@@ -83,13 +91,13 @@ impl TreeBlock<'_> {
         }
     }
 
-    fn read(&self, scan: &FolderScan) -> io::Result<Vec<u8>> {
+    fn read(&self, scan: &FolderScan) -> Result<Vec<u8>, ChangedFile> {
         match self {
             TreeBlock::Index(bytes) => Ok(bytes.to_vec()),
             TreeBlock::Files(pieces) => Ok(pieces
                 .iter()
                 .map(|piece| read_piece(scan, piece))
-                .collect::<io::Result<Vec<_>>>()?
+                .collect::<Result<Vec<_>, _>>()?
                 .concat()),
         }
     }
@@ -97,7 +105,7 @@ impl TreeBlock<'_> {
 
 /// Reads a range of a file, and fails if the file has changed since it was hashed. Appended data,
 /// as in a log, is allowed.
-fn read_piece(scan: &FolderScan, (entry, range): &FileRange) -> io::Result<Vec<u8>> {
+fn read_piece(scan: &FolderScan, (entry, range): &FileRange) -> Result<Vec<u8>, ChangedFile> {
     let path = scan.root.join(as_path(&entry.path));
     let mut bytes = vec![0; (range.end - range.start) as usize];
     let is_same = File::open(&path).and_then(|file| {
@@ -113,10 +121,7 @@ fn read_piece(scan: &FolderScan, (entry, range): &FileRange) -> io::Result<Vec<u
 
     match is_same {
         Ok(true) => Ok(bytes),
-        _ => Err(io::Error::new(
-            ErrorKind::Interrupted,
-            format!("{} keeps changing; {}", display_path(path), scan.remedy()),
-        )),
+        _ => Err(ChangedFile { path, remedy: scan.remedy() }),
     }
 }
 
@@ -230,18 +235,19 @@ pub async fn upload_tree(
     let mut hashes = HashCache::open(&scan.root);
     let mut retries = RetryPolicy::CONFLICT.start();
 
-    let is_retryable = |error: &anyhow::Error| {
-        let has_changed = error
-            .downcast_ref::<io::Error>()
-            .is_some_and(|error| error.kind() == ErrorKind::Interrupted);
-        has_changed || CONFLICT_CODES.contains(&error_code(error))
-    };
-
     loop {
-        match try_upload(client, container, &scan, build_index(&scan, &mut hashes, mode)?).await {
-            Err(error) if is_retryable(&error) => retries.pause_after(error).await?,
-            result => return result,
+        let index = build_index(&scan, &mut hashes, mode)?;
+        let error = match try_upload(client, container, &scan, index).await {
+            Ok(uploaded) => return Ok(uploaded),
+            Err(error) => error,
+        };
+
+        match error.downcast_ref::<ChangedFile>() {
+            Some(changed) => hashes.forget(&changed.path),
+            None if CONFLICT_CODES.contains(&error_code(&error)) => {}
+            None => return Err(error),
         }
+        retries.pause_after(error).await?;
 
         for (name, metadata) in scan.files.iter_mut().filter(|(_, metadata)| metadata.is_file()) {
             fs::metadata(scan.root.join(as_path(name)))

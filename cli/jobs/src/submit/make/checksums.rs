@@ -22,7 +22,7 @@ impl Checksums {
 
     pub fn of(&mut self, path: &Path, metadata: &Metadata) -> anyhow::Result<BlobFingerprint> {
         let read = || fingerprint_file(path).map(|content| (content.length, content.md5));
-        let (length, md5) = self.0.get_or_read(metadata, read)?;
+        let (length, md5) = self.0.get_or_read(path, metadata, read)?;
         Ok(BlobFingerprint { length, md5 })
     }
 
