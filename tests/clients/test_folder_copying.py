@@ -82,10 +82,22 @@ def test_a_retry_warns_if_it_mixes_two_versions_of_a_script(project):
     assert "submitted before `fit.sh` was changed" in project("echo true >fit.sh; lote retry mixed --wait")
 
 
-def test_a_job_names_its_files_that_are_ignored(project):
+def test_a_job_that_names_ignored_files_is_refused(project):
     project("mkdir data; touch data/a data/b data/c; echo '/data/*' >.loteignore")
-    said = project("lote submit -n --hold --shell 'cat data/c {}' ::: data/a version")
-    assert "names data/a, data/c, which .loteignore leaves out" in said, said
+    for place in ("", "--folder ."):
+        said = project(f"! lote submit -n --hold {place} --shell 'cat data/c {{}} >data/b' ::: version data/a")
+        assert "names data/a, data/c, which .loteignore leaves out" in said, said
+
+
+def test_keys_and_ignored_files_stay_behind_unless_they_are_named(project):
+    project("mkdir -p data/.ssh data/__pycache__; touch data/.ssh/id data/__pycache__/a data/a .env .netrc")
+    project("printf '.env\\n/data\\n' >.loteignore")
+
+    def sent(options: str) -> set[str]:
+        return set(project(f"lote run -n {options} -- find . -type f").split())
+
+    assert sent("--folder .") & {"./.loteignore", "./.env", "./.netrc", "./data/a"} == {"./.loteignore"}
+    assert sent("--file data .env") == {"./.env", "./data/a"}
 
 
 def test_submitting_warns_of_what_a_snapshot_lacks(project):
@@ -104,7 +116,6 @@ def test_submitting_warns_of_what_a_snapshot_lacks(project):
     project("mkdir .venv .git; touch .venv/pyvenv.cfg .git/big; ln -s .git/big annexed; echo .venv >.loteignore")
     said = project(f"export VIRTUAL_ENV=$PWD/.venv; {sbatch} --wrap true")
     assert "/.venv, so tasks cannot use it" in said and "left out: annexed" in said, said
-    assert "so these are sent too: ./.venv" in project("lote run --folder . -- test -f .venv/pyvenv.cfg")
 
 
 def test_a_home_folder_gets_no_advice_that_would_be_refused(project):

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import fcntl
 import json
+import os
 import re
 import shlex
+import struct
+import subprocess
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -139,8 +143,8 @@ def test_the_remedies_keep_what_a_user_has_written(user):
     assert make_book(user) == "A\nB\n"
 
 
-def test_a_stage_inside_another_and_the_option_n_get_warnings(user):
-    assert "--dry-run shows" in user("make outer@@ -n --store o 'touch o'")
+def test_a_stage_inside_another_gets_a_warning(user):
+    user("make outer@@ --store o 'touch o'")
     assert "inside the folder of job `outer@@`" in user("make inner@@ --store-in lote:outer@@/in --store o 'touch o'")
     assert set(user.files("outer@@")) == {"o", "in/o"}
 
@@ -441,7 +445,7 @@ def test_a_deleted_folder_forces_a_fresh_run_after_a_failure(user):
     seeds = "make seeds@@ --store-in lote:project@@/seeds --store s{} --array %s '[ {} != 5 ]; touch s{}'"
     user(seeds % "1-4")
     user(seeds % "1,5", 1)
-    user("storage rm lote:project@@/seeds/")
+    user("storage rm --yes lote:project@@/seeds/")
     assert ", 4 to run" in user(seeds % "1-4")
 
 
@@ -633,3 +637,28 @@ def test_the_stages_of_version_17_run_nothing_after_the_upgrade(own_cluster, tmp
 
     user("storage rm lote:texts@@/a")
     assert make_book(user) == "B\n"
+
+
+@pytest.fixture
+def own_disk(tmp_path):
+    """The folder `disk`, on a file system in the file `image`."""
+    mount = "truncate -s 32M image && mkfs.ext4 -q image && mkdir disk && mount -o loop image disk"
+    if subprocess.run(mount, shell=True, cwd=tmp_path, check=False).returncode != 0:
+        pytest.skip("a disk of its own needs root and a loop device")
+    yield tmp_path / "disk"
+    subprocess.run(["umount", "--lazy", tmp_path / "disk"], check=True)
+
+
+@pytest.mark.parametrize("tasks", [2, 40])
+def test_delivered_results_survive_a_power_cut(user, own_disk, tasks):
+    user(f"make squares@@ --array 1-{tasks} --store {{}}/n --store-in {own_disk}/out 'mkdir {{}}; echo {{}} >{{}}/n'")
+
+    # The ioctl FS_IOC_SHUTDOWN, with the flag that writes neither data nor journal any more.
+    folder = os.open(own_disk, os.O_RDONLY)
+    fcntl.ioctl(folder, 0x8004587D, struct.pack("I", 2))
+    os.close(folder)
+    subprocess.run("umount disk && mount -o loop image disk", shell=True, cwd=own_disk.parent, check=True)
+
+    with promise(NOTHING_IS_LOST):
+        found = {path.parent.name: path.read_text() for path in own_disk.glob("out/*/n")}
+        assert found == {str(number): f"{number}\n" for number in range(1, tasks + 1)}

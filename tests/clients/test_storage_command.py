@@ -76,9 +76,12 @@ def test_a_folder_goes_up_and_down(storage, unique):
         (("rm", f"{box}/nothing"), "there is nothing at"),
     ]:
         assert said in storage(*words, code=1)
-    storage("rm", f"{box}/in")
+    for path, kind in [(f"{box}/in", "folder"), (f"{box}/", "container")]:
+        assert f"--yes to delete the whole {kind}" in storage("rm", f"{box}/in/a", path, code=1)
+    storage("rm", f"{box}/in/a")
+    storage("rm", "--yes", f"{box}/in")
     assert [one["name"] for one in storage("ls", box)] == ["again/"]
-    storage("rm", box)
+    storage("rm", "--yes", box)
     assert {"name": box} not in storage("ls")
 
 
@@ -103,7 +106,7 @@ def test_a_large_file_continues_where_it_broke_off(storage, unique):
     assert "copy it again" in storage("cp", f"{box}/large", "./down", code=1)
     storage("cp", f"{box}/large", "./down")
     subprocess.run(["cmp", large, down], check=True)
-    storage("rm", box)
+    storage("rm", "--yes", box)
 
 
 def test_a_path_on_the_cluster_makes_the_other_one_local(storage, unique):
@@ -138,9 +141,11 @@ def test_odd_names_and_pipes_can_be_read_back(cluster, storage, unique):
     assert files(storage.folder / "down") == {"a": b"a", "in/a": b"a", "y/a": b"a", "piped": b"p" * 3 * MIB}
     assert "not standard output" in warnings(f"lote:{box}/a", "-")
 
-    for source, target in [("./d/a", "in"), ("./d", "a/deep"), (f"lote:{box}/piped", "in")]:
-        assert "both a file and a folder" in warnings(source, f"lote:{box}/{target}")
-    assert f"write `{box}/in/`" in warnings(f"lote:{box}/in", "./one")
+    assert warnings("./empty", f"lote:{box}/in") == warnings(f"lote:{box}/piped", f"lote:{box}/in") == ""
+    assert [one["name"] for one in storage("ls", f"{box}/in")] == ["a", "empty", "piped"]
+
+    assert "both a file and a folder" in warnings("./d", f"lote:{box}/a/deep")
+    assert f"write `{box}/a/`" in warnings(f"lote:{box}/a", "./one")
     assert "has the same path as a folder" in storage("cp", box, "./again", code=1)
 
     os.truncate(storage.folder / "empty", 900 << 30)

@@ -47,7 +47,7 @@ pub enum StorageCommand {
         /// cluster
         from: String,
         /// Destination, in the same form as the source. If the source is a folder, its contents are
-        /// copied into the destination
+        /// copied into the destination. A single file goes into the destination if that is a folder
         to: String,
     },
     /// Delete files, folders or containers. If a path is missing, the others are still deleted.
@@ -60,8 +60,8 @@ pub enum StorageCommand {
         /// More paths to delete
         #[arg(value_name = "MORE")]
         more: Vec<String>,
-        /// Do not ask for confirmation
-        #[arg(short, long)]
+        /// Delete folders and containers without asking. Without a terminal, they need this option
+        #[arg(short, long, overrides_with = "yes")]
         yes: bool,
     },
     /// Print a link that lets anyone who has it download one file.

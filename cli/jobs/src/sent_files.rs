@@ -10,10 +10,11 @@ pub mod keep_attributes;
 pub mod origin_record;
 
 use crate::snapshot::scan::{FolderScan, ScanPurpose};
-use crate::snapshot::upload;
+use crate::snapshot::{ignored_inputs, upload};
 use anyhow::{Context, bail, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use indicatif::{ProgressBar, ProgressStyle};
+use lote_api::job_control::submission::Submission;
 use lote_client::batch_types::{BatchJob, BatchSchedule, WithJson};
 use lote_client::identity::env_file::ENV_FILE;
 use lote_client::{BlobFingerprint, Client, error_code};
@@ -41,11 +42,12 @@ const CONCURRENT_UPLOADS_MAX: usize = 8;
 
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct FileOptions {
-    /// Copy these files or folders into each task's working directory, under the same names
+    /// Copy these files or folders into each task's working directory, under the same names.
+    /// Inside a folder, `.git`, `__pycache__` and keys such as `.ssh` are left out
     #[arg(long = "file", value_name = "PATH", num_args = 1..)]
     pub(crate) files: Vec<PathBuf>,
-    /// Copy the contents of this folder into each task's working directory, except `.git` and
-    /// `.lote`
+    /// Copy the contents of this folder into each task's working directory, except `.git`, keys
+    /// such as `.ssh`, and what `.loteignore` names
     #[arg(long, value_name = "FOLDER")]
     pub(crate) folder: Option<PathBuf>,
     /// Give each task a stored file or folder, under its name in the container, e.g.
@@ -105,7 +107,7 @@ impl FileSet {
         let mut files = FileSet::default();
         if let Some(folder) = &options.folder {
             ensure!(folder.is_dir(), "--folder {} is not a folder", folder.display());
-            files.folder = Some(files.add_folder(folder, Path::new(""))?);
+            files.folder = Some(files.add_folder(folder, Path::new(""), ScanPurpose::Copy)?);
         }
         for path in &options.files {
             files.add(path)?;
@@ -119,6 +121,12 @@ impl FileSet {
 
     pub fn has(&self, name: &str) -> bool {
         self.by_name.contains_key(name)
+    }
+
+    /// Refuses a job that names a file which `.loteignore` leaves out of `--folder`. Blocking.
+    pub fn check_ignored_inputs(&self, submission: &Submission) -> anyhow::Result<()> {
+        let Some(scan) = &self.folder else { return Ok(()) };
+        ignored_inputs::check(submission, scan, |name| self.has(&name.to_string_lossy()))
     }
 
     /// Removes and returns the in-memory text with this name, so that it is not sent as a file.
@@ -150,7 +158,7 @@ impl FileSet {
         };
 
         if std::fs::metadata(path).with_context(|| format!("--file {}", path.display()))?.is_dir() {
-            return self.add_folder(path, &name).map(drop);
+            return self.add_folder(path, &name, ScanPurpose::NamedPath).map(drop);
         }
         if name.ends_with(ENV_FILE) {
             note!("{} contains the account's key, and will be sent with the job", path.display());
@@ -159,11 +167,13 @@ impl FileSet {
     }
 
     /// Adds the files of a folder below `name`, and returns their listing.
-    fn add_folder(&mut self, folder: &Path, name: &Path) -> anyhow::Result<FolderScan> {
-        let scan = FolderScan::new(folder, ScanPurpose::Copy)?;
-        for warning in scan.warnings() {
-            note!("warning: {warning}");
-        }
+    fn add_folder(
+        &mut self,
+        folder: &Path,
+        name: &Path,
+        purpose: ScanPurpose,
+    ) -> anyhow::Result<FolderScan> {
+        let scan = FolderScan::new(folder, purpose)?;
 
         let mut folders = Vec::new();
         for (relative, metadata) in &scan.files {

@@ -5,7 +5,8 @@ mod base_python;
 pub mod cancelled_files;
 pub mod doctor_folder;
 pub(crate) mod hash_cache;
-mod ignore_rules;
+pub(crate) mod ignore_rules;
+pub(crate) mod ignored_inputs;
 pub(crate) mod missing_program;
 mod needed_libc;
 mod placement;
@@ -513,6 +514,9 @@ async fn upload_snapshot(
         sync_patterns.is_empty() || probe.knows_sync,
         "--sync needs newer coordinators; upgrade them"
     );
+
+    let is_sent = |name: &Path| listing.has(&listing.folder().join(name));
+    ignored_inputs::check(submission, &listing.scans[0], is_sent)?;
 
     submission.process.folder = Some(listing.folder().display().to_string());
     let dependency_warning = submission_notes::dependency_warning(&probe.unseen);

@@ -12,7 +12,7 @@ use super::partial_file::PartialFile;
 use anyhow::{Context, bail, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use indicatif::{ProgressBar, ProgressStyle};
-use lote_client::{BlobFingerprint, Client, FileChanged, FileTransfers};
+use lote_client::{BlobFingerprint, Client, FileChanged, FileTransfers, error_status};
 use lote_jobs::sent_files::{fingerprint_file, keep_attributes};
 use lote_terminal::note;
 use std::collections::{BTreeMap, BTreeSet};
@@ -51,7 +51,7 @@ pub(super) async fn copy(
 }
 
 /// Lists one stored file, or a folder's files by relative name; empty if the path does not exist.
-pub async fn list_remote(client: &Client, location: &RemotePath) -> anyhow::Result<RemoteFiles> {
+async fn list_remote(client: &Client, location: &RemotePath) -> anyhow::Result<RemoteFiles> {
     let name = location.name.trim_end_matches('/');
     let blobs = client.blobs_from(&location.container, name).await?;
     Ok(select_at(location, blobs.unwrap_or_default()))
@@ -92,11 +92,16 @@ async fn list_remote_sources(client: &Client, from: &RemotePath) -> anyhow::Resu
 
 /// The target name of a single file. As with `cp`, a file that is copied into a folder keeps its
 /// name.
-fn target_name(target: &str, file: &str) -> String {
-    match target.strip_suffix('/') {
-        Some(folder) => format!("{folder}/{file}"),
-        None if target.is_empty() => file.to_owned(),
-        None => target.to_owned(),
+async fn target_name(client: &Client, to: &RemotePath, file: &str) -> anyhow::Result<String> {
+    if to.name.is_empty() || to.name.ends_with('/') {
+        return Ok(format!("{}{file}", to.name));
+    }
+
+    let folder = format!("{}/", to.name);
+    match client.has_blobs(&to.container, &folder).await {
+        Ok(true) => Ok(format!("{folder}{file}")),
+        Err(error) if error_status(&error) != Some(404) => Err(error),
+        _ => Ok(to.name.clone()),
     }
 }
 
@@ -115,7 +120,8 @@ fn progress_bar(bytes: u64) -> anyhow::Result<ProgressBar> {
 }
 
 /// Lists the files to upload by the names of their blobs, and returns the prefix of these names.
-fn list_sources(
+async fn list_sources(
+    client: &Client,
     from: &Path,
     folder: Option<&LocalFolder>,
     to: &RemotePath,
@@ -131,7 +137,7 @@ fn list_sources(
         .file_name()
         .and_then(|name| name.to_str())
         .context("the file's name is missing or is not valid UTF-8")?;
-    let name = target_name(&to.name, file_name);
+    let name = target_name(client, to, file_name).await?;
     Ok((name.clone(), vec![(name, from.to_owned())]))
 }
 
@@ -174,7 +180,7 @@ async fn upload(
     options: CopyOptions,
 ) -> anyhow::Result<CopyReport> {
     let folder = read_metadata(from)?.is_dir().then(|| LocalFolder::read(from)).transpose()?;
-    let (prefix, mut files) = list_sources(from, folder.as_ref(), to)?;
+    let (prefix, mut files) = list_sources(client, from, folder.as_ref(), to).await?;
     if let Some(text) = folder.as_ref().and_then(left_behind::empty_folders) {
         note!("{text}");
     }
@@ -443,7 +449,8 @@ async fn copy_remote(
     ensure!(exists, "there is no `{from}` on the cluster{}", wildcard_hint(&from.name));
 
     let (source_prefix, prefix) = if blobs.contains_key("") {
-        (from.name.clone(), target_name(&to.name, from.name.rsplit('/').next().unwrap_or_default()))
+        let file_name = from.name.rsplit('/').next().unwrap_or_default();
+        (from.name.clone(), target_name(client, to, file_name).await?)
     } else {
         (folder_prefix(&from.name), folder_prefix(&to.name))
     };
@@ -532,13 +539,6 @@ fn copy_rounds<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_file_keeps_its_name_in_a_folder() {
-        assert_eq!(target_name("", "a.txt"), "a.txt");
-        assert_eq!(target_name("in/", "a.txt"), "in/a.txt");
-        assert_eq!(target_name("in", "a.txt"), "in");
-    }
 
     #[test]
     fn a_source_is_copied_before_it_is_overwritten() {

@@ -1,10 +1,11 @@
 //! `lote storage ls`, `rm` and `link`.
 
-use super::copy::{list_remote, select_at};
+use super::copy::select_at;
 use super::location::{RemotePath, parse_remote, wildcard_hint};
 use anyhow::{bail, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use indicatif::BinaryBytes;
+use lote_api::file_storage::job_files::count_files;
 use lote_api::file_storage::storage::{LinkRequest, SignedLink};
 use lote_api::routes;
 use lote_client::common_options::print_json_value;
@@ -106,28 +107,41 @@ fn print_entries(
     Ok(())
 }
 
-/// Whether the user agrees. Without a terminal there is no one to ask, which counts as yes.
-fn confirm(question: &str) -> anyhow::Result<bool> {
-    if !std::io::stdin().is_terminal() {
-        return Ok(true);
-    }
-
-    confirmation::ask(question)
+/// What one path of `lote storage rm` deletes.
+struct Removal<'a> {
+    typed: &'a str,
+    location: RemotePath,
+    /// The names below the location. A single file has the empty name.
+    names: Vec<String>,
 }
 
-/// Deletes all paths that exist, and then fails if any did not.
+/// Deletes all paths that exist, and then fails if any did not. All questions come first, so that a
+/// refusal deletes nothing.
 pub async fn remove_all(
     client: &Client,
     locations: impl Iterator<Item = &String>,
     is_confirmed: bool,
     output: OutputFormat,
 ) -> anyhow::Result<()> {
+    let mut removals = Vec::new();
     let mut errors = Vec::new();
-    for location in locations {
-        match remove(client, location, is_confirmed).await {
-            Ok(text) => output::print_result(output, &json!({ "deleted": location }), &text)?,
+    for typed in locations {
+        match Removal::list(client, typed).await {
+            Ok(removal) => removals.push(removal),
+            Err(error) if error.is::<MissingPath>() => errors.push(error),
+            Err(error) => return Err(error),
+        }
+    }
+
+    if !is_confirmed {
+        removals.iter().try_for_each(Removal::confirm)?;
+    }
+
+    for removal in removals {
+        match removal.delete(client).await {
+            Ok(text) => output::print_result(output, &json!({ "deleted": removal.typed }), &text)?,
             Err(error) => {
-                let is_missing = error.is::<MissingPath>() || error_status(&error) == Some(404);
+                let is_missing = error_status(&error) == Some(404);
                 errors.push(error);
                 if !is_missing {
                     break;
@@ -144,40 +158,60 @@ pub async fn remove_all(
     Err(last)
 }
 
-async fn remove(client: &Client, location: &str, is_confirmed: bool) -> anyhow::Result<String> {
-    let location = parse_remote(location)?;
-    let blobs = list_remote(client, &location).await?;
-    ensure!(!blobs.is_empty() || location.name.is_empty(), MissingPath(location));
+impl<'a> Removal<'a> {
+    async fn list(client: &Client, typed: &'a str) -> anyhow::Result<Removal<'a>> {
+        let location = parse_remote(typed)?;
+        let prefix = location.name.trim_end_matches('/');
+        let Some(blobs) = client.blobs_from(&location.container, prefix).await? else {
+            bail!(MissingPath(location))
+        };
 
-    let is_file = blobs.contains_key("");
-    let count = blobs.len();
-    let path = one_line(&location.to_string());
-    if !is_file
-        && !is_confirmed
-        && !confirm(&format!("lote: delete all files in `{path}` ({count} in total)?"))?
-    {
-        bail!("nothing was deleted");
+        let names = Vec::from_iter(select_at(&location, blobs).into_keys());
+        ensure!(!names.is_empty() || location.name.is_empty(), MissingPath(location));
+        Ok(Removal { typed, location, names })
     }
 
-    if location.name.is_empty() {
-        client.delete_container(&location.container).await?;
-        return Ok(format!("deleted container {location} and its files ({count} in total)"));
+    /// Asks about a folder or a container, which a script's empty variable can make of a file's path.
+    fn confirm(&self) -> anyhow::Result<()> {
+        if self.names == [""] {
+            return Ok(());
+        }
+
+        let path = one_line(&self.location.to_string());
+        let count = self.names.len();
+        let kind = if self.location.name.is_empty() { "container" } else { "folder" };
+        ensure!(
+            std::io::stdin().is_terminal(),
+            "nothing was deleted, because there is no terminal to ask for confirmation; pass --yes \
+             to delete the whole {kind} `{path}`, with {}",
+            count_files(count as u64)
+        );
+
+        let question = format!("lote: delete all files in `{path}` ({count} in total)?");
+        ensure!(confirmation::ask(&question)?, "nothing was deleted");
+        Ok(())
     }
 
-    let folder = location.name.trim_end_matches('/');
-    let deletions = stream::iter(blobs.into_keys()).map(|name| {
-        let blob = if name.is_empty() { folder.to_owned() } else { format!("{folder}/{name}") };
-        let container = &location.container;
-        async move {
-            match client.delete_blob(container, &encode_path(&blob)).await {
+    async fn delete(&self, client: &Client) -> anyhow::Result<String> {
+        let location = &self.location;
+        let count = self.names.len();
+        if location.name.is_empty() {
+            client.delete_container(&location.container).await?;
+            return Ok(format!("deleted container {location} and its files ({count} in total)"));
+        }
+
+        let folder = location.name.trim_end_matches('/');
+        let deletions = stream::iter(&self.names).map(|name| async move {
+            let blob = if name.is_empty() { folder.to_owned() } else { format!("{folder}/{name}") };
+            match client.delete_blob(&location.container, &encode_path(&blob)).await {
                 // Another client has deleted the file since it was listed.
                 Err(error) if error_status(&error) == Some(404) => Ok(()),
                 result => result,
             }
-        }
-    });
-    deletions.buffer_unordered(CONCURRENT_DELETES_MAX).try_collect::<Vec<()>>().await?;
-    Ok(format!("files deleted: {count}"))
+        });
+        deletions.buffer_unordered(CONCURRENT_DELETES_MAX).try_collect::<Vec<()>>().await?;
+        Ok(format!("files deleted: {count}"))
+    }
 }
 
 /// Creates a signed URL with which anyone can read one file.

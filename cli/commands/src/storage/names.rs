@@ -47,8 +47,7 @@ pub(super) async fn warn_about_new<'a>(
     if let Some(name) = find_clash(&names) {
         note!(
             "warning: `{container}/{name}` is now both a file and a folder, which tasks and \
-             downloads cannot use; `lote storage rm` of that path deletes only the file. To copy \
-             into a folder, end its name with a slash"
+             downloads cannot use; `lote storage rm` of that path deletes only the file"
         );
     }
     Ok(())

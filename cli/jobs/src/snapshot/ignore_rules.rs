@@ -10,7 +10,9 @@ use lote_shared::snapshots::write_back::DRAFT_PREFIX;
 use lote_shared::snapshots::{PRIVATE_NAMES, is_conflicts_folder};
 use lote_types::protocol::folder::MARKER_PREFIX;
 use std::collections::BTreeSet;
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
+use walkdir::DirEntry;
 
 pub const IGNORE_FILE: &str = ".loteignore";
 pub const BYTECODE_FOLDER: &str = "__pycache__";
@@ -28,6 +30,26 @@ pub enum Exclusion {
     Internal,
     /// The [`ProjectRules`] leave the entry out.
     ByProduct,
+}
+
+/// Whether an entry stays here although the user has named a folder above it in `--file`, `--input`
+/// or `--each`.
+pub fn stays_below_named_path(entry: &DirEntry) -> bool {
+    is_private_name(entry.file_name())
+        || entry.file_name() == BYTECODE_FOLDER
+        || is_link_to_private(entry)
+}
+
+/// Whether following this link would send keys under another name.
+pub fn is_link_to_private(entry: &DirEntry) -> bool {
+    let is_private = |target: PathBuf| target.file_name().is_some_and(is_private_name);
+    entry.path_is_symlink()
+        && !is_private_name(entry.file_name())
+        && entry.path().canonicalize().is_ok_and(is_private)
+}
+
+fn is_private_name(name: &OsStr) -> bool {
+    PRIVATE_NAMES.iter().any(|private| name == *private)
 }
 
 /// Leaves out of a stored job's project the files that change while its code stays the same. They

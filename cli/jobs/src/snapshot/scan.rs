@@ -1,7 +1,7 @@
 //! Lists the files of a folder that are sent with a job: for a snapshot, for `--folder` and for
 //! `--file`. Blocking.
 
-use super::ignore_rules::{Exclusion, IGNORE_FILE, IgnoreRules, ProjectRules};
+use super::ignore_rules::{self, Exclusion, IGNORE_FILE, IgnoreRules, ProjectRules};
 use super::python_environments::is_installation;
 use super::{abbreviated_list, display_path, home_dir};
 use anyhow::{Context, bail, ensure};
@@ -9,7 +9,6 @@ use indicatif::DecimalBytes;
 use lote_client::identity::withhold_credentials;
 use lote_shared::snapshots::index::{ENTRIES_MAX, as_path};
 use lote_shared::snapshots::{PRIVATE_NAMES, is_python_environment};
-use lote_terminal::note;
 use lote_types::spec::folder_snapshot::is_sendable_folder;
 use std::collections::BTreeMap;
 use std::fs::Metadata;
@@ -18,8 +17,6 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use walkdir::{DirEntry, WalkDir};
 
-/// The names that even a copy leaves out: git's data and a cluster's data.
-const NEVER_COPIED: [&str; 2] = [".git", ".lote"];
 /// A folder larger than this is sent only if the user asks for it.
 const DEFAULT_BYTES_MAX: u64 = 2 << 30;
 const DEFAULT_FILES_MAX: usize = 100_000;
@@ -30,17 +27,20 @@ const HIDDEN_ENVIRONMENT_DEPTH_MAX: usize = 3;
 pub enum ScanPurpose {
     /// Keeps links as links, obeys the [`IgnoreRules`], and lists Python environments apart.
     Snapshot,
-    /// For `--folder` and `--file`. Follows links, and only warns of what the [`IgnoreRules`]
-    /// exclude.
+    /// For `--folder`. Follows links, and obeys the [`IgnoreRules`].
     Copy,
+    /// For `--file`. Follows links, and reads no ignore file.
+    NamedPath,
 }
 
 impl ScanPurpose {
     /// How the user keeps a file from being sent.
     fn remedy(self) -> &'static str {
         match self {
-            ScanPurpose::Snapshot => "add the files that tasks do not need to .loteignore",
-            ScanPurpose::Copy => "use --file to send only the files that tasks need",
+            ScanPurpose::Snapshot | ScanPurpose::Copy => {
+                "add the files that tasks do not need to .loteignore"
+            }
+            ScanPurpose::NamedPath => "use --file to send only the files that tasks need",
         }
     }
 }
@@ -57,8 +57,8 @@ pub struct FolderScan {
     pub unused: Vec<PathBuf>,
     /// Whether a `.git` at any depth is left out.
     pub lacks_repository: bool,
-    /// The entries that a snapshot leaves out. A copy has them nevertheless.
-    pub(super) excludable: Vec<(PathBuf, Exclusion)>,
+    /// The entries that the [`IgnoreRules`] leave out.
+    pub(super) excluded: Vec<(PathBuf, Exclusion)>,
 }
 
 /// Refuses a folder that must never be sent with a job.
@@ -114,7 +114,10 @@ impl FolderScan {
     ) -> anyhow::Result<FolderScan> {
         match purpose {
             ScanPurpose::Snapshot => check_sendable(root)?,
-            ScanPurpose::Copy => withhold_credentials::refuse_key_folder(root, purpose.remedy())?,
+            ScanPurpose::Copy | ScanPurpose::NamedPath => {
+                let remedy = ScanPurpose::NamedPath.remedy();
+                withhold_credentials::refuse_key_folder(root, remedy)?
+            }
         }
 
         let mut scan = FolderScan {
@@ -124,15 +127,17 @@ impl FolderScan {
             environments: Vec::new(),
             unused,
             lacks_repository: false,
-            excludable: Vec::new(),
+            excluded: Vec::new(),
         };
 
         let splits_environments = purpose == ScanPurpose::Snapshot && !is_python_environment(root);
         let mut rules = IgnoreRules::new(root, project);
         scan.read_rules(&mut rules, root)?;
 
-        let mut walk =
-            WalkDir::new(root).follow_links(purpose == ScanPurpose::Copy).min_depth(1).into_iter();
+        let mut walk = WalkDir::new(root)
+            .follow_links(purpose != ScanPurpose::Snapshot)
+            .min_depth(1)
+            .into_iter();
         while let Some(entry) = walk.next() {
             let (metadata, entry) = match entry.and_then(|entry| Ok((entry.metadata()?, entry))) {
                 Err(error) if leads_nowhere(&error) => continue,
@@ -167,43 +172,36 @@ impl FolderScan {
     }
 
     fn read_rules(&self, rules: &mut IgnoreRules, folder: &Path) -> anyhow::Result<()> {
-        match rules.enter(folder) {
-            // A copy needs the rules only for its warnings.
-            Err(error) if self.purpose == ScanPurpose::Copy => {
-                note!("warning: {error:#}");
-                Ok(())
-            }
-            result => result,
+        match self.purpose {
+            ScanPurpose::Snapshot | ScanPurpose::Copy => rules.enter(folder),
+            ScanPurpose::NamedPath => Ok(()),
         }
     }
 
-    /// Decides whether an entry is sent, and notes it if it deserves a warning.
+    /// Decides whether an entry is sent, and records it if a rule leaves it out.
     fn admit(&mut self, entry: &DirEntry, rules: &IgnoreRules) -> bool {
         let kind = entry.file_type();
-        let exclusion = rules.exclusion(entry.path(), kind.is_dir());
-        let excludable = exclusion.map(|exclusion| (entry.path().to_owned(), exclusion));
-        let is_left_out = match self.purpose {
-            ScanPurpose::Snapshot => {
-                self.excludable.extend(excludable.clone());
-                exclusion.is_some()
+        let exclusion = match self.purpose {
+            ScanPurpose::NamedPath if ignore_rules::stays_below_named_path(entry) => return false,
+            ScanPurpose::NamedPath => None,
+            ScanPurpose::Copy if ignore_rules::is_link_to_private(entry) => return false,
+            ScanPurpose::Copy | ScanPurpose::Snapshot => {
+                rules.exclusion(entry.path(), kind.is_dir())
             }
-            ScanPurpose::Copy => NEVER_COPIED.iter().any(|name| entry.file_name() == *name),
         };
-        if kind.is_dir() && exclusion == Some(Exclusion::ByProduct) {
-            self.add_environments_below(entry.path(), rules);
-        }
 
-        self.lacks_repository |= is_left_out && entry.file_name() == ".git";
-        if is_left_out
-            || self.unused.iter().any(|folder| folder == entry.path())
-            || withhold_credentials::should_withhold(entry)
-            || !(kind.is_dir() || kind.is_file() || kind.is_symlink())
-        {
+        if let Some(exclusion) = exclusion {
+            if kind.is_dir() && exclusion == Exclusion::ByProduct {
+                self.add_environments_below(entry.path(), rules);
+            }
+            self.lacks_repository |= entry.file_name() == ".git";
+            self.excluded.push((entry.path().to_owned(), exclusion));
             return false;
         }
 
-        self.excludable.extend(excludable);
-        true
+        !self.unused.iter().any(|folder| folder == entry.path())
+            && !withhold_credentials::should_withhold(entry)
+            && (kind.is_dir() || kind.is_file() || kind.is_symlink())
     }
 
     fn add_environments_below(&mut self, hidden: &Path, rules: &IgnoreRules) {
@@ -226,40 +224,6 @@ impl FolderScan {
     /// environment, so with those times workers would unpack it again for most jobs.
     pub fn has_folder_times(&self) -> bool {
         self.purpose == ScanPurpose::Snapshot && !is_python_environment(&self.root)
-    }
-
-    /// Names the keys and the ignored files in a copy.
-    pub fn warnings(&self) -> Vec<String> {
-        let mut warnings = Vec::new();
-        if self.purpose == ScanPurpose::Snapshot {
-            return warnings;
-        }
-
-        for (kind, text) in [
-            (Exclusion::Private, "these files may contain secret keys, but will be sent anyway"),
-            (
-                Exclusion::Ignored,
-                ".loteignore does not apply to files given with --folder or --file, so these are \
-                 sent too",
-            ),
-        ] {
-            let mut paths: Vec<_> = self
-                .excludable
-                .iter()
-                .filter(|(_, exclusion)| *exclusion == kind)
-                .map(|(path, _)| path)
-                .collect();
-
-            paths.sort();
-            paths.dedup_by(|inner, outer| inner.starts_with(outer));
-            if !paths.is_empty() {
-                warnings.push(format!(
-                    "{text}: {}",
-                    abbreviated_list(paths.into_iter().map(display_path))
-                ));
-            }
-        }
-        warnings
     }
 
     /// Whether a path is sent with this folder, or leads through one of the folder's links.

@@ -2,7 +2,7 @@
 //!
 //! Paths are found by their look, in any language, so the findings are warnings and never refusals.
 
-use super::ignore_rules::{Exclusion, IGNORE_FILE};
+use super::ignore_rules::IGNORE_FILE;
 use super::python_environments::{self, normalize};
 use super::take_snapshot::SnapshotListing;
 use super::{
@@ -19,7 +19,6 @@ const SEPARATORS: &str = "\"'`=<>|&;:,()[]";
 pub fn for_job(submission: &Submission, listing: &SnapshotListing) -> Vec<String> {
     let job_warnings = [
         outside_paths_warning(submission, listing),
-        ignored_files_warning(submission, listing),
         outside_output_warning(submission, listing),
         serial_tasks_warning(submission),
         git_warning(submission, listing),
@@ -98,35 +97,6 @@ fn outside_paths_warning(submission: &Submission, listing: &SnapshotListing) -> 
         abbreviated_list(paths.iter().map(display_path)),
         advice_for_outside_paths(folder, &paths)
     ))
-}
-
-/// Names the files in the command or in the tasks' values that a `.loteignore` leaves out.
-fn ignored_files_warning(submission: &Submission, listing: &SnapshotListing) -> Option<String> {
-    let excluded = listing.scans[0].excludable.iter();
-    let ignored = excluded.filter(|(_, exclusion)| *exclusion == Exclusion::Ignored);
-    let ignored: BTreeSet<&Path> = ignored.map(|(path, _)| path.as_path()).collect();
-    if ignored.is_empty() {
-        return None;
-    }
-
-    let mut texts = Vec::from_iter(first_command(submission));
-    if let SubmissionTasks::List { entries, .. } = &submission.tasks {
-        texts.extend(entries.iter().map(|entry| &entry.name));
-    }
-    let words = texts.into_iter().flat_map(|text| uncommented_words(text).chain([text.as_str()]));
-
-    let is_left_out = |word: &&str| {
-        let path = normalize(&listing.folder().join(word));
-        path.ancestors().any(|part| ignored.contains(part)) && path.is_file() && !listing.has(&path)
-    };
-    let names: BTreeSet<&str> = words.filter(is_left_out).collect();
-    (!names.is_empty()).then(|| {
-        format!(
-            "the job names {}, which {IGNORE_FILE} leaves out of the copy of your folder; if tasks \
-             read such a file, remove its line there",
-            abbreviated_list(names.into_iter().map(display_path))
-        )
-    })
 }
 
 /// The words of a command or script, without its comments.

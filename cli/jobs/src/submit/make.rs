@@ -14,6 +14,7 @@
 
 mod checksums;
 mod deliver;
+mod durable;
 mod finish;
 mod local_inputs;
 mod mirror;
@@ -222,7 +223,7 @@ impl<'a> Stage<'a> {
 
         anyhow!(
             "{reason}. The stage keeps its results. If its inputs are gone for good, remove it \
-             from the commands of later stages, and delete it:{} && lote job delete {}",
+             from the commands of later stages, and delete it:{} --yes && lote job delete {}",
             removal_line(&[self.results()]),
             self.job
         )

@@ -267,6 +267,7 @@ impl PreparedJob {
         }
         submission.unbuffer_python();
         check(&submission, &code)?;
+        program.files.check_ignored_inputs(&submission)?;
 
         if let Some(listing) = project {
             let (project, files) = listing.send(client, &submission).await?;

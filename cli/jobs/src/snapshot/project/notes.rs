@@ -41,7 +41,7 @@ pub(super) fn outside_environments(listing: &SnapshotListing) -> impl Iterator<I
 pub(super) fn left_out(listing: &SnapshotListing) -> Option<String> {
     // What the user has ignored comes last, because it is no surprise.
     let mut names = BTreeSet::new();
-    for (path, exclusion) in outside_environments(listing).flat_map(|scan| &scan.excludable) {
+    for (path, exclusion) in outside_environments(listing).flat_map(|scan| &scan.excluded) {
         if *exclusion != Exclusion::Internal && !listing.has(path) {
             let is_bytecode = path.ends_with(BYTECODE_FOLDER);
             let name = if is_bytecode { BYTECODE_FOLDER.to_owned() } else { short_path(path) };

@@ -52,24 +52,22 @@ fn an_ignore_file_in_a_subfolder_applies_below_it() {
 }
 
 #[test]
-fn a_copy_has_keys_and_ignored_files_and_warns_of_them() {
-    let root = project(".git/HEAD a data/.ssh/id data/x.log", &[("", "data/\n*.log")]);
-    assert_eq!(sent(&root, ScanPurpose::Copy), "a data/.ssh/id data/x.log");
+fn ignored_files_are_sent_only_below_a_named_path_and_keys_never() {
+    let root = project(".git/HEAD __pycache__/a a data/.ssh/id data/x.log", &[("", "*.log")]);
+    symlink("data/.ssh", root.path().join("keys")).unwrap();
 
-    let warnings = FolderScan::new(root.path(), ScanPurpose::Copy).unwrap().warnings();
-    let [keys, ignored] = &warnings[..] else { panic!("{warnings:?}") };
-    assert!(keys.contains("keys") && keys.ends_with("/data/.ssh"), "{keys}");
-    assert!(ignored.contains(IGNORE_FILE) && ignored.ends_with("/data"), "{ignored}");
+    assert_eq!(sent(&root, ScanPurpose::Copy), "__pycache__/a a");
+    assert_eq!(sent(&root, ScanPurpose::NamedPath), "a data/x.log");
 }
 
 #[test]
-fn a_broken_ignore_file_stops_only_a_snapshot() {
+fn a_broken_ignore_file_stops_the_scans_that_obey_it() {
     let root = project("a", &[("", "[z-a]")]);
-    assert!(
-        FolderScan::new(root.path(), ScanPurpose::Snapshot)
-            .is_err_and(|error| error.to_string().contains(IGNORE_FILE))
-    );
-    assert_eq!(sent(&root, ScanPurpose::Copy), "a");
+    for purpose in [ScanPurpose::Snapshot, ScanPurpose::Copy] {
+        let error = FolderScan::new(root.path(), purpose).unwrap_err();
+        assert!(error.to_string().contains(IGNORE_FILE), "{error}");
+    }
+    assert_eq!(sent(&root, ScanPurpose::NamedPath), "a");
 }
 
 #[test]

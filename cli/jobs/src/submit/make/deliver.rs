@@ -3,9 +3,11 @@
 //! **Lote replaces or moves only a file that has bytes which it has delivered there, and deletes no
 //! file.** The [`DeliveryRecord`] says which bytes those are. It lists a new version before that is
 //! renamed into place, and forgets the old one only afterwards, so the next command can complete a
-//! delivery that was killed at any moment.
+//! delivery that was killed at any moment. A power cut is no different, because each of these steps
+//! is synced before the next.
 
 use super::checksums::{CONCURRENT_TRANSFERS_MAX, Checksums, progress_bar};
+use super::durable;
 use crate::result_folder::{self, PARTIAL_FOLDER, RECORD_FILE, REMOVED_FOLDER};
 use crate::sent_files::keep_attributes;
 use crate::snapshot::hash_cache::file_stamp;
@@ -14,7 +16,6 @@ use futures::{StreamExt, TryStreamExt, stream};
 use lote_api::file_storage::job_files::{COMMAND_LINE_START, count_files};
 use lote_api::stored_jobs::problems::{Problem, ProblemKind};
 use lote_client::connection::outage_retry::with_retries;
-use lote_client::local_cluster::personal_queue::is_on_local_disk;
 use lote_client::{BlobFingerprint, Client, FileTransfers};
 use lote_terminal::note;
 use lote_terminal::output::one_line;
@@ -33,6 +34,10 @@ const RECORD_BYTES_MAX: u64 = 1 << 30;
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The most files that one remedy renames.
 const RENAMED_FILES_MAX: usize = 20;
+/// Downloaded files are synced and renamed in groups, which end at one of these limits. An
+/// interrupted delivery downloads its last group again.
+const GROUP_FILES_MAX: usize = 4_096;
+const GROUP_BYTES_MAX: u64 = 64 << 20;
 
 /// The content of [`RECORD_FILE`]. It is a stored format.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -178,7 +183,8 @@ impl LocalFolder {
             let mut draft = File::create(&draft_path)?;
             draft.write_all(&serde_json::to_vec(record)?)?;
             draft.sync_all()?;
-            fs::rename(draft_path, &path)
+            fs::rename(draft_path, &path)?;
+            durable::sync_path(&self.path)
         };
         save().with_context(|| format!("could not write {}", path.display()))
     }
@@ -186,6 +192,46 @@ impl LocalFolder {
     fn partial_folder(&self) -> io::Result<PathBuf> {
         let folder = self.path.join(PARTIAL_FOLDER);
         fs::create_dir_all(&folder).map(|()| folder)
+    }
+
+    /// The name covers the content, so a download resumes only with the start of the same file.
+    fn partial_path(&self, download: &Download<'_>) -> PathBuf {
+        let key = blake3::hash(&[&download.content.md5[..], download.name.as_bytes()].concat());
+        self.path.join(PARTIAL_FOLDER).join(key.to_hex().as_str())
+    }
+
+    /// Moves downloaded files into place. Returns the names under which the user has written a file
+    /// in the meantime.
+    fn place_all<'d>(&self, downloads: &[&Download<'d>]) -> anyhow::Result<Vec<&'d str>> {
+        let context = || format!("could not save the results in {}", self.path.display());
+        let partials = downloads.iter().map(|download| self.partial_path(download)).collect();
+        durable::sync_paths(&self.path, &partials).with_context(context)?;
+
+        let mut occupied = Vec::new();
+        for download in downloads {
+            let target = self.path.join(download.name);
+            let placed = self.place(download, &target);
+            if !placed.with_context(|| format!("could not write {}", target.display()))? {
+                occupied.push(download.name);
+            }
+        }
+        Ok(occupied)
+    }
+
+    /// Returns false if the target has changed since it was inspected.
+    fn place(&self, download: &Download<'_>, target: &Path) -> io::Result<bool> {
+        fs::create_dir_all(target.parent().unwrap_or(&self.path))?;
+        let now = target.symlink_metadata().ok();
+        if now.as_ref().map(file_stamp) != download.replaces.as_ref().map(file_stamp) {
+            return Ok(false);
+        }
+
+        let partial = self.partial_path(download);
+        if let Some(old) = &download.replaces {
+            keep_attributes::inherit(&File::open(&partial)?, old)?;
+        }
+        fs::rename(partial, target)?;
+        Ok(true)
     }
 
     fn inspect(&self, name: &str, checksums: &mut Checksums) -> anyhow::Result<LocalEntry> {
@@ -217,6 +263,7 @@ impl LocalFolder {
             fs::create_dir_all(target.parent().unwrap_or(&removed))?;
             fs::rename(self.path.join(name), target)?;
         }
+        durable::sync_names(&self.path, names.iter().map(|name| name.as_str()))?;
         Ok(removed)
     }
 
@@ -280,6 +327,9 @@ impl Delivery<'_> {
             record.files.insert(name.clone(), [checksum_text(*content)].into());
         }
         if !downloads.is_empty() || saved.as_ref() != Some(&record) {
+            // A delivery that was killed may have renamed files without syncing their folders.
+            durable::sync_names(&folder.path, self.files.keys().map(String::as_str))
+                .with_context(|| format!("could not sync {}", folder.path.display()))?;
             folder.save_record(&record)?;
         }
 
@@ -329,33 +379,41 @@ impl Delivery<'_> {
         let bar = progress_bar(bytes, "downloaded")?;
         let transfers = &FileTransfers::new(self.client, self.container, &bar);
 
-        let outcomes = stream::iter(downloads).map(|download| async move {
-            let target = self.folder.path.join(download.name);
-            let placed = self.download(transfers, download, &target).await;
-            let is_placed =
-                placed.with_context(|| format!("could not download {}", target.display()))?;
-            anyhow::Ok((!is_placed).then_some(download.name))
+        let transfers = stream::iter(downloads).map(|download| async move {
+            self.download(transfers, download).await.with_context(|| {
+                format!("could not download {}", self.folder.path.join(download.name).display())
+            })?;
+            anyhow::Ok(download)
         });
-        let outcomes: Vec<_> =
-            outcomes.buffer_unordered(CONCURRENT_TRANSFERS_MAX).try_collect().await?;
+        let mut finished = transfers.buffer_unordered(CONCURRENT_TRANSFERS_MAX);
+
+        let mut occupied = Vec::new();
+        let mut group = Vec::new();
+        let mut group_bytes = 0;
+        while let Some(download) = finished.try_next().await? {
+            group.push(download);
+            group_bytes += download.content.length;
+            if group.len() >= GROUP_FILES_MAX || group_bytes >= GROUP_BYTES_MAX {
+                occupied.extend(self.folder.place_all(&std::mem::take(&mut group))?);
+                group_bytes = 0;
+            }
+        }
+        occupied.extend(self.folder.place_all(&group)?);
         bar.finish_and_clear();
 
-        let occupied = Vec::from_iter(outcomes.into_iter().flatten());
         let files = count_files((downloads.len() - occupied.len()) as u64);
         note!("downloaded {files} into {}", self.folder.path.display());
         Ok(occupied)
     }
 
-    /// Returns false if the target has changed since it was inspected.
+    /// Fills the partial file, in the folder that saving the record has created.
     async fn download(
         &self,
         transfers: &FileTransfers<'_>,
-        Download { name, content, replaces }: &Download<'_>,
-        target: &Path,
-    ) -> anyhow::Result<bool> {
-        // The name covers the content, so a download resumes only with the start of the same file.
-        let key = blake3::hash(&[&content.md5[..], name.as_bytes()].concat());
-        let partial = self.folder.partial_folder()?.join(key.to_hex().as_str());
+        download: &Download<'_>,
+    ) -> anyhow::Result<()> {
+        let Download { name, content, replaces } = download;
+        let partial = self.folder.partial_path(download);
         let file =
             File::options().create(true).read(true).write(true).truncate(false).open(&partial)?;
         if file.metadata()?.len() >= content.length {
@@ -365,25 +423,11 @@ impl Delivery<'_> {
             keep_private(&file, old)?;
         }
 
-        if transfers.download(name, file.try_clone()?, content.length).await? != *content {
+        if transfers.download(name, file, content.length).await? != *content {
             fs::remove_file(&partial)?;
             bail!("the result has changed, or was damaged on its way; repeat this command");
         }
-        // A network file system reports a full disk only when the data reaches its server.
-        if !is_on_local_disk(&partial) {
-            file.sync_data()?;
-        }
-
-        fs::create_dir_all(target.parent().unwrap_or(&self.folder.path))?;
-        let now = target.symlink_metadata().ok();
-        if now.as_ref().map(file_stamp) != replaces.as_ref().map(file_stamp) {
-            return Ok(false);
-        }
-        if let Some(old) = replaces {
-            keep_attributes::inherit(&file, old)?;
-        }
-        fs::rename(&partial, target)?;
-        Ok(true)
+        Ok(())
     }
 
     fn note_other_files(&self) {

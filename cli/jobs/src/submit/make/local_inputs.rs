@@ -4,6 +4,7 @@
 
 use crate::result_folder;
 use crate::sent_files::FileOptions;
+use crate::snapshot::ignore_rules::stays_below_named_path;
 use anyhow::{Context, bail, ensure};
 use lote_client::identity::withhold_credentials;
 use lote_shared::file_selection::FileSelection;
@@ -101,7 +102,7 @@ pub(super) fn list_candidates(
 ) -> anyhow::Result<Vec<String>> {
     // A name such as `[2025] trip` is first taken as it is.
     if is_folder(pattern) && as_path(pattern).is_dir() {
-        return list_files(pattern, |folder| {
+        return list_files(pattern, pattern, |folder| {
             selection.may_select_below(folder) && is_visible(pattern, folder)
         });
     }
@@ -113,7 +114,7 @@ pub(super) fn list_candidates(
         );
     }
     let names_hidden_folder = pattern[root.len()..].split('/').any(|part| part.starts_with('.'));
-    list_files(root, |folder| {
+    list_files(root, pattern, |folder| {
         selection.may_select_below(folder) && (names_hidden_folder || is_visible(root, folder))
     })
 }
@@ -136,7 +137,7 @@ pub(super) fn expand(input: &str) -> anyhow::Result<Vec<String>> {
         return Ok(vec![input.to_owned()]);
     }
 
-    let files = list_files(input, |_| true)?;
+    let files = list_files(input, input, |_| true)?;
     ensure!(!files.is_empty(), "{} has no files", context());
     Ok(files)
 }
@@ -159,7 +160,12 @@ fn skips_results(folder: &Path) -> bool {
 }
 
 /// Lists a folder and the subfolders that `enters` accepts. Both have names that end in `/`.
-fn list_files(root: &str, enters: impl Fn(&str) -> bool) -> anyhow::Result<Vec<String>> {
+/// Keys and the like are listed only if `pattern` spells out their names.
+fn list_files(
+    root: &str,
+    pattern: &str,
+    enters: impl Fn(&str) -> bool,
+) -> anyhow::Result<Vec<String>> {
     let root_path = as_path(root);
     withhold_credentials::refuse_key_folder(root_path, "name the files that you need one by one")?;
     let name_of = |path: &Path| {
@@ -172,7 +178,9 @@ fn list_files(root: &str, enters: impl Fn(&str) -> bool) -> anyhow::Result<Vec<S
         let is_skipped_folder = entry.file_type().is_dir()
             && (name_of(entry.path()).is_ok_and(|name| !enters(&format!("{name}/")))
                 || skips_results(entry.path()));
+        let is_spelled_out = pattern[root.len()..].split('/').any(|part| entry.file_name() == part);
         !is_skipped_folder
+            && (is_spelled_out || !stays_below_named_path(entry))
             && !result_folder::is_reserved(&entry.file_name().to_string_lossy())
             && !withhold_credentials::should_withhold(entry)
     };

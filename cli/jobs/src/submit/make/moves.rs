@@ -155,7 +155,7 @@ pub(super) async fn free_space(
     Ok((remaining > 0).then(|| {
         format!(
             "{folder} has {} that this stage has set aside, in case you go back; to free the \
-             space, run:{}",
+             space, run:{} --yes",
             count_files(remaining),
             removal_line(&[folder.to_string()])
         )

@@ -14,7 +14,6 @@ use lote_api::stored_jobs::recipe::StageId;
 use lote_client::Client;
 use lote_client::common_options::client;
 use lote_shared::machine_id;
-use lote_terminal::note;
 use lote_types::spec::stored_job::{STORAGE_PREFIX, StoredFolder, is_container_name};
 use std::path::PathBuf;
 
@@ -29,7 +28,7 @@ pub struct MakeArguments {
     stage: String,
     #[command(flatten)]
     submit: SubmitArguments,
-    // This has always meant --no-stdin, but it is the dry run of make and Snakemake.
+    // Lote's other commands read this as --no-stdin, but make and Snakemake as a dry run.
     #[arg(short = 'n', hide = true)]
     has_short_no_stdin: bool,
 }
@@ -120,9 +119,11 @@ impl StageOptions {
 impl MakeArguments {
     pub(super) fn into_stage_options(self) -> anyhow::Result<StageOptions> {
         let MakeArguments { stage: name, has_short_no_stdin, mut submit } = self;
-        if has_short_no_stdin {
-            note!("warning: -n has no effect, so the stage runs; --dry-run shows what would run");
-        }
+        ensure!(
+            !has_short_no_stdin,
+            "`lote make` has no -n; write --dry-run to see what would run, or remove -n to run the \
+             stage"
+        );
         SubmittingCommand::Make.check(&submit.typed)?;
 
         let line = take_line(&mut submit.command)?;
@@ -214,8 +215,7 @@ mod tests {
     #[test]
     fn a_stage_is_a_stored_job_that_is_resumed_and_waited_for() {
         let submit =
-            convert("loud --prune -n --no-stdin --store '{}.out' 'echo {} >{}.out' ::: a b")
-                .unwrap();
+            convert("loud --prune --no-stdin --store '{}.out' 'echo {} >{}.out' ::: a b").unwrap();
         assert!(submit.resume && submit.wait && submit.no_stdin && submit.prune);
         assert_eq!(submit.id.as_deref(), Some("loud"));
         assert_eq!(submit.store.store_in.as_deref(), Some("lote:loud"));
@@ -236,6 +236,7 @@ mod tests {
             ("loud --store o '# touch o'", "nothing to run"),
             ("loud --store o --after x 'touch o'", "has no --after"),
             ("loud --store o --hold 'touch o'", "no --hold"),
+            ("-n loud --store o 'touch o'", "--dry-run"),
             ("loud --store o --store-in out 'touch o'", "--store-in lote:out"),
             ("loud --store o --store-in . 'touch o'", "a folder of its own"),
             ("loud --store o --store-in ./src 'touch o'", "new or empty folder"),

@@ -1,0 +1,36 @@
+//! Makes delivered files and their names survive a power cut. Blocks.
+
+use lote_client::local_cluster::personal_queue::is_on_local_disk;
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+/// Beyond this number of paths, syncing their whole file system is faster than syncing each.
+const SYNCED_SINGLY_MAX: usize = 32;
+
+/// Syncs these files or folders, which are on the file system of `root`.
+pub(super) fn sync_paths(root: &Path, paths: &BTreeSet<PathBuf>) -> io::Result<()> {
+    // On a network file system, `syncfs` may neither reach the server nor report its errors.
+    if paths.len() > SYNCED_SINGLY_MAX && is_on_local_disk(root) {
+        return Ok(rustix::fs::syncfs(File::open(root)?)?);
+    }
+    paths.iter().try_for_each(|path| sync_path(path))
+}
+
+/// Syncs the folders in which files with these names have appeared or disappeared.
+pub(super) fn sync_names<'a>(root: &Path, names: impl Iterator<Item = &'a str>) -> io::Result<()> {
+    let folders = names.flat_map(|name| Path::new(name).ancestors().skip(1));
+    let folders = BTreeSet::from_iter(folders).into_iter().map(|folder| root.join(folder));
+    sync_paths(root, &folders.filter(|folder| folder.is_dir()).collect())
+}
+
+pub(super) fn sync_path(path: &Path) -> io::Result<()> {
+    match File::open(path)?.sync_all() {
+        // Some file systems cannot sync a folder.
+        Err(error) if matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::Unsupported) => {
+            Ok(())
+        }
+        result => result,
+    }
+}
