@@ -13,7 +13,7 @@ use lote_simulations::{
     run_with,
 };
 use lote_terminal::output::{OutputFormat, table};
-use lote_terminal::sim_arguments::{ScenarioArguments, SimCommand, SimSubcommand};
+use lote_terminal::sim_arguments::{ScenarioArguments, SimCommand};
 use lote_terminal::{outln, sim_scenarios};
 use lote_types::parse::duration::Seconds;
 use serde_json::{Value, json};
@@ -72,12 +72,7 @@ fn find_bug<T: Copy + Debug>(name: &str, bugs: &[T]) -> anyhow::Result<T> {
     })
 }
 
-pub fn main(command: SimSubcommand) -> anyhow::Result<ExitCode> {
-    let command = match command {
-        SimSubcommand::Released(command) => *command,
-        SimSubcommand::Copies(arguments) => return seeds::main::<seeds::Copies>(&arguments),
-    };
-
+pub fn main(command: SimCommand) -> anyhow::Result<ExitCode> {
     match command {
         SimCommand::Run { what: arguments, seed, html, output } => {
             run_once(&Invocation::from_arguments(arguments)?, seed, html.as_deref(), output)
@@ -95,6 +90,7 @@ pub fn main(command: SimSubcommand) -> anyhow::Result<ExitCode> {
         }
         SimCommand::Bugs { seeds } => Ok(print_bug_table(seeds)),
         SimCommand::Raft(arguments) => seeds::main::<seeds::Raft>(&arguments),
+        SimCommand::Copies(arguments) => seeds::main::<seeds::Copies>(&arguments),
         SimCommand::List => {
             outln!("{}", sim_scenarios::list());
             Ok(ExitCode::SUCCESS)

@@ -25,7 +25,7 @@ enum SimulatorCommand {
     /// The simulator: the same cores that run a cluster, in a world of virtual time, faults and
     /// seeds.
     #[command(subcommand)]
-    Sim(sim_arguments::SimSubcommand),
+    Sim(sim_arguments::SimCommand),
 }
 
 fn main() -> ExitCode {

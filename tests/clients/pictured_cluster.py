@@ -92,7 +92,7 @@ class Studio:
         assert done.returncode == 0, done.stderr
 
     def ended(self, job: str) -> None:
-        told = lambda: self.lote("inspect", "job", job, "--output", "json")
+        told = lambda: self.lote("show", job, "--output", "json")
         wait_for(f"the end of {job}", lambda: '"completed"' in told(), 300, 1)
 
     def open(self) -> None:

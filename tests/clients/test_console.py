@@ -34,7 +34,7 @@ def farm():
         ready_nodes(sdk, "farm", 4)
         script = 'n={}; [ $((n % 5)) != 0 ] || { echo "texture not found: skin_$n.exr" >&2; exit 1; }; echo frame $n'
         submit(cluster, "frames", "1-605", script)
-        wait_for("its end", lambda: '"completed"' in cluster.lote("inspect", "job", "frames", "--output", "json"), 60)
+        wait_for("its end", lambda: '"completed"' in cluster.lote("show", "frames", "--output", "json"), 60)
         sdk.create_job(sdk.job("strange", "farm", metadata={"<b>name</b>": STRANGE}))
         line = 'echo "$SAID" >&2; head -c 100000 /dev/zero | tr "\\0" x >&2; exit 1'
         task = sdk.task("t", shell(line), environment={"TOKEN": "hush-hush", "SAID": STRANGE})

@@ -35,7 +35,7 @@ def farm():
         submit(
             cluster, long, "1-30", 'echo "texture not found: /a/long/path/without/any/space.exr" >&2; exit $(({} % 3))'
         )
-        wait_for("its end", lambda: '"completed"' in cluster.lote("inspect", "job", long, "--output", "json"), 60)
+        wait_for("its end", lambda: '"completed"' in cluster.lote("show", long, "--output", "json"), 60)
         with Gate() as gate:
             submit(cluster, "slow", "1-20", gate.wait)
             # The job's page moves while its tasks start.

@@ -31,7 +31,7 @@ def png(width: int = 8, height: int = 5) -> bytes:
 
 
 def ended(cluster, job: str):
-    wait_for(f"the end of {job}", lambda: '"completed"' in cluster.lote("inspect", "job", job, "--output", "json"), 60)
+    wait_for(f"the end of {job}", lambda: '"completed"' in cluster.lote("show", job, "--output", "json"), 60)
 
 
 @pytest.fixture(scope="module")

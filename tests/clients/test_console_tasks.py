@@ -31,7 +31,7 @@ def farm():
         cluster.sdk.create_pool(cluster.sdk.pool("farm", nodes=2, slots=8))
         ready_nodes(cluster.sdk, "farm", 2)
         submit(cluster, "frames", f"1-{FRAMES}", SCRIPT)
-        wait_for("its end", lambda: '"completed"' in cluster.lote("inspect", "job", "frames", "--output", "json"), 60)
+        wait_for("its end", lambda: '"completed"' in cluster.lote("show", "frames", "--output", "json"), 60)
         yield cluster
     finally:
         cluster.remove()

@@ -34,7 +34,7 @@ def test_what_waits_for_ever(sdk, cluster, make_pool, make_job):
     assert "needs 3 slots, and nodes of pool" in seen["waitsForEver"]
     (waiting,) = inspect("job", job.id)["waiting"]
     assert (waiting["tasks"], waiting["example"], waiting["forEver"]) == (1, large, seen["waitsForEver"])
-    assert f"{large} can never start: it needs 3 slots" in cluster.lote("inspect", "job", job.id)
+    assert f"{large} can never start: it needs 3 slots" in cluster.lote("show", job.id)
 
 
 def test_events(sdk, cluster, job):

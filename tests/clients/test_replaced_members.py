@@ -79,7 +79,7 @@ def test_the_status_and_the_job_name_the_lost_worker_that_blocks_its_machine(mem
     advice = r"worker new will not be given tasks .*?\(`lote (host remove worker/c1)`\)"
     found = wait_for("the advice", lambda: re.search(advice, problems(members, "c1")), 60)
     at(members, "c1", "job submit --id second -- true")
-    assert re.search(advice, " ".join(at(members, "c1", "inspect job second").split()))
+    assert re.search(advice, " ".join(at(members, "c1", "show second").split()))
 
     at(members, "c1", found[1])
     at(members, "c1", "job wait second")

@@ -135,7 +135,7 @@ def test_a_limit_holds_for_all_jobs(lote, tmp_path):
 
 def test_what_no_machine_has_is_said(lote):
     assert lote("job", "submit", "--id", "huge", "--memory", "900T", "--", "true")[0] == 0
-    told = lote("inspect", "job", "huge")[1]
+    told = lote("show", "huge")[1]
     assert "needs 921600 GiB of memory; the largest machine of its pool has" in told
     assert lote("job", "delete", "huge")[0] == 0
     assert "write it like 4G" in lote("job", "submit", "--memory", "much", "--", "true")[2]

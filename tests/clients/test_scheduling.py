@@ -57,7 +57,7 @@ def started(lote, job: str) -> str | None:
 
 
 def why(lote, job: str) -> str:
-    return json.loads(lote("inspect", "job", job, "--output", "json")[1])["waiting"][0]["because"]
+    return json.loads(lote("show", job, "--output", "json")[1])["waiting"][0]["because"]
 
 
 @pytest.mark.skipif((os.cpu_count() or 1) < 2, reason="each task takes a core")

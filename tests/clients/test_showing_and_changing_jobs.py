@@ -62,7 +62,7 @@ def test_every_command_takes_a_number(lab, people, gate):
 
     for line in (
         *(f"job {verb} {{}}" for verb in ("retry", "wait", "tasks", "tasks --csv", "failures", "files", "cat")),
-        *("job collect {} made", "inspect job {}", "inspect task {} 1", "run --after {} -- true"),
+        *("job collect {} made", "show {}", "inspect task {} 1", "run --after {} -- true"),
         "job submit --resume --id {} --wait -- true",
     ):
         anna.ok(line.format(job))
@@ -116,7 +116,7 @@ def test_more_time_keeps_the_rules_by_every_way_in(lab, people, gate):
     assert "has not started" in anna.refused(f"job set {job} --gpus 2")
     for option in ("--time-limit", "--task-time-limit"):
         assert "has already passed" in anna.refused(f"job set {job} {option} 1s")
-    _, printed, note = anna("job", "set", job, "--time-limit", "9h")
+    _, printed, note = anna("job", "set", job, "--deadline", "9h")
     assert printed == "job timed has been updated\n" and "after its creation" in note
 
     reserved = ben.submit("--gpus 2")

@@ -22,7 +22,7 @@ def wide(tmp_path_factory):
     cluster, pool = Cluster("wide"), "wide"
     try:
         cluster.start()
-        cluster.lote("pool", "create", pool, "--wide", "--nodes", "2", "--size", SIZE, "--wait")
+        cluster.lote("pool", "create", pool, "--multi-node", "--nodes", "2", "--size", SIZE, "--wait")
         home = tmp_path_factory.mktemp(pool)
         home.chmod(0o755)
         yield Slurm(cluster, home, pool)

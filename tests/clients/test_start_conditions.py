@@ -158,7 +158,7 @@ def test_lote_job_submit_has_all_three_conditions(own, lote, tmp_path, who):
     assert lote("job", "release", f"{who}-a")[0] == 0
     code, said, _ = lote("job", "wait", f"{who}-each")
     assert code == 1 and "1 succeeded, 1 failed" in said and "task 2 failed" in said, said
-    wait_for("the dependency", lambda: "begins at" in lote("inspect", "job", f"{who}-late")[1])
+    wait_for("the dependency", lambda: "begins at" in lote("show", f"{who}-late")[1])
     assert "starts without waiting for its begin time" in lote("job", "release", f"{who}-late")[1]
     assert lote("job", "wait", f"{who}-late")[0] == 0
     code, _, complaint = submit("never", "--after", f"{who}-a/2", "--", "true")

@@ -276,7 +276,7 @@ def test_a_worker_of_430dd06_gets_only_what_it_can_run(members, monkeypatch, tmp
     assert slurm.read("logs/plain") == "result\n"
     assert slurm.states(job) == {str(job): "PENDING"}
     name = re.search(r"script-\w+", lote("job", "list")[1])[0]
-    assert "too old" in lote("inspect", "job", name)[1]
+    assert "too old" in lote("show", name)[1]
 
 
 def test_below_version_11_jobs_are_stored_as_the_release_stores_them(members, monkeypatch, tmp_path):

@@ -269,7 +269,7 @@ def test_near_misses_are_understood_or_named(lote):
 def test_jobs_that_follow_others(lote, gate):
     def let_the_first_fail():
         # If the first job failed before this submission, the error message would differ.
-        wait_for("the job that follows", lambda: lote("inspect", "job", "follows")[0] == 0)
+        wait_for("the job that follows", lambda: lote("show", "follows")[0] == 0)
         gate.open()
 
     submit = ["job", "submit", "--id"]

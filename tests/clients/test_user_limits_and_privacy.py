@@ -248,7 +248,7 @@ def test_no_route_page_or_command_shows_a_marker_to_another_person(shared):
     anna("job", "wait", "ended", "input", "image", "user")
     anna.send("POST", "/jobs/ended/terminate", {"terminateReason": MARKER}).expect(202)
     for name in ("prepared", "stuck"):
-        wait_for("the failure", lambda name=name: MARKER in cluster.lote("inspect", "job", name))
+        wait_for("the failure", lambda name=name: MARKER in cluster.lote("show", name))
 
     paths, table = set(), routes()
     for one in operator.send("GET", "/jobs").json()["value"]:
@@ -273,7 +273,7 @@ def test_no_route_page_or_command_shows_a_marker_to_another_person(shared):
     assert marked(anna, known & paths) == known
     commands = ["status", "job list", "schedule list", "pool list", "node list q", "inspect pool q", "usage --by job"]
     commands += ["events", "events --audit", "slurm scontrol show job", "slurm sacct -aP -o JobName,Comment,WorkDir"]
-    commands += [f"{command} {name}" for command in ("job tasks", "inspect job") for name in ("list", "prepared")]
+    commands += [f"{command} {name}" for command in ("job tasks", "show") for name in ("list", "prepared")]
     with promise(RIGHTS_ARE_KEPT):
         assert marked(ben, paths) == set()
         assert [command for command in commands if MARKER in str(ben(*command.split()))] == []

@@ -100,7 +100,7 @@ def time(text: str) -> datetime:
 
 
 def of_job(lab: Lab, job: str) -> dict:
-    return json.loads(lab.operate(f"lote inspect job {job} --output json"))
+    return json.loads(lab.operate(f"lote show {job} --output json"))
 
 
 def test_a_persons_schedule_runs_as_that_person_with_a_gpu(lab):

@@ -92,7 +92,7 @@ def test_people_see_what_their_gpus_do(lab, gate):
     lab.ok("ben", "lote job submit --id next --host node1 --gpus 1 -- sh -c 'echo $LOTE_GPUS'")
     gate.open()
     assert lab.ok("ben", "lote job wait next >&2; lote job cat next") == "1\n"
-    wait_for("the figures", lambda: "% load" in lab.ok("anna", "lote inspect job train"))
+    wait_for("the figures", lambda: "% load" in lab.ok("anna", "lote show train"))
     ended = lab.ok("anna", "script -qec 'lote job wait train' /dev/null")
     assert "job @1 train asked for" in ended and "1 GPU; used" in ended, ended
 

@@ -1,8 +1,6 @@
 //! Lists and cancels jobs by a filter, which the coordinator applies.
 
-use crate::{Client, known_code};
-use anyhow::anyhow;
-use lote_api::errors::Code;
+use crate::Client;
 use lote_api::job_status::job_filter::{CancelRequest, CancelResponse, JobQuery, QueueFilter};
 use lote_api::job_status::job_views::JobList;
 use lote_api::routes;
@@ -45,8 +43,7 @@ impl Client {
                 serde_json::to_string(&query)?.replace('%', "\\u0025").replace('&', "\\u0026");
             let page = self
                 .call(routes::LIST_JOBS.request().query("query", &text))
-                .await
-                .map_err(explain_older_coordinator)?;
+                .await?;
 
             query.after = list.add(page.read_large()?);
             if query.after.is_none() {
@@ -65,7 +62,7 @@ impl Client {
 
         loop {
             let cancel = routes::CANCEL_JOBS.body(&request)?.repeatable_if(is_repeatable);
-            let mut response = self.ask(cancel).await.map_err(explain_older_coordinator)?;
+            let mut response = self.ask(cancel).await?;
 
             totals.cancelled += response.cancelled;
             totals.refused += response.refused;
@@ -77,14 +74,5 @@ impl Client {
                 return Ok(totals);
             }
         }
-    }
-}
-
-pub(crate) fn explain_older_coordinator(error: anyhow::Error) -> anyhow::Error {
-    match known_code(&error) {
-        Some(Code::InvalidUri) => {
-            anyhow!("the coordinator is older than this command; upgrade the coordinator")
-        }
-        _ => error,
     }
 }

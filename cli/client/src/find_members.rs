@@ -1,7 +1,7 @@
 //! Finds a cluster's members by their names, and drains and reboots workers.
 
 use crate::common_options::{ClientOptions, client};
-use crate::{Client, is_unknown_route};
+use crate::{Client};
 use anyhow::bail;
 use lote_api::cluster::hosts::{HostDetails, RebootRequest};
 use lote_api::cluster::members::{MachineSummary, MaintenanceRequest, MemberDetails};
@@ -54,15 +54,8 @@ pub async fn reboot(
     reason: Option<String>,
 ) -> anyhow::Result<(String, HostDetails)> {
     let peer = find_worker(client, common, "reboot", host).await?;
-    match client.ask(routes::REBOOT_MEMBER.at([&peer]).body(&RebootRequest { reason })?).await {
-        Err(error) if is_unknown_route(&error) => {
-            bail!(
-                "the coordinator is older than this `lote` and cannot reboot machines; upgrade the \
-                 coordinator"
-            )
-        }
-        response => Ok((peer, response?)),
-    }
+    let details = client.ask(routes::REBOOT_MEMBER.at([&peer]).body(&RebootRequest { reason })?).await?;
+    Ok((peer, details))
 }
 
 /// The peer id of a worker. Waits a moment for one that has just joined and not yet connected.

@@ -39,6 +39,5 @@ pub async fn change_resources(
     job: &str,
     change: &NeedsChange,
 ) -> anyhow::Result<ChangedNeeds> {
-    let response = client.ask(routes::CHANGE_NEEDS.at([job]).body(change)?).await;
-    response.map_err(crate::filtered_jobs::explain_older_coordinator)
+    client.ask(routes::CHANGE_NEEDS.at([job]).body(change)?).await
 }

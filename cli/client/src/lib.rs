@@ -28,7 +28,6 @@ mod xml;
 use self::connection::tls;
 use self::identity::{env_file, selected_account, sign_in};
 use self::local_cluster::{data_dir, personal_queue};
-use self::reporting::api_error;
 
 pub use blobs::files::{FileChanged, FileTransfers};
 pub use blobs::{BlobFingerprint, ListedBlob};
@@ -785,11 +784,6 @@ pub fn has_code(error: &anyhow::Error, code: Code) -> bool {
 
 pub fn has_any_code(error: &anyhow::Error, codes: &[Code]) -> bool {
     known_code(error).is_some_and(|code| codes.contains(&code))
-}
-
-/// Whether the coordinator lacks the route, because it is older than this build.
-pub fn is_unknown_route(error: &anyhow::Error) -> bool {
-    api_error::UNKNOWN_ROUTE_CODES.contains(&error_code(error))
 }
 
 /// The ways in which a request can go unanswered.

@@ -136,7 +136,7 @@ pub struct PoolCreateArguments {
     /// Create a pool of equally sized nodes for multi-node jobs. Each node has one slot, and
     /// several nodes share a machine if they fit. A pool created with --machines can also run
     /// multi-node jobs
-    #[arg(long, alias = "wide", conflicts_with_all = ["machines", "slots"])]
+    #[arg(long, conflicts_with_all = ["machines", "slots"])]
     multi_node: bool,
     /// Let the users of a shared cluster run container images in this pool (`lote run --image`)
     #[arg(long)]
@@ -347,7 +347,6 @@ async fn create(arguments: &PoolCreateArguments) -> anyhow::Result<()> {
 
     let client = client(&arguments.common)?;
     if arguments.os.is_some() {
-        systems::check_cluster_version(&client).await?;
         client.post(&azure_pool::creation_path(NAMED_SYSTEM), &pool).await?;
         let details = fetch_details(&client, &arguments.pool).await?;
         if let Some(PoolShortfall::NoImage(reason)) = details.shortfall() {
@@ -572,7 +571,6 @@ async fn list(common: &ClientOptions) -> anyhow::Result<()> {
     }
     let all_details = || inspected.iter().filter_map(|(_, details)| details.as_ref().ok());
 
-    // The table keeps its released columns unless a pool has a system.
     let shows_systems = all_details().any(systems::has_own);
     let mut headings = vec!["POOL", "STATE", "NODES", "LOW PRIORITY", "SIZE", "SLOTS"];
     headings.extend(shows_systems.then_some("SYSTEM"));

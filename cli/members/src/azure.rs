@@ -42,7 +42,6 @@ pub fn main(arguments: &AzureArguments) -> anyhow::Result<ExitCode> {
 
 async fn run(arguments: &AzureArguments) -> anyhow::Result<ExitCode> {
     let client = Client::from_data_dir(&arguments.data_dir)?;
-    check_cluster_version(&client).await?;
     let mut reporter = ProblemReporter::new(&client);
 
     let mut signals = StopSignals::listen()?;
@@ -83,18 +82,6 @@ fn add_subscriptions(proxy: &mut AzureProxy) {
             note!("warning: {name} is not the id of a subscription, so `az` will not find it");
         }
     }
-}
-
-/// Refuses an older cluster, whose tasks would send their files to Azure.
-async fn check_cluster_version(client: &Client) -> anyhow::Result<()> {
-    let status = client.ask(routes::STATUS).await?;
-    let needed = ClusterVersion::V14;
-    ensure!(
-        status.version.is_some_and(|version| version.current.cluster >= needed.0),
-        "`lote azure` needs cluster version {needed}; upgrade the coordinators, and check the \
-         version with `lote status`"
-    );
-    Ok(())
 }
 
 fn show_note(text: &str) {

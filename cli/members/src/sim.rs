@@ -8,17 +8,10 @@ mod replay_figures;
 mod sacct;
 mod simulator;
 
-use lote_terminal::sim_arguments::{SimCommand, SimSubcommand};
+use lote_terminal::sim_arguments::SimCommand;
 use lote_terminal::{outln, sim_scenarios};
 use std::path::Path;
 use std::process::ExitCode;
-
-pub fn run(command: SimSubcommand) -> anyhow::Result<ExitCode> {
-    match command {
-        SimSubcommand::Released(command) => main(*command),
-        SimSubcommand::Copies(_) => simulator::exec(),
-    }
-}
 
 pub fn main(command: SimCommand) -> anyhow::Result<ExitCode> {
     match command {
@@ -36,6 +29,6 @@ pub fn main(command: SimCommand) -> anyhow::Result<ExitCode> {
             sim_scenarios::find(&what.scenario)?;
             simulator::exec()
         }
-        SimCommand::Bugs { .. } | SimCommand::Raft(_) => simulator::exec(),
+        SimCommand::Bugs { .. } | SimCommand::Raft(_) | SimCommand::Copies(_) => simulator::exec(),
     }
 }

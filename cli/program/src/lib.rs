@@ -141,7 +141,7 @@ enum LoteCommand {
     #[command(subcommand)]
     Person(person::PersonCommand),
     /// Show each user's fair share, and set how past usage is weighted.
-    #[command(subcommand, aliases = ["turn", "fair-share"])]
+    #[command(subcommand, alias = "fair-share")]
     Fairshare(fairshare::FairshareCommand),
     /// Manage accounts, their keys and access tokens.
     #[command(subcommand)]
@@ -192,7 +192,7 @@ enum LoteCommand {
     Recover(recover::RecoverArguments),
     /// Simulate clusters of any size, with faults, in virtual time.
     #[command(subcommand)]
-    Sim(lote_terminal::sim_arguments::SimSubcommand),
+    Sim(lote_terminal::sim_arguments::SimCommand),
     /// Read the manual, or search it.
     Docs(docs_command::DocsArguments),
     /// Print a completion script for a shell.
@@ -452,7 +452,7 @@ fn run_command(command: LoteCommand, slurm: ExternalSubcommands) -> anyhow::Resu
         LoteCommand::Usage(usage) => usage::main(&usage),
         LoteCommand::Events(events) => events::main(events),
         LoteCommand::Inspect(inspect) => inspect::main(inspect),
-        LoteCommand::Sim(command) => sim::run(command),
+        LoteCommand::Sim(command) => sim::main(command),
         LoteCommand::Docs(docs) => docs_command::main(&docs),
         LoteCommand::Completion { shell } => {
             let mut script = Vec::new();

@@ -6,16 +6,6 @@ use lote_types::parse::MemorySize;
 use lote_types::parse::duration::Seconds;
 use std::path::PathBuf;
 
-/// All subcommands. [`SimCommand`] is a released type, so it gains no variants.
-#[derive(Debug, clap::Subcommand)]
-pub enum SimSubcommand {
-    #[command(flatten)]
-    Released(Box<SimCommand>),
-    /// Run the real repair of files and `lote status --wait` while disks fail and are replaced,
-    /// with many seeds.
-    Copies(RaftArguments),
-}
-
 #[derive(Debug, clap::Subcommand)]
 pub enum SimCommand {
     /// Run a scenario once and show its result, duration and waiting times.
@@ -87,6 +77,9 @@ pub enum SimCommand {
     Raft(RaftArguments),
     /// List the built-in scenarios.
     List,
+    /// Run the real repair of files and `lote status --wait` while disks fail and are replaced,
+    /// with many seeds.
+    Copies(RaftArguments),
 }
 
 #[derive(Debug, clap::Args)]

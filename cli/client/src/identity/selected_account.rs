@@ -20,13 +20,8 @@ static IS_VARIABLE_HANDLED: AtomicBool = AtomicBool::new(false);
 pub async fn select(data_dir: &Path, account: String) -> anyhow::Result<()> {
     ensure!(SELECTED.set(account).is_ok(), "an account has already been selected");
 
-    // An older coordinator ignores the selection. A newer one confirms it only when the cluster's
-    // version rules out older ones.
-    let caller = Client::from_data_dir(data_dir)?.ask(routes::WHOAMI).await?;
-    ensure!(
-        caller.has_selected_account,
-        "--account needs cluster version 15; upgrade the coordinators first"
-    );
+    // The coordinator refuses an account that the caller may not select.
+    Client::from_data_dir(data_dir)?.ask(routes::WHOAMI).await?;
     Ok(())
 }
 

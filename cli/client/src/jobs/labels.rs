@@ -3,7 +3,7 @@
 //! This module looks the labels up, and [`Output`] applies them to the messages that it prints.
 
 use crate::common_options::stdout_is_terminal;
-use crate::{Client, error_status, is_unknown_route};
+use crate::{Client, error_status};
 use lote_api::job_status::job_mentions;
 use lote_api::job_status::job_names::JobMatches;
 use lote_api::job_status::jobs::JobSummary;
@@ -35,8 +35,8 @@ pub fn remember_retry(retry: &str, job: &str) {
     }
 }
 
-/// Asks which jobs a word may stand for. There are none if the coordinator is too old to know, or
-/// if the caller may not list jobs, as with a task's token.
+/// Asks which jobs a word may stand for. There are none if the caller may not list jobs, as with
+/// a task's token.
 pub(super) async fn fetch_matches(client: &Client, word: &str) -> anyhow::Result<JobMatches> {
     read_matches(client.ask(matches_request(word)).await)
 }
@@ -47,7 +47,6 @@ pub(super) fn matches_request(word: &str) -> RouteRequest<(), JobMatches> {
 
 pub(super) fn read_matches(response: anyhow::Result<JobMatches>) -> anyhow::Result<JobMatches> {
     let matches = match response {
-        Err(error) if is_unknown_route(&error) => JobMatches::default(),
         Err(error) if error_status(&error) == Some(403) => JobMatches::default(),
         response => response?,
     };

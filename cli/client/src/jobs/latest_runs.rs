@@ -2,7 +2,7 @@
 //! look up where a task ran last.
 
 use crate::batch_types::{BatchTask, ResourceId, WithJson};
-use crate::{Client, encode_segment, has_any_code};
+use crate::{Client, encode_segment, has_any_code, has_code};
 use lote_api::errors::Code;
 use lote_api::job_control::retry::JobRuns;
 use lote_api::routes;
@@ -10,11 +10,10 @@ use lote_api::task_details::task_table::TaskRow;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-/// Fetches a job's runs. An older coordinator or an unknown job yields no retries; the caller's
-/// next request reports a missing job.
+/// Fetches a job's runs. An unknown job yields no retries; the caller's next request reports it.
 pub async fn fetch(client: &Client, job: &str) -> anyhow::Result<JobRuns> {
     match client.ask(routes::JOB_RUNS.at([job])).await {
-        Err(error) if has_any_code(&error, &[Code::InvalidUri, Code::JobNotFound]) => {
+        Err(error) if has_code(&error, Code::JobNotFound) => {
             Ok(JobRuns::default())
         }
         response => response,

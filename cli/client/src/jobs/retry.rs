@@ -57,10 +57,6 @@ async fn post(
     let retry = crate::identity::run_as_submitter::vouched_request(retry, person, request).await?;
 
     client.ask(retry).await.map_err(|error| match known_code(&error) {
-        Some(Code::InvalidUri | Code::UnsupportedHttpVerb) => anyhow!(
-            "the coordinator is older than this `lote` and cannot retry the job; upgrade the \
-             coordinator, or use a `lote` of the same version as the coordinator"
-        ),
         Some(code)
             if CODES_WITH_FULL_DETAIL.contains(&code)
                 && !api_error::error_detail(&error).is_empty() =>

@@ -1,9 +1,7 @@
 //! Changes the start conditions of a job: its hold, its begin time and its dependencies.
 
 use super::labels;
-use crate::{Client, has_any_code};
-use anyhow::bail;
-use lote_api::errors::Code;
+use crate::Client;
 use lote_api::routes;
 use lote_types::spec::{DependencyTarget, StartChange, StartConditions};
 
@@ -13,15 +11,7 @@ pub async fn change(
     job: &str,
     change: &StartChange,
 ) -> anyhow::Result<StartConditions> {
-    match client.ask(routes::CHANGE_START.at([job]).body(change)?).await {
-        Err(error) if has_any_code(&error, &[Code::InvalidUri, Code::UnsupportedHttpVerb]) => {
-            bail!(
-                "the coordinator is older than this `lote`; to manage the job {job}, upgrade the \
-                 coordinator, or use a `lote` of the same version as the coordinator"
-            )
-        }
-        response => response,
-    }
+    client.ask(routes::CHANGE_START.at([job]).body(change)?).await
 }
 
 /// Describes the effect of `lote job release` on a job that had these start conditions.

@@ -11,9 +11,6 @@ use serde::Deserialize;
 use serde_json::Value;
 use std::fmt::{self, Display, Formatter};
 
-/// An older coordinator answers an unknown route with one of these codes.
-pub const UNKNOWN_ROUTE_CODES: [&str; 3] = ["InvalidUri", "UnsupportedHttpVerb", "NotImplemented"];
-
 /// An error response from the cluster.
 #[derive(Debug)]
 pub struct ApiError {
@@ -132,6 +129,12 @@ impl ApiError {
             return Some("the cluster does not accept the account's key".to_owned());
         }
 
+        if self.is_unknown_route() {
+            let cause = "the coordinator is older than this `lote`; upgrade the coordinator, or \
+                         use a `lote` of its release";
+            return Some(cause.to_owned());
+        }
+
         let detail = detail(&self.code, &self.message);
         if !detail.is_empty() {
             return (self.status < 500).then(|| detail.to_owned());
@@ -174,6 +177,12 @@ impl ApiError {
             }
             _ => return None,
         })
+    }
+
+    /// Whether the coordinator lacks one of Lote's own routes.
+    fn is_unknown_route(&self) -> bool {
+        self.path.starts_with("/lote/")
+            && ["InvalidUri", "UnsupportedHttpVerb"].contains(&self.code.as_str())
     }
 
     /// Whether a failed authentication is due to the key: the message reports a wrong signature in
@@ -220,7 +229,7 @@ impl ApiError {
 
         Some(match code {
             // A coordinator refuses a request with a member that its build does not know.
-            "InvalidUri" | "InvalidRequestBody" if self.path.starts_with("/lote/") => {
+            "InvalidRequestBody" if self.path.starts_with("/lote/") => {
                 "the cluster may run an older version of Lote than this command; check with `lote \
                  upgrade status`"
                     .to_owned()

@@ -6,7 +6,7 @@ use anyhow::{Context, bail, ensure};
 use lote_api::cluster::hosts::{HostDetails, JobOnHost, RebootPhase};
 use lote_api::routes;
 use lote_client::common_options::{ClientOptions, client};
-use lote_client::{Client, find_members, is_transient, is_unknown_route};
+use lote_client::{Client, find_members, is_transient};
 use lote_shared::clock;
 use lote_terminal::errln;
 use lote_terminal::output::{self, TableColumn, one_line, or_dash};
@@ -38,15 +38,7 @@ pub async fn show(common: &ClientOptions, host: &str) -> anyhow::Result<()> {
 }
 
 async fn fetch_details(client: &Client, host: &str) -> anyhow::Result<Value> {
-    match client.call(routes::SHOW_MACHINE.at([host])).await {
-        Err(error) if is_unknown_route(&error) => {
-            bail!(
-                "the coordinator is older than this `lote`; upgrade the coordinator, or use `lote \
-                 host list`"
-            )
-        }
-        response => response?.json(),
-    }
+    client.call(routes::SHOW_MACHINE.at([host])).await?.json()
 }
 
 fn render_properties(details: &HostDetails) -> String {

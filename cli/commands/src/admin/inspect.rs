@@ -20,7 +20,7 @@ use lote_client::common_options::{
     ClientOptions, choose_wording, plain_sentence, stdout_is_terminal,
 };
 use lote_client::jobs::{details, labels, latest_runs, reference};
-use lote_client::{Client, encode_segment, is_unknown_route};
+use lote_client::{Client, encode_segment};
 use lote_jobs::follow::{failures, stored_files};
 use lote_terminal::output::{OutputFormat, one_line, or_dash, plain, print_result, table};
 use lote_terminal::{errln, note, outln, say};
@@ -56,13 +56,6 @@ pub struct InspectArguments {
 
 #[derive(Debug, clap::Subcommand)]
 enum InspectSubject {
-    /// Show the state of a job, and why its tasks are waiting.
-    // Hidden, because `lote show` does the same.
-    #[command(hide = true)]
-    Job {
-        /// The job: @NUMBER, @last, its id or its name
-        job: String,
-    },
     /// Show why a task is waiting, or how each of its attempts ended.
     Task {
         /// The job: @NUMBER, @last, its id or its name
@@ -92,20 +85,18 @@ pub async fn show_job(
     job: String,
     ClientOptions { data_dir, output }: ClientOptions,
 ) -> anyhow::Result<()> {
-    show(InspectArguments { data_dir, output, subject: InspectSubject::Job { job } }).await
+    let client = Client::from_data_dir(&data_dir)?;
+    // The id of a schedule's job has a colon too, but never a slash.
+    if let Some(path) = job.strip_prefix(STORAGE_PREFIX).filter(|path| path.contains('/')) {
+        return super::provenance::show(&client, path, output).await;
+    }
+    print_job(&client, &reference::resolve_lenient(&client, &job).await?, output).await
 }
 
 async fn show(arguments: InspectArguments) -> anyhow::Result<()> {
     let client = Client::from_data_dir(&arguments.data_dir)?;
     let output = arguments.output;
     match &arguments.subject {
-        InspectSubject::Job { job } => {
-            // The id of a schedule's job has a colon too, but never a slash.
-            if let Some(path) = job.strip_prefix(STORAGE_PREFIX).filter(|path| path.contains('/')) {
-                return super::provenance::show(&client, path, output).await;
-            }
-            print_job(&client, &reference::resolve_lenient(&client, job).await?, output).await
-        }
         InspectSubject::Task { job, task } => {
             print_task(&client, &reference::resolve_lenient(&client, job).await?, task, output)
                 .await
@@ -131,7 +122,7 @@ async fn inspect<A>(client: &Client, request: RouteRequest<(), A>) -> anyhow::Re
     client.call(request).await.context("could not query the coordinator")?.json()
 }
 
-/// Usage is optional: the caller may not be allowed to read it, and older coordinators lack it.
+/// Usage is optional: the caller may not be allowed to read it.
 async fn fetch_usage<A>(client: &Client, request: RouteRequest<(), A>) -> Value {
     inspect(client, request).await.unwrap_or_default()
 }
@@ -139,11 +130,7 @@ async fn fetch_usage<A>(client: &Client, request: RouteRequest<(), A>) -> Value 
 async fn print_job(client: &Client, id: &str, output: OutputFormat) -> anyhow::Result<()> {
     let mut response = inspect(client, routes::INSPECT_JOB.at([id])).await?;
     let usage = fetch_usage(client, routes::JOB_USAGE.at([id])).await;
-    let overview: Option<JobOverview> = match client.ask(routes::JOB_OVERVIEW.at([id])).await {
-        Err(error) if is_unknown_route(&error) => None,
-        found => Some(found?),
-    };
-
+    let overview = client.ask(routes::JOB_OVERVIEW.at([id])).await?;
     let job_history = history::fetch_job_history(client, id).await?;
     let files = stored_files::fetch_with_stages(client, id).await?;
 
@@ -160,18 +147,16 @@ async fn print_job(client: &Client, id: &str, output: OutputFormat) -> anyhow::R
     let mut job = JobDetails::deserialize(&response)?;
     let active_in_run = add_retries(client, id, &mut job).await?;
     let failure_rows = fetch_failure_rows(client, &job).await?;
-    let failure_table = render_failure_table(&job, &failure_rows, overview.is_some());
+    let failure_table = render_failure_table(&job, &failure_rows);
     for message in job.waiting.iter().map(|group| &group.because).chain(&job.turn) {
         labels::look_up_mentioned(client, message).await;
     }
 
-    let mut lines = match &overview {
-        Some(overview) if stdout_is_terminal() => {
-            render_job_for_terminal(&job, overview, active_in_run)
-        }
-        _ => [render_job_counts(&job), render_waiting_tasks(&job, active_in_run)].concat(),
+    let mut lines = if stdout_is_terminal() {
+        render_job_for_terminal(&job, &overview, active_in_run)
+    } else {
+        [render_job_counts(&job), render_waiting_tasks(&job, active_in_run)].concat()
     };
-    let overview = overview.unwrap_or_default();
     if let Some(silence) = &overview.silent_machine
         && !stdout_is_terminal()
     {
@@ -228,10 +213,9 @@ async fn fetch_failure_rows(
 fn render_failure_table(
     job: &JobDetails,
     rows: &[FailureSummary],
-    has_overview: bool,
 ) -> Option<String> {
     let tasks: u64 = task_counts(job).iter().map(|(_, count)| count).sum();
-    let is_in_overview = tasks == 1 && has_overview && stdout_is_terminal();
+    let is_in_overview = tasks == 1 && stdout_is_terminal();
     (!rows.is_empty() && !is_in_overview).then(|| failures::render_table(rows))
 }
 

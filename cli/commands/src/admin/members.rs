@@ -140,7 +140,6 @@ pub enum HostCommand {
     },
     /// Trust a worker's machine, so that its Unix users can use the cluster under their own names,
     /// without a key.
-    #[command(alias = "allow-logins")]
     Trust {
         /// Name or peer id of the host.
         host: String,
@@ -148,7 +147,6 @@ pub enum HostCommand {
         common: ClientOptions,
     },
     /// Stop trusting a worker's machine, and revoke the logins that were created there.
-    #[command(alias = "refuse-logins")]
     Distrust {
         /// Name or peer id of the host.
         host: String,

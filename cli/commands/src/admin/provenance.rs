@@ -2,7 +2,7 @@
 
 use anyhow::anyhow;
 use lote_api::routes;
-use lote_client::{Client, is_unknown_route};
+use lote_client::{Client};
 use lote_jobs::follow::stored_files::print_remarks;
 use lote_jobs::local_time::format_local;
 use lote_terminal::output::{OutputFormat, one_line, print_result};
@@ -11,14 +11,7 @@ use lote_types::model::Timestamp;
 
 /// `path` is `CONTAINER/NAME`.
 pub(super) async fn show(client: &Client, path: &str, output: OutputFormat) -> anyhow::Result<()> {
-    let response = client.call(routes::PROVENANCE.at([path])).await;
-    let response = response.map_err(|error| {
-        if is_unknown_route(&error) {
-            anyhow!("the coordinator is too old to say how a file was made; upgrade the cluster")
-        } else {
-            error
-        }
-    })?;
+    let response = client.call(routes::PROVENANCE.at([path])).await?;
     let file = response.read()?;
 
     let time = Timestamp::parse(&file.modified).map_or(file.modified.clone(), format_local);

@@ -130,7 +130,7 @@ async fn default_task(client: &Client, job: &str) -> anyhow::Result<String> {
 /// Tells the user if the log that was printed is not the task's only one.
 async fn report_earlier_attempts(client: &Client, arguments: &CatArguments, task: &str) {
     // If the task cannot be looked up, neither can its log, and that error is reported.
-    let Ok(Some(attempts)) = history::fetch_attempts(client, &arguments.job, task).await else {
+    let Ok(attempts) = client.ask(routes::TASK_ATTEMPTS.at([&arguments.job, task])).await else {
         return;
     };
 
@@ -219,9 +219,7 @@ impl TaskOutputSource<'_> {
     }
 
     async fn find_attempt(&self, client: &Client, number: u32) -> anyhow::Result<TaskAttempt> {
-        let attempts = history::fetch_attempts(client, self.run, self.task).await?;
-        let attempts = attempts
-            .context("the coordinator is too old to support --attempt; upgrade the coordinator")?;
+        let attempts = client.ask(routes::TASK_ATTEMPTS.at([self.run, self.task])).await?;
         if let Some(attempt) = attempts.iter().find(|attempt| attempt.number == Some(number)) {
             return Ok(attempt.clone());
         }

@@ -2,30 +2,16 @@
 
 use lote_api::routes;
 use lote_api::task_details::task_history::{JobHistory, TaskAttempt};
-use lote_client::{Client, error_status, is_unknown_route};
+use lote_client::{Client, error_status};
 use lote_terminal::output::one_line;
 
 /// The number of earlier attempts that are described besides the first.
 const LAST_ATTEMPTS_SHOWN: usize = 3;
 const FORBIDDEN: u16 = 403;
 
-/// Fetches a task's attempts; `None` if the coordinator is of an earlier release.
-pub async fn fetch_attempts(
-    client: &Client,
-    job: &str,
-    task: &str,
-) -> anyhow::Result<Option<Vec<TaskAttempt>>> {
-    match client.ask(routes::TASK_ATTEMPTS.at([job, task])).await {
-        Err(error) if is_unknown_route(&error) => Ok(None),
-        attempts => attempts.map(Some),
-    }
-}
-
-/// Fetches a job's history; `None` if the caller may not read the job, or the coordinator is of an
-/// earlier release.
+/// Fetches a job's history; `None` if the caller may not read the job.
 pub async fn fetch_job_history(client: &Client, job: &str) -> anyhow::Result<Option<JobHistory>> {
     match client.ask(routes::JOB_HISTORY.at([job])).await {
-        Err(error) if is_unknown_route(&error) => Ok(None),
         Err(error) if error_status(&error) == Some(FORBIDDEN) => Ok(None),
         history => history.map(Some),
     }

@@ -7,7 +7,7 @@ use futures::{StreamExt, stream};
 use lote_api::errors::Code;
 use lote_api::job_status::job_views::JobStatus;
 use lote_api::job_status::jobs::{
-    JobStatusInputs, JobSummary, LISTED_JOBS_MAX, NewestJobs, QueuePosition, ReportedTaskCounts,
+    JobStatusInputs, JobSummary, LISTED_JOBS_MAX, NewestJobs, QueuePosition,
 };
 use lote_api::routes;
 use lote_client::batch_types::{BatchJob, JobTaskCounts, ResourceId, WithJson, add_members};
@@ -36,12 +36,6 @@ const COLUMNS: [TableColumn<'_>; 9] = [
     TableColumn::Number("AGE"),
     TableColumn::Number("TOOK"),
 ];
-
-const OWNERS_UNSUPPORTED: &str = "the coordinator runs an older build, which does not record the \
-     owners of jobs; upgrade the coordinator";
-
-const SEARCH_UNSUPPORTED: &str = "the coordinator runs an older build, which cannot search for \
-     jobs by their command; upgrade the coordinator";
 
 /// The options that select jobs.
 #[derive(Debug, Clone, Default, clap::Args)]
@@ -79,17 +73,13 @@ impl JobListFilter {
 
     /// Whether any condition is set.
     fn has_conditions(&self) -> bool {
-        self.needs_owners()
+        self.mine
+            || self.owner.is_some()
             || self.since.is_some()
             || self.name.is_some()
             || self.search.is_some()
             || self.ended_before.is_some()
             || !self.standing.is_empty()
-    }
-
-    /// Whether the filter needs a coordinator that records the owners of jobs.
-    fn needs_owners(&self) -> bool {
-        self.mine || self.owner.is_some()
     }
 
     fn query_string(&self) -> String {
@@ -112,18 +102,6 @@ impl JobListFilter {
             }
         }
         query
-    }
-
-    /// Applies the filter on the client, for answers from a coordinator of an earlier build.
-    fn matches(&self, job: &JobSummary) -> bool {
-        let name = self.name.as_deref().unwrap_or_default().to_lowercase();
-        let created = job.created.as_deref().and_then(Timestamp::parse).unwrap_or_default();
-        let status = job.standing.as_ref().and_then(|status| status.known());
-        let state = job.state.known().unwrap_or_default();
-
-        status.map_or(self.standing.is_empty(), |status| status.is_selected(state, &self.standing))
-            && self.since.is_none_or(|Since(since)| created >= since)
-            && job.job.to_lowercase().contains(&name)
     }
 }
 
@@ -212,88 +190,8 @@ pub async fn fetch_newest(
 ) -> anyhow::Result<(Vec<JobSummary>, u64)> {
     let request =
         routes::NEWEST_JOBS.request().query("most", &limit).query_text(&filter.query_string());
-    let response = match client.call(request).await {
-        Err(error) if has_code(&error, Code::InvalidUri) => {
-            return fetch_newest_one_by_one(client, filter, limit).await;
-        }
-        response => response.context("could not list jobs")?,
-    };
-
-    let NewestJobs { mut jobs, more, is_searched } = response.read()?;
-    ensure!(is_searched || filter.search.is_none(), SEARCH_UNSUPPORTED);
-
-    // A coordinator of an earlier build filters by state only.
-    if response.json()?["jobs"].get(0).is_some_and(|job| job.get("owner").is_none()) {
-        ensure!(!filter.needs_owners(), OWNERS_UNSUPPORTED);
-        jobs.retain(|job| filter.matches(job));
-    }
+    let NewestJobs { jobs, more, .. } = client.ask(request).await.context("could not list jobs")?;
     Ok((jobs, more))
-}
-
-/// Fallback of [`fetch_newest`] for a coordinator of an earlier build, which needs one request per
-/// job for the task counts.
-async fn fetch_newest_one_by_one(
-    client: &Client,
-    filter: &JobListFilter,
-    limit: usize,
-) -> anyhow::Result<(Vec<JobSummary>, u64)> {
-    ensure!(!filter.needs_owners(), OWNERS_UNSUPPORTED);
-    ensure!(filter.search.is_none(), SEARCH_UNSUPPORTED);
-
-    let mut jobs: Vec<BatchJob> =
-        client.fetch_list("/jobs", usize::MAX).await.context("could not list jobs")?;
-    jobs.sort_by_cached_key(|job| Reverse(job.creation_time.as_deref().and_then(Timestamp::parse)));
-    let total = jobs.len();
-    if !filter.has_conditions() {
-        jobs.truncate(limit);
-    }
-
-    let requests = stream::iter(&jobs).map(|job| async move {
-        let id = encode_segment(&job.id);
-        // A job that has been deleted since it was listed has no counts.
-        let counts: JobTaskCounts =
-            client.fetch(&format!("/jobs/{id}/taskcounts")).await.unwrap_or_default();
-        let is_held = job.state == JobState::Disabled;
-        let details =
-            if is_held { client.ask(routes::INSPECT_JOB.at([&job.id])).await.ok() } else { None };
-        summarize_job(job, counts.task_counts, &details.unwrap_or_default().awaits)
-    });
-
-    let mut shown: Vec<JobSummary> = requests.buffered(CONCURRENT_REQUESTS_MAX).collect().await;
-    shown.retain(|job| filter.matches(job));
-    let matching = if filter.has_conditions() { shown.len() } else { total };
-    shown.truncate(limit);
-    let more = matching.saturating_sub(shown.len());
-    Ok((shown, more as u64))
-}
-
-fn summarize_job(
-    job: &BatchJob,
-    counts: Option<ReportedTaskCounts>,
-    awaits: &[String],
-) -> JobSummary {
-    let info = &job.execution_info;
-    let ReportedTaskCounts { active, running, failed, .. } = counts.unwrap_or_default();
-
-    let inputs = JobStatusInputs {
-        state: job.state.known().unwrap_or_default(),
-        terminate_reason: info.terminate_reason.as_deref().unwrap_or_default(),
-        waits_for_jobs: !awaits.is_empty(),
-        active,
-        running,
-        failed,
-        ended: 0,
-    };
-    JobSummary {
-        job: job.id.clone(),
-        standing: Some(inputs.status().into()),
-        waits_for: awaits.first().cloned(),
-        pool: or_dash(info.pool_id.as_ref()),
-        counts,
-        created: job.creation_time.clone(),
-        ended: info.end_time.clone(),
-        ..JobSummary::default()
-    }
 }
 
 /// The jobs in the format and order of the Batch API, with their task counts added.
@@ -394,26 +292,21 @@ mod tests {
     use super::*;
     use serde::Deserialize;
     use serde_json::Value;
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use lote_api::job_status::jobs::ReportedTaskCounts;
 
     #[test]
     fn a_job_says_how_it_stands() {
-        let job = |state: &str, reason: &str| {
-            let job = json!({
-                "id": "j",
-                "state": state,
-                "executionInfo": { "poolId": "p", "terminateReason": reason },
-            });
-            BatchJob::deserialize(job).unwrap()
+        let job = |standing: &str| {
+            let job = json!({ "job": "j", "standing": standing, "pool": "p", "active": 5 });
+            JobSummary::deserialize(job).unwrap()
         };
+        let follower = JobSummary { waits_for: Some("align".to_owned()), ..job("waiting") };
+        assert_eq!(row(&follower)[1], "waiting for align");
+        assert_eq!(row(&job("held"))[1], "held");
+
         let counts = Some(ReportedTaskCounts { active: 5, running: 0, succeeded: 2, failed: 0 });
-        let state =
-            |job: &BatchJob, awaits: &[String]| row(&summarize_job(job, counts, awaits))[1].clone();
-        assert_eq!(state(&job("disabled", ""), &["align".to_owned()]), "waiting for align");
-        assert_eq!(state(&job("disabled", ""), &[]), "held");
-        assert_eq!(state(&job("active", ""), &[]), "waiting");
-        let mut cancelled = summarize_job(&job("completed", "UserTerminate"), counts, &[]);
-        cancelled.ended = Some("2026-12-22T18:46:35Z".to_owned());
+        let ended = Some("2026-12-22T18:46:35Z".to_owned());
+        let cancelled = JobSummary { counts, ended, ..job("cancelled") };
         assert_eq!(row(&cancelled)[1..7], ["cancelled", "p", "-", "0", "2", "0"]);
     }
 
@@ -450,56 +343,6 @@ mod tests {
             ..JobListFilter::of(&[JobStatus::Done, JobStatus::Failed])
         };
         assert_eq!(filter.query_string(), "standing=done,failed&mine=false&owner=a%26b c");
-        assert!(filter.needs_owners() && !JobListFilter::default().has_conditions());
-    }
-    #[tokio::test]
-    async fn a_coordinator_of_an_earlier_build_is_asked_for_each_job() {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let client = lote_client::testing::client_of(&listener).unwrap();
-        let made = |id: &str, second: u32| {
-            json!({
-                "id": id,
-                "state": "active",
-                "creationTime": format!("2026-12-22T18:46:{second}Z"),
-            })
-        };
-        let jobs = json!({ "value": [made("a", 10), made("b", 12), made("c", 11)] });
-        let serve = async {
-            while let Ok((mut connection, _)) = listener.accept().await {
-                let mut request = vec![0; 4_096];
-                let length = connection.read(&mut request).await.unwrap();
-                let request = String::from_utf8_lossy(&request[..length]).into_owned();
-                let (status, body) = match request.split([' ', '?']).nth(1).unwrap() {
-                    "/lote/inspect/jobs" => ("400 Bad Request", json!({ "code": "InvalidUri" })),
-                    "/jobs" => ("200 OK", jobs.clone()),
-                    "/jobs/b/taskcounts" => ("200 OK", json!({ "taskCounts": { "running": 1 } })),
-                    _ => ("200 OK", json!({ "taskCounts": { "active": 1 } })),
-                };
-                let body = body.to_string();
-                let head = format!(
-                    "HTTP/1.1 {status}\r\ncontent-length: {}\r\nconnection: close\r\n\r\n",
-                    body.len()
-                );
-                connection.write_all((head + &body).as_bytes()).await.unwrap();
-            }
-        };
-        let asked = async {
-            let names = |(jobs, more): (Vec<JobSummary>, u64)| {
-                (jobs.iter().map(|job| job.job.as_str()).collect::<Vec<_>>().join(" "), more)
-            };
-            assert_eq!(
-                names(fetch_newest(&client, &JobListFilter::default(), 2).await.unwrap()),
-                ("b c".to_owned(), 1)
-            );
-            assert_eq!(
-                names(
-                    fetch_newest(&client, &JobListFilter::of(&[JobStatus::Waiting]), 9)
-                        .await
-                        .unwrap()
-                ),
-                ("c a".to_owned(), 0)
-            );
-        };
-        tokio::select! { () = asked => {}, () = serve => unreachable!() }
+        assert!(filter.has_conditions() && !JobListFilter::default().has_conditions());
     }
 }

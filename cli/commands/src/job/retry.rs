@@ -40,7 +40,7 @@ pub struct RetryArguments {
     #[arg(long, value_name = "TASKS", conflicts_with = "group")]
     tasks: Option<String>,
     /// New time limit of each task, e.g. 10m, 1h, 2d
-    #[arg(long, alias = "task-time-limit", value_name = "TIME")]
+    #[arg(long, value_name = "TIME")]
     time_limit: Option<Seconds>,
     #[command(flatten)]
     resources: NewResourceOptions,

@@ -40,7 +40,7 @@ pub struct JobSetArguments {
     max_parallel: Option<u32>,
     /// Stop the whole job this long after it was created, e.g. 2h, including time spent waiting.
     /// `none` removes the deadline
-    #[arg(long, alias = "time-limit", value_name = "TIME")]
+    #[arg(long, value_name = "TIME")]
     deadline: Option<JobDeadline>,
     /// Whether other users may see the job's command, output and files
     #[arg(long)]

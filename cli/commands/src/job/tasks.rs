@@ -25,11 +25,11 @@ const CSV_COLUMNS: [&str; 8] =
 
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
 enum TaskStateFilter {
-    #[value(name = "waiting", alias = "active")]
+    #[value(name = "waiting")]
     Active,
     Running,
     Completed,
-    #[value(name = "done", alias = "succeeded")]
+    #[value(name = "done")]
     Succeeded,
     Failed,
 }

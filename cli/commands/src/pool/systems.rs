@@ -7,8 +7,6 @@ use lote_client::Client;
 use lote_types::model::pools::node_system::system_name;
 use std::collections::BTreeSet;
 
-/// The first cluster version in which nodes can have their own system.
-const CLUSTER_VERSION_MIN: u32 = 14;
 
 pub(super) fn parse_name(text: &str) -> Result<String, &'static str> {
     let name = system_name(text);
@@ -17,17 +15,6 @@ pub(super) fn parse_name(text: &str) -> Result<String, &'static str> {
                     with the worker's --node-image");
     }
     Ok(name)
-}
-
-/// An older coordinator would ignore `--os`, and run the start task on the machine itself.
-pub(super) async fn check_cluster_version(client: &Client) -> anyhow::Result<()> {
-    let status = client.ask(routes::STATUS).await?;
-    ensure!(
-        status.version.is_some_and(|version| version.current.cluster >= CLUSTER_VERSION_MIN),
-        "--os needs cluster version {CLUSTER_VERSION_MIN}; `lote upgrade status` shows what \
-         prevents the upgrade"
-    );
-    Ok(())
 }
 
 pub(super) fn has_own(pool: &PoolDetails) -> bool {

@@ -9,7 +9,7 @@ use lote_client::common_options::{
 };
 use lote_client::jobs::latest_runs::LatestRuns;
 use lote_client::jobs::{details, python_calls, reference};
-use lote_client::{Client, encode_segment, error_status, is_unknown_route};
+use lote_client::{Client, encode_segment, error_status};
 use lote_terminal::output::{self, one_line, or_dash, table};
 use lote_terminal::{note, outln, say};
 use lote_types::model::{EndCause, FailureInfo};
@@ -42,9 +42,6 @@ pub async fn fetch_rows(
         let list = match client.ask_patiently(routes::FAILURE_GROUPS.at([job])).await {
             Err(error) if error_status(&error) == Some(403) => {
                 break (fetch_count(client, job).await?, "only the job's owner can see this");
-            }
-            Err(error) if is_unknown_route(&error) => {
-                return Ok(Vec::new());
             }
             response => response?,
         };

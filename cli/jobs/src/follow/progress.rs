@@ -302,37 +302,10 @@ struct JobProgressReport {
 }
 
 async fn fetch_progress(client: &Client, job: &str) -> anyhow::Result<JobProgressReport> {
-    match client.ask_patiently(routes::JOB_RUNS.at([job])).await {
-        // Coordinators of earlier releases lack this route.
-        Err(error) if has_code(&error, Code::InvalidUri) => {}
-        response => {
-            let JobRuns {
-                current,
-                state,
-                terminate_reason,
-                active,
-                running,
-                succeeded,
-                failed,
-                ..
-            } = response?;
-            let counts = ReportedTaskCounts { active, running, succeeded, failed };
-            return Ok(JobProgressReport { run: current, state, terminate_reason, counts });
-        }
-    }
-
-    // Read the job before its tasks, because the job may end with its last task at any moment.
-    let path = format!("/jobs/{}", encode_segment(job));
-    let BatchJob { state, execution_info, .. } = client.fetch_patiently(&path).await?;
-    let JobTaskCounts { task_counts } =
-        client.fetch_patiently(&format!("{path}/taskcounts")).await?;
-
-    Ok(JobProgressReport {
-        run: job.to_owned(),
-        state,
-        terminate_reason: execution_info.terminate_reason,
-        counts: task_counts.context("the cluster's answer has no task counts")?,
-    })
+    let JobRuns { current, state, terminate_reason, active, running, succeeded, failed, .. } =
+        client.ask_patiently(routes::JOB_RUNS.at([job])).await?;
+    let counts = ReportedTaskCounts { active, running, succeeded, failed };
+    Ok(JobProgressReport { run: current, state, terminate_reason, counts })
 }
 
 /// Shows a job's progress until it is completed.

@@ -5,10 +5,10 @@ use indicatif::BinaryBytes;
 use lote_api::errors::Code;
 use lote_api::file_storage::job_files::{JobFiles, StoredResults, count_files};
 use lote_api::routes::{self, RouteRequest};
-use lote_client::{Client, has_code, is_unknown_route};
+use lote_client::{Client, has_code};
 use lote_terminal::note;
 
-/// The answer is empty for an older coordinator, and for a job that does not exist.
+/// The answer is empty for a job that does not exist.
 pub async fn fetch(client: &Client, job: &str) -> anyhow::Result<JobFiles> {
     fetch_from(client, routes::JOB_FILES.at([job])).await
 }
@@ -35,7 +35,6 @@ async fn fetch_from(
     request: RouteRequest<(), JobFiles>,
 ) -> anyhow::Result<JobFiles> {
     match client.ask_patiently(request).await {
-        Err(error) if is_unknown_route(&error) => Ok(JobFiles::default()),
         Err(error) if has_code(&error, Code::JobNotFound) => Ok(JobFiles::default()),
         answer => answer,
     }

@@ -46,8 +46,7 @@ pub async fn ensure_can_run(client: &Client, job: &str, task: &str) -> anyhow::R
     Ok(())
 }
 
-/// Whether the process of a cancelled task may still be running. Coordinators of release 430dd06 do
-/// not report this.
+/// Whether the process of a cancelled task may still be running.
 async fn may_still_run(client: &Client, job: &str, task: &str) -> bool {
     let details = client.ask_patiently(routes::INSPECT_TASK.at([job, task])).await;
     matches!(details, Ok(TaskDetails { end_confirmed: Some(false), .. }))

@@ -12,7 +12,7 @@ const LONG_POLL_TIMEOUT_S: u32 = 20;
 /// No job has this id, so a request for its events only finds the latest position.
 const NO_JOB: &str = ".";
 
-/// Waits for the events of a job's tasks. Older coordinators do not provide events.
+/// Waits for the events of a job's tasks.
 pub(super) struct TaskEventPoller<'a> {
     client: &'a Client,
     job: String,

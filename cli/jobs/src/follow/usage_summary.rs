@@ -14,7 +14,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const SHORT_RUN_MS: u64 = 10_000;
 
 /// Prints the warning about stopped writers, and to a terminal the job's usage figures. Scripts get
-/// the figures from `lote inspect job`.
+/// the figures from `lote show`.
 pub async fn print(client: &Client, job: &str) {
     let is_terminal = Output::Stderr.is_terminal();
     let mut usage = JobUse::default();

@@ -10,7 +10,7 @@ use lote_api::routes::{self, RouteRequest};
 use lote_client::connection::outage_retry;
 use lote_client::identity::run_as_submitter;
 use lote_client::identity::run_as_submitter::VouchedSubmitter;
-use lote_client::{Client, is_unknown_route};
+use lote_client::{Client};
 use lote_shared::machine_id;
 use lote_types::protocol::folder::marker_name;
 use std::fs::{self, File};
@@ -158,7 +158,6 @@ pub async fn query_for_job(
     send_probe(client, None, &[], &describe_job(submission, "")).await
 }
 
-/// An older coordinator lacks the route, which yields an empty answer.
 async fn send_probe(
     client: &Client,
     person: Option<&VouchedSubmitter>,
@@ -168,8 +167,5 @@ async fn send_probe(
     let request =
         options.iter().copied().fold(routes::PROBE_FOLDER.request(), RouteRequest::query_text);
     let request = run_as_submitter::vouched_request(request, person, probe).await?;
-    match outage_retry::with_retries(|| client.call(request.clone())).await {
-        Err(error) if is_unknown_route(&error) => Ok(FolderProbeResults::default()),
-        response => response?.read(),
-    }
+    outage_retry::with_retries(|| client.ask(request.clone())).await
 }

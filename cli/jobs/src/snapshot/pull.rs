@@ -13,7 +13,7 @@ use lote_api::routes::{self, ByteStream, Route};
 use lote_client::common_options::{ClientOptions, client};
 use lote_client::jobs::{labels, latest_runs, reference};
 use lote_client::reporting::error_report::{CodedMessage, command_error};
-use lote_client::{Client, error_status, has_code, is_unknown_route};
+use lote_client::{Client, error_status, has_code};
 use lote_shared::clock;
 use lote_shared::snapshots::write_back::{LedgerCache, WriteBack};
 use lote_shared::sparse::SparseWriter;
@@ -305,7 +305,7 @@ impl RunResults {
         }
     }
 
-    /// The list is empty for another person's job, a deleted job, or an older coordinator.
+    /// The list is empty for another person's job, and for a deleted job.
     async fn list_if_visible(client: &Client, id: &str) -> anyhow::Result<RunResults> {
         match RunResults::list(client, id, EXISTING_JOB).await {
             Err(error) if is_hidden_or_missing(&error) => Ok(RunResults {
@@ -450,17 +450,5 @@ impl RunResults {
 }
 
 pub(super) fn is_hidden_or_missing(error: &anyhow::Error) -> bool {
-    matches!(error_status(error), Some(403 | 404)) || is_unknown_route(error)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_python_module_of_5a9d32bd_recognises_the_note_to_pull() {
-        let note = note_pull_needed("fit");
-        assert_eq!(note.code, "ResultsNeedPull");
-        assert!(note.message.contains("`lote job pull") && !note.message.contains('\n'));
-    }
+    matches!(error_status(error), Some(403 | 404))
 }

@@ -45,7 +45,7 @@ use lote_api::stored_jobs::recipe::StageId;
 use lote_api::stored_jobs::stage_setup::{SetupRequest, StageSetup};
 use lote_api::stored_jobs::submitting::PlannedJob;
 use lote_client::connection::outage_retry::with_retries;
-use lote_client::{Client, has_code, is_unknown_route};
+use lote_client::{Client, has_code};
 use lote_terminal::note;
 use lote_types::model::JobState;
 use lote_types::spec::stored_job::split_path;
@@ -396,8 +396,5 @@ async fn fetch_setup(
 ) -> anyhow::Result<Option<StageSetup>> {
     let request = SetupRequest { stage: stage.clone(), creates_mirror };
     let request = routes::SET_UP_STAGE.body(&request)?;
-    match with_retries(|| client.ask(request.clone())).await {
-        Err(error) if is_unknown_route(&error) => Ok(None),
-        answer => answer,
-    }
+    with_retries(|| client.ask(request.clone())).await
 }

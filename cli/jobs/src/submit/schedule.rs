@@ -8,7 +8,7 @@ use lote_api::job_control::schedule::{ScheduleReceipt, ScheduleSubmission, Unsch
 use lote_api::routes;
 use lote_client::connection::outage_retry::with_retries;
 use lote_client::identity::run_as_submitter::{VouchedSubmitter, vouched_request};
-use lote_client::{Client, is_unknown_route};
+use lote_client::{Client};
 use lote_terminal::note;
 
 /// Fills the job of `request` from the options, uploads its files, and sends the request.
@@ -41,13 +41,7 @@ pub async fn send(
 
     let submit = routes::SUBMIT_SCHEDULE.request().creating(&request.id);
     let submit = vouched_request(submit, prepared.person.as_ref(), &request).await?;
-    let response = match with_retries(|| client.call(submit.clone())).await {
-        Err(error) if is_unknown_route(&error) => bail!(
-            "the coordinator is older than this `lote` and cannot accept this schedule; upgrade \
-             the coordinator, or use a `lote` of the same version as the coordinator"
-        ),
-        response => response?,
-    };
+    let response = with_retries(|| client.call(submit.clone())).await?;
 
     if destination.pool_lookup.is_err() {
         note!(

@@ -13,7 +13,7 @@ use lote_client::connection::outage_retry::{EXPLAIN_AFTER, RETRY_INTERVAL, with_
 use lote_client::identity::run_as_submitter::{VouchedSubmitter, vouched_request};
 use lote_client::jobs::labels;
 use lote_client::reporting::api_error;
-use lote_client::{Client, encode_segment, has_code, is_transient, is_unknown_route};
+use lote_client::{Client, encode_segment, has_code, is_transient};
 use lote_terminal::{Output, note};
 use std::fmt;
 use tokio::time::{sleep, timeout};
@@ -183,10 +183,6 @@ pub async fn send_request(
     let post = || client.call(submit.clone());
     match if request.dry_run { post().await } else { with_retries(post).await } {
         Ok(response) => response.read(),
-        Err(error) if is_unknown_route(&error) => Err(anyhow!(
-            "the coordinator is older than this `lote` and cannot accept this job; upgrade the \
-             coordinator, or submit with a `lote` of the same version as the coordinator"
-        )),
         Err(error) if !is_transient(&error) || request.dry_run => Err(error),
         Err(error) => Err(UnconfirmedSubmission {
             job: request.id.clone(),

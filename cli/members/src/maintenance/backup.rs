@@ -22,7 +22,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 use content::{copy_content, fetch_content};
 use lote_api::file_storage::storage::LostFile;
 use lote_api::routes;
-use lote_client::{Client, is_unknown_route};
+use lote_client::{Client};
 use lote_coordinator::chunks::{folder_marker, lost_files};
 use lote_coordinator::hold_after_restore;
 use lote_coordinator::replication::data_dir::recover::{read_snapshot, restore as restore_state};
@@ -430,9 +430,7 @@ async fn has_only_lost_chunks(client: &Client) -> bool {
 /// Tells the cluster that it has a new backup. The backup is good even if the cluster cannot record
 /// that.
 async fn record_in_cluster(client: &Client) {
-    if let Err(error) = client.call(routes::RECORD_BACKUP).await
-        && !is_unknown_route(&error)
-    {
+    if let Err(error) = client.call(routes::RECORD_BACKUP).await {
         note!(
             "the backup is complete, but `lote status` will not show it, because it could not be \
              recorded in the cluster: {error:#}"

@@ -18,7 +18,7 @@ use lote_api::stored_jobs::{StampsPage, StampsRequest};
 use lote_api::task_details::task_table::TaskRow;
 use lote_client::connection::outage_retry::with_retries;
 use lote_client::jobs::latest_runs;
-use lote_client::{Client, encode_segment, has_code, is_unknown_route};
+use lote_client::{Client, encode_segment, has_code};
 use lote_terminal::note;
 use lote_terminal::output::one_line;
 use lote_types::model::files::result_stamp::Fingerprint;
@@ -68,7 +68,6 @@ impl SubmissionTarget for RemoteCluster<'_> {
         match self.post_whole(routes::PLAN_SUBMISSION, request).await {
             // An older coordinator may refuse the size before it looks at the route.
             Err(error) if has_code(&error, Code::RequestBodyTooLarge) => Ok(None),
-            Err(error) if is_unknown_route(&error) => Ok(None),
             answer => answer.map_err(|error| explain_refusal(error, self.after)),
         }
     }
@@ -155,13 +154,7 @@ async fn ask<T: DeserializeOwned>(
     client: &Client,
     request: RouteRequest<(), T>,
 ) -> anyhow::Result<T> {
-    match with_retries(|| client.call(request.clone())).await {
-        Err(error) if is_unknown_route(&error) => bail!(
-            "the coordinator is older than this `lote`, and cannot run a job with \
-             `{STORAGE_PREFIX}` paths; upgrade the cluster"
-        ),
-        answer => answer?.read(),
-    }
+    with_retries(|| client.ask(request.clone())).await
 }
 
 pub(super) async fn fetch_runs(client: &Client, job: &str) -> anyhow::Result<JobRuns> {

@@ -6,7 +6,7 @@ use anyhow::{Context, ensure};
 use lote_api::cluster::backups::{BackupEvent, BackupScheduleReport};
 use lote_api::routes;
 use lote_client::identity::env_file::ENV_FILE;
-use lote_client::{Client, is_unknown_route};
+use lote_client::{Client};
 use lote_shared::network::PeerIdentity;
 use lote_terminal::note;
 use lote_types::parse::duration::Seconds;
@@ -71,17 +71,9 @@ impl Schedule {
         let report = BackupScheduleReport { coordinator: self.coordinator.clone(), event };
         let request = routes::RECORD_BACKUP_SCHEDULE.body(&report)?;
 
-        let is_recorded = crate::block_on(async {
-            let client = Client::from_env_file(&self.data_dir.join(ENV_FILE))?;
-            match client.ask(request).await {
-                Err(error) if is_unknown_route(&error) => Ok(false),
-                answer => answer,
-            }
+        crate::block_on(async {
+            Client::from_env_file(&self.data_dir.join(ENV_FILE))?.call(request).await
         })??;
-        ensure!(
-            is_recorded,
-            "backup schedules require cluster version 13 or later; see `lote upgrade status`"
-        );
         Ok(())
     }
 }
