@@ -12,7 +12,6 @@ pub mod odata;
 mod reference_docs;
 pub mod retries;
 pub(crate) mod router;
-pub mod versions;
 
 /// Gives a reason a capital letter and a full stop, so that it can follow an error code's sentence.
 fn as_sentence(reason: &str) -> String {

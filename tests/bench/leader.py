@@ -14,6 +14,7 @@ disk syncs a small write.
 import argparse
 import json
 import os
+import shlex
 import statistics
 import subprocess
 import sys
@@ -21,6 +22,7 @@ import tempfile
 import time
 from collections import Counter
 from pathlib import Path
+from harness.submissions import SUBMISSIONS, numbers, request, submission
 from unittest import mock
 
 from lote_cluster import wait_for
@@ -115,9 +117,8 @@ class Cluster:
         self.wait(job, count)
 
     def array(self, job: str, count: int, command: str = "true"):
-        self.batch.send("POST", "/jobs", body={"id": job, "poolInfo": {"poolId": "bench"}}).expect(201)
-        body = {"first": 1, "last": count, "task": {"commandLine": command}}
-        self.batch.send("POST", f"/lote/jobs/{job}/array", body=body).expect(200)
+        body = submission(job, "bench", command=shlex.split(command), tasks=numbers(count))
+        self.batch.send("POST", SUBMISSIONS, body=body).expect(200)
         self.wait(job, count)
 
     def queue_demands(self, count: int, tasks: int):
@@ -127,17 +128,9 @@ class Cluster:
         body = {"id": "machines", "vmSize": "whole_machine", "virtualMachineConfiguration": image}
         self.batch.send("POST", "/pools", body=body).expect(201)
         self.batch.send("POST", "/lote/limits/cores", body={"each": 0}).expect(200)
-        task = {"commandLine": "true", "constraints": {"maxWallClockTime": "PT10M"}}
-        for first in range(0, count, 10):
-            jobs = [
-                {
-                    "job": {"id": f"d{n}", "poolInfo": {"poolId": "machines"}, "onAllTasksComplete": "terminatejob"},
-                    "resources": {"cores": SIZES[n % len(SIZES)]},
-                    "tasks": [{"id": str(number), **task} for number in range(tasks)],
-                }
-                for n in range(first, first + 10)
-            ]
-            self.batch.send("POST", "/lote/jobs", body={"jobs": jobs}).expect(200)
+        for n in range(count):
+            members = {"tasks": numbers(tasks), "request": request(cores=SIZES[n % len(SIZES)]), "timeLimitS": 600}
+            self.batch.send("POST", SUBMISSIONS, body=submission(f"d{n}", "machines", **members)).expect(200)
 
     def run_demands(self, jobs: int, count: int):
         self.batch.send("DELETE", "/lote/limits/cores").expect(200)

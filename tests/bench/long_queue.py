@@ -13,14 +13,11 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from harness.signed_in import Person
+from harness.submissions import SUBMISSIONS, numbers, submission
 from harness.unix_users import new_user_id
 from lote_cluster import Cluster, binary, wait_for
 
 ROUNDS = 9
-
-
-def job(name: str) -> dict:
-    return {"job": {"id": name, "poolInfo": {"poolId": "p"}}, "tasks": [{"id": "1", "commandLine": "true"}]}
 
 
 def run(person: Person, *words: str) -> tuple[str, float, float]:
@@ -36,7 +33,7 @@ def run(person: Person, *words: str) -> tuple[str, float, float]:
 def measure(person: Person, title: str) -> None:
     figures = {"squeue": [], "scancel": []}
     for turn in range(ROUNDS):
-        person.send("POST", "/lote/jobs", {"jobs": [job(f"mine-{time.time_ns()}-{turn}")]}).expect(200)
+        person.send("POST", SUBMISSIONS, submission(f"mine-{time.time_ns()}-{turn}", "p")).expect(200)
         said, *cost = run(person, "squeue", "--me", "-h")
         assert len(said.splitlines()) == 1, said
         figures["squeue"].append(cost)
@@ -49,7 +46,7 @@ def measure(person: Person, title: str) -> None:
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--jobs", type=int, default=15_000, help="of one person; tens")
+    parser.add_argument("--jobs", type=int, default=15_000, help="of one person")
     parser.add_argument("--tasks", type=int, default=1_000_000, help="in one array of another")
     arguments = parser.parse_args()
     cluster = Cluster("long-queue", workers=1)
@@ -59,14 +56,12 @@ def main():
             anna, ben, cleo = (Person(cluster, Path(folder), name, new_user_id()) for name in ("anna", "ben", "cleo"))
             measure(cleo, "alone")
 
-            def add_ten(first: int):
-                anna.send("POST", "/lote/jobs", {"jobs": [job(f"j{first + one}") for one in range(10)]}).expect(200)
+            def add(number: int):
+                anna.send("POST", SUBMISSIONS, submission(f"j{number}", "p")).expect(200)
 
-            with ThreadPoolExecutor(4) as threads:
-                list(threads.map(add_ten, range(0, arguments.jobs, 10)))
-            ben.send("POST", "/jobs", job("array")["job"]).expect(201)
-            array = {"first": 1, "step": 1, "last": arguments.tasks, "task": {"commandLine": "true"}}
-            ben.send("POST", "/lote/jobs/array/array", array).expect(200)
+            with ThreadPoolExecutor(16) as threads:
+                list(threads.map(add, range(arguments.jobs)))
+            ben.send("POST", SUBMISSIONS, submission("array", "p", tasks=numbers(arguments.tasks))).expect(200)
             wait_for("the tasks", lambda: not ben.send("GET", "/lote/jobs/array/array").json()["tasksToCome"], 120)
             measure(cleo, f"behind {arguments.jobs} jobs, {arguments.tasks} tasks")
     finally:

@@ -2,7 +2,7 @@
 
 Run it in this folder, with the release's own binary:
 
-    LOTE_BIN=THE_BINARY_OF_THE_RELEASE python released_data.py COMMIT
+    LOTE_BIN=THE_BINARY_OF_THE_RELEASE PYTHONPATH=.. python released_data.py COMMIT
 
 A new release gets a function in `ADDITIONS` that stores what no earlier release could. Nothing in the record may
 expire, or depend on the machine. The keys in the archive belong to that cluster alone, and protect nothing.
@@ -20,6 +20,7 @@ import zipfile
 from pathlib import Path
 
 from blobs import Blobs
+from harness.submissions import resources_of
 from lote_cluster import Cluster, binary, wait_for
 from raw import RawBatch
 
@@ -292,10 +293,10 @@ def read_contents(user: User, release: str) -> dict:
             lines = user.lote(f"slurm sacct -anP -S 2000-01-01 -E 2100-01-01 -o {columns} --name {name}")
             contents[f"sacct {name}"] = lines.splitlines()
     if "7732dae" in releases_up_to(release):
-        contents |= {path: user.get(path) for path in ["/lote/jobs/sized/resources", "/lote/jobs/gpu/resources"]}
+        contents |= read_resources(user, "sized", "gpu")
         contents["sinfo"] = user.lote("slurm sinfo -h -p lab -o %l,%L")
     if "5a9d32bd" in releases_up_to(release):
-        contents |= {path: user.get(path) for path in ["/lote/pools", "/lote/jobs/resized/resources"]}
+        contents |= {"/lote/pools": user.get("/lote/pools")} | read_resources(user, "resized")
         for job in ["rows", "resized"]:
             overview = user.get(f"/lote/jobs/{job}/overview")
             contents[f"overview {job}"] = {name: overview[name] for name in ("name", "command", "timeLimitMs")}
@@ -318,6 +319,11 @@ def read_contents(user: User, release: str) -> dict:
         contents |= {path: user.get(path) for path in paths}
         contents["local stage"] = [blob.name for blob in user.storage.get_container_client("local").list_blobs()]
     return without_transient(contents)
+
+
+def read_resources(user: User, *jobs: str) -> dict:
+    """The records name these by a former route. It also showed the memory's growth, which none of the jobs has."""
+    return {f"/lote/jobs/{job}/resources": resources_of(user.batch, job) | {"memoryGrowth": 0} for job in jobs}
 
 
 def without_transient(value):

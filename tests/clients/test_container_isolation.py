@@ -83,9 +83,10 @@ def run(person, name: str, line: str, options: str = "", gpus: int = 0) -> str:
     """Returns the output of a container."""
     settings = {"imageName": runtimes.IMAGE, "containerRunOptions": options}
     task = {"id": "t", "commandLine": f"/bin/sh -c '{line}'", "containerSettings": settings}
-    job = {"job": {"id": name, "poolInfo": {"poolId": "p"}}, "after": [], "tasks": [task]}
-    answer = person.send("POST", "/lote/jobs", {"jobs": [job | {"resources": {"gpus": gpus} if gpus else None}]})
-    assert answer.status < 300, answer.body
+    person.send("POST", "/jobs", {"id": name, "poolInfo": {"poolId": "p"}}).expect(201)
+    if gpus:
+        person.send("POST", f"/lote/jobs/{name}/needs", {"needs": {"gpus": {"count": gpus}}}).expect(200)
+    person.send("POST", f"/jobs/{name}/tasks", task).expect(201)
     code, *said = person("job", "wait", name)
     assert code == 0, said
     return person("job", "cat", name, "t")[1]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 
 import pytest
+from harness.submissions import SUBMISSIONS, request, submission
 from harness.unix_users import new_user_id
 from lote_cluster import wait_for
 from member_processes import voters
@@ -31,15 +32,8 @@ class Person:
         return batch.send(method, path, body=body, headers={"Authorization": f"Bearer {self.token}"}, sign=False)
 
     def submit(self, names: list[str], at: str = "c1") -> None:
-        jobs = [
-            {
-                "job": {"id": name, "poolInfo": {"poolId": "gpus"}},
-                "resources": {"gpus": 1},
-                "tasks": [{"id": "1", "commandLine": self.command}],
-            }
-            for name in names
-        ]
-        self.send("POST", "/lote/jobs", {"jobs": jobs}, at).expect(200)
+        for name in names:
+            self.send("POST", SUBMISSIONS, submission(name, "gpus", self.command, request=request(gpus=1)), at).expect(200)
 
     def task(self, job: str, at: str) -> dict:
         return self.send("GET", f"/jobs/{job}/tasks/1", at=at).expect(200).json()

@@ -10,6 +10,7 @@ from harness.commands import run
 from harness.gates import Gate
 from harness.one_job import POOL
 from harness.promises import NOTHING_IS_LOST, promise
+from harness.submissions import SUBMISSIONS, numbers, submission
 from harness.terminals import in_terminal
 from lote_cluster import Cluster, binary, wait_for
 from raw import RawBatch
@@ -78,33 +79,16 @@ def test_a_job_that_cannot_run_says_why(own):
 
 def test_tasks_of_an_array_are_ordinary_tasks(own):
     batch = RawBatch(own.endpoints)
-    job = {"id": "array", "poolInfo": {"poolId": "p"}, "usesTaskDependencies": True}
-    batch.send("POST", "/jobs", body=job).expect(201)
-    page = "/lote/jobs/array/array"
-    add = lambda first, last, **task: batch.send("POST", page, body={"first": first, "last": last, "task": task})
-    # Nobody is sent any before the last task is there.
-    batch.send("POST", "/jobs/array/disable", body={"disableTasks": "requeue"}).expect(202)
-    assert add(1, 1_200, commandLine="/bin/sh -c 'test {} -gt 3 || exit 4'").expect(200).json()["tasksToCome"] <= 200
-    wait_for("all tasks of the array", lambda: batch.send("GET", page).json()["tasksToCome"] == 0, 30)
-    range_of = {"taskIdRanges": [{"start": 4, "end": 1_190}]}
-    add(3_001, 3_002, commandLine="/bin/echo after {}", dependsOn=range_of).expect(200)
+    array = submission("array", "p", "test {} -gt 3 || exit 4", tasks=numbers(1_200), start={"hold": {"all": True}})
+    assert batch.send("POST", SUBMISSIONS, body=array).expect(200).json()["tasksToCome"] <= 200
+    progress = lambda: batch.send("GET", "/lote/jobs/array/array").json()
+    wait_for("all tasks of the array", lambda: progress()["tasksToCome"] == 0, 30)
     counts = lambda: batch.send("GET", "/jobs/array/taskcounts").json()["taskCounts"]
-    assert counts()["active"] == 1_202
-
-    for body, code in [
-        ({"first": 1_200, "last": 1_201, "task": {"commandLine": "true"}}, "TaskExists"),
-        ({"first": 9, "last": 8, "task": {"commandLine": "true"}}, "InvalidPropertyValue"),
-        ({"first": 8_000, "last": 8_001, "task": {}}, "MissingRequiredProperty"),
-        ({"first": 8_000, "last": 8_001, "task": {"id": "x", "commandLine": "true"}}, "UnsupportedProperty"),
-    ]:
-        refused = batch.send("POST", page, body=body)
-        assert refused.json()["code"] == code, refused.json()
-    body = {"first": 1, "last": 2, "task": {"commandLine": "true"}}
-    assert batch.send("POST", "/lote/jobs/none/array", body=body).json()["code"] == "JobNotFound"
+    assert counts()["active"] == 1_200
 
     one = batch.send("GET", "/jobs/array/tasks/17").json()
     assert one["commandLine"] == "/bin/sh -c 'test 17 -gt 3 || exit 4'"
-    assert one["environmentSettings"] == [{"name": "LOTE_ARRAY_INDEX", "value": "17"}]
+    assert {"name": "LOTE_ARRAY_INDEX", "value": "17"} in one["environmentSettings"]
     listed = batch.send("GET", "/jobs/array/tasks", query={"$filter": "startswith(id,'114')", "$select": "id"}).json()
     assert [task["id"] for task in listed["value"]] == ["114", *(f"114{n}" for n in range(10))]
     batch.send("PUT", "/jobs/array/tasks/1", body={"constraints": {"maxTaskRetryCount": 1}}).expect(200)
@@ -117,14 +101,12 @@ def test_tasks_of_an_array_are_ordinary_tasks(own):
     own.start()
     batch = RawBatch(own.endpoints)
     with promise(NOTHING_IS_LOST):
-        assert (counts()["active"], counts()["failed"]) == (1_191, 1)
+        assert (counts()["active"], counts()["failed"]) == (1_189, 1)
     batch.send("POST", "/jobs/array/enable").expect(202)
     code, said = lote(own, "wait", "array")
-    assert code != 0 and "1189 succeeded, 3 failed" in said, said
+    assert code != 0 and "1187 succeeded, 3 failed" in said, said
     failed = batch.send("GET", "/jobs/array/tasks/1").json()["executionInfo"]
     assert (failed["exitCode"], failed["retryCount"]) == (4, 1)
-    after = batch.send("GET", "/jobs/array/tasks/3002/files/stdout.txt")
-    assert after.body == b"after 3002\n"
     batch.send("DELETE", "/jobs/array").expect(202)
     wait_for("the job to go", lambda: batch.send("GET", "/jobs/array").status == 404, 30)
 

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 from browsing import link, settled
 from harness.signed_in import Person
+from harness.submissions import resources_of
 from harness.unix_users import new_user_id
 from lote_cluster import Cluster, wait_for
 from raw import RawBatch
@@ -20,7 +21,7 @@ from typed import typed
 pytestmark = pytest.mark.once
 
 ASKS = ["--cores", "1", "--memory", "100M", "--gpus", "1", "--retry-memory", "x2", "--needs", "licence"]
-ASKED = {"cores": 1, "memoryMiB": 100, "gpus": 1, "memoryGrowth": 2, "limits": ["licence"]}
+ASKED = {"cores": 1, "memoryMiB": 100, "gpus": 1, "limits": ["licence"]}
 SHOWS_AND_FAILS = ["sh", "-c", "echo $(nproc) core, GPU $CUDA_VISIBLE_DEVICES; exit 1"]
 
 
@@ -57,7 +58,7 @@ def fail(lote, job: str) -> None:
 def check_retry(own, lote, job: str) -> None:
     assert lote("job", "wait", job)[0] == 1
     assert lote("job", "cat", job)[1] == "1 core, GPU 0\n"
-    assert read(own, f"/lote/jobs/{job}/resources") == ASKED
+    assert resources_of(RawBatch(own.endpoints), job) == ASKED
     made = read(own, f"/jobs/{job}")
     assert (made["share"], made["keep"]) == (True, True)
 
@@ -96,8 +97,8 @@ def test_a_job_of_sbatch_stays_on_its_hosts(own, lote, tmp_path):
     assert code == 0, complaint
     again = json.loads(said)["job"]
     assert read(own, f"/jobs/{again}")["hosts"]["names"] == ["worker-0"]
-    asked = read(own, f"/lote/jobs/{again}/resources")
-    assert asked == read(own, f"/lote/jobs/{first}/resources")
+    asked = resources_of(RawBatch(own.endpoints), again)
+    assert asked == resources_of(RawBatch(own.endpoints), first)
     assert (asked["gpus"], asked["memoryMiB"]) == (1, 100)
     assert lote("job", "wait", again)[0] == 1
 

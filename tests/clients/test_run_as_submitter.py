@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 from azure.storage.blob import BlobServiceClient
 from harness.promises import RIGHTS_ARE_KEPT, promise
+from harness.submissions import SUBMISSIONS, submission
 from harness.submitter import ann, cluster, folder, lote
 from harness.unix_users import new_user_id
 from lote_cluster import Cluster, wait_for
@@ -163,10 +164,10 @@ def test_nobody_is_believed_who_only_says_who_they_are(cluster, folder, ann):
         stream.sendall(bytes(32))
         given = json.loads(b"".join(iter(lambda: stream.recv(65536), b"")))
     assert given["person"]["user"] == 0, "we are root here, whom nothing runs as"
-    request = "vouched\n" + json.dumps({"value": [{"id": "1", "commandLine": "id -u"}]})
+    request = json.dumps(submission("forged", "mine", "id -u"))
     forged = {**given["person"], "user": ann, "name": "ann"}
     for voucher in (given, {**given, "person": forged}):
-        refused = batch.send("POST", "/lote/jobs/vouched/vouched", body={"request": request, "voucher": voucher})
+        refused = batch.send("POST", SUBMISSIONS, body={"request": request, "voucher": voucher})
         with promise(RIGHTS_ARE_KEPT):
             assert refused.status == 403 and b"not signed" in refused.body
     # A name in a request is that of an account of the pool.

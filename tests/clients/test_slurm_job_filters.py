@@ -8,6 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from harness.promises import RIGHTS_ARE_KEPT, promise
 from harness.signed_in import Person
+from harness.submissions import SUBMISSIONS, numbers, submission
 from harness.unix_users import new_user_id
 from lote_cluster import Cluster, wait_for
 
@@ -44,17 +45,11 @@ def test_a_job_is_listed_and_cancelled_behind_more_than_a_page_of_others(people)
     anna, ben, _ = people
     add(ben, "mine")
 
-    def add_ten(number: int):
-        jobs = [{"job": {"id": f"loop-{number}-{one}", "poolInfo": {"poolId": "p"}}} for one in range(10)]
-        assert anna.send("POST", "/lote/jobs", {"jobs": jobs}).status < 300
-
     with ThreadPoolExecutor(8) as threads:
-        list(threads.map(add_ten, range(110)))
+        list(threads.map(lambda number: add(anna, f"loop-{number}"), range(1_100)))
     first = ask(ben, {"filter": {"open": True}}).expect(200).json()
     assert len(first["jobs"]) == 1_000 and first["next"]
     assert slurm(ben, "squeue", "-h", "-p", "p", "-o", "%u") == ["ben"] + ["anna"] * 1_100
-    released = ben.send("GET", "/lote/queue").expect(200).json()
-    assert len(released["jobs"]) > 1_100 and released["isCut"] is False
 
     assert slurm(ben, "squeue", "-h", "--me", "-o", "%u") == ["ben"]
     assert slurm(ben, "scancel", "--me") == []
@@ -70,9 +65,7 @@ def test_a_job_is_listed_and_cancelled_behind_more_than_a_page_of_others(people)
 def test_the_tasks_of_a_job_continue_on_the_next_page(people):
     cleo = people[2]
     for name, step in (("dense", 1), ("sparse", 2)):
-        add(cleo, name, "arrays")
-        array = {"first": 1, "step": step, "last": 10_500 * step, "task": {"commandLine": "true"}}
-        assert cleo.send("POST", f"/lote/jobs/{name}/array", array).status < 300
+        cleo.send("POST", SUBMISSIONS, submission(name, "arrays", tasks=numbers(10_500 * step, step))).expect(200)
         wait_for("the tasks", lambda: not cleo.send("GET", f"/lote/jobs/{name}/array").json()["tasksToCome"])  # noqa: B023
     assert ask(cleo, {"filter": {"ids": ["sparse"]}}).json()["next"]["task"]
     dense, sparse = slurm(cleo, "squeue", "-h", "-p", "arrays", "-o", "%K")

@@ -7,6 +7,7 @@ import json
 import re
 import stat
 import threading
+from harness.submissions import queue_entry
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -86,7 +87,7 @@ def test_a_script_has_its_umask_its_limits_and_the_folder_of_its_output(slurm):
 def test_an_array_of_several_ranges_gets_its_number_in_each_task(own, slurm):
     job = slurm.submit("--hold", "-J", "ranges", "-a", "1,5-300,400-1700:2", "-o", "%A_%a", "--wrap", "true")
     batch = RawBatch(own.endpoints)
-    (found,) = batch.send("GET", "/lote/queue", query={"numbers": str(job)}).expect(200).json()["jobs"]
+    found = queue_entry(batch, numbers=[job])
     assert found["active"] == 1 + 296 + 651
     for task in (1, 300, 1700):
         written = batch.send("GET", f"/jobs/{found['id']}/tasks/{task}").expect(200).json()
@@ -236,70 +237,3 @@ def test_a_key_counts_for_its_caller_and_a_request_is_checked(own, tmp_path):
     ):
         batch.send("POST", PATH, body=job | {"key": json.dumps(wrong)[:99], "id": "wrong"} | wrong).expect(400)
     batch.send("GET", "/jobs/wrong").expect(404)
-
-
-class At:
-    """The first coordinator of `members`, where a cluster is expected."""
-
-    def __init__(self, members):
-        self.data_dir = members.data("c1")
-
-
-def join(members, monkeypatch, name: str, program: str) -> None:
-    token = members.token()
-    with monkeypatch.context() as older:
-        older.setenv("LOTE_BIN", program)
-        members.worker(name, "--join", token)
-    members.ok("pool", "create", name, "--nodes", "1", "--slots", "2", "--wait", "--data-dir", str(members.data("c1")))
-
-
-def test_a_worker_and_a_keeper_of_8974e15_run_scripts_as_asked(members, monkeypatch, tmp_path, gate):
-    members.found()
-    join(members, monkeypatch, "old", release("8974e15", tmp_path))
-    # An idle keeper would be replaced.
-    assert typed(members.data("c1"), tmp_path)("job", "submit", "--", *gate.words)[0] == 0
-    wait_for("the task that occupies the keeper", gate.waiting)
-    for name in ("worker", "keeper"):
-        (tmp_path / name).mkdir()
-        check_script(Slurm(At(members), tmp_path / name, "old"))
-        # The keeper outlives the worker, and serves the next one.
-        members.kill("old")
-        members.worker("old")
-
-
-def test_a_worker_of_430dd06_gets_only_what_it_can_run(members, monkeypatch, tmp_path):
-    members.found()
-    join(members, monkeypatch, "old", release("430dd06", tmp_path))
-    lote, slurm = typed(members.data("c1"), tmp_path), Slurm(At(members), tmp_path, "old")
-    job = slurm.submit("-J", "script", "--wrap", "true")
-    assert lote("job", "submit", "--wait", "--here", "--stdout", "logs/plain", "--", "echo", "result")[0] == 0
-    assert slurm.read("logs/plain") == "result\n"
-    assert slurm.states(job) == {str(job): "PENDING"}
-    name = re.search(r"script-\w+", lote("job", "list")[1])[0]
-    assert "too old" in lote("show", name)[1]
-
-
-def test_below_version_11_jobs_are_stored_as_the_release_stores_them(members, monkeypatch, tmp_path):
-    with monkeypatch.context() as older:
-        older.setenv("LOTE_BIN", release("8974e15", tmp_path))
-        members.found()
-        wait_for("its version", lambda: members.operate("status")["version"]["cluster"] == 10)
-        members.operate("upgrade", "hold")
-    lote, slurm = typed(members.data("c1"), tmp_path), Slurm(At(members), tmp_path, "new")
-    code, _, complaint = lote("job", "submit", "--pool", "new", "--", "true")
-    assert code == 1 and "upgrade the coordinator" in complaint, complaint
-    members.kill("c1")
-    members.coordinator("c1")
-    join(members, monkeypatch, "new", str(binary()))
-    check_script(slurm)
-    held = slurm.submit("--hold", "--wrap", "true")
-    many = ["--here", "--array", "1-101", "--stdout", "many/{}", "--notify", "touch told"]
-    assert lote("job", "submit", "--id", "many", "--wait", *many, "--", "echo", "{}")[0] == 0
-    assert slurm.read("many/101") == "101\n"
-    wait_for("the notification", (tmp_path / "told").exists)
-    assert "newer cluster version" in lote("schedule", "create", "nightly", "--cores", "1", "--", "true")[2]
-    assert lote("schedule", "create", "nightly", "--here", "--", "touch", "scheduled")[0] == 0
-    wait_for("the schedule's job", (tmp_path / "scheduled").exists)
-    task = RawBatch(members.endpoints("c1")).send("GET", "/jobs/many/tasks/7").expect(200).json()
-    assert task["commandLine"].startswith("/bin/sh -c ") and members.operate("status")["version"]["cluster"] == 10
-    assert slurm.states(held) == {str(held): "PENDING"}

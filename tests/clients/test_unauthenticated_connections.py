@@ -19,7 +19,7 @@ OPEN_FILES = 1024
 
 def test_who_has_no_key_is_refused_before_anything_is_read(cluster):
     address = urlsplit(cluster.endpoints.batch_url)
-    for path in ("/lote/tokens", "/lote/jobs/x/array", "/jobs"):
+    for path in ("/lote/tokens", "/lote/submissions", "/jobs"):
         begun = time.monotonic()
         with socket.create_connection((address.hostname, address.port), timeout=10) as stranger:
             head = f"POST {path}?api-version=2024-07-01.20.0 HTTP/1.1\r\nhost: {address.netloc}\r\n"

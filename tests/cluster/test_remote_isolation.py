@@ -126,7 +126,7 @@ def test_a_remote_sees_no_other_job_and_starts_nothing_on_the_workstation(site, 
             ("GET", "/metrics"),
             ("GET", "/lote/status"),
             ("GET", "/jobs?api-version=2024-07-01.20.0"),
-            ("POST", "/lote/jobs"),
+            ("POST", "/lote/submissions"),
             ("PUT", "/lote/remotes/other"),
         ]:
             assert ask_gateway(site, method, path, {"Authorization": f"Bearer {access_token}"}) == 404, path

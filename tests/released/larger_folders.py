@@ -24,6 +24,7 @@ from pathlib import Path
 from urllib.parse import parse_qsl, urlsplit
 
 from blobs import Blobs, Container
+from harness.submissions import resources_of
 from lote_cluster import Endpoints, binary, wait_for
 from member_processes import Members
 from raw import RawBatch
@@ -95,7 +96,8 @@ def read_contents(reader: Reader) -> dict:
     jobs = reader.items("/jobs")
 
     def resources(*names: str) -> dict:
-        return {name: reader.get(f"/lote/jobs/{name}/resources") for name in names if name in jobs}
+        # A former route also showed the memory's growth, which none of the jobs has.
+        return {name: resources_of(reader.batch, name) | {"memoryGrowth": 0} for name in names if name in jobs}
 
     accounting = {}
     for line in reader.sacct("-X -o JobID,JobName,Partition,State,Submit,Timelimit,Comment"):

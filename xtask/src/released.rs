@@ -15,7 +15,8 @@ use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
-const CLIENT_TESTS_DIR: &str = "tests/clients";
+/// The folders from which `larger_folders.py` imports modules.
+const MODULE_DIRS: [&str; 2] = ["tests", "tests/clients"];
 
 /// The port at which the workers in the larger folders look for their coordinator.
 const COORDINATOR_PORT: u16 = 41_733;
@@ -59,7 +60,7 @@ pub fn open_data_folders(steps: &mut Steps, commits: impl IntoIterator<Item = &'
                 .arg(root().join("tests/released/larger_folders.py"))
                 .arg(compat_dir.join(commit))
                 .env("LOTE_BIN", workspace::lote())
-                .env("PYTHONPATH", root().join(CLIENT_TESTS_DIR))
+                .env("PYTHONPATH", std::env::join_paths(MODULE_DIRS.map(|dir| root().join(dir)))?)
                 .env("PYTHONDONTWRITEBYTECODE", "1");
             workspace::run(&mut check)
         });

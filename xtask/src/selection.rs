@@ -158,9 +158,6 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     "test_front_ends.py::test_an_unchanged_resume_runs_nothing_after_the_upgrade",
     "test_make.py::test_an_older_cluster",
     "test_make.py::test_the_stages_of_version_17",
-    "test_submission_integrity.py::test_a_worker_and_a_keeper_of",
-    "test_submission_integrity.py::test_a_worker_of_430dd06",
-    "test_submission_integrity.py::test_below_version_11",
     // These tests run a pipeline again after each of many changes. CI has `test_make.py`.
     "test_stored_pipeline.py::test_a_resumed_pipeline_equals_a_fresh_one",
     "test_stored_pipeline.py::test_make_exits_with_0_only_if",

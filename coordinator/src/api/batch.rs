@@ -27,6 +27,7 @@ pub mod responses;
 mod route_access;
 mod routes;
 pub mod schema;
+mod slurm_jobs;
 pub(crate) mod upload_headers;
 
 pub(in crate::api) use route_access::register_guarded;

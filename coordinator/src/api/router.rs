@@ -2,17 +2,15 @@
 
 use super::batch::{self, BatchApi};
 use super::native::access::{account_keys, audit, azure_sign_in, logins, people_admin};
-use super::native::capacity::{nodes, partitions, pool_rules, usage};
+use super::native::capacity::{limits, nodes, partitions, pool_rules, usage};
 use super::native::cluster::{backup, members, monitoring, status, upgrade};
 use super::native::file_storage::{applications, chunk_status, download_links, results_container};
 use super::native::job_control::{
-    arrays, retention, retry, slurm_options, start_conditions, submission, task_resources,
-    vouched_tasks,
+    arrays, retention, retry, slurm_options, start_conditions, submission,
 };
 use super::native::job_status::{events, failures, inspect, jobs, queue};
 use super::native::task_details::{resource_usage, signals, tunnels};
-use super::versions::{job_dependencies, submit};
-use super::{management, native, versions};
+use super::{management, native};
 use crate::chunks::storage::FileStorage;
 use crate::node_files::HostFiles;
 use crate::sign_in::PassIssuer;
@@ -55,11 +53,9 @@ impl RouteState {
         nodes::service(config);
         jobs::service(config);
         queue::service(config);
-        versions::queue::service(config);
         partitions::service(config);
         pool_rules::service(config);
         arrays::service(config);
-        job_dependencies::service(config);
         retry::service(config);
         start_conditions::service(config);
         slurm_options::service(config);
@@ -69,11 +65,10 @@ impl RouteState {
         native::job_control::job_cleanup::service(config);
         native::file_storage::job_files::service(config);
         native::file_storage::provenance::service(config);
-        task_resources::service(config);
+        limits::service(config);
         usage::service(config);
         retention::service(config);
         failures::service(config);
-        vouched_tasks::service(config);
         people_admin::service(config, self.storage.clone());
         resource_usage::service(config);
         native::task_details::task_history::service(config);
@@ -83,7 +78,6 @@ impl RouteState {
         native::file_storage::folder_snapshots::service(config, self.sources.chunks.clone());
         logins::service(config, self.passes.clone());
         submission::service(config);
-        submit::service(config);
         tunnels::service(config, Arc::clone(&self.hosts));
         events::service(config, self.task_events.clone());
         audit::service(config);

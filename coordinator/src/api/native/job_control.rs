@@ -8,5 +8,4 @@ pub mod retry;
 pub mod slurm_options;
 pub mod start_conditions;
 pub mod submission;
-pub mod task_resources;
 pub mod vouched_tasks;

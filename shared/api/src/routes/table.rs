@@ -231,14 +231,4 @@ routes! {
     TASK_TERMINAL: Get "/lote/jobs/{job}/tasks/{task}/terminal", () => ByteStream, Repeatable;
     TASK_GUEST: Get "/lote/jobs/{job}/tasks/{task}/guest", () => ByteStream, Repeatable;
     TASK_PORT: Get "/lote/jobs/{job}/tasks/{task}/ports/{port}", () => ByteStream, Repeatable;
-
-    // Only the commands of earlier releases call these. Their formats are private to the handlers.
-    CREATE_JOBS: Post "/lote/jobs", Value => Value, Once;
-    ADD_DEPENDENCIES: Post "/lote/jobs/{job}/after", Value => Value, Once;
-    ADD_ARRAY: Post "/lote/jobs/{job}/array", Value => ArrayProgress, Once;
-    ADD_VOUCHED_TASKS: Post "/lote/jobs/{job}/vouched", Value => Value, Once;
-    VOUCHED_USER_IDS: Get "/lote/jobs/{job}/vouched", () => Value, Repeatable;
-    JOB_RESOURCES: Get "/lote/jobs/{job}/resources", () => Value, Repeatable;
-    SET_JOB_RESOURCES: Post "/lote/jobs/{job}/resources", Value => Value, Once;
-    WHOLE_QUEUE: Get "/lote/queue", () => Value, Repeatable;
 }

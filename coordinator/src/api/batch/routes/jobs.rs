@@ -15,7 +15,7 @@ use crate::api::batch::requests::job as requests;
 use crate::api::batch::responses::{job as answers, manager_tasks, stats};
 use crate::api::native::job_control::change_resources;
 use crate::api::odata::{FilterField, FilterFieldKind, FilterOperators};
-use crate::api::versions;
+use crate::api::batch::slurm_jobs;
 use lote_core::state::{Action, Cluster};
 use lote_types::model::JobId;
 use lote_types::spec::JobPatch;
@@ -118,7 +118,7 @@ pub(super) fn visible_properties(call: &BatchCall, job: &BatchJobView) -> Option
 }
 
 pub(super) fn write(object: &mut ObjectWriter, call: &BatchCall, job: &BatchJobView) {
-    let released = versions::job::as_released(&call.api.engine, &job.record).map(|spec| {
+    let slurm_job = slurm_jobs::with_options_as_metadata(&call.api.engine, &job.record).map(|spec| {
         let mut job = job.clone();
         job.record.spec = spec.into();
         job
@@ -136,7 +136,7 @@ pub(super) fn write(object: &mut ObjectWriter, call: &BatchCall, job: &BatchJobV
         object,
         &call.base,
         call.version,
-        redacted.as_ref().or(released.as_ref()).unwrap_or(job),
+        redacted.as_ref().or(slurm_job.as_ref()).unwrap_or(job),
     );
     expand_stats(object, call, &format!("{}/jobs/{}", call.base, job.record.id), &job.stats);
 }

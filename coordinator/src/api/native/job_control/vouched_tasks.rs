@@ -1,80 +1,30 @@
-//! `/lote/jobs/{job}/vouched`: adds tasks that run as the submitting user, whose identity a worker
-//! attests (`lote_shared::voucher`). Signed like a Batch request.
+//! Checks requests whose tasks run as the submitting user, whose identity a worker attests
+//! (`lote_shared::voucher`).
 //!
 //! The request alone defines these tasks and includes the hashes of their files. A caller with an
 //! account key may not use application packages: other holders of the key could change the
 //! packages, and the changed code would still run as the submitting user.
 
-use super::arrays::AddArrayRequest;
 use crate::api::batch::access::{self, AccessProperties};
-use crate::api::batch::requests::task;
-use crate::api::batch::{self, BatchApi, BatchCaller, RouteAccess, lookup};
+use crate::api::batch::{BatchApi, BatchCaller};
 use crate::api::error::{Code, Error};
-use crate::api::native::{ReadsBody, TableRoutes};
 use crate::auth::rights::{Principal, Right};
 use crate::clock;
-use actix_web::web;
-use lote_api::routes;
 use lote_core::state::command::TaskAdd;
 use lote_core::state::people::known_people::removed_user_message;
-use lote_core::state::{Action, ClusterVersion, CommandOutcome};
 use lote_shared::voucher::Voucher;
-use lote_types::model::{JobId, MemberRole, Person, TaskId, UserIdentity};
+use lote_types::model::{MemberRole, Person, UserIdentity};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use serde_json::{Map, Value, json};
-
-/// Registers the routes; call this before any catch-all service is registered.
-pub fn service(config: &mut web::ServiceConfig) {
-    config.serve(routes::ADD_VOUCHED_TASKS, RouteAccess::May(Right::Change), add);
-    config.serve(routes::VOUCHED_USER_IDS, RouteAccess::May(Right::See), list_user_ids);
-}
-
-/// Maximum number of tasks in one query.
-const QUERY_TASKS_MAX: usize = 100;
-
-#[derive(Debug, Deserialize)]
-struct TasksQuery {
-    /// Task ids, separated by commas.
-    tasks: String,
-}
-
-/// Returns the user id of each given task that runs as its submitting user. The Azure Batch API
-/// shows only user names, and a pool's user account may have any name.
-async fn list_user_ids(
-    BatchCaller { account, .. }: BatchCaller,
-    job: web::Path<String>,
-    query: web::Query<TasksQuery>,
-    api: web::Data<BatchApi>,
-) -> Result<Value, Error> {
-    let ids = query.tasks.split(',').take(QUERY_TASKS_MAX).filter_map(|id| TaskId::new(id).ok());
-    let found = api.engine.read(|cluster| {
-        let job = lookup::job_key(cluster, account, &job)?;
-        let tasks = ids.filter_map(|id| cluster.task_by_id(job, &id));
-        Ok::<_, Error>(tasks.map(|task| (task.id.to_string(), task.key)).collect::<Vec<_>>())
-    })?;
-
-    let mut user_ids = Map::new();
-    for (id, key) in found {
-        if let Some(UserIdentity::Person(person)) =
-            api.engine.task_spec(account, key)?.map(|spec| spec.user_identity)
-        {
-            user_ids.insert(id, person.user.into());
-        }
-    }
-    Ok(json!({ "people": user_ids }))
-}
+use serde_json::Value;
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(in crate::api) struct VouchedRequest {
-    /// The text for which the worker attests the sender: the job's id, a newline, and the body of
-    /// an `addtaskcollection` or array request.
+    /// The JSON text for which the worker attests the sender.
     pub request: String,
     voucher: Voucher,
 }
-
-impl ReadsBody<Value> for batch::SignedJson<VouchedRequest> {}
 
 fn authentication_failed(reason: String) -> Error {
     Error::new(Code::AuthenticationFailed).because(reason)
@@ -220,70 +170,4 @@ pub(in crate::api) fn check_same_person(
         }
         _ => Ok(()),
     }
-}
-
-async fn propose_tasks(
-    api: &BatchApi,
-    caller: &BatchCaller,
-    id: &str,
-    vouched: &VouchedRequest,
-) -> Result<Value, Error> {
-    let account = caller.account;
-    let principal = &api.engine.read(|cluster| caller.who(cluster));
-    let person = vouched.person(api, principal)?;
-    check_may_add(api, caller, id, Some(person)).await?;
-
-    let version = api.engine.version();
-    if version < ClusterVersion::V9 {
-        let reason = format!(
-            "Tasks that run as the submitting user need cluster version 9, but the cluster is at \
-             version {version}."
-        );
-        return Err(Error::new(Code::NotImplemented).because(reason));
-    }
-
-    let (job, body) =
-        vouched.request.split_once('\n').filter(|(job, _)| *job == id).ok_or_else(|| {
-            invalid_body(
-                "The worker confirmed your identity for a different job, not for this one.",
-            )
-        })?;
-    let job = JobId::new(job).map_err(|_| Code::JobNotFound)?;
-
-    if let Ok(array) = serde_json::from_str::<AddArrayRequest>(body) {
-        let mut array = array.into_tasks()?;
-        run_as(&mut array.task, person, principal)?;
-        api.engine.propose(account, Action::ArrayAdd { job, array: Box::new(array) }).await??;
-        return Ok(json!({}));
-    }
-
-    let mut tasks = Vec::new();
-    for item in task::collection(body.as_bytes())? {
-        let mut task = item.task?;
-        run_as(&mut task, person, principal)?;
-        tasks.push(task);
-    }
-
-    match api.engine.propose(account, Action::TasksAdd { job, tasks }).await?? {
-        CommandOutcome::TasksAdded(results) => {
-            let errors = results
-                .into_iter()
-                .filter_map(|(id, result)| Some((id, Error::from(result.err()?))));
-            let errors = errors.filter(|(_, error)| error.code != Code::TaskExists);
-            match errors.into_iter().next() {
-                Some((id, error)) => Err(error.with("TaskId", id.as_str())),
-                None => Ok(json!({})),
-            }
-        }
-        _ => Err(Code::InternalError.into()),
-    }
-}
-
-async fn add(
-    caller: BatchCaller,
-    job: web::Path<String>,
-    api: web::Data<BatchApi>,
-    batch::SignedJson(vouched): batch::SignedJson<VouchedRequest>,
-) -> Result<Value, Error> {
-    propose_tasks(&api, &caller, &job, &vouched).await
 }

@@ -1,95 +1,23 @@
-//! `/lote/jobs/{job}/resources`: the resources that each task requests besides slots.
 //! `/lote/limits`: the limits that all jobs share. Signed like a Batch request.
 
 use crate::api::batch::{self, BatchApi, BatchCaller, RouteAccess};
 use crate::api::error::{Code, Error};
 use crate::api::native::capacity::core_quota;
-use crate::api::native::{CustomAnswer, ReadsBody, TableRoutes};
+use crate::api::native::TableRoutes;
 use crate::auth::rights::Right;
-use actix_web::{HttpResponse, web};
+use actix_web::web;
 use lote_api::capacity::usage::{LimitChange, LimitList, LimitUse, PersonalLimit};
 use lote_api::routes;
 use lote_core::state::Action;
-use lote_types::model::{JobId, Resources, TaskResources};
-use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 /// Registers the routes; call this before registering any catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
     config
-        .serve(routes::JOB_RESOURCES, RouteAccess::May(Right::See), get_resources)
-        .serve(routes::SET_JOB_RESOURCES, RouteAccess::May(Right::Change), set_resources)
         .serve(routes::LIST_LIMITS, RouteAccess::May(Right::See), list_limits)
         .serve(routes::SET_LIMIT, RouteAccess::Operator, set_limit)
         .serve(routes::REMOVE_LIMIT, RouteAccess::Operator, remove_limit);
-}
-
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub(crate) struct ResourcesBody {
-    cores: u32,
-    #[serde(rename = "memoryMiB")]
-    memory_mib: u64,
-    gpus: u32,
-    memory_growth: u8,
-    limits: Vec<String>,
-}
-
-impl ReadsBody<Value> for batch::SignedJson<ResourcesBody> {}
-
-impl From<ResourcesBody> for TaskResources {
-    fn from(body: ResourcesBody) -> TaskResources {
-        let ResourcesBody { cores, memory_mib, gpus, memory_growth, limits } = body;
-        TaskResources {
-            resources: Resources { cores, memory_mib, gpus },
-            memory_growth,
-            limits,
-            ..TaskResources::default()
-        }
-    }
-}
-
-impl From<&TaskResources> for ResourcesBody {
-    fn from(request: &TaskResources) -> ResourcesBody {
-        let TaskResources { resources, memory_growth, limits, .. } = request.clone();
-        let Resources { cores, memory_mib, gpus } = resources;
-        ResourcesBody { cores, memory_mib, gpus, memory_growth, limits }
-    }
-}
-
-/// Returns the job's resource request as a body that can be sent for another job, or `null` if the
-/// job requests only slots.
-async fn get_resources(
-    BatchCaller { account, .. }: BatchCaller,
-    job: web::Path<String>,
-    api: web::Data<BatchApi>,
-) -> Result<CustomAnswer<Value>, Error> {
-    let found = api.engine.read(|cluster| {
-        let job = cluster.job_by_id(account, &JobId::new(&job).ok()?)?;
-        Some(job.spec.request.as_deref().map(ResourcesBody::from))
-    });
-    let body = found.ok_or_else(|| job_not_found(&job))?;
-    Ok(CustomAnswer::untyped(HttpResponse::Ok().json(body)))
-}
-
-fn job_not_found(id: &str) -> Error {
-    Error::new(Code::JobNotFound).because(format!("There is no job `{id}`."))
-}
-
-async fn set_resources(
-    BatchCaller { account, .. }: BatchCaller,
-    job: web::Path<String>,
-    api: web::Data<BatchApi>,
-    batch::SignedJson(body): batch::SignedJson<ResourcesBody>,
-) -> Result<Value, Error> {
-    let Ok(id) = JobId::new(&job) else {
-        return Err(job_not_found(&job));
-    };
-    let action =
-        Action::JobRequest { job: id, request: Box::new(TaskResources::from(body).into()) };
-    api.engine.propose(account, action).await??;
-    Ok(json!({ "job": *job }))
 }
 
 async fn list_limits(caller: BatchCaller, api: web::Data<BatchApi>) -> Result<LimitList, Error> {

@@ -1,5 +1,4 @@
-//! Converts a Slurm job to the format that release 8974e15 shows in the Azure Batch API and in
-//! `lote job list --output json`.
+//! Shows a Slurm job's options and variables in the Batch API, which has no members for them.
 
 use crate::engine::Engine;
 use lote_core::state::JobRecord;
@@ -8,7 +7,7 @@ use lote_types::versions::slurm::{METADATA, metadata_item};
 
 /// The spec with the job's options in its metadata, and with the variables that its only task
 /// holds. `None` if the stored spec already has this form.
-pub fn as_released(engine: &Engine, job: &JobRecord) -> Option<JobSpec> {
+pub fn with_options_as_metadata(engine: &Engine, job: &JobRecord) -> Option<JobSpec> {
     let options = job.spec.slurm.as_ref().and_then(|_| job.spec.slurm_options())?;
     let mut spec = JobSpec::clone(&job.spec);
     spec.metadata.retain(|item| item.name != METADATA);
