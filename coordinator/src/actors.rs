@@ -34,7 +34,6 @@ pub mod panic_guard;
 mod pool_actor;
 pub(crate) mod pool_mounts;
 pub(crate) mod saved_ends;
-mod session_codec;
 pub mod signed_urls;
 mod store_urls;
 mod stored_launch;

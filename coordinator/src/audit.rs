@@ -9,6 +9,7 @@ use crate::auth::bearer::TokenAudience;
 use lote_core::state::accounts::access_tokens::AccessChange;
 use lote_core::state::accounts::audit::{AuditActor, AuditedChange};
 use lote_core::state::blobs::BlobAction;
+use lote_core::state::cluster_version::OLDEST_SERVED;
 use lote_core::state::command::{NodeChange, ScheduleOperation};
 use lote_core::state::people::known_people::PersonChange;
 use lote_core::state::{Action, ClusterVersion};
@@ -28,9 +29,8 @@ pub fn with_caller(action: Action, version: impl FnOnce() -> ClusterVersion) -> 
     let Ok(agent) = AGENT.try_with(AuditActor::clone) else { return action };
     let Some((name, object)) = describe_action(&action) else { return action };
 
-    // Do not record the caller before version 10: an older coordinator cannot decode `Action::By`
-    // and would halt.
-    if version() < ClusterVersion::V10 {
+    // Below that version, the commands of an upgrade keep the form that every release can read.
+    if version() < OLDEST_SERVED {
         return action;
     }
 
@@ -177,15 +177,15 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn changes_by_request_are_signed_from_version_10_on() {
+    async fn changes_by_request_are_signed_at_the_versions_that_are_served() {
         let hold = || Action::VersionHold;
         let version = |version| move || version;
-        assert_eq!(with_caller(hold(), version(ClusterVersion::V10)), hold(), "without a caller");
+        assert_eq!(with_caller(hold(), version(OLDEST_SERVED)), hold(), "without a caller");
         let by = |action, at| {
             on_behalf_of(AuditActor::Key, async move { with_caller(action, version(at)) })
         };
-        assert_eq!(by(hold(), ClusterVersion::V9).await, hold());
-        let Action::By { deed, action } = by(hold(), ClusterVersion::V10).await else {
+        assert_eq!(by(hold(), lote_core::state::cluster_version::OLDEST).await, hold());
+        let Action::By { deed, action } = by(hold(), OLDEST_SERVED).await else {
             panic!("not signed")
         };
         assert_eq!(
@@ -193,6 +193,6 @@ mod tests {
             (AuditActor::Key, "hold upgrade", hold())
         );
         let sweep = || Action::Blob(Box::new(BlobAction::Sweep));
-        assert_eq!(by(sweep(), ClusterVersion::V10).await, sweep());
+        assert_eq!(by(sweep(), OLDEST_SERVED).await, sweep());
     }
 }

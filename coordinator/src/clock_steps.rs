@@ -8,7 +8,7 @@ use crate::engine::{Engine, Unavailable};
 use crate::leadership::Leadership;
 use crate::replication::{CLOCK_OFF_MS, ClockStep};
 use lote_core::state::persistence::keys::CLUSTER;
-use lote_core::state::{Action, Cluster, ClusterVersion};
+use lote_core::state::{Action, Cluster};
 use lote_shared::clock::since_boot;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -49,12 +49,7 @@ pub async fn follow_step(engine: &Engine) -> Result<(), Unavailable> {
         return Ok(());
     };
 
-    if engine.version() >= ClusterVersion::V14 {
-        propose(engine, Action::ClockStep { to: clock::wall() }).await?;
-    } else {
-        cluster_clock.jump_to_wall_clock();
-        advance_time(engine).await?;
-    }
+    propose(engine, Action::ClockStep { to: clock::wall() }).await?;
     tracing::warn!(ahead_ms, "the cluster's time has followed a jump of this machine's clock");
     Ok(())
 }

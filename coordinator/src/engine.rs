@@ -60,8 +60,8 @@ pub enum Unavailable {
     TooLarge { size: u64, limit: u64 },
     /// The command needs a newer cluster version; older coordinators could not decode it.
     #[error(
-        "this feature needs cluster version {needs}, but the cluster stays at version {has} until \
-         every coordinator has been upgraded; see `lote upgrade status`"
+        "this needs cluster version {needs}, but the cluster is still at version {has}; `lote \
+         upgrade status` shows what the upgrade is waiting for"
     )]
     NotYet { needs: ClusterVersion, has: ClusterVersion },
 }
@@ -287,16 +287,17 @@ impl Engine {
         Ok(receiver)
     }
 
-    /// Rejects an action that needs a newer cluster version, because an older coordinator would
-    /// halt on a command that it cannot decode. Checking against a lagging local state is safe,
-    /// because the version never decreases.
+    /// Rejects an action that needs a newer cluster version: this build follows the rules of the
+    /// versions that it serves, and an older coordinator would halt on a command that it cannot
+    /// decode. Checking against a lagging local state is safe, because the version never decreases.
     fn check_version(&self, action: &Action) -> Result<(), Unavailable> {
-        let needs = action.since();
-        // Fast path for nearly all actions, without taking the lock.
-        if needs <= cluster_version::OLDEST {
+        if action.may_precede_upgrade() {
             return Ok(());
         }
-        let has = self.version();
+
+        let needs = action.since().max(cluster_version::OLDEST_SERVED);
+        let has =
+            if needs > cluster_version::NEWEST { self.version() } else { self.encoding_version() };
         if needs <= has { Ok(()) } else { Err(Unavailable::NotYet { needs, has }) }
     }
 

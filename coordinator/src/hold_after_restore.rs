@@ -8,8 +8,8 @@
 use crate::engine::Engine;
 use crate::membership::members::propose_with_retry;
 use crate::service::Error;
-use lote_core::state::{Action, ClusterVersion, JobRecord, Precondition};
-use lote_types::model::{DisableTasks, JobKey};
+use lote_core::state::{Action, JobRecord};
+use lote_types::model::JobKey;
 use std::fs::{self, File};
 use std::io;
 use std::path::Path;
@@ -53,37 +53,13 @@ async fn hold(
 ) -> Result<(), crate::membership::members::Error> {
     let ids = jobs.iter().map(|job| job.id.as_str()).collect::<Vec<_>>().join(" ");
 
-    if engine.version() >= ClusterVersion::V12 {
-        let keys: Vec<JobKey> = jobs.iter().map(|job| job.key).collect();
-        for action in actions(&keys, true) {
-            propose_with_retry(engine, action).await??;
-        }
-        tracing::warn!(
-            "the restored jobs are on hold, because they may already have run since the backup was \
-             made; release them with `{RELEASE_COMMAND}`. The held jobs are: {ids}"
-        );
-        return Ok(());
+    let keys: Vec<JobKey> = jobs.iter().map(|job| job.key).collect();
+    for action in actions(&keys, true) {
+        propose_with_retry(engine, action).await??;
     }
-
-    // The backup was made during `lote upgrade hold`, so only a user's kind of hold is available.
-    for job in jobs.iter().filter(|job| job.takes_tasks().is_ok()) {
-        let action = Action::JobDisable {
-            job: job.id.clone(),
-            condition: Precondition::default(),
-            tasks: DisableTasks::Wait,
-        };
-        if let Err(refusal) = engine.propose(job.account, action).await? {
-            tracing::warn!(
-                job = %job.id,
-                reason = ?refusal.reason(),
-                "could not put a restored job on hold"
-            );
-        }
-    }
-
     tracing::warn!(
         "the restored jobs are on hold, because they may already have run since the backup was \
-         made; release them with `lote job release {ids}`"
+         made; release them with `{RELEASE_COMMAND}`. The held jobs are: {ids}"
     );
     Ok(())
 }

@@ -24,7 +24,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use host_requests::{LogUploadRequest, NodeFileAccess, NodeFileContent, NodeFileListRequest};
-use lote_core::state::{Cluster, ClusterVersion, HostState};
+use lote_core::state::HostState;
 use lote_shared::chunks::{self, ChunkStore};
 use lote_shared::network::{
     IncomingStreams, Network, PeerId, PeerStream, PeerStreamError, Protocol,
@@ -32,7 +32,7 @@ use lote_shared::network::{
 use lote_types::model::{AttemptRef, HostKey, LiveUsage, NodeKey, TaskKey};
 use lote_types::protocol::files::{
     AttemptRecord, Error, FileQuery, LoginChange, NodeFileEntry, NodeFileOperation,
-    NodeFileProperties, NodeFileRequest, NodeFileResponse, OWNER_QUERY_PROTOCOL, RemovedFile,
+    NodeFileProperties, NodeFileRequest, NodeFileResponse, RemovedFile,
 };
 use lote_types::protocol::folder;
 use std::io;
@@ -170,23 +170,13 @@ impl HostFiles {
         exchange(self.open(peer, Protocol::Files).await?, &request).await
     }
 
-    /// Says that the owner asks only if the host, and any coordinator that relays, can read that.
     async fn send_query(
         &self,
         node: NodeKey,
         query: FileQuery,
     ) -> Result<(NodeFileResponse, PeerStream), Error> {
-        let is_understood = |cluster: &Cluster| {
-            let host = cluster.node(node).map(|node| node.host);
-            cluster.version() >= ClusterVersion::V18
-                && host.is_some_and(|host| cluster.host_speaks(host, OWNER_QUERY_PROTOCOL))
-        };
-
-        let operation = if self.is_for_owner && self.engine.read(is_understood) {
-            NodeFileOperation::ForOwner(query)
-        } else {
-            query.into()
-        };
+        let operation =
+            if self.is_for_owner { NodeFileOperation::ForOwner(query) } else { query.into() };
         self.send_request(node, operation).await
     }
 
@@ -313,12 +303,7 @@ async fn exchange(
         request.operation,
         NodeFileOperation::Folder(
             _,
-            folder::FolderRequest {
-                action: folder::FolderAction::Deliver { .. }
-                    | folder::FolderAction::Write(_)
-                    | folder::FolderAction::WriteWithNames(_),
-                ..
-            }
+            folder::FolderRequest { action: folder::FolderAction::Write(_), .. }
         )
     );
 

@@ -14,20 +14,12 @@ mod summary;
 #[cfg(test)]
 pub(crate) mod tests;
 
-use lote_core::state::{Cluster, ClusterVersion};
+use lote_core::state::Cluster;
 use lote_shared::protocol_io::members::{Member, PeerRole};
 use lote_types::model::RemoteName;
 
 /// Checks that the cluster can have remotes. The error is a message for the user.
 pub fn check_cluster(cluster: &Cluster) -> Result<(), String> {
-    let version = cluster.version();
-    if version < ClusterVersion::V13 {
-        return Err(format!(
-            "Remotes need cluster version 13, and this cluster is at version {version}; `lote \
-             upgrade status` shows what prevents the upgrade."
-        ));
-    }
-
     check_single_user(cluster)?;
 
     if cluster.coordinators().count() > 1 {

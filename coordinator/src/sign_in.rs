@@ -11,7 +11,7 @@ use lote_core::state::accounts::access_tokens::{AccessChange, AccessToken, OsUse
 use lote_core::state::accounts::audit::AuditActor;
 use lote_core::state::people::known_people::{PersonChange, removed_user_message};
 use lote_core::state::persistence::keys;
-use lote_core::state::{Action, Cluster, ClusterVersion};
+use lote_core::state::{Action, Cluster};
 use lote_shared::network::{IncomingStreams, PeerStreamError};
 use lote_shared::sign_in::{CoordinatorUrls, Pass, PassRequest, REQUEST_BYTES_MAX};
 use lote_types::model::{AccountId, Person, Timestamp};
@@ -138,12 +138,6 @@ impl PassIssuer {
         Person::check(*id, name)?;
 
         self.engine.read(|cluster| {
-            let version = cluster.version();
-            if version < ClusterVersion::V10 {
-                return Err(format!(
-                    "signing in needs cluster version 10, but the cluster is at version {version}"
-                ));
-            }
             if cluster.is_removed(name) {
                 return Err(removed_user_message(name));
             }

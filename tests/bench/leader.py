@@ -22,9 +22,9 @@ import tempfile
 import time
 from collections import Counter
 from pathlib import Path
-from harness.submissions import SUBMISSIONS, numbers, request, submission
 from unittest import mock
 
+from harness.submissions import SUBMISSIONS, numbers, request, submission
 from lote_cluster import wait_for
 from member_processes import Members, voters
 from raw import RawBatch

@@ -32,7 +32,7 @@ from rig.network import Host
 from transfer_lab import CoordinatorLab
 
 MIB = 1 << 20
-BASELINE_RELEASE = "2086a74e"
+BASELINE_RELEASE = "a077ad85"
 #: The seconds after which a stage counts as failed.
 PATIENCE = 900
 

@@ -11,7 +11,6 @@ from types import SimpleNamespace
 
 import pytest
 from harness.promises import NOTHING_IS_LOST, RIGHTS_ARE_KEPT, promise
-from harness.releases import release
 from harness.signed_in import Person, visit
 from harness.unix_users import new_user_id
 from lote_cluster import Cluster, Endpoints, wait_for
@@ -154,25 +153,3 @@ def visit_machines(endpoints: Endpoints) -> str:
     page = visit(SimpleNamespace(raw=raw, send=lambda verb, path, body: raw.send(verb, path, body=body)))("/cluster")
     assert "Workers" in page
     return page
-
-
-def test_an_older_cluster_keeps_the_operators_pool_of_the_same_name(own_cluster, tmp_path, monkeypatch):
-    cluster = own_cluster("older", workers=1)
-    operator = typed(cluster.data_dir, tmp_path)
-    released_command = [release("da4d1c04", tmp_path), *cluster.command()[1:]]
-
-    def expect_refusal():
-        assert "needs cluster version 15" in operator("pool", "delete", "p", "--account", "vfx")[2]
-        with promise(NOTHING_IS_LOST):
-            assert RawBatch(cluster.endpoints).send("GET", "/pools/p").json()["state"] == "active"
-
-    with monkeypatch.context() as patch:
-        patch.setattr(cluster, "command", lambda: released_command)
-        cluster.start()
-    for line in ("account add vfx", "pool create p --nodes 1", "upgrade hold"):
-        assert operator(*line.split())[0] == 0
-    expect_refusal()
-
-    cluster.stop()
-    cluster.start()
-    expect_refusal()

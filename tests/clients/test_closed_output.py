@@ -83,7 +83,7 @@ TABLE = {
         ("storage cp lote:box/typo lote:other/b", 1, "lote storage ls", "!other"),
         ("storage cp lote:box/b ./back", 0, "ls", "back"),
         ("storage rm box/a", 0, "lote storage ls box", "!\na "),
-        ("storage copies 1", 0, "lote storage status", "1 wanted"),
+        ("storage copies 1", 0, "lote storage status", "target: 1"),
         ("app package add tool 7.1 app.zip", 0, "lote app list", r"7\.1"),
         ("app set tool --display-name Saw", 0, "lote app list --output json", "Saw"),
         ("app package delete tool 7.1", 0, "lote app list", r"!7\.1"),

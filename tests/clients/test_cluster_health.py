@@ -73,7 +73,7 @@ def test_a_lost_coordinator_is_named_and_only_such_a_one_is_replaced(members: Me
     for at in ("c1", "c2"):
         wait_for("the loss to be seen", lambda at=at: check(members, at) == (1, lost), 60)
     shown = members.ok("status", "--data-dir", str(members.data("c1")))
-    assert shown.startswith("DEGRADED: coordinator c3 ") and "voter, silent" in shown
+    assert shown.startswith("DEGRADED: coordinator c3 ") and "voter, not responding" in shown
     assert gauge(members, "c1", 'lote_coordinators{answers="false"}') == 1
     assert gauge(members, "c1", 'lote_problems_by_kind{kind="silent_coordinator"}') == 1
     assert readiness(members.endpoints("c1").batch_url)[0] == 200, "others have to serve on"
@@ -125,7 +125,7 @@ def test_a_drained_worker_ends_what_it_runs_and_goes_on_afterwards(members: Memb
     members.ok("job", "submit", "--id", "long", "--data-dir", home, "--", "sh", "-c", waits)
     wait_for("the process of the task", gate.waiting)
     wait_for("the task to run", lambda: "running" in members.ok("job", "tasks", "long", "--data-dir", home))
-    assert "1 of its nodes still run some" in members.ok("host", "drain", "w1", "--data-dir", home)
+    assert "still running on 1 of its nodes" in members.ok("host", "drain", "w1", "--data-dir", home)
     assert members.members()["w1"]["state"] == "draining"
     members.ok("job", "submit", "--id", "more", "--data-dir", home, "--", "echo", "more")
     gate.open()

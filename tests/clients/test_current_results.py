@@ -299,10 +299,7 @@ def test_an_unchanged_resume_runs_nothing_after_the_upgrade_from_version_15(own_
     for job in jobs:
         user(job)
 
-    # The new command works with the old cluster too.
     monkeypatch.setenv("LOTE_BIN", this_build)
-    assert ", 0 to run" in user(COPY_ALL)
-    assert "need cluster version 16" in user(f"{COPY_ALL} --prune", 1)
     cluster.stop()
     cluster.start()
     wait_for("version 16", lambda: "left no recipe" in user("show copy@@"))

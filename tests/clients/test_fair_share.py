@@ -33,7 +33,9 @@ class Person:
 
     def submit(self, names: list[str], at: str = "c1") -> None:
         for name in names:
-            self.send("POST", SUBMISSIONS, submission(name, "gpus", self.command, request=request(gpus=1)), at).expect(200)
+            self.send("POST", SUBMISSIONS, submission(name, "gpus", self.command, request=request(gpus=1)), at).expect(
+                200
+            )
 
     def task(self, job: str, at: str) -> dict:
         return self.send("GET", f"/jobs/{job}/tasks/1", at=at).expect(200).json()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 
 import pytest
-from harness.personal_queue import ann, in_terminal, queue
+from harness.personal_queue import ann, queue
 from manual import lines_of
 
 __all__ = ["ann", "queue"]
@@ -56,12 +56,6 @@ def test_a_wrong_pattern_is_one_failure_and_no_view_prints_escape_codes(ann):
 
     (group,) = json.loads(ann("lote job failures odd --output json"))["groups"]
     assert group["count"] == 2 and group["said"].endswith("--store `{}.typo`")
-
-
-def test_a_watched_pipe_is_told_that_a_pool_is_deleted(ann):
-    ann("lote pool create farm --nodes 0")
-    assert "being deleted" in in_terminal(ann, "lote pool delete farm >said")
-    assert ann("cat said") == "pool farm is being deleted\n"
 
 
 def test_a_nightly_script_resumes_a_stored_job(ann):

@@ -7,7 +7,6 @@ import re
 
 import pytest
 import stored_job_user
-from harness.promises import NOTHING_IS_LOST, promise
 from harness.releases import release
 from lote_cluster import binary, free_ports, wait_for
 from stored_job_user import User
@@ -134,38 +133,12 @@ def test_the_console_shows_the_warnings_of_the_command(user):
         assert any("sales.csv` differ" in text for text in warnings_on(user.open_page(f"/jobs/job@@{view}")))
 
 
-def start_release(own_cluster, monkeypatch, folder, name: str):
-    monkeypatch.setenv("LOTE_BIN", release(name, folder))
+def test_an_unchanged_resume_runs_nothing_after_the_upgrade_from_version_16(own_cluster, tmp_path, monkeypatch):
+    this_build = str(binary())
+    monkeypatch.setenv("LOTE_BIN", release("d3852c45", tmp_path))
     cluster = own_cluster("front-ends", workers=1, ports=free_ports())
     cluster.start()
     cluster.lote("pool", "create", "p", "--nodes", "1", "--slots", "4", "--wait")
-    return cluster
-
-
-def test_a_resume_that_the_console_refuses_keeps_the_failed_tasks_without_a_recipe(own_cluster, tmp_path, monkeypatch):
-    this_build = str(binary())
-    cluster = start_release(own_cluster, monkeypatch, tmp_path, "a6ab4321")
-    cluster.lote("upgrade", "hold")
-    cluster.stop()
-    monkeypatch.setenv("LOTE_BIN", this_build)
-    cluster.start()
-
-    user = User(cluster, tmp_path)
-    user.upload("in@@", {"a": "a", "b": "bad"})
-    form = JOB | EACH_FILE | {"command": "grep -v bad {} > {}.out"}
-    user.post_job(form)
-    user("wait job@@", 1)
-
-    narrow = form | {"from": "lote:in@@/a"}
-    assert "does not exist" in user.post_job(narrow | {"inputs": "lote:in@@/typo"})
-    with promise(NOTHING_IS_LOST):
-        assert "1 failed" in user("wait job@@", 1)
-    run_form(user, narrow)
-
-
-def test_an_unchanged_resume_runs_nothing_after_the_upgrade_from_version_16(own_cluster, tmp_path, monkeypatch):
-    this_build = str(binary())
-    cluster = start_release(own_cluster, monkeypatch, tmp_path, "d3852c45")
     user = User(cluster, tmp_path)
     user.upload("in@@", {"1": "one", "2": "two"})
     user.upload("folders@@", {"x/1": "one"})
@@ -189,19 +162,14 @@ def test_an_unchanged_resume_runs_nothing_after_the_upgrade_from_version_16(own_
         user(command)
     before = [stamps(user, f"{kind}@@") for kind in kinds]
 
-    def check_commands() -> None:
-        for command in commands:
-            said = user(command)
-            assert ", 0 to run" in said and "warning" not in said, said
-
-    # The new command works with the old cluster too.
     monkeypatch.setenv("LOTE_BIN", this_build)
-    check_commands()
     cluster.stop()
     cluster.start()
     wait_for("version 17", lambda: json.loads(cluster.lote("status", "--output=json"))["version"]["cluster"] >= 17)
 
-    check_commands()
+    for command in commands:
+        said = user(command)
+        assert ", 0 to run" in said and "warning" not in said, said
     for form in forms:
         run_form(user, form)
     assert [stamps(user, f"{kind}@@") for kind in kinds] == before

@@ -42,7 +42,7 @@ def test_a_range_of_numbers(own):
         "--", "/bin/sh", "-c", "test $1 -ne 7 || exit 3", "-", "{}",
     )  # fmt: skip
     assert code != 0 and "11 succeeded, 1 failed" in said, said
-    assert "FailureExitCode" in said and "lote inspect task fails TASK" in said, said
+    assert "FailureExitCode" in said and "lote logs fails --failed" in said, said
     code, said = lote(
         own, "submit", "--pool", "p", "--id", "numbers", "--array", "0-398:2,401-701:3", "--wait", "--output", "json",
         "--", "/bin/sh", "-c", 'test "$1" = "it\'s $LOTE_ARRAY_INDEX" && echo $LOTE_ARRAY_INDEX', "-", "it's {}",
@@ -164,7 +164,7 @@ def test_all_of_it_by_the_command(own, gate, second_gate):
     with Gate() as endless:
         code, text = lote(own, "submit", "--pool", "own", "--id", "endless", "--", *endless.words)
         assert code == 0, text
-        assert said("job", "cancel", "endless") == (0, "job endless ends\n")
+        assert said("job", "cancel", "endless") == (0, "job endless is being cancelled\n")
         ended = lambda: re.search(r"^endless +cancelled +own ", said("job", "list")[1], re.M)
         wait_for("the job to end", ended, 30)
     assert said("job", "list")[1].splitlines()[1].startswith("endless "), "the newest is the first"
@@ -203,13 +203,13 @@ def test_several_jobs_at_a_time(own, gate):
     assert '"align"' in said("list", "--state", "disabled", "--output", "json")[1]
     assert said("release", "align") == (0, "job align continues\n")
     code, text = said("cancel", "sort", "plot", "nobody")
-    assert code != 0 and "job sort ends\njob plot ends\n" in text and "there is no job nobody" in text, text
+    assert code != 0 and "job sort is being cancelled\njob plot is being cancelled\n" in text and "there is no job nobody" in text, text
     code, text = said("cancel", "align", "nobody")
     assert code != 0 and "`nobody` is neither a task of the job `align` nor a job" in text, text
     lote(own, "submit", "--pool", "p", "--id", "early", "--after", "align", "--", *gate.words)
     assert said("release", "early")[1] == "job early starts without waiting for the job align\n"
     code, text = said("cancel", "--all")
-    assert code == 0 and "job align ends" in text and "job early ends" in text, text
+    assert code == 0 and "job align is being cancelled" in text and "job early is being cancelled" in text, text
     assert said("cancel", "--all") == (0, "there are no jobs to cancel\n")
     code, text = said("wait", "align", "sort")
     assert code != 0 and "job align: 0 succeeded, 1 failed" in text, text
@@ -223,7 +223,7 @@ def test_what_failed_runs_again(own, gate):
     fails_once = 'mkdir "$AZ_BATCH_NODE_SHARED_DIR/again-$1" 2>/dev/null && exit 3 || true'
     command = ["--", "/bin/sh", "-c", f'test "$1" -lt 5 || {{ {fails_once}; }}', "-", "{}"]
     code, text = lote(own, "submit", "--pool", "p", "--id", "odd", "--array", "1,3-4,6-10:2", "--wait", *command)
-    assert code != 0 and "3 succeeded, 3 failed" in text and "`lote job retry odd`" in text, text
+    assert code != 0 and "3 succeeded, 3 failed" in text and "`lote retry odd`" in text, text
     batch = RawBatch(own.endpoints)
     wait_for("the end of the job", lambda: batch.send("GET", "/jobs/odd").json()["state"] == "completed", 30)
     code, text = said("retry", "odd", "--wait")
@@ -298,7 +298,7 @@ def test_what_goes_wrong_names_the_next_step(own):
     wait_for("the job to end", counted, 30)
     assert said("job", "cancel", "tries") == (0, "job tries had already ended\n")
     assert lote(own, "submit", "--pool", "nowhere", "--id", "never", "--", "/bin/true")[0] == 0
-    assert said("job", "cancel", "never") == (0, "job never ends\n")
+    assert said("job", "cancel", "never") == (0, "job never is being cancelled\n")
     code, text = said("job", "cat", "never", "--follow")
     assert code != 0 and "never ran, and its job is over" in text, text
     for arguments, advice in [

@@ -163,7 +163,7 @@ def never_two_at_once(log) -> list[str]:
 
 @pytest.mark.parametrize("how", ["drained", "forced", "silent"])
 def test_a_removed_host_never_runs_what_runs_elsewhere(how):
-    """Its tasks start elsewhere once they have ended on it, or when its lease is over: their own log shows it."""
+    """Its tasks start elsewhere once they have ended on it, or when the worker's lease expires: their own log shows it."""
     members = Members(lease="60s" if how == "drained" else "10s")
     try:
         sdk = sdk_module.load(members.found())
@@ -194,7 +194,7 @@ def test_a_removed_host_never_runs_what_runs_elsewhere(how):
             assert time.time() - before < 45, "it did not wait for the lease"
             assert "1 nodes to give up" in said, said
         if how == "forced":
-            assert "when its lease is over" in said, said
+            assert "when the worker's lease expires" in said, said
         assert "w1" not in members.members()
         wait_for("the tasks to live elsewhere", lambda: all(len(lives(log)) >= 2 for log in logs), 120)
         last = [max(end for _, end in lives(log).values()) for log in logs]

@@ -16,7 +16,7 @@ import stored_job_user
 from harness import gates, workstation
 from harness.promises import NOTHING_IS_LOST, RIGHTS_ARE_KEPT, promise
 from harness.releases import release
-from lote_cluster import Cluster, binary, free_ports, processes_naming, wait_for
+from lote_cluster import binary, free_ports, processes_naming, wait_for
 from stored_job_user import User
 
 pytestmark = pytest.mark.once
@@ -592,30 +592,6 @@ def test_a_failed_task_keeps_its_last_good_results(user: User):
     assert user.files("site@@") == {"site/index": "good again\n"}
 
 
-def test_an_older_cluster_is_refused_before_anything_is_submitted(tmp_path, monkeypatch):
-    cluster = Cluster("older", workers=1)
-    released_command = [release("d3852c45", tmp_path), *cluster.command()[1:]]
-
-    def expect_refusal(user: User) -> None:
-        assert "needs cluster version 17" in user("make stage@@ --store out 'touch out'", 1)
-        user("show stage@@", 1)
-        user("submit --id stage@@x --resume --wait --store out --store-in lote:stage@@ touch out")
-
-    try:
-        with monkeypatch.context() as patch:
-            patch.setattr(cluster, "command", lambda: released_command)
-            cluster.start()
-        cluster.lote("pool", "create", "p", "--nodes", "1", "--wait")
-        cluster.lote("upgrade", "hold")
-        expect_refusal(User(cluster, tmp_path))
-
-        cluster.stop()
-        cluster.start()
-        expect_refusal(User(cluster, tmp_path))
-    finally:
-        cluster.remove()
-
-
 def test_the_stages_of_version_17_run_nothing_after_the_upgrade(own_cluster, tmp_path, monkeypatch):
     this_build = str(binary())
     monkeypatch.setenv("LOTE_BIN", release("2086a74e", tmp_path))
@@ -627,9 +603,6 @@ def test_the_stages_of_version_17_run_nothing_after_the_upgrade(own_cluster, tmp
     assert make_book(user) == "A\nB\n"
 
     monkeypatch.setenv("LOTE_BIN", this_build)
-    assert all(", 0 to run" in user(stage) for stage in (LOUD, BOOK))
-    assert "need cluster version 18" in user("make local@@ --input ./rows --store out 'touch out'", 1)
-
     cluster.stop()
     cluster.start()
     wait_for("version 18", lambda: json.loads(cluster.lote("status", "--output=json"))["version"]["cluster"] >= 18)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 
 import pytest
-from harness.releases import release
 from lote_cluster import Cluster, wait_for
 from typed import typed
 
@@ -86,22 +85,3 @@ def test_no_limit_of_zero_and_none_for_a_schedule(lote):
 
     code, _, complaint = lote("schedule", "create", "nightly", "--max-failures=1", "--", "true")
     assert code == 1 and "--max-failures cannot be used with a schedule" in complaint
-
-
-def test_a_cluster_below_version_13_refuses_the_limit(members, monkeypatch, tmp_path):
-    lote = typed(members.data("c1"), tmp_path)
-    with monkeypatch.context() as older:
-        older.setenv("LOTE_BIN", release("5a9d32bd", tmp_path))
-        members.found()
-        wait_for("its version", lambda: members.operate("status")["version"]["cluster"] == 12)
-        members.operate("upgrade", "hold")
-    sweep = ["job", "submit", "--pool=any", "--array=1-3", "--max-failures=1", "true"]
-
-    code, _, complaint = lote(*sweep)
-    assert code == 1 and "maxFailures" in complaint and "may run an older version" in complaint, complaint
-
-    members.kill("c1")
-    members.coordinator("c1")
-    code, _, complaint = lote(*sweep)
-    assert code == 1 and "--max-failures needs a newer cluster version than 12" in complaint, complaint
-    assert members.operate("job", "list")["jobs"] == []

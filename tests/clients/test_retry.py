@@ -179,7 +179,7 @@ def test_a_large_retry_is_held_and_cancelled_by_the_name_of_its_job(own, lote, g
     assert lote("job", "retry", "large")[1] == "no task of large failed\n"
     assert lote("job", "hold", "large")[0] == 0
     assert "running, rest held" in lote("job", "list")[1]
-    assert lote("job", "cancel", "large")[1] == "job large ends\n"
+    assert lote("job", "cancel", "large")[1] == "job large is being cancelled\n"
     wait_for("its end", lambda: listed(lote)["large"] == "cancelled")
 
 

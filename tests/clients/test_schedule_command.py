@@ -48,9 +48,7 @@ def test_a_schedule_from_its_first_job_to_its_end(own, tmp_path):
     )  # fmt: skip
     assert code == 0 and "will create its next job in" in said, said
     first = "nightly:job-1"
-    wait_for(
-        "the end of the first job", lambda: '"completed"' in lote(own, "show", first, "--output", "json")[1]
-    )
+    wait_for("the end of the first job", lambda: '"completed"' in lote(own, "show", first, "--output", "json")[1])
     assert lote(own, "job", "cat", first) == (0, "report of ours\n")
     code, said = lote(own, "schedule", "list")
     assert code == 0 and "nightly" in said and "1d" in said and first in said, said

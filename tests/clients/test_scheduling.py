@@ -180,7 +180,7 @@ def test_a_pool_has_rules_and_one_pool_is_the_default(lote, slurm):
         slurm.run("scancel", str(job))
         assert "pool `other` allows at most 1 h" in slurm.call("sbatch", "-t", "61", "--wrap", "true").stderr
         assert "above the longest" in lote("pool", "set", "other", "--max-time", "5m")[2]
-        assert "maximum time limit: none" in lote("pool", "set", "other", "--max-time", "none")[1]
+        assert re.search("maximum time limit: +none", lote("pool", "set", "other", "--max-time", "none")[1])
     finally:
         lote("pool", "delete", "other")
 
@@ -276,7 +276,7 @@ def test_the_commands_of_the_manual(tmp_path):
         (host,) = [member["name"] for member in members if member["role"] == "worker"]
         lines = lines_of("docs/concepts/scheduling.md", "lote pool set")
         rules, _, _ = [cluster.lote(*shlex.split(line.replace("gpu2", host), comments=True)[1:]) for line in lines]
-        assert "pool main, the default" in rules and "7 days" in rules and "cores reserved per idle GPU: 2" in rules
+        assert "pool main, the default" in rules and "7 days" in rules and re.search("per idle GPU: +2", rules)
         assert "256 GiB" in cluster.lote("limit", "list") and "new fans" in cluster.lote("host", "list")
     finally:
         cluster.remove()

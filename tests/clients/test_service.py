@@ -159,7 +159,7 @@ def test_a_line_grants_trust_once(machines):
     assert re.search("trusted worker +valid +1 ", first.root("lote token list"))
 
     second.root(line)
-    wait_for("anna's login", lambda: second.anna("lote whoami", None).startswith("anna"))
+    wait_for("anna's login", lambda: " as anna," in second.anna("lote whoami", None))
     assert "has been used" in first.root(line, 1)
     assert first.anna("lote run --host node1 echo still here").endswith("still here")
 
@@ -202,7 +202,7 @@ def test_an_upgrade_keeps_tasks_and_uninstall_keeps_the_data(machines):
     running = first.root(PROCESSES).split()
     first.root("cp /run/download/lote /run/newer; echo >>/run/newer; /run/newer service install; rm /run/newer")
     assert set(running).isdisjoint(first.root(PROCESSES).split())
-    assert "would end the tasks" in first.root("lote service uninstall --dry-run")
+    assert "would stop the tasks" in first.root("lote service uninstall --dry-run")
     assert first.anna("cat runs; squeue -ho %T").split() == ["run", "RUNNING"]
 
     first.root("lote service uninstall; lote service uninstall")

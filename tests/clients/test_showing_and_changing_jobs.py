@@ -56,7 +56,7 @@ def test_every_command_takes_a_number(lab, people, gate):
         anna.ok(line.format(job))
     wait_for("the task", gate.waiting)
     anna.ok(f"job signal {job} CONT")
-    assert anna.ok(f"cancel {job} {namesake}") == f"job numbered ends\njob {job[1:]} ends\n"
+    assert anna.ok(f"cancel {job} {namesake}") == f"job numbered is being cancelled\njob {job[1:]} is being cancelled\n"
     anna.waits_until(job, "cancelled")
     gate.open()
 

@@ -260,12 +260,10 @@ def test_a_hint_with_control_characters_can_be_pasted(lab, user):
     assert user.stored("out") == {"in/a.out": "1"}
 
 
-def test_ls_has_times_except_in_a_pipe(lab, user):
+def test_ls_has_times(user):
     user.upload({"a": "1"})
     assert re.fullmatch(r"20[\d-]+T[\d:]+Z", json.loads(user("storage ls BOX --output json"))[0]["modified"])
-    assert user("storage ls BOX").split() == ["NAME", "SIZE", "FILES", "in/", "1", "B", "1"]
-    with Terminal(lab, "storage", "ls", user.box) as terminal:
-        terminal.sees(r"MODIFIED\s+in/ +1 B +1  20\d\d-\d\d-\d\d \d\d:\d\d")
+    assert re.search(r"MODIFIED\s+in/ +1 B +1  20\d\d-\d\d-\d\d \d\d:\d\d", user("storage ls BOX"))
 
 
 def test_collect_continues_past_a_task_without_files(user):

@@ -6,7 +6,6 @@ import re
 
 import pytest
 import stored_job_user
-from harness.releases import release
 
 pytestmark = pytest.mark.once
 
@@ -14,7 +13,7 @@ lab = stored_job_user.lab
 user = stored_job_user.user
 
 
-def test_results_of_an_old_installation_are_made_again_after_the_reboot(lab, user, tmp_path, monkeypatch):
+def test_results_of_an_old_installation_are_made_again_after_the_reboot(lab, user, tmp_path):
     tool = tmp_path / "tool"
     tool.mkdir()
 
@@ -41,9 +40,6 @@ def test_results_of_an_old_installation_are_made_again_after_the_reboot(lab, use
     assert "0 to run" in said and "may have used an old version" in said
     assert user.files("work@@") == {"out": "1"}
     assert user.show("lote:work@@/out")["state"] == "outdated"
-    with monkeypatch.context() as old_client:
-        old_client.setenv("LOTE_BIN", release("a6ab4321", tmp_path))
-        assert "0 to run" in resume()
 
     reboot = re.search("`lote (node reboot .*?)`", said)[1]
     lab.lote(*reboot.split())

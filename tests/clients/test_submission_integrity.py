@@ -7,17 +7,16 @@ import json
 import re
 import stat
 import threading
-from harness.submissions import queue_entry
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
 from harness.promises import NOTHING_RUNS_TWICE, RIGHTS_ARE_KEPT, promise
-from harness.releases import release
 from harness.signed_in import Person
+from harness.submissions import queue_entry
 from harness.unix_users import new_user_id
-from lote_cluster import Cluster, binary, wait_for
+from lote_cluster import Cluster, wait_for
 from raw import RawBatch
 from slurm_commands import Slurm
 from typed import typed

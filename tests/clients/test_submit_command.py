@@ -294,19 +294,16 @@ class Relay(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
     target = ""
     writes: ClassVar[list[str]] = []
-    is_old = False
 
     def answer(self) -> None:
         body = self.rfile.read(int(self.headers["content-length"] or 0))
         path = self.path.partition("?")[0]
         if self.command != "GET":
             self.writes.append(f"{self.command} {path}")
-        status, said = 501, b'{"code": "NotImplemented"}'
-        if not (self.is_old and (self.command, path) == ("POST", "/lote/jobs")):
-            connection = HTTPConnection(self.target)
-            connection.request(self.command, self.path, body, dict(self.headers))
-            response = connection.getresponse()
-            status, said = response.status, response.read()
+        connection = HTTPConnection(self.target)
+        connection.request(self.command, self.path, body, dict(self.headers))
+        response = connection.getresponse()
+        status, said = response.status, response.read()
         self.send_response(status)
         self.send_header("content-length", str(len(said)))
         self.end_headers()
@@ -318,15 +315,13 @@ class Relay(BaseHTTPRequestHandler):
         pass
 
 
-@pytest.mark.parametrize("is_old", [False, True])
-def test_a_job_is_made_in_one_request_or_not_at_all(own, lote, tmp_path, is_old):
-    """Clusters below version 10 take several."""
+def test_a_job_is_made_in_one_request_or_not_at_all(own, lote, tmp_path):
     settings = (own.data_dir / "lote.env").read_text()
     endpoint = re.search(r"(?<=AZURE_BATCH_ENDPOINT='http://)[^']+", settings)
     assert endpoint
     writes: list[str] = []
-    relay = type("To", (Relay,), {"target": endpoint[0], "writes": writes, "is_old": is_old})
-    before = f"before-{is_old}"
+    relay = type("To", (Relay,), {"target": endpoint[0], "writes": writes})
+    before = "before"
     assert lote("job", "submit", "--id", before, "--", "true")[0] == 0
     with ThreadingHTTPServer(("127.0.0.1", 0), relay) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
@@ -336,20 +331,18 @@ def test_a_job_is_made_in_one_request_or_not_at_all(own, lote, tmp_path, is_old)
         (folder / "lote.env").write_text(here)
         relayed = typed(folder, tmp_path)
         asks = ["--pool", "mine", "--after", f"{before}:any", "--cores", "1", "--notify", "true"]
-        code, _, complained = relayed(
-            "job", "submit", "--id", f"all-{is_old}", *asks, "--array", "1-1200", "--", "true"
-        )
+        code, _, complained = relayed("job", "submit", "--id", "all", *asks, "--array", "1-1200", "--", "true")
         assert code == 0, complained
         made = len(writes)
-        assert made == 1 or is_old, writes
+        assert made == 1, writes
         # The last thing that is checked is wrong.
         for wrong in (["--needs", "nothing"], ["--after", "nobody"]):
             job = ["job", "submit", "--pool", "mine", "--id", "half", "--notify", "true", *wrong, "--", "true"]
             assert relayed(*job)[0] == 1
-        assert len(writes) == made + 2 or is_old, writes
+        assert len(writes) == made + 2, writes
         server.shutdown()
     wait_for("nothing to be left", lambda: "half" not in lote("job", "list")[1])
-    assert lote("job", "cancel", f"all-{is_old}")[0] == 0
+    assert lote("job", "cancel", "all")[0] == 0
 
 
 def test_who_is_to_hear_of_the_end_does(lote, tmp_path, unique):

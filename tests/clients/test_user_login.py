@@ -44,7 +44,7 @@ def test_an_operator_lets_the_users_of_a_machine_in(machine, members):
     # To another machine, where Bob's folder is hers: one line is enough.
     printed = machine.run("ann", "login", "--token", "--expires", "2h")
     taken = machine.run("bob", "login", input=printed.stdout)
-    assert taken.returncode == 0 and "you are ann" in taken.stdout, taken.stderr
+    assert taken.returncode == 0 and "you are signed in as ann" in taken.stdout, taken.stderr
     login = machine.folder / "bob/.config/lote/login.json"
     assert login.stat().st_mode & 0o777 == 0o600
     assert whoami(machine.run("bob", *asks)) == ("ann", "login"), "a login comes before the machine"

@@ -10,7 +10,6 @@ import subprocess
 
 import pytest
 from harness.promises import NOTHING_IS_LOST, NOTHING_RUNS_TWICE, promise
-from harness.releases import unpack_release
 from lote_cluster import binary, wait_for
 from rig import cli, clock
 from rig.cluster import LoteCluster, Worker
@@ -35,10 +34,9 @@ def lote(cluster: LoteCluster, line: str, check: bool = True) -> str:
     return done.stdout
 
 
-def add_worker(cluster: LoteCluster, program=None) -> Worker:
+def add_worker(cluster: LoteCluster) -> Worker:
     worker = cluster.new_worker()
     worker.cores = UPLOADS + 1
-    worker.program = program
     worker.start(cluster.token("worker"))
     wait_for("the worker", lambda: cli.sessions(cluster.leader().status()), PATIENCE)
     lote(cluster, f"pool create main --nodes {UPLOADS + 1} --wait")
@@ -93,20 +91,6 @@ def test_a_worker_keeps_its_session_during_eight_uploads_at_1_mbit(lote_cluster,
     tell(f"{total_mb} MB at 1 Mbit/s took {clock.now() - began:.0f} s")
     assert session() == first_session
     assert "lost contact" not in worker.log.read_text()
-
-
-@pytest.mark.parametrize("released_role", ["coordinator", "worker"])
-def test_the_last_release_keeps_files_on_the_first_connection(lote_cluster, folder, monkeypatch, released_role):
-    released = unpack_release("2086a74e", folder)
-    with monkeypatch.context() as before:
-        if released_role == "coordinator":
-            before.setenv("LOTE_BIN", str(released))
-        cluster = lote_cluster(coordinators=1, workers=0, lease=20)
-    worker = add_worker(cluster, released if released_role == "worker" else None)
-
-    submit_uploads(cluster, MB)
-    check_uploads(cluster)
-    assert count_connections(worker) == 1
 
 
 def test_a_coordinator_answers_while_it_refills_its_disk_at_2_mbit(lote_cluster, network):

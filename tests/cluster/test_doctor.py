@@ -9,7 +9,7 @@ from dataclasses import dataclass
 import pytest
 from doctor_lab import DoctorLab, Report
 from harness.promises import RIGHTS_ARE_KEPT, promise
-from harness.releases import unpack_release
+from harness.releases import LAST_RELEASE, unpack_release
 from lote_cluster import wait_for
 from manual import lines_of
 from rig import figures, names
@@ -314,7 +314,7 @@ def test_an_interrupted_run_cleans_up(lab):
 
 
 def test_a_second_card_a_released_worker_and_a_dead_machine(network, folder):
-    released = unpack_release("7732dae", folder)
+    released = unpack_release(LAST_RELEASE, folder)
 
     class MixedLab(DoctorLab):
         HOSTS = ("n1", "campus", "old", "dead")
@@ -332,7 +332,7 @@ def test_a_second_card_a_released_worker_and_a_dead_machine(network, folder):
     said = only_failure(report, "campus", "network.connections")
     assert "n1 cannot connect to 192.0.2.7" in said
     assert "--advertise" in said
-    assert "upgrade" in report.having("notMade")["old", "tasks"]
+    assert ("old", "folder.snapshot") in report.having("passed")
     assert "does not answer" in report.having("notMade")["dead", "tasks"]
     assert ("n1", "folder.snapshot") in report.having("passed")
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 from fault_lab import PATIENCE, FaultLab, send
-from harness.releases import unpack_release
+from harness.releases import LAST_RELEASE, unpack_release
 from lote_cluster import binary, wait_for
 
 
@@ -34,7 +34,19 @@ def check_new_tasks(lab: FaultLab) -> None:
 
 
 @pytest.mark.parametrize(
-    "name", ["07d097f", "430dd06", "8974e15", "7732dae", "5a9d32bd", "da4d1c04", "a6ab4321", "d3852c45", "2086a74e"]
+    "name",
+    [
+        "07d097f",
+        "430dd06",
+        "8974e15",
+        "7732dae",
+        "5a9d32bd",
+        "da4d1c04",
+        "a6ab4321",
+        "d3852c45",
+        "2086a74e",
+        "a077ad85",
+    ],
 )
 def test_the_keeper_of_a_release_serves_this_worker(lab, folder, name):
     release = unpack_release(name, folder)
@@ -54,7 +66,7 @@ def test_this_keeper_serves_a_downgraded_worker(lab, folder):
     job = lab.anna("sbatch --parsable -w n2 --wrap '$WORK kept'").strip()
     wait_for("the job", lambda: lab.marks_of("kept"), PATIENCE)
 
-    lab.install(unpack_release("7732dae", folder))
+    lab.install(unpack_release(LAST_RELEASE, folder))
     lab.worker.stop()
     lab.start_again()
 

@@ -18,7 +18,7 @@ import pytest
 from azure.core.exceptions import AzureError
 from azure.storage.blob import ContainerClient
 from harness.promises import NOTHING_IS_LOST, promise
-from harness.releases import unpack_release
+from harness.releases import LAST_RELEASE, unpack_release
 from lote_cluster import binary, wait_for
 from rig import cli
 from rig.client import connect
@@ -135,7 +135,7 @@ def test_every_disk_and_then_every_coordinator_is_replaced_without_a_pause(lote_
 @pytest.mark.parametrize("asked_build", ["new", "old"])
 def test_the_manuals_script_upgrades_the_last_release(lote_cluster, folder, monkeypatch, asked_build):
     """The manual advises asking an upgraded coordinator, but an earlier script may ask any."""
-    released = unpack_release("2086a74e", folder)
+    released = unpack_release(LAST_RELEASE, folder)
     with monkeypatch.context() as before:
         before.setenv("LOTE_BIN", str(released))
         cluster = lote_cluster(coordinators=3, workers=0)
@@ -148,7 +148,7 @@ def test_the_manuals_script_upgrades_the_last_release(lote_cluster, folder, monk
             coordinator.change_build(None)
             done = status(coordinator if asked_build == "new" else coordinators[-1], "--wait", "--time-limit=120s")
             assert done.returncode == 0, done.stderr
-        wait_for("the next version", lambda: (now := coordinators[0].status()) and cli.version(now) > 17)
+        wait_for("the next version", lambda: (now := coordinators[0].status()) and cli.version(now) > 18)
         uploads.wait_for_more()
 
     uploads.assert_all_intact()

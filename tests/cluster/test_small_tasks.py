@@ -9,7 +9,7 @@ import pytest
 from blobs import Blobs, Container
 from faulty_disk import Fault, faulty_disks
 from harness.promises import INVARIANTS_HOLD, NOTHING_IS_LOST, NOTHING_RUNS_TWICE, promise
-from harness.releases import unpack_release
+from harness.releases import LAST_RELEASE, unpack_release
 from lote_cluster import wait_for
 from one_slot_rig import PATIENCE, OneSlot, one_slot
 
@@ -156,10 +156,10 @@ def test_a_power_cut_keeps_the_result_of_each_task_that_has_succeeded(one_slot, 
     tasks.check()
 
 
-def test_the_worker_and_the_keeper_of_version_17(one_slot, folder):
+def test_the_worker_and_the_keeper_of_the_last_release(one_slot, folder):
     rig = one_slot(cores=CORES)
     rig.worker.crash()
-    rig.worker.program = unpack_release("2086a74e", folder)
+    rig.worker.program = unpack_release(LAST_RELEASE, folder)
     rig.worker.start()
 
     # A keeper that has tasks is not replaced.

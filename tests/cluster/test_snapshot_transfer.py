@@ -6,7 +6,6 @@ import random
 from pathlib import Path
 
 import pytest
-from harness.releases import unpack_release
 from lote_cluster import binary, wait_for
 from remote_workers import WORKER, kill, wait_for_worker
 from rig.network import Host
@@ -53,23 +52,6 @@ def test_a_snapshot_travels_compressed_and_a_later_one_costs_only_what_is_new(ne
     third = lab.add_worker()
     bytes_of_run(lab, third, lab.own)
     assert "a file from one source" not in (folder / f"{third.name}.log").read_text()
-
-
-@pytest.mark.parametrize("coordinator", ["released", "current"])
-def test_members_of_two_builds_pull_from_each_other_without_compression(network, folder, coordinator):
-    programs = {"released": unpack_release("5a9d32bd", folder), "current": binary()}
-    (other,) = programs.keys() - {coordinator}
-    lab = TransferLab(network, folder, programs[coordinator])
-    first = lab.add_worker(programs[other])
-    second = lab.add_worker(programs[coordinator])
-    size = write_package(lab.project / "a", 60)
-
-    assert size < bytes_of_run(lab, first, lab.own) < 1.2 * size
-    assert size < bytes_of_run(lab, second, first) < 1.2 * size
-
-    # A worker whose pull fails still gets the files, from the coordinator, and logs that.
-    for worker in (first, second):
-        assert "fetching the rest from a coordinator" not in (folder / f"{worker.name}.log").read_text()
 
 
 def test_a_remotes_next_worker_finds_the_snapshot_in_the_chunk_folder(network, folder):

@@ -9,7 +9,7 @@ import stat
 import pytest
 from harness.gates import Gate
 from harness.promises import NOTHING_IS_LOST, NOTHING_RUNS_TWICE, promise
-from harness.releases import unpack_release
+from harness.releases import LAST_RELEASE, unpack_release
 from lote_cluster import wait_for
 from manual import lines_of
 from remote_workers import WORKER, kill, wait_for_worker
@@ -123,7 +123,7 @@ def test_a_dangling_link_leads_to_data_on_the_remote(site, workstation):
 
 
 def test_the_program_of_the_last_release_still_serves_a_remote(site, workstation, gate):
-    released = unpack_release("da4d1c04", workstation.program.parent)
+    released = unpack_release(LAST_RELEASE, workstation.program.parent)
     workstation.user.write("program", f'#!/bin/sh\nexec {released} "$@"\n')
     workstation.run("lote up --detach; lote remote add gpu1 --program program")
     start_job(workstation, "gpu1", "old", gate)

@@ -8,15 +8,12 @@ from __future__ import annotations
 
 import json
 import os
-from pathlib import Path
 
 import pytest
-from harness.releases import unpack_release
 from lote_cluster import wait_for
 from multi_user_lab import lab
-from one_slot_rig import LARGE_RESULT, LEASE, MIB, PATIENCE, SLOW_MBIT, OneSlot, one_slot
+from one_slot_rig import LARGE_RESULT, MIB, PATIENCE, SLOW_MBIT, one_slot
 from rig import cli
-from transfer_lab import sent
 
 __all__ = ["lab", "one_slot"]
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(420)]
@@ -166,28 +163,6 @@ def test_tasks_that_each_fill_most_of_the_disk_succeed(one_slot):
     rig.submit("j", "head -c 4M /dev/urandom >{}.out")
     rig.check_results(sizes=(4 * MIB,) * 3)
     assert rig.started() == [1, 2, 3]
-
-
-def test_an_upgrade_changes_only_the_tasks_that_start_after_it(lote_cluster, folder: Path, gate, monkeypatch):
-    with monkeypatch.context() as before:
-        before.setenv("LOTE_BIN", str(unpack_release("d3852c45", folder)))
-        rig = OneSlot(lote_cluster(coordinators=1, workers=0, lease=LEASE), gate)
-        rig.lote("pool create main --machines --wait")
-        rig.submit_slow("old")
-
-    coordinator = rig.cluster.leader()
-    coordinator.change_build(None)
-    wait_for("version 17", lambda: (status := coordinator.status()) and cli.version(status) >= 17, PATIENCE)
-    rig.worker.kill()
-    rig.worker.start()
-
-    sent_before = sent(rig.worker.host)
-    wait_for("the upload", lambda: sent(rig.worker.host) > sent_before + MIB, PATIENCE)
-    assert rig.state("old", 1) == "running" and rig.started("old") == [1]
-    rig.lote("cancel old")
-
-    rig.begin_overlap("new")
-    rig.finish("new")
 
 
 def test_a_user_in_a_lab_stays_within_a_limit_on_gpus_while_a_task_stores(lab, gate):

@@ -10,7 +10,6 @@ from pathlib import Path
 import pytest
 from harness.gates import Gate
 from harness.promises import RIGHTS_ARE_KEPT, promise
-from harness.releases import unpack_release
 from lote_cluster import binary, wait_for
 from multi_user_lab import Lab
 from rig.disk import Disk
@@ -37,12 +36,10 @@ class PlacementLab(StoredJobLab):
             binds = "--batch-bind 0.0.0.0:11000 --blob-bind 0.0.0.0:11001"
             self.start(host, host.name, f"exec lote coordinator {options} {binds} --join {token}")
 
-    def add_machines(self, pool: str, cores: int = 1, programs: dict[str, Path] | None = None) -> None:
-        """`programs` names the machines that run another build."""
+    def add_machines(self, pool: str, cores: int = 1) -> None:
         for name in MACHINES:
-            program = (programs or {}).get(name, "lote")
             options = f"--data-dir {self.folder / name} --cores {cores} --task-users worker --join {self.token}"
-            self.start(self.network.add(name), name, f"hostname {name}; exec {program} --log {LOG} worker {options}")
+            self.start(self.network.add(name), name, f"hostname {name}; exec lote --log {LOG} worker {options}")
 
         wait_for("the workers", lambda: self.shell("lote status --output json").count('"joined"') == len(MACHINES))
         self.shell(f"lote pool create main {POOLS[pool]} --wait")
@@ -144,21 +141,6 @@ def test_a_busy_machine_fetches_the_input_of_the_task_that_it_runs_next(lab, gat
     lab.shell("lote cancel job 1 2")
     lab.wait_for_starts(2)
     assert {machine: {lab.started_on(machine)[1]} for machine in MACHINES} == hinted
-
-
-def test_a_worker_of_version_16_runs_its_tasks_without_hints(lab, gate):
-    lab.add_machines("machines", programs={"w0": unpack_release("d3852c45", lab.folder)})
-    lab.store("inputs", {str(number): MIB // 2 for number in range(6)})
-    command = f"{lab.record_start()}; {gate.wait}; md5sum {{}} >{{}}.md5"
-    lab.shell(f"lote submit --id job --each lote:inputs/ --store '{{}}.md5' --store-in lote:sums --shell '{command}'")
-    lab.wait_for_starts(1)
-
-    wait_for("the hint", lambda: len(cached(lab.folder / "w1", lab.project / "inputs")) == 2, PATIENCE)
-    assert cached(lab.folder / "w0", lab.project / "inputs") == set(lab.started_on("w0"))
-
-    gate.open()
-    lab.shell("lote wait job; lote storage cp lote:sums ./sums")
-    assert lab.shell("cd inputs; md5sum --check ../sums/*.md5").count("OK") == 6
 
 
 def test_a_hint_leaves_a_running_task_its_files_and_its_room(lab, gate):

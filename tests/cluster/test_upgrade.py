@@ -4,7 +4,9 @@ The next build is this one with `LOTE_NEXT_BUILD` set, which debug builds look a
 rule of its own from there on, and a command that the present one cannot decode.
 """
 
+import json
 import random
+import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -153,7 +155,7 @@ def test_upgrade_from_the_last_release_under_load(lote_cluster, folder, released
     load = trial.start_load(limit=100_000, seconds=0.3, chunk=2, pause=0.9)
     trial.wait_for_starts(5)
 
-    # While the version has not risen there is a way back, although the release cannot read today's store.
+    # While the version has not risen there is a way back.
     first = cluster.coordinators["c1"]
     for build in (None, released):
         written = len(trial.history.acknowledged())
@@ -176,7 +178,7 @@ def test_upgrade_from_the_last_release_under_load(lote_cluster, folder, released
         wait_for("further writes", lambda: len(trial.history.acknowledged()) > written, 60)
         assert not load.failures, load.failures
     newest = wait_for("the versions of this build", lambda: (status := first.status()) and cli.builds(status)["c1"])
-    assert newest >= max(present, 10)
+    assert newest > present
     wait_for_version(cluster, newest)
     written = len(trial.history.acknowledged())
     wait_for("further writes", lambda: len(trial.history.acknowledged()) > written + 10, 60)
@@ -187,3 +189,34 @@ def test_upgrade_from_the_last_release_under_load(lote_cluster, folder, released
         assert trial.log().repeated() == {}
     for other in ("c2", "c3"):
         wait_for_same_state(cluster.coordinators["c1"], cluster.coordinators[other])
+
+
+@pytest.mark.parametrize("released", ["2086a74e"], indirect=True)
+def test_an_older_cluster_is_upgraded_while_it_is_stopped(lote_cluster, released, monkeypatch):
+    """It is served only once its version has risen, and a worker that stays behind is named."""
+    with monkeypatch.context() as before:
+        before.setenv("LOTE_BIN", str(released))
+        cluster = lote_cluster(coordinators=3, workers=1, lease=LEASE)
+    first = cluster.coordinators["c1"]
+
+    def lote(line: str) -> subprocess.CompletedProcess:
+        command = [cli.binary(), *line.split(), "--data-dir", first.data_dir]
+        return first.host.run(*map(str, command), check=False)
+
+    assert lote("pool create kept --machines").returncode == 0
+    cli.upgrade(first.host, first.data_dir, "hold")
+    for coordinator in cluster.coordinators.values():
+        coordinator.stop()
+    for coordinator in cluster.coordinators.values():
+        coordinator.start()
+
+    wait_for("the reason", lambda: "upgraded from version 17" in lote("status").stdout, 60)
+    assert lote("pool create early --machines").returncode == 1
+
+    cli.upgrade(first.host, first.data_dir, "release")
+    wait_for("a write", lambda: lote("pool create late --machines").returncode == 0, 60)
+    assert [pool["id"] for pool in json.loads(lote("pool list --output json").stdout)["pools"]] == ["kept", "late"]
+    assert "until you upgrade them: w1" in lote("status").stdout
+
+    cluster.workers["w1"].change_build(None)
+    wait_for_sessions(cluster)

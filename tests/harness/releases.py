@@ -12,10 +12,14 @@ import pytest
 #: A folder for each release, with its binary and the larger data folders that it wrote.
 RELEASES = Path(__file__).resolve().parents[2] / os.environ.get("LOTE_COMPAT", "target/compat")
 
+#: The only release whose members and commands work together with this build's.
+LAST_RELEASE = "a077ad85"
 
-@pytest.fixture(params=["430dd06", "8974e15", "7732dae", "5a9d32bd", "da4d1c04", "a6ab4321", "d3852c45", "2086a74e"])
+
+@pytest.fixture
 def released(folder, request) -> Path:
-    return unpack_release(request.param, folder)
+    """The program of the last release, or of the one that the test's parameter names."""
+    return unpack_release(getattr(request, "param", LAST_RELEASE), folder)
 
 
 def unpack_release(name: str, folder: Path) -> Path:

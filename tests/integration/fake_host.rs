@@ -195,7 +195,7 @@ async fn join(
     stream.send(&hello).await.ok()?;
     let welcome = match stream.receive().await.ok()?? {
         HelloResponse::Welcome(welcome) => welcome,
-        HelloResponse::WelcomeReleased(_) => panic!("this host has said its protocol"),
+        HelloResponse::Retired => panic!("no leader sends this"),
         HelloResponse::Refused(why) => {
             shared.seen.lock().refused = Some(why);
             return None;

@@ -18,7 +18,7 @@ mod unacknowledged_ends;
 use crate::machine::clock::HostClock;
 use crate::session::coordinators::KnownCoordinators;
 use crate::session::leader_search::{LeaderSearch, NextDial};
-use crate::session::outbox::{Acknowledged, HostOutbox, LeaderBuild};
+use crate::session::outbox::{Acknowledged, HostOutbox};
 use crate::session::saved_ends::EndStore;
 use crate::session::stand_in::{Introduction, StandIn};
 use crate::transfer::cluster_store::StorageEndpoints;
@@ -29,12 +29,11 @@ use lote_shared::network::{
     SendHalf,
 };
 use lote_types::protocol::host::{
-    AGE_TIME_PROTOCOL, EndsRecorded, Greeting, Hello, HelloResponse, HostMessage, LeaderMessage,
-    LeaderRedirect, LeaseRenewal, SessionFrame, Welcome,
+    EndsRecorded, Greeting, Hello, HelloResponse, HostMessage, LeaderMessage, LeaderRedirect,
+    LeaseRenewal, OLDEST_PROTOCOL, SessionFrame, Welcome,
 };
 use lote_types::protocol::session;
 use lote_types::protocol::session::LeaseClock;
-use lote_types::versions::host as released;
 use parking_lot::Mutex;
 use rand::Rng;
 use serde::de::DeserializeOwned;
@@ -93,11 +92,8 @@ enum Error {
     NotLeader(LeaderRedirect),
     #[error("the leader refused this host: {0}")]
     Refused(String),
-    #[error(
-        "this worker has a message to send that the leader cannot read, because the leader runs an \
-         older release"
-    )]
-    Unsendable,
+    #[error("the leader's build is too old for this worker; upgrade the coordinators")]
+    LeaderTooOld,
     #[error("the worker was blocked, probably by its disk, and has to catch up with the leader")]
     HostWasBlocked,
     #[error("the worker has stopped")]
@@ -130,8 +126,6 @@ struct SessionContext {
 struct OpenSession<'a> {
     leader: PeerId,
     lease_ms: u64,
-    /// Whether the leader uses the message format of the older releases.
-    is_released: bool,
     /// Whether the session began with the host's own `Hello`. Otherwise the host gets no messages.
     is_known_to_host: bool,
     stand_in: &'a StandIn,
@@ -205,7 +199,7 @@ impl SessionTask {
                 }
             }
 
-            if matches!(error, Error::Session(_) | Error::Unsendable) {
+            if matches!(error, Error::Session(_)) {
                 self.outgoing.give_up();
             }
 
@@ -300,17 +294,11 @@ impl SessionTask {
         self.lease.lock().asked(sent_ms);
         send.send(&hello).await?;
         let mut welcome = match receive_handshake(&mut receive, timeout_ms).await? {
-            HelloResponse::Welcome(welcome) => welcome,
-            HelloResponse::WelcomeReleased(welcome) => Box::new(Welcome::from(*welcome)),
+            HelloResponse::Welcome(welcome) if welcome.protocol >= OLDEST_PROTOCOL => welcome,
+            HelloResponse::Welcome(_) | HelloResponse::Retired => return Err(Error::LeaderTooOld),
             HelloResponse::Refused(reason) => return Err(Error::Refused(reason)),
         };
-
-        let is_released = welcome.protocol == 0;
-        outgoing.set_leader(if is_released {
-            LeaderBuild::Released { knows_failures: false }
-        } else {
-            LeaderBuild::Current { protocol: welcome.protocol }
-        });
+        outgoing.set_leader_protocol(welcome.protocol);
 
         self.coordinators.update_without_waiting(peer, &std::mem::take(&mut welcome.members));
         self.home.set(peer, std::mem::take(&mut welcome.storage_endpoints));
@@ -320,9 +308,6 @@ impl SessionTask {
         // The leader's lease timer starts at the host's `Hello` message, so the host can safely
         // start its first lease from that time too.
         self.renew_lease(&LeaseRenewal { sent_ms, lease_ms, now: welcome.now });
-        if welcome.protocol < AGE_TIME_PROTOCOL {
-            self.clock.set_age_time(welcome.now);
-        }
         *welcomed = true;
         let is_known_to_host = late_answer.is_none();
         if is_known_to_host {
@@ -335,14 +320,7 @@ impl SessionTask {
             ack_wanted: Notify::new(),
             ping_wanted: Notify::new(),
         };
-        let session = OpenSession {
-            leader: peer,
-            lease_ms,
-            is_released,
-            is_known_to_host,
-            stand_in,
-            signals,
-        };
+        let session = OpenSession { leader: peer, lease_ms, is_known_to_host, stand_in, signals };
         tokio::select! {
             result = self.read_loop(&session, &mut receive) => result,
             result = self.write_loop(&session, &mut send) => result,
@@ -361,17 +339,9 @@ impl SessionTask {
         let Some(store) = self.outgoing.end_store() else { return Ok(()) };
 
         for (file, ends) in store.of_earlier_boots().await {
-            match self.network.open(leader, Protocol::Ends).await {
-                Err(OpenError::NotServed) => tracing::warn!(
-                    "the leader's release is too old to record tasks that finished before this \
-                     machine restarted; they will run again"
-                ),
-                stream => {
-                    let (mut send, mut receive) = stream?.split();
-                    send.send(&ends).await?;
-                    let EndsRecorded = receive_handshake(&mut receive, timeout_ms).await?;
-                }
-            }
+            let (mut send, mut receive) = self.network.open(leader, Protocol::Ends).await?.split();
+            send.send(&ends).await?;
+            let EndsRecorded = receive_handshake(&mut receive, timeout_ms).await?;
             EndStore::remove(file).await;
         }
         Ok(())
@@ -392,12 +362,12 @@ impl SessionTask {
         session: &OpenSession<'_>,
         receive: &mut ReceiveHalf,
     ) -> Result<(), Error> {
-        let &OpenSession { leader, lease_ms, is_released, stand_in, ref signals, .. } = session;
+        let &OpenSession { leader, lease_ms, stand_in, ref signals, .. } = session;
         loop {
             let timeout_ms = self.lease.lock().renewal_timeout_ms(boottime_ms(), lease_ms);
             let frame = tokio::time::timeout(
                 Duration::from_millis(timeout_ms),
-                self.receive_frame(receive, is_released),
+                receive.receive::<SessionFrame<LeaderMessage>>(),
             );
             let frame = frame.await.map_err(|_| Error::LeaseTimeout)??.ok_or(Error::Closed)?;
 
@@ -405,13 +375,13 @@ impl SessionTask {
                 SessionFrame::Message { number, message } => {
                     let (is_new, level) = self.outgoing.on_message(number)?;
                     match message {
-                        Some(LeaderMessage::Members { members, storage_endpoints }) => {
+                        LeaderMessage::Members { members, storage_endpoints } => {
                             self.coordinators.update_without_waiting(leader, &members);
                             self.home.set(leader, storage_endpoints);
                             self.home.set_coordinators(self.coordinators.peers());
                         }
-                        Some(LeaderMessage::AgeTime(time)) => self.clock.set_age_time(time),
-                        Some(message) if is_new && session.is_known_to_host => {
+                        LeaderMessage::AgeTime(time) => self.clock.set_age_time(time),
+                        message if is_new && session.is_known_to_host => {
                             stand_in.view.lock().on_forwarded(&message);
                             self.send_event(SessionEvent::Message(message)).await?
                         }
@@ -435,30 +405,6 @@ impl SessionTask {
         }
     }
 
-    /// Receives the next frame. Its message is `None` if it was only an older leader's request for
-    /// attempt details.
-    async fn receive_frame(
-        &self,
-        receive: &mut ReceiveHalf,
-        is_released: bool,
-    ) -> Result<Option<SessionFrame<Option<LeaderMessage>>>, PeerStreamError> {
-        if !is_released {
-            return Ok(receive
-                .receive::<SessionFrame<LeaderMessage>>()
-                .await?
-                .map(|frame| frame.map(Some)));
-        }
-
-        let frame = receive.receive::<SessionFrame<released::LeaderMessage>>().await?;
-        if let Some(SessionFrame::Message {
-            message: released::LeaderMessage::TellFailures, ..
-        }) = frame
-        {
-            self.outgoing.set_leader(LeaderBuild::Released { knows_failures: true });
-        }
-        Ok(frame.map(|frame| frame.map(released::LeaderMessage::into_today)))
-    }
-
     async fn ping(&self, send: &mut SendHalf) -> Result<(), Error> {
         let sent_ms = boottime_ms();
         self.lease.lock().asked(sent_ms);
@@ -470,7 +416,7 @@ impl SessionTask {
         session: &OpenSession<'_>,
         send: &mut SendHalf,
     ) -> Result<(), Error> {
-        let &OpenSession { lease_ms, is_released, stand_in, ref signals, .. } = session;
+        let &OpenSession { lease_ms, stand_in, ref signals, .. } = session;
         let mut pings =
             tokio::time::interval(Duration::from_millis(LeaseClock::ping_interval_ms(lease_ms)));
         pings.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -483,11 +429,7 @@ impl SessionTask {
                     if let SessionFrame::Message { message, .. } = &frame {
                         stand_in.view.lock().on_sent(message);
                     }
-                    if is_released {
-                        send.send(&to_released(frame).ok_or(Error::Unsendable)?).await?
-                    } else {
-                        send.send(&frame).await?
-                    }
+                    send.send(&frame).await?;
                 }
                 continue;
             }
@@ -510,14 +452,6 @@ impl SessionTask {
             }
         }
     }
-}
-
-/// Converts a frame for a leader of an older release. [`HostOutbox::push`] has already split the
-/// message, so one old message results.
-fn to_released(frame: SessionFrame<HostMessage>) -> Option<SessionFrame<released::HostMessage>> {
-    let SessionFrame::Message { number, message } = frame else { return None };
-    let message = released::HostMessage::for_leader(message, true).pop()?;
-    Some(SessionFrame::Message { number, message })
 }
 
 /// Requests from the reading half of the session to the writing half.

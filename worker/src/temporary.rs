@@ -54,8 +54,6 @@ pub enum Interruption {
     Removed,
     /// The leader has never accepted the worker. The session has logged the reason.
     Refused,
-    /// The leader is of a release without temporary workers.
-    LeaderTooOld,
 }
 
 impl TemporaryHandle {

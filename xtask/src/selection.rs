@@ -51,7 +51,8 @@ pub const CI_CLUSTER_TESTS_ALONE: &[&str] = &[
     "test_small_tasks.py::test_prepared_tasks_run_once_and_store_their_results",
     "test_disk.py::test_the_only_disk_is_full",
     "test_kills.py::test_any_process_is_killed_at_random[3-4-10]",
-    "test_upgrade.py::test_upgrade_from_the_last_release_under_load[a077ad85]",
+    "test_upgrade.py::test_upgrade_from_the_last_release_under_load",
+    "test_upgrade.py::test_an_older_cluster_is_upgraded_while_it_is_stopped",
 ];
 
 /// The other tests of `tests/cluster` that CI adds. They mostly wait, so they run side by side.
@@ -154,9 +155,7 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     "test_account_selection.py",
     // These tests start releases.
     "test_current_results.py::test_an_unchanged_resume_runs_nothing_after_the_upgrade",
-    "test_front_ends.py::test_a_resume_that_the_console_refuses",
     "test_front_ends.py::test_an_unchanged_resume_runs_nothing_after_the_upgrade",
-    "test_make.py::test_an_older_cluster",
     "test_make.py::test_the_stages_of_version_17",
     // These tests run a pipeline again after each of many changes. CI has `test_make.py`.
     "test_stored_pipeline.py::test_a_resumed_pipeline_equals_a_fresh_one",

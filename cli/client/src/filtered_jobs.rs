@@ -41,9 +41,7 @@ impl Client {
             // they occur only inside strings.
             let text =
                 serde_json::to_string(&query)?.replace('%', "\\u0025").replace('&', "\\u0026");
-            let page = self
-                .call(routes::LIST_JOBS.request().query("query", &text))
-                .await?;
+            let page = self.call(routes::LIST_JOBS.request().query("query", &text)).await?;
 
             query.after = list.add(page.read_large()?);
             if query.after.is_none() {

@@ -1,7 +1,7 @@
 //! Finds a cluster's members by their names, and drains and reboots workers.
 
+use crate::Client;
 use crate::common_options::{ClientOptions, client};
-use crate::{Client};
 use anyhow::bail;
 use lote_api::cluster::hosts::{HostDetails, RebootRequest};
 use lote_api::cluster::members::{MachineSummary, MaintenanceRequest, MemberDetails};
@@ -54,7 +54,8 @@ pub async fn reboot(
     reason: Option<String>,
 ) -> anyhow::Result<(String, HostDetails)> {
     let peer = find_worker(client, common, "reboot", host).await?;
-    let details = client.ask(routes::REBOOT_MEMBER.at([&peer]).body(&RebootRequest { reason })?).await?;
+    let details =
+        client.ask(routes::REBOOT_MEMBER.at([&peer]).body(&RebootRequest { reason })?).await?;
     Ok((peer, details))
 }
 

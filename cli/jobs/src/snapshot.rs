@@ -160,11 +160,10 @@ fn host_names(hosts: &[HostProbeResult], is_selected: fn(&HostProbeResult) -> bo
     )
 }
 
-/// The caller's container for trees (packed folders); `None` if the cluster or a worker of the pool
-/// is too old to support trees.
+/// The caller's container for trees (packed folders).
 pub async fn find_tree_container(client: &Client, pool: &str) -> anyhow::Result<Option<String>> {
     let probe = probe_hosts::query_coordinator(client, pool).await?;
-    Ok(probe.container.filter(|_| !probe.hosts.iter().any(|host| host.is_old)))
+    Ok(probe.container)
 }
 
 /// Prints a note. Slurm's commands print it only to a terminal, because programs parse the output

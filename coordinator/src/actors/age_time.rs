@@ -5,8 +5,8 @@
 use super::host_session::SessionHandle;
 use crate::clock;
 use crate::engine::Engine;
-use lote_types::model::{HostCapacity, Timestamp};
-use lote_types::protocol::host::{AGE_TIME_PROTOCOL, LeaderMessage, PROTOCOL_LABEL};
+use lote_types::model::Timestamp;
+use lote_types::protocol::host::LeaderMessage;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -14,15 +14,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const LAG_MAX_MS: u64 = 2_000;
 
 /// Never returns.
-pub(super) async fn keep_host_informed(
-    engine: &Engine,
-    host: &HostCapacity,
-    handle: &SessionHandle,
-) {
-    if host.number(PROTOCOL_LABEL) < AGE_TIME_PROTOCOL {
-        return std::future::pending().await;
-    }
-
+pub(super) async fn keep_host_informed(engine: &Engine, handle: &SessionHandle) {
     let mut last_sent: Option<(Timestamp, u64)> = None;
     loop {
         let time = engine.age_time();

@@ -11,7 +11,6 @@ use super::host_registry::{
     HostHello, HostRegistry, IsNewest, RenewLease, SessionDown, SessionUp, SlotsRequested,
 };
 use super::message_builder::MessageBuilder;
-use super::session_codec::SessionCodec;
 use crate::engine::{Engine, Unavailable};
 use crate::membership::discovery::MemberDirectory;
 use crate::{clock, remotes};
@@ -264,8 +263,7 @@ async fn welcome_and_run(
         storage_endpoints: context.builder.storage_endpoints(&context.engine),
         members: members_for(context, remote.as_ref(), &mut members),
     };
-    let codec = SessionCodec::for_host(&hello.capacity);
-    stream.send(&codec.welcome(welcome)).await?;
+    stream.send(&HelloResponse::Welcome(Box::new(welcome))).await?;
 
     let (queue, messages) = mpsc::channel(QUEUE_MAX);
     let (end, ended) = watch::channel(false);
@@ -303,11 +301,10 @@ async fn welcome_and_run(
             &handle,
             session,
             stream,
-            &codec,
             SessionChannels { messages, ended, frame_counter },
         ) => outcome,
         // These two never return.
-        () = keep_host_informed(&context.engine, &hello.capacity, &handle) => Err(Error::Ended),
+        () = keep_host_informed(&context.engine, &handle) => Err(Error::Ended),
         () = send_member_lists(context, remote.as_ref(), members, &handle) => Err(Error::Ended),
     };
 
@@ -368,15 +365,14 @@ async fn exchange_frames(
     handle: &SessionHandle,
     session: Session<()>,
     stream: PeerStream,
-    codec: &SessionCodec,
     SessionChannels { messages, mut ended, frame_counter }: SessionChannels,
 ) -> Result<(), Error> {
     let (mut send, mut receive) = stream.split();
     let (control, controls) = mpsc::channel(64);
     let Session { outbox, inbox, .. } = session;
 
-    let reader = read_frames(context, handle, inbox, &mut receive, codec, control, frame_counter);
-    let writer = write_frames(&mut send, codec, outbox, messages, controls, &handle.probe);
+    let reader = read_frames(context, handle, inbox, &mut receive, control, frame_counter);
+    let writer = write_frames(&mut send, outbox, messages, controls, &handle.probe);
     tokio::select! {
         outcome = reader => outcome,
         outcome = writer => outcome,
@@ -388,14 +384,12 @@ async fn exchange_frames(
 /// wait behind large batches of tasks.
 async fn write_frames(
     send: &mut SendHalf,
-    codec: &SessionCodec,
     mut outbox: MessageOutbox<()>,
     mut messages: mpsc::Receiver<LeaderMessage>,
     mut controls: mpsc::Receiver<WriterControl>,
     probe: &Notify,
 ) -> Result<(), Error> {
     let mut acks = DelayedAcks::default();
-    codec.begin(send, &mut outbox).await?;
     loop {
         if let Some(up_to) = acks.take(clock::monotonic_ms()) {
             send.send(&SessionFrame::<LeaderMessage>::Ack { up_to }).await?;
@@ -414,8 +408,13 @@ async fn write_frames(
                 let sent_ms = clock::monotonic_ms();
                 send.send(&SessionFrame::<LeaderMessage>::Ping { sent_ms }).await?;
             }
-            message = messages.recv() =>
-                codec.send(send, &mut outbox, message.ok_or(Error::Ended)?).await?,
+            message = messages.recv() => {
+                let message = message.ok_or(Error::Ended)?;
+                // The outbox only counts messages. None is resent, because the next session
+                // compares the host's nodes and attempts with the cluster state.
+                let number = outbox.push((), 0).map_err(|_| Error::Slow)?;
+                send.send(&SessionFrame::Message { number, message }).await?;
+            }
             () = tokio::time::sleep(Duration::from_millis(ack_in_ms.unwrap_or(0))),
                 if ack_in_ms.is_some() => {}
         }
@@ -429,7 +428,6 @@ async fn read_frames(
     handle: &SessionHandle,
     mut inbox: MessageInbox,
     receive: &mut ReceiveHalf,
-    codec: &SessionCodec,
     control: mpsc::Sender<WriterControl>,
     frame_counter: watch::Sender<u64>,
 ) -> Result<(), Error> {
@@ -442,7 +440,7 @@ async fn read_frames(
                 }
                 continue;
             }
-            frame = codec.receive(receive), if pending.len() < PROPOSALS_MAX => {
+            frame = receive.receive::<SessionFrame<HostMessage>>(), if pending.len() < PROPOSALS_MAX => {
                 frame?.ok_or(Error::Closed)?
             }
         };

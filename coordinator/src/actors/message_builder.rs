@@ -26,10 +26,7 @@ use lote_types::model::{
     ResourceFile, ResourceSource, UserIdentity,
 };
 use lote_types::protocol::host::{AttemptRole, LeaderMessage, NodeGrant};
-use lote_types::spec::process::PROCESS_PROTOCOL;
 use lote_types::spec::{StartTask, TaskSpec};
-use lote_types::versions::host::is_first_release;
-use lote_types::versions::process_settings_as_shell::to_shell_line;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use std::collections::BTreeSet;
@@ -261,10 +258,6 @@ impl MessageBuilder {
                     spec.assignment.get_or_insert_default().needed_folder = folder;
                 }
             }
-            if spec.process.is_some() && !engine.read(|cluster| supports_process(cluster, node)) {
-                to_shell_line(&mut spec);
-            }
-
             tracing::debug!(job = job(), task = %spec.id, node = node_id(), "a task was assigned");
             *bytes += estimate_size(&spec);
             Some((spec, part))
@@ -279,12 +272,7 @@ impl MessageBuilder {
             let account = cluster.account(node.account)?.name.clone();
             let cores = cores_of(cluster, &node, &self.0.catalogue);
             let start_task = pool.spec.start_task.clone();
-            let mut start_task =
-                if cluster.host(node.host).is_some_and(|host| !is_first_release(&host.capacity)) {
-                    pool_mounts::add_to_start_task(&pool.spec.others, start_task)
-                } else {
-                    start_task
-                };
+            let mut start_task = pool_mounts::add_to_start_task(&pool.spec.others, start_task);
             if let Some(system) = cluster.node_system(node.key) {
                 let carrier = start_task.get_or_insert_with(pool_mounts::empty_start_task);
                 carrier.system = Some(Box::new(system.clone()));
@@ -464,12 +452,6 @@ impl MessageBuilder {
             protocol: None,
         })
     }
-}
-
-/// Whether the node's worker understands the `process` field of a task's spec. An older worker
-/// needs a shell command line instead.
-fn supports_process(cluster: &Cluster, node: NodeKey) -> bool {
-    cluster.node(node).is_some_and(|node| cluster.host_speaks(node.host, PROCESS_PROTOCOL))
 }
 
 /// Estimates how many bytes a task takes in a message.

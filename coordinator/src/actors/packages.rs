@@ -6,8 +6,8 @@ use crate::auth::rights::Right;
 use crate::chunks::container_rights;
 use lote_core::state::{ApplicationRecord, Cluster};
 use lote_types::model::{
-    EnvironmentSetting, FAULTS_PROTOCOL, JobKey, NodeKey, Owner, PackageReference, PackageVersion,
-    ResourceFile, ResourceSource, package_directory,
+    EnvironmentSetting, JobKey, NodeKey, Owner, PackageReference, PackageVersion, ResourceFile,
+    ResourceSource, package_directory,
 };
 
 /// A package reference, resolved against the current state.
@@ -61,8 +61,7 @@ pub(super) fn resolve(
             cluster.blobs().container(record.account, container).ok()
         });
         let is_private = stored.is_some_and(|container| container.owner().is_some())
-            && !pool_packages.contains(reference)
-            && cluster.host_speaks(record.host, FAULTS_PROTOCOL);
+            && !pool_packages.contains(reference);
         let private_folder = match person {
             Some(person) if is_private => Some(format!("applications/.{}", person.tag())),
             _ => None,

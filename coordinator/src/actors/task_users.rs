@@ -3,7 +3,6 @@
 
 use lote_core::state::Cluster;
 use lote_types::model::{ElevationLevel, ExtraProperties, NodeKey, UserAccount, UserIdentity};
-use lote_types::versions::host::is_first_release;
 use serde_json::Value;
 
 /// Returns the identity to send to the node's host; `None` if the host is too old to run tasks as
@@ -16,9 +15,6 @@ pub(super) fn resolve(
     let node = cluster.node(node)?;
     let name = match identity {
         UserIdentity::UserName(name) => name,
-        UserIdentity::Person(_) if is_first_release(&cluster.host(node.host)?.capacity) => {
-            return None;
-        }
         identity => return Some(identity.clone()),
     };
 

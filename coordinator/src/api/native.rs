@@ -10,8 +10,8 @@ mod table_routes;
 pub mod task_details;
 
 pub use cluster::metrics::PrometheusMetrics;
+pub(super) use table_routes::CustomAnswer;
 pub use table_routes::TableRoutes;
-pub(super) use table_routes::{CustomAnswer, ReadsBody};
 
 use super::error::Error;
 use actix_web::HttpResponse;

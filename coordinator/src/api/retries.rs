@@ -24,7 +24,7 @@ use clone_specs::SpecCopier;
 use futures::{StreamExt, stream};
 use lote_api::job_control::retry::{RetryRequest, RetryResponse};
 use lote_core::state::command::{FirstTasks, JobWithTasks};
-use lote_core::state::{Action, Cluster, ClusterVersion, JobRecord, Precondition, RETRIES_MAX};
+use lote_core::state::{Action, Cluster, JobRecord, Precondition, RETRIES_MAX};
 use lote_types::model::{AllTasksAction, JobId, JobKey, Person, Span};
 use lote_types::spec::JobSpec;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -389,9 +389,7 @@ impl Retrier<'_> {
             uuid::Uuid::new_v4().to_string(),
         );
 
-        if self.api.engine.version() >= ClusterVersion::V10
-            && let Some(tasks) = copier.tasks_for_one_command(&spec)?
-        {
+        if let Some(tasks) = copier.tasks_for_one_command(&spec)? {
             let spec = JobSpec { on_all_tasks_complete: AllTasksAction::TerminateJob, ..spec };
             let jobs =
                 vec![JobWithTasks { spec, after: Vec::new(), tasks: FirstTasks::Few(tasks) }];
@@ -399,8 +397,9 @@ impl Retrier<'_> {
         }
 
         let job = spec.id.clone();
-        let is_partial = self.api.engine.version() >= ClusterVersion::V11;
-        writer.propose(Action::JobAdd { spec: Box::new(JobSpec { is_partial, ..spec }) }).await?;
+        writer
+            .propose(Action::JobAdd { spec: Box::new(JobSpec { is_partial: true, ..spec }) })
+            .await?;
 
         let added = async {
             let mut failure = None;

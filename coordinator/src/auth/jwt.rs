@@ -6,7 +6,7 @@ use super::{is_valid_signature, sign};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use lote_api::access::credentials::token_prefix;
-use lote_core::state::{Cluster, ClusterVersion};
+use lote_core::state::Cluster;
 use lote_types::model::{AccountId, Timestamp};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -51,7 +51,7 @@ pub fn wrap(
     let Some(record) = cluster.account(account) else { return token };
     // A single-machine cluster started by `lote up` has no cluster id.
     let cluster_id = cluster.settings().map_or("lote", |settings| settings.cluster_id.as_str());
-    let Some(key) = record.keys.first().filter(|_| cluster.version() >= ClusterVersion::V10) else {
+    let Some(key) = record.keys.first() else {
         return token;
     };
 

@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use lote_core::state::accounts::access_tokens::Rights;
 use lote_core::state::blobs::{BlobAction, BlobCatalog};
 use lote_core::state::persistence::keys;
-use lote_core::state::{Action, ClusterVersion, Reply, cluster_version};
+use lote_core::state::{Action, Reply, cluster_version};
 use lote_types::model::{AccountId, Producer, Timestamp};
 
 /// An account and the keys that sign for it.
@@ -23,8 +23,6 @@ pub trait Backend: Send + Sync + 'static {
     fn account(&self, name: &str) -> Option<AccountAccess>;
 
     fn account_name(&self, id: AccountId) -> Option<String>;
-
-    fn version(&self) -> ClusterVersion;
 
     /// Returns the holder of a bearer token, if the token is valid.
     fn bearer(&self, token: &str, now: Timestamp) -> Option<Bearer>;
@@ -84,10 +82,6 @@ impl Backend for Engine {
             let (id, record) = cluster.account_by_name(name)?;
             Some(AccountAccess { id, name: record.name.clone(), keys: record.keys.clone() })
         })
-    }
-
-    fn version(&self) -> ClusterVersion {
-        Engine::version(self)
     }
 
     fn account_name(&self, id: AccountId) -> Option<String> {

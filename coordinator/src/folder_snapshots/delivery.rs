@@ -11,11 +11,9 @@ use lote_core::state::jobs::results::{
 };
 use lote_core::state::{Cluster, JobRecord};
 use lote_types::model::{AccountId, HostKey, JobKey};
-use lote_types::protocol::folder::{
-    FILE_NAMES_PROTOCOL, FolderAction, FolderRequest, FolderResponse,
-};
+use lote_types::protocol::folder::{FolderAction, FolderRequest, FolderResponse};
 use lote_types::protocol::results_delivery::Delivery;
-use lote_types::protocol::snapshot_results::{DeliveryRequest, DeliveryTarget, RESULTS_PROTOCOL};
+use lote_types::protocol::snapshot_results::{DeliveryRequest, DeliveryTarget};
 use lote_types::spec::folder_snapshot::Snapshot;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -95,19 +93,11 @@ impl DeliveryBatch {
 
         let container = cluster.results_container(job)?;
         let due = cluster.due_results(job, RESULTS_PER_REQUEST_MAX);
-        let (outdated, mut results): (Vec<_>, Vec<_>) =
+        let (outdated, results): (Vec<_>, Vec<_>) =
             due.into_iter().partition(|result| result.is_outdated(container));
 
-        let action = if cluster.host_speaks(host, FILE_NAMES_PROTOCOL) {
-            FolderAction::WriteWithNames(Box::new(delivery_order(cluster, job, snapshot, &results)))
-        } else if cluster.host_speaks(host, RESULTS_PROTOCOL) {
-            FolderAction::Write(Box::new(delivery_order(cluster, job, snapshot, &results)))
-        } else {
-            results.retain(|result| cluster.can_deliver(job, result));
-            let contents =
-                results.iter().map(|result| (result.task.clone(), result.content)).collect();
-            FolderAction::Deliver { job: job.id.clone(), results: contents }
-        };
+        let action =
+            FolderAction::Write(Box::new(delivery_order(cluster, job, snapshot, &results)));
 
         if results.is_empty() && outdated.is_empty() {
             return None;
@@ -126,12 +116,7 @@ impl DeliveryBatch {
         let DeliveryBatch { account, host, request, job, results, outdated } = self;
         let folder = request.folder.clone();
         let outcomes: Vec<DeliveryOutcome> = match hosts.ask_about_folder(host, request).await {
-            Ok(FolderResponse::Written(outcomes) | FolderResponse::WrittenWithNames(outcomes)) => {
-                outcomes
-            }
-            Ok(FolderResponse::Delivered(outcomes)) => {
-                outcomes.into_iter().map(|outcome| outcome.map(Delivery::from)).collect()
-            }
+            Ok(FolderResponse::Written(outcomes)) => outcomes,
             _ => Vec::new(),
         };
 

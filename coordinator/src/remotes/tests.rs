@@ -39,14 +39,6 @@ pub(crate) fn engine_of(world: &World) -> Engine {
 }
 
 #[test]
-fn an_older_cluster_has_no_remotes() {
-    assert_eq!(check_cluster(&World::new().cluster), Ok(()));
-
-    let refusal = check_cluster(&World::unsaid().cluster).unwrap_err();
-    assert!(refusal.contains("need cluster version 13"), "{refusal}");
-}
-
-#[test]
 fn another_person_or_account_makes_a_cluster_shared() {
     const OWN_ID: u32 = 1_001;
     let person = |name: &str, change| Action::PersonChange { name: name.to_owned(), change };

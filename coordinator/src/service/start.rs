@@ -8,11 +8,12 @@
 mod hosts;
 mod http;
 mod membership;
+mod serving;
 mod storage;
 
 use self::hosts::Scheduler;
 use self::http::{HttpServers, Listeners, RouteSources};
-use self::membership::Discovery;
+use self::membership::{Discovery, Preparation};
 use self::storage::StorageServices;
 use super::{Coordinator, CoordinatorConfig, Error, StartConsole, TestOverrides};
 use crate::auth::own_clock::OwnClock;
@@ -32,6 +33,7 @@ use crate::membership::version_upgrade::VersionTracker;
 use crate::replication::{self, Replica, ReplicationConfig, UploadSpaceCheck};
 use crate::sign_in::{self, PassIssuer};
 use lote_core::state::CoordinatorEndpoints;
+use lote_core::state::cluster_version::OLDEST_SERVED;
 use lote_shared::network::{Network, Protocol};
 use lote_shared::sign_in::CoordinatorUrls;
 use std::os::unix::fs::PermissionsExt;
@@ -63,7 +65,7 @@ impl Coordinator {
         let settings = replication_config(&config);
         let (engine, replica) =
             replication::open_member(settings, own_member.start(), Some(network.clone())).await?;
-        let context = StartContext {
+        let mut context = StartContext {
             is_leadership_scripted: overrides.leadership.is_some(),
             leadership: overrides.leadership.unwrap_or_else(|| replica.leadership()),
             replica: Arc::new(replica),
@@ -78,14 +80,15 @@ impl Coordinator {
         // This coordinator's place in the cluster.
         let health = HealthChecks::start(&context)?;
         let versions = serve_build(&context)?;
-        membership::register(&context, &own_member, &versions).await?;
+        let preparation = membership::register(&context, &own_member, &versions).await?;
+        keep_cluster_version(&context, &versions);
+        start_serving(&mut context, preparation).await?;
         health.watch_replaced_coordinators(&context);
         let leaving = membership::keep_raft_members(&context);
         let member_publisher = membership::publish(&context, own_member, discovery.publisher);
 
         // The leader's actors, and the sessions through which they reach the workers.
         let scheduler = Scheduler::start(&context, health.own.holdings().clone());
-        keep_cluster_version(&context, &versions);
         keep_cluster_time(&context);
         scheduler.serve_sessions(&context)?;
 
@@ -222,6 +225,20 @@ fn keep_cluster_version(context: &StartContext, versions: &VersionTracker) {
 
     let upgrading = versions.clone().keep(leadership.clone(), config.data_dir.clone());
     background.spawn("upgrading the cluster version", upgrading);
+}
+
+/// Runs `preparation`, and lets the later parts lead. At a version that this build does not serve,
+/// both wait for the upgrade in the background.
+async fn start_serving(context: &mut StartContext, preparation: Preparation) -> Result<(), Error> {
+    if context.engine.version() >= OLDEST_SERVED {
+        return preparation.await;
+    }
+
+    let (served, leadership) = watch::channel(Leadership::default());
+    let raft = std::mem::replace(&mut context.leadership, leadership);
+    let waiting = serving::lead_once_served(context.engine.clone(), raft, served, preparation);
+    context.background.spawn("waiting for the upgrade of the cluster", waiting);
+    Ok(())
 }
 
 fn keep_cluster_time(context: &StartContext) {

@@ -6,9 +6,10 @@ mod synced_histories;
 use super::archive;
 use super::index::{EntryContent, TreeEntry, TreeIndex, split};
 use super::write_back::{LedgerCache, WriteBack};
-use lote_types::model::{JobId, TaskId};
+use lote_types::model::{JobId, TaskId, Timestamp};
 use lote_types::protocol::codec;
-use lote_types::versions::delivery::{delivery_request, unknown_origin};
+use lote_types::protocol::snapshot_results::DeliveryTarget;
+use lote_types::versions::delivery::unknown_origin;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use std::collections::{BTreeMap, BTreeSet};
@@ -109,7 +110,12 @@ fn deliver(root: &Path, (base, after): (&Folder, &Folder), log_from: Option<u64>
     }
     bytes.extend(archive::encode_trailer(&index).unwrap().0);
 
-    let target = delivery_request(JobId::new("j").unwrap(), Vec::new()).target;
+    let target = DeliveryTarget {
+        job: JobId::new("j").unwrap(),
+        identity: None,
+        home: None,
+        now: Timestamp(0),
+    };
     let mut ledger = LedgerCache::default();
     let mut folder = WriteBack::open(root, &target, None, &mut ledger).unwrap();
     folder.write(Cursor::new(bytes), &unknown_origin(TaskId::of_number(1))).unwrap();

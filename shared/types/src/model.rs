@@ -25,23 +25,20 @@ pub use files::file::{
     ContainerDestination, OutputFile, ResourceFile, ResourceSource, UploadCondition,
 };
 pub use hosts::host_health::{GpuProblem, HostHealth};
-pub use hosts::host_survey::{
-    FaultSubject, HostSurvey, MachineFault, SURVEY_NOTES_PROTOCOL, SURVEY_PROTOCOL,
-};
+pub use hosts::host_survey::{FaultSubject, HostSurvey, MachineFault};
 pub use hosts::idle_gpus::{IdleQuestion, IdleReport, IdleSpan};
 pub use hosts::machine_boot::{
-    BootReport, KernelBootId, MachineBoot, REBOOT_PROTOCOL, REBOOT_TIMEOUT_MS, RebootOrder,
+    BootReport, KernelBootId, MachineBoot, REBOOT_TIMEOUT_MS, RebootOrder,
 };
 pub use hosts::machine_load::{MachineLoad, SpaceUsage};
 pub use hosts::member::{MemberName, MemberRole, TokenId};
 pub use hosts::remote::{AllocationId, InvalidRemote, REMOTES_MAX, RemoteChoice, RemoteName};
 pub use hosts::temporary_worker::{
-    RemainingTime, TEMPORARY_PROTOCOL, TemporaryWorker, longest_task_ms, stop_margin_ms,
+    RemainingTime, TemporaryWorker, longest_task_ms, stop_margin_ms,
 };
 pub use ids::*;
 pub use jobs::fault_policy::{
-    Assignment, FAULTS_PROTOCOL, FaultRules, HOOKS_PROTOCOL, HookReport, IfCutOff,
-    InaccessibleResource, LogsToStore, OWNER_SLOTS_PROTOCOL, RestartCause, SHUTDOWN_PROTOCOL,
+    Assignment, FaultRules, HookReport, IfCutOff, InaccessibleResource, LogsToStore, RestartCause,
     SetupFailure, StoreRules, TASK_HOOK_TIMEOUT_MS, VisibleGpus,
 };
 pub use jobs::host_choice::HostChoice;
@@ -51,7 +48,7 @@ pub use jobs::job::{
 };
 pub use jobs::job_label::JobLabel;
 pub use jobs::port_range::PortRange;
-pub use jobs::ranks::{RANKS_PROTOCOL, Ranks};
+pub use jobs::ranks::Ranks;
 pub use jobs::schedule::{Recurrence, ScheduleState};
 pub use jobs::task_resources::{TaskResources, is_gpu_type};
 pub use owner::Owner;

@@ -186,7 +186,6 @@ fn specs<'a>(
         owner => Principal::Person(Owner::named(owner)),
     };
     let mut specs = SubmissionSpecs::new(submission, &principal, None)?;
-    specs.describes_sweep = true;
     specs.set_fault_rules(None);
     Ok(specs)
 }

@@ -10,17 +10,12 @@ use lote_types::model::{CONTAINERS_LABEL, HostCapacity, Machine, USER_LABEL, USE
 use lote_types::protocol::files::LOGINS_LABEL;
 use lote_types::protocol::host::{PROTOCOL, PROTOCOL_LABEL};
 use lote_types::spec::slurm::mail::MAIL_LABEL;
-use lote_types::versions::host::FEATURE_LABELS;
 use rustix::process::geteuid;
 
 /// Returns the labels that a worker adds to the configured ones when it starts. Fails if the
 /// configuration offers logins, and the worker cannot provide them.
 pub fn built_in(config: &WorkerConfig, users: TaskUsers) -> Result<Vec<(String, String)>, Error> {
-    let mut labels = Vec::new();
-    for (name, value) in FEATURE_LABELS {
-        labels.push((name.to_owned(), value.to_owned()));
-    }
-    labels.push((PROTOCOL_LABEL.to_owned(), PROTOCOL.to_string()));
+    let mut labels = vec![(PROTOCOL_LABEL.to_owned(), PROTOCOL.to_string())];
 
     let machine = Machine { id: reported_machine_id(config), has: config.shares.has() };
     labels.push(machine.label());

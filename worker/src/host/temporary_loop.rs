@@ -13,7 +13,6 @@ use crate::temporary::handover::Handover;
 use crate::temporary::{Interruption, TemporaryHandle};
 use lote_keeper::protocol::wire::KeeperEvent;
 use lote_keeper::sys::boottime_ms;
-use lote_types::model::TEMPORARY_PROTOCOL;
 use lote_types::protocol::host::{HostMessage, LeaderMessage};
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -111,8 +110,7 @@ impl HostLoop {
         let activity = handle.activity();
         if handle.handover.is_requested() && !(activity.is_connected && self.is_quiet().await) {
             self.hand_over(&handle.handover).await;
-        } else if activity.is_connected && activity.interruption != Some(Interruption::LeaderTooOld)
-        {
+        } else if activity.is_connected {
             self.announce_leave().await;
         }
     }
@@ -166,10 +164,7 @@ fn take_keeper_signal(input: &mut HostInput) -> bool {
 
 fn record_session_event(handle: &TemporaryHandle, event: &SessionEvent) {
     match event {
-        SessionEvent::Welcome { welcome, .. } => {
-            if welcome.protocol < TEMPORARY_PROTOCOL {
-                handle.interrupt(Interruption::LeaderTooOld);
-            }
+        SessionEvent::Welcome { .. } => {
             handle.update(|activity| {
                 // The time that it took to reach the cluster is no idle time.
                 if activity.last_connected_ms.is_none() {

@@ -6,15 +6,11 @@
 //! keeper discard the exit record.
 
 use super::saved_ends::EndStore;
-use lote_types::model::{
-    AttemptRef, BootReport, FAULTS_PROTOCOL, HOOKS_PROTOCOL, HookReport, NodeKey, REBOOT_PROTOCOL,
-    SURVEY_NOTES_PROTOCOL, SURVEY_PROTOCOL,
-};
-use lote_types::protocol::host::{HostMessage, STORING_PROTOCOL, SessionFrame};
+use lote_types::model::{AttemptRef, BootReport, HookReport, NodeKey};
+use lote_types::protocol::host::{HostMessage, SessionFrame};
 use lote_types::protocol::session::{
     AcceptOutcome, Error, ResumeOutcome, Session, SessionLimits, SessionResume,
 };
-use lote_types::versions::host as released;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -28,35 +24,19 @@ const REPORT_BYTES: u64 = 64;
 /// Final reports that the leader has stored durably, by node.
 pub type Acknowledged = Vec<(NodeKey, Vec<AttemptRef>)>;
 
-/// The leader's software version, which decides the message format that it understands.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LeaderBuild {
-    /// The leader's `Welcome` message has not arrived yet, so only messages that every version
-    /// understands are queued.
-    Unknown,
-    Released {
-        knows_failures: bool,
-    },
-    Current {
-        protocol: u32,
-    },
-}
-
 #[derive(Debug)]
 struct OutboxState {
     session: Session<HostMessage>,
     /// Messages that do not fit in the outbox, for example while there is no leader; none is
     /// dropped for lack of room. The queue stays bounded: it holds at most one `Ask` per node and
     /// three reports per attempt, and the leader assigns no more attempts until it receives
-    /// these. When the leader changes, all but `NodeGone` are dropped, because the inventory
-    /// repeats them.
+    /// these. When the leader changes, all but `NodeGone` and the reports of hooks are dropped,
+    /// because the inventory repeats them.
     overflow: VecDeque<HostMessage>,
     /// Final reports by the number of their message.
     final_reports: BTreeMap<u64, (NodeKey, Vec<AttemptRef>)>,
-    /// The leader's software version, which decides the messages that it understands.
-    leader: LeaderBuild,
-    /// The latest report of each hook, held back until the leader's version understands it.
-    held_hook_reports: Vec<HostMessage>,
+    /// The protocol of the session's leader; `None` until its `Welcome` has arrived.
+    leader_protocol: Option<u32>,
     /// The number of the last message sent on the current stream.
     last_sent: u64,
 }
@@ -76,8 +56,7 @@ impl HostOutbox {
             session,
             overflow: VecDeque::new(),
             final_reports: BTreeMap::new(),
-            leader: LeaderBuild::Unknown,
-            held_hook_reports: Vec::new(),
+            leader_protocol: None,
             last_sent: 0,
         };
         HostOutbox { state: Arc::new(Mutex::new(state)), wake: Arc::default(), ends: None }
@@ -92,82 +71,32 @@ impl HostOutbox {
         self.ends.as_ref()
     }
 
-    /// Whether the leader understands all messages, that is, does not run an older release.
+    /// Whether a leader has accepted this session.
     pub fn has_current_leader(&self) -> bool {
-        matches!(self.state.lock().leader, LeaderBuild::Current { .. })
+        self.state.lock().leader_protocol.is_some()
     }
 
-    /// Queues a message for the leader until it is acknowledged, even across reconnects. Drops
-    /// content that the leader is too old to read.
+    /// Queues a message for the leader until it is acknowledged, even across reconnects.
     pub fn push(&self, message: HostMessage) {
         if let Some(ends) = &self.ends {
             ends.record(&message);
         }
 
         let mut state = self.state.lock();
-        let message = match (state.leader, message) {
-            (LeaderBuild::Current { protocol }, HostMessage::Hook(report))
-                if protocol < HOOKS_PROTOCOL =>
-            {
-                let Some(reason) = report.failure() else { return };
-                HostMessage::Failed { reason: reason.to_owned() }
-            }
-            (
-                LeaderBuild::Current { protocol: REBOOT_PROTOCOL.. },
-                message @ HostMessage::Boot(_),
-            ) => message,
-            (
-                LeaderBuild::Current { protocol: SURVEY_NOTES_PROTOCOL.. },
-                message @ HostMessage::Survey(_),
-            ) => message,
-            (LeaderBuild::Current { protocol: SURVEY_PROTOCOL.. }, HostMessage::Survey(survey)) => {
-                HostMessage::Survey(survey.without_notes())
-            }
-            (
-                LeaderBuild::Current { protocol: STORING_PROTOCOL.. },
-                message @ HostMessage::Storing { .. },
-            ) => message,
-            (_, HostMessage::Boot(_) | HostMessage::Survey(_) | HostMessage::Storing { .. }) => {
-                return;
-            }
-            (_, message) => message,
-        };
-
-        match state.leader {
-            LeaderBuild::Current { protocol } if protocol >= FAULTS_PROTOCOL => {
-                state.queue(message)
-            }
-            _ if matches!(message, HostMessage::Condition(_)) => {}
-            _ if is_hook_report(&message) => state.hold_back(message),
-            LeaderBuild::Current { .. } => state.queue(message.without_causes()),
-            // Split the message for the older leader now: each queued message gets one number, so
-            // it must be one message on the wire.
-            leader => {
-                let knows_failures = leader == LeaderBuild::Released { knows_failures: true };
-                let parts =
-                    released::HostMessage::for_leader(message.without_causes(), knows_failures);
-                parts.into_iter().for_each(|part| state.queue(part.into()));
-            }
-        }
-
+        state.queue(message);
         state.fill_outbox();
         drop(state);
         self.wake.notify_one();
     }
 
-    /// Records the leader's software version, which applies until a new session begins.
-    pub fn set_leader(&self, leader: LeaderBuild) {
-        let held_back = {
-            let mut state = self.state.lock();
-            state.leader = leader;
-            std::mem::take(&mut state.held_hook_reports)
-        };
-        held_back.into_iter().for_each(|report| self.push(report));
+    /// Records the leader's protocol, which applies until a new session begins.
+    pub fn set_leader_protocol(&self, protocol: u32) {
+        self.state.lock().leader_protocol = Some(protocol);
     }
 
     /// Whether the last leader has this version of the protocol, or a later one.
     pub(crate) fn leader_speaks(&self, version: u32) -> bool {
-        matches!(self.state.lock().leader, LeaderBuild::Current { protocol } if protocol >= version)
+        self.state.lock().leader_protocol >= Some(version)
     }
 
     /// Whether the leader has durably recorded every message of this session.
@@ -201,18 +130,13 @@ impl HostOutbox {
             }
             ResumeOutcome::Restarted { unacknowledged } => {
                 state.final_reports.clear();
-                state.leader = LeaderBuild::Unknown;
+                state.leader_protocol = None;
                 state.last_sent = 0;
 
-                let waiting: Vec<HostMessage> =
-                    unacknowledged.into_iter().chain(std::mem::take(&mut state.overflow)).collect();
-                for report in waiting.iter().filter(|message| is_hook_report(message)) {
-                    state.hold_back(report.clone());
+                let waiting = unacknowledged.into_iter().chain(std::mem::take(&mut state.overflow));
+                for message in waiting.filter(outlives_session) {
+                    state.queue(message);
                 }
-
-                let gone =
-                    waiting.into_iter().filter(|m| matches!(m, HostMessage::NodeGone { .. }));
-                state.overflow = gone.collect();
                 state.fill_outbox();
                 Ok((true, Vec::new()))
             }
@@ -288,11 +212,6 @@ impl OutboxState {
         }
     }
 
-    fn hold_back(&mut self, report: HostMessage) {
-        self.held_hook_reports.retain(|earlier| !supersedes(&report, earlier));
-        self.held_hook_reports.push(report);
-    }
-
     /// Moves messages into the outbox as far as there is room.
     fn fill_outbox(&mut self) {
         while let Some(message) = self.overflow.pop_front() {
@@ -318,8 +237,12 @@ impl OutboxState {
     }
 }
 
-fn is_hook_report(message: &HostMessage) -> bool {
-    matches!(message, HostMessage::Failed { .. } | HostMessage::Hook(_))
+/// Whether the next session has to carry the message, because no inventory repeats it.
+fn outlives_session(message: &HostMessage) -> bool {
+    matches!(
+        message,
+        HostMessage::NodeGone { .. } | HostMessage::Failed { .. } | HostMessage::Hook(_)
+    )
 }
 
 /// Whether `new` replaces an unsent message. An `Ask` states a node's total of wanted slots, so

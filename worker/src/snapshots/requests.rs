@@ -12,7 +12,6 @@ use lote_types::protocol::folder::{
     Delivery, FolderAction, FolderRequest, FolderResponse, FolderVisibility, marker_name,
 };
 use lote_types::protocol::snapshot_results::DeliveryRequest;
-use lote_types::versions::delivery as released;
 use std::fs::File;
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
@@ -123,15 +122,8 @@ impl FolderRequests {
             (FolderAction::Write(order), user) => {
                 FolderResponse::Written(self.deliver(folder, user, *order).await)
             }
-            (FolderAction::WriteWithNames(order), user) => {
-                FolderResponse::WrittenWithNames(self.deliver(folder, user, *order).await)
-            }
-            (FolderAction::Deliver { job, results }, user) => {
-                let outcomes =
-                    self.deliver(folder, user, released::delivery_request(job, results)).await;
-                FolderResponse::Delivered(
-                    outcomes.into_iter().map(|outcome| outcome.map(Into::into)).collect(),
-                )
+            (FolderAction::Retired1 | FolderAction::Retired2, _) => {
+                FolderResponse::Written(Vec::new())
             }
         }
     }

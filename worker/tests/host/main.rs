@@ -405,7 +405,7 @@ async fn a_stopping_worker_hands_its_tasks_back() {
     for task in [1, 2] {
         let outcome = rig.leader.outcome(task).await;
         assert!(
-            matches!(outcome.clone().without_causes(), AttemptOutcome::Killed { .. }),
+            matches!(outcome, AttemptOutcome::Killed { .. } | AttemptOutcome::Interrupted { .. }),
             "{outcome:?}"
         );
     }

@@ -13,9 +13,7 @@ use std::collections::BTreeMap;
 /// Fetches a job's runs. An unknown job yields no retries; the caller's next request reports it.
 pub async fn fetch(client: &Client, job: &str) -> anyhow::Result<JobRuns> {
     match client.ask(routes::JOB_RUNS.at([job])).await {
-        Err(error) if has_code(&error, Code::JobNotFound) => {
-            Ok(JobRuns::default())
-        }
+        Err(error) if has_code(&error, Code::JobNotFound) => Ok(JobRuns::default()),
         response => response,
     }
 }

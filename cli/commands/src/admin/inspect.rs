@@ -210,10 +210,7 @@ async fn fetch_failure_rows(
 
 /// The table that says why tasks have failed. A terminal needs none for a job of one task, because
 /// the overview has its exit code and its last error.
-fn render_failure_table(
-    job: &JobDetails,
-    rows: &[FailureSummary],
-) -> Option<String> {
+fn render_failure_table(job: &JobDetails, rows: &[FailureSummary]) -> Option<String> {
     let tasks: u64 = task_counts(job).iter().map(|(_, count)| count).sum();
     let is_in_overview = tasks == 1 && stdout_is_terminal();
     (!rows.is_empty() && !is_in_overview).then(|| failures::render_table(rows))

@@ -1,8 +1,7 @@
 //! `lote show lote:PATH`: how a stored file was made, and whether it is current.
 
-use anyhow::anyhow;
 use lote_api::routes;
-use lote_client::{Client};
+use lote_client::Client;
 use lote_jobs::follow::stored_files::print_remarks;
 use lote_jobs::local_time::format_local;
 use lote_terminal::output::{OutputFormat, one_line, print_result};

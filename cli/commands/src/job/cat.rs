@@ -4,7 +4,7 @@ mod all_tasks;
 mod tail;
 
 use super::history;
-use anyhow::{Context, bail};
+use anyhow::bail;
 use lote_api::errors::Code;
 use lote_api::routes;
 use lote_api::task_details::task_history::TaskAttempt;

@@ -1,25 +1,20 @@
 //! `lote job list`: the status of jobs, newest first.
 
 use crate::times::{self, Since};
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use clap::builder::NonEmptyStringValueParser;
-use futures::{StreamExt, stream};
-use lote_api::errors::Code;
 use lote_api::job_status::job_views::JobStatus;
-use lote_api::job_status::jobs::{
-    JobStatusInputs, JobSummary, LISTED_JOBS_MAX, NewestJobs, QueuePosition,
-};
+use lote_api::job_status::jobs::{JobSummary, LISTED_JOBS_MAX, NewestJobs, QueuePosition};
 use lote_api::routes;
-use lote_client::batch_types::{BatchJob, JobTaskCounts, ResourceId, WithJson, add_members};
+use lote_client::Client;
+use lote_client::batch_types::{ResourceId, WithJson, add_members};
 use lote_client::common_options::{ClientOptions, choose_wording, client, stdout_is_terminal};
-use lote_client::{Client, encode_segment, has_code};
 use lote_jobs::follow::progress::batch_counts;
 use lote_terminal::output::{self, OutputFormat, TableColumn, one_line, or_dash};
 use lote_terminal::{note, outln};
 use lote_types::format;
-use lote_types::model::{JobState, Timestamp};
+use lote_types::model::Timestamp;
 use serde_json::json;
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
@@ -290,9 +285,9 @@ fn row(job: &JobSummary) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use lote_api::job_status::jobs::ReportedTaskCounts;
     use serde::Deserialize;
     use serde_json::Value;
-    use lote_api::job_status::jobs::ReportedTaskCounts;
 
     #[test]
     fn a_job_says_how_it_stands() {

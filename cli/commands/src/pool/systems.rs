@@ -1,12 +1,9 @@
 //! `lote pool create --os`, and how the operating systems of a pool's nodes are shown.
 
-use anyhow::ensure;
 use lote_api::capacity::inspect_pool_and_node::PoolDetails;
-use lote_api::{routes, wording};
-use lote_client::Client;
+use lote_api::wording;
 use lote_types::model::pools::node_system::system_name;
 use std::collections::BTreeSet;
-
 
 pub(super) fn parse_name(text: &str) -> Result<String, &'static str> {
     let name = system_name(text);

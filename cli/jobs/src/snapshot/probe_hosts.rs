@@ -7,10 +7,10 @@ use lote_api::file_storage::submitter_folder::{
 };
 use lote_api::job_control::submission::Submission;
 use lote_api::routes::{self, RouteRequest};
+use lote_client::Client;
 use lote_client::connection::outage_retry;
 use lote_client::identity::run_as_submitter;
 use lote_client::identity::run_as_submitter::VouchedSubmitter;
-use lote_client::{Client};
 use lote_shared::machine_id;
 use lote_types::protocol::folder::marker_name;
 use std::fs::{self, File};

@@ -22,7 +22,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 use content::{copy_content, fetch_content};
 use lote_api::file_storage::storage::LostFile;
 use lote_api::routes;
-use lote_client::{Client};
+use lote_client::Client;
 use lote_coordinator::chunks::{folder_marker, lost_files};
 use lote_coordinator::hold_after_restore;
 use lote_coordinator::replication::data_dir::recover::{read_snapshot, restore as restore_state};
@@ -225,9 +225,7 @@ fn print_held_jobs(cluster: &Cluster) {
         outln!("  job {} ({}){owner}", job.key, job.id);
     }
 
-    let stays_old = cluster.version_held().is_some() && cluster.version() < ClusterVersion::V12;
-    let release =
-        if stays_old { "lote job release JOB" } else { hold_after_restore::RELEASE_COMMAND };
+    let release = hold_after_restore::RELEASE_COMMAND;
     outln!("cancel those that must not run again, then release the others with `{release}`");
 }
 

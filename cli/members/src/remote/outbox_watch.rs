@@ -28,7 +28,7 @@ impl OutboxWatch {
     ) {
         self.settled = ended;
         let is_due = self.last_check.is_none_or(|check| check.elapsed() >= CHECK_INTERVAL);
-        if !answer.awaits_parcels || (self.settled.is_empty() && !is_due) {
+        if self.settled.is_empty() && !is_due {
             return;
         }
         self.last_check = Some(Instant::now());

@@ -264,11 +264,6 @@ fn failure_of(reason: StopReason) -> Option<(ExitCode, String)> {
             return None;
         }
         StopReason::Refused => (ExitCode::FAILURE, "the cluster's leader has rejected this worker"),
-        StopReason::LeaderTooOld => (
-            ExitCode::FAILURE,
-            "the cluster's version of Lote does not support temporary workers; upgrade its \
-             coordinators, and remove this worker with `lote host remove`",
-        ),
         StopReason::NoConnection => {
             (exit_code::NO_CONNECTION.into(), "gave up waiting for a connection to the cluster")
         }

@@ -3,7 +3,7 @@
 
 use crate::state::command::Precondition;
 use crate::state::persistence::keys::CLUSTER;
-use crate::state::{Action, Cluster, ClusterVersion, Deadline};
+use crate::state::{Action, Cluster, Deadline};
 use lote_types::model::{AccountId, JobKey, Timestamp};
 
 /// Maximum number of retries in one command, and of other commands that one check returns.
@@ -53,19 +53,13 @@ pub fn commands(now: Timestamp, cluster: &Cluster) -> Vec<(AccountId, Action)> {
     commands
 }
 
-/// Returns the deadlines that apply at this cluster version. Omits job start times before version
-/// 10: those versions do not clear a start time that has passed, so its deadline would enable the
-/// job again whenever a user puts the job on hold.
-///
-/// While ages lag behind the cluster's time, also omits the deletions that the state's last command
-/// has not made due.
+/// Returns the deadlines. While ages lag behind the cluster's time, omits the deletions that the
+/// state's last command has not made due.
 fn deadlines(cluster: &Cluster) -> impl Iterator<Item = (Timestamp, Deadline)> {
-    let starts_jobs = cluster.version() >= ClusterVersion::V10;
-    let age_clock = cluster.age_clock_since_v14();
+    let age_clock = cluster.age_clock();
     let do_ages_lag = age_clock < cluster.clock();
 
     cluster.deadlines().filter(move |(at, deadline)| match deadline {
-        Deadline::JobEnable(_) => starts_jobs,
         Deadline::Preparations(_) => !do_ages_lag || *at <= age_clock,
         _ => true,
     })

@@ -14,9 +14,9 @@
 
 use super::reconcile::{Reconciliation, next_take_back_command, resume_commands};
 use crate::state::persistence::keys;
-use crate::state::{Action, Cluster, ClusterVersion, CommandOutcome, Refusal, RefusalCode, Reply};
+use crate::state::{Action, Cluster, CommandOutcome, Refusal, Reply};
 use lote_types::model::{AccountId, BootId, HostKey, Timestamp};
-use lote_types::protocol::host::Hello;
+use lote_types::protocol::host::{Hello, OLDEST_PROTOCOL, PROTOCOL_LABEL};
 use std::collections::VecDeque;
 
 /// The next action for the caller of [`Handshake::next`].
@@ -53,6 +53,9 @@ pub enum Rejection {
     Copied,
     #[error("{0}")]
     Refused(Refusal),
+    /// The worker is not told, because a refusal would make it kill its tasks.
+    #[error("the worker's build is too old; upgrade the worker")]
+    TooOld,
     #[error("the worker has opened a newer session, which replaces this one")]
     Replaced,
     #[error("internal error: unexpected reply during the handshake with the worker")]
@@ -103,8 +106,8 @@ impl Handshake {
     ) -> HandshakeRequest {
         match (std::mem::replace(&mut self.stage, HandshakeStage::Finished), response) {
             (HandshakeStage::New, HandshakeResponse::Begin) => {
-                if let Err(refusal) = check_version(cluster, &self.hello) {
-                    return HandshakeRequest::Reject(Rejection::Refused(refusal));
+                if self.hello.capacity.number(PROTOCOL_LABEL) < OLDEST_PROTOCOL {
+                    return HandshakeRequest::Reject(Rejection::TooOld);
                 }
 
                 match cluster.host_by_peer(&self.peer).map(|host| host.key) {
@@ -220,21 +223,6 @@ impl Handshake {
     }
 }
 
-/// Refuses a temporary worker that the cluster would take for a lasting one.
-fn check_version(cluster: &Cluster, hello: &Hello) -> Result<(), Refusal> {
-    let version = cluster.version();
-    if version >= ClusterVersion::V13 || hello.capacity.temporary().is_none() {
-        return Ok(());
-    }
-
-    let detail = format!(
-        "a temporary worker needs cluster version {}, but the cluster is at version {version}; see \
-         `lote upgrade status`",
-        ClusterVersion::V13
-    );
-    Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState).because(detail))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -256,10 +244,12 @@ mod tests {
     /// The node's host connects again, without a restart, and holds these attempts.
     fn handshake(w: &World, node: NodeKey, attempts: &[AttemptRef]) -> Handshake {
         let host = w.cluster.host(w.node(node).host).unwrap();
+        let mut capacity = host.capacity.clone();
+        capacity.labels.push((PROTOCOL_LABEL.to_owned(), OLDEST_PROTOCOL.to_string()));
         let hello = Hello {
             name: host.name.clone(),
             boot: host.boot,
-            capacity: host.capacity.clone(),
+            capacity,
             software: host.software.clone(),
             address: host.address.clone(),
             nodes: vec![node],
@@ -345,6 +335,18 @@ mod tests {
             );
             assert_eq!(w.record(attempt.task).place, TaskPlace::Running { node });
         }
+    }
+
+    #[test]
+    fn an_older_worker_is_rejected_without_losing_its_attempts() {
+        let (mut w, node, attempt) = world();
+        let mut old = handshake(&w, node, &[]);
+        old.hello.capacity.labels =
+            vec![(PROTOCOL_LABEL.to_owned(), (OLDEST_PROTOCOL - 1).to_string())];
+
+        let end = finish(&mut w, old, false, [true; 2]);
+        assert_eq!(end, HandshakeRequest::Reject(Rejection::TooOld));
+        assert_eq!(w.record(attempt.task).place, TaskPlace::Running { node });
     }
 
     #[test]

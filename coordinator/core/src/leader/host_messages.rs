@@ -2,16 +2,14 @@
 
 use crate::state::members::worker_history::REPORTED_NAME_MAX;
 use crate::state::persistence::keys;
-use crate::state::{Action, Cluster, ClusterVersion};
+use crate::state::{Action, Cluster};
 use lote_types::format::printable;
 use lote_types::model::{
     AccountId, AttemptRef, BootReport, HookReport, HostHealth, HostKey, HostSurvey, MachineLoad,
     NodeKey, ReportedAttemptDetails, Timestamp,
 };
 use lote_types::protocol::host::{HostMessage, LeaderMessage};
-use lote_types::spec::process::PROCESS_PROTOCOL;
 use lote_types::spec::slurm::steps;
-use lote_types::versions::host::AttemptDetailList;
 
 /// Maximum number of attempts in one command. A command touches at most 1 000 records, and a report
 /// touches a few per attempt.
@@ -39,8 +37,7 @@ pub enum MessageHandling {
 
 /// Decides how to handle `message`, which arrived on the session of `host`.
 pub fn translate(cluster: &Cluster, host: HostKey, message: HostMessage) -> MessageHandling {
-    let supports_causes = cluster.version() >= ClusterVersion::V11;
-    let (node, actions) = match if supports_causes { message } else { message.without_causes() } {
+    let (node, actions) = match message {
         HostMessage::Failed { reason } => {
             return for_cluster(lasting_drain(cluster, host, &reason));
         }
@@ -65,14 +62,9 @@ pub fn translate(cluster: &Cluster, host: HostKey, message: HostMessage) -> Mess
                 MessageHandling::Answer(LeaderMessage::Forget { node, tasks })
             };
         }
-        // Do not answer before cluster version 10: the worker may be rolled back to a release that
-        // cannot read packed job directories.
-        HostMessage::HaveJobsEnded { .. } if cluster.version() < ClusterVersion::V10 => {
-            return MessageHandling::Nothing;
-        }
         HostMessage::HaveJobsEnded { node, mut jobs } => {
             jobs.retain(|job| cluster.has_job_ended(host, node, job));
-            let of_slurm = slurm_jobs_among(cluster, host, node, &jobs);
+            let of_slurm = slurm_jobs_among(cluster, node, &jobs);
             return match (jobs.is_empty(), of_slurm.is_empty()) {
                 (true, _) => MessageHandling::Nothing,
                 (false, true) => MessageHandling::Answer(LeaderMessage::JobsEnded { node, jobs }),
@@ -92,19 +84,16 @@ pub fn translate(cluster: &Cluster, host: HostKey, message: HostMessage) -> Mess
         }
         HostMessage::Facts { node, mut attempts } => {
             attempts.retain(|(attempt, _)| cluster.may_report_details(host, *attempt));
-            (node, detail_actions(cluster, attempts))
+            (node, detail_actions(attempts))
         }
         HostMessage::Node { node, phase, start_task, errors } => {
             (node, vec![Action::NodeReport { node, phase, start_task, errors }])
         }
         HostMessage::Idle { node, report } => {
-            if cluster.version() < ClusterVersion::V12 || !cluster.is_idle_news(node, &report) {
+            if !cluster.is_idle_news(node, &report) {
                 return MessageHandling::Nothing;
             }
             (node, vec![Action::IdleReport { node, report }])
-        }
-        HostMessage::Storing { .. } if cluster.version() < ClusterVersion::V17 => {
-            return MessageHandling::Nothing;
         }
         HostMessage::Storing { node, attempt, started } => {
             (node, vec![Action::Storing { node, attempt, started }])
@@ -144,42 +133,24 @@ fn in_batches<T: Clone>(items: &[T], action: impl Fn(Vec<T>) -> Action) -> Vec<A
 }
 
 /// The actions that record the details of attempts, within the size limit of a command.
-fn detail_actions(
-    cluster: &Cluster,
-    mut attempts: Vec<(AttemptRef, ReportedAttemptDetails)>,
-) -> Vec<Action> {
+fn detail_actions(mut attempts: Vec<(AttemptRef, ReportedAttemptDetails)>) -> Vec<Action> {
     for (_, details) in &mut attempts {
         details.others.take_if(|others| others.as_str().len() > LARGE_RESULT_BYTES_MAX);
     }
 
-    let lists: Vec<Vec<_>> = if cluster.version() < ClusterVersion::V10 {
-        AttemptDetailList::split(&attempts).into_iter().map(Vec::from).collect()
-    } else {
-        let is_small = |(_, details): &(_, ReportedAttemptDetails)| {
-            details.others.as_ref().is_none_or(|others| others.as_str().len() <= RESULT_BYTES_MAX)
-        };
-        attempts
-            .chunk_by(|previous, next| is_small(previous) && is_small(next))
-            .map(<[_]>::to_vec)
-            .collect()
+    let is_small = |(_, details): &(_, ReportedAttemptDetails)| {
+        details.others.as_ref().is_none_or(|others| others.as_str().len() <= RESULT_BYTES_MAX)
     };
-
-    let actions =
-        lists.iter().flat_map(|list| in_batches(list, |attempts| Action::Facts { attempts }));
-    actions.filter(|action| action.since() <= cluster.version()).collect()
+    let lists = attempts.chunk_by(|previous, next| is_small(previous) && is_small(next));
+    lists.flat_map(|list| in_batches(list, |attempts| Action::Facts { attempts })).collect()
 }
 
-/// The ids in `jobs` that name Slurm jobs. Empty if the host's worker is too old for such jobs.
+/// The ids in `jobs` that name Slurm jobs.
 fn slurm_jobs_among<Id: AsRef<str> + Clone>(
     cluster: &Cluster,
-    host: HostKey,
     node: NodeKey,
     jobs: &[Id],
 ) -> Vec<Id> {
-    if !cluster.host_speaks(host, PROCESS_PROTOCOL) {
-        return Vec::new();
-    }
-
     let is_of_slurm =
         |id: &str| cluster.job_on_node(node, id).is_some_and(|job| job.spec.slurm.is_some());
     jobs.iter().filter(|id| is_of_slurm(id.as_ref())).cloned().collect()
@@ -187,37 +158,24 @@ fn slurm_jobs_among<Id: AsRef<str> + Clone>(
 
 fn condition_action(cluster: &Cluster, host: HostKey, condition: HostHealth) -> Option<Action> {
     let has_changed = cluster.host_condition(host) != Some(&condition);
-    let should_record =
-        has_changed && condition.is_bounded() && cluster.version() >= ClusterVersion::V11;
+    let should_record = has_changed && condition.is_bounded();
     should_record.then_some(Action::HostCondition { host, condition })
 }
 
 fn survey_action(cluster: &Cluster, host: HostKey, survey: HostSurvey) -> Option<Action> {
-    let knows_notes = cluster.version() >= ClusterVersion::V18;
-    let survey = if knows_notes { survey } else { survey.without_notes() };
-
     let has_changed = cluster.host_survey(host) != Some(&survey);
-    let should_record =
-        has_changed && survey.is_bounded() && cluster.version() >= ClusterVersion::V12;
+    let should_record = has_changed && survey.is_bounded();
     should_record.then_some(Action::HostSurvey { host, survey })
 }
 
 fn load_action(cluster: &Cluster, host: HostKey, load: MachineLoad) -> Option<Action> {
     let has_changed = cluster.machine_load(host).is_none_or(|known| load.differs(&known));
-    let should_record = has_changed && cluster.version() >= ClusterVersion::V10;
-    should_record.then_some(Action::HostLoad { host, load })
+    has_changed.then_some(Action::HostLoad { host, load })
 }
 
-/// The action that drains a host until an operator resumes it. Below cluster version 11 a drain has
-/// no reason.
+/// The action that drains a host until an operator resumes it.
 fn lasting_drain(cluster: &Cluster, host: HostKey, reason: &str) -> Option<Action> {
-    if cluster.stays_drained(host) {
-        return None;
-    }
-
-    let with_reason = Action::HostFailed { host, reason: one_line(reason) };
-    let plain = Action::HostMaintain { peer: cluster.host(host)?.peer.clone(), begins: true };
-    [with_reason, plain].into_iter().find(|action| action.since() <= cluster.version())
+    (!cluster.stays_drained(host)).then(|| Action::HostFailed { host, reason: one_line(reason) })
 }
 
 fn one_line(reason: &str) -> String {
@@ -225,10 +183,6 @@ fn one_line(reason: &str) -> String {
 }
 
 fn hook_action(cluster: &Cluster, host: HostKey, mut report: HookReport) -> Option<Action> {
-    if cluster.version() < ClusterVersion::V12 {
-        return lasting_drain(cluster, host, report.failure()?);
-    }
-
     if let HookReport::Unhealthy { reason } | HookReport::PrologFailed { reason, .. } = &mut report
     {
         *reason = one_line(reason);
@@ -246,9 +200,7 @@ fn boot_action(cluster: &Cluster, host: HostKey, mut report: BootReport) -> Opti
         BootReport::RebootFailed { reason, .. } => *reason = one_line(reason),
     }
 
-    let should_record =
-        cluster.version() >= ClusterVersion::V12 && cluster.is_new_boot_report(host, &report);
-    should_record.then_some(Action::HostBoot { host, report })
+    cluster.is_new_boot_report(host, &report).then_some(Action::HostBoot { host, report })
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use crate::state::members::reboots::PendingReboot;
 use crate::state::{Action, Cluster, HostState, LeaseTerms, NodeOrder, StateEvent};
 use lote_types::model::{AttemptRef, BootId, HostKey, NodeKey, PoolKey, Timestamp};
 use lote_types::protocol::host::{LeaderMessage, TaskDirectory};
-use lote_types::protocol::input_hints::{HINTS_PROTOCOL, InputHints};
+use lote_types::protocol::input_hints::InputHints;
 use lote_types::protocol::session::{LeaseTable, lost_after_ms};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -659,12 +659,7 @@ impl Hosts {
         self.session_of(cluster, node).map(|session| HostsEffect::Say { session, message })
     }
 
-    /// Sends a node's hints, unless its host has returned with an older worker since they were
-    /// planned.
     pub fn send_hints(&self, cluster: &Cluster, hints: InputHints) -> Option<HostsEffect> {
-        if !cluster.host_speaks(cluster.node(hints.node)?.host, HINTS_PROTOCOL) {
-            return None;
-        }
         self.send_to_node(cluster, hints.node, LeaderMessage::Hints(hints))
     }
 

@@ -204,8 +204,8 @@ impl FormulaContext {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::state::RefusalCode;
     use crate::state::testing::*;
-    use crate::state::{ClusterVersion, RefusalCode};
     use lote_types::model::FaultRules;
     use lote_types::spec::{AutoScale, JobSpec, PoolSpec};
 
@@ -279,16 +279,9 @@ mod tests {
     }
 
     #[test]
-    fn other_jobs_and_older_clusters_wait_for_the_interval() {
-        let mut older = World::unsaid();
-        older.ok(Action::VersionRaise { to: ClusterVersion::V14, witnesses: Vec::new() });
-
-        for (world, job) in [
-            (World::new(), job_spec("j", "p")),
-            (World::new(), JobSpec { is_partial: true, ..native_job() }),
-            (older, native_job()),
-        ] {
-            let mut rig = Rig::new(world, NODE_PER_TASK);
+    fn other_jobs_wait_for_the_interval() {
+        for job in [job_spec("j", "p"), JobSpec { is_partial: true, ..native_job() }] {
+            let mut rig = Rig::new(World::new(), NODE_PER_TASK);
             rig.submit(job, 3);
             assert_eq!(rig.run_for(40), 0);
         }

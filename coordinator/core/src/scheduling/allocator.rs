@@ -12,7 +12,6 @@ mod personal_machine;
 
 use crate::state::{Action, Cluster, HostRecord, HostState, NodeRecord, PoolRecord};
 use core_quota::{QUOTA_REACHED, QuotaRoom};
-use lote_types::model::azure_names::AZURE_NAMES_PROTOCOL;
 use lote_types::model::pools::size_catalogue::{Catalogue, FALLBACK_NAME, NodeSize};
 use lote_types::model::{
     AllocationState, DeallocationOption, HostKey, Mib, NodeKey, NodeState, PoolKey, PoolState,
@@ -151,13 +150,6 @@ fn target(pool: &PoolRecord, dedicated: bool) -> u32 {
     if dedicated { pool.spec.target_dedicated } else { pool.spec.target_low_priority }
 }
 
-/// Whether the host's worker is new enough for the pool's nodes, and has the image that they need.
-fn supports_pool(cluster: &Cluster, host: HostKey, pool: &PoolRecord) -> bool {
-    let is_new_enough =
-        !pool.spec.uses_azure_names || cluster.host_speaks(host, AZURE_NAMES_PROTOCOL);
-    is_new_enough && !cluster.lacks_image(host, pool.key)
-}
-
 fn explain_missing_image(cluster: &Cluster, pool: &PoolRecord) -> Option<String> {
     let system = cluster.unoffered_system(pool)?;
     Some(format!(
@@ -205,17 +197,13 @@ pub fn explain_no_capacity(cluster: &Cluster, pool: &PoolRecord) -> Option<Strin
 
     let mut with_room = allocator.free_capacity(cluster);
     with_room.retain(|_, free| free.fits(size));
-    if with_room.keys().any(|host| supports_pool(cluster, *host, pool)) {
+    if with_room.keys().any(|host| !cluster.lacks_image(*host, pool.key)) {
         return None;
     }
-    if !with_room.is_empty() {
-        return Some(match pool.spec.required_system() {
-            Some(system) => format!("the workers that have room offer no image for `{system}`"),
-            None => {
-                "the workers that have room are too old for a pool of `lote azure`; upgrade them"
-                    .to_owned()
-            }
-        });
+    if !with_room.is_empty()
+        && let Some(system) = pool.spec.required_system()
+    {
+        return Some(format!("the workers that have room offer no image for `{system}`"));
     }
 
     let node = format!("a {}-core node with {} of memory", size.cores, Mib(size.memory_mib));
@@ -255,7 +243,7 @@ pub fn can_resize_again(cluster: &Cluster, pool: &PoolRecord) -> bool {
 
     let size = allocator.size_of(cluster, pool);
     let mut hosts = allocator.free_capacity(cluster).into_iter();
-    hosts.any(|(host, free)| free.fits(size) && supports_pool(cluster, host, pool))
+    hosts.any(|(host, free)| free.fits(size) && !cluster.lacks_image(host, pool.key))
         || personal_machine::takes_first_node(cluster, pool).is_some()
 }
 
@@ -352,7 +340,7 @@ impl Allocator {
             let size = self.size_of(cluster, pool);
             let fitting = free
                 .iter_mut()
-                .find(|(host, free)| free.fits(size) && supports_pool(cluster, **host, pool));
+                .find(|(host, free)| free.fits(size) && !cluster.lacks_image(**host, pool.key));
             let Some((_, capacity)) = fitting else { continue };
             capacity.take(size);
             if allocations.len() < DECISIONS_MAX && self.revoking.insert(node.key) {
@@ -510,7 +498,7 @@ impl Allocator {
         };
         let fitting = free
             .iter()
-            .filter(|(host, free)| free.fits(size) && supports_pool(cluster, **host, pool));
+            .filter(|(host, free)| free.fits(size) && !cluster.lacks_image(**host, pool.key));
         let mut fitting: BTreeSet<_> = fitting
             .map(|(host, free)| rank(*host, *free, nodes_per_host.get(host).copied().unwrap_or(0)))
             .collect();

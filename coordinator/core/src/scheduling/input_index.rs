@@ -21,7 +21,7 @@ pub use self::hints::{HintChange, TaskToHint};
 
 use self::hints::HintTable;
 use super::locality_rank::{InputFile, NodeLocality};
-use crate::state::{Cluster, ClusterVersion};
+use crate::state::Cluster;
 use lote_types::model::{HostKey, JobKey, PoolKey, TaskKey};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -46,10 +46,6 @@ pub(super) enum PoolLayout {
 impl PoolLayout {
     /// `None` if no rule applies, as in a personal queue, whose files cross no network.
     pub(super) fn of(cluster: &Cluster, pool: PoolKey) -> Option<PoolLayout> {
-        if cluster.version() < ClusterVersion::V17 {
-            return None;
-        }
-
         let hosts = || cluster.nodes_of(pool, None).map(|node| node.host);
         let first = hosts().next()?;
         if hosts().any(|host| cluster.machine_key(host) != cluster.machine_key(first)) {

@@ -3,12 +3,10 @@
 
 use super::GangMember;
 use super::owner_slots::owner_slots;
-use crate::state::{
-    ChoreKind, Cluster, ClusterVersion, JobRecord, LatestRun, RunRecordKind, TaskPlace, TaskRecord,
-};
+use crate::state::{ChoreKind, Cluster, JobRecord, LatestRun, RunRecordKind, TaskRecord};
 use lote_types::model::{
-    AccountId, Assignment, AttemptRef, EnvironmentSetting, FAULTS_PROTOCOL, Grant, JobKey, NodeKey,
-    Span, TASK_HOOK_TIMEOUT_MS, VisibleGpus, task_directory,
+    AccountId, Assignment, AttemptRef, EnvironmentSetting, Grant, JobKey, NodeKey, Span,
+    TASK_HOOK_TIMEOUT_MS, VisibleGpus, task_directory,
 };
 use lote_types::protocol::host::{
     AttemptRole, LeaderMessage, SharedJobData, TaskChunk, TaskLaunch,
@@ -252,7 +250,7 @@ fn task_launch(cluster: &Cluster, task: &TaskRecord, attempt: AttemptRef) -> Opt
         _ => 0,
     };
 
-    let restarts = restarts(cluster, task);
+    let restarts = cluster.restart_count(task);
     Some(AttemptLaunch {
         launch: attempt,
         account: task.account,
@@ -291,15 +289,6 @@ fn resized_slurm_options(cluster: &Cluster, task: &TaskRecord) -> Option<Box<Slu
     Some(slurm_options)
 }
 
-/// Returns how often the task has started before. Below cluster version 11, restarts after a lost
-/// host count as one at most.
-fn restarts(cluster: &Cluster, task: &TaskRecord) -> u32 {
-    // Ignore `started` while a multi-node task is coordinating: the current attempt's coordination
-    // command has set that field.
-    let has_run = task.started.is_some() && !matches!(task.place, TaskPlace::Coordinating { .. });
-    cluster.restart_count(task).max((has_run && cluster.version() < ClusterVersion::V11).into())
-}
-
 fn assignment(
     cluster: &Cluster,
     task: &TaskRecord,
@@ -316,10 +305,9 @@ fn assignment(
     }))
 }
 
-/// The assignment data shared by all attempts of a job on a node; `None` if the node's worker
-/// cannot read it.
+/// The assignment data shared by all attempts of a job on a node.
 fn job_assignment(cluster: &Cluster, job: JobKey, node: NodeKey) -> Option<Assignment> {
-    let node = cluster.node(node).filter(|node| cluster.host_speaks(node.host, FAULTS_PROTOCOL))?;
+    let node = cluster.node(node)?;
     let spec = &cluster.job(job)?.spec;
     let pool = &cluster.pool(node.pool)?.spec;
     let owner = cluster.owner(job);

@@ -7,7 +7,7 @@
 
 use crate::state::Cluster;
 use crate::state::people::Person;
-use lote_types::model::{NodeKey, OWNER_SLOTS_PROTOCOL};
+use lote_types::model::NodeKey;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
@@ -26,7 +26,7 @@ pub(super) fn owner_slots(cluster: &Cluster, node: NodeKey) -> BTreeMap<&Person,
     let record = node.record;
     let has_successors = node.load.slots() > u32::from(record.slots)
         && cluster.pool(record.pool).is_some_and(|pool| pool.spec.follows_machines);
-    if !has_successors || !cluster.host_speaks(record.host, OWNER_SLOTS_PROTOCOL) {
+    if !has_successors {
         return BTreeMap::new();
     }
 

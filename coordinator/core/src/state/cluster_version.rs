@@ -103,8 +103,10 @@ impl fmt::Display for ClusterVersion {
     }
 }
 
-/// The oldest version that this build supports.
+/// The oldest version that this build reads.
 pub const OLDEST: ClusterVersion = ClusterVersion::V8;
+/// The oldest version at which this build runs tasks. An older cluster can only be upgraded.
+pub const OLDEST_SERVED: ClusterVersion = ClusterVersion(NEWEST.0 - 1);
 /// The newest version that this build supports.
 pub const NEWEST: ClusterVersion = ClusterVersion::V19;
 
@@ -290,6 +292,23 @@ impl UpgradeState {
 }
 
 impl Action {
+    /// Whether a cluster needs this action to be founded, or to reach a version that is served.
+    pub fn may_precede_upgrade(&self) -> bool {
+        matches!(
+            self,
+            Action::AccountAdd { .. }
+                | Action::ClusterInit { .. }
+                | Action::CoordinatorFounded { .. }
+                | Action::CoordinatorLeave { .. }
+                | Action::CoordinatorLeft { .. }
+                | Action::MemberAdmit { .. }
+                | Action::MemberRemove { .. }
+                | Action::VersionHold
+                | Action::VersionRaise { .. }
+                | Action::VersionRelease
+        )
+    }
+
     /// The first version at which this action may be proposed. A build that supports only older
     /// versions cannot decode the action and would stop at its log entry.
     pub fn since(&self) -> ClusterVersion {

@@ -13,7 +13,7 @@ use super::queue::SlotsAndNodes;
 use super::records::{NodeRecord, TaskPlace, TaskRecord};
 use super::remotes::WorkerEnd;
 use lote_types::model::{
-    AccountId, HostKey, JobKey, NodeKey, RANKS_PROTOCOL, Ranks, Resources, TaskKey, Timestamp,
+    AccountId, HostKey, JobKey, NodeKey, Ranks, Resources, TaskKey, Timestamp,
 };
 use lote_types::spec::PoolSpec;
 
@@ -247,9 +247,7 @@ impl<'a> ReadyPool<'a> {
         let Some(ranks) = task.ranks else { return 0 };
         let fitting = ranks.most(|count| fits(&task.part(count)));
         let host = node.record.host;
-        let takes_parts = || {
-            self.cluster.host_speaks(host, RANKS_PROTOCOL) && self.cluster.takes_task_parts(host)
-        };
+        let takes_parts = || self.cluster.takes_task_parts(host);
         let is_usable = fitting > 0
             && self.suits(&task.part(1), node)
             && (fitting == ranks.count || takes_parts());

@@ -624,6 +624,7 @@ impl<'a> ReadyPool<'a> {
             || job.record.spec.remotes.is_some()
             || self.cluster.has_unfit_hosts(job.record.key)
             || job.record.spec.worker_protocol > 0
+            || job.record.spec.needs_mounts()
             || job.record.spec.preparation.is_some()
     }
 

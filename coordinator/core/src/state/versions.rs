@@ -14,6 +14,7 @@ pub(super) mod load;
 pub(super) mod messages;
 mod records;
 pub(super) mod rows;
+pub(super) mod rules;
 
 /// The version byte that marks commands and rows in the format of the older releases.
 const RELEASED_FORMAT_VERSION: u8 = 1;

@@ -7,8 +7,8 @@ use super::{BatchApi, BatchCaller};
 use crate::auth::rights::Principal;
 use actix_web::HttpRequest;
 use lote_api::access::accounts::ACCOUNT_HEADER;
+use lote_core::state::Cluster;
 use lote_core::state::accounts::audit::AuditActor;
-use lote_core::state::{Cluster, ClusterVersion};
 
 impl BatchCaller {
     /// Whether the caller is an operator who has named the account of this request.
@@ -38,16 +38,6 @@ pub(super) async fn apply(
 }
 
 fn select(cluster: &Cluster, operator: BatchCaller, name: &str) -> Result<BatchCaller, Error> {
-    // Below this version, the client's next request could reach a coordinator that ignores the
-    // header.
-    if cluster.version() < ClusterVersion::V15 {
-        return Err(Error::new(Code::OperationInvalidForCurrentState).because(format!(
-            "Selecting an account needs cluster version 15, and the cluster is at version {}; see \
-             `lote upgrade status`.",
-            cluster.version()
-        )));
-    }
-
     let Some((account, record)) = cluster.account_by_name(name) else {
         return Err(Error::new(Code::InvalidHeaderValue).because(format!(
             "There is no account `{name:.64}`; `lote account list` shows the accounts."

@@ -19,7 +19,6 @@ use lote_types::model::{
     ScheduleKey, TaskId, Timestamp, Usage,
 };
 use lote_types::protocol::files::LOGINS_LABEL;
-use lote_types::versions::host::is_first_release;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -246,7 +245,6 @@ fn node_view(cluster: &Cluster, pool: &PoolRecord, record: &NodeRecord) -> NodeV
             let (_, port) = host.capacity.labels.iter().find(|(name, _)| name == LOGINS_LABEL)?;
             port.parse().ok()
         }),
-        sends_logs: host.is_some_and(|host| !is_first_release(&host.capacity)),
     }
 }
 

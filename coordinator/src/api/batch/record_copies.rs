@@ -125,8 +125,6 @@ pub struct NodeView {
     pub software: String,
     /// The port of the SSH server through which users may log in.
     pub login_port: Option<u16>,
-    /// Whether the node's host supports uploading logs.
-    pub sends_logs: bool,
 }
 
 impl BatchTaskView {

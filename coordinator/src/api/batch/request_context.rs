@@ -11,7 +11,7 @@ use crate::auth::rights::Principal;
 use actix_web::http::header::HeaderMap;
 use bytes::Bytes;
 use lote_core::state::reply::RecordVersion;
-use lote_core::state::{Action, Cluster, ClusterVersion, CommandOutcome, Precondition};
+use lote_core::state::{Action, Cluster, CommandOutcome, Precondition};
 use lote_types::model::azure_names::NormalHost;
 use lote_types::model::{AccountId, Timestamp};
 
@@ -221,10 +221,9 @@ pub struct BatchCall<'a> {
 }
 
 impl BatchCall<'_> {
-    /// Whether the client has addressed one of Azure's host names, and the cluster can record that.
+    /// Whether the client has addressed one of Azure's host names.
     pub(crate) fn uses_azure_names(&self) -> bool {
         NormalHost::of(&self.base).leads_to_batch_port()
-            && self.api.engine.version() >= ClusterVersion::V14
     }
 
     /// The path parameter at `index`; empty if there is none.

@@ -12,8 +12,8 @@ use super::{respond, xml};
 use crate::auth::percent_decode;
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
+use lote_core::state::CommandOutcome;
 use lote_core::state::blobs::{BlobAction, Metadata};
-use lote_core::state::{ClusterVersion, CommandOutcome, Precondition};
 use lote_types::model::Timestamp;
 use lote_types::model::files::result_stamp::STAMP_METADATA;
 use lote_types::protocol::content_transfer::TAGS_HEADER;
@@ -219,21 +219,13 @@ async fn update_metadata(
         let container = call.container.clone();
         let blob = call.blob.clone();
         let metadata = update(metadata, labels);
-        let action = if call.api.storage.backend.version() >= ClusterVersion::V11 {
-            BlobAction::SwapMetadata {
-                container,
-                blob,
-                base: version.etag,
-                before,
-                metadata,
-                keeps_etag,
-            }
-        } else {
-            let condition = Precondition {
-                if_match: Some(vec![version.etag_text()]),
-                ..Precondition::default()
-            };
-            BlobAction::SetMetadata { container, blob, condition, metadata }
+        let action = BlobAction::SwapMetadata {
+            container,
+            blob,
+            base: version.etag,
+            before,
+            metadata,
+            keeps_etag,
         };
 
         match call.propose(action).await {

@@ -9,8 +9,8 @@ use crate::api::native::job_control::submission::{
     COMMAND_BYTES_MAX, TASKS_PER_COMMAND, estimate_size,
 };
 use crate::api::native::job_control::{change_resources, vouched_tasks};
+use lote_core::state::JobRecord;
 use lote_core::state::command::{TaskAdd, TaskArray};
-use lote_core::state::{ClusterVersion, JobRecord};
 use lote_types::model::files::result_stamp::Digest;
 use lote_types::model::{
     AFTER_VARIABLE, AllTasksAction, DependsOn, FILES_METADATA, JobId, ResourceFile, ResourceSource,
@@ -44,12 +44,11 @@ impl<'a> SpecCopier<'a> {
     /// Builds the new job's spec, which is not yet set to end when all tasks are complete.
     pub fn job_spec(&self, id: JobId, scope: RetryScope<'_>) -> Result<JobSpec, Error> {
         let Retrier { api, principal, request, person, is_same_job } = self.retrier;
-        let is_part = *is_same_job && api.engine.version() >= ClusterVersion::V11;
         let mut spec = JobSpec::clone(&self.old.spec);
         reset_job(&mut spec);
         spec.id = id;
         spec.start = self.start_conditions(scope);
-        spec.retry_of = is_part.then(|| self.old.first_run());
+        spec.retry_of = is_same_job.then(|| self.old.first_run());
         if request.is_held {
             spec.start.get_or_insert_default().hold = UserHold::of_job(true);
         }
@@ -66,7 +65,7 @@ impl<'a> SpecCopier<'a> {
         let runs_as = person.filter(|_| !self.selected.people.is_empty());
         let runs_as = runs_as
             .map(|person| api.engine.read(|cluster| cluster.as_owner(&person.name, person.user)));
-        if !is_part || (runs_as.is_some() && runs_as != spec.owner()) {
+        if !is_same_job || (runs_as.is_some() && runs_as != spec.owner()) {
             spec.set_owner(None);
         }
         access::authorize_new_job(principal, &mut spec)?;

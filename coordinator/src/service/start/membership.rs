@@ -16,6 +16,7 @@ use crate::membership::replaced_coordinators;
 use crate::membership::replaced_coordinators::OldCoordinator;
 use crate::membership::version_upgrade::VersionTracker;
 use crate::service::{CoordinatorConfig, Error};
+use futures::future::BoxFuture;
 use lote_core::state::CoordinatorEndpoints;
 use lote_shared::network::{
     DiscoveryMode, Multiaddr, Network, NetworkConfig, PeerIdentity, multiaddr,
@@ -79,12 +80,15 @@ impl Discovery {
     }
 }
 
+/// The commands that have to follow the upgrade of the cluster, and precede its first session.
+pub(super) type Preparation = BoxFuture<'static, Result<(), Error>>;
+
 /// Records this coordinator and its addresses in the cluster's state.
 pub(super) async fn register(
     context: &StartContext,
     own_member: &OwnMember,
     versions: &VersionTracker,
-) -> Result<(), Error> {
+) -> Result<Preparation, Error> {
     // A member that leads this early is the only voter, so it initialises the cluster.
     let is_only_voter = context.replica.leadership().borrow().is_ours;
     if is_only_voter {
@@ -92,7 +96,7 @@ pub(super) async fn register(
     }
 
     tokio::spawn(members::announce(context.engine.clone(), own_member.admission()));
-    Ok(())
+    Ok(Box::pin(async { Ok(()) }))
 }
 
 /// Proposes the commands with which the only voter starts. In a new cluster, these are the first
@@ -101,7 +105,7 @@ async fn initialise_cluster(
     context: &StartContext,
     own_member: &OwnMember,
     versions: &VersionTracker,
-) -> Result<(), Error> {
+) -> Result<Preparation, Error> {
     let StartContext { config, engine, replica, .. } = context;
 
     let settings = config.joinable.as_ref().map(|joinable| &joinable.settings);
@@ -119,11 +123,17 @@ async fn initialise_cluster(
     // operator has put upgrades on hold.
     versions.raise().await;
 
-    hold_after_restore::hold_jobs(engine, &config.data_dir).await?;
-    if config.is_embedded() {
-        join::open_embedded_cluster::prepare(engine, undecided, settings).await?;
-    }
-    Ok(())
+    let engine = engine.clone();
+    let data_dir = config.data_dir.clone();
+    let is_embedded = config.is_embedded();
+    let settings = settings.cloned();
+    Ok(Box::pin(async move {
+        hold_after_restore::hold_jobs(&engine, &data_dir).await?;
+        if is_embedded {
+            join::open_embedded_cluster::prepare(&engine, undecided, settings.as_ref()).await?;
+        }
+        Ok(())
+    }))
 }
 
 /// Writes down the other coordinators, if this start is about to drop them from the state.

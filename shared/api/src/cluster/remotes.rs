@@ -152,9 +152,6 @@ pub struct ReportAnswer {
     pub workers: Vec<RemoteWorker>,
     /// The ids of the latest allocations that have run a task, ended or not.
     pub used_allocations: Vec<String>,
-    /// Whether tasks wait for the results that an ended worker has left on the remote.
-    #[serde(default)]
-    pub awaits_parcels: bool,
 }
 
 /// The ready tasks that a new worker of the remote could take.

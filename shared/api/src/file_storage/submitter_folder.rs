@@ -103,7 +103,7 @@ pub struct HostProbeResult {
     pub sight: FolderVisibility,
     /// Whether the host is on the submitting machine.
     pub is_own: bool,
-    /// Whether the host's worker runs an earlier release.
+    /// Always false. The commands of version 18 need this member.
     pub is_old: bool,
     /// Whether the host should have answered, and did not.
     #[serde(default)]

@@ -2,9 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The first version of the hosts' protocol whose workers give tasks a proxy for these names.
-pub const AZURE_NAMES_PROTOCOL: u32 = 14;
-
 pub const BATCH_DOMAIN: &str = "batch.azure.com";
 pub const LOGIN_HOST: &str = "login.microsoftonline.com";
 pub const MANAGEMENT_HOST: &str = "management.azure.com";

@@ -15,12 +15,8 @@ use std::fmt;
 /// Name of the host label that is set if users may log in to the host
 /// ([`NodeFileOperation::Login`]). Its value is the SSH server's port.
 pub const LOGINS_LABEL: &str = "lote.logins";
-/// The first version of the hosts' protocol that has [`NodeFileOperation::ReadRecord`].
-pub const HISTORY_PROTOCOL: u32 = 13;
 /// The first version of the hosts' protocol that has [`Error::Removed`].
 pub const REMOVED_FILES_PROTOCOL: u32 = 15;
-/// The first version of the hosts' protocol that has [`NodeFileOperation::ForOwner`].
-pub const OWNER_QUERY_PROTOCOL: u32 = 18;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeFileRequest {

@@ -4,15 +4,9 @@
 pub use super::results_delivery::{Delivery, FileTally};
 
 use super::snapshot_results::DeliveryRequest;
-use crate::content::Manifest;
-use crate::model::{JobId, Person, TaskId};
-use crate::versions::delivery::{ReleasedDelivery, without_names};
+use crate::model::Person;
 use serde::{Deserialize, Serialize};
 
-/// The first version of the hosts' protocol with these requests.
-pub const FOLDER_PROTOCOL: u32 = 11;
-/// The first version of the hosts' protocol with [`FolderAction::WriteWithNames`].
-pub const FILE_NAMES_PROTOCOL: u32 = 13;
 /// The name prefix of the marker file by which hosts recognise the submitter's folder.
 pub const MARKER_PREFIX: &str = ".lote-look-";
 
@@ -27,21 +21,23 @@ pub struct FolderRequest {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FolderAction {
     /// Looks for the file with the [`marker_name`].
-    Look { marker: u64 },
-    /// [`FolderAction::Write`] as release 7732dae has it.
-    Deliver { job: JobId, results: Vec<(TaskId, Manifest)> },
-    /// Writes results into the folder, and stops at the first failure. Since protocol 12.
+    Look {
+        marker: u64,
+    },
+    /// This variant and the next are no longer sent. They keep the number of the last one.
+    Retired1,
+    Retired2,
+    /// Writes results into the folder, and stops at the first failure.
     Write(Box<DeliveryRequest>),
-    /// Like [`FolderAction::Write`], and the answer has [`Delivery::names`]. Since protocol 13.
-    WriteWithNames(Box<DeliveryRequest>),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FolderResponse {
     Seen(FolderVisibility),
-    Delivered(Vec<Result<ReleasedDelivery, String>>),
-    Written(#[serde(with = "without_names")] Vec<Result<Delivery, String>>),
-    WrittenWithNames(Vec<Result<Delivery, String>>),
+    /// This variant and the next are no longer sent. They keep the number of the last one.
+    Retired1,
+    Retired2,
+    Written(Vec<Result<Delivery, String>>),
 }
 
 /// A host's view of the folder's path.
@@ -58,7 +54,7 @@ pub enum FolderVisibility {
     Missing,
     /// The tasks' user cannot enter the path.
     Closed,
-    /// The host did not answer in time, or is of an earlier release.
+    /// The host did not answer in time.
     Unknown,
 }
 

@@ -16,7 +16,6 @@ use crate::model::{
     Timestamp,
 };
 use crate::spec::{StartTask, TaskSpec};
-use crate::versions;
 use serde::{Deserialize, Serialize};
 use smol_str::SmolStr;
 
@@ -44,9 +43,8 @@ pub struct LeaderRedirect {
 /// The leader's answer to [`Hello`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HelloResponse {
-    /// Accepts the host when either side runs an older release. The session then uses the messages
-    /// of [`versions::host`].
-    WelcomeReleased(Box<versions::host::Welcome>),
+    /// No longer sent. It keeps the numbers of the other variants.
+    Retired,
     /// The host is refused; the text is a human-readable reason.
     Refused(String),
     Welcome(Box<Welcome>),
@@ -179,13 +177,10 @@ pub enum AttemptRole {
 /// which is only sent to a peer of at least that version. Hosts report their version in the label
 /// [`PROTOCOL_LABEL`], leaders in [`Welcome::protocol`].
 pub const PROTOCOL: u32 = 19;
-/// Name of the host label that holds the host's [`PROTOCOL`] version. Hosts of older releases do
-/// not have it.
+/// The oldest version with which a leader and a host work together.
+pub const OLDEST_PROTOCOL: u32 = PROTOCOL - 1;
+/// Name of the host label that holds the host's [`PROTOCOL`] version.
 pub const PROTOCOL_LABEL: &str = "lote.protocol";
-/// The first protocol with [`LeaderMessage::AgeTime`].
-pub const AGE_TIME_PROTOCOL: u32 = 14;
-/// The first protocol with [`HostMessage::Storing`].
-pub const STORING_PROTOCOL: u32 = 17;
 
 /// A batch of tasks for one node. Data that the tasks share is included only once.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -254,10 +249,9 @@ pub enum LeaderMessage {
     /// Reboot the machine, which is drained and idle. Since protocol 12.
     RebootMachine(RebootOrder),
     /// The time by which task directories expire. It lags behind cluster time after a jump of the
-    /// clock. Since [`AGE_TIME_PROTOCOL`].
+    /// clock.
     AgeTime(Timestamp),
-    /// Fetch the inputs of the tasks that a node will probably run next. Since
-    /// [`HINTS_PROTOCOL`](super::input_hints::HINTS_PROTOCOL).
+    /// Fetch the inputs of the tasks that a node will probably run next.
     Hints(InputHints),
 }
 
@@ -313,14 +307,6 @@ pub struct AttemptReport {
 pub struct AttemptEnd {
     pub at: Timestamp,
     pub outcome: AttemptOutcome,
-}
-
-impl AttemptEnd {
-    /// See [`AttemptOutcome::without_causes`].
-    #[must_use]
-    pub fn without_causes(self) -> AttemptEnd {
-        AttemptEnd { at: self.at, outcome: self.outcome.without_causes() }
-    }
 }
 
 /// A message from a host to the leader.
@@ -382,22 +368,8 @@ pub enum HostMessage {
     Leave,
     /// The attempt's processes have ended, and it has given up its slots, cores, memory and GPUs
     /// while it stores its results. Sent before the start of any attempt that takes them, and only
-    /// if the attempt's assignment allows it. Since [`STORING_PROTOCOL`].
+    /// if the attempt's assignment allows it.
     Storing { node: NodeKey, attempt: AttemptRef, started: Timestamp },
-}
-
-impl HostMessage {
-    /// Replaces the outcomes that older releases do not know; see
-    /// [`AttemptOutcome::without_causes`].
-    #[must_use]
-    pub fn without_causes(mut self) -> HostMessage {
-        if let HostMessage::Report { attempts, .. } = &mut self {
-            for report in attempts {
-                report.end = report.end.take().map(AttemptEnd::without_causes);
-            }
-        }
-        self
-    }
 }
 
 /// The final [`HostMessage::Report`] messages, and their [`HostMessage::Facts`], that no leader

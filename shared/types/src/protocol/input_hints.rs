@@ -8,8 +8,6 @@ use crate::content::Manifest;
 use crate::model::{NodeKey, TaskKey};
 use serde::{Deserialize, Serialize};
 
-/// The first version of the hosts' protocol with hints.
-pub const HINTS_PROTOCOL: u32 = 17;
 /// Maximum number of tasks that are hinted to one node at a time.
 pub const HINTED_TASKS_MAX: usize = 8;
 /// Maximum number of files in the hint for one task.

@@ -10,9 +10,6 @@ use crate::model::{JobId, JobKey, Producer, TaskId, Timestamp};
 use crate::spec::folder_snapshot::FolderIdentity;
 use serde::{Deserialize, Serialize};
 
-/// The first version of the hosts' protocol with these types.
-pub const RESULTS_PROTOCOL: u32 = 12;
-
 /// When a result was taken, and how its attempt ended.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

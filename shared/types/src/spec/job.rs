@@ -5,7 +5,6 @@ use super::folder_snapshot::Snapshot;
 use super::slurm::SlurmJobOptions;
 use super::stored_job::{Project, StoredJob};
 use super::{PoolSpec, StartConditions, TaskSpec, is_default};
-use crate::model::azure_names::AZURE_NAMES_PROTOCOL;
 use crate::model::{
     AllTasksAction, EnvironmentSetting, ExtraProperties, FaultRules, JobConstraints, JobId, JobKey,
     MetadataItem, Owner, PoolId, RemoteChoice, Span, TaskConstraints, TaskFailureAction,
@@ -167,7 +166,6 @@ impl JobSpec {
     /// Lets the job's tasks, and the start task of its auto pool, use Azure's host names.
     pub fn enable_azure_names(&mut self) {
         self.uses_azure_names = true;
-        self.worker_protocol = self.worker_protocol.max(AZURE_NAMES_PROTOCOL);
         if let Some(auto_pool) = &mut self.auto_pool {
             auto_pool.pool.uses_azure_names = true;
         }

@@ -24,8 +24,6 @@ pub const SUMS_FILE: &str = "lote-sums";
 /// The archive of the files from `--folder`. A separately sent file overrides the archived file of
 /// the same name.
 pub const TREE_FILE: &str = ".lote-tree";
-/// The first version of the hosts' protocol whose workers read a [`ProcessSettings`].
-pub const PROCESS_PROTOCOL: u32 = 11;
 
 /// Maximum length of a path in bytes, as on Linux.
 const PATH_MAX: usize = 4_095;

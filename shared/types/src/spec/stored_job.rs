@@ -7,10 +7,6 @@ use crate::model::files::result_stamp::Digest;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// The first version of the hosts' protocol whose workers stamp results.
-pub const STORED_JOB_PROTOCOL: u32 = 15;
-/// The first version of the hosts' protocol whose workers mount a [`Project`].
-pub const PROJECT_PROTOCOL: u32 = 16;
 /// Marks a path as one in the cluster's storage.
 pub const STORAGE_PREFIX: &str = "lote:";
 /// Separates the folder in which an input is placed from the input's path.

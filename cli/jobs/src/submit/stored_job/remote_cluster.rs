@@ -3,7 +3,7 @@
 use crate::follow::pruning;
 use crate::submit::options::start_conditions::{AfterSpec, explain_refusal};
 use crate::submit::send::{send_request, send_run};
-use anyhow::{bail, ensure};
+use anyhow::ensure;
 use futures::{StreamExt, TryStreamExt, stream};
 use lote_api::errors::Code;
 use lote_api::job_control::retry::JobRuns;
@@ -22,7 +22,7 @@ use lote_client::{Client, encode_segment, has_code};
 use lote_terminal::note;
 use lote_terminal::output::one_line;
 use lote_types::model::files::result_stamp::Fingerprint;
-use lote_types::spec::stored_job::{STORAGE_PREFIX, StoredFolder};
+use lote_types::spec::stored_job::StoredFolder;
 use serde::de::DeserializeOwned;
 
 const CONCURRENT_PAGES_MAX: usize = 4;

@@ -66,13 +66,6 @@ fn describe_request(
     })?;
 
     let cluster = backup.cluster();
-    ensure!(
-        cluster.version_held().is_none() || cluster.version() >= ClusterVersion::V12,
-        "{folder} was made during `lote upgrade hold`, at a cluster version that is too old for \
-         `lote service restore`; run `lote restore {folder} --data-dir {}` and `lote service \
-         install`, and let this machine's worker join with a token",
-        install_paths::member_dir(MemberRole::Coordinator).display()
-    );
 
     Ok(RestoreRequest {
         backup: backup.folder().to_owned(),

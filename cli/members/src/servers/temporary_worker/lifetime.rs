@@ -35,7 +35,6 @@ pub enum StopReason {
     Idle,
     Removed,
     Refused,
-    LeaderTooOld,
     /// The worker never had a session, or has been without one and without work for too long.
     NoConnection,
 }
@@ -43,7 +42,7 @@ pub enum StopReason {
 impl StopReason {
     /// Whether the cluster would still take this worker's results.
     pub fn keeps_membership(self) -> bool {
-        !matches!(self, StopReason::Removed | StopReason::Refused | StopReason::LeaderTooOld)
+        !matches!(self, StopReason::Removed | StopReason::Refused)
     }
 }
 
@@ -84,7 +83,6 @@ impl Lifetime {
                 Interruption::KeeperSignalled => StopReason::Signal,
                 Interruption::Removed => StopReason::Removed,
                 Interruption::Refused => StopReason::Refused,
-                Interruption::LeaderTooOld => StopReason::LeaderTooOld,
             });
         }
 

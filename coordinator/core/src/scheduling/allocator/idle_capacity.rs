@@ -4,9 +4,7 @@
 //! The idle nodes stay in place, with their tasks' files. If both accounts have tasks to run, they
 //! share the machine.
 
-use super::{
-    Allocator, AllocatorDecision, DECISIONS_MAX, FreeCapacity, reserved_size, supports_pool, target,
-};
+use super::{Allocator, AllocatorDecision, DECISIONS_MAX, FreeCapacity, reserved_size, target};
 use crate::state::{Cluster, NodeRecord, PoolRecord};
 use lote_types::model::{
     AccountId, AllocationState, HostKey, MetadataItem, NodeState, PoolState, Timestamp,
@@ -76,7 +74,7 @@ impl Allocator {
             let size = self.size_of(cluster, pool);
             let available = self.available_capacity(cluster, pool.account);
             let fitting = available.into_iter().filter(|(host, available)| {
-                available.fits(size) && supports_pool(cluster, *host, pool)
+                available.fits(size) && !cluster.lacks_image(*host, pool.key)
             });
             let best = fitting.min_by_key(|(host, available)| {
                 (cluster.lacks_preferred_system(*host, pool), Reverse(*available), *host)

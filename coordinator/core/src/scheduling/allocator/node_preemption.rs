@@ -7,7 +7,7 @@
 use super::machine_pools::cores_of;
 use super::{
     Allocator, AllocatorDecision, DECISIONS_MAX, FreeCapacity, RemovalKey, removal_key,
-    reserved_size, supports_pool, target,
+    reserved_size, target,
 };
 use crate::state::{Cluster, PoolRecord};
 use lote_types::model::pools::size_catalogue::NodeSize;
@@ -121,7 +121,7 @@ impl Allocator {
 
         for (pool, missing) in missing {
             let size = self.size_of(cluster, pool);
-            let is_supported = |host: &HostKey| supports_pool(cluster, *host, pool);
+            let is_supported = |host: &HostKey| !cluster.lacks_image(*host, pool.key);
             for _ in 0..missing {
                 if !self.quota_room.allows(pool.account, size.cores) {
                     break;
@@ -198,7 +198,7 @@ impl Allocator {
             let size = self.size_of(cluster, pool);
             let fitting = free
                 .iter_mut()
-                .filter(|(host, free)| free.fits(size) && supports_pool(cluster, **host, pool));
+                .filter(|(host, free)| free.fits(size) && !cluster.lacks_image(**host, pool.key));
             let best = fitting.min_by_key(|(host, free)| {
                 (cluster.lacks_preferred_system(**host, pool), Reverse(free.cores), **host)
             });

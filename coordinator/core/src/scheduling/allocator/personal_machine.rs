@@ -5,7 +5,7 @@
 //! Such a node preempts nothing, because a preempted node loses its files.
 
 use super::machine_pools::ZERO_SIZE;
-use super::{Allocator, AllocatorDecision, DECISIONS_MAX, FreeCapacity, supports_pool, target};
+use super::{Allocator, AllocatorDecision, DECISIONS_MAX, FreeCapacity, target};
 use crate::state::{Cluster, HostRecord, HostState, NodeRecord, PoolRecord};
 use lote_types::model::pools::size_catalogue::NodeSize;
 use lote_types::model::{HostCapacity, HostKey, Timestamp};
@@ -34,7 +34,7 @@ pub(super) fn takes_first_node(cluster: &Cluster, pool: &PoolRecord) -> Option<H
 
     let host = find(cluster)?;
     let is_ready = host.state == HostState::Joined && !cluster.is_draining(host.key);
-    (is_ready && supports_pool(cluster, host.key, pool)).then_some(host.key)
+    (is_ready && !cluster.lacks_image(host.key, pool.key)).then_some(host.key)
 }
 
 /// The room that a node takes on its host. A node that is larger than the whole personal machine

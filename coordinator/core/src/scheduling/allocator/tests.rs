@@ -3,7 +3,6 @@ use crate::state::RefusalCode;
 use crate::state::command::{Action, NodeChange, Precondition};
 use crate::state::testing::*;
 use lote_types::model::*;
-use lote_types::protocol::host::PROTOCOL_LABEL;
 use lote_types::spec::*;
 
 mod core_quota;
@@ -613,19 +612,4 @@ fn a_pool_without_nodes_shares_a_machine_that_another_account_does_not_use() {
         assert_eq!(rig.w.cluster.nodes_of(other, None).count(), expected, "{is_allowed} {is_busy}");
         assert_eq!(rig.current(true), 2, "the other account keeps its nodes");
     }
-}
-
-#[test]
-fn a_pool_with_azure_names_waits_for_a_worker_that_serves_them() {
-    let mut rig = Rig::new(1, |spec| spec.uses_azure_names = true);
-    rig.w.host("h", 8);
-    rig.settle();
-    assert_eq!(rig.current(true), 0);
-    assert!(explain_no_capacity(&rig.w.cluster, rig.pool()).unwrap().contains("too old"));
-
-    let mut upgraded = capacity(8);
-    upgraded.labels.push((PROTOCOL_LABEL.to_owned(), AZURE_NAMES_PROTOCOL.to_string()));
-    rig.w.ok(host_joined("peer-h", "h", 1, upgraded));
-    rig.settle();
-    assert_eq!(rig.current(true), 1);
 }

@@ -9,7 +9,7 @@ use super::{
 use crate::scheduling::order::{OrderEntry, QueueOrder, TurnOutcome};
 use crate::state::query::ReadyPool;
 use crate::state::queue::SlotsAndNodes;
-use crate::state::{Cluster, ClusterVersion, NodeRequirements};
+use crate::state::{Cluster, NodeRequirements};
 use lote_types::model::{JobKey, TaskKey, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -287,8 +287,8 @@ impl<'a> DispatchRound<'a, '_> {
                 .recall_for
                 .get_or_insert((entry.priority(), tasks.iter().map(UnplacedTasks::slots).sum()));
         }
-        // From cluster version 11 on, the planner makes room for the tasks that it places.
-        if !cursor.is_planned || self.cluster.version() < ClusterVersion::V11 {
+        // The planner makes room for the tasks that it places.
+        if !cursor.is_planned {
             self.unplaced.tasks.extend(tasks);
             self.unplaced.tasks.truncate(UNPLACED_MAX);
         }

@@ -10,8 +10,8 @@ use super::{DispatchDecision, Dispatcher, IN_FLIGHT_MAX, TasksByNode, excess_slo
 use crate::scheduling::order::{QueueOrder, TurnOutcome};
 use crate::state::query::ReadyPool;
 use crate::state::tasks::task_set;
-use crate::state::{Cluster, ClusterVersion, held_slots_max};
-use lote_types::model::{AttemptRef, JobKey, NodeKey, OWNER_SLOTS_PROTOCOL, TaskKey, Timestamp};
+use crate::state::{Cluster, held_slots_max};
+use lote_types::model::{AttemptRef, JobKey, NodeKey, TaskKey, Timestamp};
 use std::collections::BTreeMap;
 use std::iter::Peekable;
 
@@ -51,11 +51,7 @@ fn candidates<'a>(
         let estimate = cluster.estimate(*job, now);
         !estimate.is_guess && estimate.ms() <= SHORT_TASK_MAX_MS
     };
-    let may_share = || {
-        cluster.version() >= ClusterVersion::V12
-            && waiting.len() <= JOBS_MAX
-            && waiting.iter().all(is_short)
-    };
+    let may_share = || waiting.len() <= JOBS_MAX && waiting.iter().all(is_short);
     if waiting.len() > 1 && !may_share() {
         return None;
     }
@@ -182,7 +178,6 @@ impl Dispatcher {
             return Vec::new();
         }
 
-        let has_one_owner = have_one_owner(cluster, waiting);
         let open_slot_count = |node: NodeKey| {
             let dispatch_node = cluster.dispatch_node(node)?;
             let slots = dispatch_node.record.slots;
@@ -192,12 +187,7 @@ impl Dispatcher {
                 .min(*self.requested_slots.get(&node)?)
                 .saturating_sub(held_slots);
 
-            // An older worker gives each free slot to the next task, regardless of its owner.
-            let keeps_fair_share = has_one_owner
-                || cluster.host_speaks(dispatch_node.record.host, OWNER_SLOTS_PROTOCOL);
-
             let accepts_all = count > 0
-                && keeps_fair_share
                 && held_slots >= u32::from(slots)
                 && self.prefetched.get(&node).is_none_or(|prefetched| {
                     !prefetched.is_recalled && !prefetched.overtakes_any(waiting)

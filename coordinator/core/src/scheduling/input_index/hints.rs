@@ -12,7 +12,7 @@ use crate::scheduling::locality_rank::InputFile;
 use crate::state::Cluster;
 use crate::state::query::ReadyPool;
 use lote_types::model::{HostKey, JobKey, NodeKey, TaskKey};
-use lote_types::protocol::input_hints::{HINTED_TASKS_MAX, HINTS_PROTOCOL};
+use lote_types::protocol::input_hints::HINTED_TASKS_MAX;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -255,8 +255,7 @@ fn host_for_hints(
 ) -> Option<HostKey> {
     let node = cluster.dispatch_node(node).filter(|node| node.accepts)?;
     let host = cluster.host(node.record.host)?;
-    let is_suitable = cluster.host_speaks(host.key, HINTS_PROTOCOL)
-        && cluster.temporary_host(host.key).is_none()
+    let is_suitable = cluster.temporary_host(host.key).is_none()
         && cluster.planned_drain(host.key).is_none()
         && !holders.is_slow(&host.peer);
     is_suitable.then_some(host.key)

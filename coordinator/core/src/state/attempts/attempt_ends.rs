@@ -109,8 +109,10 @@ fn judge(
             exit_code: *exit_code,
             failure: Some(FailureInfo::wall_clock()),
         },
-        AttemptOutcome::SetupFailed(_) => {
-            judge(task, &end.clone().without_causes(), started, version)
+        AttemptOutcome::SetupFailed(failure) => {
+            let upload = failure.upload.clone();
+            let outcome = AttemptOutcome::Exited { exit_code: failure.exit_code, upload };
+            judge(task, &AttemptEnd { at: end.at, outcome }, started, version)
         }
         AttemptOutcome::Killed { .. } | AttemptOutcome::Interrupted { .. } => {
             AttemptVerdict::Again { requeued, fault: false }

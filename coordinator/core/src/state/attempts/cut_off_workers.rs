@@ -13,7 +13,8 @@ use crate::state::pools::resources::TakenResources;
 use crate::state::records::{AwaitedEnd, HostState, TaskPlace};
 use crate::state::reply::{CommandOutcome, RefusalCode, Reply};
 use crate::state::tasks::task_events::TaskEventKind;
-use lote_types::model::{AttemptRef, BootId, FAULTS_PROTOCOL, HostKey, JobState, NodeKey, TaskKey};
+use crate::state::versions::rules::FAULTS_PROTOCOL;
+use lote_types::model::{AttemptRef, BootId, HostKey, JobState, NodeKey, TaskKey};
 
 impl Cluster {
     /// Whether the latest attempt of this task or subtask keeps running on `node` after the lease

@@ -14,9 +14,9 @@ use crate::state::cluster::Cluster;
 use crate::state::cluster_version::ClusterVersion;
 use crate::state::persistence::keys;
 use crate::state::records::{AwaitedEnd, SubtaskPlace, SubtaskRecord, TaskPlace};
+use crate::state::versions::rules::SHUTDOWN_PROTOCOL;
 use lote_types::model::{
-    AccountId, AttemptOutcome, AttemptRef, NodeKey, RestartCause, SHUTDOWN_PROTOCOL, TaskKey,
-    Timestamp,
+    AccountId, AttemptOutcome, AttemptRef, NodeKey, RestartCause, TaskKey, Timestamp,
 };
 use lote_types::protocol::host::AttemptEnd;
 use lote_types::spec::folder_snapshot::NOT_STORED;

@@ -11,7 +11,8 @@ use crate::state::persistence::keys;
 use crate::state::pools::resources::TakenResources;
 use crate::state::records::{GangRecord, TaskRecord};
 use crate::state::reply::{CommandOutcome, Reply};
-use lote_types::model::{NodeKey, RANKS_PROTOCOL, Ranks, Resources, TaskKey};
+use crate::state::versions::rules::RANKS_PROTOCOL;
+use lote_types::model::{NodeKey, Ranks, Resources, TaskKey};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 

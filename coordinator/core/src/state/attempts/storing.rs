@@ -14,8 +14,8 @@ use crate::state::persistence::keys;
 use crate::state::records::{AwaitedEnd, TaskPlace, TaskRecord};
 use crate::state::reply::{CommandOutcome, Reply};
 use crate::state::tasks::task_set::TaskBitSet;
+use crate::state::versions::rules::STORING_PROTOCOL;
 use lote_types::model::{AccountId, AttemptRef, NodeKey, TaskKey, Timestamp};
-use lote_types::protocol::host::STORING_PROTOCOL;
 
 impl Cluster {
     /// Whether the task's latest attempt has given up its slots, and only stores its results.

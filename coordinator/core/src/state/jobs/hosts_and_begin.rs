@@ -125,7 +125,6 @@ impl Cluster {
 #[cfg(test)]
 mod tests {
     use crate::leader::due_commands;
-    use crate::state::cluster_version::ClusterVersion;
     use crate::state::command::{Action, Precondition};
     use crate::state::testing::*;
     use lote_types::model::*;
@@ -167,27 +166,6 @@ mod tests {
         assert!(w.assign(nodes[0], &[task]).is_empty());
         assert_eq!(w.assign(nodes[1], &[task]).len(), 1);
         assert_eq!(w.reload().digest(), w.cluster.digest());
-    }
-
-    #[test]
-    fn before_version_10_a_held_job_waits_for_a_person() {
-        let mut w = World::unsaid();
-        w.ok(Action::VersionRaise { to: ClusterVersion::V9, witnesses: Vec::new() });
-        w.pool("p", 1, 1);
-        let at = w.now.plus_ms(60_000);
-        job(&mut w, &format!(r#"{{"enableAt":"{at}"}}"#));
-        w.disable("j", DisableTasks::Requeue).unwrap();
-        w.obey();
-        w.pass_ms(60_000);
-        assert_eq!(
-            (due_commands::commands(w.now, &w.cluster), due_commands::next_deadline(&w.cluster)),
-            (vec![], None)
-        );
-        w.ok(Action::VersionRaise { to: ClusterVersion::V10, witnesses: Vec::new() });
-        assert!(matches!(
-            &due_commands::commands(w.now, &w.cluster)[..],
-            [(_, Action::JobEnable { .. })]
-        ));
     }
 
     #[test]

@@ -29,7 +29,7 @@ use container_layout::{
 use lote_types::model::{AccountId, HostKey, JobKey, JobState, TaskId, TaskState, Timestamp};
 use lote_types::protocol::results_delivery::Remark;
 use lote_types::protocol::snapshot_results::{
-    RESULTS_PROTOCOL, ResultAuthor, ResultKind, ResultMetadata, ResultOrigin,
+    ResultAuthor, ResultKind, ResultMetadata, ResultOrigin,
 };
 use lote_types::spec::folder_snapshot::NOT_STORED;
 
@@ -113,14 +113,6 @@ impl Cluster {
             .take(count_max)
             .filter_map(|(_, name)| StoredResult::named(container, name))
             .collect()
-    }
-
-    /// Whether a worker can write this result now. A worker of release 7732dae would take a round
-    /// or a late result for an ordinary one.
-    pub fn can_deliver(&self, job: &JobRecord, result: &StoredResult) -> bool {
-        let is_ordinary = !result.facts.kind.is_round() && result.facts.kind != ResultKind::Late;
-        self.courier(job)
-            .is_some_and(|host| is_ordinary || self.host_speaks(host, RESULTS_PROTOCOL))
     }
 
     /// The waiting result that records why the job's deliveries fail. It is the first by name,

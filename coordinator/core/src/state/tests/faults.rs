@@ -2,6 +2,7 @@
 //! start.
 
 use crate::state::testing::*;
+use crate::state::versions::rules::FAULTS_PROTOCOL;
 use crate::state::{Action, TaskPlace};
 use lote_types::model::*;
 use lote_types::protocol::host::PROTOCOL_LABEL;

@@ -13,9 +13,9 @@ use crate::api::batch::record_copies::BatchJobView;
 use crate::api::batch::request_context::BatchCall;
 use crate::api::batch::requests::job as requests;
 use crate::api::batch::responses::{job as answers, manager_tasks, stats};
+use crate::api::batch::slurm_jobs;
 use crate::api::native::job_control::change_resources;
 use crate::api::odata::{FilterField, FilterFieldKind, FilterOperators};
-use crate::api::batch::slurm_jobs;
 use lote_core::state::{Action, Cluster};
 use lote_types::model::JobId;
 use lote_types::spec::JobPatch;
@@ -102,7 +102,7 @@ pub(super) fn job_id_in_path(call: &BatchCall) -> Result<JobId, Error> {
 pub async fn add(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
     let mut spec = requests::add(&call.body)?;
     authorize_new_job(&call.who, &mut spec)?;
-    super::pool_systems::choose_for_auto_pool(call, &mut spec);
+    super::pool_systems::choose_for_auto_pool(&mut spec);
     if call.uses_azure_names() {
         spec.enable_azure_names();
     }
@@ -118,11 +118,12 @@ pub(super) fn visible_properties(call: &BatchCall, job: &BatchJobView) -> Option
 }
 
 pub(super) fn write(object: &mut ObjectWriter, call: &BatchCall, job: &BatchJobView) {
-    let slurm_job = slurm_jobs::with_options_as_metadata(&call.api.engine, &job.record).map(|spec| {
-        let mut job = job.clone();
-        job.record.spec = spec.into();
-        job
-    });
+    let slurm_job =
+        slurm_jobs::with_options_as_metadata(&call.api.engine, &job.record).map(|spec| {
+            let mut job = job.clone();
+            job.record.spec = spec.into();
+            job
+        });
 
     let hides_reason = job.record.terminate_reason.is_some()
         && !call.may_read(&AccessProperties::of(&job.record.spec));

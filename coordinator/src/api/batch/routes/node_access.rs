@@ -87,12 +87,6 @@ pub async fn upload_logs(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
     let node = read_node(call).await?;
     let directory = format!("{}/{}/{}", node.pool, node.record.id, uuid::Uuid::new_v4());
     let logs = requests::upload_logs(&call.body, directory.clone(), call.now)?;
-    if !node.sends_logs {
-        let detail =
-            "The node's worker runs an older build that cannot upload logs; upgrade the worker.";
-        return Err(Error::new(Code::OperationNotValidOnNode).because(detail));
-    }
-
     let file_count =
         call.api.files.upload_logs(node.record.key, logs).await.map_err(to_api_error)?;
     Ok(resource_response(call, "UploadBatchServiceLogsResult", |object| {

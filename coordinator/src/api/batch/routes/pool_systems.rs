@@ -8,7 +8,6 @@ use crate::api::batch::request_context::BatchCall;
 use actix_web::http::header::USER_AGENT;
 use lote_api::capacity::azure_pool;
 use lote_api::capacity::azure_pool::{MACHINE_SYSTEM, NAMED_SYSTEM, SYSTEM_PARAMETER};
-use lote_core::state::ClusterVersion;
 use lote_types::model::pools::node_system::SystemChoice;
 use lote_types::spec::JobSpec;
 use serde_json::Value;
@@ -18,15 +17,9 @@ pub(super) fn choose(call: &BatchCall) -> Result<SystemChoice, Error> {
     let refuse = |reason: String| Err(Error::new(Code::InvalidQueryParameterValue).because(reason));
 
     match call.query.get(SYSTEM_PARAMETER) {
-        None if supports_systems(call) && !is_from_released_lote(call) => {
-            Ok(SystemChoice::IfOffered)
-        }
+        None if !is_from_released_lote(call) => Ok(SystemChoice::IfOffered),
         None | Some(MACHINE_SYSTEM) => Ok(SystemChoice::Machine),
-        Some(NAMED_SYSTEM) if supports_systems(call) => Ok(SystemChoice::Required),
-        Some(NAMED_SYSTEM) => refuse(format!(
-            "A pool with its own operating system needs cluster version {}.",
-            ClusterVersion::V14
-        )),
+        Some(NAMED_SYSTEM) => Ok(SystemChoice::Required),
         Some(_) => {
             refuse(format!("{SYSTEM_PARAMETER} must be `{MACHINE_SYSTEM}` or `{NAMED_SYSTEM}`."))
         }
@@ -34,16 +27,10 @@ pub(super) fn choose(call: &BatchCall) -> Result<SystemChoice, Error> {
 }
 
 /// Only programs for Azure create auto pools.
-pub(super) fn choose_for_auto_pool(call: &BatchCall, job: &mut JobSpec) {
-    if let Some(auto_pool) = &mut job.auto_pool
-        && supports_systems(call)
-    {
+pub(super) fn choose_for_auto_pool(job: &mut JobSpec) {
+    if let Some(auto_pool) = &mut job.auto_pool {
         auto_pool.pool.system = SystemChoice::IfOffered;
     }
-}
-
-fn supports_systems(call: &BatchCall) -> bool {
-    call.api.engine.version() >= ClusterVersion::V14
 }
 
 /// Earlier releases send exactly the placeholder and, unlike Azure's clients, no `User-Agent`. A

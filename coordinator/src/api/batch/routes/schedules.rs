@@ -38,7 +38,7 @@ fn schedule_id_in_path(call: &BatchCall) -> Result<ScheduleId, Error> {
 pub async fn add(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
     let mut spec = requests::add(&call.body)?;
     authorize_new_job(&call.who, &mut spec.job)?;
-    super::pool_systems::choose_for_auto_pool(call, &mut spec.job);
+    super::pool_systems::choose_for_auto_pool(&mut spec.job);
     if call.uses_azure_names() {
         spec.job.enable_azure_names();
     }
@@ -149,7 +149,7 @@ async fn apply_patch(
         if stored.record.spec.job.uses_azure_names {
             job.enable_azure_names();
         }
-        super::pool_systems::choose_for_auto_pool(call, job);
+        super::pool_systems::choose_for_auto_pool(job);
         keep_hidden_settings(&stored.record.spec.job, job)?;
     }
     change(call, ScheduleOperation::Patch(Box::new(patch))).await

@@ -20,9 +20,7 @@ use crate::auth::rights::{Right, is_allowed};
 use lote_core::state::command::{SIZE_MAX, TaskAdd};
 use lote_core::state::persistence::keys;
 use lote_core::state::reply::RecordVersion;
-use lote_core::state::{
-    Action, Cluster, ClusterVersion, CommandOutcome, PAST_ATTEMPTS_MAX, ROW_VERSION, command,
-};
+use lote_core::state::{Action, Cluster, CommandOutcome, PAST_ATTEMPTS_MAX, ROW_VERSION, command};
 use lote_types::model::{Attempt, TaskId, Usage};
 use lote_types::protocol::codec;
 use lote_types::spec::TaskSpec;
@@ -355,11 +353,6 @@ pub async fn reactivate(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
 
 /// A Lote extension: as [`reactivate`], but a running task is ended first.
 pub async fn requeue(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
-    if call.api.engine.version() < ClusterVersion::V10 {
-        let reason = "Requeuing a task needs cluster version 10 or later.";
-        return Err(Error::new(Code::NotImplemented).because(reason));
-    }
-
     let job = named_job(call)?;
     let task = task_id_in_path(call)?;
     let condition = call.condition()?;

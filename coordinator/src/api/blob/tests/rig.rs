@@ -42,10 +42,6 @@ pub struct Local {
 
 #[async_trait]
 impl Backend for Local {
-    fn version(&self) -> lote_core::state::ClusterVersion {
-        lote_core::state::ClusterVersion::V11
-    }
-
     fn account(&self, name: &str) -> Option<AccountAccess> {
         let keys = vec![KEY.to_vec(), b"second key".to_vec()];
         (name == ACCOUNT).then(|| AccountAccess { id: AccountId(1), name: name.to_owned(), keys })

@@ -2,8 +2,8 @@
 
 use crate::api::batch::{self, BatchApi, BatchCaller, RouteAccess};
 use crate::api::error::{Code, Error};
-use crate::api::native::capacity::core_quota;
 use crate::api::native::TableRoutes;
+use crate::api::native::capacity::core_quota;
 use crate::auth::rights::Right;
 use actix_web::web;
 use lote_api::capacity::usage::{LimitChange, LimitList, LimitUse, PersonalLimit};

@@ -11,8 +11,8 @@ use actix_web::web;
 use lote_api::capacity::partitions::{Outage, Partition, PartitionHost, Partitions, PersonLimits};
 use lote_api::routes;
 use lote_core::state::people::user_limits::{CORES, GPUS, MEMORY};
-use lote_core::state::{Cluster, ClusterVersion, HostRecord, HostState, NodeRecord};
-use lote_types::model::{HostKey, PoolKey, RANKS_PROTOCOL, Timestamp};
+use lote_core::state::{Cluster, HostRecord, HostState, NodeRecord};
+use lote_types::model::{HostKey, PoolKey, Timestamp};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
@@ -94,9 +94,7 @@ async fn describe_partition(engine: &Engine, pool: PoolKey) -> Option<Partition>
             of_machines: pool.spec.follows_machines,
             has_own_system: cluster.has_own_system(pool),
             takes_wide: pool.spec.takes_multi_node_tasks(),
-            divides_ranks: pool.spec.follows_machines
-                && cluster.version() >= ClusterVersion::V12
-                && totals.keys().all(|host| cluster.host_speaks(*host, RANKS_PROTOCOL)),
+            divides_ranks: pool.spec.follows_machines,
             lends: pool.spec.rules.lends,
             preemptible_qos: pool.spec.rules.preemptible_qos.clone(),
             hosts: Vec::new(),

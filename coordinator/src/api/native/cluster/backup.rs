@@ -18,7 +18,7 @@ use bytes::Bytes;
 use lote_api::cluster::backups::{BackupEvent, BackupScheduleReport, CHUNK_LOST_CODE};
 use lote_api::routes;
 use lote_core::state::persistence::keys;
-use lote_core::state::{Action, BackupScheduleChange, ClusterVersion};
+use lote_core::state::{Action, BackupScheduleChange};
 use lote_shared::chunks::{self, ChunkId, ChunkStore};
 use lote_types::format::printable;
 use lote_types::protocol::storage::MaintenanceKind;
@@ -66,20 +66,16 @@ fn error_body(code: &str, reason: impl std::fmt::Display) -> serde_json::Value {
     serde_json::json!({ "code": code, "message": { "value": reason.to_string() } })
 }
 
-/// Records a complete backup, and answers whether the cluster's version can do so.
+/// Records a complete backup.
 async fn record_backup(
     _: SignedJson<serde_json::Value>,
     admin: web::Data<AdminContext>,
 ) -> Result<bool, AdminError> {
-    if admin.engine.version() < ClusterVersion::V12 {
-        return Ok(false);
-    }
-
     admin.engine.propose(keys::CLUSTER, Action::BackupTaken).await??;
     Ok(true)
 }
 
-/// Records an event of a scheduled backup, and answers whether the cluster's version can do so.
+/// Records an event of a scheduled backup.
 async fn record_schedule(
     admin: web::Data<AdminContext>,
     SignedJson(report): SignedJson<BackupScheduleReport>,
@@ -96,9 +92,6 @@ async fn record_schedule(
     };
 
     let action = Action::BackupSchedule { peer: report.coordinator, change };
-    if admin.engine.version() < action.since() {
-        return Ok(false);
-    }
     admin.engine.propose(keys::CLUSTER, action).await??;
     Ok(true)
 }

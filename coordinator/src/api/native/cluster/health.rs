@@ -7,6 +7,7 @@
 pub(in crate::api::native) mod copy_evidence;
 mod diagnosis;
 mod held_jobs;
+mod old_versions;
 mod safety;
 
 pub use self::safety::SafetyRequest;
@@ -57,10 +58,11 @@ pub enum ProblemKind {
     StoppedRemote,
     MixedSystems,
     DiskFault,
+    OldVersion,
 }
 
 impl ProblemKind {
-    pub const ALL: [ProblemKind; 18] = [
+    pub const ALL: [ProblemKind; 19] = [
         ProblemKind::SilentCoordinator,
         ProblemKind::FullDisk,
         ProblemKind::FewVoters,
@@ -79,6 +81,7 @@ impl ProblemKind {
         ProblemKind::StoppedRemote,
         ProblemKind::MixedSystems,
         ProblemKind::DiskFault,
+        ProblemKind::OldVersion,
     ];
 
     pub fn label(self) -> &'static str {
@@ -101,6 +104,7 @@ impl ProblemKind {
             ProblemKind::StoppedRemote => "stopped_remote",
             ProblemKind::MixedSystems => "mixed_systems",
             ProblemKind::DiskFault => "disk_fault",
+            ProblemKind::OldVersion => "old_version",
         }
     }
 
@@ -228,6 +232,8 @@ pub struct HealthInputs {
     unusable_elsewhere: usize,
     /// The pools in which only some nodes have an operating system of their own.
     mixed_pools: Vec<String>,
+    /// A sentence for each part of the cluster that is too old for this build.
+    old_versions: Vec<String>,
     /// Names of the workers whose nodes take no tasks for lack of disk space, with their findings.
     full_disk_workers: Vec<(String, Option<FullWorkerDisk>)>,
     /// Names of the workers whose disk has a fault, with the faults.
@@ -443,6 +449,7 @@ fn gather_inputs(sources: &StatusSources, viewer: StatusViewer) -> HealthInputs 
                 .filter(|pool| is_visible(pool.account) && cluster.has_mixed_systems(pool))
                 .map(|pool| pool.id.to_string())
                 .collect(),
+            old_versions: old_versions::describe(cluster),
             unresponsive_workers: unresponsive_workers(cluster, now),
             full_disk_workers: full_disk_workers(cluster),
             worker_disk_faults: worker_disk_faults(cluster, sources),

@@ -12,7 +12,7 @@ use lote_api::cluster::hosts::{HistoryEntry, HostDetails, JobOnHost, RebootPhase
 use lote_api::cluster::members::MachineSummary;
 use lote_api::routes;
 use lote_core::state::persistence::keys;
-use lote_core::state::{Action, Cluster, ClusterVersion, HostRecord, HostState};
+use lote_core::state::{Action, Cluster, HostRecord, HostState};
 use lote_types::model::{AccountId, HostKey, MemberRole};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -114,7 +114,7 @@ fn host_details(
         pools: pools.into_iter().collect(),
         jobs: jobs_on_host(cluster, caller.account, host.key),
         tasks: cluster.occupants(host.key).count(),
-        history: (cluster.version() >= ClusterVersion::V12).then(|| history.collect()),
+        history: Some(history.collect()),
     }
 }
 

@@ -18,7 +18,7 @@ use lote_api::cluster::remotes::{
 use lote_api::routes;
 use lote_core::state::persistence::keys;
 use lote_core::state::remotes::RemoteChange;
-use lote_core::state::{Action, Cluster, ClusterVersion, RefusalCode};
+use lote_core::state::{Action, Cluster, RefusalCode};
 use lote_types::model::{RemoteName, TokenId};
 use rand::RngCore;
 use serde_json::{Value, json};
@@ -203,7 +203,6 @@ async fn report(
             demand: reports::demand(cluster, &remote),
             workers: reports::workers(cluster, &remote),
             used_allocations: record.used_allocations().map(ToString::to_string).collect(),
-            awaits_parcels: cluster.version() >= ClusterVersion::V14,
         })
     })
 }

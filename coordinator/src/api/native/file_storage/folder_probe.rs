@@ -17,11 +17,9 @@ use lote_api::file_storage::submitter_folder::{
 };
 use lote_api::routes;
 use lote_core::state::jobs::results::PendingJob;
-use lote_core::state::{Cluster, ClusterVersion, HostRecord, HostState};
+use lote_core::state::{Cluster, HostRecord, HostState};
 use lote_types::model::{HostKey, Machine, PoolId};
-use lote_types::protocol::folder::{
-    FOLDER_PROTOCOL, FolderAction, FolderRequest, FolderResponse, FolderVisibility,
-};
+use lote_types::protocol::folder::{FolderAction, FolderRequest, FolderResponse, FolderVisibility};
 use lote_types::spec::folder_snapshot::AwaitedResults;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -52,10 +50,6 @@ async fn probe_folder(
 ) -> Result<FolderProbeResults, Error> {
     let (probe, person): (FolderProbe, _) = VouchedRequest::open(body, &api, &caller)?;
     api.engine.linearize().await?;
-    if api.engine.version() < ClusterVersion::V11 {
-        return Ok(FolderProbeResults::default());
-    }
-
     let (candidates, now, after) = api.engine.read(|cluster| {
         let principal = caller.who(cluster);
         let after = cluster.awaited_in(
@@ -185,7 +179,7 @@ impl CandidateHosts {
         // A remote's workers run only the jobs that name the remote, and those take a snapshot.
         let is_local = |host: &&HostRecord| cluster.remote_of_host(host.key).is_none();
         for host in cluster.present_hosts().filter(is_local) {
-            let entry = unanswered_host(cluster, host, probe, slots.get(&host.key).copied());
+            let entry = unanswered_host(host, probe, slots.get(&host.key).copied());
             // A pool without nodes may later get nodes on any host.
             let is_in_pool = slots.is_empty()
                 || slots.contains_key(&host.key)
@@ -207,21 +201,15 @@ impl CandidateHosts {
 }
 
 /// Describes a host before it has answered.
-fn unanswered_host(
-    cluster: &Cluster,
-    host: &HostRecord,
-    probe: &FolderProbe,
-    slots: Option<u16>,
-) -> HostProbeResult {
+fn unanswered_host(host: &HostRecord, probe: &FolderProbe, slots: Option<u16>) -> HostProbeResult {
     let machine = Machine::of(&host.capacity);
-    let is_old = !cluster.host_speaks(host.key, FOLDER_PROTOCOL);
     HostProbeResult {
         key: host.key,
         name: host.name.clone(),
         sight: FolderVisibility::Unknown,
         is_own: machine.as_ref().is_some_and(|machine| probe.machine.contains(&machine.id)),
-        is_old,
-        is_silent: probe.marker.is_some() && !is_old,
+        is_old: false,
+        is_silent: probe.marker.is_some(),
         mount_obstacle: host.capacity.mount_obstacle().map(str::to_owned),
         size: HostSize {
             resources: machine.map(|machine| machine.has),
@@ -242,7 +230,7 @@ async fn probe_hosts(
     // submitter's own host (index 1).
     let mut is_awaited = [false, true].map(|is_own| hosts.iter().any(|host| host.is_own == is_own));
 
-    let probes = hosts.iter_mut().filter(|host| !host.is_old).map(|host| async move {
+    let probes = hosts.iter_mut().map(|host| async move {
         loop {
             match files.ask_about_folder(host.key, request.clone()).await {
                 Ok(FolderResponse::Seen(visibility)) if visibility != FolderVisibility::Unknown => {

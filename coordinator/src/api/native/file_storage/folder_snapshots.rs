@@ -14,12 +14,12 @@ use actix_web::{HttpRequest, HttpResponse, web};
 use lote_api::file_storage::submitter_folder::{FolderResults, FolderTaskResult};
 use lote_api::routes;
 use lote_core::state::jobs::results::JobResults;
-use lote_core::state::{Cluster, ClusterVersion, JobRecord};
+use lote_core::state::{Cluster, JobRecord};
 use lote_shared::chunks::{ChunkStore, read};
 use lote_shared::snapshots::sync_patterns::SyncPatterns;
 use lote_types::model::{HostKey, Person};
 use lote_types::protocol::folder::Delivery;
-use lote_types::protocol::snapshot_results::{RESULTS_PROTOCOL, ResultOrigin};
+use lote_types::protocol::snapshot_results::ResultOrigin;
 use lote_types::spec::folder_snapshot::Snapshot;
 use lote_types::versions::delivery::unknown_origin;
 use serde::Deserialize;
@@ -79,44 +79,19 @@ pub(crate) async fn accept(
             .take_if(|host| person.is_none() && caller.person.is_some() && !runs_tasks(host));
 
         results_container::check_container_access(cluster, caller, &snapshot.container)?;
-        let checked = if cluster.version() >= ClusterVersion::V11 {
-            snapshot.check().and_then(|()| cluster.trees_of(caller.account, &snapshot))
-        } else {
-            Err("your folder cannot be copied to other machines until the cluster is upgraded (see \
-                 `lote upgrade status`)"
-                .to_owned())
-        };
-
-        // A coordinator of an older release would drop these members, and so come to another state.
-        if cluster.version() < ClusterVersion::V12 {
-            snapshot.identity = None;
-        }
-        if cluster.version() < ClusterVersion::V14 {
-            snapshot.from_rounds.clear();
-        }
-
-        checked
-            .and_then(|_| check_sync(cluster, &snapshot))
+        snapshot
+            .check()
+            .and_then(|()| cluster.trees_of(caller.account, &snapshot))
+            .and_then(|_| check_sync(&snapshot))
             .map_err(|reason| Error::property("snapshot", "", reason))
     })?;
 
     Ok(snapshot)
 }
 
-fn check_sync(cluster: &Cluster, snapshot: &Snapshot) -> Result<(), String> {
+fn check_sync(snapshot: &Snapshot) -> Result<(), String> {
     if snapshot.sync.is_empty() {
         return Ok(());
-    }
-
-    if cluster.version() < ClusterVersion::V12 {
-        return Err(
-            "--sync cannot be used until the cluster is upgraded (see `lote upgrade status`)"
-                .to_owned(),
-        );
-    }
-    if snapshot.courier.is_some_and(|host| !cluster.host_speaks(host, RESULTS_PROTOCOL)) {
-        return Err("--sync cannot be used until the worker on the submitting machine is upgraded"
-            .to_owned());
     }
 
     SyncPatterns::new(&snapshot.sync).map(drop)
@@ -206,7 +181,8 @@ async fn list(
 /// Fills in all but the list of results.
 fn describe(cluster: &Cluster, caller: &BatchCaller, job: &JobRecord) -> FolderResults {
     let is_delivering = cluster.delivery_failure(job).is_none()
-        && cluster.failure_holder(job).is_some_and(|next| cluster.can_deliver(job, &next));
+        && cluster.failure_holder(job).is_some()
+        && cluster.courier(job).is_some();
 
     let runs = || cluster.runs(job.first_run());
     let has_snapshot = runs().any(|run| run.spec.snapshot.is_some());

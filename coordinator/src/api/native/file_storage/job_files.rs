@@ -20,7 +20,7 @@ use lote_api::routes;
 use lote_api::stored_jobs::problems::StageCheck;
 use lote_api::stored_jobs::recipe::{RecipeTask, StageId};
 use lote_api::stored_jobs::state::{StageInputs, TaskInputs, Verdict, judge};
-use lote_core::state::{Cluster, ClusterVersion, TaskPlace};
+use lote_core::state::{Cluster, TaskPlace};
 use lote_types::model::files::file::FILES_PREFIX;
 use lote_types::model::files::result_stamp::Digest;
 use lote_types::model::{JobKey, JobState, PackageReference, TaskId, TaskKey, TaskResult};
@@ -258,10 +258,7 @@ fn judge_results(
                 let problems = vec![problem.to_value()];
                 files.check = Some(StageCheck { problems, unchecked: Vec::new() });
             }
-            if job.has_ended
-                && query.recipe.is_none()
-                && storage.engine.version() >= ClusterVersion::V16
-            {
+            if job.has_ended && query.recipe.is_none() {
                 files.warnings.push(problem.into());
             }
             return Ok(());

@@ -12,7 +12,7 @@ use actix_web::web;
 use lote_api::job_control::submission::{StoreGrant, StoreRequest};
 use lote_api::routes;
 use lote_core::state::blobs::{BlobAction, owners};
-use lote_core::state::{Action, Cluster, ClusterVersion, RefusalCode};
+use lote_core::state::{Action, Cluster, RefusalCode};
 
 pub use crate::auth::store_grant::store_query;
 
@@ -65,9 +65,7 @@ pub async fn grant(
         let record = cluster.account(account).ok_or(Code::InternalError)?;
         let key = record.keys.first().ok_or(Code::InternalError)?;
 
-        // Use the owner's access policy only from cluster version 11 on, because older coordinators
-        // do not know it.
-        let owner = caller.person.as_ref().filter(|_| cluster.version() >= ClusterVersion::V11);
+        let owner = caller.person.as_ref();
         let query = store_query((&record.name, key), &container, owner, (api.clock)());
         Ok(StoreGrant { container: container.clone(), query })
     })

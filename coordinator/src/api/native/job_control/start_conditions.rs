@@ -10,11 +10,9 @@ use crate::hold_after_restore;
 use actix_web::web;
 use lote_api::job_status::jobs::ReleasedJobs;
 use lote_api::routes;
-use lote_core::state::{Action, Cluster, ClusterVersion, JobRecord, Precondition};
-use lote_types::model::{AccountId, DisableTasks, ExtraProperties, JobEnd, JobId};
-use lote_types::spec::{
-    DependencyEvent, DependencyTarget, JobDependency, JobPatch, StartChange, StartConditions,
-};
+use lote_core::state::{Action, Cluster, JobRecord};
+use lote_types::model::{AccountId, JobId};
+use lote_types::spec::{StartChange, StartConditions};
 
 /// Registers the routes; call this before registering any catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
@@ -82,15 +80,7 @@ pub async fn change(
         ))
     })?;
 
-    let version = api.engine.version();
-    let actions = if version < ClusterVersion::V11 {
-        legacy_actions(api, account, &job, &previous, &change).ok_or_else(|| {
-            Error::new(Code::InvalidPropertyValue).because(format!(
-                "This change needs cluster version 11, but the cluster is at version {version}; \
-                 `lote upgrade status` shows what prevents the upgrade."
-            ))
-        })?
-    } else if let Some(releases) = releases {
+    let actions = if let Some(releases) = releases {
         releases
     } else {
         other_runs
@@ -135,63 +125,4 @@ fn releases_by_run(
     }
 
     (!releases.is_empty()).then_some(releases)
-}
-
-/// Expresses a change in the log commands of cluster versions below 11, where a job has one
-/// condition at a time; `None` if impossible.
-fn legacy_actions(
-    api: &BatchApi,
-    account: AccountId,
-    job: &JobId,
-    previous: &StartConditions,
-    change: &StartChange,
-) -> Option<Vec<Action>> {
-    let job = || job.clone();
-    let condition = Precondition::default;
-    let disable =
-        || Action::JobDisable { job: job(), condition: condition(), tasks: DisableTasks::Wait };
-    let enable_if =
-        |is_set: bool| is_set.then(|| Action::JobEnable { job: job(), condition: condition() });
-
-    let is_held = previous.hold.all;
-    let has_time = previous.not_before.is_some();
-    let has_dependencies = !previous.after.is_empty();
-
-    let to_awaited_job = |dependency: &JobDependency| {
-        let id = match &dependency.on {
-            DependencyTarget::Id(id) => id.clone(),
-            DependencyTarget::Number(number) => api.engine.read(|cluster| {
-                cluster.job(*number).filter(|job| job.account == account).map(|job| job.id.clone())
-            })?,
-            DependencyTarget::Singleton => return None,
-        };
-        let ends = [JobEnd::Any, JobEnd::Succeeded, JobEnd::Failed];
-        let end = ends.into_iter().find(|end| DependencyEvent::from(*end) == dependency.until)?;
-        dependency.task.is_none().then_some((id, end))
-    };
-
-    Some(match change {
-        StartChange::Hold(tasks) if tasks.is_empty() && !has_time && !has_dependencies => {
-            vec![disable()]
-        }
-        StartChange::Release(tasks) if tasks.is_empty() => Vec::from_iter(enable_if(is_held)),
-        StartChange::Proceed => Vec::from_iter(enable_if(true)),
-        StartChange::NotBefore(None) => Vec::from_iter(enable_if(has_time)),
-        StartChange::NotBefore(Some(at)) if !is_held && !has_dependencies => {
-            let mut properties = ExtraProperties::default();
-            properties.set("enableAt", at.to_string().into());
-            let patch = Box::new(JobPatch { others: Some(properties), ..JobPatch::default() });
-            vec![Action::JobPatch { job: job(), condition: condition(), patch }, disable()]
-        }
-        StartChange::After { jobs, .. } if jobs.is_empty() => {
-            Vec::from_iter(enable_if(has_dependencies))
-        }
-        StartChange::After { jobs, any: false } if !is_held && !has_time => {
-            vec![Action::JobFollow {
-                job: job(),
-                others: jobs.iter().map(to_awaited_job).collect::<Option<_>>()?,
-            }]
-        }
-        _ => return None,
-    })
 }

@@ -22,7 +22,6 @@ mod stage_setup;
 pub mod stored;
 mod template;
 pub mod unmatched_inputs;
-mod versions;
 
 use super::vouched_tasks::{self, VouchedRequest};
 use crate::api::batch::{self, BatchApi, BatchCaller, RouteAccess};
@@ -40,8 +39,7 @@ use lote_api::routes;
 use lote_core::state::command::{FirstTasks, JobWithTasks, TaskAdd, TaskArray};
 use lote_core::state::query::WaitReason;
 use lote_core::state::{
-    Action, Cluster, ClusterVersion, Command, CommandOutcome, IdempotencyKey, JobRecord,
-    Precondition,
+    Action, Cluster, Command, CommandOutcome, IdempotencyKey, JobRecord, Precondition,
 };
 use lote_types::model::{AccountId, AllTasksAction, JobId, JobKey, Person};
 use lote_types::spec::process::TREE_FILE;
@@ -119,12 +117,6 @@ async fn submit_over(
 ) -> Result<SubmissionReceipt, Error> {
     check_key(submission)?;
     let principal = api.engine.read(|cluster| caller.who(cluster));
-    let version = api.engine.version();
-    let person = effective_person(submission, person, version);
-    if submission.max_failures.is_some() && version < ClusterVersion::V13 {
-        return Err(versions::upgrade_required("--max-failures", version));
-    }
-
     if submission.stored.is_some() {
         stored::admit(api, submission, person).await?;
     }
@@ -170,9 +162,7 @@ async fn submit_over(
         }
     }
 
-    if version < ClusterVersion::V11 {
-        versions::submit(&writer, &mut specs, version).await?;
-    } else if submission.continues {
+    if submission.continues {
         writer.add(specs.arrays(), specs.singles().peekable(), !submission.has_more).await?;
     } else {
         let pool_rule = |cluster: &Cluster| {
@@ -200,7 +190,7 @@ async fn submit_over(
     Ok(receipt)
 }
 
-/// Builds the specs, with the members that depend on the cluster's version and storage.
+/// Builds the specs, with the members that depend on the cluster's settings and storage.
 async fn complete_specs<'a>(
     api: &BatchApi,
     caller: &BatchCaller,
@@ -208,17 +198,11 @@ async fn complete_specs<'a>(
     principal: &Principal,
     person: Option<&Person>,
 ) -> Result<SubmissionSpecs<'a>, Error> {
-    let version = api.engine.version();
     let mut specs = SubmissionSpecs::new(submission, principal, person)?;
-    specs.job.is_interactive = submission.terminal.is_some() && version >= ClusterVersion::V12;
+    specs.job.is_interactive = submission.terminal.is_some();
     specs.task.retention = template::retention(submission, api.is_personal_queue);
-    specs.describes_sweep = version >= ClusterVersion::V13;
-    if version >= ClusterVersion::V15 {
-        specs.task.spec.implied_variables = submission.process.implied_variables;
-    }
-    if version >= ClusterVersion::V14 {
-        specs.job.store = granted_store(api, caller, submission).map(Box::new);
-    }
+    specs.task.spec.implied_variables = submission.process.implied_variables;
+    specs.job.store = granted_store(api, caller, submission).map(Box::new);
     if let Some(snapshot) = &submission.snapshot {
         specs.set_snapshot(
             crate::api::native::file_storage::folder_snapshots::accept(
@@ -260,13 +244,6 @@ async fn finish(
 ) -> Vec<String> {
     let warning = api.engine.read(|cluster| remotes::warning(cluster, submission));
     let mut warnings = Vec::from_iter(warning.map(str::to_owned));
-    // Warn instead of refusing, because earlier releases accepted scripts with this option.
-    if submission.no_requeue && api.engine.version() < ClusterVersion::V11 {
-        let warning = "--no-requeue is ignored until the cluster is upgraded (see `lote upgrade \
-                       status`)";
-        warnings.push(warning.to_owned());
-    }
-
     let Some(job) = resumed else { return warnings };
     if !submission.stored.as_ref().is_some_and(|stored| stored.is_narrowed) {
         warnings.extend(retries::revive(api, principal, &job, person).await.notes());
@@ -306,16 +283,6 @@ fn check_key(submission: &Submission) -> Result<(), Error> {
 /// to get the same keys. It contains the `Debug` form of [`AccountId`] and [`Principal`].
 fn key_text(account: AccountId, principal: &Principal, dry_run: bool, client_key: &str) -> String {
     format!("{account:?} {principal:?} {dry_run} {client_key}")
-}
-
-/// Below cluster version 11, ignores `person` if the tasks need not run as that user: earlier
-/// releases lack `is_person_optional`.
-fn effective_person<'a>(
-    submission: &Submission,
-    person: Option<&'a Person>,
-    version: ClusterVersion,
-) -> Option<&'a Person> {
-    if submission.is_person_optional && version < ClusterVersion::V11 { None } else { person }
 }
 
 /// Refuses a job whose containers every worker would refuse.
@@ -469,12 +436,9 @@ impl JobWriter<'_> {
         let spec = if has_all_tasks && is_last {
             JobSpec { on_all_tasks_complete: AllTasksAction::TerminateJob, ..specs.job.clone() }
         } else {
-            JobSpec {
-                is_partial: self.api.engine.version() >= ClusterVersion::V11,
-                ..specs.job.clone()
-            }
+            JobSpec { is_partial: true, ..specs.job.clone() }
         };
-        let jobs = [JobWithTasks { spec, after: specs.after.clone(), tasks }]
+        let jobs = [JobWithTasks { spec, after: Vec::new(), tasks }]
             .into_iter()
             .chain(bundled_notification)
             .collect();

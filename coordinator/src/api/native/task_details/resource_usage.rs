@@ -16,9 +16,9 @@ use lote_core::state::persistence::keys;
 use lote_core::state::{Cluster, ROW_VERSION, TaskPlace, TaskRecord};
 use lote_types::format::duration;
 use lote_types::model::{
-    AccountId, Attempt, AttemptRef, ExtraProperties, FAULTS_PROTOCOL, GPU_PERCENT_PROPERTY,
-    GpuProblem, HostKey, JobKey, NOTABLE_RUN_MS, NodeKey, SHUTDOWN_PROTOCOL,
-    STOPPED_WRITER_PROPERTY, TaskKey, TaskState, TransferTimes, Usage, WAITED_FOR_STORAGE_PROPERTY,
+    AccountId, Attempt, AttemptRef, ExtraProperties, GPU_PERCENT_PROPERTY, GpuProblem, HostKey,
+    JobKey, NOTABLE_RUN_MS, NodeKey, STOPPED_WRITER_PROPERTY, TaskKey, TaskState, TransferTimes,
+    Usage, WAITED_FOR_STORAGE_PROPERTY,
 };
 use lote_types::protocol::{codec, files};
 use serde::de::DeserializeOwned;
@@ -90,22 +90,17 @@ pub async fn measure_task(
     })?;
 
     let measure = async |(node, attempts)| {
-        let host = engine.read(|cluster| {
-            let host = cluster.host(cluster.node(node)?.host)?;
-            Some((host.name.clone(), cluster.host_speaks(host.key, FAULTS_PROTOCOL)))
-        });
-        let (machine, can_measure) = host.unwrap_or_default();
+        let machine =
+            engine.read(|cluster| Some(cluster.host(cluster.node(node)?.host)?.name.clone()));
+        let machine = machine.unwrap_or_default();
 
-        let usage = if can_measure {
+        let usage =
             match tokio::time::timeout(MEASURE_TIMEOUT, hosts.measure(node, key, attempts)).await {
                 Ok(Err(files::Error::NodeUnavailable)) | Err(_) => {
                     Err("the machine does not answer".to_owned())
                 }
                 Ok(usage) => usage.map_err(|error| error.to_string()),
-            }
-        } else {
-            Err("the machine's worker runs an earlier release of Lote".to_owned())
-        };
+            };
         MachineUse { machine, failure: usage.as_ref().err().cloned(), used: usage.ok() }
     };
 
@@ -304,20 +299,10 @@ pub fn status_notes(cluster: &Cluster, caller: &BatchCaller) -> Vec<String> {
         let name = &host.name;
 
         if condition.has_old_keeper && is_operator {
-            let remedy = if cluster.host_speaks(host.key, SHUTDOWN_PROTOCOL) {
-                format!(
-                    "The worker will replace the keeper when the machine is idle; to speed this \
-                     up, run `lote host drain {name}`"
-                )
-            } else {
-                "Upgrade the worker, which will then replace the keeper".to_owned()
-            };
             notes.push(format!(
                 "the keeper on {name} is older than its worker. The keeper is the process that \
-                 supervises tasks. An old keeper may give them less time to exit when the machine \
-                 shuts down, or fail to stop them while a disk hangs. A keeper from before release \
-                 7732dae also lacks kernel limits and folder snapshots, and kills its tasks during \
-                 an outage. {remedy}"
+                 supervises tasks. The worker will replace it when the machine is idle; to speed \
+                 this up, run `lote host drain {name}`"
             ));
         }
 

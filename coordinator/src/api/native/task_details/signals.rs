@@ -8,8 +8,8 @@ use crate::node_files::HostFiles;
 use actix_web::web;
 use lote_api::routes;
 use lote_api::task_details::running_tasks::{SignalRequest, SignalResponse};
-use lote_core::state::{Cluster, TaskPlace, TaskRecord};
-use lote_types::model::{FAULTS_PROTOCOL, NodeKey, signal_number, task_directory};
+use lote_core::state::{TaskPlace, TaskRecord};
+use lote_types::model::{NodeKey, signal_number, task_directory};
 use lote_types::protocol::files::NodeFileOperation;
 
 /// Registers the route. It needs the app data that [`super::tunnels::service`] registers.
@@ -23,23 +23,11 @@ fn invalid_state(reason: impl Into<String>) -> Error {
 
 /// Returns the node of a running task, if its worker supports signals and starting extra processes
 /// in a task.
-pub(in crate::api::native) fn reachable_node(
-    cluster: &Cluster,
-    task: &TaskRecord,
-) -> Result<NodeKey, Error> {
-    let node = match task.place {
-        TaskPlace::Running { node } => node,
-        TaskPlace::Completed { .. } => return Err(Code::TaskCompleted.into()),
-        _ => return Err(invalid_state("The task is not running yet.")),
-    };
-
-    if cluster.node(node).is_some_and(|node| cluster.host_speaks(node.host, FAULTS_PROTOCOL)) {
-        Ok(node)
-    } else {
-        Err(invalid_state(
-            "The task's worker runs an earlier release of Lote that cannot send signals; upgrade \
-             the worker.",
-        ))
+pub(in crate::api::native) fn reachable_node(task: &TaskRecord) -> Result<NodeKey, Error> {
+    match task.place {
+        TaskPlace::Running { node } => Ok(node),
+        TaskPlace::Completed { .. } => Err(Code::TaskCompleted.into()),
+        _ => Err(invalid_state("The task is not running yet.")),
     }
 }
 
@@ -62,7 +50,7 @@ async fn post(
             task_directory(&cluster.job(task.job).ok_or(Code::JobNotFound)?.id, &task.id);
         let operation =
             NodeFileOperation::Signal { attempt: task.attempt_ref(), directory, signal, to };
-        Ok::<_, Error>((reachable_node(cluster, &task)?, operation))
+        Ok::<_, Error>((reachable_node(&task)?, operation))
     })?;
     let is_sent = hosts.signal(node, operation).await.map_err(|error| {
         invalid_state(format!(

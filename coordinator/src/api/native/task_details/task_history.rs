@@ -23,7 +23,7 @@ use lote_types::model::{
     Attempt, AttemptRef, EndCause, FailureInfo, NodeKey, TaskId, TaskState, Timestamp, UsageSeries,
     task_directory,
 };
-use lote_types::protocol::files::{self, AttemptRecord, HISTORY_PROTOCOL};
+use lote_types::protocol::files::{self, AttemptRecord};
 use std::cmp::Reverse;
 use std::time::Duration;
 
@@ -251,16 +251,8 @@ impl RecordSource {
         hosts: &HostFiles,
         record: AttemptRecord,
     ) -> Result<Option<Vec<u8>>, String> {
-        let node = engine.read(|cluster| {
-            let node = cluster.node(self.node?)?;
-            Some((node.key, cluster.host_speaks(node.host, HISTORY_PROTOCOL)))
-        });
-        let (node, keeps_history) = node.ok_or("the node that ran the attempt has been removed")?;
-        if !keeps_history {
-            return Err(
-                "the worker that ran the attempt uses an earlier release of Lote".to_owned()
-            );
-        }
+        let node = engine.read(|cluster| Some(cluster.node(self.node?)?.key));
+        let node = node.ok_or("the node that ran the attempt has been removed")?;
 
         let read = hosts.read_record(node, self.attempt, self.directory.clone(), record);
         match tokio::time::timeout(READ_TIMEOUT, read).await {

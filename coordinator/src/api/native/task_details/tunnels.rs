@@ -227,7 +227,7 @@ fn tunnel_request(
     let (job, id, target) = (goal.job.as_str(), goal.task.as_str(), goal.target);
     let task = lookup::task(cluster, account, job, id)?;
     if target == TunnelTarget::Guest {
-        signals::reachable_node(cluster, &task.record)?;
+        signals::reachable_node(&task.record)?;
     }
 
     let is_completed = matches!(task.record.place, TaskPlace::Completed { .. });

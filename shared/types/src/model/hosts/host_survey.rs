@@ -4,10 +4,6 @@
 use crate::model::PortRange;
 use serde::{Deserialize, Serialize};
 
-/// The first protocol in which a host sends a [`HostSurvey`].
-pub const SURVEY_PROTOCOL: u32 = 12;
-/// The first protocol with [`FaultSubject::GpuPersistence`] and [`FaultSubject::NodeImageBuild`].
-pub const SURVEY_NOTES_PROTOCOL: u32 = 18;
 const FAULTS_MAX: usize = 16;
 const TEXT_BYTES_MAX: usize = 1_024;
 
@@ -23,15 +19,6 @@ impl HostSurvey {
     pub fn is_bounded(&self) -> bool {
         let mut texts = self.faults.iter().map(|fault| &fault.message).chain(&self.gpu_model);
         self.faults.len() <= FAULTS_MAX && texts.all(|text| text.len() <= TEXT_BYTES_MAX)
-    }
-
-    /// The survey for coordinators from before [`SURVEY_NOTES_PROTOCOL`], which would store a
-    /// subject that they do not know as another one.
-    #[must_use]
-    pub fn without_notes(mut self) -> HostSurvey {
-        let notes = [FaultSubject::GpuPersistence, FaultSubject::NodeImageBuild];
-        self.faults.retain(|fault| !notes.contains(&fault.subject));
-        self
     }
 }
 

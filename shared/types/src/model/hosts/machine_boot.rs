@@ -3,9 +3,6 @@
 use crate::model::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// The first version of the hosts' protocol whose workers report their machine's boot, and can
-/// reboot it.
-pub const REBOOT_PROTOCOL: u32 = 12;
 /// How long a machine may take to return before its reboot counts as a problem.
 pub const REBOOT_TIMEOUT_MS: u64 = 15 * 60_000;
 

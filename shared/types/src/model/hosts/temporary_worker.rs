@@ -4,9 +4,6 @@ use super::remote::AllocationId;
 use crate::model::pools::node::HostCapacity;
 use serde::{Deserialize, Serialize};
 
-/// The first protocol version with temporary workers.
-pub const TEMPORARY_PROTOCOL: u32 = 13;
-
 /// The host label that holds a [`TemporaryWorker`] as JSON. A label, unlike a later message, is
 /// recorded by the same command as the host, so no task is placed before the host's end is known.
 const TEMPORARY_LABEL: &str = "lote.temporary";

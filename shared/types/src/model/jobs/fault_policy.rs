@@ -11,16 +11,6 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
 
-/// The first version of the hosts' protocol whose workers let tasks outlive a lease, and say why
-/// they ended an attempt.
-pub const FAULTS_PROTOCOL: u32 = 11;
-/// The first version whose workers confirm that a subtask lived until it was asked to end, and
-/// replace an old keeper.
-pub const SHUTDOWN_PROTOCOL: u32 = 12;
-/// The first version of the hosts' protocol with [`HookReport`].
-pub const HOOKS_PROTOCOL: u32 = 12;
-/// The first version whose workers keep to [`Assignment::owner_slots`].
-pub const OWNER_SLOTS_PROTOCOL: u32 = 13;
 /// The time after which a prolog or epilog counts as failed.
 pub const TASK_HOOK_TIMEOUT_MS: u64 = 300_000;
 

@@ -4,9 +4,6 @@ use crate::model::resources::Resources;
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 
-/// The first version of the hosts' protocol whose workers run a job in unequal parts.
-pub const RANKS_PROTOCOL: u32 = 12;
-
 /// Says that a task consists of equal ranks, which may run on different machines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

@@ -279,16 +279,4 @@ impl AttemptOutcome {
                 | AttemptOutcome::Interrupted { .. }
         )
     }
-
-    /// Converts the outcome to a variant that older releases know.
-    #[must_use]
-    pub fn without_causes(self) -> AttemptOutcome {
-        match self {
-            AttemptOutcome::Interrupted { exit_code, .. } => AttemptOutcome::Killed { exit_code },
-            AttemptOutcome::SetupFailed(failure) => {
-                AttemptOutcome::Exited { exit_code: failure.exit_code, upload: failure.upload }
-            }
-            other => other,
-        }
-    }
 }

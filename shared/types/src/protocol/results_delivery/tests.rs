@@ -1,8 +1,6 @@
 //! The sentences and the formats of a delivery's report.
 
 use super::*;
-use crate::protocol::codec;
-use crate::protocol::folder::FolderResponse;
 
 const EDITED: DifferenceKind = DifferenceKind::Remark(Remark::ChangedMeanwhile);
 
@@ -62,24 +60,4 @@ fn a_sentence_names_up_to_three_files() {
         let sentence = &sum_of(kind, paths).differences()[0];
         assert!(sentence.contains(expected), "{sentence}");
     }
-}
-
-#[test]
-fn names_reach_only_the_readers_that_know_them() {
-    let delivery = sum_of(EDITED, &["a", "b"]);
-    let encode = |response: &FolderResponse| codec::encode(1, response).unwrap();
-    let decode = |bytes: &[u8]| codec::decode::<FolderResponse>(1, bytes, 4_096).unwrap();
-
-    let named = FolderResponse::WrittenWithNames(vec![Ok(delivery.clone())]);
-    assert_eq!(decode(&encode(&named)), named);
-
-    // The variant's number and its content, as release 5a9d32bd encodes them.
-    let tallies: [FileTally; 6] = Default::default();
-    let released = (2_u32, vec![Ok::<_, String>((tallies, delivery.remarks.clone()))]);
-    let bytes = encode(&FolderResponse::Written(vec![Ok(delivery.clone())]));
-    assert_eq!(bytes, codec::encode(1, &released).unwrap());
-
-    let unnamed = Delivery { names: NamedFiles::default(), ..delivery };
-    assert!(unnamed.differences()[0].starts_with("2 files changed"));
-    assert_eq!(decode(&bytes), FolderResponse::Written(vec![Ok(unnamed)]));
 }

@@ -161,7 +161,6 @@ impl World {
             },
             workers: with_worker.map(|(id, _)| worker(id, true)).collect(),
             used_allocations: self.used.iter().map(usize::to_string).collect(),
-            awaits_parcels: true,
         }
     }
 

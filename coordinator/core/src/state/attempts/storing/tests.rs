@@ -4,9 +4,10 @@ use crate::state::invariants::InvariantChecker;
 use crate::state::people::usage_ledger::Day;
 use crate::state::pools::per_machine_pools::SLOTS_MAX;
 use crate::state::testing::*;
+use crate::state::versions::rules::STORING_PROTOCOL;
 use crate::state::{Action, ClusterVersion, TaskPlace};
 use lote_types::model::*;
-use lote_types::protocol::host::{PROTOCOL_LABEL, STORING_PROTOCOL};
+use lote_types::protocol::host::PROTOCOL_LABEL;
 use lote_types::spec::{JobSpec, PoolSpec};
 
 const MACHINE: Resources = Resources { cores: 1, memory_mib: 1_024, gpus: 1 };

@@ -131,9 +131,6 @@ impl Cluster {
         if self.courier(job).is_none() {
             return Some(ResultDelay::Held);
         }
-        if !self.can_deliver(job, &first) {
-            return Some(ResultDelay::NoCourier);
-        }
         if let Some((reason, _)) = self.delivery_failure(job) {
             return Some(ResultDelay::Failed { reason });
         }

@@ -27,6 +27,7 @@ pub(super) fn diagnose(inputs: &HealthInputs) -> Assessment {
         Assessment { unreachable_chunks: verdict.unreachable, ..Assessment::default() };
     let mut diagnosis = Diagnosis { inputs, verdict, assessment };
 
+    diagnosis.check_versions();
     diagnosis.check_replaced_coordinators();
     diagnosis.check_coordinators();
     diagnosis.check_coordinator_disks();
@@ -477,6 +478,12 @@ impl Diagnosis<'_> {
                  problem, and then run `lote host resume {name}`"
             );
             self.report(ProblemKind::UnfitWorker, false, text);
+        }
+    }
+
+    fn check_versions(&mut self) {
+        for text in &self.inputs.old_versions {
+            self.report(ProblemKind::OldVersion, false, text.clone());
         }
     }
 

@@ -12,7 +12,7 @@ use lote_api::stored_jobs::plan::PlanRequest;
 use lote_api::stored_jobs::recipe::{Recipe, RecipeTask, StageId, identify_rows};
 use lote_api::stored_jobs::results::ResultIndex;
 use lote_api::stored_jobs::state::StageResults;
-use lote_core::state::{Cluster, ClusterVersion, JobRecord};
+use lote_core::state::{Cluster, JobRecord};
 use lote_shared::file_selection::FileSelection;
 use lote_types::model::AccountId;
 use lote_types::model::files::result_stamp::Digest;
@@ -44,7 +44,7 @@ pub(super) fn build(reader: &StageReader<'_>, request: &PlanRequest) -> Result<D
     let mut recipe = from_submission(reader, request, kept_digest.unwrap_or(submitted.digest))?;
     let results = reader.results(&recipe.job);
 
-    let sets_aside = request.local.sets_aside && storage.engine.version() >= ClusterVersion::V18;
+    let sets_aside = request.local.sets_aside;
     let aside_files =
         match AsideFolder::of(&StageId::of(&recipe.job), reader.caller.person.as_ref()) {
             Some(aside) if sets_aside => Some(aside.read(reader).index),

@@ -1,7 +1,7 @@
 //! Plans and performs the moves of [`lote_api::stored_jobs::aside`].
 
 use super::draft_recipe::DraftRecipe;
-use super::{obsolete, versions};
+use super::obsolete;
 use crate::api::batch::{BatchApi, BatchCaller, SignedJson};
 use crate::api::error::{Code, Error};
 use crate::api::native::file_storage::results_container;
@@ -21,7 +21,7 @@ use lote_api::stored_jobs::results::ResultIndex;
 use lote_api::stored_jobs::resume::ResumePlan;
 use lote_api::stored_jobs::state::Verdict;
 use lote_core::state::blobs::BlobAction;
-use lote_core::state::{Action, Cluster, ClusterVersion, Precondition, RefusalCode};
+use lote_core::state::{Action, Cluster, Precondition, RefusalCode};
 use lote_types::model::AccountId;
 use lote_types::model::files::result_stamp::STAMP_METADATA;
 use std::collections::BTreeSet;
@@ -95,10 +95,6 @@ pub(super) async fn post(
     files: web::Data<FileStorage>,
     SignedJson(request): SignedJson<MoveRequest>,
 ) -> Result<(), Error> {
-    let version = api.engine.version();
-    if version < ClusterVersion::V18 {
-        return Err(versions::upgrade_required("Setting results aside", version));
-    }
     if request.moves.len() > MOVES_MAX {
         return Err(Error::property("moves", "", format!("it can have at most {MOVES_MAX} items")));
     }

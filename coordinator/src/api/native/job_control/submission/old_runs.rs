@@ -7,7 +7,7 @@ use crate::api::retries;
 use crate::engine::Engine;
 use futures::{StreamExt, TryStreamExt, stream};
 use lote_core::state::{
-    Action, Cluster, ClusterVersion, JobRecord, Precondition, RETRIES_MAX, TaskPlace, TaskRecord,
+    Action, Cluster, JobRecord, Precondition, RETRIES_MAX, TaskPlace, TaskRecord,
 };
 use lote_types::model::{JobState, TaskConstraints, TaskId, TaskResult, Timestamp};
 use std::ops::ControlFlow;
@@ -48,7 +48,7 @@ fn candidates(cluster: &Cluster, job: &JobRecord) -> (usize, Vec<JobRecord>) {
     let runs = || cluster.runs(job.key).filter(|run| run.state != JobState::Deleting);
     let excess = (runs().count() + 1).saturating_sub(RETRIES_MAX);
     let is_kept = |run: &JobRecord| run.spec.others.get("keep") == Some(true);
-    if excess == 0 || is_kept(job) || cluster.version() < ClusterVersion::V16 {
+    if excess == 0 || is_kept(job) {
         return (0, Vec::new());
     }
 

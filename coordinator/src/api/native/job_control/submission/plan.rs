@@ -29,7 +29,7 @@ use lote_api::stored_jobs::recipe::Recipe;
 use lote_api::stored_jobs::resume::{JobEvidence, ResumePlan, RunReason, abandoned_tasks};
 use lote_api::stored_jobs::state::Verdict;
 use lote_api::task_details::task_table::TaskRow;
-use lote_core::state::{Cluster, ClusterVersion, JobRecord};
+use lote_core::state::{Cluster, JobRecord};
 use lote_types::model::JobId;
 use lote_types::spec::DependencyEvent;
 use std::collections::{BTreeMap, BTreeSet};
@@ -86,7 +86,7 @@ async fn admit(api: &BatchApi, request: &PlanRequest) -> Result<bool, Error> {
     }
 
     stored::admit(api, submission, None).await?;
-    Ok(api.engine.version() >= ClusterVersion::V16 && submission.tasks.count() <= RECIPE_TASKS_MAX)
+    Ok(submission.tasks.count() <= RECIPE_TASKS_MAX)
 }
 
 /// Plans a submission, and changes nothing. Returns `None` for a job that gets no recipe.
@@ -156,14 +156,13 @@ fn decide(
         plan.moves = moves::plan(reader, &request, &draft, verdict, resume);
     }
 
-    let has_make = reader.storage.engine.version() >= ClusterVersion::V17;
-    let is_make = has_make && request.local.origin.is_some();
+    let is_make = request.local.origin.is_some();
     compare_with_earlier_recipe(reader, &draft, is_make, &mut plan);
     if request.resumes {
         plan.notes.extend(describe_other_folder(reader, &stage.recipe, is_make));
     }
 
-    if is_make && let Some(origin) = &request.local.origin {
+    if let Some(origin) = &request.local.origin {
         plan.check = Some(StageCheck::default());
         match name_claim::find(reader, &draft, verdict, origin) {
             Ok(claim) => plan.name_claim = claim,

@@ -3,11 +3,10 @@
 //! Every way of submitting ends here. The replicated state cannot see a task's folder, so it relies
 //! on these checks: a job with remotes has a snapshot, or needs no folder.
 
-use super::versions;
 use crate::api::error::{Code, Error};
 use crate::api::native::cluster::status::StatusSources;
 use lote_api::job_control::submission::Submission;
-use lote_core::state::{Cluster, ClusterVersion};
+use lote_core::state::Cluster;
 use lote_types::model::{AccountId, RemoteChoice, RemoteName, longest_task_ms};
 use lote_types::parse::duration::Seconds;
 use lote_types::spec::JobSpec;
@@ -21,10 +20,6 @@ pub(super) fn check_submission(
     job: &JobSpec,
 ) -> Result<(), Error> {
     let Some(choice) = &submission.remotes else { return Ok(()) };
-    if cluster.version() < ClusterVersion::V13 {
-        return Err(versions::upgrade_required("--remote", cluster.version()));
-    }
-
     if let Some(reason) = find_conflict(submission, choice) {
         return Err(refusal(reason));
     }

@@ -12,7 +12,7 @@ use crate::api::retries::{self, RerunKind};
 use actix_web::web;
 use lote_api::job_control::submission::{NextRun, SuccessfulRun};
 use lote_api::task_details::task_table::TaskStatus;
-use lote_core::state::{Cluster, ClusterVersion, JobRecord, RETRIES_MAX};
+use lote_core::state::{Cluster, JobRecord, RETRIES_MAX};
 use lote_types::model::{JobState, TaskKey};
 use lote_types::spec::JobSpec;
 use lote_types::spec::stored_job::StoredJob;
@@ -36,8 +36,6 @@ fn find_resumable<'a>(
 
     let reason = if job.state == JobState::Deleting {
         return Err(Code::JobBeingDeleted.into());
-    } else if cluster.version() < ClusterVersion::V11 {
-        "the cluster has to be upgraded first (see `lote upgrade status`)"
     } else if AccessProperties::of(&job.spec).owner.as_ref() != caller.who(cluster).person() {
         "it is not yours; choose another --id, or another name in `lote make`"
     } else if job.spec.retry_of.is_some() {

@@ -4,7 +4,7 @@
 //! a schedule stores.
 
 use super::template::{self, span_from_secs};
-use super::{check_image, check_key, effective_person, propose_once, specs, versions, warnings};
+use super::{check_image, check_key, propose_once, specs, warnings};
 use crate::actors::job_retention::files_container;
 use crate::api::batch::access::{self, AccessProperties};
 use crate::api::batch::requests::checks;
@@ -20,7 +20,7 @@ use lote_api::job_control::schedule::{
 };
 use lote_api::job_control::submission::{Notification, Submission};
 use lote_core::state::command::ScheduleOperation;
-use lote_core::state::{Action, Cluster, ClusterVersion, Precondition, ScheduleRecord};
+use lote_core::state::{Action, Cluster, Precondition, ScheduleRecord};
 use lote_types::model::{AccountId, IfCutOff, Person, Recurrence, ScheduleId, Timestamp};
 use lote_types::spec::{JobSpec, ManagerTask, SchedulePatch, ScheduleSpec};
 use serde_json::Value;
@@ -49,34 +49,17 @@ pub async fn submit(
     // Catch up with the leader to see the latest schedules and limits.
     api.engine.linearize().await?;
     let principal = api.engine.read(|cluster| caller.who(cluster));
-    let version = api.engine.version();
-    let person = effective_person(&request.job, person, version);
     let mut job = job_spec(&request.job, &principal, person)?;
-    job.faults.tries_other_hosts = version >= ClusterVersion::V12;
+    job.faults.tries_other_hosts = true;
     if let Some(task) = &mut job.manager {
         task.retention = template::retention(&request.job, api.is_personal_queue);
     }
 
+    if let Some(notify) = &request.job.notification {
+        job.notification = Some(Box::new(notification_spec(request, notify, &principal, person)?));
+    }
+
     let mut receipt = ScheduleReceipt::default();
-    match &request.job.notification {
-        // Only a warning, because the option may come from a variable that the user sets for all
-        // jobs.
-        Some(_) if version < ClusterVersion::V12 => {
-            let warning = "--notify is ignored, because the cluster has not been upgraded yet (see \
-                           `lote upgrade status`)";
-            receipt.warnings.push(warning.to_owned());
-        }
-        Some(notify) => {
-            job.notification =
-                Some(Box::new(notification_spec(request, notify, &principal, person)?))
-        }
-        None => {}
-    }
-
-    if version < ClusterVersion::V11 {
-        versions::convert_scheduled_job(&request.job, &mut job, version)?;
-    }
-
     let existing = api.engine.read(|cluster| find_schedule(cluster, caller.account, &id).cloned());
     let replaced = if request.replaces { existing } else { None };
     match &replaced {

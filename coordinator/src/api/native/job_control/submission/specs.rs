@@ -17,8 +17,6 @@ use lote_types::model::{
 use lote_types::parse::array_ranges::NumberRange;
 use lote_types::parse::parallel_placeholders::{SweepEntry, fill_plain};
 use lote_types::parse::shell;
-use lote_types::protocol::folder::FOLDER_PROTOCOL;
-use lote_types::protocol::snapshot_results::RESULTS_PROTOCOL;
 use lote_types::spec::folder_snapshot::{AwaitedResults, Snapshot};
 use lote_types::spec::process::ProcessSettings;
 use lote_types::spec::slurm::SlurmJobOptions;
@@ -42,16 +40,11 @@ const NOTIFICATION_RETRIES: i32 = 5;
 pub struct SubmissionSpecs<'a> {
     pub submission: &'a Submission,
     pub job: JobSpec,
-    /// The job's dependencies in the format of earlier releases; used only below cluster
-    /// version 11.
-    pub after: Vec<(JobId, JobEnd)>,
     /// The template of all tasks.
     pub task: TaskAdd,
     pub notification: Option<JobWithTasks>,
-    /// Converts a task's spec to the stored format of the current cluster version.
+    /// Adapts a task's spec to the way in which it is started.
     pub convert: fn(&mut TaskSpec),
-    /// Whether the cluster version can store a sweep's template and each task's table row.
-    pub describes_sweep: bool,
 }
 
 impl<'a> SubmissionSpecs<'a> {
@@ -73,11 +66,9 @@ impl<'a> SubmissionSpecs<'a> {
         Ok(SubmissionSpecs {
             submission,
             job,
-            after: Vec::new(),
             task,
             notification,
             convert: spec_converter(submission),
-            describes_sweep: false,
         })
     }
 
@@ -106,9 +97,6 @@ impl<'a> SubmissionSpecs<'a> {
                 Some(Box::new(Snapshot { after, sync: Vec::new(), ..snapshot.clone() }));
         }
 
-        if !snapshot.sync.is_empty() {
-            self.job.worker_protocol = self.job.worker_protocol.max(RESULTS_PROTOCOL);
-        }
         self.job.snapshot = Some(Box::new(snapshot));
         Ok(())
     }
@@ -125,7 +113,6 @@ impl<'a> SubmissionSpecs<'a> {
         }
 
         self.task.spec.process.get_or_insert_default().has_tree = true;
-        self.job.worker_protocol = self.job.worker_protocol.max(FOLDER_PROTOCOL);
         Ok(())
     }
 
@@ -206,9 +193,7 @@ impl<'a> SubmissionSpecs<'a> {
                     );
                     task.spec.display_name =
                         Some(entry.name.chars().take(NAME_CHARS_MAX).collect());
-                    if self.describes_sweep {
-                        task.spec.table_row.clone_from(&entry.table_row);
-                    }
+                    task.spec.table_row.clone_from(&entry.table_row);
                     if number == 1 {
                         task.spec.command_template = self.command_template();
                     }
@@ -246,7 +231,7 @@ impl<'a> SubmissionSpecs<'a> {
     /// The command of a sweep with its placeholders, if that differs from the tasks' commands.
     fn command_template(&self) -> Option<String> {
         let command = &self.submission.command;
-        if !self.describes_sweep || command.is_empty() || self.task.spec.is_of_slurm() {
+        if command.is_empty() || self.task.spec.is_of_slurm() {
             return None;
         }
 

@@ -11,20 +11,14 @@ use crate::stored_jobs::stage::{StageReader, read_stages};
 use actix_web::web;
 use lote_api::stored_jobs::recipe::StageId;
 use lote_api::stored_jobs::stage_setup::{SetupRequest, StageSetup};
-use lote_core::state::ClusterVersion;
 use lote_types::spec::stored_job::StoredFolder;
 
-/// Answers with `None` below cluster version 18.
 pub(super) async fn post(
     caller: BatchCaller,
     api: web::Data<BatchApi>,
     files: web::Data<FileStorage>,
     SignedJson(request): SignedJson<SetupRequest>,
 ) -> Result<Option<StageSetup>, Error> {
-    if api.engine.version() < ClusterVersion::V18 {
-        return Ok(None);
-    }
-
     api.engine.linearize().await?;
     let mirror = PrivateContainer::Mirror.name(&request.stage.job, caller.person.as_ref());
     if request.creates_mirror {

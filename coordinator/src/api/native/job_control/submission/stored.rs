@@ -2,7 +2,6 @@
 //! client learns which tasks have to run.
 
 use super::specs::SubmissionSpecs;
-use super::versions;
 use crate::api::batch::{BatchApi, BatchCaller, SignedJson};
 use crate::api::error::{Code, Error};
 use crate::api::native::file_storage::folder_snapshots;
@@ -17,7 +16,6 @@ use lote_api::stored_jobs::resume::ResumeRefusal;
 use lote_api::stored_jobs::state::{StageInputs, StageResults, TaskInputs, judge};
 use lote_api::stored_jobs::submitting::RecipeRefusal;
 use lote_api::stored_jobs::{StampsPage, StampsRequest, checks};
-use lote_core::state::ClusterVersion;
 use lote_core::state::blobs::BlobRecord;
 use lote_shared::file_pattern::matches_path;
 use lote_types::model::Person;
@@ -66,15 +64,6 @@ pub(super) async fn admit(
     submission: &Submission,
     person: Option<&Person>,
 ) -> Result<(), Error> {
-    let version = api.engine.version();
-    if version < ClusterVersion::V15 {
-        return Err(versions::upgrade_required("A job with `lote:` paths", version));
-    }
-    if version < ClusterVersion::V16 && submission.stored.iter().any(StoredJob::needs_version_16) {
-        let feature = "A stored job with --with, --each-folder, `--each lote:…` and `:::`, or \
-                       `--input FOLDER=lote:…`";
-        return Err(versions::upgrade_required(feature, version));
-    }
     if person.is_some() {
         return Err(invalid(
             "A stored job cannot run as the submitting user, because other users may be able to \

@@ -16,19 +16,12 @@ use lote_types::model::{
 use lote_types::parse::shell;
 use lote_types::spec::process::ProcessSettings;
 use lote_types::spec::slurm::GATHER_COMMAND;
-use lote_types::spec::stored_job::{PROJECT_PROTOCOL, STORED_JOB_PROTOCOL, StoredJob};
+use lote_types::spec::stored_job::StoredJob;
 use lote_types::spec::{FailureLimit, JobSpec, MultiInstance, TaskSpec};
 use serde_json::json;
 
 /// Maximum size of the variables in bytes, because no log command can hold more.
 const VARIABLE_BYTES_MAX: usize = 256 * 1_024;
-/// The first host protocol version that supports Slurm scripts, terminals and warning signals
-/// (release 8974e15).
-const SLURM_PROTOCOL: u32 = 10;
-/// The first protocol version that supports the current multi-machine steps, `--input` and
-/// `--ntasks-per-gpu`.
-const STEPS_PROTOCOL: u32 = 11;
-
 /// Builds the job, which has no owner yet, and the template of its tasks. `person` is the user
 /// whose identity a worker has confirmed.
 pub(super) fn build(
@@ -133,7 +126,6 @@ fn job_spec(submission: &Submission) -> Result<JobSpec, Error> {
         request: submission.request.clone().map(Box::new),
         slurm: submission.process.slurm.clone(),
         start: submission.start.clone().for_spec(),
-        worker_protocol: worker_protocol(submission),
         failure_limit: submission.max_failures.map(FailureLimit::new),
         remotes: submission.remotes.clone().map(Box::new),
         stored: submission.stored.clone().map(|stored| {
@@ -166,22 +158,6 @@ fn job_spec(submission: &Submission) -> Result<JobSpec, Error> {
 /// The id of the job's first run.
 fn original_id(submission: &Submission) -> &str {
     submission.resumes.as_ref().map_or(&submission.id, |resume| &resume.job)
-}
-
-/// The oldest version of the hosts' protocol whose workers can run the job.
-fn worker_protocol(submission: &Submission) -> u32 {
-    let slurm = submission.process.slurm.as_ref();
-    if let Some(stored) = &submission.stored {
-        if stored.project.is_some() { PROJECT_PROTOCOL } else { STORED_JOB_PROTOCOL }
-    } else if submission.nodes() > 1
-        || slurm.is_some_and(|options| options.rare().needs_version_11())
-    {
-        STEPS_PROTOCOL
-    } else if slurm.is_some() || submission.terminal.is_some() || submission.warning.is_some() {
-        SLURM_PROTOCOL
-    } else {
-        0
-    }
 }
 
 /// How long the output of the submission's tasks stays on their machines.
