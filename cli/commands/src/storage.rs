@@ -1,7 +1,6 @@
 //! `lote storage`: manages files and folders on the cluster, and verifies and repairs the chunks of
 //! all coordinators.
 
-mod arguments;
 mod copy;
 mod copy_report;
 mod files;
@@ -13,9 +12,6 @@ mod mirror;
 mod names;
 mod partial_file;
 
-pub use arguments::StorageArguments;
-
-use arguments::CopyOptions;
 use lote_api::file_storage::storage::SetCopiesRequest;
 use lote_api::routes;
 use lote_client::common_options::{ClientOptions, client};
@@ -49,6 +45,8 @@ pub enum StorageCommand {
         /// Destination, in the same form as the source. If the source is a folder, its contents are
         /// copied into the destination. A single file goes into the destination if that is a folder
         to: String,
+        #[command(flatten)]
+        options: CopyOptions,
     },
     /// Delete files, folders or containers. If a path is missing, the others are still deleted.
     Rm {
@@ -65,7 +63,6 @@ pub enum StorageCommand {
         yes: bool,
     },
     /// Print a link that lets anyone who has it download one file.
-    #[command(alias = "url")]
     Link {
         #[command(flatten)]
         common: ClientOptions,
@@ -114,7 +111,23 @@ pub enum StorageCommand {
     },
 }
 
-async fn run(command: &StorageCommand, copy_options: CopyOptions) -> anyhow::Result<ExitCode> {
+// A doc comment here would replace the help of `cp`.
+#[derive(Debug, Clone, Copy, Default, clap::Args)]
+pub struct CopyOptions {
+    /// After copying a local folder to a `lote:` path, delete the stored files that the folder no
+    /// longer has. Asks first, unless a copied file has the same content. Keeps stored jobs'
+    /// results
+    #[arg(long)]
+    delete: bool,
+    /// List what would be copied and deleted, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// With --delete, do not ask for confirmation
+    #[arg(short, long, requires = "delete")]
+    yes: bool,
+}
+
+async fn run(command: &StorageCommand) -> anyhow::Result<ExitCode> {
     let report = |common: &ClientOptions, json: Value, text: String| {
         lote_terminal::output::print_result(common.output, &json, &text)
     };
@@ -123,9 +136,9 @@ async fn run(command: &StorageCommand, copy_options: CopyOptions) -> anyhow::Res
         StorageCommand::Ls { common, place: location } => {
             files::list(&client(common)?, location.as_deref(), common.output).await?
         }
-        StorageCommand::Cp { common, from, to } => {
-            let copied = copy::copy(&client(common)?, from, to, copy_options).await?;
-            copied.finish(common.output, copy_options)?;
+        StorageCommand::Cp { common, from, to, options } => {
+            let copied = copy::copy(&client(common)?, from, to, *options).await?;
+            copied.finish(common.output, *options)?;
         }
         StorageCommand::Rm { common, place, more, yes } => {
             let locations = [place].into_iter().chain(more);
@@ -160,5 +173,5 @@ async fn run(command: &StorageCommand, copy_options: CopyOptions) -> anyhow::Res
 }
 
 pub fn main(command: StorageCommand) -> anyhow::Result<ExitCode> {
-    StorageArguments { command, copy_options: CopyOptions::default() }.run()
+    lote_client::async_runtime::block_on(run(&command))?
 }

@@ -10,12 +10,10 @@ pub use earlier_variables::restore_earlier_variables;
 
 use crate::embedded::child_command;
 use crate::servers::stop_signals::StopSignals;
-use anyhow::{Context, ensure};
-use lote_api::routes;
+use anyhow::Context;
 use lote_azure_proxy::{Admission, AzureProxy};
 use lote_client::Client;
 use lote_client::local_cluster::data_dir;
-use lote_core::state::ClusterVersion;
 use lote_terminal::note;
 use problem_reporter::ProblemReporter;
 use std::ffi::OsString;

@@ -170,7 +170,7 @@ enum LoteCommand {
     Doctor(lote_doctor::DoctorArguments),
     /// Copy files to and from the cluster's storage; list, share, verify and repair them.
     #[command(subcommand)]
-    Storage(storage::StorageArguments),
+    Storage(storage::StorageCommand),
     /// Show the disk usage of a data folder on this machine, or free up space.
     #[command(subcommand)]
     Disk(disk::DiskCommand),
@@ -443,7 +443,7 @@ fn run_command(command: LoteCommand, slurm: ExternalSubcommands) -> anyhow::Resu
         LoteCommand::Status(status) => status::main(status),
         LoteCommand::Doctor(doctor) => lote_doctor::main(&doctor),
         LoteCommand::DoctorProbe { request } => lote_doctor::probe_programs::main(&request),
-        LoteCommand::Storage(storage) => storage.run(),
+        LoteCommand::Storage(storage) => storage::main(storage),
         LoteCommand::Disk(disk) => disk::main(disk),
         LoteCommand::Upgrade(upgrade) => upgrade::main(upgrade),
         LoteCommand::Backup(backup) => backup::backup(backup),

@@ -225,7 +225,7 @@ async fn fill(engine: &Engine, size: ClusterSize) -> Result<(), Failure> {
 }
 
 /// The requests to measure: label and path.
-const REQUESTS: [(&str, &str); 51] = [
+const REQUESTS: [(&str, &str); 49] = [
     ("console: jobs", "/lote/ui"),
     ("console: jobs that failed", "/lote/ui?state=failed"),
     ("console: a job whose tasks wait", "/lote/ui/jobs/waits"),

@@ -36,13 +36,6 @@ impl ClusterClock {
         let step_ms = self.step().map_or(0, |step| step.ahead_ms);
         Timestamp(crate::clock::wall().0.saturating_sub(step_ms))
     }
-
-    /// Lets the timestamps of new entries continue from the wall clock.
-    pub fn jump_to_wall_clock(&self) {
-        let mut core = self.core.lock();
-        let now = self.time.read();
-        core.observe(now.wall, now);
-    }
 }
 
 impl fmt::Debug for ClusterClock {

@@ -1,7 +1,7 @@
 //! `lote storage cp`: uploads and downloads files and folders. It skips unchanged files and resumes
 //! interrupted transfers.
 
-use super::arguments::CopyOptions;
+use super::CopyOptions;
 use super::copy_report::CopyReport;
 use super::left_behind;
 use super::local_folder::LocalFolder;

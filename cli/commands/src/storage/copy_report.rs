@@ -1,6 +1,6 @@
 //! What `lote storage cp` has done, or would do.
 
-use super::arguments::CopyOptions;
+use super::CopyOptions;
 use super::mirror::Deletions;
 use indicatif::BinaryBytes;
 use lote_api::file_storage::job_files::count_files;

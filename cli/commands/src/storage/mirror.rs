@@ -6,7 +6,7 @@
 
 mod verdict;
 
-use super::arguments::CopyOptions;
+use super::CopyOptions;
 use super::files::CONCURRENT_DELETES_MAX;
 use super::local_folder::LocalFolder;
 use super::location::RemotePath;

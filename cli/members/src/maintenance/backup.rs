@@ -26,7 +26,7 @@ use lote_client::Client;
 use lote_coordinator::chunks::{folder_marker, lost_files};
 use lote_coordinator::hold_after_restore;
 use lote_coordinator::replication::data_dir::recover::{read_snapshot, restore as restore_state};
-use lote_core::state::{Cluster, ClusterVersion};
+use lote_core::state::Cluster;
 use lote_keeper::remove_tree::remove_tree;
 use lote_shared::chunks::{ChunkId, ChunkStore};
 use lote_shared::clock;

@@ -11,7 +11,7 @@ use crate::maintenance::backup::{VerifiedBackup, rotation};
 use anyhow::{Context, ensure};
 use lote_coordinator::membership::replaced_coordinators;
 use lote_coordinator::membership::replaced_coordinators::{OldCoordinator, STOP_COMMAND};
-use lote_core::state::{Cluster, ClusterVersion};
+use lote_core::state::Cluster;
 use lote_terminal::outln;
 use lote_types::model::MemberRole;
 use std::path::{Path, PathBuf};
@@ -64,8 +64,6 @@ fn describe_request(
     let membership = backup.membership()?.with_context(|| {
         format!("{folder} is a backup of `lote up`, not of a lab; use `lote restore` for it")
     })?;
-
-    let cluster = backup.cluster();
 
     Ok(RestoreRequest {
         backup: backup.folder().to_owned(),
