@@ -7,7 +7,7 @@
 //! * [`step_machine`]: decides which preparation or check comes next; pure.
 //! * [`actor`]: carries out those steps, and feeds their results back.
 //! * [`assigned_attempt`]: the attempt as the leader has assigned it.
-//! * [`keeper_keys`], [`versions`]: the attempt's name and data at the keeper.
+//! * [`keeper_keys`], [`stored_formats`]: the attempt's name and data at the keeper.
 //!
 //! Its files:
 //!
@@ -55,7 +55,7 @@ pub(crate) mod stall;
 mod stamped_inputs;
 pub mod state_machine;
 pub(crate) mod step_machine;
+mod stored_formats;
 mod transfer_timer;
 mod unpack;
 pub mod upload;
-mod versions;

@@ -26,7 +26,7 @@ use actix::dev::ToEnvelope;
 use actix::{Addr, Handler, Message};
 use lote_keeper::leftovers::StoppedWriter;
 use lote_keeper::protocol::client::KeeperLink;
-use lote_keeper::protocol::versions::KeeperFeatures;
+use lote_keeper::protocol::other_builds::KeeperFeatures;
 use lote_keeper::protocol::wire::KeeperRequest;
 use lote_shared::ca_bundle;
 use lote_types::model::{BootId, MachineFault, PortRange};

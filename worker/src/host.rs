@@ -73,7 +73,7 @@ use lote_types::protocol::host::{
     AttemptRole, Hello, HostMessage, LeaderMessage, NodeGrant, Welcome,
 };
 use lote_types::protocol::session::LeaseClock;
-use lote_types::versions::host as released;
+use lote_types::stored_formats::host as released;
 use parking_lot::Mutex;
 use reboot::Rebooter;
 use std::collections::{BTreeMap, BTreeSet};

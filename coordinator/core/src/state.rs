@@ -37,10 +37,10 @@ pub mod queue;
 pub mod records;
 pub mod remotes;
 pub mod reply;
+mod stored_formats;
 pub mod tasks;
 pub mod testing;
 mod url_history;
-mod versions;
 
 pub use accounts::applications::{APPLICATIONS_MAX, PACKAGES_MAX};
 pub use applying::apply_context::{RECORDS_MAX, ROW_VERSION};

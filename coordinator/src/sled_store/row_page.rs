@@ -4,7 +4,7 @@
 //! small rows. In a page, each row is stored as its difference from the one before.
 //!
 //! ```text
-//! one row        crc32c ++ value                      (releases up to 430dd06 wrote only these)
+//! one row        crc32c ++ value                      (versions up to 9 wrote only these)
 //! several rows   !crc32c ++ (key, value) ++ (key, value) …
 //! ```
 //! The checksum covers sled's key and everything behind the checksum.

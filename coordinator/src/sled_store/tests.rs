@@ -510,7 +510,7 @@ fn numbered(table: u8, number: u64) -> Vec<u8> {
     [&[0, 0, 0, 1, table], &number.to_be_bytes()[..]].concat()
 }
 
-/// Writes a store in the format of releases up to 430dd06: one sled value per row.
+/// Writes a store in the format of versions up to 9: one sled value per row.
 fn write_as_released(path: &std::path::Path, rows: &[Row]) {
     let raw = sled::open_when_unlocked(&::sled::Config::new().path(path)).unwrap();
     let mut sum = 0;

@@ -60,7 +60,7 @@ class JobOptions:
         # A personal queue exports by default. Releases that lack the option have no such queue.
         if keywords.get("export_all") is False and not keywords.get("no_export_all") and _NO_EXPORT_ALL in usage:
             self._words.append(_NO_EXPORT_ALL)
-        # Release 7732dae lacks the option, and shows the name only as a part of the job's id.
+        # Version 11 lacks the option, and shows the name only as a part of the job's id.
         self._takes_name = "--name " in usage
 
     def words(self, job: str, name: str) -> list[str]:

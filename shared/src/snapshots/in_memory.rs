@@ -111,7 +111,7 @@ impl SnapshotMerge {
 
         self.drop_outdated_journals(&index);
 
-        // A worker of release 5a9d32bd sent open files only for watching. They may not match the
+        // A worker of version 12 sent open files only for watching. They may not match the
         // rest of their round, so they reach no later attempt.
         for path in open_files {
             if self.folder.tree_of(&path) == Some(self.folder.tree) {

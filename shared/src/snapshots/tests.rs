@@ -9,7 +9,7 @@ use super::write_back::{LedgerCache, WriteBack};
 use lote_types::model::{JobId, TaskId, Timestamp};
 use lote_types::protocol::codec;
 use lote_types::protocol::snapshot_results::DeliveryTarget;
-use lote_types::versions::delivery::unknown_origin;
+use lote_types::stored_formats::delivery::unknown_origin;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use std::collections::{BTreeMap, BTreeSet};

@@ -62,7 +62,7 @@ impl<'a> WriteBack<'a> {
     ) -> io::Result<Delivery> {
         let (index, _) = archive::open(&mut tree)?;
         let mut origin = origin.clone();
-        // A coordinator of release 7732dae does not name the kind.
+        // A coordinator of version 11 does not name the kind.
         if index.is_interim && !origin.facts.kind.is_round() {
             origin.facts.kind = ResultKind::Output;
         }

@@ -3,7 +3,7 @@
 //!
 //! * [`model`]: ids, states, files, time and outcomes.
 //! * [`spec`]: users' specifications of pools, jobs, schedules and tasks.
-//! * [`versions`]: the data formats that older releases store and send.
+//! * [`stored_formats`]: the data formats that older releases store and send.
 //! * [`protocol`]: versioned messages between members, and the codec that encodes them and limits
 //!   their size.
 //! * [`content`]: identifiers for the content of a file.
@@ -18,4 +18,4 @@ pub mod model;
 pub mod parse;
 pub mod protocol;
 pub mod spec;
-pub mod versions;
+pub mod stored_formats;

@@ -8,8 +8,8 @@ use lote_types::protocol::codec::{LIMIT_DEFAULT, decode, encode};
 use lote_types::protocol::host::{
     Greeting, HelloResponse, HostMessage, LeaderMessage, SessionFrame,
 };
-use lote_types::protocol::{coordinator_health, content_transfer, files, members, storage, swarm};
-use lote_types::versions::host as released;
+use lote_types::protocol::{content_transfer, coordinator_health, files, members, storage, swarm};
+use lote_types::stored_formats::host as released;
 use serde::{Serialize, de::DeserializeOwned};
 
 const READERS: [fn(&[u8]); 16] = [

@@ -2,8 +2,8 @@
 
 pub mod client;
 pub(super) mod connection;
+pub mod other_builds;
 mod request_queue;
 pub(super) mod requests;
 pub mod sockets;
-pub mod versions;
 pub mod wire;

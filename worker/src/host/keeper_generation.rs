@@ -27,7 +27,7 @@ use crate::users::TaskUsers;
 use crate::users::local_users::LocalPeople;
 use lote_keeper::protocol::client;
 use lote_keeper::protocol::client::{KeeperConnection, KeeperLink};
-use lote_keeper::protocol::versions::KeeperFeatures;
+use lote_keeper::protocol::other_builds::KeeperFeatures;
 use lote_keeper::protocol::wire::{AttemptExit, KeeperEvent, KeeperRequest, ListedAttempt};
 use lote_types::model::BootId;
 use lote_types::protocol::session::LeaseClock;

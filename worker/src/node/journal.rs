@@ -10,7 +10,7 @@ use super::state_machine::JournalRecord;
 use lote_keeper::journal::Journal;
 use lote_types::model::BootId;
 use lote_types::protocol::host::NodeGrant;
-use lote_types::versions::host as released;
+use lote_types::stored_formats::host as released;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io;

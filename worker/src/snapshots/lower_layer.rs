@@ -20,7 +20,7 @@ use lote_shared::sparse::SparseWriter;
 use lote_types::model::TaskId;
 use lote_types::protocol::snapshot_results::ResultOrigin;
 use lote_types::spec::folder_snapshot::{RoundEntries, SentTree, SnapshotContents};
-use lote_types::versions::delivery::unknown_origin;
+use lote_types::stored_formats::delivery::unknown_origin;
 use std::fs::{self, File, Permissions};
 use std::io::{self, Read};
 use std::ops::Range;
@@ -110,7 +110,7 @@ impl Layout {
 
         let owner = record.owner;
         let family = short_hash(&format!("{owner:?} {}", tree.path));
-        // Without rounds, the key stays the one that the stages of release da4d1c04 have.
+        // Without rounds, the key stays the one that the stages of version 13 have.
         let mut inputs = serde_json::json!([tree.id, results, origins, delivered]).to_string();
         inputs.extend(from_rounds.iter().map(|range| serde_json::json!(range).to_string()));
         let key = format!("{family}-{}", short_hash(&inputs));
@@ -146,8 +146,8 @@ impl Layout {
             merge.note_delivered(&archive::open(&mut open(*content))?.0, origin);
         }
 
-        // Results without origins count as one attempt's, so the later version wins, as in release
-        // 7732dae.
+        // Results without origins count as one attempt's, so the later version wins, as in version
+        // 11.
         let unknown = unknown_origin(TaskId::of_number(0));
         for (number, content) in results.iter().enumerate() {
             merge.add(

@@ -26,7 +26,7 @@ impl SnapshotStore {
     /// Stores the files of an attempt that has ended. After an error they wait on this machine, and
     /// are visible at `shown_at`.
     ///
-    /// `record` serves for a stage that a worker of release 7732dae made.
+    /// `record` serves for a stage that a worker of version 11 made.
     pub(crate) async fn store_or_set_aside(
         self: Arc<Self>,
         stage: Stage,

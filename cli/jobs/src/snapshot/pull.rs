@@ -23,7 +23,7 @@ use lote_types::model::JobId;
 use lote_types::protocol::results_delivery::{Delivery, FileTally};
 use lote_types::protocol::snapshot_results::DeliveryTarget;
 use lote_types::spec::folder_snapshot::Snapshot;
-use lote_types::versions::delivery::unknown_origin;
+use lote_types::stored_formats::delivery::unknown_origin;
 use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -369,7 +369,7 @@ impl RunResults {
             display_path(folder)
         );
 
-        // A coordinator of release 7732dae does not say who wrote a result, which the record of
+        // A coordinator of version 11 does not say who wrote a result, which the record of
         // deliveries needs.
         let has_origins = self.listing.results.iter().all(|result| result.origin.is_some());
         let home = if has_origins { snapshot.home.clone() } else { None };

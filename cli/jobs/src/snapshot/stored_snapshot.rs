@@ -12,7 +12,7 @@ use lote_types::model::TaskId;
 use lote_types::protocol::results_delivery::Delivery;
 use lote_types::protocol::snapshot_results::DeliveryTarget;
 use lote_types::spec::folder_snapshot::{SentTree, Snapshot};
-use lote_types::versions::delivery::unknown_origin;
+use lote_types::stored_formats::delivery::unknown_origin;
 use std::io::Write;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};

@@ -41,7 +41,6 @@ pub use records::{
 };
 pub use referenced_content::{ManifestCursor, ReferencedContent};
 
-use super::cluster_version::ClusterVersion;
 use super::persistence::keys::StoreTable;
 use super::reply::{RefusalCode, Reply};
 use super::{LogStamp, Precondition, WriteBatch};
@@ -186,34 +185,6 @@ pub enum BlobAction {
 }
 
 impl BlobAction {
-    /// The first cluster version that allows this action ([`super::Action::since`]).
-    pub fn since(&self) -> ClusterVersion {
-        match self {
-            BlobAction::ContainerCreate { .. }
-            | BlobAction::ContainerDelete { .. }
-            | BlobAction::ContainerMetadata { .. }
-            | BlobAction::Put { .. }
-            | BlobAction::Stage { .. }
-            | BlobAction::Delete { .. }
-            | BlobAction::SetMetadata { .. }
-            | BlobAction::SetHeaders { .. }
-            | BlobAction::Sweep
-            | BlobAction::ContainerPolicies { .. }
-            | BlobAction::PutWith { .. }
-            | BlobAction::Append { .. }
-            | BlobAction::Copies { .. } => ClusterVersion::V8,
-            BlobAction::SwapMetadata { .. } => ClusterVersion::V11,
-            BlobAction::Holding { action, .. }
-                if matches!(**action, BlobAction::SwapMetadata { .. }) =>
-            {
-                ClusterVersion::V11
-            }
-            BlobAction::Lease { .. } | BlobAction::Holding { .. } | BlobAction::Service { .. } => {
-                ClusterVersion::V10
-            }
-        }
-    }
-
     /// The content that the state refers to once this action is applied.
     pub fn contents(&self) -> Vec<Manifest> {
         match self {

@@ -12,9 +12,9 @@
 
 use super::applying::apply_context::ApplyContext;
 use super::cluster::{Cluster, StateEvent};
-use super::cluster_version::ClusterVersion;
 use super::persistence::keys;
 use super::reply::{CommandOutcome, Reply};
+use crate::state::stored_formats::since;
 use lote_types::model::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -53,7 +53,11 @@ impl Cluster {
 
     /// The time for the deletions that went by the cluster's time until version 13.
     pub(crate) fn age_clock_since_v14(&self) -> Timestamp {
-        if self.version() >= ClusterVersion::V14 { self.age_clock() } else { self.meta.clock }
+        if self.version() >= since::CONFIRMED_CLOCK_STEPS {
+            self.age_clock()
+        } else {
+            self.meta.clock
+        }
     }
 
     /// How far the cluster's time has followed steps that no operator has confirmed.
@@ -66,7 +70,7 @@ impl Cluster {
     pub(super) fn advance_clock(&mut self, stamp: Timestamp) -> bool {
         let before = self.meta.clock;
         self.meta.clock = before.max(self.time_of_stamp(stamp));
-        self.meta.clock.since_ms(before) > LEAP_MS && self.version() >= ClusterVersion::V11
+        self.meta.clock.since_ms(before) > LEAP_MS && self.version() >= since::CLOCK_LEAPS
     }
 
     pub(super) fn record_leap(&mut self, context: &mut ApplyContext, before: Timestamp) {
@@ -102,7 +106,7 @@ impl Cluster {
         }
 
         let ahead_ms = i64::try_from(context.now.since_ms(to)).unwrap_or(i64::MAX);
-        if ahead_ms > 0 || self.version() >= ClusterVersion::V14 {
+        if ahead_ms > 0 || self.version() >= since::CONFIRMED_CLOCK_STEPS {
             let offset_ms = self.clock_correction.offset_ms.saturating_add(ahead_ms);
             self.clock_correction = ClockCorrection { offset_ms, leap: None };
             let to = to.min(context.now);

@@ -5,8 +5,8 @@
 //! command raises it once every coordinator supports the next one, and it is never lowered. All
 //! behaviour that is new or differs from older builds depends on the version: [`Action::since`]
 //! gives the first version at which a command may be proposed, and a rule of `apply` whose outcome
-//! changed checks [`Cluster::version`]. So all builds that support the cluster's version work side
-//! by side and can replace each other.
+//! changed compares [`Cluster::version`] with its constant in [`since`]. So all builds that
+//! support the cluster's version work side by side and can replace each other.
 //!
 //! To add a version: add a constant here that documents its features, point [`NEWEST`] to it, list
 //! the new commands in [`Action::since`], and record the log of the previous version
@@ -14,16 +14,13 @@
 
 mod specs;
 
-use self::specs::JobUse;
-use super::accounts::access_tokens::{AccessChange, Rights};
-use super::accounts::audit::AuditActor;
 use super::applying::apply_context::{ApplyContext, ROW_VERSION};
 use super::applying::stored_message::StoredMessage;
 use super::cluster::Cluster;
-use super::command::{Action, NodeChange, PackageChange, ScheduleOperation};
+use super::command::{Action, ScheduleOperation};
 use super::persistence::keys;
 use super::reply::{CommandOutcome, MembershipCode as Code, Refusal, RefusalCode, Reply};
-use super::versions;
+use super::stored_formats::since;
 use lote_types::build_name;
 use lote_types::model::Timestamp;
 use lote_types::protocol::build_report::BuildReport;
@@ -39,8 +36,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 pub struct ClusterVersion(pub u32);
 
 impl ClusterVersion {
-    /// The version of release 07d097f. Also applies until a cluster has recorded its version, as in
-    /// its first second.
+    /// The first version. It also applies until a cluster has recorded its version, as in its first
+    /// second.
     pub const V8: ClusterVersion = ClusterVersion(8);
     /// Adds: account keys, access tokens and certificates; worker maintenance; job dependencies;
     /// task requests for a share of a machine or of a limit; error lines of failed tasks; peak
@@ -221,7 +218,7 @@ pub fn read_build(build: &BuildReport) -> Option<(String, SupportedVersions)> {
     is_valid.then(|| (build.software.clone(), supported))
 }
 
-/// This build's name and version range as one word for a header: `0.2.0+430dd06.20261222/1-2`.
+/// This build's name and version range as one word for a header: `0.10.0+0123abcd.20270105/8-19`.
 pub fn build_text() -> String {
     let supported = supported();
     format!("{}/{}-{}", software(), supported.oldest, supported.newest)
@@ -311,158 +308,134 @@ impl Action {
 
     /// The first version at which this action may be proposed. A build that supports only older
     /// versions cannot decode the action and would stop at its log entry.
+    ///
+    /// It is [`OLDEST`] for all that the served versions share, because older logs contain only
+    /// commands that their own build allowed.
     pub fn since(&self) -> ClusterVersion {
-        // Use a loop, not recursion: with full link-time optimisation, Rust 1.95 wrongly infers
-        // from `V10.max(action.since())` that the function never returns V8.
-        let mut action = self;
-        let mut minimum = OLDEST;
-        while let Action::By { deed, action: inner } = action {
-            let names_operator = deed.agent == AuditActor::Operator;
-            minimum = if names_operator { ClusterVersion::V15 } else { ClusterVersion::V10 };
-            action = inner;
-        }
-
-        minimum.max(action.own_since())
-    }
-
-    fn own_since(&self) -> ClusterVersion {
         match self {
+            Action::By { action, .. } => action.since(),
             Action::PoolAdd { spec } => specs::pool_since(spec),
-            Action::JobAdd { spec } => specs::job_since(spec, JobUse::Create),
-            Action::JobsMake { jobs } => {
-                specs::jobs_since(jobs, JobUse::Create).max(ClusterVersion::V10)
-            }
-            Action::JobsCheck { jobs } => {
-                specs::jobs_since(jobs, JobUse::DryRun).max(ClusterVersion::V11)
-            }
+            Action::JobAdd { spec } => specs::job_since(spec),
+            Action::JobsMake { jobs } | Action::JobsCheck { jobs } => specs::jobs_since(jobs),
             Action::JobPatch { patch, .. } => specs::job_patch_since(patch),
             Action::TasksAdd { tasks, .. } => specs::tasks_since(tasks),
             Action::ArrayAdd { array, .. } => specs::task_since(&array.task.spec),
-            Action::ScheduleAdd { spec } => specs::job_since(&spec.job, JobUse::Schedule),
-            Action::ScheduleChange { change: ScheduleOperation::Patch(patch), .. } => patch
-                .job
-                .as_ref()
-                .map_or(OLDEST, |job| specs::job_since(job, JobUse::PatchSchedule)),
-
-            Action::Storing { .. } => ClusterVersion::V17,
-            Action::PoolWoken { .. } | Action::CoreQuotaSet { .. } => ClusterVersion::V15,
-            Action::ClockStep { .. } => ClusterVersion::V14,
-            Action::BackupSchedule { .. }
-            | Action::RemoteChange { .. }
-            | Action::HostLeft { .. }
-            | Action::HostForgetDue { .. } => ClusterVersion::V13,
-            Action::HostHook { .. }
-            | Action::HostBoot { .. }
-            | Action::HostReboot { .. }
-            | Action::HostRebootDue { .. }
-            | Action::BackupTaken
-            | Action::RestoredJobs { .. }
-            | Action::HostSurvey { .. }
-            | Action::AssignParts { .. }
-            | Action::IdleReport { .. } => ClusterVersion::V12,
-            Action::PoolRulesSet { patch, .. } if patch.needs_version_12() => ClusterVersion::V12,
-            Action::TrustTokenAdd { .. } => ClusterVersion::V12,
-            Action::JobStart { .. } | Action::JobBegin { .. } => ClusterVersion::V11,
-            Action::ApplicationChange { change: PackageChange::Make, .. }
-            | Action::NodeChange {
-                change: NodeChange::Deallocate(_) | NodeChange::Start, ..
-            }
-            | Action::AccountKeys { .. }
-            | Action::HostMaintain { .. }
-            | Action::JobFollow { .. }
-            | Action::JobRequest { .. }
-            | Action::LimitSet { .. }
-            | Action::AccountRemove { .. }
-            | Action::CertificateChange { .. } => ClusterVersion::V9,
-            Action::MakeRoom { .. }
-            | Action::PoolRulesSet { .. }
-            | Action::PoolSpread { .. }
-            | Action::HostDrainAt { .. }
-            | Action::LeaseExpired { .. }
-            | Action::Resume { .. }
-            | Action::LeaseSet { .. }
-            | Action::ClockSet { .. }
-            | Action::LeaseSettled { .. }
-            | Action::HostFailed { .. }
-            | Action::HostCondition { .. }
-            | Action::PersonChange { .. }
-            | Action::HostDrainDue { .. } => ClusterVersion::V11,
-            Action::LimitEach { .. } | Action::TurnsSet { .. } => ClusterVersion::V10,
-            Action::PoolMachines { .. } | Action::RetentionSet { .. } | Action::HostLoad { .. } => {
-                ClusterVersion::V10
-            }
-            Action::HostTrust { .. } | Action::TaskRequeue { .. } => ClusterVersion::V10,
-            Action::Facts { attempts } => versions::command::facts_since(attempts),
-            Action::By { .. } => ClusterVersion::V10,
-            Action::Blob(action) => action.since(),
-            Action::AccessChange { change: AccessChange::Issue(token) } => match token.rights {
-                Rights::Person(_) => ClusterVersion::V10,
-                Rights::All | Rights::Read | Rights::Job(_) => ClusterVersion::V9,
-            },
-            Action::AccessChange { change: AccessChange::Revoke(_) } => ClusterVersion::V9,
-            Action::AccessChange { change: AccessChange::Allow(_) | AccessChange::Disallow(_) } => {
-                ClusterVersion::V10
+            Action::ScheduleAdd { spec } => specs::job_since(&spec.job),
+            Action::ScheduleChange { change: ScheduleOperation::Patch(patch), .. } => {
+                patch.job.as_ref().map_or(OLDEST, |job| specs::job_since(job))
             }
             #[cfg(debug_assertions)]
             Action::Rehearse { .. } => ClusterVersion::NEXT,
-            Action::NodeChange { .. }
-            | Action::NodeRebooted { .. }
-            | Action::NodePreempt { .. }
-            | Action::NodeReturn { .. }
-            | Action::ScheduleChange { .. }
-            | Action::NodesRemove { .. }
-            | Action::VersionRaise { .. }
-            | Action::VersionHold
-            | Action::VersionRelease
+
+            // Every version that is served has these.
+            Action::AccessChange { .. }
+            | Action::AccountAdd { .. }
+            | Action::AccountKeys { .. }
+            | Action::AccountRemove { .. }
+            | Action::ApplicationChange { .. }
+            | Action::Assign { .. }
+            | Action::AssignGang { .. }
+            | Action::AssignParts { .. }
+            | Action::BackupSchedule { .. }
+            | Action::BackupTaken
+            | Action::Blob(_)
+            | Action::CertificateChange { .. }
+            | Action::ClockSet { .. }
+            | Action::ClockStep { .. }
+            | Action::ClusterInit { .. }
+            | Action::Continue { .. }
+            | Action::Coordinated { .. }
+            | Action::CoordinatorFounded { .. }
             | Action::CoordinatorLeave { .. }
             | Action::CoordinatorLeft { .. }
-            | Action::HostDrain { .. }
-            | Action::Output { .. }
-            | Action::ScheduleCheck { .. }
-            | Action::ApplicationChange { .. }
-            | Action::Preempt { .. }
-            | Action::AssignGang { .. }
-            | Action::Coordinated { .. }
-            | Action::PreparationsRemove { .. }
-            | Action::ReimageAllow { .. }
+            | Action::CoreQuotaSet { .. }
             | Action::Evict { .. }
-            | Action::PoolAutoScale { .. }
-            | Action::PoolScaled { .. }
-            | Action::PoolsSampled { .. }
-            | Action::AccountAdd { .. }
-            | Action::PoolPatch { .. }
-            | Action::PoolResize { .. }
-            | Action::PoolStopResize { .. }
-            | Action::PoolDelete { .. }
-            | Action::PoolSettled { .. }
+            | Action::Facts { .. }
+            | Action::HostBoot { .. }
+            | Action::HostCondition { .. }
+            | Action::HostDrain { .. }
+            | Action::HostDrainAt { .. }
+            | Action::HostDrainDue { .. }
+            | Action::HostFailed { .. }
+            | Action::HostForgetDue { .. }
+            | Action::HostHook { .. }
             | Action::HostJoined { .. }
-            | Action::HostUnknown { .. }
+            | Action::HostLeft { .. }
+            | Action::HostLoad { .. }
             | Action::HostLost { .. }
-            | Action::NodeGrant { .. }
-            | Action::NodeRevoke { .. }
-            | Action::NodeGone { .. }
-            | Action::NodeReport { .. }
+            | Action::HostMaintain { .. }
+            | Action::HostReboot { .. }
+            | Action::HostRebootDue { .. }
+            | Action::HostSurvey { .. }
+            | Action::HostTrust { .. }
+            | Action::HostUnknown { .. }
+            | Action::IdleReport { .. }
+            | Action::JobBegin { .. }
+            | Action::JobCheckComplete { .. }
+            | Action::JobDelete { .. }
             | Action::JobDisable { .. }
             | Action::JobEnable { .. }
-            | Action::JobTerminate { .. }
-            | Action::JobDelete { .. }
             | Action::JobExpire { .. }
-            | Action::JobCheckComplete { .. }
-            | Action::TaskPut { .. }
-            | Action::TaskTerminate { .. }
-            | Action::TaskReactivate { .. }
-            | Action::TaskDelete { .. }
-            | Action::Assign { .. }
-            | Action::Recalled { .. }
-            | Action::Report { .. }
-            | Action::RetryDue { .. }
-            | Action::Continue { .. }
-            | Action::ClusterInit { .. }
-            | Action::TokenAdd { .. }
-            | Action::TokenRevoke { .. }
+            | Action::JobFollow { .. }
+            | Action::JobRequest { .. }
+            | Action::JobStart { .. }
+            | Action::JobTerminate { .. }
+            | Action::LeaseExpired { .. }
+            | Action::LeaseSet { .. }
+            | Action::LeaseSettled { .. }
+            | Action::LimitEach { .. }
+            | Action::LimitSet { .. }
+            | Action::MakeRoom { .. }
             | Action::MemberAdmit { .. }
             | Action::MemberRemove { .. }
-            | Action::CoordinatorFounded { .. } => ClusterVersion::V8,
+            | Action::NodeChange { .. }
+            | Action::NodeGone { .. }
+            | Action::NodeGrant { .. }
+            | Action::NodePreempt { .. }
+            | Action::NodeRebooted { .. }
+            | Action::NodeReport { .. }
+            | Action::NodeReturn { .. }
+            | Action::NodeRevoke { .. }
+            | Action::NodesRemove { .. }
+            | Action::Output { .. }
+            | Action::PersonChange { .. }
+            | Action::PoolAutoScale { .. }
+            | Action::PoolDelete { .. }
+            | Action::PoolMachines { .. }
+            | Action::PoolPatch { .. }
+            | Action::PoolResize { .. }
+            | Action::PoolRulesSet { .. }
+            | Action::PoolScaled { .. }
+            | Action::PoolSettled { .. }
+            | Action::PoolSpread { .. }
+            | Action::PoolStopResize { .. }
+            | Action::PoolWoken { .. }
+            | Action::PoolsSampled { .. }
+            | Action::Preempt { .. }
+            | Action::PreparationsRemove { .. }
+            | Action::Recalled { .. }
+            | Action::ReimageAllow { .. }
+            | Action::RemoteChange { .. }
+            | Action::Report { .. }
+            | Action::RestoredJobs { .. }
+            | Action::Resume { .. }
+            | Action::RetentionSet { .. }
+            | Action::RetryDue { .. }
+            | Action::ScheduleChange { .. }
+            | Action::ScheduleCheck { .. }
+            | Action::Storing { .. }
+            | Action::TaskDelete { .. }
+            | Action::TaskPut { .. }
+            | Action::TaskReactivate { .. }
+            | Action::TaskRequeue { .. }
+            | Action::TaskTerminate { .. }
+            | Action::TokenAdd { .. }
+            | Action::TokenRevoke { .. }
+            | Action::TrustTokenAdd { .. }
+            | Action::TurnsSet { .. }
+            | Action::VersionHold
+            | Action::VersionRaise { .. }
+            | Action::VersionRelease => OLDEST,
         }
     }
 }
@@ -603,20 +576,20 @@ impl Cluster {
             }
         }
 
-        let was_counting = self.version() >= ClusterVersion::V10;
+        let was_counting = self.version() >= since::USAGE;
         let row = VersionRow { version: to, raised: context.now };
         self.upgrade.row = Some(row);
 
-        if !was_counting && to >= ClusterVersion::V10 {
+        if !was_counting && to >= since::USAGE {
             self.start_usage_tracking();
         }
-        if to >= ClusterVersion::V11 {
+        if to >= since::RESOURCE_CLAIMS {
             self.begin_new_claims(context);
         }
-        if to >= ClusterVersion::V12 {
+        if to >= since::LENDING {
             self.enable_lending(context);
         }
-        if to >= ClusterVersion::V14 {
+        if to >= since::LATE_REMOTE_RESULTS {
             self.index_forget_deadlines();
         }
 

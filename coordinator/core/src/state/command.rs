@@ -26,8 +26,9 @@ use super::people::recent_usage::FairShareRules;
 use super::pools::autoscale::{PoolCounts, ScalingChange, ScalingRun};
 use super::records::ClusterSettings;
 use super::remotes::RemoteChange;
-use super::versions;
+use super::stored_formats;
 use crate::autoscale::Targets;
+use crate::state::stored_formats::since;
 use lote_types::model::{
     AccountId, ApplicationId, AttemptRef, BootId, DeallocationOption, DisableTasks, HookReport,
     HostCapacity, HostHealth, HostKey, HostSurvey, IdleReport, JobEnd, JobId, JobKey, MachineLoad,
@@ -39,7 +40,7 @@ use lote_types::protocol::host::{AttemptReport, NodePhase};
 use lote_types::spec::{
     JobPatch, JobSpec, PoolPatch, PoolRulesPatch, PoolSpec, ScheduleSpec, StartChange,
 };
-use lote_types::versions::job::ResourceRequest;
+use lote_types::stored_formats::job::ResourceRequest;
 use serde::{Deserialize, Serialize};
 
 /// Maximum size of an encoded command, in bytes.
@@ -65,12 +66,12 @@ impl Command {
     /// Encodes the command in the form that all coordinators of a cluster at `version` can read.
     pub fn encode(&self, version: ClusterVersion) -> Result<Vec<u8>, codec::Error> {
         let released =
-            (version < ClusterVersion::V10).then(|| versions::command::encode(self)).flatten();
+            (version < since::JSON_SPECS).then(|| stored_formats::command::encode(self)).flatten();
         let mut bytes = released.map_or_else(|| codec::encode(VERSION, self), Ok)?;
         if bytes.len() as u64 > SIZE_MAX {
-            // Fall back to the shorter encoding of release 430dd06, so that every command which
+            // Fall back to the shorter encoding of version 9, so that every command which
             // that release accepted still fits.
-            bytes = versions::command::encode_without_loss(self).unwrap_or(bytes);
+            bytes = stored_formats::command::encode_without_loss(self).unwrap_or(bytes);
         }
 
         let size = bytes.len() as u64;
@@ -82,7 +83,7 @@ impl Command {
 
     pub fn decode(bytes: &[u8]) -> Result<Command, codec::Error> {
         if codec::schema_version(bytes) != Some(VERSION) {
-            return versions::command::decode(bytes);
+            return stored_formats::command::decode(bytes);
         }
 
         let command: Command = codec::decode(VERSION, bytes, SIZE_MAX)?;

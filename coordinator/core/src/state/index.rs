@@ -35,9 +35,9 @@ use super::records::{
     AccountRecord, ApplicationRecord, ChoreKind, HostRecord, JobRecord, NodeRecord, PoolRecord,
     ScheduleRecord, TaskRecord,
 };
+use super::stored_formats::rows::{JobRows, PoolRows};
 use super::tasks::arrays::Arrays;
 use super::tasks::task_set::TaskBitSet;
-use super::versions::rows::{JobRows, PoolRows};
 use lote_types::model::files::result_stamp::Digest;
 use lote_types::model::pools::node_system::NodeSystem;
 use lote_types::model::{

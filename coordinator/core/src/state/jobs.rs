@@ -34,7 +34,6 @@ use super::applying::apply_context::ApplyContext;
 use super::applying::long_operations::{CursorOperation, CursorRecord};
 use super::applying::stored_message::StoredMessage;
 use super::cluster::{Cluster, LoadError, StateEvent};
-use super::cluster_version::ClusterVersion;
 use super::command::{CursorKey, Precondition};
 use super::index::{Deadline, IndexedJob};
 use super::people;
@@ -44,6 +43,7 @@ use super::persistence::spec_rows::JobRowChange;
 use super::records::JobRecord;
 use super::reply::{CommandOutcome, RecordVersion, Refusal, RefusalCode, Reply};
 use super::tasks::directory_cleanup;
+use crate::state::stored_formats::since;
 use hosts_and_begin::JobHostsAndStart;
 use lote_types::model::{
     AccountId, AllTasksAction, DisableTasks, ExitJobAction, JobId, JobKey, JobState, ScheduleId,
@@ -175,7 +175,7 @@ impl JobRecord {
 impl Cluster {
     /// How many active jobs and schedules an account may have.
     pub fn jobs_active_max(&self) -> u32 {
-        if self.version() >= ClusterVersion::V10 {
+        if self.version() >= since::MORE_ACTIVE_JOBS {
             JOBS_ACTIVE_MAX
         } else {
             JOBS_ACTIVE_MAX_BEFORE_V10

@@ -27,6 +27,7 @@ use super::persistence::keys;
 use super::persistence::spec_rows::PoolRowChange;
 use super::records::{ClusterSettings, HostState, MemberRecord, TokenRecord};
 use super::reply::{CommandOutcome, MembershipCode as Code, Refusal, RefusalCode, Reply};
+use crate::state::stored_formats::since;
 use lote_types::model::{
     AllocationState, HostKey, MemberName, MemberRole, PoolState, Timestamp, TokenId,
 };
@@ -473,7 +474,7 @@ impl Cluster {
 
         // Skip job numbers that the lost state may have used, so that new jobs do not overwrite
         // files such as `slurm-20.out`.
-        if !keeps_number && self.meta.last_job.0 > 0 && self.version() >= super::ClusterVersion::V11
+        if !keeps_number && self.meta.last_job.0 > 0 && self.version() >= since::SKIPPED_JOB_NUMBERS
         {
             let skipped = (self.meta.last_job.0 / JOB_NUMBER_SKIP)
                 .saturating_add(2)

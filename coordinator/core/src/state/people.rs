@@ -21,9 +21,9 @@ use self::overdue::TaskSizes;
 use self::recent_usage::{DecayingUsage, RecentUsage};
 use super::applying::apply_context::ApplyContext;
 use super::cluster::Cluster;
-use super::cluster_version::ClusterVersion;
 use super::index::{IndexedJob, IndexedNode, NodeRequirements, OccupancyPhase, TaskIndexEntry};
 use super::persistence::keys;
+use crate::state::stored_formats::since;
 use lote_types::model::{AccountId, JobKey, NodeKey, Owner, Resources, TaskKey};
 use lote_types::spec::JobSpec;
 use serde::{Deserialize, Serialize};
@@ -311,7 +311,7 @@ impl Cluster {
         let Some(job) = self.jobs.get(&job) else { return };
         let Some(amounts) = self.current_amounts(task, job, node, &entry) else { return };
 
-        let tracks_usage = self.version() >= ClusterVersion::V10;
+        let tracks_usage = self.version() >= since::USAGE;
         let rules = self.fair_share_rules;
         let now = self.meta.clock;
         let Some(account) = self.accounts.get_mut(&job.record.account) else { return };

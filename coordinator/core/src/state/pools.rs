@@ -27,6 +27,7 @@ use super::persistence::spec_rows::PoolRowChange;
 use super::records::PoolRecord;
 use super::reply::{CommandOutcome, RecordVersion, Refusal, RefusalCode, Reply};
 use crate::autoscale::Targets;
+use crate::state::stored_formats::since;
 use lote_types::model::{
     AccountId, AllocationState, DeallocationOption, ExtraProperties, IfCutOff, NodeKey, PoolId,
     PoolKey, PoolState, ResizeError, Span,
@@ -41,7 +42,7 @@ pub use lote_types::model::pools::pool::POOLS_MAX;
 /// Decides [`PoolSpec::identity_opens_containers`] for a pool that is created, or that gains or
 /// loses its identity.
 fn new_identity_opens_containers(spec: &PoolSpec, version: ClusterVersion) -> bool {
-    version >= ClusterVersion::V14 && spec.has_identity() && !spec.lists_containers()
+    version >= since::IDENTITIES_OPEN_CONTAINERS && spec.has_identity() && !spec.lists_containers()
 }
 
 /// What a resize asks for. A target that is `None` stays as it is.
@@ -83,7 +84,7 @@ impl Cluster {
         let version = self.next_version(context);
         if spec.follows_machines {
             spec.target_dedicated = self.target_node_count(self.meta.last_pool);
-            if self.version() >= crate::state::ClusterVersion::V11 {
+            if self.version() >= since::OUTLIVING_OUTAGES {
                 spec.rules.if_cut_off.get_or_insert(IfCutOff::Run);
             }
         }
@@ -165,7 +166,7 @@ impl Cluster {
             .try_for_each(|packages| self.check_packages(context.account, packages))?;
 
         let version = self.peek_version(context);
-        let supports_images = self.version() >= ClusterVersion::V9;
+        let supports_images = self.version() >= since::POOL_IMAGE_CHANGES;
         let pool = self.pool_to_change(context, id, condition)?;
         let is_empty = pool.nodes.is_empty() && pool.record.allocation == AllocationState::Steady;
         if !is_empty && !is_allowed_with_nodes(&pool.record.spec, patch) {

@@ -6,9 +6,9 @@
 
 use super::applying::apply_context::ApplyContext;
 use super::cluster::Cluster;
-use super::cluster_version::ClusterVersion;
 use super::persistence::keys;
 use super::records::MemberRecord;
+use crate::state::stored_formats::since;
 use lote_types::model::AccountId;
 
 /// The number of keys that are remembered for each account, and of endpoints for the cluster.
@@ -27,7 +27,7 @@ impl Cluster {
 
     pub(super) fn remember_removed_key(&mut self, context: &mut ApplyContext, key: &[u8]) {
         let id = context.account;
-        if self.version() >= ClusterVersion::V15
+        if self.version() >= since::URL_HISTORY
             && let Some(account) = self.accounts.get_mut(&id)
         {
             remember(&mut account.removed_keys, key.to_vec());
@@ -43,7 +43,7 @@ impl Cluster {
             .filter_map(|member| member.endpoints.as_ref())
             .any(|present| present.blob == endpoints.blob);
 
-        if self.version() >= ClusterVersion::V15 && !is_served {
+        if self.version() >= since::URL_HISTORY && !is_served {
             remember(&mut self.former_blob_endpoints, endpoints.blob.clone());
             context.put(keys::former_blob_endpoints(), &self.former_blob_endpoints);
         }
@@ -58,8 +58,8 @@ fn remember<T: PartialEq>(history: &mut Vec<T>, newest: T) {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use crate::state::Action;
+    use crate::state::cluster_version::ClusterVersion;
     use crate::state::testing::{ACCOUNT, World};
 
     #[test]

@@ -3,7 +3,7 @@
 use crate::engine::Engine;
 use lote_core::state::JobRecord;
 use lote_types::spec::JobSpec;
-use lote_types::versions::slurm::{METADATA, metadata_item};
+use lote_types::stored_formats::slurm::{METADATA, metadata_item};
 
 /// The spec with the job's options in its metadata, and with the variables that its only task
 /// holds. `None` if the stored spec already has this form.

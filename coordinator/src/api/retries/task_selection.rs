@@ -13,7 +13,7 @@ use lote_types::model::{
 };
 use lote_types::spec::table_row::TableVersion;
 use lote_types::spec::{DependencyEvent, TaskSpec};
-use lote_types::versions::process_settings_as_shell::TEXT_VARIABLE;
+use lote_types::stored_formats::process_settings_as_shell::TEXT_VARIABLE;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::ControlFlow;

@@ -40,7 +40,7 @@ use lote_types::model::{
     ApplicationId, Attempt, AttemptRef, JobEnd, JobKey, ReportedAttemptDetails, Resources, TaskKey,
     Timestamp,
 };
-use lote_types::versions::job::ResourceRequest;
+use lote_types::stored_formats::job::ResourceRequest;
 use openraft::EntryPayload;
 use std::collections::BTreeMap;
 use std::fs;

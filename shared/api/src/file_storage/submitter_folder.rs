@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 /// voucher (a worker's signed statement of who the caller is), and returns [`FolderProbeResults`].
 pub const PROBE_PATH: &str = routes::PROBE_FOLDER.declaration.path;
 /// The query with which [`PROBE_PATH`] waits longer, and for all hosts. It is no member of
-/// [`FolderProbe`], because release 7732dae would refuse that.
+/// [`FolderProbe`], because version 11 would refuse that.
 pub const WAIT_FOR_ALL_QUERY: &str = "patient=true";
 /// The query with which [`PROBE_PATH`] fills in [`FolderProbeResults::unseen`]. That reads from
 /// disk, so a client asks only for a job that takes a snapshot.
@@ -69,7 +69,7 @@ pub struct FolderProbeResults {
     pub container: Option<String>,
     /// The cluster's time, for [`Snapshot::taken`].
     pub now: Timestamp,
-    /// False for a coordinator of release 7732dae, which would ignore [`Snapshot::sync`].
+    /// False for a coordinator of version 11, which would ignore [`Snapshot::sync`].
     pub knows_sync: bool,
     /// The worker that will copy the results into the submitter's folder, for
     /// [`Snapshot::courier`].

@@ -55,12 +55,12 @@ pub enum RecipeRefusal {
          most {mib_max} MiB; move a long command into a script, or split the job"
     )]
     TooLarge { mib: u64, mib_max: u64 },
-    #[error("{OPTIONS_THAT_NEED_A_RECIPE} need cluster version 16 (see `lote upgrade status`)")]
-    OldCluster,
+    #[error("the job is too large for {OPTIONS_THAT_NEED_A_RECIPE}; split it into several jobs")]
+    NoRecipe,
 }
 
 fn needs_recipe(job: &StoredJob, prunes: bool) -> bool {
-    prunes || job.needs_version_16()
+    prunes || job.needs_recipe()
 }
 
 /// Refuses a job that needs a recipe, but is too large for one. `bytes` is the size of its
@@ -126,7 +126,7 @@ impl PlannedJob {
         if let Some(job) = whole.stored.as_ref().filter(|job| needs_recipe(job, request.prunes)) {
             let bytes = serde_json::to_vec(&request).map_or(0, |body| body.len() as u64);
             check_size(job, request.prunes, whole.tasks.count(), bytes)?;
-            return Err(RecipeRefusal::OldCluster.into());
+            return Err(RecipeRefusal::NoRecipe.into());
         }
 
         // As a dry run, the selection deletes nothing.

@@ -15,7 +15,7 @@ use std::path::Path;
 
 const LEDGERS_FOLDER: &str = ".local/state/lote/delivered";
 const VERSION: u8 = 1;
-/// A frame that ends with [`DeliveryRecord::round_modified_ns`]. Release da4d1c04 cuts the file off
+/// A frame that ends with [`DeliveryRecord::round_modified_ns`]. Version 13 cuts the file off
 /// at such a frame, so only the records of rounds use it.
 const TIMED_VERSION: u8 = 2;
 const FRAME_MAX: u32 = 32 * 1024;

@@ -50,7 +50,7 @@ pub enum NodeFileOperation {
         recursive: bool,
     },
     /// Uploads the logs that the node and its tasks wrote between `from` and `until`. Hosts of
-    /// release 07d097f do not support this.
+    /// version 8 do not support this.
     UploadLogs {
         /// URL of the destination container, including any signature that it needs.
         container: String,

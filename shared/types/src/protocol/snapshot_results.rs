@@ -1,7 +1,7 @@
 //! The metadata of a task's result (its changes to a snapshot), which the result's tree does not
 //! hold. From cluster version 12 on.
 //!
-//! The metadata travels beside the tree, so that workers and commands of release 7732dae can still
+//! The metadata travels beside the tree, so that workers and commands of version 11 can still
 //! read every tree.
 
 use super::results_delivery::Remarks;
@@ -21,7 +21,7 @@ pub enum ResultKind {
     Succeeded,
     /// The attempt failed or was cancelled.
     Failed,
-    /// The task will start again, or a worker of release 7732dae did not say how the attempt ended.
+    /// The task will start again, or a worker of version 11 did not say how the attempt ended.
     #[default]
     Interrupted,
     /// The attempt's machine or keeper went down, so files may be half written.
@@ -34,7 +34,7 @@ pub enum ResultKind {
 }
 
 impl ResultKind {
-    /// Whether the tree is a round's, in which release 5a9d32bd marked with `log_from` the files
+    /// Whether the tree is a round's, in which version 12 marked with `log_from` the files
     /// that are only for watching.
     pub fn is_round(self) -> bool {
         matches!(self, ResultKind::Round | ResultKind::LastRound)

@@ -139,7 +139,7 @@ pub struct SnapshotContents {
     pub trees: Vec<Manifest>,
     /// The results of awaited jobs and of earlier attempts, the oldest first.
     pub results: Vec<Manifest>,
-    /// The origin of each result. A leader of release 7732dae sends none.
+    /// The origin of each result. A leader of version 11 sends none.
     #[serde(default, skip_serializing_if = "is_default")]
     pub origins: Vec<ResultOrigin>,
     /// The results that the snapshot already has, of the jobs that also have some in `results`.

@@ -75,15 +75,6 @@ pub struct PoolRulesPatch {
 }
 stored_as_text!(PoolRulesPatch);
 
-impl PoolRulesPatch {
-    pub fn needs_version_12(&self) -> bool {
-        self.keep_cores_per_gpu.is_some()
-            || self.lends.is_some()
-            || self.preemptible_qos.is_some()
-            || self.reclaim_idle_s.is_some()
-    }
-}
-
 /// The changes to a job from `PATCH /jobs/{id}`. A PUT is parsed as a patch with defaults for all
 /// omitted properties.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

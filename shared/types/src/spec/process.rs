@@ -2,7 +2,7 @@
 //! umask, limits and output files.
 //!
 //! From cluster version 11 on. Workers and keepers of older releases get a shell line that does the
-//! same ([`crate::versions::process_settings_as_shell`]).
+//! same ([`crate::stored_formats::process_settings_as_shell`]).
 
 use super::folder_snapshot::SameFolder;
 use super::is_default;

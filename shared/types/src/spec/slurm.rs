@@ -111,14 +111,6 @@ pub struct RareOptions {
     pub is_resized: bool,
 }
 
-impl RareOptions {
-    /// Whether the job has an option that release 8974e15 refused, and that its workers would
-    /// ignore.
-    pub fn needs_version_11(&self) -> bool {
-        self.stdin.is_some() || self.ntasks_per_gpu.is_some()
-    }
-}
-
 impl SlurmJobOptions {
     /// Returns only the options that every user may see: the job's name, account and requested
     /// resources.
@@ -275,7 +267,7 @@ impl SlurmArray {
     }
 }
 
-/// An array task's long id is its job's number times this factor, plus its index. Release 8974e15
+/// An array task's long id is its job's number times this factor, plus its index. Version 10
 /// assigned only long ids.
 const LONG_ID_FACTOR: u64 = 10_000_000_000;
 

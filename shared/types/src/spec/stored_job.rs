@@ -69,8 +69,8 @@ pub struct Project {
 }
 
 impl StoredJob {
-    /// Whether a coordinator of version 15 would drop or misread a member.
-    pub fn needs_version_16(&self) -> bool {
+    /// Whether the job has an option that works only with a recipe.
+    pub fn needs_recipe(&self) -> bool {
         let is_placed = |input: &String| InputPath::parse(input).is_placed();
         self.is_each_folder
             || self.has_parameters

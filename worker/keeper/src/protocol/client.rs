@@ -6,9 +6,9 @@
 //! channel closes when the connection is lost. Only reconnecting shows whether the keeper survived:
 //! the same boot id means that everything still runs.
 
+use super::other_builds::{KeeperFeatures, greeting};
 use super::request_queue::RequestQueue;
 use super::sockets::socket_path;
-use super::versions::{KeeperFeatures, greeting};
 use super::wire::{self, AttemptExit, KeeperEvent, KeeperRequest, ListedAttempt};
 use crate::isolation::systemd_scope;
 use crate::{BOOT_VARIABLE, SOCKET};
@@ -357,7 +357,7 @@ mod tests {
         keeper_end.read_to_end(&mut received).await.unwrap();
         let mut frames = received.strip_prefix(&greeting::first_frame().unwrap()[..]).unwrap();
         let mut requests = Vec::new();
-        while let Some(batch) = crate::protocol::versions::read_requests(&mut frames).unwrap() {
+        while let Some(batch) = crate::protocol::other_builds::read_requests(&mut frames).unwrap() {
             requests.extend(batch);
         }
 

@@ -5,7 +5,7 @@
 //! for the socket, and leaves to the writer what does not fit.
 
 use super::wire::{self, KeeperEvent};
-use crate::protocol::versions;
+use crate::protocol::other_builds;
 use crate::{Keeper, KeeperState, log_line, sys};
 use rustix::net::{SendFlags, send};
 use std::io::{self, Write};
@@ -39,7 +39,7 @@ impl Keeper {
             }
             state.table.connection += 1;
             state.table.is_connected = true;
-            versions::greeting::reset(&mut state.table);
+            other_builds::greeting::reset(&mut state.table);
             state.table.outbox.clear();
             state.table.connection
         };
@@ -77,7 +77,7 @@ impl Keeper {
     fn run_reader(&self, connection: u64, stream: UnixStream) {
         let mut stream = io::BufReader::with_capacity(64 * 1024, stream);
         loop {
-            let batch = match versions::read_requests(&mut stream) {
+            let batch = match other_builds::read_requests(&mut stream) {
                 Ok(Some(batch)) => batch,
                 Ok(None) => return,
                 Err(error) => {

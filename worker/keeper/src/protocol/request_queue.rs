@@ -4,7 +4,7 @@
 //! because a slot is empty until it arrives. No caller ever waits for the socket.
 
 use super::client::Error;
-use super::versions::KeeperFeatures;
+use super::other_builds::KeeperFeatures;
 use super::wire::KeeperRequest;
 use parking_lot::Mutex;
 use rustix::net::{SendFlags, send};

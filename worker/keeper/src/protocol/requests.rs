@@ -1,6 +1,6 @@
 //! Carries out the worker's requests, under the keeper's lock.
 
-use super::versions::greeting;
+use super::other_builds::greeting;
 use super::wire::{self, ExitCause, KeeperEvent, KeeperRequest, SpawnError};
 use crate::launch::spawn::{ProcessHandles, SpawnFailure, launch_failure};
 use crate::launch::terminals::PseudoTerminal;

@@ -4,7 +4,7 @@ use super::{AttemptActor, AttemptInput, AttemptSubject};
 use crate::attempt::container::{self, ContainerTrust};
 use crate::attempt::state_machine::{AttemptEvent, ProcessEnd};
 use crate::attempt::step_machine::StepInput;
-use crate::attempt::versions::{SavedAttempt, task_for_keeper};
+use crate::attempt::stored_formats::{SavedAttempt, task_for_keeper};
 use crate::attempt::{
     coordination_command, process_setup, redirect_output, sent_files, slurm_commands,
 };

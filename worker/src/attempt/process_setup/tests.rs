@@ -7,7 +7,7 @@ use lote_types::model::{EnvironmentSetting, TaskId};
 use lote_types::parse::shell;
 use lote_types::spec::TaskSpec;
 use lote_types::spec::process::ProcessLimit;
-use lote_types::versions::process_settings_as_shell::to_shell_line;
+use lote_types::stored_formats::process_settings_as_shell::to_shell_line;
 use rustix::process::{Pid, Resource, WaitOptions, getrlimit, waitpid};
 use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt;

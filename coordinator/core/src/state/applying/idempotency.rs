@@ -13,7 +13,8 @@ use crate::state::cluster_version::ClusterVersion;
 use crate::state::command::{Action, Command, IdempotencyKey, TaskAdd};
 use crate::state::persistence::keys;
 use crate::state::reply::{CommandOutcome, RecordVersion, Refusal, Reply};
-use crate::state::versions;
+use crate::state::stored_formats;
+use crate::state::stored_formats::since;
 use lote_types::model::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
@@ -101,10 +102,10 @@ impl ReplyCache {
         match (answer, command.action.bare()) {
             (CompactReply::Whole(reply), _) => Some(reply.clone()),
             (CompactReply::Added { first, refused }, Action::TasksAdd { tasks, .. }) => {
-                // Match release 430dd06 below version 10: it reapplies a repeated add of tasks with
+                // Below version 10, match version 9: it reapplies a repeated add of tasks with
                 // extra fields, and reports duplicates.
                 let is_forgotten =
-                    version < ClusterVersion::V10 && versions::command::has_extras(tasks);
+                    version < since::JSON_SPECS && stored_formats::command::has_extras(tasks);
                 (!is_forgotten)
                     .then(|| Ok(CommandOutcome::TasksAdded(expand(*first, refused, tasks.iter()))))
             }

@@ -7,7 +7,8 @@
 
 use crate::state::cluster_version::ClusterVersion;
 use crate::state::people::quotas::Quota;
-use crate::state::versions;
+use crate::state::stored_formats;
+use crate::state::stored_formats::since;
 use lote_types::model::{FailureInfo, MemberRole, Resources, RestartCause, Timestamp, TokenId};
 
 /// A message with its values. `Display` gives the wording from cluster version 13 on, so `apply`
@@ -303,8 +304,8 @@ pub(in crate::state) enum StoredMessage<'a> {
 impl StoredMessage<'_> {
     /// The message as a cluster at this version words it.
     pub fn text(self, version: ClusterVersion) -> String {
-        if version < ClusterVersion::V13 {
-            versions::messages::before_version_13(self)
+        if version < since::REWORDED_MESSAGES {
+            stored_formats::messages::before_version_13(self)
         } else {
             self.to_string()
         }

@@ -7,10 +7,10 @@
 
 use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
-use crate::state::cluster_version::ClusterVersion;
 use crate::state::persistence::keys;
 use crate::state::records::PAST_ATTEMPTS_MAX;
 use crate::state::reply::{CommandOutcome, Reply};
+use crate::state::stored_formats::since;
 use lote_types::model::{
     AccountId, Attempt, AttemptRef, JobKey, ReportedAttemptDetails, TaskKey, Usage,
 };
@@ -88,10 +88,10 @@ impl Cluster {
     ) {
         for attempt in 1..=attempts.min(PAST_ATTEMPTS_MAX) {
             context.delete(keys::usage(account, task, Attempt(attempt)));
-            if self.version() >= ClusterVersion::V9 {
+            if self.version() >= since::PEAK_MEMORY {
                 context.delete(keys::peak(account, task, Attempt(attempt)));
             }
-            if self.version() >= ClusterVersion::V10 {
+            if self.version() >= since::RESULT_ROWS {
                 context.delete(keys::result(account, task, Attempt(attempt)));
             }
         }

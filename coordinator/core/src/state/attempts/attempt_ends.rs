@@ -8,6 +8,7 @@ use crate::state::cluster::{Cluster, StateEvent};
 use crate::state::cluster_version::ClusterVersion;
 use crate::state::records::{AwaitedEnd, PastOutcome, TaskPlace, TaskRecord};
 use crate::state::reply::{CommandOutcome, Reply};
+use crate::state::stored_formats::since;
 use crate::state::tasks::task_events::TaskEventKind;
 use lote_types::model::{
     AttemptOutcome, DependencyAction, ExitJobAction, FailureInfo, NodeKey, RestartCause, TaskKey,
@@ -272,7 +273,7 @@ impl Cluster {
             // when another of its nodes is lost.
             let is_interrupted = outcome == PastOutcome::Killed
                 || matches!(outcome, PastOutcome::Exited { .. }) && cause != RestartCause::Failed;
-            let outcome = if is_interrupted && self.version() >= ClusterVersion::V11 {
+            let outcome = if is_interrupted && self.version() >= since::RESTART_CAUSES {
                 PastOutcome::Interrupted(cause)
             } else {
                 outcome

@@ -12,8 +12,8 @@ use crate::state::cluster::Cluster;
 use crate::state::pools::resources::TakenResources;
 use crate::state::records::{AwaitedEnd, HostState, TaskPlace};
 use crate::state::reply::{CommandOutcome, RefusalCode, Reply};
+use crate::state::stored_formats::protocols::FAULTS_PROTOCOL;
 use crate::state::tasks::task_events::TaskEventKind;
-use crate::state::versions::rules::FAULTS_PROTOCOL;
 use lote_types::model::{AttemptRef, BootId, HostKey, JobState, NodeKey, TaskKey};
 
 impl Cluster {

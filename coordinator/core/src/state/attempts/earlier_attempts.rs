@@ -1,10 +1,10 @@
 //! Stores the earlier attempts of tasks that ran more than once.
 
-use crate::state::ClusterVersion;
 use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
 use crate::state::persistence::keys;
 use crate::state::records::{PAST_ATTEMPTS_MAX, PastAttempt, PastOutcome, TaskPlace, TaskRecord};
+use crate::state::stored_formats::since;
 use lote_types::model::{
     Attempt, AttemptOutcome, FailureInfo, NodeKey, RestartCause, TaskKey, TaskState, Timestamp,
 };
@@ -83,7 +83,7 @@ impl Cluster {
 
     /// Stores the attempt with which a task failed, before a user restarts the task.
     pub(in crate::state) fn record_failed_attempt(&self, context: &mut ApplyContext, key: TaskKey) {
-        let Some(task) = self.tasks.get(key).filter(|_| self.version() >= ClusterVersion::V13)
+        let Some(task) = self.tasks.get(key).filter(|_| self.version() >= since::FAILED_ATTEMPTS)
         else {
             return;
         };
@@ -120,7 +120,7 @@ impl Cluster {
         past: &PastAttempt,
     ) {
         context.put(keys::past_attempt(task.account, task.key, past.attempt), past);
-        if past.attempt == Attempt(1) && self.version() >= ClusterVersion::V13 {
+        if past.attempt == Attempt(1) && self.version() >= since::FAILED_ATTEMPTS {
             context.put(keys::first_attempt(task.account, task.key), past);
         }
     }
@@ -131,14 +131,14 @@ impl Cluster {
         context: &mut ApplyContext,
         task: &TaskRecord,
     ) {
-        if self.version() < ClusterVersion::V13 {
+        if self.version() < since::FAILED_ATTEMPTS {
             return delete_rows(context, task, task.attempt.0.saturating_sub(1));
         }
 
         // The latest attempt has a row too, if the task was to run again but never did. That
         // includes an attempt that was given up with its host and completed the task after all,
         // whose row stayed for ever before version 15.
-        let skips_latest = self.version() < ClusterVersion::V15
+        let skips_latest = self.version() < since::LATE_RESULT_CLEANUP
             && matches!(task.previous_state, Some((TaskState::Running, _)))
             && task.state() == TaskState::Completed;
         let past_attempts = task.attempt.0.saturating_sub(skips_latest.into());

@@ -14,7 +14,8 @@ use crate::state::cluster::Cluster;
 use crate::state::cluster_version::ClusterVersion;
 use crate::state::persistence::keys;
 use crate::state::records::{AwaitedEnd, SubtaskPlace, SubtaskRecord, TaskPlace};
-use crate::state::versions::rules::SHUTDOWN_PROTOCOL;
+use crate::state::stored_formats::protocols::SHUTDOWN_PROTOCOL;
+use crate::state::stored_formats::since;
 use lote_types::model::{
     AccountId, AttemptOutcome, AttemptRef, NodeKey, RestartCause, TaskKey, Timestamp,
 };
@@ -78,7 +79,7 @@ impl Cluster {
 
     /// The primary node needs no confirmation: it has reported the exit.
     fn must_confirm(&self, subtask: &SubtaskRecord) -> bool {
-        self.version() >= ClusterVersion::V12
+        self.version() >= since::CONFIRMED_GANG_ENDS
             && subtask.number > 0
             && self.job(subtask.job).is_some_and(|job| job.spec.faults.is_native())
             && self

@@ -3,8 +3,8 @@
 use crate::state::applying::apply_context::ApplyContext;
 use crate::state::applying::long_operations::AttemptEndCause;
 use crate::state::cluster::Cluster;
-use crate::state::cluster_version::ClusterVersion;
 use crate::state::records::{AwaitedEnd, ChoreKind, PastOutcome, SubtaskPlace, TaskPlace};
+use crate::state::stored_formats::since;
 use lote_types::model::{DeallocationOption, NodeKey, RestartCause, TaskKey};
 
 /// The effect of a node change on the node's runs.
@@ -208,7 +208,7 @@ impl Cluster {
                 return self.fail_interrupted(context, key, None, context.now, cause);
             }
 
-            let outcome = if self.version() >= ClusterVersion::V11 {
+            let outcome = if self.version() >= since::RESTART_CAUSES {
                 PastOutcome::Interrupted(cause)
             } else if by_user {
                 PastOutcome::Killed

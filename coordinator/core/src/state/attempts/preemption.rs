@@ -9,11 +9,11 @@
 
 use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
-use crate::state::cluster_version::ClusterVersion;
 use crate::state::index::IndexedJob;
 use crate::state::people::borrowers::BorrowerCache;
 use crate::state::records::{AwaitedEnd, JobRecord, TaskPlace, TaskRecord};
 use crate::state::reply::{CommandOutcome, Reply};
+use crate::state::stored_formats::since;
 use lote_types::model::{AttemptRef, JobKey, NodeKey, TaskKey, Timestamp};
 use std::cmp::Ordering;
 
@@ -145,7 +145,7 @@ impl Cluster {
     ) -> Option<PreemptionGround> {
         let job = self.jobs.get(&task.job).filter(|job| job.may_be_preempted())?;
         let waiter = self.jobs.get(&waiter).filter(|waiter| waiter.may_start())?;
-        if self.version() < ClusterVersion::V11 {
+        if self.version() < since::PREEMPTION_BY_JOBS {
             return None;
         }
 
@@ -171,7 +171,7 @@ impl Cluster {
 
         let loses_by_limit = is_same_account
             && job.owner != waiter.owner
-            && (!waiter.is_preemptible() || self.version() >= ClusterVersion::V13)
+            && (!waiter.is_preemptible() || self.version() >= since::BORROWER_ORDER)
             && borrowers.exceeded_limits(self, task).is_some();
         loses_by_limit.then_some(PreemptionGround::BeyondLimit)
     }

@@ -12,12 +12,12 @@ use super::attempt_ends::backoff_ms;
 use crate::state::applying::apply_context::ApplyContext;
 use crate::state::applying::long_operations::{CursorOperation, CursorRecord};
 use crate::state::cluster::{Cluster, LoadError, StateEvent};
-use crate::state::cluster_version::ClusterVersion;
 use crate::state::command::CursorKey;
 use crate::state::index::{Deadline, IndexedJob, IndexedNode};
 use crate::state::persistence::keys;
 use crate::state::pools::nodes::is_broken;
 use crate::state::records::{ChoreKind, ChorePlace, ChoreRecord, HostState, TaskPlace};
+use crate::state::stored_formats::since;
 use crate::state::tasks::task_events::TaskEventKind;
 use lote_types::model::{
     Attempt, AttemptOutcome, FailureInfo, JobKey, NodeKey, TaskKey, TaskResult, Timestamp,
@@ -123,8 +123,8 @@ impl Cluster {
         let attempt = earlier.map_or(Attempt(0), |chore| chore.attempt);
         // If earlier tasks on this node need a release task, it must still run, even if the
         // repeated preparation fails.
-        let owes_release =
-            self.version() >= ClusterVersion::V9 && earlier.is_some_and(|chore| chore.owes_release);
+        let owes_release = self.version() >= since::OWED_RELEASE_TASKS
+            && earlier.is_some_and(|chore| chore.owes_release);
 
         let key = existing_key.unwrap_or_else(|| {
             self.meta.last_task = self.meta.last_task.next();

@@ -11,7 +11,7 @@ use crate::state::persistence::keys;
 use crate::state::pools::resources::TakenResources;
 use crate::state::records::{GangRecord, TaskRecord};
 use crate::state::reply::{CommandOutcome, Reply};
-use crate::state::versions::rules::RANKS_PROTOCOL;
+use crate::state::stored_formats::protocols::RANKS_PROTOCOL;
 use lote_types::model::{NodeKey, Ranks, Resources, TaskKey};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};

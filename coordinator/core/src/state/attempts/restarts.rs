@@ -9,9 +9,9 @@ use super::exit_conditions::FinalEnd;
 use crate::state::applying::apply_context::ApplyContext;
 use crate::state::applying::stored_message::StoredMessage;
 use crate::state::cluster::Cluster;
-use crate::state::cluster_version::ClusterVersion;
 use crate::state::persistence::keys;
 use crate::state::records::{AwaitedEnd, TaskRecord};
+use crate::state::stored_formats::since;
 use lote_types::model::{
     AccountId, Attempt, AttemptOutcome, FailureInfo, JobState, NodeKey, RestartCause,
     SchedulingState, TaskKey, Timestamp,
@@ -67,7 +67,7 @@ impl Cluster {
         key: TaskKey,
         cause: RestartCause,
     ) {
-        let Some(task) = self.tasks.get(key).filter(|_| self.version() >= ClusterVersion::V11)
+        let Some(task) = self.tasks.get(key).filter(|_| self.version() >= since::RESTART_CAUSES)
         else {
             return;
         };
@@ -137,7 +137,7 @@ impl Cluster {
                 RestartCause::NodeFault
             }
             (_, AttemptOutcome::OverMemory { .. }) => RestartCause::OverMemory,
-            _ if self.version() >= ClusterVersion::V12
+            _ if self.version() >= since::SUBTASK_FAILURES
                 && self.judge_gang(task, outcome).is_some() =>
             {
                 RestartCause::HostLost

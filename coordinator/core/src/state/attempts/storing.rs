@@ -8,13 +8,13 @@
 
 use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
-use crate::state::cluster_version::ClusterVersion;
 use crate::state::people::usage_ledger::TaskRunTimes;
 use crate::state::persistence::keys;
 use crate::state::records::{AwaitedEnd, TaskPlace, TaskRecord};
 use crate::state::reply::{CommandOutcome, Reply};
+use crate::state::stored_formats::protocols::STORING_PROTOCOL;
+use crate::state::stored_formats::since;
 use crate::state::tasks::task_set::TaskBitSet;
-use crate::state::versions::rules::STORING_PROTOCOL;
 use lote_types::model::{AccountId, AttemptRef, NodeKey, TaskKey, Timestamp};
 
 impl Cluster {
@@ -30,7 +30,7 @@ impl Cluster {
 
     /// Whether the task's attempt on this node may give up its slots while it stores its results.
     pub(crate) fn may_free_slots(&self, task: &TaskRecord, node: NodeKey) -> bool {
-        self.version() >= ClusterVersion::V17
+        self.version() >= since::STORING_WITHOUT_SLOTS
             && self.can_store_without_slots(task)
             && !self.is_last_of_job(task)
             && self.node(node).is_some_and(|node| self.host_speaks(node.host, STORING_PROTOCOL))

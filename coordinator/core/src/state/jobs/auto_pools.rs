@@ -7,6 +7,7 @@ use crate::state::cluster_version::ClusterVersion;
 use crate::state::index::IndexedJob;
 use crate::state::persistence::spec_rows::ScheduleRowChange;
 use crate::state::reply::{Refusal, RefusalCode};
+use crate::state::stored_formats::since;
 use lote_types::model::{AccountId, FailureInfo, JobKey, JobState, PoolId, PoolState, ScheduleKey};
 use lote_types::spec::{AutoPool, JobSpec, PoolLifetime, PoolSpec};
 
@@ -178,7 +179,8 @@ impl Cluster {
         let pool = match auto_pool.lifetime {
             PoolLifetime::Job => auto_pool_id(&auto_pool.prefix, job_pool_parts(account, key)),
             PoolLifetime::JobSchedule
-                if self.version() < ClusterVersion::V9 || self.is_pool_needed_by_schedule(job) =>
+                if self.version() < since::SCHEDULE_POOL_CLEANUP
+                    || self.is_pool_needed_by_schedule(job) =>
             {
                 return;
             }
@@ -250,7 +252,7 @@ impl Cluster {
 
         let pool = schedule.record.shared_pool.as_ref();
         let is_used = pool.is_some_and(|pool| self.any_job_uses_pool(&schedule.jobs, pool));
-        if self.version() < ClusterVersion::V9 || !is_used {
+        if self.version() < since::SCHEDULE_POOL_CLEANUP || !is_used {
             self.delete_schedule_auto_pool(context, key, old_spec);
         }
 

@@ -6,11 +6,11 @@ use super::job_dependencies::{dependencies_from_ends, to_awaited_jobs};
 use crate::state::applying::apply_context::ApplyContext;
 use crate::state::applying::stored_message::StoredMessage;
 use crate::state::cluster::Cluster;
-use crate::state::cluster_version::ClusterVersion;
 use crate::state::command::{FirstTasks, JobWithTasks};
 use crate::state::index::IndexedJob;
 use crate::state::people::owner_of;
 use crate::state::reply::{CommandOutcome, RecordVersion, Refusal, RefusalCode, Reply};
+use crate::state::stored_formats::since;
 use crate::state::tasks::check_task_count;
 use lote_types::model::{AwaitedJob, DisableTasks, JobId, JobKey, TaskKey};
 use lote_types::spec::{IfNever, JobSpec, StartConditions};
@@ -107,7 +107,7 @@ impl Cluster {
                 StartConditions { if_never: IfNever::Refuse, ..start },
                 new_jobs,
             )?;
-            if self.version() >= ClusterVersion::V11 {
+            if self.version() >= since::START_CONDITIONS {
                 spec.start = start.for_spec();
             } else {
                 awaited = to_awaited_jobs(&job.after, start.after);
@@ -324,8 +324,5 @@ mod tests {
         }
         assert_eq!(w.reload().digest(), w.cluster.digest());
         make(&mut w, job()).unwrap();
-        let mut old = World::unsaid();
-        old.ok(Action::VersionRaise { to: ClusterVersion::V9, witnesses: Vec::new() });
-        assert_eq!(code(make(&mut old, job())), RefusalCode::OperationInvalidForCurrentState);
     }
 }

@@ -3,9 +3,9 @@
 
 use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
-use crate::state::cluster_version::ClusterVersion;
 use crate::state::persistence::keys;
 use crate::state::records::JobRecord;
+use crate::state::stored_formats::since;
 use lote_types::model::{JobKey, Timestamp};
 
 impl Cluster {
@@ -19,7 +19,7 @@ impl Cluster {
         if is_after_submission
             && !has_started
             && job.may_start()
-            && context.version >= ClusterVersion::V12
+            && context.version >= since::ELIGIBLE_TIMES
         {
             let now = context.now;
             context.put(keys::eligible(job.record.account, key), &now);

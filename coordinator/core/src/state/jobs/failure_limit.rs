@@ -71,10 +71,10 @@ impl Cluster {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::state::Action;
     use crate::state::command::{FirstTasks, JobWithTasks, SteppedRange, TaskAdd, TaskArray};
     use crate::state::invariants::InvariantChecker;
     use crate::state::testing::*;
-    use crate::state::{Action, ClusterVersion, RefusalCode};
     use lote_types::model::{AllTasksAction, JobState};
     use lote_types::spec::{
         DependencyEvent, DependencyTarget, JobDependency, JobSpec, StartConditions,
@@ -217,17 +217,5 @@ mod tests {
 
         assert!(has_stopped(&w, "j"));
         assert_eq!(w.job_record("j").counts.active, u64::from(TASKS - 1));
-    }
-
-    #[test]
-    fn a_limit_needs_cluster_version_13() {
-        let mut w = World::unsaid();
-        w.ok(Action::VersionRaise { to: ClusterVersion::V12, witnesses: Vec::new() });
-
-        let with_tasks = sweep(limited("j", 1), 2, task_add("any"));
-        let without_tasks = Action::JobAdd { spec: Box::new(limited("j", 1)) };
-        for action in [with_tasks, without_tasks] {
-            assert_eq!(code(w.act(action)), RefusalCode::OperationInvalidForCurrentState);
-        }
     }
 }

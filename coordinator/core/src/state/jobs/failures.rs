@@ -6,10 +6,10 @@
 
 use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
-use crate::state::cluster_version::ClusterVersion;
 use crate::state::index::IndexedJob;
 use crate::state::persistence::keys;
 use crate::state::records::{HostRecord, TaskPlace, TaskRecord};
+use crate::state::stored_formats::since;
 use crate::state::tasks::task_set::TaskBitSet;
 use lote_types::format::printable;
 use lote_types::model::{
@@ -139,7 +139,7 @@ impl Cluster {
         let Some(failure) = &task.failure else { return };
         let stored_job = self.job(task.job).and_then(|job| job.spec.stored.as_ref());
         let message = match stored_job {
-            Some(job) if self.version() >= ClusterVersion::V16 => {
+            Some(job) if self.version() >= since::PATTERN_FAILURES => {
                 with_typed_pattern(failure, &job.patterns)
             }
             _ => failure.message.clone(),
@@ -158,7 +158,7 @@ impl Cluster {
         let subtask = self.subtask(attempt.task)?;
         let is_cause =
             subtask.failure.as_ref()?.code == self.task(subtask.task)?.failure.as_ref()?.code;
-        (is_cause && self.version() >= ClusterVersion::V12)
+        (is_cause && self.version() >= since::SUBTASK_FAILURES)
             .then_some(AttemptRef { task: subtask.task, ..attempt })
     }
 
@@ -175,7 +175,7 @@ impl Cluster {
             AttemptOutcome::Exited { exit_code: 0, upload: Some(_) } | AttemptOutcome::Lost { .. }
         );
         if has_no_line
-            && self.version() >= ClusterVersion::V12
+            && self.version() >= since::FAILURES_WITHOUT_LINE
             && let Some(attempt) = self.task(key).map(TaskRecord::attempt_ref)
         {
             self.record_failure(context, attempt, "");

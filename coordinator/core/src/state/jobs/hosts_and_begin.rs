@@ -4,9 +4,9 @@
 use super::deadlines;
 use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
-use crate::state::cluster_version::ClusterVersion;
 use crate::state::index::{IndexedJob, IndexedNode};
 use crate::state::persistence::spec_rows::JobRowChange;
+use crate::state::stored_formats::since;
 use lote_types::model::{HostChoice, JobKey, Timestamp};
 use lote_types::spec::JobSpec;
 use serde_json::Value;
@@ -78,7 +78,7 @@ impl Cluster {
         node: &IndexedNode,
     ) -> bool {
         let Some(choice) =
-            job.hosts_and_start.hosts.as_ref().filter(|_| self.version() >= ClusterVersion::V10)
+            job.hosts_and_start.hosts.as_ref().filter(|_| self.version() >= since::HOST_CHOICE)
         else {
             return true;
         };
@@ -109,7 +109,7 @@ impl Cluster {
     /// Clears the start time of a job that was enabled, so that it stays disabled if it is disabled
     /// later.
     pub(super) fn clear_enable_at(&mut self, context: &mut ApplyContext, key: JobKey) {
-        let is_supported = self.version() >= ClusterVersion::V10;
+        let is_supported = self.version() >= since::START_TIMES;
         let job = self
             .jobs
             .get_mut(&key)

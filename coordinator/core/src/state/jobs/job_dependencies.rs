@@ -17,6 +17,7 @@ use crate::state::command::{CursorKey, Precondition};
 use crate::state::persistence::spec_rows::JobRowChange;
 use crate::state::records::{JobRecord, TaskPlace};
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
+use crate::state::stored_formats::since;
 use crate::state::{JobFilter, NOT_ENDED};
 use lote_types::model::{
     AFTER_VARIABLE, AwaitedJob, DisableTasks, EnvironmentSetting, JobEnd, JobId, JobKey, JobState,
@@ -150,7 +151,7 @@ impl Cluster {
             self.resolve_dependencies(context, &dependencies_from_ends(awaited_ends), false, &[])?;
         self.check_cycle(key, id, &after)?;
 
-        if self.version() >= ClusterVersion::V11 {
+        if self.version() >= since::START_CONDITIONS {
             let mut start =
                 StartConditions { after, after_any: false, ..self.owned_start_conditions(key) };
             if is_legacy_form {
@@ -249,8 +250,8 @@ impl Cluster {
                 TaskId::new(task.as_str()).map_err(|error| invalid(error.to_string()))?;
 
                 // A task that `--resume` has added exists only in a later run of the job.
-                let is_in_any_run =
-                    self.version() >= ClusterVersion::V13 && self.latest_task(key, task).is_some();
+                let is_in_any_run = self.version() >= since::RESUMED_DEPENDENCIES
+                    && self.latest_task(key, task).is_some();
                 if !is_in_any_run {
                     self.check_tasks_exist(key, std::slice::from_ref(task))?;
                 }
@@ -370,7 +371,10 @@ impl Cluster {
         job: JobKey,
         id: &TaskId,
     ) {
-        match self.job(job).filter(|_| context.version >= ClusterVersion::V11).map(|job| job.state)
+        match self
+            .job(job)
+            .filter(|_| context.version >= since::START_CONDITIONS)
+            .map(|job| job.state)
         {
             None | Some(JobState::Deleting) => {}
             Some(JobState::Completed) => self.notify_of_job_end(context, job),

@@ -12,6 +12,7 @@ use crate::state::persistence::keys;
 use crate::state::persistence::spec_rows::JobRowChange;
 use crate::state::records::{JobRecord, TaskPlace};
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
+use crate::state::stored_formats::since;
 use lote_types::model::{AllTasksAction, JobId, JobKey, JobState, TaskKey, TaskResources};
 use lote_types::spec::JobPatch;
 use std::sync::Arc;
@@ -139,7 +140,7 @@ impl Cluster {
         patch: &JobPatch,
     ) -> Result<&JobRecord, Refusal> {
         let may_be_completed =
-            applies_to_completed_job(patch) && self.version() >= ClusterVersion::V10;
+            applies_to_completed_job(patch) && self.version() >= since::COMPLETED_JOB_PATCHES;
         match self.find_job(context, id)?.record.state {
             JobState::Completed if may_be_completed => {
                 let record = &self.find_job(context, id)?.record;
@@ -180,7 +181,7 @@ impl Cluster {
     /// Restarts the waiting time of a job that has grown. Otherwise a small job could become
     /// overdue, and then take a large job's room.
     pub(in crate::state) fn restart_waiting(&mut self, context: &mut ApplyContext, key: JobKey) {
-        if self.version() >= ClusterVersion::V12
+        if self.version() >= since::ELIGIBLE_TIMES
             && let Some(job) = self.jobs.get_mut(&key)
         {
             context.put(

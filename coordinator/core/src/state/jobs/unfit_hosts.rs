@@ -8,10 +8,10 @@
 use crate::state::applying::apply_context::ApplyContext;
 use crate::state::applying::stored_message::StoredMessage;
 use crate::state::cluster::Cluster;
-use crate::state::cluster_version::ClusterVersion;
 use crate::state::index::{IndexedJob, IndexedNode};
 use crate::state::persistence::keys;
 use crate::state::records::{TaskPlace, TaskRecord};
+use crate::state::stored_formats::since;
 use lote_types::format::printable;
 use lote_types::model::{
     AttemptOutcome, HostKey, InaccessibleResource, JobKey, NodeKey, TaskKey, Timestamp,
@@ -111,7 +111,7 @@ impl Cluster {
         outcome: &AttemptOutcome,
     ) -> Option<String> {
         let (lack, reason) = missing_prerequisite(outcome)?;
-        if self.gangs.contains_key(&key) && self.version() < ClusterVersion::V12 {
+        if self.gangs.contains_key(&key) && self.version() < since::SUBTASK_FAILURES {
             return None;
         }
 
@@ -143,7 +143,7 @@ impl Cluster {
     /// too few hosts have it, the tasks run without that check, as their steps may use other
     /// folders.
     pub fn needs_folder_on_each_host(&self, key: JobKey) -> bool {
-        self.version() >= ClusterVersion::V12
+        self.version() >= since::SUBTASK_FAILURES
             && self
                 .job(key)
                 .is_some_and(|job| job.spec.faults.tries_other_hosts && job.spec.snapshot.is_none())
@@ -162,7 +162,7 @@ impl Cluster {
         let job = self.task(key)?.job;
         match (self.record_start_failure(context, key, node, outcome), outcome) {
             (None, AttemptOutcome::SetupFailed(failure))
-                if self.version() >= ClusterVersion::V12
+                if self.version() >= since::SUBTASK_FAILURES
                     && self.job(job)?.spec.faults.is_native() =>
             {
                 self.change_unfit_hosts(context, job, |unfit| unfit.has_failed_everywhere = true);

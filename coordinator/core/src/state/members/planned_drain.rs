@@ -5,10 +5,10 @@ use super::worker_history::HostEvent;
 use crate::state::applying::apply_context::ApplyContext;
 use crate::state::applying::stored_message::StoredMessage;
 use crate::state::cluster::{Cluster, LoadError, StateEvent};
-use crate::state::cluster_version::ClusterVersion;
 use crate::state::index::Deadline;
 use crate::state::persistence::keys;
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
+use crate::state::stored_formats::since;
 use lote_types::format::printable;
 use lote_types::model::{HostKey, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -96,7 +96,7 @@ impl Cluster {
         });
 
         if begins
-            && self.version() >= ClusterVersion::V11
+            && self.version() >= since::PLANNED_DRAINS
             && !drain.is_some_and(|drain| drain.has_begun)
         {
             let reason = drain.map(|drain| drain.reason.clone()).unwrap_or_default();

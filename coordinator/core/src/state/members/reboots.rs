@@ -18,7 +18,7 @@ use crate::state::cluster::Cluster;
 use crate::state::persistence::keys;
 use crate::state::records::{HostRecord, HostState};
 use crate::state::reply::{CommandOutcome, MembershipCode, Refusal, RefusalCode, Reply};
-use crate::state::versions::rules::REBOOT_PROTOCOL;
+use crate::state::stored_formats::protocols::REBOOT_PROTOCOL;
 use lote_types::model::{
     BootReport, HostKey, MachineBoot, REBOOT_TIMEOUT_MS, RebootOrder, Timestamp,
 };

@@ -16,6 +16,7 @@ use crate::state::index::Deadline;
 use crate::state::persistence::keys;
 use crate::state::records::{HostRecord, HostState};
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
+use crate::state::stored_formats::since;
 use lote_types::model::{AllocationId, HostCapacity, HostKey, RemoteName, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -49,7 +50,7 @@ impl TemporaryHost {
 
         match (host.state, &self.remote) {
             (HostState::Joined, _) => None,
-            (_, Some(_)) if version >= ClusterVersion::V14 => {
+            (_, Some(_)) if version >= since::LATE_REMOTE_RESULTS => {
                 after_loss(LOST_REMOTE_WORKER_KEPT_MS)
             }
             (_, Some(_)) => self.ends_at.or(after_loss(LOST_REMOTE_WORKER_KEPT_MS)),
@@ -70,7 +71,7 @@ impl TemporaryHost {
         match (&self.remote, self.ends_at) {
             (None, _) => usual_ms,
             (Some(_), None) => usual_ms.max(REMOTE_WORKER_WAIT_MS),
-            (Some(_), Some(ends_at)) if version >= ClusterVersion::V14 => {
+            (Some(_), Some(ends_at)) if version >= since::LATE_REMOTE_RESULTS => {
                 usual_ms.max(ends_at.since_ms(host.joined).saturating_add(REMOTE_WORKER_WAIT_MS))
             }
             // The wait ends when the host is forgotten.
@@ -97,7 +98,7 @@ impl Cluster {
         peer: &str,
         capacity: &HostCapacity,
     ) -> Result<Option<TemporaryHost>, Refusal> {
-        if self.version() < ClusterVersion::V13 {
+        if self.version() < since::TEMPORARY_HOSTS {
             return Ok(None);
         }
 

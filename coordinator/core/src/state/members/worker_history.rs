@@ -4,9 +4,9 @@
 use super::planned_drain::PlannedDrain;
 use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
-use crate::state::cluster_version::ClusterVersion;
 use crate::state::persistence::keys;
 use crate::state::records::{HostRecord, HostState};
+use crate::state::stored_formats::since;
 use lote_types::format::printable;
 use lote_types::model::{HostKey, Machine, Resources, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -87,7 +87,7 @@ impl Cluster {
         host: HostKey,
         event: HostEvent,
     ) {
-        if context.version < ClusterVersion::V12 {
+        if context.version < since::HOST_HISTORIES {
             return;
         }
 

@@ -7,9 +7,9 @@
 
 use super::{HeldAmounts, Person};
 use crate::state::cluster::Cluster;
-use crate::state::cluster_version::ClusterVersion;
 use crate::state::index::IndexedJob;
 use crate::state::records::TaskRecord;
+use crate::state::stored_formats::since;
 use lote_types::model::{AccountId, JobKey, Resources, TaskKey, Timestamp};
 use std::cell::RefCell;
 use std::cmp::Reverse;
@@ -73,7 +73,7 @@ impl BorrowerCache {
             return false;
         }
         let Some(job) = cluster.jobs.get(&job) else { return true };
-        if cluster.version() < ClusterVersion::V13 {
+        if cluster.version() < since::BORROWER_ORDER {
             return true;
         }
 
@@ -157,7 +157,7 @@ impl Cluster {
         let held = usage.map(|usage| usage.held.work).unwrap_or_default();
 
         // Before version 13, borrowers count in the order of submission, also beyond the limit.
-        let counts_by_submission = self.version() < ClusterVersion::V13;
+        let counts_by_submission = self.version() < since::BORROWER_ORDER;
         let mut borrowers: Vec<Borrower> = self.borrowers(jobs).collect();
         if counts_by_submission {
             borrowers.sort_unstable_by_key(|borrower| borrower.task);

@@ -5,9 +5,9 @@ use crate::state::accounts::access_tokens::{OsUser, check_user_name};
 use crate::state::applying::apply_context::ApplyContext;
 use crate::state::applying::stored_message::StoredMessage;
 use crate::state::cluster::Cluster;
-use crate::state::cluster_version::ClusterVersion;
 use crate::state::persistence::keys;
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
+use crate::state::stored_formats::since;
 use lote_types::model::Owner;
 use serde::{Deserialize, Serialize};
 
@@ -68,7 +68,7 @@ impl Cluster {
     pub fn may_have_users(&self) -> bool {
         !self.person_records.is_empty()
             || !self.resource_accounting.hosts_for_people.is_empty()
-            || self.version() < ClusterVersion::V11
+            || self.version() < since::KNOWN_USERS
     }
 
     pub fn is_removed(&self, name: &str) -> bool {
@@ -81,7 +81,7 @@ impl Cluster {
 
     /// Whether [`PersonChange::SignIn`] has to be proposed before this user acts.
     pub fn is_newcomer(&self, user: &OsUser) -> bool {
-        self.version() >= ClusterVersion::V11 && self.first_id(&user.name).is_none()
+        self.version() >= since::KNOWN_USERS && self.first_id(&user.name).is_none()
     }
 
     /// Returns the `Owner` to record on objects that this user creates.

@@ -8,11 +8,11 @@
 use super::{HeldAmounts, Person};
 use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
-use crate::state::cluster_version::ClusterVersion;
 use crate::state::index::IndexedJob;
 use crate::state::persistence::keys;
 use crate::state::query::ReadyPool;
 use crate::state::queue::{JobShape, SameShapeJobs};
+use crate::state::stored_formats::since;
 use lote_types::model::{AccountId, JobKey, Timestamp};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -89,7 +89,7 @@ impl Cluster {
         let claims_resources =
             job.request().is_some() || pool.is_some_and(|pool| pool.spec.follows_machines);
         if claims_resources
-            && context.version >= ClusterVersion::V11
+            && context.version >= since::OVERDUE_JOBS
             && let Some(job) = self.jobs.get_mut(&key)
         {
             context.put(
@@ -112,14 +112,14 @@ impl Cluster {
         now: Timestamp,
     ) -> Option<(Timestamp, JobKey)> {
         let last_start = self.last_overdue_start(account, person);
-        if self.version() < ClusterVersion::V11
+        if self.version() < since::OVERDUE_JOBS
             || last_start.is_some_and(|last_start| now.since_ms(last_start) < OVERDUE_COOLDOWN_MS)
         {
             return None;
         }
 
         let pools = self.account_planned_pools(account);
-        if self.version() < ClusterVersion::V12 {
+        if self.version() < since::LENDING {
             return pools.filter_map(|view| view.overdue_at_version_11(person, now)).min();
         }
 

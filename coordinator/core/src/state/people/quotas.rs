@@ -8,10 +8,10 @@ use crate::state::applying::apply_context::ApplyContext;
 use crate::state::applying::stored_message::StoredMessage;
 use crate::state::blobs::BlobAction;
 use crate::state::cluster::{Cluster, LogStamp};
-use crate::state::cluster_version::ClusterVersion;
 use crate::state::command::CursorKey;
 use crate::state::index::{IndexedAccount, IndexedJob};
 use crate::state::reply::{Refusal, RefusalCode, Reply};
+use crate::state::stored_formats::since;
 use crate::state::{ARRAY_MAX, JOBS_ACTIVE_MAX};
 use lote_types::model::jobs::task_resources::STORAGE_QUOTA;
 use lote_types::model::{AccountId, JobState, Mib};
@@ -128,7 +128,7 @@ impl Cluster {
     /// releases allowed any name for a limit.
     pub fn quota_named(&self, name: &str) -> Option<Quota> {
         let quota = Quota::ALL.into_iter().find(|quota| quota.name() == name)?;
-        (self.version() >= ClusterVersion::V11
+        (self.version() >= since::USER_QUOTAS
             && self.limits().all(|(limit_name, ..)| limit_name != name))
         .then_some(quota)
     }
@@ -179,7 +179,7 @@ impl Cluster {
     ) -> Result<(), Refusal> {
         let account_state = self.accounts.get(&account).ok_or(RefusalCode::AccountNotFound)?;
         let active = match owner {
-            _ if self.version() < ClusterVersion::V11 => account_state.jobs_active,
+            _ if self.version() < since::USER_QUOTAS => account_state.jobs_active,
             None => account_state.own_active_jobs(),
             Some(person) => {
                 self.check_not_removed(person)?;
@@ -206,7 +206,7 @@ impl Cluster {
         owner: Option<&str>,
         added: u64,
     ) -> Result<(), Refusal> {
-        let Some(person) = owner.filter(|_| added > 0 && self.version() >= ClusterVersion::V11)
+        let Some(person) = owner.filter(|_| added > 0 && self.version() >= since::USER_QUOTAS)
         else {
             return Ok(());
         };
@@ -234,7 +234,7 @@ impl Cluster {
     /// the chunks, so the coordinator that proposes a write then counts them, and `apply` counts
     /// only the other files.
     pub fn counts_distinct_chunks(&self) -> bool {
-        self.version() >= ClusterVersion::V12
+        self.version() >= since::DISTINCT_CHUNKS
     }
 
     /// Refuses to let a person store this many bytes in all.

@@ -8,10 +8,10 @@
 
 use crate::state::applying::apply_context::{ApplyContext, ROW_VERSION};
 use crate::state::cluster::Cluster;
-use crate::state::cluster_version::ClusterVersion;
 use crate::state::index::{OccupancyPhase, TaskIndexEntry, VisibleTaskState};
 use crate::state::persistence::keys;
 use crate::state::records::TaskRecord;
+use crate::state::stored_formats::since;
 use lote_types::model::{AccountId, JobKey, NodeKey, TaskKey, Timestamp, Usage};
 use lote_types::protocol::codec;
 use serde::{Deserialize, Serialize};
@@ -206,7 +206,7 @@ impl Cluster {
         job: JobKey,
         totals: &UsageTotals,
     ) {
-        if self.version() < ClusterVersion::V10 || *totals == UsageTotals::default() {
+        if self.version() < since::USAGE || *totals == UsageTotals::default() {
             return;
         }
 
@@ -263,7 +263,7 @@ impl Cluster {
             matches!(entry.visible_state, VisibleTaskState::Succeeded | VisibleTaskState::Failed)
         };
 
-        if self.version() < ClusterVersion::V10 || after.and_then(running).is_some() {
+        if self.version() < since::USAGE || after.and_then(running).is_some() {
             return;
         }
 

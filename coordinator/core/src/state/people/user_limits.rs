@@ -9,11 +9,11 @@ use super::{HeldAmounts, HeldResources};
 use crate::state::applying::apply_context::ApplyContext;
 use crate::state::applying::stored_message::StoredMessage;
 use crate::state::cluster::Cluster;
-use crate::state::cluster_version::ClusterVersion;
 use crate::state::index::{IndexedJob, IndexedNode};
 use crate::state::persistence::keys;
 use crate::state::pools::resources::check_limit_name;
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
+use crate::state::stored_formats::since;
 
 pub use lote_types::model::jobs::task_resources::MEMORY_LIMIT as MEMORY;
 
@@ -50,7 +50,7 @@ impl Cluster {
         check_limit_name(name, context.version)?;
 
         let is_known = [CORES, GPUS].contains(&name)
-            || (name == MEMORY && self.version() >= ClusterVersion::V11)
+            || (name == MEMORY && self.version() >= since::USER_QUOTAS)
             || self.quota_named(name).is_some()
             || self.limits().any(|(limit_name, ..)| limit_name == name);
 

@@ -12,6 +12,7 @@ use crate::state::cluster::Cluster;
 use crate::state::index::{
     IndexedAccount, IndexedHost, IndexedJob, IndexedNode, IndexedPool, IndexedSchedule,
 };
+use crate::state::stored_formats::since;
 use lote_types::model::AccountId;
 use lote_types::protocol::codec;
 use serde::Serialize;
@@ -142,7 +143,7 @@ impl Cluster {
         if let Some(job) = last_job_before_lending {
             writer.add((job, divisions, idle_tasks, eligible_since));
         }
-        if self.version() >= crate::state::ClusterVersion::V12 {
+        if self.version() >= since::HOST_HISTORIES {
             writer.add((host_histories, boots, reboots, departed_hosts));
             writer.add((last_backup, backup_schedules));
         }

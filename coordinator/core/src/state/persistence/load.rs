@@ -21,8 +21,8 @@ use crate::state::pools::node_changes::NodeTransition;
 use crate::state::records::{
     ApplicationRecord, ChoreRecord, GangRecord, NodeRecord, SubtaskRecord,
 };
+use crate::state::stored_formats::load::ReleasedRecords;
 use crate::state::tasks::arrays::{ArrayRecord, ArraySegmentRecord};
-use crate::state::versions::load::ReleasedRecords;
 use crate::state::{Cluster, cluster_version};
 use lote_types::model::files::result_stamp::Digest;
 use lote_types::model::pools::node_system::NodeSystem;

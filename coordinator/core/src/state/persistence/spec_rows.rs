@@ -1,16 +1,16 @@
 //! The rows that hold specs. A pool, job, schedule or array has one row with its record and its
 //! spec; a task's spec has a row of its own, which stays on disk.
 //!
-//! Below cluster version 10 the rows use the format of older releases ([`versions`]), which is why
+//! Below cluster version 10 the rows use the format of older releases ([`stored_formats`]), which is why
 //! callers pass the kind of change. After the version is raised, a record keeps the old format
 //! until its next change.
 
 use super::keys::{self, RowKey};
 use crate::state::applying::apply_context::ApplyContext;
-use crate::state::cluster_version::ClusterVersion;
 use crate::state::index::{IndexedJob, IndexedPool, IndexedSchedule};
+use crate::state::stored_formats::since;
+use crate::state::stored_formats::{self, rows as released};
 use crate::state::tasks::arrays::ArrayRecord;
-use crate::state::versions::{self, rows as released};
 use lote_types::model::{AccountId, TaskKey};
 use lote_types::protocol::codec;
 use lote_types::spec::TaskSpec;
@@ -58,7 +58,7 @@ pub(in crate::state) enum ScheduleRowChange {
 
 impl ApplyContext<'_> {
     fn writes_released_rows(&self) -> bool {
-        self.version < ClusterVersion::V10
+        self.version < since::JSON_SPECS
     }
 
     /// Writes a row, and deletes the old-format rows (`released`) that it replaces.
@@ -154,7 +154,11 @@ pub(in crate::state) fn decode<T: DeserializeOwned>(row: &[u8]) -> Result<T, cod
 }
 
 pub(in crate::state) fn decode_array(row: &[u8]) -> Result<ArrayRecord, codec::Error> {
-    if versions::load::is_released(row) { versions::load::decode_array(row) } else { decode(row) }
+    if stored_formats::load::is_released(row) {
+        stored_formats::load::decode_array(row)
+    } else {
+        decode(row)
+    }
 }
 
 /// Reads the spec of a non-array task; `None` if it is not stored. `read` fetches a row from the
@@ -165,12 +169,12 @@ pub fn read_task_spec<Row: AsRef<[u8]>, Error: From<codec::Error>>(
     read: impl Fn(&[u8]) -> Result<Option<Row>, Error>,
 ) -> Result<Option<TaskSpec>, Error> {
     let Some(row) = read(&keys::task_spec(account, task))? else { return Ok(None) };
-    if !versions::load::is_released(row.as_ref()) {
+    if !stored_formats::load::is_released(row.as_ref()) {
         return Ok(Some(decode(row.as_ref())?));
     }
 
     let second_row = read(&released::task_extras_key(account, task))?;
-    Ok(Some(versions::load::decode_task_spec(
+    Ok(Some(stored_formats::load::decode_task_spec(
         row.as_ref(),
         second_row.as_ref().map(AsRef::as_ref),
     )?))

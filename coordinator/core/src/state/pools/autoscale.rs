@@ -24,6 +24,7 @@ use crate::state::persistence::keys;
 use crate::state::persistence::spec_rows::PoolRowChange;
 use crate::state::records::PoolRecord;
 use crate::state::reply::{CommandOutcome, RecordVersion, Refusal, RefusalCode, Reply};
+use crate::state::stored_formats::since;
 use lote_types::model::{
     AccountId, AllocationState, DeallocationOption, JobKey, JobState, NodeState, PoolId, PoolKey,
     PoolState, Span, Timestamp,
@@ -266,7 +267,7 @@ impl AutoscaleState {
     }
 
     fn omits_samples(&self, version: ClusterVersion) -> bool {
-        version >= ClusterVersion::V18 && !self.is_enabled()
+        version >= since::SPARSE_SAMPLES && !self.is_enabled()
     }
 
     /// Stores the omitted samples before the pool gets a formula, to which a gap means an outage.
@@ -562,7 +563,7 @@ impl Cluster {
     /// The autoscaled pools without nodes in which a job of Lote's own could start. Programs for
     /// Azure keep their intervals.
     pub(crate) fn pools_to_wake(&self) -> impl Iterator<Item = PoolKey> + use<'_> {
-        let is_supported = self.version() >= ClusterVersion::V15;
+        let is_supported = self.version() >= since::WAKING_POOLS;
         let asleep = self.pools.iter().filter(move |(_, pool)| is_supported && pool.is_asleep());
         asleep.map(|(key, _)| *key).filter(|pool| self.has_native_job_ready(*pool))
     }

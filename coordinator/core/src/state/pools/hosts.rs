@@ -8,7 +8,7 @@ use crate::state::members::worker_history::HostEvent;
 use crate::state::persistence::keys;
 use crate::state::records::{HostRecord, HostState};
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
-use crate::state::versions::rules::SURVEY_PROTOCOL;
+use crate::state::stored_formats::protocols::SURVEY_PROTOCOL;
 use lote_types::model::{
     BootId, FaultSubject, HostCapacity, HostHealth, HostKey, HostSurvey, Machine, MachineFault,
     MachineLoad, NodeKey,

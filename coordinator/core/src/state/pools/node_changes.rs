@@ -17,12 +17,12 @@ use super::nodes::{deallocation_precedence, wants_revoke};
 use crate::state::applying::apply_context::ApplyContext;
 use crate::state::applying::long_operations::AttemptEndCause;
 use crate::state::cluster::{Cluster, StateEvent};
-use crate::state::cluster_version::ClusterVersion;
 use crate::state::command::{CursorKey, NodeChange};
 use crate::state::index::IndexedNode;
 use crate::state::persistence::keys;
 use crate::state::records::{HostState, NodeRecord};
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
+use crate::state::stored_formats::since;
 use lote_types::model::{
     DeallocationOption, NodeKey, NodeState, PoolId, PoolState, SchedulingState, Timestamp,
 };
@@ -371,7 +371,7 @@ impl Cluster {
         }
 
         self.meta.last_node = self.meta.last_node.next();
-        let stays_disabled = self.version() >= ClusterVersion::V9
+        let stays_disabled = self.version() >= since::HOST_MAINTENANCE
             && transition == NodeTransition::Returning
             && self.is_in_maintenance(host);
         let record = NodeRecord {

@@ -13,6 +13,7 @@ use crate::state::persistence::keys;
 use crate::state::persistence::spec_rows::PoolRowChange;
 use crate::state::records::{HostState, NodeRecord};
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
+use crate::state::stored_formats::since;
 use lote_types::model::{
     AllocationState, DeallocationOption, HostKey, NodeError, NodeKey, NodeState, PoolKey,
     PoolState, SchedulingState, StartTaskInfo,
@@ -304,7 +305,7 @@ impl Cluster {
             let departed = DepartedNode { pool: pool.record.id.clone(), id: record.id };
             context.put(keys::departed_node(key), &departed);
             self.departed_nodes.insert(key, departed);
-            if context.version >= ClusterVersion::V12 {
+            if context.version >= since::HOST_HISTORIES {
                 context.put(keys::departed_host(key), &record.host);
                 self.departed_hosts.insert(key, record.host);
             }
@@ -472,7 +473,7 @@ pub(in crate::state) fn is_broken(
 ) -> bool {
     let is_about_disk = |error: &NodeError| {
         error.code == NodeError::DISK_FULL
-            || (error.code == NodeError::DISK_FAULT && version >= ClusterVersion::V16)
+            || (error.code == NodeError::DISK_FAULT && version >= since::SURVIVING_DISK_FAULTS)
     };
 
     match phase {

@@ -11,11 +11,11 @@ use crate::state::applying::apply_context::ApplyContext;
 use crate::state::applying::long_operations::CursorOperation;
 use crate::state::applying::stored_message::StoredMessage;
 use crate::state::cluster::{Cluster, StateEvent};
-use crate::state::cluster_version::ClusterVersion;
 use crate::state::command::Precondition;
 use crate::state::persistence::spec_rows::PoolRowChange;
 use crate::state::records::{HostRecord, HostState, NodeRecord};
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
+use crate::state::stored_formats::since;
 use lote_types::model::{
     AllocationState, DeallocationOption, HostKey, IfCutOff, Machine, NodeKey, PoolId, PoolKey,
     PoolState,
@@ -166,7 +166,7 @@ impl Cluster {
 
         let slots = self.slots_on(node.host);
         if slots > node.slots
-            && self.version() >= ClusterVersion::V12
+            && self.version() >= since::GROWING_NODES
             && let Some(node) = self.nodes.get_mut(key)
         {
             node.record.slots = slots;

@@ -9,10 +9,10 @@
 
 use super::resources::TakenResources;
 use crate::state::cluster::Cluster;
-use crate::state::cluster_version::ClusterVersion;
 use crate::state::index::{IndexedJob, IndexedNode};
 use crate::state::query::ReadyPool;
 use crate::state::records::TaskRecord;
+use crate::state::stored_formats::since;
 use lote_types::model::{HostKey, JobKey, NodeKey, PoolKey, Resources, TaskKey};
 use smallvec::SmallVec;
 use std::cmp::Reverse;
@@ -82,7 +82,7 @@ impl Cluster {
                 continue;
             }
 
-            if self.version() < ClusterVersion::V12 || self.has_raised_memory(key) {
+            if self.version() < since::LENDING || self.has_raised_memory(key) {
                 return None;
             }
 

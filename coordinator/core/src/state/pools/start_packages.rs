@@ -5,7 +5,8 @@
 use crate::state::applying::apply_context::ApplyContext;
 use crate::state::persistence::keys;
 use crate::state::records::PoolRecord;
-use crate::state::{Cluster, ClusterVersion, NodeRecord};
+use crate::state::stored_formats::since;
+use crate::state::{Cluster, NodeRecord};
 use lote_types::model::files::result_stamp::Digest;
 use lote_types::model::{NodeKey, PackageReference};
 use std::collections::BTreeSet;
@@ -34,7 +35,7 @@ impl Cluster {
     /// Call this before sending the order to start the node. A version that is added in between
     /// makes the node look older than it is, and never newer.
     pub(super) fn record_start_packages(&mut self, context: &mut ApplyContext, key: NodeKey) {
-        if self.version() < ClusterVersion::V16 {
+        if self.version() < since::START_PACKAGES {
             return;
         }
 

@@ -1,8 +1,8 @@
 //! Jobs with fault rules: they outlive a lease, run once, or avoid the hosts on which they cannot
 //! start.
 
+use crate::state::stored_formats::protocols::FAULTS_PROTOCOL;
 use crate::state::testing::*;
-use crate::state::versions::rules::FAULTS_PROTOCOL;
 use crate::state::{Action, TaskPlace};
 use lote_types::model::*;
 use lote_types::protocol::host::PROTOCOL_LABEL;

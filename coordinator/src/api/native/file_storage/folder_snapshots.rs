@@ -21,7 +21,7 @@ use lote_types::model::{HostKey, Person};
 use lote_types::protocol::folder::Delivery;
 use lote_types::protocol::snapshot_results::ResultOrigin;
 use lote_types::spec::folder_snapshot::Snapshot;
-use lote_types::versions::delivery::unknown_origin;
+use lote_types::stored_formats::delivery::unknown_origin;
 use serde::Deserialize;
 
 const RESULTS_MAX: usize = 1_000;

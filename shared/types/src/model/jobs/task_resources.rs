@@ -39,16 +39,6 @@ pub struct TaskResources {
     pub ranks: Option<Ranks>,
 }
 
-impl TaskResources {
-    /// Whether the releases up to cluster version 10 can store this demand.
-    pub fn is_released(&self) -> bool {
-        self.gpu_type.is_none()
-            && !self.is_exclusive
-            && !self.is_preemptible
-            && self.ranks.is_none()
-    }
-}
-
 /// Whether GPUs named `name` are of the type `gpu_type`: each word of the type is a word of the
 /// name, in any case. So `a100` matches "NVIDIA A100-SXM4-80GB", and `a10` does not.
 pub fn is_gpu_type(name: &str, gpu_type: &str) -> bool {

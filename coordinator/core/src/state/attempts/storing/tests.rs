@@ -3,8 +3,8 @@
 use crate::state::invariants::InvariantChecker;
 use crate::state::people::usage_ledger::Day;
 use crate::state::pools::per_machine_pools::SLOTS_MAX;
+use crate::state::stored_formats::protocols::STORING_PROTOCOL;
 use crate::state::testing::*;
-use crate::state::versions::rules::STORING_PROTOCOL;
 use crate::state::{Action, ClusterVersion, TaskPlace};
 use lote_types::model::*;
 use lote_types::protocol::host::PROTOCOL_LABEL;

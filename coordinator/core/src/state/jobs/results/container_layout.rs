@@ -34,7 +34,7 @@ pub(super) const LOG_SUFFIX: &str = "log";
 pub(super) const ROUND_SUFFIX: &str = "round";
 pub(super) const TREE_SUFFIX: &str = "tree";
 
-/// Release 7732dae reads the outcome from the first item of the metadata.
+/// Version 11 reads the outcome from the first item of the metadata.
 pub(super) const OUTCOME_KEY: &str = "Outcome";
 pub(super) const FACTS_KEY: &str = "Facts";
 pub(super) const JOB_ID_KEY: &str = "Job";
@@ -48,7 +48,7 @@ pub struct StoredResult {
     pub name: String,
     /// The job or retry in which the task ran.
     pub job: JobKey,
-    /// `None` if release 7732dae stored the result.
+    /// `None` if version 11 stored the result.
     pub job_id: Option<JobId>,
     pub task: TaskId,
     pub attempt: u32,

@@ -6,7 +6,8 @@ use super::container_layout::{
     find_blob, metadata_item, put_action, read_metadata,
 };
 use crate::state::blobs::{BlobAction, BlobContainer};
-use crate::state::{AwaitedEnd, Cluster, ClusterVersion, JobRecord, RefusalCode};
+use crate::state::stored_formats::since;
+use crate::state::{AwaitedEnd, Cluster, JobRecord, RefusalCode};
 use lote_types::content::Manifest;
 use lote_types::model::{AccountId, Producer};
 use lote_types::protocol::results_delivery::{Delivery, Remarks, ResultDelay};
@@ -40,7 +41,7 @@ fn signature(key: &[u8], author: &ResultAuthor, peer: &str) -> blake3::Hash {
 impl Cluster {
     /// Issues the ticket for an attempt that is sent to its host.
     pub fn result_ticket(&self, producer: Producer) -> Option<ResultTicket> {
-        if self.version() < ClusterVersion::V12 {
+        if self.version() < since::RESULT_TICKETS {
             return None;
         }
 

@@ -6,7 +6,8 @@ use super::container_layout::{
     read_metadata,
 };
 use crate::state::blobs::{BlobAction, BlobRecord};
-use crate::state::{Cluster, ClusterVersion, JobRecord};
+use crate::state::stored_formats::since;
+use crate::state::{Cluster, JobRecord};
 use lote_types::content::Manifest;
 use lote_types::model::{
     AccountId, AttemptRef, JobKey, LogsToStore, NodeKey, NodeState, PoolKey, Producer, TaskKey,
@@ -47,7 +48,7 @@ impl Cluster {
             return LogsToStore::Nothing;
         };
 
-        if !is_native || pool.record.spec.follows_machines || self.version() < ClusterVersion::V15 {
+        if !is_native || pool.record.spec.follows_machines || self.version() < since::STORED_LOGS {
             LogsToStore::Nothing
         } else if pool.scaling.is_enabled() {
             LogsToStore::All

@@ -136,7 +136,7 @@ pub enum StoreTable {
     /// The attempts that have given up their slots, and only store their results.
     Storing = 104,
     // This table and the next six hold rows in the format of older releases. They are written only
-    // below cluster version 10 (`versions`).
+    // below cluster version 10 (`stored_formats`).
     PoolCold = 4,
     JobCold = 7,
     ScheduleCold = 19,

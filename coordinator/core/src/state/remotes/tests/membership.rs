@@ -1,9 +1,7 @@
 //! A remote's token, and the members that join with it.
 
 use super::*;
-use crate::leader::handshake::{Handshake, HandshakeRequest, HandshakeResponse};
-use crate::state::{ClusterVersion, MembershipCode, RefusalCode};
-use lote_types::protocol::host::Hello;
+use crate::state::MembershipCode;
 
 #[test]
 fn the_token_lasts_until_it_is_replaced_or_the_remote_is_removed() {
@@ -73,32 +71,4 @@ fn a_member_that_never_connects_is_dropped_by_a_later_admission() {
 
     let members: Vec<&str> = queue.w.cluster.members().map(|member| &*member.peer).collect();
     assert_eq!(members, ["connected", "desk", "next"]);
-}
-
-#[test]
-fn an_older_cluster_refuses_remotes_and_temporary_workers() {
-    let mut w = World::unsaid();
-    w.ok(Action::VersionRaise { to: ClusterVersion::V12, witnesses: Vec::new() });
-    let TokenClaim { token, secret_hash } = UNI_TOKEN;
-    for action in [
-        Action::RemoteChange { remote: uni(), change: RemoteChange::Add { token, secret_hash } },
-        Action::JobAdd { spec: Box::new(Job::new("j", "uni", cores(1)).spec) },
-    ] {
-        assert_eq!(code(w.act(action)), RefusalCode::OperationInvalidForCurrentState);
-    }
-
-    let hello = Hello {
-        name: "pod".to_owned(),
-        boot: BootId(1),
-        capacity: temporary_machine("pod", None),
-        software: String::new(),
-        address: String::new(),
-        nodes: Vec::new(),
-        attempts: Vec::new(),
-        machine: String::new(),
-    };
-    let mut handshake = Handshake::new("pod".to_owned(), hello);
-    let request = handshake.next(w.now, &w.cluster, HandshakeResponse::Begin);
-    let HandshakeRequest::Reject(rejection) = request else { panic!("{request:?}") };
-    assert!(rejection.to_string().contains("needs cluster version 13"), "{rejection}");
 }

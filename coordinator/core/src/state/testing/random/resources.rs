@@ -10,7 +10,7 @@ use lote_types::model::{
     AttemptOutcome, ExtraProperties, HostCapacity, JobId, Machine, NodeKey, ReportedAttemptDetails,
     Resources, Timestamp, Usage,
 };
-use lote_types::versions::job::ResourceRequest;
+use lote_types::stored_formats::job::ResourceRequest;
 
 /// The capacity of host `number`. Two hosts share each machine.
 pub fn host(number: u16) -> HostCapacity {

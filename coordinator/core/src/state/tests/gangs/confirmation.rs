@@ -1,7 +1,7 @@
 //! The exit of a task on two nodes counts only when the second node has confirmed it.
 
 use super::*;
-use crate::state::versions::rules::{FAULTS_PROTOCOL, SHUTDOWN_PROTOCOL};
+use crate::state::stored_formats::protocols::{FAULTS_PROTOCOL, SHUTDOWN_PROTOCOL};
 use lote_types::protocol::host::PROTOCOL_LABEL;
 
 const CONFIRMED: AttemptOutcome = AttemptOutcome::Killed { exit_code: Some(143) };

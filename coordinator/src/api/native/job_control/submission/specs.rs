@@ -22,7 +22,7 @@ use lote_types::spec::process::ProcessSettings;
 use lote_types::spec::slurm::SlurmJobOptions;
 use lote_types::spec::slurm::mail::MailEvent;
 use lote_types::spec::{JobSpec, TaskSpec};
-use lote_types::versions::process_settings_as_shell::to_shell_line;
+use lote_types::stored_formats::process_settings_as_shell::to_shell_line;
 
 /// The environment variable that gives a task its array index.
 pub const ARRAY_INDEX_VARIABLE: &str = "LOTE_ARRAY_INDEX";

@@ -10,9 +10,9 @@ use crate::state::records::{JobRecord, JobTaskCounts, PoolRecord, ScheduleRecord
 use crate::state::tasks::arrays::ArrayRecord;
 use lote_types::protocol::codec;
 use lote_types::spec;
-use lote_types::versions::job::{JobCold, JobExtra, JobSpec, ScheduleCold, ScheduleSpec};
-use lote_types::versions::pool::{PoolCold, PoolExtra, PoolSpec};
-use lote_types::versions::task::TaskSpec;
+use lote_types::stored_formats::job::{JobCold, JobExtra, JobSpec, ScheduleCold, ScheduleSpec};
+use lote_types::stored_formats::pool::{PoolCold, PoolExtra, PoolSpec};
+use lote_types::stored_formats::task::TaskSpec;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::sync::Arc;

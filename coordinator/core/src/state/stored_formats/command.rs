@@ -2,16 +2,15 @@
 
 use super::{RELEASED_FORMAT_VERSION, action as released};
 use crate::state::accounts::audit::AuditedChange;
-use crate::state::cluster_version::ClusterVersion;
 use crate::state::command::{
     Action, Command, ReplacementMode, SIZE_MAX, ScheduleOperation, TaskAdd, TaskArray,
 };
 use lote_types::model::{AttemptRef, JobId, ReportedAttemptDetails, TaskDependencyRules};
 use lote_types::protocol::codec;
-use lote_types::versions::host::AttemptDetailList;
-use lote_types::versions::job::{JobPatch, JobSpec, SchedulePatch, ScheduleSpec};
-use lote_types::versions::pool::{PoolPatch, PoolSpec};
-use lote_types::versions::task::{TaskExtra, TaskSpec};
+use lote_types::stored_formats::host::AttemptDetailList;
+use lote_types::stored_formats::job::{JobPatch, JobSpec, SchedulePatch, ScheduleSpec};
+use lote_types::stored_formats::pool::{PoolPatch, PoolSpec};
+use lote_types::stored_formats::task::{TaskExtra, TaskSpec};
 
 /// The version byte of an encoding that holds an audit log entry followed by an old-format command.
 /// Used only for commands that would be too large as text.
@@ -318,15 +317,6 @@ fn single_fact_list(
 
     let mut lists = AttemptDetailList::split(attempts);
     (lists.len() < 2).then(|| lists.pop().unwrap_or(AttemptDetailList::Used(Vec::new())))
-}
-
-/// Returns the lowest cluster version that supports a command with these attempt details.
-pub fn facts_since(attempts: &[(AttemptRef, ReportedAttemptDetails)]) -> ClusterVersion {
-    match single_fact_list(attempts) {
-        Some(AttemptDetailList::Used(_) | AttemptDetailList::Contained(_)) => ClusterVersion::V8,
-        Some(AttemptDetailList::Said(_) | AttemptDetailList::Peaked(_)) => ClusterVersion::V9,
-        None => ClusterVersion::V10,
-    }
 }
 
 /// Builds the old-format command that adds these tasks, choosing the smallest of the three variants

@@ -46,11 +46,6 @@ impl JobSpec {
             ..JobPatch::default()
         }
     }
-
-    /// Moves the options into the metadata, for a cluster below version 11.
-    pub fn move_order_to_metadata(&mut self) {
-        self.metadata.extend(self.slurm.take().as_deref().map(metadata_item));
-    }
 }
 
 #[cfg(test)]
@@ -67,8 +62,7 @@ mod tests {
         };
         let plain = JobSpec::new(JobId::new("j").unwrap(), PoolId::new("p").unwrap());
         let new = JobSpec { slurm: Some(Box::new(options.clone())), ..plain.clone() };
-        let mut released = new.clone();
-        released.move_order_to_metadata();
+        let released = JobSpec { metadata: vec![metadata_item(&options)], ..plain.clone() };
         let both = JobSpec { metadata: vec![metadata_item(&commented("old"))], ..new.clone() };
         assert_eq!(plain.slurm_options(), None);
         assert_eq!((&released.slurm, released.slurm_options().as_deref()), (&None, Some(&options)));

@@ -8,7 +8,7 @@ use lote_types::model::{
     Recurrence, ResizeError, ScheduleId, ScheduleKey, ScheduleState, Span, TaskConstraints,
     TaskFailureAction, TaskKey, Timestamp,
 };
-use lote_types::versions::job::JobExtra;
+use lote_types::stored_formats::job::JobExtra;
 use serde::{Deserialize, Serialize};
 
 #[derive(Serialize, Deserialize)]

@@ -13,9 +13,9 @@ use crate::state::records::{JobRecord, PoolRecord, ScheduleRecord};
 use crate::state::tasks::arrays::ArrayRecord;
 use lote_types::model::{AccountId, TaskKey};
 use lote_types::spec;
-use lote_types::versions::job::{JobExtra, JobSpec, ScheduleSpec};
-use lote_types::versions::pool::{PoolExtra, PoolSpec};
-use lote_types::versions::task::TaskSpec;
+use lote_types::stored_formats::job::{JobExtra, JobSpec, ScheduleSpec};
+use lote_types::stored_formats::pool::{PoolExtra, PoolSpec};
+use lote_types::stored_formats::task::TaskSpec;
 use std::mem::discriminant;
 
 /// Marks a record that is stored in the old row format. Holds its extras (fields added later) in

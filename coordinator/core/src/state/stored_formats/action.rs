@@ -18,11 +18,11 @@ use lote_types::model::{
     TaskDependencyRules, TaskId, TaskKey, Timestamp, TokenId, Usage,
 };
 use lote_types::protocol::host::{AttemptReport, NodePhase};
-use lote_types::versions::job::{
+use lote_types::stored_formats::job::{
     AutoPool, JobExtra, JobPatch, JobSpec, ResourceRequest, SchedulePatch, ScheduleSpec,
 };
-use lote_types::versions::pool::{PoolExtra, PoolPatch, PoolSpec};
-use lote_types::versions::task::{TaskExtra, TaskSpec};
+use lote_types::stored_formats::pool::{PoolExtra, PoolPatch, PoolSpec};
+use lote_types::stored_formats::task::{TaskExtra, TaskSpec};
 use serde::{Deserialize, Serialize};
 
 #[derive(Serialize, Deserialize)]

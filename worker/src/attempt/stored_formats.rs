@@ -1,11 +1,11 @@
 //! The forms in which keepers and workers of the releases need an attempt.
 
-use lote_keeper::protocol::versions::KeeperFeatures;
+use lote_keeper::protocol::other_builds::KeeperFeatures;
 use lote_types::protocol::codec;
 use lote_types::protocol::host::{AttemptRole, SharedJobData};
 use lote_types::spec::TaskSpec;
-use lote_types::versions::host::TaskLaunch;
-use lote_types::versions::process_settings_as_shell::to_shell_line;
+use lote_types::stored_formats::host::TaskLaunch;
+use lote_types::stored_formats::process_settings_as_shell::to_shell_line;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
