@@ -1,8 +1,8 @@
 //! The simulator: runs the production decision logic in a deterministic, simulated environment.
 //!
 //! One event queue in virtual milliseconds drives the real `Cluster`, `Dispatcher`, `Allocator`,
-//! `Reconciliation`, `Session`, `LeaseTable`, `LeaseClock`, `NodeMachine`, `StepMachine` and
-//! `AttemptMachine` through a virtual network, disk, keeper and processes. Everything random comes
+//! `Reconciliation`, `Session`, `LeaseTable`, `LeaseClock`, `NodeMachine` and `AttemptMachine`
+//! through a virtual network, disk, keeper and processes. Everything random comes
 //! from one seed, every event goes into one hash; so a run can be repeated to the bit, and a bug
 //! has a seed.
 //!

@@ -3,8 +3,7 @@
 //!
 //! The attempt itself:
 //!
-//! * [`state_machine`]: decides the next phase and the outcome; pure.
-//! * [`step_machine`]: decides which preparation or check comes next; pure.
+//! * [`state_machine`]: decides the next step and the outcome; pure.
 //! * [`actor`]: carries out those steps, and feeds their results back.
 //! * [`assigned_attempt`]: the attempt as the leader has assigned it.
 //! * [`keeper_keys`], [`stored_formats`]: the attempt's name and data at the keeper.
@@ -51,10 +50,9 @@ mod sent_files;
 mod site_variables;
 mod slurm_commands;
 mod slurm_notices;
-pub(crate) mod stall;
+pub mod stall;
 mod stamped_inputs;
 pub mod state_machine;
-pub(crate) mod step_machine;
 mod stored_formats;
 mod transfer_timer;
 mod unpack;

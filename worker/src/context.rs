@@ -9,13 +9,13 @@ use crate::machine::MachineResources;
 use crate::machine::address::AnnouncedAddress;
 use crate::machine::clock::HostClock;
 use crate::machine::known_folders::KnownFolders;
-use crate::node::image_builder::ImageBuilder;
 use crate::node_files::reclaim::Reclaimer;
 use crate::node_files::usage_recorder::UsageRecorder;
 use crate::session::outbox::HostOutbox;
 use crate::session::saved_ends::EndStore;
 use crate::snapshots::SnapshotStore;
 use crate::system::SystemContainer;
+use crate::system::image_builder::ImageBuilder;
 use crate::temporary::TemporaryHandle;
 use crate::terminals::Terminals;
 use crate::transfer::Retries;
@@ -66,7 +66,7 @@ pub struct HostContext {
     pub slurm_grace_ms: u64,
     pub task_users: TaskUsers,
     pub(crate) account_groups: AccountGroups,
-    pub(crate) options: crate::WorkerOptions,
+    pub(crate) no_reserved_ports: bool,
     /// Whether tasks that this machine's root user submits may run as root.
     pub serves_root: bool,
     pub people: LocalPeople,

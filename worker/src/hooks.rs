@@ -170,9 +170,11 @@ impl HookRunner {
     /// Whether a new task has to wait for [`HookRunner::is_healthy`] and
     /// [`HookRunner::run_prolog`].
     pub(crate) fn delays_tasks(&self) -> bool {
-        self.hooks.prolog.is_some()
-            || self.has_epilog()
-            || *self.health.borrow() != HealthCheckState::Good
+        self.has_task_hooks() || *self.health.borrow() != HealthCheckState::Good
+    }
+
+    pub(crate) fn has_task_hooks(&self) -> bool {
+        self.hooks.prolog.is_some() || self.has_epilog()
     }
 
     pub(crate) fn has_epilog(&self) -> bool {

@@ -118,7 +118,6 @@ enum GenerationEnd {
 /// those restarts.
 pub(crate) struct Supervisor {
     pub config: WorkerConfig,
-    pub options: crate::WorkerOptions,
     pub network: Network,
     pub coordinators: KnownCoordinators,
     pub roots: ServedNodes,

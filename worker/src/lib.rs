@@ -2,15 +2,13 @@
 //!
 //! ```text
 //!  leader ◄─ session ─► Host ─► NodeActor ─► AttemptActor ─► keeper ─► process
-//!                                (NodeMachine) (StepMachine, AttemptMachine)
+//!                                (NodeMachine) (AttemptMachine)
 //! ```
 //!
 //! To see how a worker is put together, read [`Worker::open`] for the parts that live as long as
 //! the worker, and then `host/keeper_generation.rs` for those that are rebuilt after a failure.
 //!
-//! Outside its tests, each module uses only those below it in this list. The one exception is
-//! [`attempt::container`]: [`options`] needs its reserved ports, and [`node_files`] calls podman
-//! through it to remove a container's files.
+//! Each module uses only those below it in this list.
 //!
 //! * [`parcels`]: what a remote's worker could not send before it left, and its delivery.
 //! * [`host`]: starts the parts below, connects the keeper, the nodes and the session, and restarts
@@ -19,8 +17,7 @@
 //! * [`node`]: a pool's share of this machine, with its slots, start task and directories.
 //! * [`attempt`]: one run of a task, from its directory to its report.
 //! * [`context`]: the state that the actors of nodes and attempts share.
-//! * [`options`]: the settings that [`WorkerConfig`] lacks, because it is released.
-//! * [`system`]: the record, ids and paths of a node's own operating system.
+//! * [`system`]: the record, ids, paths and image of a node's own operating system.
 //! * [`azure_proxy`]: the processes that lead Azure's host names to the cluster, for tasks.
 //! * [`temporary`]: the settings and the activity of a worker that is meant to end.
 //! * [`hooks`]: the operator's health check, prolog and epilog.
@@ -29,7 +26,7 @@
 //! * [`snapshots`]: runs tasks in a snapshot of their folder, and stores their changes.
 //! * [`transfer`]: downloads and uploads files, and shares their chunks with other workers.
 //! * [`terminals`]: the terminals of `lote shell`.
-//! * [`machine`]: cores, memory and GPUs, the clocks, and the network address.
+//! * [`machine`]: cores, memory and GPUs, the clocks, the network address and the container runtime.
 //! * [`users`]: the users that tasks run as, and the ownership of files.
 //! * [`disk`]: the layout, the health and the free space of the data folder.
 //! * [`spans`]: keeps the ids of a node or an attempt on its log lines.
@@ -43,7 +40,6 @@ pub mod host;
 pub mod machine;
 pub mod node;
 pub mod node_files;
-mod options;
 pub mod parcels;
 pub mod services;
 pub mod session;
@@ -59,7 +55,6 @@ pub mod transfer;
 pub mod users;
 
 pub use attempt::mounts::check_mounted;
-pub use options::WorkerOptions;
 pub use session::Coordinator;
 
 use futures::future::BoxFuture;
@@ -88,15 +83,6 @@ use transfer::Retries;
 use transfer::http::HttpLimits;
 use transfer::swarm::Rates;
 use users::TaskUsers;
-
-/// The private cores that the simulator drives. No release promises them, so they may change.
-pub mod for_simulator {
-    pub use crate::attempt::stall::StallRules;
-    pub use crate::attempt::step_machine::{AttemptStep, StepInput, StepMachine, StepPlan};
-    pub use crate::node::state_machine::prepared_tasks::Preparation;
-    pub use crate::transfer::hint_queue::HintQueue;
-    pub use crate::transfer::progress::{Fault, TransferId, TransferProgress, Trouble};
-}
 
 /// The cap, in bytes, on the default disk reserve. The default is a tenth of the disk, which would
 /// be too much on a large shared disk.
@@ -174,6 +160,8 @@ pub struct WorkerConfig {
     /// worker's user.
     pub task_users: Option<TaskUsers>,
     pub account_groups: users::AccountGroups,
+    /// Whether tasks' containers are kept from the ports below 1024, which NFS servers trust.
+    pub no_reserved_ports: bool,
     /// Whether tasks that the local root user submits with `--here` run as root. Set it only for
     /// `lote up`: elsewhere the owner of the cluster's account may not be root on this machine.
     pub serves_root: bool,
@@ -225,18 +213,10 @@ impl Worker {
     /// The future is boxed so that the transfer code is compiled only here, and not again in every
     /// crate that starts a worker.
     pub fn start(config: WorkerConfig) -> BoxFuture<'static, Result<Worker, Error>> {
-        Worker::start_with(config, WorkerOptions::default())
+        Box::pin(Worker::open(config))
     }
 
-    /// Like [`Worker::start`], with further options.
-    pub fn start_with(
-        config: WorkerConfig,
-        options: WorkerOptions,
-    ) -> BoxFuture<'static, Result<Worker, Error>> {
-        Box::pin(Worker::open(config, options))
-    }
-
-    async fn open(mut config: WorkerConfig, options: WorkerOptions) -> Result<Worker, Error> {
+    async fn open(mut config: WorkerConfig) -> Result<Worker, Error> {
         config.check()?;
 
         // The data directory, and the users whose files it will hold.
@@ -309,7 +289,6 @@ impl Worker {
             reclaimer,
             hint_limits: startup::hint_limits(&config, cache_bytes, disk_bytes),
             control: receiver,
-            options,
             config,
         };
         startup::serve_node_requests(&supervisor, users)?;

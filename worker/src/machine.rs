@@ -5,10 +5,12 @@
 
 pub mod address;
 pub mod clock;
+pub(crate) mod container_runtime;
 mod cores;
 mod gpu_choice;
 mod gpus;
 pub(crate) mod known_folders;
+pub(crate) mod podman;
 pub(crate) mod sendmail;
 
 pub use gpu_choice::VisibleGpuLists;
@@ -29,6 +31,9 @@ use std::sync::mpsc::sync_channel;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
+
+/// The system's part of the search path, for when the user sets none.
+pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// The variable with a task's slot number, which starts at 1 and is unique among the machine's
 /// running tasks.

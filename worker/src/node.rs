@@ -5,11 +5,9 @@
 //!   are its parts.
 //! * [`journal`]: the state that survives a restart of the worker.
 //! * [`system`]: the container of a node that has an operating system of its own.
-//! * `image_builder`: builds that system's image, under `--node-image auto`.
 
 pub mod actor;
 pub mod free_disk_space;
-pub(crate) mod image_builder;
 pub mod journal;
 pub mod prefetch;
 pub mod retention;

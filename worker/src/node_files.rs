@@ -26,9 +26,9 @@ pub(crate) mod usage_recorder;
 
 pub use packs::Packs;
 
-use crate::attempt::container::podman;
 use crate::disk::layout::{NODE_DIRECTORIES, TASK_DEPTH, TaskLayout};
 use crate::disk::safe_open::open_beneath;
+use crate::machine::podman;
 use crate::snapshots::copied_up::CopyFinder;
 use crate::users::permissions::{self, acting_as};
 use cluster_files::{RemovedFiles, TaskRecords};

@@ -14,6 +14,7 @@
 //! `node::system` starts and removes the container, and `attempt::actor::system` runs tasks in it.
 
 pub(crate) mod id_blocks;
+pub(crate) mod image_builder;
 
 use id_blocks::BLOCK_SIZE;
 use lote_azure_proxy::client_settings::TrustFiles;

@@ -25,7 +25,7 @@ const DEBUG_LEFTOVERS: [&str; 4] = [
 ];
 
 /// The pure cores (`ARCHITECTURE.md`): they make decisions and have no side effects.
-const CORES: [&str; 10] = [
+const CORES: [&str; 9] = [
     "cli/members/src/remote/slurm/backoff",
     "cli/members/src/remote/slurm/scaling",
     "coordinator/core/src/leader",
@@ -34,7 +34,6 @@ const CORES: [&str; 10] = [
     "coordinator/core/src/autoscale",
     "coordinator/src/chunks/census",
     "worker/src/attempt/state_machine",
-    "worker/src/attempt/step_machine",
     "worker/src/node/state_machine",
 ];
 

@@ -79,7 +79,7 @@ enum LoteCommand {
     /// Run a coordinator until it is stopped with SIGTERM or Ctrl-C.
     Coordinator(member_settings::CoordinatorArguments),
     /// Run a worker. SIGTERM stops only the worker; Ctrl-C also stops its tasks.
-    Worker(member_settings::WorkerCommand),
+    Worker(member_settings::WorkerArguments),
     /// Create, resize and delete pools of nodes.
     #[command(subcommand)]
     Pool(pool::PoolCommand),
@@ -408,7 +408,7 @@ fn run_command(command: LoteCommand, slurm: ExternalSubcommands) -> anyhow::Resu
         LoteCommand::Service(service) => service::main(service),
         LoteCommand::Init(init) => init::main(init),
         LoteCommand::Coordinator(coordinator) => coordinator::main(coordinator),
-        LoteCommand::Worker(worker) => worker::execute(worker),
+        LoteCommand::Worker(worker) => worker::main(worker),
         LoteCommand::Account(account) => account::main(account),
         LoteCommand::App(app) => app::main(app),
         LoteCommand::Pool(pool) => pool::main(pool),

@@ -1,4 +1,4 @@
-//! The simulated worker process: drives [`NodeMachine`] and [`StepMachine`], and runs the host's
+//! The simulated worker process: drives [`NodeMachine`] and [`AttemptMachine`], and runs the host's
 //! end of the session.
 //!
 //! The worker searches for the leader as the real one does ([`LeaderSearch`]), sends a `Hello`
@@ -9,11 +9,11 @@ mod attempts;
 mod details;
 mod disk_fault;
 mod download;
+mod effects;
 mod hints;
 mod idle_gpus;
 mod prepared_tasks;
 mod start_task;
-mod steps;
 mod upload;
 
 pub use start_task::StartRun;
@@ -37,13 +37,13 @@ use lote_types::protocol::host::{
 use lote_types::protocol::session::{
     AcceptOutcome, DelayedAcks, LeaseClock, Session, SessionLimits, SessionResume,
 };
-use lote_worker::attempt::assigned_attempt::AssignedAttempt;
+use lote_worker::attempt::assigned_attempt::{AssignedAttempt, Preparation};
 use lote_worker::attempt::idle_gpus::IdleWatch;
-use lote_worker::attempt::state_machine::{AttemptEvent, ProcessEnd};
-use lote_worker::for_simulator::{HintQueue, Preparation, StepInput, StepMachine};
+use lote_worker::attempt::state_machine::{AttemptEvent, AttemptMachine, ProcessEnd};
 use lote_worker::machine::clock::HostTime;
 use lote_worker::node::state_machine::{JournalRecord, NodeEffect, NodeMachine};
 use lote_worker::session::leader_search::LeaderSearch;
+use lote_worker::transfer::hint_queue::HintQueue;
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -69,12 +69,11 @@ pub enum WorkerTimer {
     NodeTime(NodeKey),
     Directories(NodeKey),
     Wiped(NodeKey),
-    Prepared(AttemptRef),
     TasksPrepared(NodeKey, Box<[(AttemptRef, Preparation)]>),
     /// The batch of small outputs leaves.
     SendOutputBatch,
-    /// A step of the attempt that takes time has this answer.
-    StepDone(AttemptRef, Box<StepInput>),
+    /// An effect of the attempt that takes time has this answer.
+    Answer(AttemptRef, Box<AttemptEvent>),
     /// The coordination command of a multi-node task exits with 0; ignored if the attempt has
     /// ended.
     Returned(AttemptRef),
@@ -113,8 +112,11 @@ struct WorkerNode {
     timer_ms: Option<u64>,
 }
 
-impl From<NodeMachine> for WorkerNode {
-    fn from(machine: NodeMachine) -> WorkerNode {
+impl WorkerNode {
+    fn new(mut machine: NodeMachine, environment: &WorkerEnvironment) -> WorkerNode {
+        if environment.has_slow_steps() {
+            machine.enable_early_preparation();
+        }
         WorkerNode { state_machine: machine, timer_ms: None }
     }
 }
@@ -138,7 +140,7 @@ pub struct SimulatedAttemptContext {
 #[derive(Debug)]
 struct WorkerAttempt {
     context: SimulatedAttemptContext,
-    steps: StepMachine,
+    machine: AttemptMachine,
     idle: Option<IdleWatch>,
     /// Whether the command has exited with 0, and the worker has seen that.
     has_succeeded: bool,
@@ -180,7 +182,7 @@ pub struct SimulatedWorker {
     leader_time: Option<(Timestamp, u64)>,
     nodes: BTreeMap<NodeKey, WorkerNode>,
     attempts: LiteMap<AttemptRef, Box<WorkerAttempt>>,
-    start_tasks: BTreeMap<StartRun, StepMachine>,
+    start_tasks: BTreeMap<StartRun, AttemptMachine>,
     download: SimulatedDownload,
     hints: SimulatedHints,
     /// The small outputs that will be committed together.
@@ -286,7 +288,7 @@ impl SimulatedWorker {
             machine.await_grant();
         }
 
-        self.nodes.insert(node, machine.into());
+        self.nodes.insert(node, WorkerNode::new(machine, environment));
         self.apply_node_effects(environment, node, effects);
     }
 
@@ -527,7 +529,7 @@ impl SimulatedWorker {
             Some(worker_node) => worker_node.state_machine.on_grant(now, grant),
             None => {
                 let (machine, effects) = NodeMachine::grant(grant, now);
-                self.nodes.insert(node, machine.into());
+                self.nodes.insert(node, WorkerNode::new(machine, environment));
                 effects
             }
         };
@@ -683,11 +685,8 @@ impl SimulatedWorker {
                 let batch = std::mem::take(&mut self.output_batch);
                 self.commit(environment, &batch);
             }
-            WorkerTimer::Prepared(attempt) => {
-                self.on_attempt_input(environment, attempt, AttemptEvent::Prepared(Ok(())))
-            }
-            WorkerTimer::StepDone(attempt, answer) => {
-                self.on_step_input(environment, attempt, *answer)
+            WorkerTimer::Answer(attempt, answer) => {
+                self.on_attempt_input(environment, attempt, *answer)
             }
             WorkerTimer::Returned(attempt) => {
                 if self.attempts.contains_key(&attempt) {
@@ -742,6 +741,7 @@ impl SimulatedWorker {
                     let delay_ms = environment.world.chance.between(1, 50);
                     environment.set_timer_in(delay_ms, WorkerTimer::Wiped(node));
                 }
+                NodeEffect::Prepare(tasks) => self.prepare_queued_tasks(environment, node, tasks),
                 NodeEffect::Start(work) => self.start_attempt(environment, node, work),
                 NodeEffect::Kill { attempt, reason } => {
                     if reason == KillReason::Requeued {
@@ -807,7 +807,6 @@ impl SimulatedWorker {
             }
         }
 
-        self.prepare_queued_tasks(environment, node);
         self.set_node_timer(environment, node);
     }
 

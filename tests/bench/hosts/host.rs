@@ -239,6 +239,7 @@ impl Running {
                 }
                 // These effects concern files and real processes, and this host has neither.
                 NodeEffect::EndStartTask { .. }
+                | NodeEffect::Prepare(_)
                 | NodeEffect::Regrant(_)
                 | NodeEffect::ConfirmIdle { .. }
                 | NodeEffect::LastTry { .. }

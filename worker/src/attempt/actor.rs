@@ -1,5 +1,6 @@
-//! The actor that runs one attempt: carries out the steps that its [`StepMachine`] names, and feeds
-//! the results back. This file has that loop, and the submodules have the work of the steps.
+//! The actor that runs one attempt: carries out the effects of its [`AttemptMachine`], and feeds
+//! the results back. This file has that loop, and the submodules have the work of the effects. What
+//! needs no running attempt is a method of [`AttemptPlan`].
 //!
 //! Each attempt has one actor, on the host's own thread. Disk work goes to the blocking pool;
 //! transfers are futures. Every step runs under `catch_unwind`, so a panic only ends this attempt,
@@ -37,26 +38,26 @@ mod watch_idle_gpus;
 mod watching;
 
 pub(crate) use self::in_advance::prepare_in_advance;
+pub(crate) use self::plan::AttemptPlan;
 pub(crate) use self::storing::SlotsOffered;
 pub use self::subject::AttemptSubject;
 pub use self::watch_idle_gpus::ConfirmIdle;
+use super::assigned_attempt::Preparation;
 use super::diagnose;
 pub use super::keeper_keys::{AttemptName, key, parse_key};
-use super::state_machine::{AttemptEffect, AttemptEvent, ProcessEnd};
-use super::step_machine::{AttemptStep, StepInput, StepMachine};
+use super::state_machine::{
+    AttemptEffect, AttemptEvent, AttemptMachine, PreparationStep, ProcessEnd,
+};
 pub use super::stored_formats::SavedAttempt;
 use super::transfer_timer::{TransferPhase, TransferTimer};
 use crate::azure_proxy::TaskProxy;
-use crate::context::{HostContext, NodeContext, catch_panic};
-use crate::disk::layout::TaskLayout;
+use crate::context::{HostContext, catch_panic};
 use crate::disk::runaway::WatchedTask;
 use crate::machine::ResourceReservation;
 use crate::machine::clock::HostTime;
-use crate::node::state_machine::prepared_tasks::Preparation;
 use crate::node_files::reclaim::OverlapGuard;
 use crate::node_files::usage_recorder::RecordingGuard;
 use crate::temporary::CountedProcess;
-use crate::users::TaskUser;
 use actix::dev::ToEnvelope;
 use actix::{
     Actor, ActorFutureExt, Addr, AsyncContext, Context, Handler, Message, Recipient, SpawnHandle,
@@ -134,16 +135,10 @@ impl AttemptRecipients {
 pub struct AttemptInput(pub AttemptEvent);
 
 pub struct AttemptActor {
-    steps: StepMachine,
     host: Arc<HostContext>,
-    node: Arc<NodeContext>,
-    subject: AttemptSubject,
-    name: AttemptName,
+    machine: AttemptMachine,
+    plan: AttemptPlan,
     started: HostTime,
-    directories: TaskLayout,
-    /// The user that the attempt runs as (`None`: the worker's user), or why that user cannot be
-    /// used.
-    user: Result<Option<TaskUser>, FailureInfo>,
     parent: AttemptRecipients,
     /// What was done while the attempt waited in the queue.
     preparation: Option<Preparation>,
@@ -153,8 +148,8 @@ pub struct AttemptActor {
     failure_line: String,
     /// The setup step that failed, if the process exited during its setup.
     failed_step: Option<diagnose::SetupStep>,
-    /// The running step that [`AttemptEffect::CancelTransfer`] cancels.
-    transfer: Option<SpawnHandle>,
+    /// The running step that [`AttemptEffect::Cancel`] cancels.
+    cancellable: Option<SpawnHandle>,
     tick: Option<SpawnHandle>,
     /// The mounts for the attempt's folder snapshot; set once the snapshot is unpacked.
     mounts: Option<Box<lote_keeper::isolation::mounts::NamespacePlan>>,
@@ -182,7 +177,7 @@ pub struct AttemptActor {
     transfer_timer: TransferTimer,
     bytes_from_workers: Arc<AtomicU64>,
     /// Whether the task cannot enter its implied `HOME`. It is set while the directories are made.
-    lacks_home: Arc<OnceLock<bool>>,
+    needs_other_home: bool,
     /// A result whose writer was stopped. It is set before the upload.
     unfinished_file: Arc<OnceLock<String>>,
     /// Whether the attempt has its outcome, and is only cleaning up.
@@ -190,109 +185,65 @@ pub struct AttemptActor {
 }
 
 impl AttemptActor {
-    /// Creates the actor for a new attempt; `None` if the job or task id is not a valid directory
-    /// name.
-    pub fn new(
-        host: Arc<HostContext>,
-        node: Arc<NodeContext>,
-        subject: AttemptSubject,
+    /// `preparation` is what was done while the attempt waited in the queue.
+    pub(crate) fn new(
+        plan: AttemptPlan,
+        preparation: Option<Preparation>,
         started: HostTime,
         parent: AttemptRecipients,
-    ) -> Option<AttemptActor> {
-        let mut actor = AttemptActor::without_resources(host, node, subject, started, parent)?;
+    ) -> AttemptActor {
+        let machine = AttemptMachine::start(plan.settings(), started.ms);
+        let mut actor = AttemptActor::build(machine, plan, started, parent);
+
+        // A task may clean up after earlier ones, by removing the directories beside its own.
+        actor.preparation = preparation.filter(|_| actor.plan.directories.working().is_dir());
         actor.reserve_resources(|resources, holder, launch| {
             Some(resources.reserve(holder, &launch.grant.resources))
         });
-        Some(actor)
+        actor
     }
 
-    fn without_resources(
-        host: Arc<HostContext>,
-        node: Arc<NodeContext>,
-        subject: AttemptSubject,
-        started: HostTime,
-        parent: AttemptRecipients,
-    ) -> Option<AttemptActor> {
-        let settings = plan::attempt_settings(&host, &subject);
-        let step_plan = plan::step_plan(&host, &node, &subject);
-        let steps = StepMachine::start(settings, step_plan, started.ms);
-        AttemptActor::build(host, node, subject, started, parent, steps)
-    }
-
-    /// Creates the actor for an attempt whose process survived a restart of the worker under the
-    /// keeper.
-    pub fn adopt(
-        host: Arc<HostContext>,
-        node: Arc<NodeContext>,
-        subject: AttemptSubject,
-        started: HostTime,
-        parent: AttemptRecipients,
-    ) -> Option<AttemptActor> {
-        AttemptActor::adopt_with_end(host, node, subject, started, parent, None)
-    }
-
-    /// Like [`AttemptActor::adopt`], for a process that may have ended. The caller still has to
-    /// pass that `end` to the actor.
-    pub(crate) fn adopt_with_end(
-        host: Arc<HostContext>,
-        node: Arc<NodeContext>,
-        subject: AttemptSubject,
+    /// Creates the actor for an attempt that the keeper has held over a restart of the worker. If
+    /// its process has ended, the caller still has to pass that `end` to the actor.
+    pub(crate) fn adopt(
+        plan: AttemptPlan,
         started: HostTime,
         parent: AttemptRecipients,
         end: Option<&ProcessEnd>,
-    ) -> Option<AttemptActor> {
-        let settings = plan::attempt_settings(&host, &subject);
-        let step_plan = plan::step_plan(&host, &node, &subject);
-        let steps = StepMachine::adopt(settings, step_plan, started.ms, host.clock.now().ms);
-
+    ) -> AttemptActor {
         // The previous worker may have given this attempt's cores and GPUs to another one, even
         // if this worker has an epilog.
-        let may_have_released = subject.assignment().is_some_and(|task| task.may_free_slots)
+        let may_have_released = plan.subject.assignment().is_some_and(|task| task.may_free_slots)
             && matches!(end, Some(ProcessEnd::Exited { survivors: 0, .. }));
 
-        let mut actor = AttemptActor::build(host, node, subject, started, parent, steps)?;
+        let machine = AttemptMachine::adopt(plan.settings(), started.ms, plan.host.clock.now().ms);
+        let mut actor = AttemptActor::build(machine, plan, started, parent);
         if !may_have_released {
             actor.reserve_resources(|resources, holder, launch| {
                 resources.restore_reservation(holder, &launch.spec.environment)
             });
         }
         actor.adopt_epilog();
-        Some(actor)
+        actor
     }
 
     fn build(
-        host: Arc<HostContext>,
-        node: Arc<NodeContext>,
-        subject: AttemptSubject,
+        machine: AttemptMachine,
+        plan: AttemptPlan,
         started: HostTime,
         parent: AttemptRecipients,
-        steps: StepMachine,
-    ) -> Option<AttemptActor> {
-        let (name, directories) = match &subject {
-            AttemptSubject::Task(work) => {
-                let directories =
-                    node.layout.task(&work.job.job_id, work.launch.spec.id.as_str())?;
-                (AttemptName::Task(work.launch.attempt), directories)
-            }
-            AttemptSubject::Start { run, .. } => (AttemptName::Start(*run), node.layout.startup()),
-        };
-        let user = task_user::choose_user(&host, &node, &subject);
-
-        let mut actor = AttemptActor {
-            steps,
-            host,
-            node,
-            subject,
-            name,
+    ) -> AttemptActor {
+        AttemptActor {
+            host: Arc::clone(&plan.host),
+            machine,
+            plan,
             started,
-            directories,
-            user,
             parent,
             preparation: None,
             reservation: None,
             failure_line: String::new(),
             failed_step: None,
-            transfer: None,
+            cancellable: None,
             tick: None,
             mounts: None,
             needs_uv_sync: false,
@@ -308,36 +259,27 @@ impl AttemptActor {
             overlap: None,
             transfer_timer: TransferTimer::default(),
             bytes_from_workers: Arc::default(),
-            lacks_home: Arc::default(),
+            needs_other_home: false,
             unfinished_file: Arc::default(),
             is_done: false,
-        };
-        actor.choose_system_user();
-        Some(actor)
+        }
     }
 
     /// Whether the node must wait for [`AttemptProgress::Began`] before it reports the start.
     pub fn defers_start(&self) -> bool {
-        self.steps.defers_start()
+        self.machine.defers_start()
     }
 
-    fn key(&self) -> String {
-        key(self.node.grant.node, self.name)
-    }
-
+    /// Passes one event to the state machine, and carries out the effects that it returns.
     fn on_event(&mut self, event: AttemptEvent, ctx: &mut Context<Self>) {
-        self.on_input(StepInput::Event(event), ctx);
-    }
-
-    /// Passes one input to the state machine, and carries out the steps that it returns.
-    fn on_input(&mut self, input: StepInput, ctx: &mut Context<Self>) {
         if self.is_done {
             return;
         }
 
+        logging::event(&event);
         let stepped = catch_panic(|| {
-            for step in self.steps.on(self.host.clock.now().ms, input) {
-                self.carry_out(step, ctx);
+            for effect in self.machine.on(self.host.clock.now().ms, event) {
+                self.carry_out(effect, ctx);
             }
             self.schedule_tick(ctx);
         });
@@ -346,53 +288,26 @@ impl AttemptActor {
         }
     }
 
-    fn carry_out(&mut self, step: AttemptStep, ctx: &mut Context<Self>) {
-        match step {
-            AttemptStep::CheckGpus => {
-                let checked = self.outcome_without_gpus().map_or(Ok(()), Err);
-                self.on_input(StepInput::GpusChecked(checked), ctx);
-            }
-            AttemptStep::LogRestart => logging::restart(&self.subject),
-            AttemptStep::LookUpUser => self.look_up_user(ctx),
-            AttemptStep::Admit => self.admit(ctx),
-            AttemptStep::RecordAdmission => self.record_admission(),
-            AttemptStep::ReportStart => self.report_start(),
-            AttemptStep::VerifySentFiles => self.verify_sent_files(ctx),
-            AttemptStep::MountSnapshot => self.prepare_mounts(ctx),
-            AttemptStep::StartAzureProxy => self.prepare_azure_proxy(ctx),
-            AttemptStep::WatchDisk => self.watch_disk(ctx),
-            AttemptStep::WatchProcess => self.watch_process(ctx),
-            AttemptStep::ReclaimFiles(end) => self.reclaim_files_after(end, ctx),
-            AttemptStep::StopDiskWatch(end) => self.stop_disk_watch(end, ctx),
-            AttemptStep::CheckContainer(end) => {
-                let event = self.detect_container_failure(AttemptEvent::Process(end), "");
-                self.on_input(StepInput::Examined(event), ctx);
-            }
-            AttemptStep::CheckOverlap => self.check_overlap(ctx),
-            AttemptStep::FreeSlots => self.free_slots(),
-            AttemptStep::CheckTransfers => self.check_transfers(ctx),
-            AttemptStep::AwaitStopDeadline => self.await_stop_deadline(ctx),
-            AttemptStep::Diagnose(failure) => self.diagnose(failure, ctx),
-            AttemptStep::FreeDirectory(event) => self.free_directory(event, ctx),
-            AttemptStep::LogEvent(event) => logging::event(&event),
-            AttemptStep::Effect(effect) => self.carry_out_effect(effect, ctx),
-        }
-    }
-
-    fn carry_out_effect(&mut self, effect: AttemptEffect, ctx: &mut Context<Self>) {
+    fn carry_out(&mut self, effect: AttemptEffect, ctx: &mut Context<Self>) {
         match effect {
-            AttemptEffect::Prepare => self.prepare_directories(ctx),
-            AttemptEffect::Fetch => {
-                self.transfer_timer.start(self.host.clock.now().ms, TransferPhase::Inputs);
-                self.fetch_files(ctx);
-            }
+            AttemptEffect::Prepare(step) => self.prepare(step, ctx),
+            AttemptEffect::RecordAdmission => self.record_admission(),
+            AttemptEffect::ReportStart => self.report_start(),
+            AttemptEffect::WatchProcess => self.watch_process(ctx),
+            AttemptEffect::ReclaimFiles(end) => self.reclaim_files_after(end, ctx),
+            AttemptEffect::Examine(end) => self.examine(end, ctx),
+            AttemptEffect::FreeDirectory(end) => self.free_directory(end, ctx),
+            AttemptEffect::CheckOverlap => self.check_overlap(ctx),
+            AttemptEffect::FreeSlots => self.free_slots(),
+            AttemptEffect::CheckTransfers => self.check_transfers(ctx),
+            AttemptEffect::AwaitStopDeadline => self.await_stop_deadline(ctx),
             AttemptEffect::Upload(indices) => {
                 self.transfer_timer.start(self.host.clock.now().ms, TransferPhase::Results);
                 self.upload_files(&indices, ctx);
             }
-            AttemptEffect::CancelTransfer => {
-                if let Some(transfer) = self.transfer.take() {
-                    ctx.cancel_future(transfer);
+            AttemptEffect::Cancel => {
+                if let Some(work) = self.cancellable.take() {
+                    ctx.cancel_future(work);
                 }
             }
             AttemptEffect::Launch => {
@@ -400,18 +315,19 @@ impl AttemptActor {
                 self.launch(ctx);
             }
             AttemptEffect::EndProcess { grace_ms } => {
-                self.host.send_to_keeper(KeeperRequest::End { key: self.key(), grace_ms });
+                self.host.send_to_keeper(KeeperRequest::End { key: self.plan.key(), grace_ms });
             }
             AttemptEffect::Warn => {
-                if let Some(warning) = self.subject.warning()
+                if let Some(warning) = self.plan.subject.warning()
                     && let Some(signal) = signal_number(&warning.signal)
                 {
                     let signal = if warning.shell_only { -signal } else { signal };
-                    self.host.send_to_keeper(KeeperRequest::Signal { key: self.key(), signal });
+                    self.host
+                        .send_to_keeper(KeeperRequest::Signal { key: self.plan.key(), signal });
                 }
             }
             AttemptEffect::Coordinated => {
-                if let AttemptName::Task(attempt) = self.name {
+                if let AttemptName::Task(attempt) = self.plan.name {
                     #[expect(clippy::disallowed_methods, reason = "one for each attempt")]
                     self.parent.progress.do_send(AttemptProgress::Coordinated(attempt));
                 }
@@ -420,13 +336,29 @@ impl AttemptActor {
         }
     }
 
+    fn prepare(&mut self, step: PreparationStep, ctx: &mut Context<Self>) {
+        tracing::debug!(?step, "preparing a task");
+        match step {
+            PreparationStep::LookUpUser => self.look_up_user(ctx),
+            PreparationStep::Admit => self.admit(ctx),
+            PreparationStep::MakeDirectories => self.prepare_directories(ctx),
+            PreparationStep::Fetch => {
+                self.transfer_timer.start(self.host.clock.now().ms, TransferPhase::Inputs);
+                self.fetch_files(ctx);
+            }
+            PreparationStep::VerifySentFiles => self.verify_sent_files(ctx),
+            PreparationStep::MountSnapshot => self.prepare_mounts(ctx),
+            PreparationStep::StartAzureProxy => self.prepare_azure_proxy(ctx),
+        }
+    }
+
     fn crash(&mut self, fault: &str, ctx: &mut Context<Self>) {
         tracing::error!(
-            attempt = self.key(),
+            attempt = self.plan.key(),
             fault,
             "an internal error occurred while running a task; the attempt is reported as lost"
         );
-        self.host.send_to_keeper(KeeperRequest::End { key: self.key(), grace_ms: 0 });
+        self.host.send_to_keeper(KeeperRequest::End { key: self.plan.key(), grace_ms: 0 });
         let outcome =
             AttemptOutcome::Lost { reason: format!("internal error in the worker: {fault}") };
         self.finish(outcome, 0, ctx);
@@ -442,7 +374,7 @@ impl AttemptActor {
     ) -> SpawnHandle {
         let caught = AssertUnwindSafe(work).catch_unwind();
         ctx.spawn(caught.into_actor(self).map(move |result, actor, ctx| {
-            actor.transfer = None;
+            actor.cancellable = None;
             match result {
                 Ok(Ok(value)) => actor.on_event(input(value), ctx),
                 Ok(Err(fault)) => actor.crash(&fault, ctx),
@@ -456,7 +388,7 @@ impl AttemptActor {
             ctx.cancel_future(tick);
         }
 
-        let Some(at_ms) = self.steps.next_tick_ms() else { return };
+        let Some(at_ms) = self.machine.next_tick_ms() else { return };
         let wait_ms = at_ms.saturating_sub(self.host.clock.now().ms);
         self.tick = Some(ctx.run_later(Duration::from_millis(wait_ms), |actor, ctx| {
             actor.on_event(AttemptEvent::Tick, ctx)
@@ -474,12 +406,18 @@ impl Actor for AttemptActor {
     type Context = Context<Self>;
 
     fn start(self) -> Addr<Self> {
-        let span = logging::span(&self.subject);
+        let span = logging::span(&self.plan.subject);
         crate::spans::start_actor(self, span)
     }
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        self.on_input(StepInput::Begin, ctx);
+        if !self.machine.has_launched() {
+            logging::restart(&self.plan.subject);
+        }
+        match self.outcome_without_gpus() {
+            Some(outcome) => self.on_event(AttemptEvent::Refused(outcome), ctx),
+            None => self.on_event(AttemptEvent::Begin, ctx),
+        }
     }
 }
 

@@ -4,6 +4,9 @@ use lote_types::model::TaskKey;
 use lote_types::protocol::host::{AttemptRole, SharedJobData, TaskLaunch};
 use std::sync::Arc;
 
+/// How many short tasks may store their results for each task that holds slots.
+pub(crate) const SHORT_STORING_MAX: u32 = 32;
+
 /// An attempt to run: its launch data and the data shared by its job.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AssignedAttempt {
@@ -32,4 +35,13 @@ impl AssignedAttempt {
             AttemptRole::Whole | AttemptRole::Application => self.launch.attempt.task,
         }
     }
+}
+
+/// What has been done for a task besides making its directories.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Preparation {
+    /// Whether all its inputs are in its working directory.
+    pub has_inputs: bool,
+    /// Whether its user cannot enter the `HOME` that the task has from its submitter.
+    pub lacks_home: bool,
 }

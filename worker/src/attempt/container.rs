@@ -14,14 +14,14 @@ mod image_script;
 mod image_user;
 mod options;
 pub mod orphans;
-pub(crate) mod podman;
 mod reserved_ports;
 
-use super::environment::DEFAULT_PATH;
 use super::registry_auth::{
     AUTH_FILE, docker_config_dir, prepare_private_path, write_auth_file, write_private,
 };
 use crate::disk::layout::{NodeLayout, TaskLayout};
+use crate::machine::container_runtime::{RUNTIME_VARIABLES, runtime, runtime_environment};
+use crate::machine::podman;
 use crate::users::TaskUsers;
 pub use ca_bundle::CaBundlePaths;
 use docker_settings::{docker_hub, mount_sources, working_directory};
@@ -33,31 +33,15 @@ use lote_keeper::protocol::wire::UnixCredentials;
 use lote_types::model::{Container, FailureInfo, Mount, MountSource, NO_RUNTIME, Registry};
 pub(super) use options::has_host_network;
 use options::{HostTraits, confine, split_and_expand, take_options};
-pub(crate) use reserved_ports::ReservedPorts;
+pub use reserved_ports::ReservedPorts;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
 
-/// The supported container runtimes, in order of preference: podman comes first because it needs no
-/// daemon.
-const RUNTIMES: [&str; 2] = ["podman", "docker"];
 /// The exit code of a runtime that could not create the container.
 const RUNTIME_FAILED: i32 = 125;
-/// The worker's environment variables that tell a runtime where its images and settings are.
-const RUNTIME_VARIABLES: [&str; 9] = [
-    "HOME",
-    "XDG_RUNTIME_DIR",
-    "CONTAINERS_CONF",
-    "CONTAINERS_STORAGE_CONF",
-    "DOCKER_HOST",
-    "DOCKER_CONFIG",
-    "DOCKER_CONTEXT",
-    "DOCKER_TLS_VERIFY",
-    "DOCKER_CERT_PATH",
-];
 const NO_RUNTIME_MESSAGE: &str = "neither podman nor docker is installed on the node's machine";
 /// The environment variable that names the directory shared by a task's nodes.
 const SHARED_VARIABLE: &str = "AZ_BATCH_TASK_SHARED_DIR";
@@ -87,19 +71,6 @@ pub(crate) const IDS_FOLDER: &str = "containers";
 pub(crate) const IMAGES_FOLDER: &str = "images";
 /// The maximum number of bytes to read from a container's id file.
 const ID_BYTES_MAX: u64 = 1_000;
-
-/// Returns the path of this machine's container runtime, if one is installed.
-pub fn runtime() -> Option<&'static Path> {
-    static RUNTIME: OnceLock<Option<PathBuf>> = OnceLock::new();
-    let find = || {
-        let path = std::env::var_os("PATH")?;
-        let folders: Vec<PathBuf> = std::env::split_paths(&path).collect();
-        let candidates =
-            RUNTIMES.iter().flat_map(|name| folders.iter().map(move |folder| folder.join(name)));
-        candidates.into_iter().find(|path| path.is_file())
-    };
-    RUNTIME.get_or_init(find).as_deref()
-}
 
 /// Returns the container runtime's name, which the host reports as a label.
 pub fn runtime_name() -> String {
@@ -262,14 +233,6 @@ fn remove_labelled(name: &str, value: &str) -> (Vec<String>, Vec<(String, String
     let command =
         script.into_iter().chain([path_to_string(runtime), format!("{name}={value}")]).collect();
     (command, runtime_environment().into_iter().collect())
-}
-
-/// The environment that a runtime needs from the worker.
-fn runtime_environment() -> BTreeMap<String, String> {
-    let inherited = RUNTIME_VARIABLES
-        .iter()
-        .filter_map(|name| Some(((*name).to_owned(), std::env::var(name).ok()?)));
-    inherited.chain([("PATH".to_owned(), DEFAULT_PATH.to_owned())]).collect()
 }
 
 /// The command that runs `arguments` in the container, and the environment for the runtime itself.
@@ -714,6 +677,7 @@ fn open_regular_file(path: &Path) -> io::Result<File> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::machine::DEFAULT_PATH;
 
     fn volume_options(
         mounts: Option<&[Mount]>,

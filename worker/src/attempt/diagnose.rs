@@ -4,7 +4,7 @@
 //! Opening a file of the task may block, so this runs on a blocking thread.
 
 use super::failure_line::{LENGTH_MAX, from_stderr, from_stdout};
-use super::state_machine::{AttemptEvent, ProcessEnd};
+use super::state_machine::ProcessEnd;
 use crate::disk::layout::TaskLayout;
 use crate::disk::space::{DiskFullCause, DiskSpace, DiskStatus, disk_usage};
 use crate::node_files::open_below;
@@ -111,18 +111,14 @@ impl FailureFindings {
             [self.stderr.ceil_char_boundary(self.stderr.len().saturating_sub(STDERR_TAIL_BYTES))..]
     }
 
-    /// Returns the input, corrected by these findings, and the reason for the failure.
-    pub fn apply_to(&self, input: AttemptEvent) -> (AttemptEvent, String) {
+    /// Returns the end, corrected by these findings, and the reason for the failure.
+    pub fn apply_to(&self, end: ProcessEnd) -> (ProcessEnd, String) {
         let line = self.reason.clone();
-        let has_hit_full_disk = |disk: &DiskStatus| match &input {
-            AttemptEvent::Prepared(Err(failure)) | AttemptEvent::Fetched(Err(failure)) => {
-                failure.code == NodeError::DISK_FULL
-            }
-            AttemptEvent::Process(
-                ProcessEnd::Exited { cause: ExitCause::Itself, .. }
-                | ProcessEnd::NotSpawned { error: SpawnError::Launch, .. }
-                | ProcessEnd::NoContainer(_),
-            ) => disk.is_exhausted(),
+        let has_hit_full_disk = |disk: &DiskStatus| match &end {
+            ProcessEnd::NotPrepared(failure) => failure.code == NodeError::DISK_FULL,
+            ProcessEnd::Exited { cause: ExitCause::Itself, .. }
+            | ProcessEnd::NotSpawned { error: SpawnError::Launch, .. }
+            | ProcessEnd::NoContainer(_) => disk.is_exhausted(),
             _ => false,
         };
 
@@ -135,21 +131,18 @@ impl FailureFindings {
             },
         );
 
-        match (cause, input) {
-            (
-                Some(DiskFullCause::Others(disk_reason)),
-                AttemptEvent::Process(ProcessEnd::Exited { survivors, .. }),
-            ) => (AttemptEvent::NoRoom { why: disk_reason, survivors }, line),
+        match (cause, end) {
+            (Some(DiskFullCause::Others(disk_reason)), ProcessEnd::Exited { survivors, .. }) => {
+                (ProcessEnd::NoRoom { why: disk_reason, survivors }, line)
+            }
             (Some(DiskFullCause::Others(disk_reason)), _) => {
-                (AttemptEvent::NoRoom { why: disk_reason, survivors: 0 }, line)
+                (ProcessEnd::NoRoom { why: disk_reason, survivors: 0 }, line)
             }
-            (Some(DiskFullCause::Own(disk_reason)), input) if line.is_empty() => {
-                (input, disk_reason)
+            (Some(DiskFullCause::Own(disk_reason)), end) if line.is_empty() => (end, disk_reason),
+            (Some(DiskFullCause::Own(disk_reason)), end) => {
+                (end, format!("{disk_reason}; {line}").chars().take(LENGTH_MAX).collect())
             }
-            (Some(DiskFullCause::Own(disk_reason)), input) => {
-                (input, format!("{disk_reason}; {line}").chars().take(LENGTH_MAX).collect())
-            }
-            (None, input) => (input, line),
+            (None, end) => (end, line),
         }
     }
 }
@@ -220,10 +213,9 @@ mod tests {
             reason: "cannot write".to_owned(),
             low_disk: Some((DiskStatus { free: room(free), kept: room(1 << 30) }, room(own))),
         };
-        let exited =
-            |cause| AttemptEvent::Process(ProcessEnd::Exited { exit_code: 1, cause, survivors: 2 });
-        let is_again = |traces: &FailureFindings, input| {
-            matches!(traces.apply_to(input).0, AttemptEvent::NoRoom { .. })
+        let exited = |cause| ProcessEnd::Exited { exit_code: 1, cause, survivors: 2 };
+        let is_again = |traces: &FailureFindings, end| {
+            matches!(traces.apply_to(end).0, ProcessEnd::NoRoom { .. })
         };
         assert!(is_again(&traces(0, 0), exited(ExitCause::Itself)));
         assert!(!is_again(&traces(0, 0), exited(ExitCause::Asked)), "it was ended");
@@ -233,14 +225,14 @@ mod tests {
         );
         let during_overlap = FailureFindings { is_excused_by_overlap: true, ..traces(0, 1 << 30) };
         assert!(is_again(&during_overlap, exited(ExitCause::Itself)));
-        let (input, said) = traces(0, 1 << 30).apply_to(exited(ExitCause::Itself));
-        assert_eq!(input, exited(ExitCause::Itself));
+        let (end, said) = traces(0, 1 << 30).apply_to(exited(ExitCause::Itself));
+        assert_eq!(end, exited(ExitCause::Itself));
         assert!(
             said.starts_with("the task has filled the node's disk")
                 && said.ends_with("; cannot write"),
             "{said}"
         );
-        let failed = |code: &str| AttemptEvent::Fetched(Err(FailureInfo::server(code, "")));
+        let failed = |code: &str| ProcessEnd::NotPrepared(FailureInfo::server(code, ""));
         assert!(
             is_again(&traces(1 << 29, 0), failed("DiskFull"))
                 && !is_again(&traces(0, 0), failed("BlobNotFound"))

@@ -1,9 +1,9 @@
 //! Creates an attempt's directories, and removes them after the retention time. All functions
 //! block.
 
-use super::container::podman;
 use super::fetch::local_failure;
 use crate::disk::layout::TaskLayout;
+use crate::machine::podman;
 use crate::users::permissions::{self, TreeOwnership};
 use lote_keeper::remove_tree;
 use lote_types::model::FailureInfo;

@@ -6,13 +6,11 @@
 //! through.
 
 use crate::disk::layout::{NodeLayout, TaskLayout};
+use crate::machine::DEFAULT_PATH;
 use lote_types::model::{AutoUserScope, ElevationLevel, EnvironmentSetting, UserIdentity};
 use lote_types::protocol::host::NodeGrant;
 use std::collections::BTreeMap;
 use std::path::Path;
-
-/// The system's part of the search path, for when the user sets none.
-pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// The inputs from which the environment is built.
 #[derive(Debug, Clone, Copy)]

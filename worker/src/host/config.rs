@@ -45,6 +45,7 @@ impl WorkerConfig {
             user: user_name(),
             task_users: None,
             account_groups: Default::default(),
+            no_reserved_ports: false,
             serves_root: false,
             login_port: None,
             node_images: Vec::new(),

@@ -1,8 +1,8 @@
 //! Checks that podman has the images of `--node-image`, so that `lote doctor` and the worker's log
 //! show a mistake before the first pool meets it.
 
-use crate::attempt::container::podman;
 use crate::context::HostContext;
+use crate::machine::podman;
 use lote_types::model::pools::node_system::{AutoImage, NodeImage};
 use lote_types::model::{FaultSubject, MachineFault};
 use std::sync::Arc;

@@ -17,11 +17,11 @@ use crate::disk::runaway::DiskWatch;
 use crate::hooks::HookRunner;
 use crate::machine::clock::HostClock;
 use crate::machine::known_folders::KnownFolders;
-use crate::node::image_builder::ImageBuilder;
 use crate::node_files::usage_recorder::UsageRecorder;
 use crate::session::outbox::HostOutbox;
 use crate::session::saved_ends::EndStore;
 use crate::session::{SessionEvent, SessionTask};
+use crate::system::image_builder::ImageBuilder;
 use crate::transfer::hint_fetcher::HintFetcher;
 use crate::users::TaskUsers;
 use crate::users::local_users::LocalPeople;
@@ -188,7 +188,7 @@ impl Supervisor {
             slurm_grace_ms: config.slurm_grace_ms,
             task_users: self.task_users(),
             account_groups: config.account_groups.clone(),
-            options: self.options.clone(),
+            no_reserved_ports: config.no_reserved_ports,
             serves_root: config.serves_root,
             people: LocalPeople::default(),
             user: config.user.clone(),

@@ -7,7 +7,6 @@
 mod admin_start_task;
 mod disk_fault;
 mod full_disk;
-mod prepared_tasks;
 mod preparing;
 
 pub(crate) use self::disk_fault::DiskChanged;
@@ -18,11 +17,11 @@ use super::root_runs::RootRun;
 use super::state_machine::{NodeEffect, NodeMachine};
 use super::system;
 use crate::attempt::actor::{
-    AttemptActor, AttemptDone, AttemptInput, AttemptName, AttemptProgress, AttemptRecipients,
-    AttemptSubject, ConfirmIdle, SlotsOffered, invalid_id_outcome, key,
+    AttemptActor, AttemptDone, AttemptInput, AttemptName, AttemptPlan, AttemptProgress,
+    AttemptRecipients, AttemptSubject, ConfirmIdle, SlotsOffered, invalid_id_outcome, key,
+    prepare_in_advance,
 };
 use crate::attempt::assigned_attempt::AssignedAttempt;
-use crate::attempt::container::podman;
 use crate::attempt::mounts;
 use crate::attempt::packages::eviction::PackagesInUse;
 use crate::attempt::packages::replaced;
@@ -30,6 +29,7 @@ use crate::attempt::state_machine::{AttemptEvent, ProcessEnd};
 use crate::context::{HostContext, NodeContext, catch_panic, signal};
 use crate::disk::layout::{NodeLayout, removed_directory, set_aside, task_path};
 use crate::machine::clock::HostTime;
+use crate::machine::podman;
 use crate::node_files::cluster_files::TaskRecords;
 use crate::node_files::node_log::NodeLog;
 use crate::node_files::{Packs, ServedNodes, kept_logs, task_history};
@@ -162,7 +162,11 @@ impl NodeActor {
         signals: mpsc::UnboundedSender<NodeExit>,
         roots: ServedNodes,
     ) -> NodeActor {
-        let (machine, initial_effects) = machine_and_effects;
+        let (mut machine, initial_effects) = machine_and_effects;
+        if !host.hooks.has_task_hooks() {
+            machine.enable_early_preparation();
+        }
+
         let grant = machine.grant_of().clone();
         let directory = host.node_directory(&grant.node_id);
         let layout = NodeLayout::new(directory.join("root"));
@@ -233,6 +237,7 @@ impl NodeActor {
                     self.log.record_message(self.host.clock.now().time, &message);
                     self.host.outgoing.push(message);
                 }
+                NodeEffect::Prepare(tasks) => self.prepare_tasks(tasks, ctx),
                 NodeEffect::Start(work) => self.start_task(work, ctx),
                 NodeEffect::RunStartTask { run } => self.run_start_task(run, ctx),
                 NodeEffect::EndStartTask { grace_ms } => self
@@ -295,7 +300,6 @@ impl NodeActor {
             }
         }
 
-        self.prepare_queued_tasks(ctx);
         self.schedule_tick(ctx);
     }
 
@@ -310,6 +314,23 @@ impl NodeActor {
         self.host.send_to_keeper(KeeperRequest::Acknowledge { key: key(self.node(), name) });
     }
 
+    fn plan(&self, subject: AttemptSubject) -> Option<AttemptPlan> {
+        AttemptPlan::new(Arc::clone(&self.host), Arc::clone(&self.context), subject)
+    }
+
+    fn prepare_tasks(&mut self, mut tasks: Vec<Arc<AssignedAttempt>>, ctx: &mut Context<Self>) {
+        // A pending health check comes before anything else that is done for a task.
+        if self.host.hooks.delays_tasks() {
+            tasks.clear();
+        }
+
+        let plans = tasks.into_iter().filter_map(|work| self.plan(AttemptSubject::Task(work)));
+        let preparing = prepare_in_advance(Arc::clone(&self.host), plans.collect());
+        ctx.spawn(preparing.into_actor(self).map(|prepared, actor, ctx| {
+            actor.step(ctx, |machine, now| machine.on_tasks_prepared(now, &prepared));
+        }));
+    }
+
     fn start_task(&mut self, work: Arc<AssignedAttempt>, ctx: &mut Context<Self>) {
         self.packs.stop(&work.job.job_id);
         let start_task = self.context.grant.start_task.as_ref();
@@ -317,9 +338,6 @@ impl NodeActor {
 
         let attempt = work.launch.attempt;
         self.packages.add(attempt, &work.launch.spec.resource_files);
-        let parent = recipients(ctx);
-        let host = Arc::clone(&self.host);
-        let context = Arc::clone(&self.context);
         let now = self.host.clock.now();
         self.log.record_start(
             now.time,
@@ -328,11 +346,10 @@ impl NodeActor {
             &work.launch.spec.id.to_string(),
         );
 
-        match AttemptActor::new(host, context, AttemptSubject::Task(work), now, parent) {
-            Some(mut actor) => {
-                if let Some(preparation) = self.machine.preparation_of(attempt) {
-                    actor.use_preparation(preparation);
-                }
+        match self.plan(AttemptSubject::Task(work)) {
+            Some(plan) => {
+                let preparation = self.machine.preparation_of(attempt);
+                let actor = AttemptActor::new(plan, preparation, now, recipients(ctx));
                 if actor.defers_start() {
                     self.machine.defer_start(attempt);
                 }
@@ -356,12 +373,11 @@ impl NodeActor {
         let Some(task) = self.context.grant.start_task.clone() else { return };
         self.begin_root_run();
 
-        let subject = AttemptSubject::Start { task: Box::new(task), run };
-        let parent = recipients(ctx);
-        let host = Arc::clone(&self.host);
-        let context = Arc::clone(&self.context);
-        let actor = AttemptActor::new(host, context, subject, self.host.clock.now(), parent);
-        self.start_task_actor = actor.map(|actor| (run, actor.start()));
+        let Some(plan) = self.plan(AttemptSubject::Start { task: Box::new(task), run }) else {
+            return;
+        };
+        let actor = AttemptActor::new(plan, None, self.host.clock.now(), recipients(ctx));
+        self.start_task_actor = Some((run, actor.start()));
     }
 
     /// Ends the running start task, and any background processes that an earlier run of it left.
@@ -377,20 +393,8 @@ impl NodeActor {
 
     fn adopt(&mut self, adopted: Vec<Adopted>, ctx: &mut Context<Self>) {
         for Adopted { subject, started, end } in adopted {
-            let parent = recipients(ctx);
-            let host = Arc::clone(&self.host);
-            let context = Arc::clone(&self.context);
-            let actor = AttemptActor::adopt_with_end(
-                host,
-                context,
-                subject.clone(),
-                started,
-                parent,
-                end.as_ref(),
-            );
-            let Some(actor) = actor else { continue };
-
-            let actor = actor.start();
+            let Some(plan) = self.plan(subject.clone()) else { continue };
+            let actor = AttemptActor::adopt(plan, started, recipients(ctx), end.as_ref()).start();
             if let Some(end) = end {
                 signal(&actor, AttemptInput(AttemptEvent::Process(end)));
             }

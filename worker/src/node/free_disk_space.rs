@@ -1,9 +1,9 @@
 //! Lets an operator free space on a worker's disk, even if the disk is too full for anything to
 //! run.
 
-use crate::attempt::container::podman;
 use crate::attempt::packages;
 use crate::disk::safe_open::open_beneath;
+use crate::machine::podman;
 use lote_keeper::remove_tree::remove_in;
 use rustix::fs::{AtFlags, FileType, OFlags, ftruncate, statat};
 use std::ffi::{CString, OsStr};

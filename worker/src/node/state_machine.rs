@@ -26,14 +26,14 @@ mod full_disk;
 mod inventory_reports;
 mod leader_messages;
 mod owner_slots;
-pub(crate) mod prepared_tasks;
+mod prepared_tasks;
 mod reboot;
 mod startup;
 mod stopping;
 mod storing;
 mod vanished_share;
 
-use crate::attempt::assigned_attempt::AssignedAttempt;
+use crate::attempt::assigned_attempt::{AssignedAttempt, Preparation};
 use crate::machine::clock::HostTime;
 pub use effects::{JournalRecord, NodeEffect};
 
@@ -48,11 +48,10 @@ use lote_types::protocol::host::{
     SharedJobData, TaskChunk,
 };
 use owner_slots::{OwnerSlots, user_of};
-use prepared_tasks::{Preparation, PreparedTasks};
+use prepared_tasks::PreparedTasks;
 use startup::MissingPrerequisites;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
-pub(crate) use storing::SHORT_STORING_MAX;
 use storing::StoringAttempts;
 
 /// A task that runs longer than this gets its own start report, in the next report message. Shorter
@@ -704,6 +703,7 @@ impl NodeMachine {
         self.send_due_details(now, &mut effects);
         self.report_retained(now, &mut effects);
         self.request_tasks(now, &mut effects);
+        self.prepare_queued(now, &mut effects);
 
         let start_active = self.start.as_ref().is_some_and(|start| start.active);
         let is_busy = !self.running.is_empty() || start_active || self.prepared.has_running_batch();

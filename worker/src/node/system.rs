@@ -5,9 +5,10 @@
 //! keeps its files until the node is removed.
 
 use super::free_disk_space::node_directories;
-use crate::attempt::container::{IDS_FOLDER, podman};
+use crate::attempt::container::IDS_FOLDER;
 use crate::attempt::mounts;
 use crate::context::HostContext;
+use crate::machine::podman;
 use crate::system::id_blocks::{BLOCK_SIZE, IdBlocks};
 use crate::system::{AZURE_ROOT, SystemContainer, TASK_USER_ID, TRUST_MOUNT_POINT};
 use crate::users::{TaskUsers, permissions, user_namespace};

@@ -5,8 +5,8 @@
 use super::pack_format::{self, PackedItem};
 use super::packs::{JOBS_FOLDER, PACKS_FOLDER, Packs};
 use super::{NodeRoot, properties};
-use crate::attempt::container::podman;
 use crate::disk::layout::{job_path, removed_directory, set_aside};
+use crate::machine::podman;
 use rustix::fs::{FileType, OFlags, fstat};
 use smol_str::SmolStr;
 use std::fs;

@@ -214,7 +214,6 @@ pub(crate) fn copy_log_end(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::attempt::directories;
     use crate::node_files::Packs;
 
     const TASK_PATH: &str = "workitems/j/job-1/t";
@@ -238,7 +237,8 @@ mod tests {
             if attempt > 1 {
                 history.save_logs_before(Some(Attempt(attempt))).unwrap();
             }
-            directories::prepare(&history.task_directories).unwrap();
+            lote_keeper::remove_tree::remove_tree(&history.task_directories.directory).unwrap();
+            fs::create_dir_all(history.task_directories.working()).unwrap();
             fs::write(history.task_directories.stdout(), output).unwrap();
             history.mark(Attempt(attempt)).unwrap();
             history

@@ -5,7 +5,7 @@
 use super::locked_data_dir::LockedDataDir;
 use crate::embedded::up;
 use crate::membership::saved_membership::{SavedCoordinator, SavedWorker};
-use crate::servers::member_settings::{CoordinatorSettings, WorkerArguments, WorkerCommand};
+use crate::servers::member_settings::{CoordinatorSettings, WorkerArguments};
 use crate::servers::stop_signals::StopSignals;
 use crate::servers::worker;
 use actix_rt::task::JoinHandle;
@@ -88,10 +88,10 @@ impl EmbeddedWorkers {
         for (worker_dir, AdmissionRequest { name, .. }) in
             self.0.into_iter().filter(|(_, admission)| is_member(&admission.peer))
         {
-            let command = worker_command(&worker_dir, settings)?;
+            let arguments = worker_arguments(&worker_dir, settings)?;
             let signals = StopSignals::listen()?;
             running.push(actix_rt::spawn(async move {
-                if let Err(error) = worker::run(command, Some(signals)).await {
+                if let Err(error) = worker::run(arguments, Some(signals)).await {
                     note!(
                         "the built-in worker {name} could not run inside this coordinator: \
                          {error:#}. Start it with `lote worker --data-dir {}`, or free its nodes \
@@ -107,26 +107,25 @@ impl EmbeddedWorkers {
 
 /// The settings of `lote worker --data-dir HOME --p2p-bind ADDRESS`, so that variables such as
 /// `LOTE_TASK_USERS` apply as they do there.
-fn worker_command(
+fn worker_arguments(
     worker_dir: &Path,
     settings: &CoordinatorSettings,
-) -> anyhow::Result<WorkerCommand> {
+) -> anyhow::Result<WorkerArguments> {
     let mut data_dir = OsString::from("--data-dir=");
     data_dir.push(worker_dir);
     let p2p_bind = format!("--p2p-bind={}", SocketAddr::new(settings.p2p_bind.ip(), 0));
-    let command = WorkerCommand::augment_args(clap::Command::new("worker"));
+    let command = WorkerArguments::augment_args(clap::Command::new("worker"));
     let matches = command.try_get_matches_from(["worker".into(), data_dir, p2p_bind.into()])?;
-    let parsed = WorkerCommand::from_arg_matches(&matches)?;
+    let parsed = WorkerArguments::from_arg_matches(&matches)?;
 
     // In this process, the variables for these settings describe the coordinator.
-    let arguments = WorkerArguments {
+    Ok(WorkerArguments {
         config: None,
         join: None,
         name: None,
         advertise: settings.advertise.clone(),
         discover: settings.discover,
         no_discover: !settings.allows_discovery,
-        ..parsed.arguments
-    };
-    Ok(WorkerCommand { arguments, ..parsed })
+        ..parsed
+    })
 }

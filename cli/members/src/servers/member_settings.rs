@@ -13,7 +13,6 @@ use lote_shared::network::{Multiaddr, multiaddr};
 use lote_types::model::PortRange;
 use lote_types::model::pools::node_system::NodeImage;
 use lote_types::spec::slurm;
-use lote_worker::WorkerOptions;
 use lote_worker::hooks::Hooks;
 use lote_worker::users::{AccountGroups, TaskUsers};
 use serde::Deserialize;
@@ -224,19 +223,11 @@ pub struct WorkerArguments {
     pub reboot_command: Option<String>,
     #[command(flatten)]
     pub temporary: TemporaryArguments,
-}
-
-// All options of `lote worker`. New ones go here, because `WorkerArguments` is released with
-// public fields.
-#[derive(Debug, Clone, Default, clap::Args)]
-pub struct WorkerCommand {
-    #[command(flatten)]
-    pub(crate) arguments: WorkerArguments,
     /// Keep containers from using ports below 1024, with which they could claim any user's id at an
     /// NFS server. Enforced only with `--task-users own` or `people`
     #[arg(long, env = "LOTE_NO_RESERVED_PORTS")]
     #[arg(value_parser = clap::builder::BoolishValueParser::new())]
-    pub(crate) no_reserved_ports: bool,
+    pub no_reserved_ports: bool,
 }
 
 /// The settings file, which a coordinator and a worker may share.
@@ -335,6 +326,7 @@ pub struct WorkerSettings {
     pub download_mbit: Option<u64>,
     pub task_users: Option<TaskUsers>,
     pub account_groups: AccountGroups,
+    pub no_reserved_ports: bool,
     /// The port of the SSH server by which people may log in to nodes.
     pub node_users: Option<u16>,
     pub node_images: Vec<NodeImage>,
@@ -470,18 +462,6 @@ impl CoordinatorArguments {
     }
 }
 
-impl WorkerCommand {
-    pub(crate) fn resolve(self) -> anyhow::Result<(WorkerSettings, WorkerOptions)> {
-        let file = self.arguments.read_file()?;
-
-        let mut options = WorkerOptions::default();
-        if self.no_reserved_ports || file.no_reserved_ports == Some(true) {
-            options.deny_reserved_ports();
-        }
-        Ok((self.arguments.resolve_with(file)?, options))
-    }
-}
-
 impl WorkerArguments {
     fn read_file(&self) -> anyhow::Result<MemberSettingsFile> {
         Ok(self.config.as_deref().map(read_settings_file).transpose()?.unwrap_or_default())
@@ -494,10 +474,6 @@ impl WorkerArguments {
 
     pub fn resolve(self) -> anyhow::Result<WorkerSettings> {
         let file = self.read_file()?;
-        self.resolve_with(file)
-    }
-
-    fn resolve_with(self, file: MemberSettingsFile) -> anyhow::Result<WorkerSettings> {
         ensure!(self.temporary.temporary.is_none(), "--temporary works only with `lote worker`");
 
         let is_joining = self.join.is_some() || file.join.is_some();
@@ -531,6 +507,7 @@ impl WorkerArguments {
                 self.account_group,
                 file.account_group,
             )?,
+            no_reserved_ports: self.no_reserved_ports || file.no_reserved_ports == Some(true),
             node_users: self.node_users.or(file.node_users),
             node_images: up_settings::resolve_node_images(self.node_image, file.node_image)?,
             hooks: Hooks {

@@ -2,7 +2,7 @@
 //!
 //! Only near matches count, because clients, tasks and hooks have variables with the same prefix.
 
-use crate::servers::member_settings::{CoordinatorArguments, WorkerCommand};
+use crate::servers::member_settings::{CoordinatorArguments, WorkerArguments};
 use clap::{Args, Command};
 use lote_terminal::note;
 
@@ -21,7 +21,7 @@ pub(crate) fn warn() {
 pub(crate) fn describe(names: impl Iterator<Item = String>) -> Vec<String> {
     let commands = [
         CoordinatorArguments::augment_args(Command::new("coordinator")),
-        WorkerCommand::augment_args(Command::new("worker")),
+        WorkerArguments::augment_args(Command::new("worker")),
     ];
     let arguments = commands.iter().flat_map(Command::get_arguments);
     let settings: Vec<&str> = arguments.filter_map(|option| option.get_env()?.to_str()).collect();

@@ -22,7 +22,7 @@ pub use arguments::TemporaryArguments;
 use crate::embedded::locked_data_dir::LockedDataDir;
 use crate::membership::saved_membership::machine_name;
 use crate::remote::folder::RemoteFolder;
-use crate::servers::member_settings::WorkerCommand;
+use crate::servers::member_settings::WorkerArguments;
 use crate::servers::stop_signals::{StopSignal, StopSignalsAndHangup};
 use crate::servers::worker::{MachineSetup, started_line, worker_config};
 use data_folder::DataFolder;
@@ -58,15 +58,15 @@ impl Ending {
 }
 
 pub(crate) async fn run(
-    mut command: WorkerCommand,
+    mut arguments: WorkerArguments,
     temporary: TemporaryArguments,
 ) -> anyhow::Result<ExitCode> {
     let lifetime = plan_lifetime(&temporary);
     // Listen for signals first, or an early one would leave the folder behind.
     let mut signals = StopSignalsAndHangup::listen()?;
 
-    let folder = DataFolder::create(command.arguments.configured_data_dir()?.as_deref())?;
-    command.arguments.data_dir = Some(folder.path.clone());
+    let folder = DataFolder::create(arguments.configured_data_dir()?.as_deref())?;
+    arguments.data_dir = Some(folder.path.clone());
     let ending = match &folder.mount_obstacle {
         Some(obstacle) if temporary.remote_folder.is_some() => {
             let reason = format!("{} cannot run tasks, because {obstacle}", machine_name());
@@ -76,7 +76,7 @@ pub(crate) async fn run(
             if let Some(obstacle) = obstacle {
                 note!("warning: this machine cannot run tasks in snapshots, because {obstacle}");
             }
-            serve(command, temporary, lifetime, &mut signals).await
+            serve(arguments, temporary, lifetime, &mut signals).await
         }
     };
 
@@ -106,13 +106,13 @@ fn plan_lifetime(temporary: &TemporaryArguments) -> Lifetime {
 
 /// Joins, works and leaves. After an error no task has run, so the data folder holds no result.
 async fn serve(
-    command: WorkerCommand,
+    arguments: WorkerArguments,
     temporary: TemporaryArguments,
     lifetime: Lifetime,
     signals: &mut StopSignalsAndHangup,
 ) -> anyhow::Result<Ending> {
     let remote = temporary.remote_folder.map(RemoteFolder::at);
-    let (mut settings, options) = command.resolve()?;
+    let mut settings = arguments.resolve()?;
     let route = Route::choose(&mut settings, remote.clone())?;
     let name_prefix = settings.name.take().unwrap_or_else(machine_name);
     settings.name = Some(unique_name(&name_prefix, rand::random()));
@@ -120,7 +120,7 @@ async fn serve(
     settings.machine_id = Some(format!("{:032x}", rand::random::<u128>()));
 
     let folder = LockedDataDir::open(&settings.data_dir)?;
-    let machine = MachineSetup::prepare(&settings, &options, &folder)?;
+    let machine = MachineSetup::prepare(&settings, &folder)?;
 
     let mut handle =
         TemporaryHandle::new(lifetime.started_ms, lifetime.limit_ms, temporary.allocation);
@@ -155,7 +155,7 @@ async fn serve(
         config.gateway = Some(joining::gateway_lookup(remote.clone()));
     }
 
-    let worker = Worker::start_with(config.clone(), options).await?;
+    let worker = Worker::start(config.clone()).await?;
     outln!("the worker's data folder is {}", folder.path().display());
     outln!("{}", started_line(&saved, &worker));
 

@@ -11,7 +11,7 @@ use crate::membership::discover;
 use crate::membership::leave_cluster;
 use crate::membership::saved_membership;
 use crate::membership::saved_membership::SavedWorker;
-use crate::servers::member_settings::{WorkerArguments, WorkerCommand, WorkerSettings};
+use crate::servers::member_settings::{WorkerArguments, WorkerSettings};
 use crate::servers::stop_signals::{StopSignal, StopSignals};
 use crate::servers::temporary_worker;
 use anyhow::{Context, anyhow, bail, ensure};
@@ -24,12 +24,13 @@ use lote_coordinator::membership::join::message::{ListedMember, check_name};
 use lote_keeper::isolation::systemd_scope::is_machine_stopping;
 use lote_shared::network::{PeerId, PeerIdentity, multiaddr};
 use lote_types::model::{HostCapacity, MemberRole};
+use lote_worker::attempt::container::ReservedPorts;
 use lote_worker::machine::address::AnnouncedAddress;
 use lote_worker::machine::{MachineResources, VisibleGpuLists, memory_mib};
 use lote_worker::session::coordinators;
 use lote_worker::transfer::swarm::Rates;
 use lote_worker::users::TaskUsers;
-use lote_worker::{Coordinator, Worker, WorkerConfig, WorkerOptions};
+use lote_worker::{Coordinator, Worker, WorkerConfig};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::process::ExitCode;
@@ -41,12 +42,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 /// The network gets one thread for this many cores.
 const CORES_PER_THREAD: usize = 8;
 
-pub fn main(arguments: WorkerArguments) -> anyhow::Result<ExitCode> {
-    execute(WorkerCommand { arguments, ..WorkerCommand::default() })
-}
-
-pub fn execute(mut command: WorkerCommand) -> anyhow::Result<ExitCode> {
-    command.arguments.join = secret_arguments::take_token(command.arguments.join)?;
+pub fn main(mut arguments: WorkerArguments) -> anyhow::Result<ExitCode> {
+    arguments.join = secret_arguments::take_token(arguments.join)?;
     crate::servers::misspelt_settings::warn();
 
     // Leave the cores to the tasks. One thread handles several Gbit/s, and extra threads mostly
@@ -54,11 +51,11 @@ pub fn execute(mut command: WorkerCommand) -> anyhow::Result<ExitCode> {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let threads = cores.div_ceil(CORES_PER_THREAD);
 
-    let temporary = std::mem::take(&mut command.arguments.temporary);
+    let temporary = std::mem::take(&mut arguments.temporary);
     if temporary.temporary.is_some() {
-        return crate::block_on_threads(threads, temporary_worker::run(command, temporary))?;
+        return crate::block_on_threads(threads, temporary_worker::run(arguments, temporary))?;
     }
-    crate::block_on_threads(threads, run(command, None))?
+    crate::block_on_threads(threads, run(arguments, None))?
 }
 
 /// What a worker needs of its machine. It is prepared before the join, because a worker that fails
@@ -73,7 +70,6 @@ pub(crate) struct MachineSetup {
 impl MachineSetup {
     pub fn prepare(
         settings: &WorkerSettings,
-        options: &WorkerOptions,
         folder: &LockedDataDir,
     ) -> anyhow::Result<MachineSetup> {
         let task_users = TaskUsers::choose(settings.task_users, folder.path());
@@ -84,7 +80,9 @@ impl MachineSetup {
             Some(_) => anyhow!(reason),
         })?;
         settings.account_groups.check(task_users).map_err(anyhow::Error::msg)?;
-        for warning in options.warnings(task_users) {
+        if let Some(warning) =
+            ReservedPorts::denied_if(settings.no_reserved_ports).warning(task_users)
+        {
             note!("warning: {warning}");
         }
 
@@ -101,13 +99,13 @@ impl MachineSetup {
 
 /// Runs the worker until a signal stops it. `signals` is the process's existing listener, if any.
 pub(crate) async fn run(
-    command: WorkerCommand,
+    arguments: WorkerArguments,
     signals: Option<StopSignals>,
 ) -> anyhow::Result<ExitCode> {
-    let (settings, options) = command.resolve()?;
+    let settings = arguments.resolve()?;
     let token = settings.join.as_deref().map(JoinToken::parse).transpose()?;
     let folder = LockedDataDir::open(&settings.data_dir)?;
-    let machine = MachineSetup::prepare(&settings, &options, &folder)?;
+    let machine = MachineSetup::prepare(&settings, &folder)?;
 
     let previous = saved_membership::read_membership::<SavedWorker>(folder.path())?;
     let saved = match (previous, token) {
@@ -132,7 +130,7 @@ pub(crate) async fn run(
     let stop_timeout = config.longest_grace() + STOP_TIMEOUT;
     // Listen for signals first, or an early one would leave the worker's sockets and keeper behind.
     let mut signals = signals.map_or_else(StopSignals::listen, Ok)?;
-    let worker = Worker::start_with(config, options).await?;
+    let worker = Worker::start(config).await?;
     outln!("{}", started_line(&saved, &worker));
 
     let signal = signals.next().await;
@@ -188,6 +186,7 @@ pub(crate) async fn worker_config(
     config.external_faults = crate::servers::service::settings_watch::start(folder.path());
     config.task_users = Some(machine.task_users);
     config.account_groups = settings.account_groups.clone();
+    config.no_reserved_ports = settings.no_reserved_ports;
     config.login_port = settings.node_users;
     config.node_images = settings.node_images.clone();
     config.hooks = settings.hooks.clone();

@@ -1,4 +1,4 @@
-//! Starts and adopts the attempts of tasks, and carries out their effects.
+//! Starts and adopts the attempts of tasks, and tells their nodes what becomes of them.
 
 use super::{
     GRACE_MS, ProcessContext, SimulatedAttemptContext, SimulatedWorker, WorkerAttempt,
@@ -6,31 +6,68 @@ use super::{
 };
 use crate::host::keeper::KeeperExit;
 use crate::host::process::coordination_ms;
+use crate::oracle::finished_work_is_kept::STALL_LIMIT_MS;
 use crate::planted_bugs::Sabotage;
 use lote_keeper::protocol::wire::ExitCause;
 use lote_types::model::{AttemptOutcome, AttemptRef, NodeKey};
 use lote_types::protocol::host::{AttemptRole, TaskLaunch};
 use lote_worker::attempt::assigned_attempt::AssignedAttempt;
+use lote_worker::attempt::stall::StallRules;
 use lote_worker::attempt::state_machine::{
-    AttemptEffect, AttemptEvent, AttemptSettings, ProcessEnd,
+    AttemptEvent, AttemptMachine, AttemptSettings, PreparationStep, ProcessEnd,
 };
-use lote_worker::for_simulator::{StepInput, StepMachine, StepPlan};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-fn attempt_settings(launch: &TaskLaunch, plan: StepPlan) -> AttemptSettings {
-    let has_preparations =
-        plan.verifies_sent_files || plan.mounts_snapshot || plan.starts_azure_proxy;
-    AttemptSettings {
-        has_resource_files: !launch.spec.resource_files.is_empty() || has_preparations,
-        uploads: launch.spec.output_files.iter().map(|file| file.condition).collect(),
-        wall_clock_ms: launch.wall_clock_ms,
-        last_try: launch.last_try,
-        has_more_memory_to_come: false,
-        grace_ms: GRACE_MS,
-        warn_before_ms: None,
-        warns_of_requeue: false,
-        outlives_lease: launch.spec.outlives_lease(),
-        is_subtask: matches!(launch.part, AttemptRole::Coordination { .. }),
+/// One in this many tasks of a workflow needs a given optional step.
+const TASKS_PER_OPTIONAL_STEP: u64 = 4;
+
+impl WorkerEnvironment<'_> {
+    /// A worker that adopts the attempt gets the same settings.
+    fn attempt_settings(&self, launch: &TaskLaunch) -> AttemptSettings {
+        let mut settings = AttemptSettings {
+            preparations: BTreeSet::from([PreparationStep::MakeDirectories]),
+            uploads: launch.spec.output_files.iter().map(|file| file.condition).collect(),
+            wall_clock_ms: launch.wall_clock_ms,
+            last_try: launch.last_try,
+            grace_ms: GRACE_MS,
+            outlives_lease: launch.spec.outlives_lease(),
+            is_subtask: matches!(launch.part, AttemptRole::Coordination { .. }),
+            frees_slots: self.may_free_slots(launch),
+            ..AttemptSettings::default()
+        };
+        if self.has_slow_steps() {
+            self.draw_optional_steps(launch.attempt, &mut settings);
+            settings.stall_rules = StallRules {
+                limit_ms: STALL_LIMIT_MS,
+                may_run_again: true,
+                waits_for_storage: settings.outlives_lease,
+            };
+        }
+
+        let has_later_steps = settings.preparations.last() > Some(&PreparationStep::Fetch);
+        if has_later_steps || !launch.spec.resource_files.is_empty() {
+            settings.preparations.insert(PreparationStep::Fetch);
+        }
+        settings
+    }
+
+    fn draw_optional_steps(&self, attempt: AttemptRef, settings: &mut AttemptSettings) {
+        use PreparationStep::{Admit, LookUpUser, MountSnapshot, StartAzureProxy, VerifySentFiles};
+
+        let numbers = [attempt.task.0, u64::from(attempt.attempt.0)];
+        let mut stream = self.world.random.short_stream("steps", &numbers);
+        let mut is_needed = || stream.below(TASKS_PER_OPTIONAL_STEP) == 0;
+
+        let steps = [LookUpUser, Admit, VerifySentFiles, MountSnapshot, StartAzureProxy];
+        settings.preparations.extend(steps.into_iter().filter(|_| is_needed()));
+        settings.starts_with_process = is_needed();
+        settings.reclaims_files = is_needed();
+    }
+
+    pub(super) fn may_free_slots(&self, launch: &TaskLaunch) -> bool {
+        let assignment = launch.spec.assignment.as_ref();
+        self.has_slow_steps() && assignment.is_some_and(|task| task.may_free_slots)
     }
 }
 
@@ -52,11 +89,10 @@ impl SimulatedWorker {
         let attempt = work.launch.attempt;
         self.nodes.get_mut(node)?.state_machine.on_adopted(work, *started);
 
-        let plan = environment.step_plan(&work.launch);
-        let settings = attempt_settings(&work.launch, plan);
-        let steps = StepMachine::adopt(settings, plan, started.ms, self.now(environment).ms);
+        let settings = environment.attempt_settings(&work.launch);
+        let machine = AttemptMachine::adopt(settings, started.ms, self.now(environment).ms);
         environment.world.counts.adopted += 1;
-        self.begin_attempt(environment, context, steps);
+        self.begin_attempt(environment, context, machine);
         Some(attempt)
     }
 
@@ -68,34 +104,33 @@ impl SimulatedWorker {
     ) {
         let attempt = work.launch.attempt;
         let started = self.now(environment);
-        let plan = environment.step_plan(&work.launch);
-        let steps = StepMachine::start(attempt_settings(&work.launch, plan), plan, started.ms);
+        let machine = AttemptMachine::start(environment.attempt_settings(&work.launch), started.ms);
 
-        if steps.defers_start()
+        if machine.defers_start()
             && let Some(worker_node) = self.nodes.get_mut(&node)
         {
             worker_node.state_machine.defer_start(attempt);
         }
-        self.begin_attempt(environment, SimulatedAttemptContext { node, work, started }, steps);
+        self.begin_attempt(environment, SimulatedAttemptContext { node, work, started }, machine);
     }
 
     fn begin_attempt(
         &mut self,
         environment: &mut WorkerEnvironment,
         context: SimulatedAttemptContext,
-        steps: StepMachine,
+        machine: AttemptMachine,
     ) {
         let attempt = context.work.launch.attempt;
         let running = WorkerAttempt {
             context,
-            steps,
+            machine,
             idle: None,
             has_succeeded: false,
             has_small_results: false,
             uploads: None,
         };
         self.attempts.insert(attempt, Box::new(running));
-        self.on_step_input(environment, attempt, StepInput::Begin);
+        self.on_attempt_input(environment, attempt, AttemptEvent::Begin);
     }
 
     pub(super) fn record_admission(
@@ -134,9 +169,7 @@ impl SimulatedWorker {
         self.wait_for_coordination(environment, attempt);
         self.watch_idleness(environment, attempt);
 
-        let may_free_slots = |running: &WorkerAttempt| {
-            environment.step_plan(&running.context.work.launch).frees_slots
-        };
+        let may_free_slots = |running: &WorkerAttempt| running.machine.settings().frees_slots;
         if environment.world.has_bug(Sabotage::FreeSlotsTooEarly)
             && self.attempts.get(&attempt).is_some_and(|running| may_free_slots(running))
         {
@@ -149,62 +182,20 @@ impl SimulatedWorker {
         environment: &mut WorkerEnvironment,
         attempt: AttemptRef,
     ) {
-        let due_ms = self.attempts.get(&attempt).and_then(|running| running.steps.next_tick_ms());
+        let due_ms = self.attempts.get(&attempt).and_then(|running| running.machine.next_tick_ms());
         if let Some(due_ms) = due_ms {
             environment.set_timer_at(due_ms, WorkerTimer::AttemptTick(attempt));
         }
     }
 
-    pub(super) fn apply_attempt_effect(
+    pub(super) fn report_coordinated(
         &mut self,
         environment: &mut WorkerEnvironment,
         attempt: AttemptRef,
-        effect: AttemptEffect,
     ) {
-        match effect {
-            AttemptEffect::Prepare => {
-                let is_prepared = self.preparation_of(attempt).is_some();
-                let delay_ms = if is_prepared { 0 } else { environment.world.chance.between(0, 3) };
-                environment.set_timer_in(delay_ms, WorkerTimer::Prepared(attempt));
-            }
-            AttemptEffect::Launch => {
-                let Some(running) = self.attempts.get(&attempt) else { return };
-                environment.spawn(running.context.clone());
-                self.on_step_input(environment, attempt, StepInput::Launched);
-            }
-            AttemptEffect::EndProcess { grace_ms } => {
-                environment.with_keeper(|keeper, clock_ms| keeper.end(clock_ms, attempt, grace_ms));
-            }
-            AttemptEffect::Finish { outcome, survivors } => {
-                self.on_attempt_finished(environment, attempt, outcome, survivors)
-            }
-            AttemptEffect::Fetch => {
-                let Some(running) = self.attempts.get(&attempt) else { return };
-                let has_inputs = self.preparation_of(attempt).is_some_and(|done| done.has_inputs);
-                if has_inputs || running.context.work.launch.spec.resource_files.is_empty() {
-                    self.on_attempt_input(environment, attempt, AttemptEvent::Fetched(Ok(())));
-                } else {
-                    self.fetch(environment, attempt);
-                }
-            }
-            AttemptEffect::CancelTransfer => self.cancel_fetch(environment, attempt),
-            AttemptEffect::Upload(files) => {
-                self.set_attempt_timer(environment, attempt);
-                self.examine_results(environment, attempt);
-                self.upload(environment, attempt, files);
-            }
-            // Simulated tasks receive no signals.
-            AttemptEffect::Warn => {}
-            AttemptEffect::Coordinated => {
-                let Some(node) = self.attempts.get(&attempt).map(|running| running.context.node)
-                else {
-                    return;
-                };
-                self.with_node(environment, node, |machine, now| {
-                    machine.on_coordinated(now, attempt)
-                });
-            }
-        }
+        let Some(running) = self.attempts.get(&attempt) else { return };
+        let node = running.context.node;
+        self.with_node(environment, node, |machine, now| machine.on_coordinated(now, attempt));
     }
 
     /// Sets a timer for the return of the attempt's coordination command; it fires at once if the
@@ -240,7 +231,7 @@ impl SimulatedWorker {
         self.on_attempt_input(environment, attempt, AttemptEvent::Process(end));
     }
 
-    fn on_attempt_finished(
+    pub(super) fn on_attempt_finished(
         &mut self,
         environment: &mut WorkerEnvironment,
         attempt: AttemptRef,

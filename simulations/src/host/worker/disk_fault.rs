@@ -30,7 +30,6 @@ impl WorkerEnvironment<'_> {
 
         match input {
             AttemptEvent::Prepared(_) => AttemptEvent::Prepared(Err(disk_failure())),
-            AttemptEvent::Fetched(_) => AttemptEvent::Fetched(Err(disk_failure())),
             AttemptEvent::Process(ProcessEnd::Exited {
                 cause: cause @ ExitCause::Itself,
                 survivors,

@@ -192,7 +192,7 @@ impl SimulatedWorker {
 
     fn on_file_complete(&mut self, environment: &mut WorkerEnvironment) {
         for attempt in std::mem::take(&mut self.download.waiting) {
-            self.on_attempt_input(environment, attempt, AttemptEvent::Fetched(Ok(())));
+            self.on_attempt_input(environment, attempt, AttemptEvent::Prepared(Ok(())));
         }
         self.continue_hints(environment);
     }

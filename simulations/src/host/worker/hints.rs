@@ -4,7 +4,7 @@
 use super::{SimulatedWorker, WorkerEnvironment, WorkerTimer};
 use crate::world::TraceSource;
 use lote_types::model::TaskKey;
-use lote_worker::for_simulator::HintQueue;
+use lote_worker::transfer::hint_queue::HintQueue;
 
 /// Two hints fit into their share of this cache, so a further one has to wait.
 const CACHE_BYTES: u64 = 64 << 20;

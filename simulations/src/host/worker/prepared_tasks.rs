@@ -3,7 +3,9 @@
 use super::{SimulatedWorker, WorkerEnvironment, WorkerTimer};
 use crate::world::TraceSource;
 use lote_types::model::{AttemptRef, NodeKey};
-use lote_worker::for_simulator::{Preparation, StepInput};
+use lote_worker::attempt::assigned_attempt::{AssignedAttempt, Preparation};
+use lote_worker::attempt::state_machine::AttemptEvent;
+use std::sync::Arc;
 
 const BATCH_MS_MAX: u64 = 10;
 /// A batch that waits for a silent coordinator takes this long, and its preparations expire.
@@ -22,18 +24,11 @@ impl SimulatedWorker {
         &mut self,
         environment: &mut WorkerEnvironment,
         node: NodeKey,
+        tasks: Vec<Arc<AssignedAttempt>>,
     ) {
-        let now = self.now(environment);
-        let is_workflow = environment.world.scenario.workflow.is_some();
-        let Some(worker_node) = self.nodes.get_mut(&node).filter(|_| is_workflow) else { return };
-        let tasks = worker_node.state_machine.take_tasks_to_prepare(now);
-        if tasks.is_empty() {
-            return;
-        }
-
         let mut prepared = Vec::new();
         for work in tasks {
-            let may_fetch = self.is_welcomed && environment.step_plan(&work.launch).frees_slots;
+            let may_fetch = self.is_welcomed && environment.may_free_slots(&work.launch);
             let has_inputs = may_fetch && environment.succeeds();
             if environment.succeeds() && !environment.is_disk_broken() {
                 prepared.push((work.launch.attempt, Preparation { has_inputs, lacks_home: false }));
@@ -63,7 +58,7 @@ impl SimulatedWorker {
             return;
         }
         let Some(running) = self.attempts.get_mut(&attempt) else { return };
-        if !environment.step_plan(&running.context.work.launch).frees_slots {
+        if !environment.may_free_slots(&running.context.work.launch) {
             return;
         }
 
@@ -71,7 +66,7 @@ impl SimulatedWorker {
         let host = TraceSource::Host(environment.host.number);
         environment.world.note(host, "small-results", &[], || attempt.to_string());
 
-        let found = Box::new(StepInput::SmallResultsFound);
-        environment.set_timer_in(0, WorkerTimer::StepDone(attempt, found));
+        let found = Box::new(AttemptEvent::OverlapChecked { is_safe: true });
+        environment.set_timer_in(0, WorkerTimer::Answer(attempt, found));
     }
 }

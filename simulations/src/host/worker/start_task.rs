@@ -1,12 +1,13 @@
-//! Runs the start tasks of nodes. As in the real worker, each run has a [`StepMachine`], and its
-//! process belongs to the keeper.
+//! Runs the start tasks of nodes. As in the real worker, each run has an [`AttemptMachine`], and
+//! its process belongs to the keeper.
 
-use super::{GRACE_MS, ProcessContext, SimulatedWorker, WorkerEnvironment, WorkerTimer};
+use super::{GRACE_MS, ProcessContext, SimulatedWorker, WorkerEnvironment};
 use crate::host::process::ProcessBehaviour;
-use lote_types::model::{Attempt, AttemptRef, NodeKey, TaskKey};
+use lote_types::model::{Attempt, AttemptOutcome, AttemptRef, NodeKey, TaskKey};
 use lote_types::protocol::host::KillReason;
-use lote_worker::attempt::state_machine::{AttemptEffect, AttemptEvent, AttemptSettings};
-use lote_worker::for_simulator::{StepInput, StepMachine, StepPlan};
+use lote_worker::attempt::state_machine::{
+    AttemptEvent, AttemptMachine, AttemptSettings, PreparationStep,
+};
 
 /// One run of a node's start task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,24 +31,19 @@ impl StartRun {
     }
 }
 
-const SETTINGS: AttemptSettings = AttemptSettings {
-    has_resource_files: false,
-    uploads: Vec::new(),
-    wall_clock_ms: None,
-    last_try: true,
-    has_more_memory_to_come: false,
-    grace_ms: GRACE_MS,
-    warn_before_ms: None,
-    warns_of_requeue: false,
-    outlives_lease: false,
-    is_subtask: false,
-};
+fn settings() -> AttemptSettings {
+    AttemptSettings {
+        preparations: [PreparationStep::MakeDirectories].into(),
+        grace_ms: GRACE_MS,
+        ..AttemptSettings::default()
+    }
+}
 
 impl SimulatedWorker {
     pub(super) fn run_start_task(&mut self, environment: &mut WorkerEnvironment, run: StartRun) {
-        let steps = StepMachine::start(SETTINGS, StepPlan::default(), environment.clock_ms());
-        self.start_tasks.insert(run, steps);
-        self.on_step_input(environment, run.key(), StepInput::Begin);
+        let machine = AttemptMachine::start(settings(), environment.clock_ms());
+        self.start_tasks.insert(run, machine);
+        self.on_attempt_input(environment, run.key(), AttemptEvent::Begin);
     }
 
     /// Takes over the node's run that an earlier worker has left with the keeper, and returns its
@@ -65,9 +61,9 @@ impl SimulatedWorker {
         })?;
 
         let now_ms = environment.clock_ms();
-        let steps = StepMachine::adopt(SETTINGS, StepPlan::default(), now_ms, now_ms);
-        self.start_tasks.insert(run, steps);
-        self.on_step_input(environment, run.key(), StepInput::Begin);
+        let machine = AttemptMachine::adopt(settings(), now_ms, now_ms);
+        self.start_tasks.insert(run, machine);
+        self.on_attempt_input(environment, run.key(), AttemptEvent::Begin);
         Some(run.number)
     }
 
@@ -77,42 +73,22 @@ impl SimulatedWorker {
         }
     }
 
-    pub(super) fn apply_start_effect(
+    pub(super) fn on_start_task_finished(
         &mut self,
         environment: &mut WorkerEnvironment,
         run: StartRun,
-        effect: AttemptEffect,
+        outcome: AttemptOutcome,
     ) {
-        match effect {
-            AttemptEffect::Prepare => {
-                environment.set_timer_in(1, WorkerTimer::Prepared(run.key()));
-            }
-            AttemptEffect::Launch => {
-                launch(environment, run);
-                self.on_step_input(environment, run.key(), StepInput::Launched);
-            }
-            AttemptEffect::EndProcess { grace_ms } => {
-                environment.with_keeper(|keeper, now| keeper.end(now, run.key(), grace_ms));
-            }
-            AttemptEffect::Finish { outcome, .. } => {
-                self.start_tasks.remove(&run);
-                let outcome = self.review_outcome(environment, run.key(), outcome);
-                environment.with_keeper(|keeper, _| keeper.acknowledge(run.key()));
-                self.with_node(environment, run.node, |machine, now| {
-                    machine.on_start_task_ended(now, outcome)
-                });
-            }
-            // The settings ask for none of these.
-            AttemptEffect::Fetch
-            | AttemptEffect::CancelTransfer
-            | AttemptEffect::Warn
-            | AttemptEffect::Upload(_)
-            | AttemptEffect::Coordinated => {}
-        }
+        self.start_tasks.remove(&run);
+        let outcome = self.review_outcome(environment, run.key(), outcome);
+        environment.with_keeper(|keeper, _| keeper.acknowledge(run.key()));
+        self.with_node(environment, run.node, |machine, now| {
+            machine.on_start_task_ended(now, outcome)
+        });
     }
 }
 
-fn launch(environment: &mut WorkerEnvironment, run: StartRun) {
+pub(super) fn launch(environment: &mut WorkerEnvironment, run: StartRun) {
     let world = &mut *environment.world;
     let Some(workflow) = &world.scenario.workflow else { return };
     let behaviour = ProcessBehaviour {

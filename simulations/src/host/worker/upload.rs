@@ -17,7 +17,7 @@ use crate::world::{MachineId, peer};
 use lote_core::state::{Action, Command, IdempotencyKey};
 use lote_types::model::{AttemptOutcome, AttemptRef, FailureInfo, Producer};
 use lote_worker::attempt::state_machine::AttemptEvent;
-use lote_worker::for_simulator::{Fault, StepInput, TransferId, TransferProgress, Trouble};
+use lote_worker::transfer::progress::{Fault, TransferId, TransferProgress, Trouble};
 
 const RESEND_DELAY_MS: u64 = 1_000;
 /// How long a batch of small outputs waits for further ones.
@@ -316,8 +316,8 @@ impl SimulatedWorker {
             let result = finished_work_is_kept::check_running(attempt, uploads.facts(session_ms));
             record_result(environment.world, result);
         }
-        let checked = StepInput::TransfersChecked { report, has_session };
-        self.on_step_input(environment, attempt, checked);
+        let checked = AttemptEvent::TransfersChecked { report, has_session };
+        self.on_attempt_input(environment, attempt, checked);
     }
 
     pub(super) fn on_stop_deadline(
@@ -328,7 +328,7 @@ impl SimulatedWorker {
         if let Some(uploads) = self.uploads_of(attempt) {
             uploads.facts.is_past_stop_deadline = true;
         }
-        self.on_step_input(environment, attempt, StepInput::StopDeadlineReached);
+        self.on_attempt_input(environment, attempt, AttemptEvent::StopDeadlineReached);
     }
 
     /// Checks the end of an attempt that has begun to store the results of a successful command.

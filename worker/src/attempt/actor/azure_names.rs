@@ -24,11 +24,11 @@ impl AttemptSubject {
 
 impl AttemptActor {
     pub(super) fn prepare_azure_proxy(&mut self, ctx: &mut Context<Self>) {
-        let route = self.subject.proxy_route().expect("the plan has found a route").clone();
+        let route = self.plan.subject.proxy_route().expect("the plan has found a route").clone();
         let host = Arc::clone(&self.host);
         let work = blocking(move || host.azure_proxies.find_or_start(route, host.trust.file()));
 
-        self.transfer = Some(ctx.spawn(work.into_actor(self).map(|found, actor, ctx| {
+        self.cancellable = Some(ctx.spawn(work.into_actor(self).map(|found, actor, ctx| {
             let outcome = match found {
                 Ok(proxy) => {
                     actor.azure_proxy = Some(proxy);
@@ -42,7 +42,7 @@ impl AttemptActor {
                     Err(FailureInfo::server("CommandLaunchFailed", message))
                 }
             };
-            actor.on_event(AttemptEvent::Fetched(outcome), ctx);
+            actor.on_event(AttemptEvent::Prepared(outcome), ctx);
         })));
     }
 
@@ -61,7 +61,7 @@ impl AttemptActor {
         }
 
         // A container and a node's system get a bundle of their own.
-        if self.sees_machine_files() {
+        if self.plan.sees_machine_files() {
             for (name, value) in proxy.trust.variables() {
                 variables.entry(name.to_owned()).or_insert(value);
             }

@@ -37,13 +37,13 @@ impl AttemptSubject {
 
 impl AttemptActor {
     pub(super) fn admit(&mut self, ctx: &mut Context<Self>) {
-        let AttemptSubject::Task(work) = &self.subject else { return };
-        let Some(job) = self.subject.hook_job() else { return };
+        let AttemptSubject::Task(work) = &self.plan.subject else { return };
+        let Some(job) = self.plan.subject.hook_job() else { return };
 
         let host = Arc::clone(&self.host);
-        let key = self.key();
+        let key = self.plan.key();
         let task = work.owner();
-        let folder = self.subject.needed_folder().cloned().zip(self.user.clone().ok());
+        let folder = self.plan.subject.needed_folder().cloned().zip(self.plan.user.clone().ok());
 
         let checks = async move {
             let reject = |cause| Err(AttemptOutcome::Interrupted { exit_code: None, cause });
@@ -59,8 +59,11 @@ impl AttemptActor {
             }
         };
 
-        self.transfer =
-            Some(self.spawn_step(async { Ok(checks.await) }, AttemptEvent::Admitted, ctx));
+        let to_event = |checked| match checked {
+            Ok(()) => AttemptEvent::Prepared(Ok(())),
+            Err(outcome) => AttemptEvent::Refused(outcome),
+        };
+        self.cancellable = Some(self.spawn_step(async { Ok(checks.await) }, to_event, ctx));
     }
 
     pub(super) fn record_admission(&mut self) {
@@ -69,30 +72,33 @@ impl AttemptActor {
     }
 
     pub(super) fn report_start(&self) {
-        if let AttemptName::Task(attempt) = self.name {
+        if let AttemptName::Task(attempt) = self.plan.name {
             #[expect(clippy::disallowed_methods, reason = "one for each attempt")]
             self.parent.progress.do_send(AttemptProgress::Began(attempt, self.started));
         }
     }
 
     pub(super) fn adopt_epilog(&mut self) {
-        self.needs_epilog =
-            self.subject.hook_job().is_some_and(|job| self.host.hooks.adopt(&self.key(), &job));
+        self.needs_epilog = self
+            .plan
+            .subject
+            .hook_job()
+            .is_some_and(|job| self.host.hooks.adopt(&self.plan.key(), &job));
     }
 
     /// Returns the run of the epilog, if the attempt needs one. After an unfinished prolog it may
     /// fail, as it may find nothing to undo.
     pub(super) fn epilog(&self) -> Option<impl Future<Output = ()> + use<>> {
-        let is_admitted = !self.steps.lacks_admission();
-        let is_due =
-            self.needs_epilog || (!is_admitted && self.host.hooks.is_epilog_pending(&self.key()));
+        let is_admitted = !self.machine.lacks_admission();
+        let is_due = self.needs_epilog
+            || (!is_admitted && self.host.hooks.is_epilog_pending(&self.plan.key()));
         if !is_due {
             return None;
         }
 
         let hooks = Arc::clone(&self.host.hooks);
-        let key = self.key();
-        let job = self.subject.hook_job()?;
+        let key = self.plan.key();
+        let job = self.plan.subject.hook_job()?;
         Some(async move { hooks.run_epilog(&key, &job, is_admitted).await })
     }
 }

@@ -1,8 +1,8 @@
 //! Notes which files of an attempt the cluster's storage has too. Once the attempt has ended, the
 //! worker may remove them to make room ([`crate::node_files::reclaim`]).
 
-use super::{AttemptActor, AttemptName, AttemptProgress, AttemptSubject};
-use crate::attempt::step_machine::StepInput;
+use super::{AttemptActor, AttemptName, AttemptPlan, AttemptProgress, AttemptSubject};
+use crate::attempt::state_machine::AttemptEvent;
 use crate::node_files::cluster_files::{RecordedFile, TaskRecords};
 use crate::node_files::reclaim::Reclaimer;
 use crate::transfer::cluster_copy::{ClusterCopy, TransferObserver};
@@ -66,11 +66,24 @@ impl TransferObserver for AttemptTransfers {
     }
 }
 
+impl AttemptPlan {
+    fn task_records(&self) -> Option<TaskRecords> {
+        let node_root = self.node.layout.root.clone();
+        let task_path = self.directories.directory.strip_prefix(&node_root).ok()?.to_owned();
+        Some(TaskRecords { node_root, task_path })
+    }
+
+    /// Keeps the worker from removing files of this attempt in the name of an earlier one. Blocks.
+    pub(super) fn erase_cluster_files(&self) -> io::Result<()> {
+        self.task_records().map_or(Ok(()), |records| self.host.reclaimer.tasks.erase(&records))
+    }
+}
+
 impl AttemptActor {
     /// The store for this attempt's downloads and uploads.
     pub(super) fn store(&mut self) -> ClusterStore {
         let transfers = self.transfers.get_or_insert_with(|| {
-            let waiting_report = match self.name {
+            let waiting_report = match self.plan.name {
                 AttemptName::Task(attempt) => Some((self.parent.progress.clone(), attempt)),
                 AttemptName::Start(_) => None,
             };
@@ -82,7 +95,7 @@ impl AttemptActor {
                 waiting_report: Mutex::new(waiting_report),
             })
         });
-        transfers.is_uploading.store(self.steps.has_launched(), Ordering::Relaxed);
+        transfers.is_uploading.store(self.machine.has_launched(), Ordering::Relaxed);
 
         let store = self.host.store.observed_by(Arc::<AttemptTransfers>::clone(transfers));
         store.counting_into(Arc::clone(&self.bytes_from_workers))
@@ -91,21 +104,7 @@ impl AttemptActor {
     pub(super) fn check_transfers(&mut self, ctx: &mut Context<Self>) {
         let report = self.transfers.as_ref().map(|it| it.tracker.report()).unwrap_or_default();
         let has_session = self.host.has_session.load(Ordering::Relaxed);
-        self.on_input(StepInput::TransfersChecked { report, has_session }, ctx);
-    }
-
-    fn task_records(&self) -> Option<TaskRecords> {
-        let node_root = self.node.layout.root.clone();
-        let task_path = self.directories.directory.strip_prefix(&node_root).ok()?.to_owned();
-        Some(TaskRecords { node_root, task_path })
-    }
-
-    /// Returns the blocking work that keeps the worker from removing files of this attempt in the
-    /// name of an earlier one.
-    pub(super) fn erase_cluster_files(&self) -> impl FnOnce() -> io::Result<()> + Send + use<> {
-        let tasks = Arc::clone(&self.host.reclaimer.tasks);
-        let records = self.task_records();
-        move || records.map_or(Ok(()), |records| tasks.erase(&records))
+        self.on_event(AttemptEvent::TransfersChecked { report, has_session }, ctx);
     }
 
     /// Returns the work that allows the worker to remove the files of this ended attempt.
@@ -117,7 +116,7 @@ impl AttemptActor {
         let transfers = self.transfers.take()?;
         // Other tasks use the files of a job's preparation, and those of a multi-node task.
         let is_ordinary = matches!(
-            &self.subject,
+            &self.plan.subject,
             AttemptSubject::Task(work) if !work.is_chore() && work.launch.part == AttemptRole::Whole
         );
         let may_still_run = survivors > 0 || matches!(outcome, AttemptOutcome::Lost { .. });
@@ -132,10 +131,10 @@ impl AttemptActor {
             return None;
         }
 
-        let records = self.task_records()?;
+        let records = self.plan.task_records()?;
         let tasks = Arc::clone(&self.host.reclaimer.tasks);
-        let key = self.key();
-        let is_read_by_job = self.subject.assignment().is_some_and(|task| task.is_read_by_job);
+        let key = self.plan.key();
+        let is_read_by_job = self.plan.subject.assignment().is_some_and(|task| task.is_read_by_job);
         let record = move || {
             let marked = if is_read_by_job { records.mark_as_read_by_job() } else { Ok(()) };
             if let Err(error) = marked.and_then(|()| tasks.add(records, &files)) {
@@ -151,12 +150,12 @@ impl AttemptActor {
 
     /// Keeps the files in the task's own working directory, except for its logs.
     fn removable_files(&self, files: Vec<(PathBuf, ClusterCopy)>) -> Vec<RecordedFile> {
-        let working_dir = self.directories.working();
-        let output = self.output_to().unwrap_or_default();
+        let working_dir = self.plan.directories.working();
+        let output = self.plan.output_to().unwrap_or_default();
         let logs: Vec<PathBuf> = output.paths().map(|log| working_dir.join(log)).collect();
 
         let to_recorded = |(path, copy): (PathBuf, ClusterCopy)| {
-            let below_task = path.strip_prefix(&self.directories.directory).ok()?;
+            let below_task = path.strip_prefix(&self.plan.directories.directory).ok()?;
             Some(RecordedFile { path: below_task.to_str()?.to_owned(), copy })
         };
         files

@@ -1,15 +1,13 @@
 //! Keeps a faulty disk from deciding an attempt's result.
 
-use super::AttemptActor;
+use super::{AttemptActor, AttemptPlan};
 use crate::attempt::directories;
 use crate::attempt::disk_fault::{needs_probe, outcome_after_probe};
-use crate::attempt::state_machine::AttemptEvent;
-use crate::attempt::step_machine::StepInput;
+use crate::attempt::state_machine::{AttemptEvent, ProcessEnd};
 use crate::disk::health::WorkerDisk;
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use lote_types::model::{AttemptOutcome, FailureInfo, NodeError};
 use lote_types::protocol::disk_health::DiskState;
-use std::path::Path;
 
 /// Probes the disk after a failure, and returns the outcome to report.
 pub(super) async fn review_outcome(disk: WorkerDisk, outcome: AttemptOutcome) -> AttemptOutcome {
@@ -26,26 +24,21 @@ fn failure(state: DiskState) -> FailureInfo {
     FailureInfo::server(NodeError::DISK_FAULT, format!("the node's disk {state}"))
 }
 
-/// Blocking.
-fn check_mounted(disk: &WorkerDisk, node_root: &Path) -> Result<(), FailureInfo> {
-    // Unlike a task's directories, this one is not created again by a download.
-    if node_root.join("volatile").exists() {
-        return Ok(());
-    }
+impl AttemptPlan {
+    /// Checks that the disk is still mounted. Between two probes, a task would otherwise run on the
+    /// disk underneath, or succeed because it has no files to upload. Blocks.
+    pub(super) fn check_mounted(&self) -> Result<(), FailureInfo> {
+        // Unlike a task's directories, this one is not created again by a download.
+        if self.node.layout.root.join("volatile").exists() {
+            return Ok(());
+        }
 
-    let state = futures::executor::block_on(disk.state_after_failure());
-    if state.is_fault() { Err(failure(state)) } else { Ok(()) }
+        let state = futures::executor::block_on(self.host.disk.state_after_failure());
+        if state.is_fault() { Err(failure(state)) } else { Ok(()) }
+    }
 }
 
 impl AttemptActor {
-    /// Returns a blocking check that the disk is still mounted. Between two probes, a task would
-    /// otherwise run on the disk underneath, or succeed because it has no files to upload.
-    pub(super) fn mount_check(&self) -> impl FnOnce() -> Result<(), FailureInfo> + Send + use<> {
-        let disk = self.host.disk.clone();
-        let node_root = self.node.layout.root.clone();
-        move || check_mounted(&disk, &node_root)
-    }
-
     /// Abandons a download as soon as the disk has a fault, so that the task can start elsewhere.
     pub(super) fn until_disk_fault<F>(
         &self,
@@ -66,9 +59,9 @@ impl AttemptActor {
 
     /// Deletes the files of an attempt that has found no room. A disk with a fault may only seem
     /// full, so it keeps them.
-    pub(super) fn free_directory(&self, event: AttemptEvent, ctx: &mut Context<Self>) {
+    pub(super) fn free_directory(&self, end: ProcessEnd, ctx: &mut Context<Self>) {
         let disk = self.host.disk.clone();
-        let directories = self.directories.clone();
+        let directories = self.plan.directories.clone();
         let work = async move {
             if !disk.state_after_failure().await.is_fault() {
                 let _ =
@@ -77,7 +70,7 @@ impl AttemptActor {
             }
         };
 
-        let freed = StepInput::DirectoryFreed(event);
-        ctx.spawn(work.into_actor(self).map(|(), actor, ctx| actor.on_input(freed, ctx)));
+        let freed = AttemptEvent::DirectoryFreed(end);
+        ctx.spawn(work.into_actor(self).map(|(), actor, ctx| actor.on_event(freed, ctx)));
     }
 }

@@ -65,8 +65,8 @@ impl AttemptActor {
             return self.report_done(outcome, survivors, None, ctx);
         }
 
-        let is_subtask = matches!(self.role(), AttemptRole::Coordination { .. });
-        let stores_snapshot = storing.is_some() && self.mounted().is_some();
+        let is_subtask = matches!(self.plan.role(), AttemptRole::Coordination { .. });
+        let stores_snapshot = storing.is_some() && self.plan.mounted().is_some();
         let clock = self.host.clock.clone();
         let disk = self.host.disk.clone();
         let work = async move {
@@ -106,9 +106,9 @@ impl AttemptActor {
 
     /// Returns the work that removes the attempt's marker, and its container's secrets and id.
     fn remove_helper_files(&self) -> Option<impl Future<Output = ()> + use<>> {
-        let secrets = self.is_in_container().then(|| self.secrets_directory());
+        let secrets = self.plan.is_in_container().then(|| self.secrets_directory());
         let mut files = Vec::from_iter(self.marker_path());
-        if self.is_in_container() && self.role() != AttemptRole::Application {
+        if self.plan.is_in_container() && self.plan.role() != AttemptRole::Application {
             files.push(self.container_id_path());
         }
         if secrets.is_none() && files.is_empty() {
@@ -138,11 +138,11 @@ impl AttemptActor {
 
         let temporary = self.host.temporary.clone();
         let ended = EndedAttempt {
-            producer: self.producer()?,
+            producer: self.plan.producer()?,
             at: self.host.clock.now().time,
             result: saving
                 .is_some()
-                .then(|| (self.stage(), result_kind(outcome, self.steps.kill_reason()))),
+                .then(|| (self.stage(), result_kind(outcome, self.machine.kill_reason()))),
             logs: self.logs_to_store(outcome),
         };
         let uploads = Box::pin(async move {
@@ -164,12 +164,12 @@ impl AttemptActor {
     fn classify_setup_failure(&self, outcome: AttemptOutcome) -> AttemptOutcome {
         let AttemptOutcome::Exited { exit_code, upload } = outcome else { return outcome };
         let known_folders = &self.host.known_folders;
-        let folder = self.process().and_then(|process| process.folder.as_deref());
+        let folder = self.plan.process().and_then(|process| process.folder.as_deref());
         let lack = match self.failed_step {
             None => {
                 folder
                     .into_iter()
-                    .filter(|_| self.mounted().is_none())
+                    .filter(|_| self.plan.mounted().is_none())
                     .for_each(|folder| known_folders.add(folder));
                 return AttemptOutcome::Exited { exit_code, upload };
             }
@@ -213,7 +213,7 @@ impl AttemptActor {
         let failure_line = match outcome {
             AttemptOutcome::Exited { exit_code: 0, .. } | AttemptOutcome::Killed { .. } => None,
             AttemptOutcome::Interrupted { exit_code, cause } => {
-                if let (Some(_), AttemptSubject::Task(work)) = (exit_code, &self.subject) {
+                if let (Some(_), AttemptSubject::Task(work)) = (exit_code, &self.plan.subject) {
                     tracing::warn!(
                         job = %work.job.job_id,
                         task = %work.launch.spec.id,
@@ -233,7 +233,7 @@ impl AttemptActor {
 
         #[expect(clippy::disallowed_methods, reason = "one for each attempt")]
         self.parent.done.do_send(AttemptDone {
-            name: self.name,
+            name: self.plan.name,
             outcome,
             survivors,
             said: failure_line,

@@ -1,9 +1,8 @@
-//! Examines the files of a failed attempt for the cause of the failure.
+//! Examines the end of an attempt, and the files of a failed one for the cause of the failure.
 
 use super::AttemptActor;
 use crate::attempt::diagnose::{self, DiagnosisSources};
-use crate::attempt::state_machine::AttemptEvent;
-use crate::attempt::step_machine::StepInput;
+use crate::attempt::state_machine::{AttemptEvent, ProcessEnd};
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use std::time::Duration;
 
@@ -11,14 +10,23 @@ use std::time::Duration;
 pub(super) const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl AttemptActor {
+    pub(super) fn examine(&mut self, end: ProcessEnd, ctx: &mut Context<Self>) {
+        let end = match self.stop_disk_watch(&end) {
+            Some(explained) => explained,
+            None if end.needs_diagnosis() => return self.diagnose(end, ctx),
+            None => self.detect_container_failure(end, ""),
+        };
+        self.on_event(AttemptEvent::Examined(end), ctx);
+    }
+
     /// Works on another thread, because opening a task's file may block.
-    pub(super) fn diagnose(&self, failure: AttemptEvent, ctx: &mut Context<Self>) {
+    fn diagnose(&self, failure: ProcessEnd, ctx: &mut Context<Self>) {
         let sources = DiagnosisSources {
-            node_root: self.node.layout.root.clone(),
-            directories: self.directories.clone(),
+            node_root: self.plan.node.layout.root.clone(),
+            directories: self.plan.directories.clone(),
             stage: self.stage().0,
             reserved_disk_bytes: self.host.reserved_disk_bytes,
-            output: self.written_output().map(|to| (to, self.user.clone().ok().flatten())),
+            output: self.written_output().map(|to| (to, self.plan.task_user().cloned())),
             is_excused_by_overlap: self.is_excused_by_overlap(),
         };
 
@@ -37,7 +45,7 @@ impl AttemptActor {
             actor.failed_step = findings.failed_step;
 
             let failure = actor.detect_launch_failure(failure);
-            actor.on_input(StepInput::Examined(failure), ctx);
+            actor.on_event(AttemptEvent::Examined(failure), ctx);
         }));
     }
 }

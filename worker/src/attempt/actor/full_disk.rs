@@ -3,7 +3,6 @@
 use super::{AttemptActor, AttemptSubject};
 use crate::attempt::diagnose::FULL_DURING_OVERLAP;
 use crate::attempt::state_machine::{AttemptEvent, ProcessEnd};
-use crate::attempt::step_machine::StepInput;
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use lote_keeper::protocol::wire::ExitCause;
 use lote_types::model::OutputTo;
@@ -11,7 +10,7 @@ use std::sync::Arc;
 
 impl AttemptActor {
     pub(super) fn watch_disk(&mut self, ctx: &mut Context<Self>) {
-        let directories = self.directories.clone();
+        let directories = self.plan.directories.clone();
         let task = self.host.disk_watch.add(directories, self.stage().0, self.redirected_logs());
         self.watched = Some(Arc::clone(&task));
 
@@ -22,37 +21,33 @@ impl AttemptActor {
         ctx.spawn(blamed.into_actor(self).map(stop));
     }
 
-    /// If the watch has blamed the attempt, its verdict becomes the reason for the failure.
-    pub(super) fn stop_disk_watch(&mut self, end: ProcessEnd, ctx: &mut Context<Self>) {
-        let verdict = self.watched.take().and_then(|task| task.verdict.get().cloned());
-        let has_filled_disk = verdict.is_some();
-        if let ProcessEnd::Exited { cause: ExitCause::Asked, survivors, .. } = end
-            && has_filled_disk
+    /// Stops the watch. If it has blamed the attempt, returns the corrected end, and its verdict
+    /// becomes the reason for the failure.
+    pub(super) fn stop_disk_watch(&mut self, end: &ProcessEnd) -> Option<ProcessEnd> {
+        let verdict = self.watched.take()?.verdict.get()?.clone();
+        if let ProcessEnd::Exited { cause: ExitCause::Asked, survivors, .. } = *end
             && self.is_excused_by_overlap()
         {
-            let no_room = AttemptEvent::NoRoom { why: FULL_DURING_OVERLAP.to_owned(), survivors };
-            return self.on_input(StepInput::Examined(no_room), ctx);
+            return Some(ProcessEnd::NoRoom { why: FULL_DURING_OVERLAP.to_owned(), survivors });
         }
 
-        if let Some(verdict) = verdict {
-            self.failure_line = verdict;
-        }
-        self.on_input(StepInput::DiskWatchStopped { end, has_filled_disk }, ctx);
+        self.failure_line = verdict;
+        Some(end.clone())
     }
 
     /// Whether the task may have filled the disk only because an earlier one still stores.
     pub(super) fn is_excused_by_overlap(&self) -> bool {
-        matches!(&self.subject, AttemptSubject::Task(work) if work.tolerates_overlap())
+        matches!(&self.plan.subject, AttemptSubject::Task(work) if work.tolerates_overlap())
             && self.host.reclaimer.has_overlap()
     }
 
     /// The worker touches no path that another user has named. In a snapshot, the output counts as
     /// a part of the stage.
     fn redirected_logs(&self) -> OutputTo {
-        if !matches!(self.user, Ok(None)) || self.mounted().is_some() {
+        if !matches!(self.plan.user, Ok(None)) || self.plan.mounted().is_some() {
             return OutputTo::default();
         }
 
-        self.output_to().unwrap_or_default()
+        self.plan.output_to().unwrap_or_default()
     }
 }

@@ -1,7 +1,7 @@
 //! Keeps the history of an attempt's task: saves the logs that the attempt replaces, records its
 //! usage, and notes an end after which the task may run again.
 
-use super::{AttemptActor, AttemptSubject};
+use super::{AttemptActor, AttemptPlan, AttemptSubject};
 use crate::attempt::assigned_attempt::AssignedAttempt;
 use crate::node_files::task_history::TaskHistory;
 use crate::node_files::usage_recorder::RecordedAttempt;
@@ -19,7 +19,7 @@ const SAMPLING_DELAY: Duration = Duration::from_secs(1);
 /// The time limit for noting an attempt's end. A user's output file may be on a server that hangs.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(10);
 
-impl AttemptActor {
+impl AttemptPlan {
     /// The attempt, unless it is a start task, a job preparation or a job release.
     fn task_attempt(&self) -> Option<&AssignedAttempt> {
         match &self.subject {
@@ -42,23 +42,21 @@ impl AttemptActor {
         Some(TaskHistory::new(root, task_path, self.task_attempt()?.owner()))
     }
 
-    /// Returns the blocking work that saves an earlier attempt's logs before this attempt replaces
-    /// them; `None` for a first attempt. A failure does not stop the attempt.
-    pub(super) fn save_earlier_logs(&self) -> Option<impl FnOnce() + Send + use<>> {
+    /// Saves an earlier attempt's logs before this attempt replaces them. A failure does not stop
+    /// the attempt. Blocks.
+    pub(super) fn save_earlier_logs(&self) {
         let number = self.history_number();
-        if number == Some(Attempt(1)) {
-            return None;
+        if number != Some(Attempt(1))
+            && let Some(history) = self.history()
+            && let Err(error) = history.save_logs_before(number)
+        {
+            let attempt = self.key();
+            tracing::warn!(attempt, %error, "could not save an earlier attempt's logs");
         }
-
-        let history = self.history()?;
-        let key = self.key();
-        Some(move || {
-            if let Err(error) = history.save_logs_before(number) {
-                tracing::warn!(attempt = key, %error, "could not save an earlier attempt's logs");
-            }
-        })
     }
+}
 
+impl AttemptActor {
     /// Called when the attempt's process has been started or adopted.
     pub(super) fn record_usage(&mut self, ctx: &mut Context<Self>) {
         self.counted_process = self.host.temporary.as_ref().map(TemporaryHandle::count_process);
@@ -70,12 +68,12 @@ impl AttemptActor {
     }
 
     fn recorded_attempt(&self) -> Option<RecordedAttempt> {
-        let work = self.task_attempt()?;
+        let work = self.plan.task_attempt()?;
         Some(RecordedAttempt {
-            key: self.key(),
-            attempt: self.history_number()?,
-            history: self.history()?,
-            holder: (self.node.grant.node, work.owner()),
+            key: self.plan.key(),
+            attempt: self.plan.history_number()?,
+            history: self.plan.history()?,
+            holder: (self.plan.node.grant.node, work.owner()),
             reserved: work.launch.grant.resources,
             started_ms: self.started.ms,
         })
@@ -89,18 +87,18 @@ impl AttemptActor {
     ) -> Option<impl Future<Output = ()> + use<>> {
         let has_succeeded =
             matches!(outcome, AttemptOutcome::Exited { exit_code: 0, upload: None });
-        if has_succeeded || !self.steps.has_launched() {
+        if has_succeeded || !self.machine.has_launched() {
             return None;
         }
 
-        let attempt = self.history_number()?;
-        let history = self.history()?;
-        let user = self.user.clone().ok()?;
+        let attempt = self.plan.history_number()?;
+        let history = self.plan.history()?;
+        let user = self.plan.user.clone().ok()?;
         // After a failed setup the files still hold the output of an earlier run.
-        let has_own_files = !self.is_in_container() && self.failed_step.is_none();
+        let has_own_files = !self.plan.is_in_container() && self.failed_step.is_none();
         let output = self.written_output().filter(|output| has_own_files && !output.append);
 
-        let key = self.key();
+        let key = self.plan.key();
         let note = move || {
             let noted = history.mark(attempt).and_then(|()| match &output {
                 Some(output) => save_redirected(&history, attempt, output, user.as_ref()),

@@ -3,7 +3,6 @@
 use super::{AttemptActor, AttemptInput, AttemptSubject};
 use crate::attempt::container::{self, ContainerTrust};
 use crate::attempt::state_machine::{AttemptEvent, ProcessEnd};
-use crate::attempt::step_machine::StepInput;
 use crate::attempt::stored_formats::{SavedAttempt, task_for_keeper};
 use crate::attempt::{
     coordination_command, process_setup, redirect_output, sent_files, slurm_commands,
@@ -37,37 +36,37 @@ impl AttemptActor {
         }
 
         self.send_start_mail();
-        self.on_input(StepInput::Launched, ctx);
+        self.on_event(AttemptEvent::Launched, ctx);
     }
 
     /// The error tells the user why the process cannot start.
     fn describe_process(&self) -> Result<ProcessSpec, String> {
         self.check_container().map_err(|failure| failure.message)?;
 
-        let (stdout, stderr) = match self.role() {
+        let (stdout, stderr) = match self.plan.role() {
             AttemptRole::Coordination { number, .. } => {
-                coordination_command::streams(&self.directories, number)
+                coordination_command::streams(&self.plan.directories, number)
             }
             AttemptRole::Whole | AttemptRole::Application => {
-                (self.directories.stdout(), self.directories.stderr())
+                (self.plan.directories.stdout(), self.plan.directories.stderr())
             }
         };
         let mut spec = ProcessSpec {
-            key: self.key(),
+            key: self.plan.key(),
             context: self.saved_attempt().encode().map_err(|error| error.to_string())?,
-            directory: path_text(self.directories.working())?,
+            directory: path_text(self.plan.directories.working())?,
             stdout: path_text(stdout)?,
             stderr: path_text(stderr)?,
             terminal: self.terminal_size()?,
-            credentials: self.credentials(),
+            credentials: self.plan.credentials(),
             supplementary_groups: self.supplementary_groups(),
             no_new_privs: self.needs_no_new_privs(),
             private_tmp: self.private_tmp()?,
             snapshot_mounts: self.mounts.clone(),
-            leave_children: matches!(self.subject, AttemptSubject::Start { .. }),
+            leave_children: matches!(self.plan.subject, AttemptSubject::Start { .. }),
             waits_for_leftovers: self.waits_for_leftovers(),
             spared_until_ms: self.spared_until_ms(),
-            shutdown_grace_ms: Some(self.steps.attempt().grace_ms()),
+            shutdown_grace_ms: Some(self.machine.settings().grace_ms),
             ..ProcessSpec::default()
         };
         self.set_limits(&mut spec);
@@ -76,7 +75,7 @@ impl AttemptActor {
             return Ok(ProcessSpec { arguments: sent_files::failing_command(reason), ..spec });
         }
 
-        match &self.subject {
+        match &self.plan.subject {
             AttemptSubject::Task(work) => {
                 let task = task_for_keeper(&work.launch.spec, self.host.keeper_features);
                 self.set_task_command(&task, &mut spec)?;
@@ -87,7 +86,7 @@ impl AttemptActor {
             }
         }
 
-        match self.subject.container() {
+        match self.plan.subject.container() {
             Some(container) => self.wrap_in_container(container, &mut spec)?,
             None => self.wrap_in_shell(&mut spec)?,
         }
@@ -102,17 +101,18 @@ impl AttemptActor {
     fn needs_no_new_privs(&self) -> bool {
         // In a snapshot, a set-user-ID program would see the user's files at paths that the user
         // chose.
-        if self.mounted().is_some() {
+        if self.plan.mounted().is_some() {
             return true;
         }
 
         let serves_people = self.host.task_users == TaskUsers::People;
-        let UserIdentity::Person(person) = self.subject.identity() else {
+        let UserIdentity::Person(person) = self.plan.subject.identity() else {
             return serves_people
-                || self.credentials().is_some_and(|credentials| is_pool_id(credentials.user));
+                || self.plan.credentials().is_some_and(|credentials| is_pool_id(credentials.user));
         };
 
         let is_in_own_folder = self
+            .plan
             .process()
             .is_some_and(|process| process.folder.is_some() && process.sums.is_none());
         let is_exempt = person.is_root() || (is_in_own_folder && is_nosuid(&self.host.data_dir));
@@ -120,8 +120,8 @@ impl AttemptActor {
     }
 
     pub(super) fn supplementary_groups(&self) -> Vec<u32> {
-        match &self.user {
-            Ok(Some(user)) if !self.is_in_container() => {
+        match &self.plan.user {
+            Ok(Some(user)) if !self.plan.is_in_container() => {
                 [user.groups.clone(), self.gpu_groups()].concat()
             }
             _ => Vec::new(),
@@ -130,7 +130,7 @@ impl AttemptActor {
 
     fn saved_attempt(&self) -> SavedAttempt {
         let started_ms = self.started.ms;
-        let AttemptSubject::Task(work) = &self.subject else {
+        let AttemptSubject::Task(work) = &self.plan.subject else {
             return SavedAttempt::Start { started_ms };
         };
 
@@ -162,7 +162,7 @@ impl AttemptActor {
 
         let mut environment = self.environment_for(Some(task));
         if environment.contains_key(slurm::OPTIONS_VARIABLE)
-            && !self.is_in_container()
+            && !self.plan.is_in_container()
             && let Some(path) = environment.get_mut("PATH")
         {
             slurm_commands::add_to_path(path, &self.host.data_dir, self.host.program.as_ref());
@@ -171,10 +171,10 @@ impl AttemptActor {
 
         if let Some(settings) = &task.process {
             let local = process_setup::LocalValues {
-                working: &self.visible_path(self.directories.working()),
+                working: &self.plan.visible_path(self.plan.directories.working()),
                 program: &self.host.program,
-                user_and_host: format!("{} on {}", self.user_name(), self.host.name),
-                output: self.output_to(),
+                user_and_host: format!("{} on {}", self.plan.user_name(), self.host.name),
+                output: self.plan.output_to(),
                 earlier_output_suffix: task.earlier_output_suffix(),
             };
             process_setup::add_setup(settings, local, spec);
@@ -202,17 +202,17 @@ impl AttemptActor {
         (spec.clean_up_command, spec.clean_up_environment) = container::remove(&label);
 
         let mark = self.marker_path();
-        let role = match (&mark, self.role()) {
+        let role = match (&mark, self.plan.role()) {
             (Some(mark), _) => container::ContainerRole::Coordinates(mark),
             (None, AttemptRole::Application) => container::ContainerRole::Follows,
             (None, _) => container::ContainerRole::Alone,
         };
         let images =
-            self.host.node_directory(&self.node.grant.node_id).join(container::IMAGES_FOLDER);
+            self.host.node_directory(&self.plan.node.grant.node_id).join(container::IMAGES_FOLDER);
         let shares = self.share_volumes()?;
         let paths = container::ContainerPaths {
-            node: &self.node.layout,
-            directories: &self.directories,
+            node: &self.plan.node.layout,
+            directories: &self.plan.directories,
             private: &self.secrets_directory(),
             id: &self.container_id_path(),
             label: &label,
@@ -223,12 +223,12 @@ impl AttemptActor {
                 .map(|known| container::CaBundlePaths { known, images: &images }),
         };
 
-        let trust = ContainerTrust::new(self.host.task_users, pool_group_id(&self.node.grant));
+        let trust = ContainerTrust::new(self.host.task_users, pool_group_id(&self.plan.node.grant));
         let confinement = container::Confinement {
             trust,
             limits: &self.container_limits(),
-            task_user: self.user.iter().flatten().next().map(|user| user.credentials),
-            reserved_ports: self.host.options.reserved_ports,
+            task_user: self.plan.task_user().map(|user| user.credentials),
+            reserved_ports: container::ReservedPorts::denied_if(self.host.no_reserved_ports),
         };
         let (arguments, environment) = container::runtime_command(
             container,
@@ -241,7 +241,7 @@ impl AttemptActor {
         )?;
         spec.arguments = arguments;
         spec.environment = environment.into_iter().collect();
-        spec.directory = path_text(trust.directory(self.directories.working()))?;
+        spec.directory = path_text(trust.directory(self.plan.directories.working()))?;
         Ok(())
     }
 
@@ -251,11 +251,11 @@ impl AttemptActor {
         let program = spec.arguments.first().cloned().unwrap_or_default();
 
         if let Some(mark) = self.marker_path() {
-            let mark = path_text(self.visible_path(mark))?;
+            let mark = path_text(self.plan.visible_path(mark))?;
             spec.arguments = coordination_command::wrap(take(&mut spec.arguments), mark);
             spec.wrapped_program = Some(program);
-        } else if self.process().is_none()
-            && let Some(output) = self.output_to()
+        } else if self.plan.process().is_none()
+            && let Some(output) = self.plan.output_to()
         {
             spec.arguments = redirect_output::wrap(&output, take(&mut spec.arguments));
             spec.wrapped_program = Some(program);
@@ -275,12 +275,12 @@ impl AttemptActor {
     /// Fails if the attempt's container is forbidden or unsupported here. Also called before the
     /// downloads, to fail early.
     pub(super) fn check_container(&self) -> Result<(), FailureInfo> {
-        if !self.is_in_container() {
+        if !self.plan.is_in_container() {
             return Ok(());
         }
 
         let refuse = |reason: &str| Err(FailureInfo::user("ContainerInvalidSettings", reason));
-        match self.subject.assignment() {
+        match self.plan.subject.assignment() {
             Some(Assignment { forbids_containers: true, .. }) => refuse(
                 "Signed-in users can run containers only in pools that have a \
                  containerConfiguration; ask an operator to create such a pool.",
@@ -302,10 +302,10 @@ impl AttemptActor {
 
     /// The terminal that replaces the attempt's output files, if the task asks for one.
     pub(super) fn terminal(&self) -> Option<Terminal> {
-        match &self.subject {
+        match &self.plan.subject {
             AttemptSubject::Task(work)
                 if !matches!(work.launch.part, AttemptRole::Coordination { .. })
-                    && !self.is_in_container() =>
+                    && !self.plan.is_in_container() =>
             {
                 Terminal::of(&work.launch.spec.others)
             }
@@ -315,24 +315,24 @@ impl AttemptActor {
 
     /// The directory in which secrets are passed to the container runtime; tasks cannot see it.
     pub(super) fn secrets_directory(&self) -> PathBuf {
-        let key = self.key();
+        let key = self.plan.key();
         let name = key.split_once('/').map_or(key.as_str(), |(_, name)| name);
-        self.host.node_directory(&self.node.grant.node_id).join("private").join(name)
+        self.host.node_directory(&self.plan.node.grant.node_id).join("private").join(name)
     }
 
     /// The time limit of an attempt that keeps running after the host's lease expires; see
     /// [`ProcessSpec::spared_until_ms`].
     fn spared_until_ms(&self) -> Option<u64> {
-        let AttemptSubject::Task(work) = &self.subject else { return None };
+        let AttemptSubject::Task(work) = &self.plan.subject else { return None };
         let limit_ms = work.launch.wall_clock_ms.unwrap_or(u64::MAX);
-        self.outlives_lease().then(|| self.started.ms.saturating_add(limit_ms))
+        self.plan.outlives_lease().then(|| self.started.ms.saturating_add(limit_ms))
     }
 
     /// Creates empty stdout and stderr files first, so that users can fetch them even though the
     /// command never started.
     fn fail_launch(&self, message: String, ctx: &mut Context<Self>) {
-        let files = [self.directories.stdout(), self.directories.stderr()];
-        let credentials = self.credentials();
+        let files = [self.plan.directories.stdout(), self.plan.directories.stderr()];
+        let credentials = self.plan.credentials();
         let creating = crate::spans::spawn_blocking(move || {
             let create = || files.iter().for_each(|file| drop(File::create_new(file)));
             match credentials {

@@ -20,19 +20,19 @@ impl AttemptActor {
     /// `None` if the attempt has no logs that the cluster should keep.
     pub(super) fn logs_to_store(&self, outcome: &AttemptOutcome) -> Option<AttemptLogs> {
         let has_logs =
-            self.steps.has_launched() || matches!(outcome, AttemptOutcome::SetupFailed(_));
-        let is_outdated = self.steps.kill_reason() == Some(KillReason::Fenced);
-        let is_own_command = self.history_number().is_some();
+            self.machine.has_launched() || matches!(outcome, AttemptOutcome::SetupFailed(_));
+        let is_outdated = self.machine.kill_reason() == Some(KillReason::Fenced);
+        let is_own_command = self.plan.history_number().is_some();
         if !has_logs || is_outdated || !is_own_command {
             return None;
         }
 
         let bytes_max = match self.host.temporary {
             Some(_) => LOG_END_BYTES_MAX,
-            None => self.subject.assignment()?.logs_to_store.bytes_max(outcome)?,
+            None => self.plan.subject.assignment()?.logs_to_store.bytes_max(outcome)?,
         };
-        let node_root = self.node.layout.root.clone();
-        Some(AttemptLogs { node_root, directories: self.directories.clone(), bytes_max })
+        let node_root = self.plan.node.layout.root.clone();
+        Some(AttemptLogs { node_root, directories: self.plan.directories.clone(), bytes_max })
     }
 
     /// Returns the work that stores the logs. It comes before the report of the attempt's end, so
@@ -42,7 +42,7 @@ impl AttemptActor {
         outcome: &AttemptOutcome,
     ) -> Option<impl Future<Output = ()> + use<>> {
         let logs = self.logs_to_store(outcome)?;
-        let producer = self.producer()?;
+        let producer = self.plan.producer()?;
         let store = self.host.folders.store.clone();
 
         // Only a temporary worker waits through an outage or a full disk of the cluster's storage.

@@ -31,8 +31,7 @@ pub(super) fn restart(subject: &AttemptSubject) {
 
 pub(super) fn event(event: &AttemptEvent) {
     match event {
-        AttemptEvent::Fetched(Ok(())) => debug!("fetched a task's inputs"),
-        AttemptEvent::Prepared(Err(failure)) | AttemptEvent::Fetched(Err(failure)) => {
+        AttemptEvent::Prepared(Err(failure)) => {
             debug!(failure = failure.code, "could not prepare a task's files");
         }
         AttemptEvent::Kill(reason) => debug!(?reason, "stopping a task"),

@@ -2,7 +2,8 @@
 //! checks the files' hashes.
 
 use super::subordinate_ids::has_subordinate_ids;
-use super::{AttemptActor, AttemptInput, AttemptSubject};
+use super::{AttemptActor, AttemptInput, AttemptPlan, AttemptSubject};
+use crate::attempt::assigned_attempt::Preparation;
 use crate::attempt::packages::{PackageAccess, replaced};
 use crate::attempt::stamped_inputs::CheckedSource;
 use crate::attempt::state_machine::AttemptEvent;
@@ -16,6 +17,7 @@ use lote_types::model::{AttemptOutcome, FailureInfo, OutputFile, ResourceFile, S
 use lote_types::protocol::host::AttemptRole;
 use std::path::Path;
 use std::sync::Arc;
+use tokio::task::JoinError;
 use tokio_util::sync::CancellationToken;
 
 impl AttemptSubject {
@@ -50,78 +52,34 @@ impl AttemptSubject {
     }
 }
 
-impl AttemptActor {
-    /// Returns the blocking work that makes the attempt's empty directories.
-    pub(super) fn make_directories(
-        &self,
-    ) -> impl FnOnce() -> Result<(), FailureInfo> + Send + use<> {
-        let directories = self.directories.clone();
-        let is_released = self.is_released_when_created();
-        let owner = self.owner();
-        let packages = self.private_packages();
-        let refusal = self.user.as_ref().err().cloned().or_else(|| self.store_refusal());
-        let is_application = self.role() == AttemptRole::Application;
-        let save_earlier_logs = self.save_earlier_logs();
-        let erase_cluster_files = self.erase_cluster_files();
-        let check_mount = self.mount_check();
-        let check_home = self.check_implied_home();
-        let reclaim_files =
-            has_subordinate_ids(&self.node, &self.subject).then(|| self.reclaim_files());
-
-        move || {
-            refusal.map_or(Ok(()), Err)?;
-            check_mount()?;
-            if let Some(check) = check_home {
-                check();
-            }
-            if is_application {
-                // Nothing to prepare: the task's coordination attempt has already created and
-                // filled the directories.
-                return Ok(());
-            }
-
-            if let Some(reclaim) = reclaim_files {
-                reclaim();
-            }
-            if let Some(save) = save_earlier_logs {
-                save();
-            }
-            erase_cluster_files().map_err(|error| directories::creation_failure(&error))?;
-            directories::prepare(&directories)?;
-            packages
-                .map_or(Ok(()), |(folder, group)| directories::prepare_packages(&folder, group))?;
-            if is_released { directories::release(&directories, owner) } else { Ok(()) }
+impl AttemptPlan {
+    /// Makes the attempt's empty directories. Blocks.
+    pub(super) fn make_directories(&self) -> Result<Preparation, FailureInfo> {
+        if let Some(refusal) = self.user.clone().err().or_else(|| self.store_refusal()) {
+            return Err(refusal);
         }
-    }
+        self.check_mounted()?;
 
-    pub(super) fn prepare_directories(&mut self, ctx: &mut Context<Self>) {
-        let making = self
-            .preparation
-            .is_none()
-            .then(|| crate::spans::spawn_blocking(self.make_directories()));
+        let preparation = Preparation { has_inputs: false, lacks_home: self.lacks_home() };
+        if self.role() == AttemptRole::Application {
+            // The task's coordination attempt has already created and filled the directories.
+            return Ok(preparation);
+        }
 
-        // Skip the check of the output files if the task runs in a snapshot, where every user has a
-        // folder to write to.
-        let output = if self.mounted().is_some() { None } else { self.output_to() };
-        let output = output.map(|output_to| (output_to, self.user.clone().ok().flatten()));
-        let opens_own_output = self.process().is_some();
+        if has_subordinate_ids(&self.node, &self.subject) {
+            self.reclaim_files();
+        }
+        self.save_earlier_logs();
+        self.erase_cluster_files().map_err(|error| directories::creation_failure(&error))?;
 
-        let work = async move {
-            let prepared = match making {
-                Some(making) => making.await.map_err(|join_error| join_error.to_string())?,
-                None => Ok(()),
-            };
-            Ok(AttemptEvent::Prepared(match (prepared, output) {
-                (Ok(()), Some((_, user))) if opens_own_output => {
-                    redirect_output::check_user(user.as_ref())
-                }
-                (Ok(()), Some((output_to, user))) => {
-                    redirect_output::prepare(output_to, user).await
-                }
-                (prepared, _) => prepared,
-            }))
-        };
-        self.spawn_step(work, |input| input, ctx);
+        directories::prepare(&self.directories)?;
+        if let Some((folder, group)) = self.private_packages() {
+            directories::prepare_packages(&folder, group)?;
+        }
+        if self.is_released_when_created() {
+            directories::release(&self.directories, self.owner())?;
+        }
+        Ok(preparation)
     }
 
     /// Why the leader has found that the task must not run.
@@ -144,101 +102,128 @@ impl AttemptActor {
             && !self.subject.records_inputs()
     }
 
-    /// Returns the blocking work that follows the downloads, if there is any.
-    pub(super) fn finish_directories(
-        &self,
-    ) -> Option<impl FnOnce() -> Result<(), FailureInfo> + Send + use<>> {
+    /// Whether [`AttemptPlan::finish_directories`] has to follow the downloads.
+    pub(super) fn has_work_after_downloads(&self) -> bool {
         // For an application, the coordination attempt has already handed the directories to the
         // task's user, and that attempt's processes are using them.
-        if self.role() == AttemptRole::Application || self.is_released_when_created() {
-            return None;
-        }
+        self.role() != AttemptRole::Application && !self.is_released_when_created()
+    }
 
-        let directories = self.directories.clone();
-        let owner = self.owner();
-        let has_tree = self.subject.has_tree();
-        let recorded_for = self.subject.records_inputs().then(|| self.subject.results().to_vec());
-        Some(move || {
-            if has_tree {
-                unpack::unpack_archive(&directories.working())?;
+    /// Unpacks and records the inputs, and hands the directories to the task's user. Blocks.
+    pub(super) fn finish_directories(&self) -> Result<(), FailureInfo> {
+        if self.subject.has_tree() {
+            unpack::unpack_archive(&self.directories.working())?;
+        }
+        if self.subject.records_inputs() {
+            InputRecord::write(&self.directories, self.subject.results()).map_err(|error| {
+                let message = format!("the list of inputs could not be saved: {error}");
+                fetch::local_failure(&error, "ResourceFileWriteFailed", message)
+            })?;
+        }
+        directories::release(&self.directories, self.owner())
+    }
+}
+
+impl AttemptActor {
+    pub(super) fn prepare_directories(&mut self, ctx: &mut Context<Self>) {
+        let plan = self.plan.clone();
+        let prepared_early = self.preparation;
+
+        // Skip the check of the output files if the task runs in a snapshot, where every user has a
+        // folder to write to.
+        let output = if self.plan.mounted().is_some() { None } else { self.plan.output_to() };
+        let user = self.plan.task_user().cloned();
+        let opens_own_output = self.plan.process().is_some();
+
+        let work = async move {
+            let made = match prepared_early {
+                Some(preparation) => Ok(preparation),
+                None => crate::spans::spawn_blocking(move || plan.make_directories()).await?,
+            };
+            let checked = match output.filter(|_| made.is_ok()) {
+                Some(_) if opens_own_output => redirect_output::check_user(user.as_ref()),
+                Some(output_to) => redirect_output::prepare(output_to, user).await,
+                None => Ok(()),
+            };
+            Ok::<_, JoinError>(checked.and(made))
+        };
+        ctx.spawn(work.into_actor(self).map(|joined, actor, ctx| match joined {
+            Ok(made) => {
+                actor.needs_other_home = made.as_ref().is_ok_and(|made| made.lacks_home);
+                actor.on_event(AttemptEvent::Prepared(made.map(drop)), ctx);
             }
-            if let Some(results) = recorded_for {
-                InputRecord::write(&directories, &results).map_err(|error| {
-                    let message = format!("the list of inputs could not be saved: {error}");
-                    fetch::local_failure(&error, "ResourceFileWriteFailed", message)
-                })?;
-            }
-            directories::release(&directories, owner)
-        })
+            Err(join_error) => actor.crash(&join_error.to_string(), ctx),
+        }));
     }
 
     pub(super) fn fetch_files(&mut self, ctx: &mut Context<Self>) {
         let permitted =
-            self.check_container().and_then(|()| mounts::check_accounts(&self.node.grant));
+            self.check_container().and_then(|()| mounts::check_accounts(&self.plan.node.grant));
         if self.preparation.is_some_and(|preparation| preparation.has_inputs) {
-            return ctx.notify(AttemptInput(AttemptEvent::Fetched(permitted)));
+            return ctx.notify(AttemptInput(AttemptEvent::Prepared(permitted)));
         }
 
         let host = Arc::clone(&self.host);
         let store = self.store();
-        let expected = self.subject.expected_contents();
-        let store = Arc::new(CheckedSource::new(store, self.resource_files(), expected));
+        let expected = self.plan.subject.expected_contents();
+        let store = Arc::new(CheckedSource::new(store, self.plan.resource_files(), expected));
         let check = Arc::clone(&store);
-        let working_dir = self.directories.working();
-        let root = self.node.layout.root.clone();
-        let mut common_files = self.resource_files().to_vec();
-        let directories = self.directories.clone();
-        let files = match self.role() {
+        let plan = self.plan.clone();
+        let mut common_files = self.plan.resource_files().to_vec();
+        let files = match self.plan.role() {
             AttemptRole::Coordination { common: count, .. } => common_files
                 .split_off(common_files.len().min(usize::try_from(count).unwrap_or(usize::MAX))),
             AttemptRole::Whole | AttemptRole::Application => std::mem::take(&mut common_files),
         };
 
-        let access = PackageAccess::new(host.task_users, self.node.system.as_ref());
-        let finish = self.finish_directories();
+        let access = PackageAccess::new(host.task_users, self.plan.node.system.as_ref());
         let work = async move {
             if permitted.is_err() {
                 return Ok(permitted);
             }
 
+            let node_root = &plan.node.layout.root;
             let fetch = async |files: &[ResourceFile], destination: &Path| {
-                let folders = fetch::FetchFolders { working_dir: destination, node_root: &root };
+                let folders = fetch::FetchFolders { working_dir: destination, node_root };
                 fetch::fetch_all_for(access, &*store, files, folders, host.retries).await
             };
 
-            if let Err(failure) = fetch(&common_files, &directories.directory).await {
+            if let Err(failure) = fetch(&common_files, &plan.directories.directory).await {
                 return Ok(Err(failure));
             }
-            if let Err(failure) = fetch(&files, &working_dir).await {
+            if let Err(failure) = fetch(&files, &plan.directories.working()).await {
                 return Ok(Err(failure));
             }
 
-            let Some(finish) = finish else { return Ok(Ok(())) };
-            crate::spans::spawn_blocking(finish).await.map_err(|join_error| join_error.to_string())
+            if !plan.has_work_after_downloads() {
+                return Ok(Ok(()));
+            }
+            let finishing = crate::spans::spawn_blocking(move || plan.finish_directories());
+            finishing.await.map_err(|join_error| join_error.to_string())
         };
 
         // A lost attempt returns to the queue, and the task's next launch gets a new stamp.
-        let subject = self.subject.clone();
-        let node = Arc::clone(&self.node);
+        let subject = self.plan.subject.clone();
+        let node = Arc::clone(&self.plan.node);
         let to_event = move |fetched| {
             let has_other_package = matches!(
                 &subject,
                 AttemptSubject::Task(work) if replaced::has_other_files(&node.layout.root, work)
             );
             if !check.has_changed() && !has_other_package {
-                return AttemptEvent::Fetched(fetched);
+                return AttemptEvent::Prepared(fetched);
             }
             let reason = "an input changed before the task had started".to_owned();
-            AttemptEvent::Admitted(Err(AttemptOutcome::Lost { reason }))
+            AttemptEvent::Refused(AttemptOutcome::Lost { reason })
         };
-        self.transfer = Some(self.spawn_step(self.until_disk_fault(work), to_event, ctx));
+        self.cancellable = Some(self.spawn_step(self.until_disk_fault(work), to_event, ctx));
     }
 
     /// Compares the fetched files with their hashes, as the task's user.
     pub(super) fn verify_sent_files(&mut self, ctx: &mut Context<Self>) {
-        let sums = self.subject.file_sums().expect("the plan has found hashes").clone();
-        let working_dir = self.directories.working();
-        let user = self.user.clone().ok().flatten();
+        let sums = self.plan.subject.file_sums().expect("the plan has found hashes").clone();
+        let working_dir = self.plan.directories.working();
+        let user = self.plan.task_user().cloned();
         let cancel = CancellationToken::new();
         let cancel_on_drop = cancel.clone().drop_guard();
         let check = crate::spans::spawn_blocking(move || {
@@ -247,15 +232,16 @@ impl AttemptActor {
             })
         });
 
-        self.transfer = Some(ctx.spawn(check.into_actor(self).map(move |checked, actor, ctx| {
-            drop(cancel_on_drop);
-            match checked {
-                Ok(verdict) => {
-                    actor.sent_files_verdict = Some(verdict.map_err(|error| error.to_string()));
-                    actor.on_event(AttemptEvent::Fetched(Ok(())), ctx);
+        self.cancellable =
+            Some(ctx.spawn(check.into_actor(self).map(move |checked, actor, ctx| {
+                drop(cancel_on_drop);
+                match checked {
+                    Ok(verdict) => {
+                        actor.sent_files_verdict = Some(verdict.map_err(|error| error.to_string()));
+                        actor.on_event(AttemptEvent::Prepared(Ok(())), ctx);
+                    }
+                    Err(join_error) => actor.crash(&join_error.to_string(), ctx),
                 }
-                Err(join_error) => actor.crash(&join_error.to_string(), ctx),
-            }
-        })));
+            })));
     }
 }

@@ -27,11 +27,11 @@ impl AttemptActor {
         }
 
         // A container's runtime limits its memory.
-        if self.memory_mib() > 0 && !self.is_in_container() {
+        if self.memory_mib() > 0 && !self.plan.is_in_container() {
             spec.memory_mib = Some(self.memory_mib());
         }
 
-        if self.subject.is_slurm_job() {
+        if self.plan.subject.is_slurm_job() {
             spec.memory_grace_ms = self.host.slurm_grace_ms;
         }
         spec.memory_mark = self.memory_marker_path();
@@ -40,7 +40,7 @@ impl AttemptActor {
     }
 
     fn memory_mib(&self) -> u64 {
-        match &self.subject {
+        match &self.plan.subject {
             AttemptSubject::Task(work) => work.launch.grant.resources.memory_mib,
             AttemptSubject::Start { .. } => 0,
         }
@@ -56,9 +56,9 @@ impl AttemptActor {
             &TaskLaunch,
         ) -> Option<ResourceReservation>,
     ) {
-        let AttemptSubject::Task(work) = &self.subject else { return };
+        let AttemptSubject::Task(work) = &self.plan.subject else { return };
         let machine = &self.host.machine;
-        let node = self.node.grant.node;
+        let node = self.plan.node.grant.node;
         let launch = &work.launch;
 
         self.reservation = match launch.part {
@@ -105,7 +105,7 @@ impl AttemptActor {
     /// Reports a process that would have seen the free GPUs, but starts while none is free. Many
     /// programs then use the processor without a word.
     pub(super) fn report_if_no_gpu_is_free(&self, process: &ProcessSpec) {
-        let AttemptSubject::Task(work) = &self.subject else { return };
+        let AttemptSubject::Task(work) = &self.plan.subject else { return };
         if self.visible_gpus() != VisibleGpus::Free || self.host.machine.gpus().usable() == 0 {
             return;
         }
@@ -130,7 +130,7 @@ impl AttemptActor {
     }
 
     fn visible_gpus(&self) -> VisibleGpus {
-        self.subject.assignment().map(|assignment| assignment.gpus).unwrap_or_default()
+        self.plan.subject.assignment().map(|assignment| assignment.gpus).unwrap_or_default()
     }
 
     /// The Unix groups of the GPUs' device files, if the attempt may use a GPU. A task that runs as
@@ -146,27 +146,27 @@ impl AttemptActor {
     /// Whether the attempt is a task without cores of its own.
     fn shares_cores(&self) -> bool {
         self.reservation.as_ref().is_some_and(|reservation| reservation.cores.is_empty())
-            && !self.is_in_container()
+            && !self.plan.is_in_container()
     }
 
     /// The GPU devices that the attempt may not open; `None` if the attempt gets no device filter.
     fn denied_devices(&self) -> Option<Vec<(u32, u32)>> {
         let is_filtered = self.visible_gpus() == VisibleGpus::Nothing
             && self.host.keeper_features.groups.filters_devices
-            && self.credentials().is_some();
+            && self.plan.credentials().is_some();
         is_filtered.then(|| self.host.machine.gpus().devices_other_than(self.gpus()))?
     }
 
     /// Sets the environment variables that name the attempt's cores and GPUs.
     pub(super) fn add_resource_variables(&self, variables: &mut BTreeMap<String, String>) {
-        let is_renumbered = self.is_in_container() || self.denied_devices().is_some();
+        let is_renumbered = self.plan.is_in_container() || self.denied_devices().is_some();
         let gpus = self.host.machine.gpus();
         let names = match self.visible_gpus() {
             visible if visible == VisibleGpus::Nothing || !self.gpus().is_empty() => {
                 Some(self.gpus().to_vec())
             }
             VisibleGpus::Free
-                if !self.is_in_container() && !variables.contains_key(VISIBLE_GPUS) =>
+                if !self.plan.is_in_container() && !variables.contains_key(VISIBLE_GPUS) =>
             {
                 Some(gpus.free())
             }
@@ -184,7 +184,7 @@ impl AttemptActor {
             variables.insert(GPU_UUIDS.to_owned(), uuids.join(","));
         }
 
-        if let AttemptSubject::Task(work) = &self.subject {
+        if let AttemptSubject::Task(work) = &self.plan.subject {
             for (name, value) in gpus.default_variables(work.launch.grant.resources.gpus) {
                 variables.entry((*name).to_owned()).or_insert_with(|| (*value).to_owned());
             }
@@ -196,7 +196,7 @@ impl AttemptActor {
         let gpus = self.host.machine.gpus();
         let restricts_gpus = self.visible_gpus() == VisibleGpus::Nothing || !self.gpus().is_empty();
         let has_own_group = self.host.task_users != TaskUsers::Worker
-            && self.job_group() != pool_group_id(&self.node.grant);
+            && self.plan.job_group() != pool_group_id(&self.plan.node.grant);
 
         ResourceLimits {
             memory_mib: self.memory_mib(),
@@ -207,15 +207,15 @@ impl AttemptActor {
                 amd_files: gpus.amd_files(self.gpus()),
                 groups,
             }),
-            job_group: has_own_group.then(|| self.job_group()),
+            job_group: has_own_group.then(|| self.plan.job_group()),
         }
     }
 
     /// See [`ProcessSpec::private_tmp`].
     pub(super) fn private_tmp(&self) -> Result<Option<Vec<PathBuf>>, String> {
         // Skip containers, which already have private temporary folders.
-        let wants_tmp = self.subject.assignment().is_some_and(|task| task.private_tmp)
-            && !self.is_in_container();
+        let wants_tmp = self.plan.subject.assignment().is_some_and(|task| task.private_tmp)
+            && !self.plan.is_in_container();
 
         if wants_tmp
             && (!self.host.keeper_features.has_confinement()
@@ -225,12 +225,13 @@ impl AttemptActor {
                 "the pool gives each task its own /tmp, but the task supervisor (keeper) on {} is \
                  too old for that or does not run as root; to turn the setting off, run `lote pool \
                  set {} --private-tmp=false`",
-                self.host.name, self.node.grant.pool_id
+                self.host.name, self.plan.node.grant.pool_id
             ));
         }
 
         let needed_paths = || {
-            let folder = self.process().and_then(|process| process.folder.as_ref()).map(Into::into);
+            let folder =
+                self.plan.process().and_then(|process| process.folder.as_ref()).map(Into::into);
             [self.host.data_dir.clone(), self.host.program.clone().into()]
                 .into_iter()
                 .chain(folder)

@@ -6,14 +6,14 @@ use crate::attempt::mounts::{ShareUser, ShareVolumes};
 impl AttemptActor {
     /// Empty if the attempt runs directly on the machine.
     pub(super) fn share_volumes(&self) -> Result<ShareVolumes, String> {
-        let user = if self.is_in_container() {
-            ShareUser::Container { has_owner: self.subject.job_owner().is_some() }
-        } else if self.node.system.is_some() {
+        let user = if self.plan.is_in_container() {
+            ShareUser::Container { has_owner: self.plan.subject.job_owner().is_some() }
+        } else if self.plan.node.system.is_some() {
             ShareUser::System
         } else {
             return Ok(ShareVolumes::default());
         };
-        ShareVolumes::find(&self.node.grant, self.host.task_users, user)
+        ShareVolumes::find(&self.plan.node.grant, self.host.task_users, user)
     }
 
     /// Takes the line that explains the attempt's failure, and adds why it lacked a share. The note

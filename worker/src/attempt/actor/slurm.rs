@@ -21,8 +21,8 @@ use tracing::Instrument;
 impl AttemptActor {
     /// Returns the job's Slurm options and the task's id.
     fn slurm_options(&self) -> Option<(&SlurmJobOptions, &str)> {
-        let AttemptSubject::Task(work) = &self.subject else { return None };
-        Some((self.process()?.slurm.as_deref()?, work.launch.spec.id.as_str()))
+        let AttemptSubject::Task(work) = &self.plan.subject else { return None };
+        Some((self.plan.process()?.slurm.as_deref()?, work.launch.spec.id.as_str()))
     }
 
     /// The command that starts a job step inside this attempt for `srun --jobid`.
@@ -41,7 +41,10 @@ impl AttemptActor {
     }
 
     pub(super) fn memory_marker_path(&self) -> Option<PathBuf> {
-        self.subject.is_slurm_job().then(|| self.directories.directory.join(OverMemory::FILE))
+        self.plan
+            .subject
+            .is_slurm_job()
+            .then(|| self.plan.directories.directory.join(OverMemory::FILE))
     }
 
     /// Returns an out-of-memory outcome if the job's script exited after a step exceeded its memory
@@ -54,14 +57,16 @@ impl AttemptActor {
         self.slurm_options().filter(|(options, _)| options.nodes > 1)?;
 
         let marker =
-            node_files::open_below(&self.node.layout.root, &self.memory_marker_path()?).ok()?;
+            node_files::open_below(&self.plan.node.layout.root, &self.memory_marker_path()?)
+                .ok()?;
         let OverMemory { used_mib, limit_mib } =
             serde_json::from_reader(marker.take(OverMemory::BYTES_MAX)).ok()?;
         Some(AttemptOutcome::OverMemory { exit_code: exit_code.max(1), used_mib, limit_mib })
     }
 
     pub(super) fn send_start_mail(&self) {
-        if let Some(array) = self.process().and_then(|process| process.mails_about.as_deref()) {
+        if let Some(array) = self.plan.process().and_then(|process| process.mails_about.as_deref())
+        {
             let result = self.environment().remove(AFTER_VARIABLE).unwrap_or_default();
             self.send_mail(array, "Slurm Array Summary: Ended".to_owned(), &result);
         }
@@ -93,7 +98,7 @@ impl AttemptActor {
     }
 
     fn send_mail(&self, options: &SlurmJobOptions, subject: String, details: &str) {
-        if let (Some(mail), Ok(user)) = (&options.rare().mail, &self.user) {
+        if let (Some(mail), Ok(user)) = (&options.rare().mail, &self.plan.user) {
             let body = format!("Name: {}\nFolder: {}\n{details}", options.name, options.work_dir);
             tokio::spawn(
                 sendmail::send(mail.clone(), user.clone(), subject, body).in_current_span(),
@@ -115,14 +120,14 @@ impl AttemptActor {
             host: &self.host.name,
             at: now.time,
             run_ms: now.ms.saturating_sub(self.started.ms),
-            limit_ms: self.steps.attempt().wall_clock_ms(),
+            limit_ms: self.machine.settings().wall_clock_ms,
             outcome,
-            killed: self.steps.kill_reason(),
+            killed: self.machine.kill_reason(),
         };
         let (events, state) = end.mail_events();
         self.send_event_mail(events, &state);
 
-        let directory = &self.directories.directory;
+        let directory = &self.plan.directories.directory;
         if matches!(outcome, AttemptOutcome::Exited { exit_code: 0, .. })
             && directory.join(steps::FOLDER).symlink_metadata().is_err()
         {
@@ -132,8 +137,8 @@ impl AttemptActor {
         let line = end
             .output_line()
             .zip(self.written_output().and_then(|to| to.stderr))
-            .zip(self.user.clone().ok());
-        let root = self.node.layout.root.clone();
+            .zip(self.plan.user.clone().ok());
+        let root = self.plan.node.layout.root.clone();
         let log = directory.join(steps::LOG);
 
         let work = crate::spans::spawn_blocking(move || {

@@ -1,7 +1,7 @@
 //! The extra work for an attempt that runs in a folder snapshot: prepares its mounts, sends files
 //! while it runs, and stores its changes. A stored job's project needs only the mounts.
 
-use super::AttemptActor;
+use super::{AttemptActor, AttemptPlan};
 use crate::attempt::fetch::local_failure;
 use crate::attempt::state_machine::AttemptEvent;
 use crate::snapshots::project::{InputCollision, ScratchLayer};
@@ -77,23 +77,25 @@ pub(super) fn result_kind(outcome: &AttemptOutcome, killed: Option<KillReason>) 
     }
 }
 
-impl AttemptActor {
+impl AttemptPlan {
     pub(super) fn mounted(&self) -> Option<&MountedSnapshot> {
         self.subject.assignment()?.mounted.as_deref()
     }
+}
 
+impl AttemptActor {
     pub(super) fn stage(&self) -> Stage {
-        self.host.folders.stage(&self.key())
+        self.host.folders.stage(&self.plan.key())
     }
 
     pub(super) fn has_project(&self) -> bool {
-        self.mounted().is_some_and(|mounted| mounted.project.is_some())
+        self.plan.mounted().is_some_and(|mounted| mounted.project.is_some())
     }
 
     fn scratch_layer(&self) -> Option<ScratchLayer> {
-        (self.mounted()?.project == Some(ProjectMount::BeneathScratch)).then(|| {
-            let node_directory = self.host.node_directory(&self.node.grant.node_id);
-            ScratchLayer::new(self.directories.working(), &node_directory, &self.stage())
+        (self.plan.mounted()?.project == Some(ProjectMount::BeneathScratch)).then(|| {
+            let node_directory = self.host.node_directory(&self.plan.node.grant.node_id);
+            ScratchLayer::new(self.plan.directories.working(), &node_directory, &self.stage())
         })
     }
 
@@ -108,7 +110,8 @@ impl AttemptActor {
 
     /// Makes `path` relative to the snapshot's folder; `None` if the path is outside that folder.
     fn relative_to_snapshot(&self, path: &str) -> Option<PathBuf> {
-        let relative = Path::new(path).strip_prefix(&self.mounted()?.snapshot.folder.path).ok()?;
+        let relative =
+            Path::new(path).strip_prefix(&self.plan.mounted()?.snapshot.folder.path).ok()?;
         relative
             .components()
             .all(|part| matches!(part, Component::Normal(_)))
@@ -124,30 +127,30 @@ impl AttemptActor {
     }
 
     pub(super) fn written_output(&self) -> Option<OutputTo> {
-        Some(self.output_to()?.map(|path| self.written_path(path)))
+        Some(self.plan.output_to()?.map(|path| self.written_path(path)))
     }
 
     /// Describes the attempt's stage, without the contents that it starts with.
     fn stage_record(&self) -> Option<StageRecord> {
-        let mounted = self.mounted()?;
-        let output = self.output_to().unwrap_or_default();
+        let mounted = self.plan.mounted()?;
+        let output = self.plan.output_to().unwrap_or_default();
         let logs = output
             .paths()
             .filter_map(|path| Some(self.relative_to_snapshot(path)?.into_os_string().into_vec()));
 
         let mut details = ResultMetadata {
-            umask: self.process().and_then(|process| process.umask),
+            umask: self.plan.process().and_then(|process| process.umask),
             ..ResultMetadata::default()
         };
-        if self.subject.is_slurm_job() {
+        if self.plan.subject.is_slurm_job() {
             let error_file =
                 output.stderr.as_ref().and_then(|path| self.relative_to_snapshot(path));
             details.error_file = error_file.map(|path| path.display().to_string());
         }
 
-        let user = self.user.as_ref().ok().and_then(Option::as_ref);
+        let user = self.plan.task_user();
         Some(StageRecord {
-            producer: self.producer()?,
+            producer: self.plan.producer()?,
             ticket: mounted.ticket.clone(),
             snapshot: mounted.snapshot.clone(),
             contents: SnapshotContents::default(),
@@ -162,11 +165,11 @@ impl AttemptActor {
     /// Downloads and unpacks the snapshot, as a part of fetching the attempt's files.
     pub(super) fn prepare_mounts(&mut self, ctx: &mut Context<Self>) {
         let MountedSnapshot { snapshot, contents, project, .. } =
-            self.mounted().expect("the plan has found a snapshot").clone();
+            self.plan.mounted().expect("the plan has found a snapshot").clone();
         let host = Arc::clone(&self.host);
         let stage = self.stage();
         let record = self.stage_record();
-        let user = self.user.clone().ok().flatten();
+        let user = self.plan.task_user().cloned();
 
         let scratch = self.scratch_layer();
         if scratch.is_some() && user.is_some() && !host.keeper_features.checks_layer_owner() {
@@ -224,17 +227,17 @@ impl AttemptActor {
             Ok::<_, io::Error>(Ok((plan, needs_uv_sync)))
         };
 
-        self.transfer =
+        self.cancellable =
             Some(ctx.spawn(work.into_actor(self).map(|prepared, actor, ctx| match prepared {
                 Ok(Ok((plan, needs_uv_sync))) => {
                     actor.mounts = Some(Box::new(plan));
                     actor.needs_uv_sync = needs_uv_sync;
-                    actor.on_event(AttemptEvent::Fetched(Ok(())), ctx);
+                    actor.on_event(AttemptEvent::Prepared(Ok(())), ctx);
                 }
                 Ok(Err(reason)) => actor.refuse_environment(&reason, ctx),
                 Err(error) => {
                     let failure = preparation_failure(error, &actor.host.name);
-                    actor.on_event(AttemptEvent::Fetched(Err(failure)), ctx);
+                    actor.on_event(AttemptEvent::Prepared(Err(failure)), ctx);
                 }
             })));
     }
@@ -243,7 +246,7 @@ impl AttemptActor {
         self.failure_line = format!("{} {reason}", self.host.name);
 
         // Commands that show a task's output expect the reason for an exit code there.
-        if let Err(error) = write_error_log(&self.directories.stderr(), &self.failure_line) {
+        if let Err(error) = write_error_log(&self.plan.directories.stderr(), &self.failure_line) {
             tracing::warn!(
                 %error,
                 "a task could not start, and the reason could not be written to its log"
@@ -257,7 +260,7 @@ impl AttemptActor {
             lack: InaccessibleResource::Program,
         };
         let outcome = AttemptOutcome::SetupFailed(Box::new(failure));
-        self.on_event(AttemptEvent::Admitted(Err(outcome)), ctx);
+        self.on_event(AttemptEvent::Refused(outcome), ctx);
     }
 
     /// Sends new lines of the output files, and the rounds of `--sync`, while the attempt runs.
@@ -288,15 +291,15 @@ impl AttemptActor {
 
         let record = self.stage_record()?;
         let attempt = record.producer.attempt;
-        let unsaved_dir = self.directories.directory.join(UNSAVED_FOLDER);
-        let remedy = match self.role() {
+        let unsaved_dir = self.plan.directories.directory.join(UNSAVED_FOLDER);
+        let remedy = match self.plan.role() {
             AttemptRole::Coordination { .. } => {
                 format!("they remain on {} in {}", self.host.name, unsaved_dir.display())
             }
             _ => format!("they remain in the folder `{UNSAVED_FOLDER}`; see `lote job files`"),
         };
 
-        let kind = result_kind(outcome, self.steps.kill_reason());
+        let kind = result_kind(outcome, self.machine.kill_reason());
         let saving = Arc::clone(&self.host.folders).store_or_set_aside(
             self.stage(),
             record,

@@ -12,15 +12,15 @@ use std::sync::Arc;
 impl AttemptActor {
     /// Azure and Slurm stop such processes at once, and the kernel does so in a container.
     pub(super) fn waits_for_leftovers(&self) -> bool {
-        self.subject.follows_own_rules()
-            && !self.subject.is_slurm_job()
-            && !self.is_in_container()
-            && self.role() == AttemptRole::Whole
+        self.plan.subject.follows_own_rules()
+            && !self.plan.subject.is_slurm_job()
+            && !self.plan.is_in_container()
+            && self.plan.role() == AttemptRole::Whole
             && self.host.keeper_features.waits_for_leftovers()
     }
 
     fn take_stopped_writers(&self) -> Vec<StoppedWriter> {
-        self.host.stopped_writers.lock().remove(&self.key()).unwrap_or_default()
+        self.host.stopped_writers.lock().remove(&self.plan.key()).unwrap_or_default()
     }
 
     /// Returns the blocking check that no result is cut; `None` if no writer was stopped.
@@ -59,7 +59,8 @@ impl AttemptActor {
     /// The file to warn of. If the attempt has stored nothing, any file may be its result.
     pub(super) fn file_of_stopped_writer(&self) -> Option<String> {
         let writers = self.take_stopped_writers();
-        let any_file = writers.first().map(|it| shown_name(&it.path, &self.directories.working()));
+        let any_file =
+            writers.first().map(|it| shown_name(&it.path, &self.plan.directories.working()));
         self.unfinished_file.get().cloned().or(any_file)
     }
 }

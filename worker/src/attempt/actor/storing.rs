@@ -1,12 +1,12 @@
 //! Gives up an attempt's cores, memory, GPUs and slots while it uploads its results, if the next
 //! task can neither change those results nor run out of disk space beside them.
 
-use super::{AttemptActor, AttemptName, AttemptSubject, plan};
-use crate::attempt::step_machine::StepInput;
+use super::{AttemptActor, AttemptName, AttemptPlan, AttemptSubject};
+use crate::attempt::assigned_attempt::SHORT_STORING_MAX;
+use crate::attempt::state_machine::AttemptEvent;
 use crate::attempt::upload::private_results::are_private;
 use crate::attempt::upload::{PreparedUploads, UploadContext};
 use crate::disk::space::{COUNTED_FILES_MAX, DiskSpace, disk_usage};
-use crate::node::state_machine::SHORT_STORING_MAX;
 use actix::{ActorFutureExt, AsyncContext, Context, Message, WrapFuture};
 use lote_types::model::{AttemptRef, Resources};
 use std::sync::Arc;
@@ -16,14 +16,23 @@ use std::sync::Arc;
 #[rtype(result = "()")]
 pub(crate) struct SlotsOffered(pub AttemptRef);
 
+impl AttemptPlan {
+    /// How many tasks like this one the node runs at a time.
+    pub(super) fn concurrent_task_count(&self) -> u32 {
+        let AttemptSubject::Task(work) = &self.subject else { return 1 };
+        let by_slots = self.node.grant.slots / work.launch.slots.max(1);
+        fitting_count(&work.launch.grant.resources, &self.host.machine.has(), by_slots)
+    }
+}
+
 impl AttemptActor {
     pub(super) fn check_overlap(&mut self, ctx: &mut Context<Self>) {
-        let AttemptSubject::Task(work) = &self.subject else { return };
-        let task_count = self.concurrent_task_count();
+        let AttemptSubject::Task(work) = &self.plan.subject else { return };
+        let task_count = self.plan.concurrent_task_count();
 
         let files = work.launch.spec.output_files.clone();
         let context = self.upload_context(&files);
-        let rules = self.subject.store_rules().clone();
+        let rules = self.plan.subject.store_rules().clone();
         let measure_folder = move || -> Option<DiskSpace> {
             // The upload reports a result that cannot be read.
             if !are_private(&files, &context, &rules).unwrap_or(false) {
@@ -42,36 +51,29 @@ impl AttemptActor {
             disk.is_some_and(|disk| disk.has_margin(folder, task_count))
         };
         ctx.spawn(check.into_actor(self).map(|is_safe, actor, ctx| {
-            actor.on_input(StepInput::OverlapChecked { is_safe }, ctx);
+            actor.on_event(AttemptEvent::OverlapChecked { is_safe }, ctx);
         }));
     }
 
-    /// Returns the blocking check for [`StepInput::SmallResultsFound`]. Only an attempt that was
-    /// prepared in advance has one, because others are likely to wait behind it.
+    /// Returns the blocking check that lets small results free their slots at once. Only an attempt
+    /// that was prepared in advance has one, because others are likely to wait behind it.
     pub(super) fn small_results_check(
         &self,
     ) -> Option<impl FnOnce(&PreparedUploads, &UploadContext) -> bool + Send + use<>> {
-        if self.preparation.is_none() || !plan::may_free_slots(&self.host, &self.subject) {
+        if self.preparation.is_none() || !self.plan.may_free_slots() {
             return None;
         }
 
         let disk = self.host.disk.status(self.host.reserved_disk_bytes)?;
-        let task_count = self.concurrent_task_count() * SHORT_STORING_MAX;
+        let task_count = self.plan.concurrent_task_count() * SHORT_STORING_MAX;
         Some(move |uploads: &PreparedUploads, context: &UploadContext| {
             uploads.are_small_and_private(context)
                 && measure_directory(context).is_some_and(|used| disk.has_margin(used, task_count))
         })
     }
 
-    /// How many tasks like this one the node runs at a time.
-    pub(super) fn concurrent_task_count(&self) -> u32 {
-        let AttemptSubject::Task(work) = &self.subject else { return 1 };
-        let by_slots = self.node.grant.slots / work.launch.slots.max(1);
-        fitting_count(&work.launch.grant.resources, &self.host.machine.has(), by_slots)
-    }
-
     pub(super) fn free_slots(&mut self) {
-        let (AttemptName::Task(attempt), Some(node)) = (self.name, &self.parent.slots) else {
+        let (AttemptName::Task(attempt), Some(node)) = (self.plan.name, &self.parent.slots) else {
             return;
         };
         let Some(overlap) = self.host.reclaimer.begin_overlap() else { return };

@@ -1,6 +1,6 @@
 //! The task or start task that an attempt runs, and the settings that the actor reads from it.
 
-use super::{AttemptActor, AttemptName};
+use super::{AttemptName, AttemptPlan};
 use crate::attempt::assigned_attempt::AssignedAttempt;
 use lote_types::model::azure_names::AzureRoute;
 use lote_types::model::{
@@ -77,7 +77,7 @@ impl AttemptSubject {
     }
 }
 
-impl AttemptActor {
+impl AttemptPlan {
     pub(super) fn resource_files(&self) -> &[ResourceFile] {
         match &self.subject {
             AttemptSubject::Task(work) => &work.launch.spec.resource_files,

@@ -1,11 +1,10 @@
 //! Gives an ordinary user's worker the files that an attempt has made under that user's subordinate
 //! ids, in a container or in its node's own system.
 
-use super::{AttemptActor, AttemptSubject};
-use crate::attempt::container::podman;
-use crate::attempt::state_machine::ProcessEnd;
-use crate::attempt::step_machine::StepInput;
+use super::{AttemptActor, AttemptPlan, AttemptSubject};
+use crate::attempt::state_machine::{AttemptEvent, ProcessEnd};
 use crate::context::NodeContext;
+use crate::machine::podman;
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 
 /// Whether the attempt can make files that its worker may neither read nor delete.
@@ -23,22 +22,23 @@ pub(super) fn reclaims_files_at_end(node: &NodeContext, subject: &AttemptSubject
     has_subordinate_ids(node, subject) && !(work.is_chore() && subject.container().is_some())
 }
 
-impl AttemptActor {
-    /// Returns the blocking work that gives such files to the worker's user.
-    pub(super) fn reclaim_files(&self) -> impl FnOnce() + Send + use<> {
-        let directory = self.directories.directory.clone();
-        move || {
-            // The upload or the deletion that needs the files then fails, and tells the user.
-            if let Err(error) = podman::reclaim_files(&directory) {
-                let directory = directory.display();
-                tracing::warn!(%directory, %error, "could not take over the files of a task");
-            }
+impl AttemptPlan {
+    /// Gives such files to the worker's user. Blocks.
+    pub(super) fn reclaim_files(&self) {
+        let directory = &self.directories.directory;
+        // The upload or the deletion that needs the files then fails, and tells the user.
+        if let Err(error) = podman::reclaim_files(directory) {
+            let directory = directory.display();
+            tracing::warn!(%directory, %error, "could not take over the files of a task");
         }
     }
+}
 
+impl AttemptActor {
     pub(super) fn reclaim_files_after(&self, end: ProcessEnd, ctx: &mut Context<Self>) {
-        let work = crate::spans::spawn_blocking(self.reclaim_files());
-        let reclaimed = StepInput::FilesReclaimed(end);
-        ctx.spawn(work.into_actor(self).map(|_, actor, ctx| actor.on_input(reclaimed, ctx)));
+        let plan = self.plan.clone();
+        let work = crate::spans::spawn_blocking(move || plan.reclaim_files());
+        let reclaimed = AttemptEvent::FilesReclaimed(end);
+        ctx.spawn(work.into_actor(self).map(|_, actor, ctx| actor.on_event(reclaimed, ctx)));
     }
 }

@@ -1,9 +1,9 @@
 //! Runs an attempt in its node's own operating system ([`crate::system`]).
 
 use super::launching::path_text;
-use super::{AttemptActor, AttemptSubject};
+use super::{AttemptActor, AttemptPlan, AttemptSubject};
 use crate::attempt::diagnose::SETUP_MARKER_FILE;
-use crate::attempt::state_machine::{AttemptEvent, ProcessEnd};
+use crate::attempt::state_machine::ProcessEnd;
 use crate::system::{ROOT_ID, SystemContainer, TASK_USER_ID, path_inside};
 use crate::users::TaskUser;
 use lote_keeper::isolation::system::{SYSTEM_LOST, SystemEntry};
@@ -13,7 +13,7 @@ use lote_keeper::protocol::wire::SpawnError;
 use lote_types::model::{FailureInfo, UserIdentity};
 use std::path::PathBuf;
 
-impl AttemptActor {
+impl AttemptPlan {
     /// The system that the attempt runs in. A task with a container of its own runs beside it.
     pub(super) fn system(&self) -> Option<&SystemContainer> {
         self.node.system.as_ref().filter(|_| !self.is_in_container())
@@ -81,22 +81,24 @@ impl AttemptActor {
     pub(super) fn visible_path(&self, path: PathBuf) -> PathBuf {
         self.system().and_then(|_| path_inside(&self.node.layout.root, &path)).unwrap_or(path)
     }
+}
 
+impl AttemptActor {
     /// Makes the process start inside the attempt's system, if it has one.
     pub(super) fn enter_system(&self, mut spec: ProcessSpec) -> Result<ProcessSpec, String> {
-        let Some(system) = self.system() else { return Ok(spec) };
+        let Some(system) = self.plan.system() else { return Ok(spec) };
         if let Some(bundle) = self.trusted_authorities() {
             system.share_authorities(bundle).map_err(|error| {
                 format!("could not copy the cluster's certificate to the node: {error}")
             })?;
         }
 
-        let (name, id) = self.user_inside();
+        let (name, id) = self.plan.user_inside();
         let process = system.process.ok_or(SYSTEM_LOST)?;
         spec.system = Some(SystemEntry { process, id, supplementary_group: TASK_USER_ID });
 
         // The keeper sees the machine's files, so the process finds its folder and program itself.
-        let working = self.visible_path(self.directories.working());
+        let working = self.plan.visible_path(self.plan.directories.working());
         let setup = spec.setup.get_or_insert_default();
         setup.user_and_host = format!("{name} in {}", system.system.name);
         setup.failure_mark = Some(path_text(working.join(SETUP_MARKER_FILE))?);
@@ -105,17 +107,18 @@ impl AttemptActor {
     }
 
     /// Gives a command line that could not be executed the same failure as on a plain node.
-    pub(super) fn detect_launch_failure(&self, input: AttemptEvent) -> AttemptEvent {
-        let has_failed =
-            self.system().is_some() && self.process().is_none() && self.failed_step.is_some();
-        match input {
-            AttemptEvent::Process(ProcessEnd::Exited { exit_code, .. }) if has_failed => {
+    pub(super) fn detect_launch_failure(&self, end: ProcessEnd) -> ProcessEnd {
+        let has_failed = self.plan.system().is_some()
+            && self.plan.process().is_none()
+            && self.failed_step.is_some();
+        match end {
+            ProcessEnd::Exited { exit_code, .. } if has_failed => {
                 let error =
                     if exit_code == NOT_FOUND { SpawnError::NotFound } else { SpawnError::Launch };
                 let message = self.failure_line.trim_start_matches("lote: ").to_owned();
-                AttemptEvent::Process(ProcessEnd::NotSpawned { error, message })
+                ProcessEnd::NotSpawned { error, message }
             }
-            input => input,
+            end => end,
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The user that an attempt runs as, and the ownership of its files.
 
-use super::{AttemptActor, AttemptSubject};
-use crate::attempt::step_machine::StepInput;
+use super::{AttemptActor, AttemptPlan, AttemptSubject};
+use crate::attempt::state_machine::AttemptEvent;
 use crate::context::{HostContext, NodeContext};
 use crate::disk::layout::safe_relative_path;
 use crate::system::TASK_USER_ID;
@@ -33,14 +33,7 @@ pub(super) fn choose_user(
     Ok(user)
 }
 
-impl AttemptActor {
-    pub(super) fn look_up_user(&mut self, ctx: &mut Context<Self>) {
-        ctx.spawn(self.find_local_user().into_actor(self).map(|user, actor, ctx| {
-            actor.user = user;
-            actor.on_input(StepInput::UserKnown, ctx);
-        }));
-    }
-
+impl AttemptPlan {
     /// Returns the attempt's user, with the ids that this machine has for that person instead of
     /// the submitter's.
     pub(super) fn find_local_user(
@@ -63,11 +56,16 @@ impl AttemptActor {
         }
     }
 
+    /// `None` if the attempt runs as the worker's user, or cannot run.
+    pub(super) fn task_user(&self) -> Option<&TaskUser> {
+        self.user.as_ref().ok()?.as_ref()
+    }
+
     /// The credentials of the attempt's process; `None` if it runs as the worker's user. A
     /// container runtime always runs as the worker's user, and the image decides the user of the
     /// command.
     pub(super) fn credentials(&self) -> Option<UnixCredentials> {
-        let user = self.user.as_ref().ok()?.as_ref()?;
+        let user = self.task_user()?;
         (!self.is_in_container()).then_some(user.credentials)
     }
 
@@ -112,5 +110,15 @@ impl AttemptActor {
         let folder = safe_relative_path(&self.resource_files().iter().find(is_private)?.file_path)?;
         (self.host.task_users != TaskUsers::Worker)
             .then(|| (self.node.layout.root.join(folder), self.job_group()))
+    }
+}
+
+impl AttemptActor {
+    pub(super) fn look_up_user(&mut self, ctx: &mut Context<Self>) {
+        let lookup = self.plan.find_local_user().into_actor(self);
+        self.cancellable = Some(ctx.spawn(lookup.map(|user, actor, ctx| {
+            actor.plan.user = user;
+            actor.on_event(AttemptEvent::Prepared(Ok(())), ctx);
+        })));
     }
 }

@@ -2,7 +2,6 @@
 
 use super::{AttemptActor, AttemptSubject};
 use crate::attempt::state_machine::AttemptEvent;
-use crate::attempt::step_machine::StepInput;
 use crate::attempt::upload::{self, PreparedUploads, ReadPermissions, UploadContext};
 use crate::spans::spawn_blocking;
 use crate::transfer::Retries;
@@ -26,12 +25,12 @@ impl AttemptActor {
         let mut store = self.store();
         let files: Arc<[OutputFile]> = self.output_files(indices).into();
         let context = Arc::new(self.upload_context(&files));
-        let rules = Arc::new(self.subject.store_rules().clone());
+        let rules = Arc::new(self.plan.subject.store_rules().clone());
 
         self.keep_results_on_leaving();
 
         let retries = self.host.retries;
-        let paths = self.subject.stamped_inputs().map(|inputs| inputs.paths);
+        let paths = self.plan.subject.stamped_inputs().map(|inputs| inputs.paths);
         let check_writers = self.cut_results_check(&files, &context, &rules);
         let has_project = self.has_project();
         let find = self.find_results(files.clone(), context.clone(), rules.clone());
@@ -60,7 +59,7 @@ impl AttemptActor {
                 upload::upload_by_rules(&store, uploads, &files, &context, &rules, paths, retries);
             Ok(uploading.await.or(mounted.err()))
         };
-        self.transfer = Some(self.spawn_step(work, AttemptEvent::Uploaded, ctx));
+        self.cancellable = Some(self.spawn_step(work, AttemptEvent::Uploaded, ctx));
     }
 
     /// Returns the blocking work before the first upload.
@@ -70,21 +69,22 @@ impl AttemptActor {
         context: Arc<UploadContext>,
         rules: Arc<StoreRules>,
     ) -> impl FnOnce() -> FoundResults + Send + use<> {
-        let check_mount = self.mount_check();
+        let plan = self.plan.clone();
         let check_small = self.small_results_check();
         move || {
             let uploads = PreparedUploads::new(&files, &context, &rules);
             let are_small = check_small.is_some_and(|check| check(&uploads, &context));
-            FoundResults { uploads, are_small, mounted: check_mount() }
+            FoundResults { uploads, are_small, mounted: plan.check_mounted() }
         }
     }
 
-    /// Returns the channel by which the upload reports [`StepInput::SmallResultsFound`].
+    /// Returns the channel by which the upload reports that its results are small and private. The
+    /// attempt then need not see first how long its upload takes.
     fn await_small_results(&self, ctx: &mut Context<Self>) -> oneshot::Sender<()> {
         let (sender, found) = oneshot::channel();
         ctx.spawn(found.into_actor(self).map(|found, actor, ctx| {
             if found.is_ok() {
-                actor.on_input(StepInput::SmallResultsFound, ctx);
+                actor.on_event(AttemptEvent::OverlapChecked { is_safe: true }, ctx);
             }
         }));
         sender
@@ -93,16 +93,16 @@ impl AttemptActor {
     pub(super) fn await_stop_deadline(&self, ctx: &mut Context<Self>) {
         let deadline = self.host.stop_deadline.clone().cancelled_owned().into_actor(self);
         ctx.spawn(
-            deadline.map(|(), actor, ctx| actor.on_input(StepInput::StopDeadlineReached, ctx)),
+            deadline.map(|(), actor, ctx| actor.on_event(AttemptEvent::StopDeadlineReached, ctx)),
         );
     }
 
     /// Keeps a temporary worker from deleting its folder while that has the only copy of results.
     fn keep_results_on_leaving(&self) {
         if let Some(temporary) = &self.host.temporary
-            && self.subject.follows_own_rules()
+            && self.plan.subject.follows_own_rules()
         {
-            temporary.handover.add_unstored(self.key(), self.directories.working());
+            temporary.handover.add_unstored(self.plan.key(), self.plan.directories.working());
         }
     }
 
@@ -118,19 +118,20 @@ impl AttemptActor {
         if let Some(temporary) = &self.host.temporary
             && !is_unstored
         {
-            temporary.handover.remove_unstored(&self.key());
+            temporary.handover.remove_unstored(&self.plan.key());
         }
     }
 
     pub(super) fn upload_context(&self, files: &[OutputFile]) -> UploadContext {
         let names_variables = files.iter().any(|file| file.pattern.contains('$'));
         UploadContext {
-            node_root: self.node.layout.root.clone(),
-            directories: self.directories.clone(),
+            node_root: self.plan.node.layout.root.clone(),
+            directories: self.plan.directories.clone(),
             environment: if names_variables { self.environment() } else { Default::default() },
-            producer: self.producer(),
+            producer: self.plan.producer(),
             reader: self.reader(),
             folder: self
+                .plan
                 .process()
                 .and_then(|process| process.folder.clone())
                 .map(|folder| self.written_path(folder).into()),
@@ -141,13 +142,13 @@ impl AttemptActor {
     /// The retries for a snapshot's changes and for logs, which have no stall clock.
     pub(super) fn upload_retries(&self) -> Retries {
         let patience =
-            if self.outlives_lease() { Duration::MAX } else { self.host.retries.patience };
+            if self.plan.outlives_lease() { Duration::MAX } else { self.host.retries.patience };
         Retries { patience, ..self.host.retries }
     }
 
     fn reader(&self) -> ReadPermissions {
-        match self.credentials() {
-            _ if self.system().is_some() => ReadPermissions::System,
+        match self.plan.credentials() {
+            _ if self.plan.system().is_some() => ReadPermissions::System,
             Some(credentials) => ReadPermissions::Task(credentials),
             None if self.host.task_users == TaskUsers::Worker => ReadPermissions::Worker,
             None => ReadPermissions::Container,
@@ -155,7 +156,7 @@ impl AttemptActor {
     }
 
     fn output_files(&self, indices: &[usize]) -> Vec<OutputFile> {
-        let AttemptSubject::Task(work) = &self.subject else { return Vec::new() };
+        let AttemptSubject::Task(work) = &self.plan.subject else { return Vec::new() };
         indices
             .iter()
             .filter_map(|index| work.launch.spec.output_files.get(*index))

@@ -1,7 +1,7 @@
 //! Collects an attempt's environment variables from its job, its task, its reserved resources and
 //! its host.
 
-use super::{AttemptActor, AttemptSubject};
+use super::{AttemptActor, AttemptPlan, AttemptSubject};
 use crate::attempt::environment::{EnvironmentSources, environment};
 use crate::disk::layout::{NodeLayout, TaskLayout};
 use crate::system;
@@ -10,22 +10,14 @@ use lote_types::spec::TaskSpec;
 use lote_types::spec::folder_snapshot::SNAPSHOT_VARIABLE;
 use std::collections::BTreeMap;
 
-impl AttemptActor {
-    pub(super) fn environment(&self) -> BTreeMap<String, String> {
-        match &self.subject {
-            AttemptSubject::Task(work) => self.environment_for(Some(&work.launch.spec)),
-            AttemptSubject::Start { .. } => self.environment_for(None),
-        }
-    }
-
+impl AttemptPlan {
     /// The name of the user that the attempt runs as.
     pub(super) fn user_name(&self) -> &str {
         if self.system().is_some() {
             return self.user_inside().0;
         }
 
-        let user = self.user.as_ref().ok().and_then(Option::as_ref);
-        user.map_or(self.host.user.as_str(), |user| &user.name)
+        self.task_user().map_or(self.host.user.as_str(), |user| &user.name)
     }
 
     pub(super) fn sees_machine_files(&self) -> bool {
@@ -41,7 +33,8 @@ impl AttemptActor {
         }
     }
 
-    pub(super) fn environment_for(&self, spec: Option<&TaskSpec>) -> BTreeMap<String, String> {
+    /// The variables that do not depend on the preparation or on the reserved resources.
+    pub(super) fn given_environment(&self, spec: Option<&TaskSpec>) -> BTreeMap<String, String> {
         let job_environment: Vec<EnvironmentSetting>;
         let (task, settings): (_, &[EnvironmentSetting]) = match &self.subject {
             AttemptSubject::Task(work) => {
@@ -90,7 +83,22 @@ impl AttemptActor {
             variables.extend(process.folder.clone().map(|folder| ("PWD".to_owned(), folder)));
         }
 
-        if let Some(mounted) = self.mounted() {
+        self.adapt_variables_to_system(&mut variables, &sources);
+        variables
+    }
+}
+
+impl AttemptActor {
+    pub(super) fn environment(&self) -> BTreeMap<String, String> {
+        match &self.plan.subject {
+            AttemptSubject::Task(work) => self.environment_for(Some(&work.launch.spec)),
+            AttemptSubject::Start { .. } => self.environment_for(None),
+        }
+    }
+
+    pub(super) fn environment_for(&self, spec: Option<&TaskSpec>) -> BTreeMap<String, String> {
+        let mut variables = self.plan.given_environment(spec);
+        if let Some(mounted) = self.plan.mounted() {
             variables.insert(SNAPSHOT_VARIABLE.to_owned(), mounted.snapshot.folder.id.clone());
 
             // Stop `uv run` from rebuilding editable packages, which fails offline. The worker has
@@ -101,11 +109,10 @@ impl AttemptActor {
         }
 
         self.replace_missing_home(&mut variables);
-        self.adapt_variables_to_system(&mut variables, &sources);
         self.add_resource_variables(&mut variables);
         self.add_proxy_variables(&mut variables);
-        self.host.trust.add_variables(&mut variables, !self.sees_machine_files());
-        if self.system().is_some()
+        self.host.trust.add_variables(&mut variables, !self.plan.sees_machine_files());
+        if self.plan.system().is_some()
             && let Some(bundle) = self.trusted_authorities()
         {
             for (name, value) in system::trust_files(bundle).variables() {
@@ -113,10 +120,10 @@ impl AttemptActor {
             }
         }
 
-        if !self.is_in_container() {
+        if !self.plan.is_in_container() {
             variables.insert("LOTE_HOST".to_owned(), self.host.name.clone());
         }
-        if self.sees_machine_files() {
+        if self.plan.sees_machine_files() {
             variables.insert("LOTE_PROGRAM".to_owned(), self.host.program.clone());
             variables.insert(PortRange::VARIABLE.to_owned(), self.host.step_ports.to_string());
         }

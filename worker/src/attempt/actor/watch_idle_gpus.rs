@@ -26,7 +26,7 @@ pub(super) struct IdleMonitor {
 
 impl AttemptActor {
     pub(super) fn watch_idleness(&mut self, ctx: &mut Context<Self>) {
-        let AttemptSubject::Task(work) = &self.subject else { return };
+        let AttemptSubject::Task(work) = &self.plan.subject else { return };
         let Some(watch) = IdleWatch::for_launch(&work.launch, self.host.clock.now()) else {
             return;
         };
@@ -44,7 +44,7 @@ impl AttemptActor {
         idling.is_measuring = true;
 
         let keeper_dir = self.host.data_dir.join("keeper");
-        let keys = [self.key()];
+        let keys = [self.plan.key()];
         let measurement = tokio::task::spawn_blocking(move || {
             measure_usage::request_usage_and_io(&keeper_dir, &keys).ok()
         });
@@ -56,10 +56,10 @@ impl AttemptActor {
     }
 
     fn report_idleness(&mut self, measured: Option<(MeasuredUsage, u64)>) {
-        let key = self.key();
-        let AttemptSubject::Task(work) = &self.subject else { return };
+        let key = self.plan.key();
+        let AttemptSubject::Task(work) = &self.plan.subject else { return };
         let Some(idling) = &mut self.idling else { return };
-        let node = self.node.grant.node;
+        let node = self.plan.node.grant.node;
         let now = self.host.clock.now();
 
         let gpus_ms = self.host.machine.gpus_unused_ms((node, work.owner()));

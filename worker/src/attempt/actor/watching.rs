@@ -17,6 +17,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 impl AttemptActor {
     /// Begins to follow a process that has been started or adopted.
     pub(super) fn watch_process(&mut self, ctx: &mut Context<Self>) {
+        self.watch_disk(ctx);
         self.watch_terminal();
         self.watch_idleness(ctx);
         self.record_usage(ctx);
@@ -28,9 +29,9 @@ impl AttemptActor {
     /// Returns the path of the marker file that signals the coordination command's success; `None`
     /// for other attempts.
     pub(super) fn marker_path(&self) -> Option<PathBuf> {
-        match (self.role(), self.name) {
+        match (self.plan.role(), self.plan.name) {
             (AttemptRole::Coordination { .. }, AttemptName::Task(attempt)) => {
-                Some(coordination_command::marker_path(&self.node.layout, attempt))
+                Some(coordination_command::marker_path(&self.plan.node.layout, attempt))
             }
             _ => None,
         }
@@ -38,17 +39,20 @@ impl AttemptActor {
 
     /// The path of the file with the container's id, which all commands of the task share.
     pub(super) fn container_id_path(&self) -> PathBuf {
-        let task = match &self.subject {
+        let task = match &self.plan.subject {
             AttemptSubject::Task(work) => work.owner().to_string(),
             AttemptSubject::Start { .. } => "start".to_owned(),
         };
-        self.host.node_directory(&self.node.grant.node_id).join(container::IDS_FOLDER).join(task)
+        self.host
+            .node_directory(&self.plan.node.grant.node_id)
+            .join(container::IDS_FOLDER)
+            .join(task)
     }
 
     /// Polls until the coordination command's marker file exists, then informs the state machine.
     fn watch_marker(&self, ctx: &mut Context<Self>) {
         let Some(marker) = self.marker_path() else { return };
-        let user = self.credentials().map(|credentials| credentials.user);
+        let user = self.plan.credentials().map(|credentials| credentials.user);
         ctx.run_later(POLL_INTERVAL, move |actor, ctx| {
             if coordination_command::is_marked(&marker, user) {
                 actor.on_event(AttemptEvent::Coordinated, ctx);
@@ -62,19 +66,19 @@ impl AttemptActor {
     fn watch_terminal(&self) {
         if self.terminal().is_some() {
             let keeper = self.host.keeper.clone();
-            let key = self.key();
+            let key = self.plan.key();
             let signal = move |signal| {
                 // Ignore a lost keeper connection: the worker's actors then restart and install a
                 // new callback.
                 let _ = keeper.send(KeeperRequest::Signal { key: key.clone(), signal });
             };
-            self.host.terminals.attach(self.key(), signal);
+            self.host.terminals.attach(self.plan.key(), signal);
         }
     }
 
     /// Polls until the container exists, which includes the time to pull its image.
     fn watch_container(&self, ctx: &mut Context<Self>) {
-        if self.is_in_container() {
+        if self.plan.is_in_container() {
             ctx.run_later(POLL_INTERVAL, |actor, ctx| {
                 if !actor.report_container_id() {
                     actor.watch_container(ctx);
@@ -86,7 +90,7 @@ impl AttemptActor {
     /// Reports the container's id to the node, if the runtime has written it. Returns whether
     /// polling can stop.
     fn report_container_id(&self) -> bool {
-        let AttemptName::Task(attempt) = self.name else { return true };
+        let AttemptName::Task(attempt) = self.plan.name else { return true };
         let id = container::id(&self.container_id_path());
         let is_reported = id.is_some();
         if let Some(id) = id {
@@ -100,23 +104,19 @@ impl AttemptActor {
     /// exit code is then not the task's.
     pub(super) fn detect_container_failure(
         &self,
-        input: AttemptEvent,
+        end: ProcessEnd,
         stderr_tail: &str,
-    ) -> AttemptEvent {
-        match input {
-            AttemptEvent::Process(ProcessEnd::Exited {
-                exit_code,
-                cause: ExitCause::Itself,
-                ..
-            }) if self.is_in_container() => {
+    ) -> ProcessEnd {
+        match end {
+            ProcessEnd::Exited { exit_code, cause: ExitCause::Itself, .. }
+                if self.plan.is_in_container() =>
+            {
                 // Check for the id once more: the container may have ended between two polls.
                 self.report_container_id();
                 let failure = container::failure(exit_code, stderr_tail, &self.container_id_path());
-                failure.map_or(input, |failure| {
-                    AttemptEvent::Process(ProcessEnd::NoContainer(failure))
-                })
+                failure.map_or(end, ProcessEnd::NoContainer)
             }
-            input => input,
+            end => end,
         }
     }
 }

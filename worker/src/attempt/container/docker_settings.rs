@@ -12,7 +12,7 @@ pub(super) mod mount_sources;
 pub(super) mod working_directory;
 
 use super::options::{CDI_GPU_PREFIX, is_gpu_name, option_values, rewrite_values, take_options};
-use super::podman;
+use crate::machine::podman;
 use rustix::process::{Resource, getrlimit};
 
 /// The names of `--ulimit`.

@@ -1,7 +1,8 @@
 //! Checks a job's `containerRunOptions`, and adds the options that this machine needs.
 
-use super::{ContainerTrust, docker_settings, podman};
+use super::{ContainerTrust, docker_settings};
 use crate::attempt::environment::expand;
+use crate::machine::podman;
 use lote_types::model::Container;
 use lote_types::parse::shell;
 use rustix::process::geteuid;

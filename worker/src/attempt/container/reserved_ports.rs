@@ -12,13 +12,17 @@ const KERNEL_SETTING: &str = "net.ipv4.ip_unprivileged_port_start";
 
 /// Whether containers may use the ports below 1024.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) enum ReservedPorts {
+pub enum ReservedPorts {
     #[default]
     Allowed,
     Denied,
 }
 
 impl ReservedPorts {
+    pub fn denied_if(is_denied: bool) -> ReservedPorts {
+        if is_denied { ReservedPorts::Denied } else { ReservedPorts::Allowed }
+    }
+
     /// Returns the runtime's options, which must precede `confined_options`.
     pub(super) fn options(self, confined_options: &[String]) -> Vec<String> {
         if self == ReservedPorts::Allowed {

@@ -1,39 +1,47 @@
 //! Table-driven tests of the attempt's state machine: each row has an input and the expected
 //! effects.
 
+mod steps;
+
+use super::process_end::interrupted;
 use super::*;
+use lote_keeper::protocol::wire::{ExitCause, SpawnError};
+use lote_types::model::{FailureInfo, RestartCause, UploadCondition};
+
+const FETCH: AttemptEffect = AttemptEffect::Prepare(PreparationStep::Fetch);
 
 fn plan() -> AttemptSettings {
     AttemptSettings {
-        has_resource_files: true,
+        preparations: [PreparationStep::MakeDirectories, PreparationStep::Fetch].into(),
         uploads: vec![
             UploadCondition::TaskSuccess,
             UploadCondition::TaskFailure,
             UploadCondition::TaskCompletion,
         ],
         wall_clock_ms: Some(1000),
-        last_try: true,
-        has_more_memory_to_come: false,
-        grace_ms: 5000,
-        warn_before_ms: None,
-        warns_of_requeue: false,
-        outlives_lease: false,
-        is_subtask: false,
+        ..simple()
     }
 }
 
 fn simple() -> AttemptSettings {
     AttemptSettings {
-        has_resource_files: false,
-        uploads: vec![],
-        wall_clock_ms: None,
+        preparations: [PreparationStep::MakeDirectories].into(),
         last_try: true,
-        has_more_memory_to_come: false,
         grace_ms: 5000,
-        warn_before_ms: None,
-        warns_of_requeue: false,
-        outlives_lease: false,
-        is_subtask: false,
+        ..AttemptSettings::default()
+    }
+}
+
+/// Passes on an event, for a driver whose examinations find nothing.
+fn effects_of(
+    machine: &mut AttemptMachine,
+    now_ms: u64,
+    event: AttemptEvent,
+) -> Vec<AttemptEffect> {
+    let effects = machine.on(now_ms, event);
+    match &effects[..] {
+        [AttemptEffect::Examine(end)] => machine.on(now_ms, AttemptEvent::Examined(end.clone())),
+        _ => effects,
     }
 }
 
@@ -55,17 +63,17 @@ fn exit(exit_code: i32) -> AttemptOutcome {
 
 /// Starts an attempt at 100 ms, then feeds each row's input and checks its effects.
 fn check(plan: AttemptSettings, rows: &[(u64, AttemptEvent, Vec<AttemptEffect>)]) {
-    let (mut machine, effects) = AttemptMachine::start(plan, 100);
-    assert_eq!(*effects, [AttemptEffect::Prepare]);
+    let mut machine = AttemptMachine::start(plan, 100);
+    machine.on(100, AttemptEvent::Begin);
     for (at, input, expected) in rows {
-        assert_eq!(machine.on(*at, input.clone()).as_slice(), expected, "{input:?} at {at}");
+        assert_eq!(&effects_of(&mut machine, *at, input.clone()), expected, "{input:?} at {at}");
     }
 }
 
 fn to_running() -> [(u64, AttemptEvent, Vec<AttemptEffect>); 2] {
     [
-        (110, AttemptEvent::Prepared(Ok(())), vec![AttemptEffect::Fetch]),
-        (120, AttemptEvent::Fetched(Ok(())), vec![AttemptEffect::Launch]),
+        (110, AttemptEvent::Prepared(Ok(())), vec![FETCH]),
+        (120, AttemptEvent::Prepared(Ok(())), vec![AttemptEffect::Launch]),
     ]
 }
 
@@ -77,10 +85,13 @@ fn check_running(plan: AttemptSettings, rows: &[(u64, AttemptEvent, Vec<AttemptE
 
 #[test]
 fn the_time_limit_counts_from_the_end_of_the_prolog() {
-    let (mut machine, _) = AttemptMachine::start(plan(), 100);
-    machine.await_admission();
-    assert_eq!(*machine.on(5_000, AttemptEvent::Tick), []);
-    assert_eq!(*machine.on(6_000, AttemptEvent::Admitted(Ok(()))), [AttemptEffect::Prepare]);
+    let mut settings = plan();
+    settings.preparations.insert(PreparationStep::Admit);
+    let mut machine = AttemptMachine::start(settings, 100);
+    machine.on(100, AttemptEvent::Begin);
+    assert_eq!(machine.on(5_000, AttemptEvent::Tick), []);
+
+    machine.on(6_000, AttemptEvent::Prepared(Ok(())));
     assert_eq!(machine.next_tick_ms(), Some(7_000));
 }
 
@@ -98,7 +109,8 @@ fn a_plain_task_needs_two_steps() {
 
 #[test]
 fn an_attempt_without_room_is_lost_unless_it_was_to_end() {
-    let no_room = || AttemptEvent::NoRoom { why: "full".into(), survivors: 0 };
+    let no_room =
+        || AttemptEvent::DirectoryFreed(ProcessEnd::NoRoom { why: "full".into(), survivors: 0 });
     check(simple(), &[(101, no_room(), finish(lost("full")))]);
     let kill = (
         121,
@@ -124,10 +136,10 @@ fn failures_before_the_command_are_final() {
     check(
         plan(),
         &[
-            (101, AttemptEvent::Prepared(Ok(())), vec![AttemptEffect::Fetch]),
+            (101, AttemptEvent::Prepared(Ok(())), vec![FETCH]),
             (
                 102,
-                AttemptEvent::Fetched(Err(failure())),
+                AttemptEvent::Prepared(Err(failure())),
                 finish(AttemptOutcome::NotStarted(failure().into())),
             ),
         ],
@@ -232,14 +244,14 @@ fn a_preemptible_task_is_warned_before_it_is_requeued() {
 #[test]
 fn the_wall_clock_covers_downloads_and_not_uploads() {
     let out = |exit_code| AttemptOutcome::WallClock { exit_code };
-    let cancelled = |outcome| [vec![AttemptEffect::CancelTransfer], finish(outcome)].concat();
+    let cancelled = |outcome| [vec![AttemptEffect::Cancel], finish(outcome)].concat();
     check(
         plan(),
         &[
-            (110, AttemptEvent::Prepared(Ok(())), vec![AttemptEffect::Fetch]),
+            (110, AttemptEvent::Prepared(Ok(())), vec![FETCH]),
             (1099, AttemptEvent::Tick, vec![]),
             (1100, AttemptEvent::Tick, cancelled(out(None))),
-            (1101, AttemptEvent::Fetched(Ok(())), vec![]),
+            (1101, AttemptEvent::Prepared(Ok(())), vec![]),
         ],
     );
     // A timeout triggers the on-failure uploads only if the process had started.
@@ -266,7 +278,7 @@ fn the_wall_clock_covers_downloads_and_not_uploads() {
         plan(),
         &[
             (200, exited(0, ExitCause::Itself), vec![AttemptEffect::Upload(vec![0, 2])]),
-            (100_000_000, AttemptEvent::Tick, vec![]),
+            (2_000, AttemptEvent::Tick, vec![]),
         ],
     );
 }
@@ -291,7 +303,7 @@ fn the_wall_clock_can_be_moved() {
 #[test]
 fn a_kill_works_in_every_step() {
     let killed = |exit_code| AttemptOutcome::Killed { exit_code };
-    let cancelled = |outcome| [vec![AttemptEffect::CancelTransfer], finish(outcome)].concat();
+    let cancelled = |outcome| [vec![AttemptEffect::Cancel], finish(outcome)].concat();
     let kill = AttemptEvent::Kill(KillReason::Ended);
     check(
         plan(),
@@ -307,7 +319,7 @@ fn a_kill_works_in_every_step() {
     check(
         plan(),
         &[
-            (101, AttemptEvent::Prepared(Ok(())), vec![AttemptEffect::Fetch]),
+            (101, AttemptEvent::Prepared(Ok(())), vec![FETCH]),
             (102, kill.clone(), cancelled(killed(None))),
         ],
     );
@@ -431,7 +443,7 @@ fn an_adopted_attempt_keeps_its_start() {
     );
     let end = ProcessEnd::Exited { exit_code: 137, cause: ExitCause::Asked, survivors: 2 };
     assert_eq!(
-        *machine.on(10_501, AttemptEvent::Process(end)),
+        *machine.on(10_501, AttemptEvent::Examined(end)),
         [AttemptEffect::Upload(vec![1, 2])]
     );
     let outcome = AttemptOutcome::WallClock { exit_code: Some(137) };
@@ -484,7 +496,7 @@ fn a_task_that_the_previous_worker_ended_at_its_time_limit_has_timed_out() {
         let limited = AttemptSettings { wall_clock_ms: Some(1_000), ..simple() };
         let mut machine = AttemptMachine::adopt(limited, 0, now_ms);
         let end = ProcessEnd::Exited { exit_code: 143, cause: ExitCause::Asked, survivors: 0 };
-        let effects = machine.on(now_ms, AttemptEvent::Process(end));
+        let effects = machine.on(now_ms, AttemptEvent::Examined(end));
 
         let outcome = AttemptOutcome::WallClock { exit_code: Some(143) };
         let timeout = AttemptEffect::Finish { outcome, survivors: 0 };

@@ -2,10 +2,10 @@
 //! Restarts the node if that system's container dies.
 
 use super::NodeActor;
-use crate::attempt::container::podman;
 use crate::attempt::packages::write_protection;
 use crate::context::{HostContext, NodeContext};
 use crate::disk::layout::{NODE_DIRECTORIES, removed_directory};
+use crate::machine::podman;
 use crate::node::system;
 use crate::node_files::ServedNode;
 use crate::system::SystemContainer;

@@ -48,6 +48,9 @@ pub enum NodeEffect {
     },
     /// Replace the node's configuration (grant), including its start task.
     Regrant(Box<NodeGrant>),
+    /// Make the directories of these queued tasks, and fetch their small inputs; answered by
+    /// [`NodeMachine::on_tasks_prepared`].
+    Prepare(Vec<Arc<AssignedAttempt>>),
     Start(Arc<AssignedAttempt>),
     Kill {
         attempt: AttemptRef,

@@ -3,11 +3,9 @@
 //!
 //! A prepared task stays in the queue. So it starts in its turn, its time limit does not run yet,
 //! and whatever removes a task from the queue also reaches this one. Its directory is then removed.
-//!
-//! The public effects of the node may not grow, so the driver asks for this work after each step.
 
 use super::{JournalRecord, NodeEffect, NodeMachine};
-use crate::attempt::assigned_attempt::AssignedAttempt;
+use crate::attempt::assigned_attempt::{AssignedAttempt, Preparation};
 use crate::machine::clock::HostTime;
 use crate::node::retention::{DirectoryName, RetainedDirectory};
 use lote_types::model::AttemptRef;
@@ -19,39 +17,10 @@ const BATCH_TASKS_MAX: usize = 32;
 /// A task that has waited longer is prepared again when it starts, because its inputs and its right
 /// to read them may have changed.
 const PREPARATION_VALID_MS: u64 = 1_000;
-/// A task with more inputs fetches them itself, because together they may come from other workers.
-const EARLY_INPUTS_MAX: usize = 8;
-
-/// What decides whether a task's inputs are fetched while it is queued.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct EarlyInputFacts {
-    pub files: usize,
-    pub has_tree: bool,
-    /// Only a stamp can show later that a result was made from an outdated input.
-    pub is_stamped: bool,
-    /// Tasks that run one at a time may pass their state on through a stored file.
-    pub runs_beside_others: bool,
-    pub may_free_slots: bool,
-}
-
-impl EarlyInputFacts {
-    pub fn may_fetch_early(self) -> bool {
-        let has_few_files = self.files <= EARLY_INPUTS_MAX && !self.has_tree;
-        has_few_files && self.is_stamped && self.runs_beside_others && self.may_free_slots
-    }
-}
-
-/// What has been done for a task besides making its directories.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Preparation {
-    /// Whether all its inputs are in its working directory.
-    pub has_inputs: bool,
-    /// Whether its user cannot enter the `HOME` that the task has from its submitter.
-    pub lacks_home: bool,
-}
 
 #[derive(Debug, Default)]
 pub(super) struct PreparedTasks {
+    pub is_enabled: bool,
     /// The first tasks of the queue, in its order. Those of the running batch stay until it ends.
     tasks: Vec<ExaminedTask>,
     /// When the running batch began.
@@ -124,13 +93,18 @@ impl PreparedTasks {
 }
 
 impl NodeMachine {
-    /// Begins a batch, if one is due. The driver prepares the returned tasks, and then calls
-    /// [`NodeMachine::on_tasks_prepared`], unless there are none.
-    pub fn take_tasks_to_prepare(&mut self, now: HostTime) -> Vec<Arc<AssignedAttempt>> {
+    /// Lets the node prepare queued tasks. That is wrong where a prolog has to come first.
+    pub fn enable_early_preparation(&mut self) {
+        self.prepared.is_enabled = true;
+    }
+
+    /// Begins a batch, if one is due.
+    pub(super) fn prepare_queued(&mut self, now: HostTime, effects: &mut Vec<NodeEffect>) {
         let examined_count = self.prepared.tasks.len();
         let is_due = examined_count <= BATCH_TASKS_MAX && examined_count < self.queue.len();
-        if !is_due || self.prepared.has_running_batch() || !self.accepts_tasks() {
-            return Vec::new();
+        let may_begin = self.prepared.is_enabled && !self.prepared.has_running_batch();
+        if !is_due || !may_begin || !self.accepts_tasks() {
+            return;
         }
 
         let last = self.prepared.tasks.last().map(|task| task.attempt);
@@ -158,8 +132,10 @@ impl NodeMachine {
             });
         }
 
-        self.prepared.batch_since_ms = (!batch.is_empty()).then_some(now.ms);
-        batch
+        if !batch.is_empty() {
+            self.prepared.batch_since_ms = Some(now.ms);
+            effects.push(NodeEffect::Prepare(batch));
+        }
     }
 
     /// Ends the batch. Its other tasks prepare themselves when they start.

@@ -19,7 +19,7 @@
 //! such attempt, so that it is blamed only for its own files.
 
 use super::{NodeEffect, NodeMachine, RunningAttempt, SHORT_TASK_MS};
-use crate::attempt::assigned_attempt::AssignedAttempt;
+use crate::attempt::assigned_attempt::{AssignedAttempt, SHORT_STORING_MAX};
 use crate::machine::clock::HostTime;
 use lote_types::model::{AttemptRef, NodeKey};
 use lote_types::protocol::host::{AttemptReport, HostMessage};
@@ -27,8 +27,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// While an attempt has stored for this long, the link is too slow to gain from further ones.
 const STORING_AGE_MAX_MS: u64 = 600_000;
-/// How many short tasks may store their results for each task that holds slots.
-pub(crate) const SHORT_STORING_MAX: u32 = 32;
 /// The leader hears of a short task that has stored for this long.
 const UNREPORTED_MAX_MS: u64 = 250;
 

@@ -80,6 +80,7 @@ fn words(effects: &[NodeEffect]) -> Vec<String> {
     effects
         .iter()
         .map(|effect| match effect {
+            NodeEffect::Prepare(tasks) => format!("prepare {}", tasks.len()),
             NodeEffect::Start(work) => format!("start {}", work.launch.attempt.task),
             NodeEffect::Kill { attempt, reason } => format!("kill {} {reason:?}", attempt.task),
             NodeEffect::HostStopping { attempt } => format!("stop {}", attempt.task),

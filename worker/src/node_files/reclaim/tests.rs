@@ -107,7 +107,9 @@ fn start(data_dir: &Path, cache: &ChunkStore, blobs: &Blobs, bug: Option<Planted
         Box::pin(async move { if is_stored { Confirmation::Stored } else { Confirmation::Gone } })
     });
 
-    let disk = crate::host::startup::monitor_disk(data_dir, true).unwrap();
+    let monitor = lote_shared::disk_monitor::DiskMonitor::start(data_dir).unwrap();
+    monitor.set_idle(true);
+    let disk = crate::disk::health::WorkerDisk { monitor };
     let reclaimer = Reclaimer::new(disk, 0, 0, cache.clone(), confirm);
     reclaimer.tasks.load(data_dir);
     reclaimer

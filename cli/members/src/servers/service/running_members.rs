@@ -5,7 +5,7 @@ use super::environment_file::Variables;
 use super::{install_paths, system_tools};
 use crate::embedded::other_instances;
 use crate::embedded::up_process::UpProcess;
-use crate::servers::member_settings::{CoordinatorArguments, WorkerCommand};
+use crate::servers::member_settings::{CoordinatorArguments, WorkerArguments};
 use anyhow::{Context, ensure};
 use clap::Args;
 use clap::parser::ValueSource;
@@ -132,7 +132,7 @@ fn as_variables(
     let command = LogArguments::augment_args(clap::Command::new("lote"));
     let command = match role {
         MemberRole::Coordinator => CoordinatorArguments::augment_args(command),
-        MemberRole::Worker => WorkerCommand::augment_args(command),
+        MemberRole::Worker => WorkerArguments::augment_args(command),
     };
 
     // A member hides its `--join`, which `--replace` requires.

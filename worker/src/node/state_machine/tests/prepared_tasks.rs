@@ -7,9 +7,14 @@ use lote_types::model::Assignment;
 const READY: Preparation = Preparation { has_inputs: true, lacks_home: false };
 
 impl Bench {
-    /// Begins a batch, and returns its tasks.
+    /// Lets the node begin one batch, and returns its tasks.
     fn begin_batch(&mut self) -> Vec<u64> {
-        let batch = self.machine.take_tasks_to_prepare(self.now());
+        let mut effects = Vec::new();
+        self.machine.enable_early_preparation();
+        self.machine.prepare_queued(self.now(), &mut effects);
+        self.machine.prepared.is_enabled = false;
+
+        let Some(NodeEffect::Prepare(batch)) = effects.pop() else { return Vec::new() };
         batch.iter().map(|work| work.launch.attempt.task.0).collect()
     }
 
@@ -31,6 +36,15 @@ fn with_prepared_tasks(count: u64) -> Bench {
     bench.end_batch(1, &batch, &[]);
     bench.has_stored(9, 1, &["start 2", "report 1=0"]);
     bench
+}
+
+#[test]
+fn a_node_asks_for_the_next_batch_when_one_has_ended() {
+    let mut bench = with_tasks(1, 40);
+    bench.machine.enable_early_preparation();
+    bench.check_attempts(1, NodeMachine::on_time, &["prepare 32"]);
+    bench.check_attempts(2, NodeMachine::on_time, &[]);
+    bench.end_batch(3, &[2], &["prepare 7"]);
 }
 
 #[test]

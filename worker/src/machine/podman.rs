@@ -1,7 +1,7 @@
 //! Calls podman on the worker's own behalf: for nodes that have an operating system, and for the
 //! files that containers leave. Blocking.
 
-use super::{runtime, runtime_environment};
+use super::container_runtime::{runtime, runtime_environment};
 use lote_keeper::remove_tree::remove_tree;
 use std::io;
 use std::os::unix::fs::MetadataExt;

@@ -5,7 +5,7 @@
 //! and the next node that starts or reboots tries again. A build outlives its nodes, but not its
 //! worker.
 
-use crate::attempt::container::podman;
+use crate::machine::podman;
 use crate::snapshots::blocking;
 use crate::users::output_files::read_file_tail;
 use futures::FutureExt;
