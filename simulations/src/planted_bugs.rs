@@ -128,6 +128,8 @@ bugs! { Sabotage:
     StallWithoutSession in "workflow",
     /// A stopping worker cancels its uploads at once.
     StopCancelsUploads in "workflow",
+    /// A requeue discards the result of a command that has succeeded.
+    RequeueDropsResults in "workflow",
     /// A lost attempt counts as a failed command.
     StallUsesRetry in "workflow",
 }

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import shlex
 
 import pytest
@@ -27,6 +26,8 @@ WRITERS = {
     "fifo": f"mkfifo f; sort -r <f >out & seq {LINES} >f",
     "no-wait": f"seq {LINES} >in; sort -R in >out &",
     "no-wait-in-a-pipe": f"seq {LINES} | sort -R >out &",
+    "appends": f"(seq 50000000 | md5sum >/dev/null; seq {LINES}) >>out &",
+    "sleeps": f"(sleep 2; seq {LINES}) >out &",
 }
 #: None of these ever ends. Each has started once `ready` exists.
 DAEMONS = {
@@ -34,7 +35,6 @@ DAEMONS = {
     "tail": "touch log; (touch ready; exec tail -f log) &",
     "appends": "(while :; do date >>log; touch ready; sleep 1; done) &",
     "other-file": "(touch ready; exec sleep 999) >log &",
-    "spins": "(touch ready; exec yes) >/dev/null &",
     "reads-a-pipe": "echo | (touch ready; exec sleep 999) &",
 }
 AWAIT_READY = "until [ -e ready ]; do sleep 0.05; done"
@@ -55,16 +55,15 @@ def test_a_writer_finishes_its_result(user: User, writer: str):
         assert len(user.files("stage@@")["out"].split()) == LINES
 
 
-def test_a_writer_may_sleep_if_its_pipe_cannot_be_examined(ann):
-    line = "mkfifo f; (sleep 2; cat) <f >out & seq 3 >f; chmod 0 f"
-    ann(f"lote up --detach; lote make stage --store out --store-in ./results '{line}'")
+def test_a_file_to_collect_is_waited_for(ann):
+    ann("lote up --detach; lote run -n --collect 'o*' -- sh -c '(sleep 2; seq 3) >out &'")
 
     with promise(NOTHING_IS_LOST):
-        assert ann("cat results/out") == "1\n2\n3\n"
+        assert ann("cat out") == "1\n2\n3\n"
 
 
 @pytest.mark.parametrize("daemon", DAEMONS)
-def test_a_daemon_is_stopped_without_a_warning(user: User, daemon: str):
+def test_a_daemon_is_stopped_soon(user: User, daemon: str):
     said = make(user, f"{DAEMONS[daemon]} {AWAIT_READY}; echo done >out")
 
     assert "background process" not in said and user.files("stage@@") == {"out": "done\n"}
@@ -79,28 +78,24 @@ def test_a_watchdog_that_has_inherited_a_pipe_leaves_the_result_alone(user: User
     assert user.files("stage@@") == {"out": "done\n"}
 
 
-def test_a_monitor_with_a_stored_log_gets_a_warning(user: User):
-    said = make(user, f"(echo first; touch ready; exec sleep 999) >out & {AWAIT_READY}")
+def test_a_monitor_may_append_to_a_result(user: User):
+    make(user, f"(echo first; touch ready; exec sleep 999) >>out & {AWAIT_READY}")
 
-    assert "a background process had `out` open for writing" in said
     assert user.files("stage@@") == {"out": "first\n"}
-    assert "had `out` open for writing" in user("show stage@@")
 
 
-def test_a_result_that_is_still_written_at_the_time_limit_is_not_stored(user: User):
-    said = make(user, "seq 9 > >(exec >out; cat; while :; do :; done)", 1, "--time-limit 3s")
+@pytest.mark.parametrize(
+    ("line", "expected"),
+    [
+        ("sleep 999 >out &", "`sleep` was still writing `out`"),
+        ("ln -s real out; sleep 999 >real & sleep 0.5", "`sleep` was still writing `real`"),
+        ("touch out; yes >/dev/null &", "`yes` was still working"),
+    ],
+    ids=["open", "link", "busy"],
+)
+def test_work_that_has_not_ended_in_time_fails_the_task(user: User, line: str, expected: str):
+    # The time limit shortens the wait.
+    said = make(user, line, 1, "--time-limit 3s")
 
-    assert "FileUploadIncomplete" in said and "still writing `out`" in said
-    assert "touch" not in said and "there is nothing" in user("storage ls lote:stage@@", 1)
-
-
-def test_a_plain_job_waits_and_warns_only_those_who_may_read_it(user: User, lab, tmp_path):
-    line = f"(touch ready; exec sleep 999) >secret & {AWAIT_READY}; seq 3 > >(sleep 1; cat)"
-    said = user(f"submit -n --id plain@@ --pool p --wait --shell {shlex.quote(f'exec bash -c {shlex.quote(line)}')}")
-    assert "had `secret` open for writing" in said
-    assert user("logs plain@@") == "1\n2\n3\n"
-
-    (tmp_path / "other").mkdir()
-    other = User(lab, tmp_path / "other")
-    for subject in (f"job plain{user.id}", f"task plain{user.id} 1"):
-        assert "secret" not in json.dumps(json.loads(other(f"inspect {subject} --output json")))
+    assert "FileUploadIncomplete" in said and expected in said and "`wait`" in said
+    assert "there is nothing" in user("storage ls lote:stage@@", 1)

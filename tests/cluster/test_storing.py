@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import json
 import os
+import signal
 
 import pytest
 from lote_cluster import wait_for
 from multi_user_lab import lab
 from one_slot_rig import LARGE_RESULT, MIB, PATIENCE, SLOW_MBIT, one_slot
-from rig import cli
+from rig import cli, names
 
 __all__ = ["lab", "one_slot"]
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(420)]
@@ -83,6 +84,33 @@ def test_a_resize_with_taskcompletion_waits_for_a_storing_task(one_slot):
     rig.lote("pool resize main --nodes 1")
     rig.check_results()
     assert rig.started() == [1, 2, 3]
+
+
+def test_a_node_that_is_removed_first_stores_a_finished_result(one_slot):
+    rig = one_slot("--nodes 1 --slots 1", cores=2)
+    rig.begin_overlap()
+    rig.lote("pool resize main --nodes 0")
+    wait_for("the second task's requeue", lambda: rig.state("j", 2) == "active", PATIENCE)
+    assert rig.state("j", 1) == "storing"
+
+    rig.let_upload_finish()
+    rig.lote("pool resize main --nodes 0 --wait")
+    assert rig.state("j", 1) == "completed"
+    rig.lote("pool resize main --nodes 1")
+    rig.finish()
+    assert sorted(rig.started()) == [1, 2, 2, 3]
+
+
+def test_ctrl_c_waits_for_a_finished_result(one_slot):
+    rig = one_slot()
+    rig.begin_overlap()
+    worker = rig.worker.process
+    names.send_signal(worker.pid, signal.SIGINT)
+    wait_for("the worker's note", lambda: "store their results" in worker.log_tail(), PATIENCE)
+
+    rig.let_upload_finish()
+    wait_for("the worker's exit", lambda: not worker.is_running(), PATIENCE)
+    assert worker.exit_code() == 0 and rig.state("j", 1) == "completed"
 
 
 def test_cancelling_a_storing_task_frees_no_further_slot(one_slot):

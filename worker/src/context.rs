@@ -24,7 +24,7 @@ use crate::users::local_users::LocalPeople;
 use crate::users::{AccountGroups, TaskUsers};
 use actix::dev::ToEnvelope;
 use actix::{Addr, Handler, Message};
-use lote_keeper::leftovers::StoppedWriter;
+use lote_keeper::leftovers::StoppedWork;
 use lote_keeper::protocol::client::KeeperLink;
 use lote_keeper::protocol::other_builds::KeeperFeatures;
 use lote_keeper::protocol::wire::KeeperRequest;
@@ -57,7 +57,7 @@ pub struct HostContext {
     /// Is cancelled when a stopping worker has no time left for uploads.
     pub(crate) stop_deadline: CancellationToken,
     /// What the keeper has reported ahead of each exit, until the attempt takes it.
-    pub(crate) stopped_writers: Mutex<BTreeMap<String, Vec<StoppedWriter>>>,
+    pub(crate) stopped_work: Mutex<BTreeMap<String, Vec<StoppedWork>>>,
     pub(crate) ends: Arc<EndStore>,
     pub(crate) store: ClusterStore,
     pub retries: Retries,

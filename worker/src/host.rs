@@ -62,7 +62,7 @@ use actix::Addr;
 use futures::future::OptionFuture;
 use input_channels::{HostInput, HostInputs};
 use keeper_upgrade::{KeeperUpgrade, OldKeeper};
-use lote_keeper::leftovers::STOPPED_WRITERS_PROPERTY;
+use lote_keeper::leftovers::STOPPED_WORK_PROPERTY;
 use lote_keeper::protocol::wire;
 use lote_keeper::protocol::wire::{AttemptExit, KeeperEvent, KeeperRequest};
 use lote_shared::network::Network;
@@ -82,6 +82,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
+use tokio_util::sync::CancellationToken;
 
 const BACK_OFF_FIRST: Duration = Duration::from_millis(100);
 const BACK_OFF_MAX: Duration = Duration::from_secs(30);
@@ -96,6 +97,8 @@ const PAUSE_AFTER_SHUTDOWN: Duration = Duration::from_secs(3);
 pub(crate) enum Control {
     Stop {
         grace: Duration,
+        /// Is cancelled when uploads get no more time than the grace period.
+        give_up: CancellationToken,
         done: oneshot::Sender<()>,
     },
     /// The machine shuts down.
@@ -347,7 +350,9 @@ impl HostLoop {
                     }
                 }
                 command = control.recv() => match command {
-                    Some(Control::Stop { grace, done }) => return self.stop(grace, done).await,
+                    Some(Control::Stop { grace, give_up, done }) => {
+                        return self.stop(grace, give_up, done).await;
+                    }
                     Some(Control::ShutDown) => self.begin_shutdown(),
                     None => return GenerationEnd::Dropped,
                 },
@@ -425,11 +430,9 @@ impl HostLoop {
                 {
                     let members = ExtraProperties::from(properties.as_str());
                     // A process that has exited with 0 has no other property. The attempt decides
-                    // which of its files the user hears of.
-                    match members.get(STOPPED_WRITERS_PROPERTY) {
-                        Some(writers) => {
-                            _ = self.context.stopped_writers.lock().insert(key, writers)
-                        }
+                    // what follows from this one.
+                    match members.get(STOPPED_WORK_PROPERTY) {
+                        Some(work) => _ = self.context.stopped_work.lock().insert(key, work),
                         None => signal(&node.actor, ToNode::Result { attempt, members }),
                     }
                 }

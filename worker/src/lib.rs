@@ -79,6 +79,7 @@ use temporary::TemporaryHandle;
 use terminals::Terminals;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
 use transfer::Retries;
 use transfer::http::HttpLimits;
 use transfer::swarm::Rates;
@@ -315,13 +316,23 @@ impl Worker {
         self.network.peer()
     }
 
-    /// Ends every task within `grace` and stops the keeper. A task that has stored its results by
-    /// then succeeds; the others run again elsewhere without using up a retry.
-    pub async fn shutdown(mut self, grace: Duration) {
-        let (done, stopped) = oneshot::channel();
-        if self.control.send(Control::Stop { grace, done }).await.is_ok() {
-            let _ = stopped.await;
+    /// Ends every task within `grace` and stops the keeper. Commands that have succeeded may then
+    /// store their results until `patience` completes. The other tasks run again elsewhere without
+    /// using up a retry.
+    pub async fn shutdown(mut self, grace: Duration, patience: impl Future<Output = ()>) {
+        let give_up = CancellationToken::new();
+        let (done, mut stopped) = oneshot::channel();
+        let stop = Control::Stop { grace, give_up: give_up.clone(), done };
+        if self.control.send(stop).await.is_ok() {
+            tokio::select! {
+                _ = &mut stopped => {}
+                () = patience => {
+                    give_up.cancel();
+                    let _ = stopped.await;
+                }
+            }
         }
+
         if let Some(thread) = self.thread.take() {
             let _ = tokio::task::spawn_blocking(move || thread.join()).await;
         }
@@ -346,7 +357,8 @@ impl Worker {
         self,
         save: impl FnOnce() -> T + Send + 'static,
     ) -> T {
-        if tokio::time::timeout(LEAVE_TIMEOUT, self.shutdown(LEAVE_GRACE)).await.is_err() {
+        let stopping = self.shutdown(LEAVE_GRACE, async {});
+        if tokio::time::timeout(LEAVE_TIMEOUT, stopping).await.is_err() {
             tracing::warn!("the worker's components did not stop in time");
         }
 

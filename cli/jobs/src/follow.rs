@@ -1,5 +1,6 @@
 //! Follows a job after its submission.
 
+mod delays;
 mod failure_origin;
 pub mod failures;
 pub(crate) mod full_disk;
@@ -7,7 +8,6 @@ pub(crate) mod gpu_note;
 mod last_output;
 pub mod progress;
 pub(crate) mod pruning;
-mod silence;
 pub mod stored_files;
 pub mod task;
 mod task_events;

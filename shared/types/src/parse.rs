@@ -3,6 +3,7 @@
 pub mod array_ranges;
 pub mod duration;
 pub mod file_templates;
+pub mod glob;
 pub mod hostlist;
 mod memory;
 pub mod parallel_placeholders;

@@ -32,7 +32,7 @@ use lote_keeper::protocol::wire::{LEASE_OVER, SpawnError};
 use lote_types::model::{AttemptRef, BootId, NodeKey, Timestamp};
 use lote_types::protocol::disk_health::DiskState;
 use lote_types::protocol::host::{
-    Hello, HostMessage, KillReason, LeaderMessage, LeaseRenewal, SessionFrame, Welcome,
+    Hello, HostMessage, LeaderMessage, LeaseRenewal, SessionFrame, Welcome,
 };
 use lote_types::protocol::session::{
     AcceptOutcome, DelayedAcks, LeaseClock, Session, SessionLimits, SessionResume,
@@ -144,6 +144,8 @@ struct WorkerAttempt {
     idle: Option<IdleWatch>,
     /// Whether the command has exited with 0, and the worker has seen that.
     has_succeeded: bool,
+    /// From when on a request of the leader justifies the loss of that success.
+    may_be_killed_ms: Option<u64>,
     has_small_results: bool,
     uploads: Option<AttemptUploads>,
 }
@@ -744,10 +746,7 @@ impl SimulatedWorker {
                 NodeEffect::Prepare(tasks) => self.prepare_queued_tasks(environment, node, tasks),
                 NodeEffect::Start(work) => self.start_attempt(environment, node, work),
                 NodeEffect::Kill { attempt, reason } => {
-                    if reason == KillReason::Requeued {
-                        environment.world.oracle.restarts.record_exit(attempt);
-                    }
-                    self.on_attempt_input(environment, attempt, AttemptEvent::Kill(reason))
+                    self.kill_attempt(environment, attempt, reason)
                 }
                 NodeEffect::ConfirmIdle { attempt, question } => {
                     self.check_idleness(environment, attempt, Some(question))

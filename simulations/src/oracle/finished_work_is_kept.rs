@@ -1,9 +1,10 @@
 //! Checks that a task whose command has succeeded succeeds too, and that Lote's own faults use none
 //! of its retries.
 //!
-//! Not a violation: the cluster has refused a result or ended the attempt, the disk has failed, a
-//! stopping worker has run out of time, or the upload has really stalled. The simulated worker
-//! reports these facts itself, so that the check does not depend on Lote's stall clock.
+//! Not a violation: the cluster has refused a result, the task was cancelled or has a later
+//! attempt, the disk has failed, a stop or a requeue has waited for the upload long enough, or the
+//! upload has really stalled. The simulated worker reports these facts itself, so that the check
+//! does not depend on Lote's clocks.
 
 use lote_core::state::TaskRecord;
 use lote_types::model::{Attempt, AttemptOutcome, AttemptRef, TaskKey};
@@ -24,6 +25,8 @@ pub struct UploadFacts {
     /// Whether the cluster has rejected a file, or the disk has failed.
     pub is_rejected: bool,
     pub is_past_stop_deadline: bool,
+    /// Whether the attempt is cancelled or outdated, or a requeue has waited long enough.
+    pub may_be_killed: bool,
 }
 
 pub fn check_running(attempt: AttemptRef, facts: UploadFacts) -> Result<(), String> {
@@ -42,9 +45,8 @@ pub fn check_end(
     // The clock only samples whether there is a session.
     let has_stalled = facts.stalled_ms >= STALL_LIMIT_MS / 2;
     let is_justified = match outcome {
-        AttemptOutcome::Exited { exit_code: 0, upload: None } | AttemptOutcome::Killed { .. } => {
-            true
-        }
+        AttemptOutcome::Exited { exit_code: 0, upload: None } => true,
+        AttemptOutcome::Killed { .. } => facts.may_be_killed,
         AttemptOutcome::Exited { exit_code: 0, upload: Some(_) } => {
             facts.is_rejected || (facts.is_refused && has_stalled)
         }

@@ -111,6 +111,7 @@ found! {
     resent_bytes_as_progress: ResentIsProgress in 1..=20 by "finished_work_is_kept";
     a_stall_without_a_session: StallWithoutSession in 1..=100 by "finished_work_is_kept";
     a_stop_that_cancels_uploads: StopCancelsUploads in 1..=100 by "finished_work_is_kept";
+    a_requeue_that_drops_results: RequeueDropsResults in 1..=100 by "finished_work_is_kept";
     a_stall_that_uses_a_retry: StallUsesRetry in 1..=20
         by "finished_work_is_kept" | "results_are_true";
     a_task_put_back_and_forgotten: ForgetPreempted in 1..=20

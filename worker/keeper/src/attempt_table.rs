@@ -12,7 +12,7 @@
 //! Ending an attempt ([`AttemptEnding`]) is no phase, because it can begin in any of them. In
 //! `MainExited`, a [`LeftoverWait`] may come first.
 
-use super::leftovers::{LeftoverView, LeftoverWait, STOPPED_WRITERS_PROPERTY};
+use super::leftovers::{LeftoverView, LeftoverWait, STOPPED_WORK_PROPERTY};
 use super::process::ProcessSpec;
 use super::protocol::wire::{
     AttemptExit, ExitCause, KeeperEvent, ListedAttempt, ProcessUsage, SpawnError,
@@ -306,10 +306,21 @@ impl AttemptTable {
         Reaped::Main(key)
     }
 
+    /// Ends an attempt on request. If its command has succeeded already, the leftovers spend the
+    /// grace period on their work, unless a SIGTERM to all processes may have hit them too.
+    pub fn request_end(&mut self, key: &str, grace_ms: u64, now_ms: u64) {
+        match self.entries.get_mut(key).and_then(|entry| entry.leftover_wait.as_mut()) {
+            Some(wait) if self.terminated_ms.is_none() => {
+                wait.hurry(now_ms.saturating_add(grace_ms))
+            }
+            _ => self.end(key, ExitCause::Asked, grace_ms),
+        }
+    }
+
     /// Starts ending an attempt. A repeated call can only shorten the grace period.
     pub fn end(&mut self, key: &str, cause: ExitCause, grace_ms: u64) {
-        let cause = self.end_leftover_wait(key, cause);
         let Some(entry) = self.entries.get_mut(key) else { return };
+        entry.leftover_wait = None;
         if let EntryPhase::CleaningUp { cause: ended_by, .. } = &mut entry.phase {
             if cause == ExitCause::Deadline {
                 *ended_by = cause;
@@ -328,17 +339,19 @@ impl AttemptTable {
         }
     }
 
-    /// Notes the files that the leftovers still write, and returns the cause of the attempt's end.
-    fn end_leftover_wait(&mut self, key: &str, cause: ExitCause) -> ExitCause {
+    /// Ends the wait for an attempt's leftovers, and notes what they were still doing.
+    pub fn end_leftovers(&mut self, key: &str, now_ms: u64) {
         let wait = self.entries.get_mut(key).and_then(|entry| entry.leftover_wait.take());
-        let Some(writers) = wait.and_then(LeftoverWait::into_writers) else { return cause };
+        let Some(wait) = wait else { return };
 
         // After exit code 0, the result has no other property.
-        if let Some(exit) = self.main_exits.get_mut(key).filter(|_| !writers.is_empty()) {
-            exit.result_properties = json!({ STOPPED_WRITERS_PROPERTY: writers }).to_string();
+        let work = wait.stopped_work();
+        if let Some(exit) = self.main_exits.get_mut(key).filter(|_| !work.is_empty()) {
+            exit.result_properties = json!({ STOPPED_WORK_PROPERTY: work }).to_string();
         }
-        // The time limit acts as the wait's bound. After a shutdown, the task rather runs again.
-        if cause == ExitCause::Asked && self.shutdown.is_none() { ExitCause::Itself } else { cause }
+
+        let cause = if wait.is_interrupted() { ExitCause::Asked } else { ExitCause::Itself };
+        self.end(key, cause, wait.grace_ms(now_ms));
     }
 
     /// Returns the clean-up command of a killed attempt whose processes are gone. The caller spawns
@@ -597,6 +610,22 @@ mod tests {
         assert_eq!(table.record_reaped(70, ended(143), 9), Reaped::Main("a".into()));
         let exit = table.finish("a", 0, 9).unwrap();
         assert_eq!((exit.exit_code, exit.cause), (143, ExitCause::Deadline));
+    }
+
+    #[test]
+    fn a_request_leaves_its_grace_period_to_the_leftovers_of_a_success() {
+        for (terminated_ms, cause) in [(None, ExitCause::Itself), (Some(8), ExitCause::Asked)] {
+            let mut table = AttemptTable { terminated_ms, ..table() };
+            table.reserve("a", vec![], false, 5);
+            table.record_spawn("a", 70, 6);
+            table.record_reaped(70, ended(0), 7);
+            table.entries.get_mut("a").unwrap().leftover_wait = Some(LeftoverWait::begin(7));
+
+            table.request_end("a", 100, 8);
+            let bound_ms = table.entries["a"].leftover_wait.as_ref().map(LeftoverWait::bound_ms);
+            assert_eq!(bound_ms, terminated_ms.is_none().then_some(108));
+            assert_eq!(table.finish("a", 0, 9).unwrap().cause, cause);
+        }
     }
 
     #[test]

@@ -158,7 +158,7 @@ fn begin_endings(state: &mut KeeperState, now_ms: u64) {
     };
     let overdue = table.entries.iter().filter(|(_, entry)| is_overdue(entry));
     for key in overdue.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
-        table.end(&key, ExitCause::Itself, LEFTOVER_GRACE_MS);
+        table.end_leftovers(&key, now_ms);
     }
 
     if is_abandoned(table, now_ms) {
@@ -173,7 +173,7 @@ fn begin_endings(state: &mut KeeperState, now_ms: u64) {
         }
     });
     for (key, grace_ms) in graces.collect::<Vec<_>>() {
-        table.end(&key, ExitCause::Asked, grace_ms);
+        table.request_end(&key, grace_ms, now_ms);
     }
 }
 

@@ -1,4 +1,4 @@
-//! Lets the processes that outlive a successful command finish their output before they are
+//! Lets the processes that outlive a successful command finish their work before they are
 //! stopped, as the compressor in `cmd | tee >(gzip >a.gz)`.
 //!
 //! This thread looks at those processes ([`observe`]), and [`wait`] decides. It is not the warden,
@@ -10,29 +10,30 @@ mod wait;
 pub(crate) use self::observe::LeftoverView;
 pub(crate) use self::wait::LeftoverWait;
 
-use crate::exits::LEFTOVER_GRACE_MS;
 use crate::monitoring::process_tree;
-use crate::protocol::wire::ExitCause;
 use crate::{Keeper, KeeperState, deadlines, sys};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The property of [`KeeperEvent::Result`](crate::protocol::wire::KeeperEvent::Result) that lists each
-/// [`StoppedWriter`], the cut files first.
-pub const STOPPED_WRITERS_PROPERTY: &str = "stoppedWriters";
+/// The property of [`KeeperEvent::Result`](crate::protocol::wire::KeeperEvent::Result) that lists
+/// each [`StoppedWork`], the unfinished first.
+pub const STOPPED_WORK_PROPERTY: &str = "stoppedWriters";
 
 const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A file that a leftover process had open for writing when it was stopped.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct StoppedWriter {
-    /// The path as the process sees it.
-    pub path: String,
-    /// Whether the process was still working through the rest of its input. Otherwise it may be a
-    /// monitor, whose log is complete at any moment.
+/// What a leftover process was doing when it was stopped.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct StoppedWork {
+    /// The name of its program.
+    pub process: String,
+    /// A file that it had open for writing without appending, as the process sees it. `None` if the
+    /// process was busy.
+    pub path: Option<String>,
+    /// Whether the task fails. Otherwise it does only if the file turns out to be a result after
+    /// all, for example through a link.
     pub is_cut: bool,
 }
 
@@ -88,8 +89,9 @@ impl Keeper {
         let entry = state.table.entries.get_mut(key);
         let Some(wait) = entry.and_then(|entry| entry.leftover_wait.as_mut()) else { return };
 
-        if !wait.keeps_waiting(sys::boottime_ms(), leftovers) {
-            state.table.end(key, ExitCause::Itself, LEFTOVER_GRACE_MS);
+        let now_ms = sys::boottime_ms();
+        if !wait.keeps_waiting(now_ms, leftovers) {
+            state.table.end_leftovers(key, now_ms);
             self.wake_warden.notify_one();
         }
     }

@@ -15,7 +15,7 @@ use std::path::PathBuf;
 
 /// The version of this keeper, which says what it supports of [`ProcessSpec`]. A worker replaces
 /// only a keeper of a lower level, so a release that fixes the keeper has to raise it too.
-pub const LEVEL: u32 = 6;
+pub const LEVEL: u32 = 7;
 
 /// The path for output that is discarded.
 pub const DEV_NULL: &str = "/dev/null";
@@ -91,6 +91,9 @@ pub struct ProcessSpec {
     /// Whether they may finish their output after an exit with 0; see [`crate::leftovers`].
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub waits_for_leftovers: bool,
+    /// The patterns of the task's results. A process that holds one of them open is waited for.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub result_patterns: Vec<String>,
     /// If set, the attempt survives an expired lease until this time (its time limit, on the boot
     /// clock). After that it survives only while a worker is connected.
     pub spared_until_ms: Option<u64>,

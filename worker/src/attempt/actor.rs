@@ -18,6 +18,7 @@ mod history;
 mod implied_variables;
 mod in_advance;
 mod launching;
+mod leftovers;
 mod log_ends;
 mod logging;
 mod plan;
@@ -26,7 +27,6 @@ mod reserve_resources;
 mod shares;
 mod slurm;
 mod snapshot;
-mod stopped_writers;
 mod storing;
 mod subject;
 mod subordinate_ids;
@@ -67,8 +67,9 @@ use futures::FutureExt;
 use lote_keeper::protocol::wire::KeeperRequest;
 use lote_types::model::{AttemptOutcome, AttemptRef, ExtraProperties, FailureInfo, signal_number};
 use std::panic::AssertUnwindSafe;
+use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// Tells the node that an attempt has ended.
@@ -84,6 +85,8 @@ pub struct AttemptDone {
     /// The final properties of the attempt's result. The node reports them before it reports the
     /// attempt's end.
     pub result: Option<ExtraProperties>,
+    /// The working directory, if it has results of `--store` that did not reach the cluster.
+    pub unstored_results: Option<PathBuf>,
 }
 
 /// A progress message from a running attempt to its node.
@@ -178,8 +181,6 @@ pub struct AttemptActor {
     bytes_from_workers: Arc<AtomicU64>,
     /// Whether the task cannot enter its implied `HOME`. It is set while the directories are made.
     needs_other_home: bool,
-    /// A result whose writer was stopped. It is set before the upload.
-    unfinished_file: Arc<OnceLock<String>>,
     /// Whether the attempt has its outcome, and is only cleaning up.
     is_done: bool,
 }
@@ -260,7 +261,6 @@ impl AttemptActor {
             transfer_timer: TransferTimer::default(),
             bytes_from_workers: Arc::default(),
             needs_other_home: false,
-            unfinished_file: Arc::default(),
             is_done: false,
         }
     }

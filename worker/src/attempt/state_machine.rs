@@ -9,6 +9,9 @@
 //! While it prepares, the attempt takes its [`PreparationStep`]s one by one. The end of its process,
 //! or a failed step, is examined before it decides the outcome ([`process_end`]).
 //!
+//! A command that has exited with 0 before Lote signalled it keeps its result. Only a cancellation
+//! or a later attempt discards that; any other stop gives the upload a bounded time.
+//!
 //! The machine takes [`AttemptEvent`]s and returns [`AttemptEffect`]s, which the
 //! [`actor`](super::actor) or the simulator carries out in order. Times are milliseconds of the
 //! host's boot clock. Nothing here survives a crash of the worker; the keeper holds the process and
@@ -24,7 +27,7 @@ pub use settings::{AttemptSettings, PreparationStep};
 
 use super::stall::{Stall, StallClock};
 use super::transfer_timer::TransferPhase;
-use lote_types::model::AttemptOutcome;
+use lote_types::model::{AttemptOutcome, FailureCategory};
 use lote_types::protocol::host::KillReason;
 use process_end::{EndReason, ProcessResult, lost};
 use std::mem::take;
@@ -58,6 +61,8 @@ pub struct AttemptMachine {
     lacks_admission: bool,
     is_start_deferred: bool,
     has_launched: bool,
+    has_exited: bool,
+    has_unstored_results: bool,
     end_reason: Option<EndReason>,
     kill_reason: Option<KillReason>,
     coordinated: bool,
@@ -68,6 +73,8 @@ pub struct AttemptMachine {
     limit_suspended_until_ms: u64,
     /// When to end the process, which has been warned of a requeue.
     requeue_ms: Option<u64>,
+    /// When to give up the upload of a task that is to return to the queue.
+    upload_deadline_ms: Option<u64>,
     /// When [`AttemptEffect::CheckOverlap`] is due.
     overlap_check_ms: Option<u64>,
     /// Set while the attempt downloads or uploads.
@@ -83,12 +90,15 @@ impl AttemptMachine {
             lacks_admission,
             is_start_deferred: lacks_admission || settings.starts_with_process,
             has_launched: false,
+            has_exited: false,
+            has_unstored_results: false,
             end_reason: None,
             kill_reason: None,
             coordinated: false,
             is_warned: false,
             limit_suspended_until_ms: 0,
             requeue_ms: None,
+            upload_deadline_ms: None,
             overlap_check_ms: None,
             stall_clock: None,
             settings,
@@ -127,7 +137,12 @@ impl AttemptMachine {
         self.has_launched
     }
 
-    /// The reason of the latest request to kill the attempt.
+    /// Whether the command has succeeded, and the cluster lacks its results although it wants them.
+    pub fn has_unstored_results(&self) -> bool {
+        self.has_unstored_results
+    }
+
+    /// The reason of the latest request to kill the attempt, unless that came too late to count.
     pub fn kill_reason(&self) -> Option<KillReason> {
         self.kill_reason
     }
@@ -185,13 +200,15 @@ impl AttemptMachine {
                 self.end_reason.get_or_insert(EndReason::FillsDisk);
                 vec![AttemptEffect::EndProcess { grace_ms: 0 }]
             }
-            // Until the files are reclaimed, the worker can neither examine nor upload them.
-            (Running, AttemptEvent::Process(end)) if self.settings.reclaims_files => {
-                vec![AttemptEffect::ReclaimFiles(end)]
-            }
-            (Running, AttemptEvent::Process(end) | AttemptEvent::FilesReclaimed(end)) => {
+            (Running, AttemptEvent::Process(end)) => {
+                self.has_exited = true;
+                // Until the files are reclaimed, the worker can neither examine nor upload them.
+                if self.settings.reclaims_files {
+                    return vec![AttemptEffect::ReclaimFiles(end)];
+                }
                 vec![AttemptEffect::Examine(end)]
             }
+            (Running, AttemptEvent::FilesReclaimed(end)) => vec![AttemptEffect::Examine(end)],
 
             // The task will run again elsewhere or later, and other tasks need the space.
             (Preparing(_) | Running, AttemptEvent::Examined(end @ ProcessEnd::NoRoom { .. })) => {
@@ -220,6 +237,8 @@ impl AttemptMachine {
                 self.end(EndReason::HostStopping, 0)
             }
             (Uploading { result, survivors }, AttemptEvent::Uploaded(failure)) => {
+                self.has_unstored_results &=
+                    failure.as_ref().is_some_and(|it| it.category == FailureCategory::ServerError);
                 self.finish(result.outcome(failure), survivors)
             }
 
@@ -275,6 +294,7 @@ impl AttemptMachine {
         }
 
         self.phase = AttemptPhase::Uploading { result, survivors };
+        self.has_unstored_results = result == ProcessResult::Exited(0);
         self.start_stall_clock(now_ms, TransferPhase::Results);
         // A process that has survived may still hold a GPU.
         self.settings.frees_slots &= survivors == 0;
@@ -282,15 +302,42 @@ impl AttemptMachine {
         vec![AttemptEffect::Upload(files)]
     }
 
+    /// Stores the results of a command that has succeeded, although a request to end it may have
+    /// been on its way.
+    fn keep_success(&mut self, now_ms: u64, survivors: u32) -> Vec<AttemptEffect> {
+        self.kill_reason = None;
+        let late_request = self.end_reason.take();
+
+        let mut effects = self.begin_upload(now_ms, ProcessResult::Exited(0), survivors);
+        match late_request {
+            _ if self.phase == AttemptPhase::Done => {}
+            Some(EndReason::Killed) => self.limit_upload(now_ms),
+            Some(EndReason::HostStopping) => effects.push(AttemptEffect::AwaitStopDeadline),
+            _ => {}
+        }
+        effects
+    }
+
     fn on_kill(&mut self, now_ms: u64, reason: KillReason) -> Vec<AttemptEffect> {
+        if matches!(reason, KillReason::Ended | KillReason::Fenced) {
+            self.settings.keeps_success = false;
+            self.has_unstored_results = false;
+        }
+        if self.settings.keeps_success && self.has_unstored_results {
+            self.limit_upload(now_ms);
+            return Vec::new();
+        }
+
         self.kill_reason = Some(reason);
         if reason == KillReason::Requeued && self.requeue_ms.is_some() {
             return Vec::new();
         }
 
-        let is_undisturbed =
-            self.phase == AttemptPhase::Running && self.end_reason.is_none() && !self.is_warned;
+        let is_running = self.phase == AttemptPhase::Running && !self.has_exited;
+        let is_undisturbed = is_running && self.end_reason.is_none() && !self.is_warned;
         if is_undisturbed && self.settings.warns_of(reason) {
+            // A process that has saved its work after the warning may exit with 0.
+            self.settings.keeps_success = false;
             let warning_ms = self.settings.warn_before_ms.unwrap_or(0).min(REQUEUE_WARNING_MAX_MS);
             self.end_reason = Some(EndReason::Killed);
             self.requeue_ms = Some(now_ms + warning_ms);
@@ -373,7 +420,7 @@ impl AttemptMachine {
         if self.limit_check_ms().is_none_or(|at_ms| now_ms < at_ms) {
             return Vec::new();
         }
-        if self.requeue_ms.is_some() {
+        if self.requeue_ms.is_some() || self.upload_deadline_ms.is_some() {
             return self.end(EndReason::Killed, self.settings.grace_ms);
         }
         if self.end_ms().is_none_or(|at_ms| now_ms < at_ms) {
@@ -386,7 +433,8 @@ impl AttemptMachine {
     /// When the attempt has to be warned or ended next.
     fn limit_check_ms(&self) -> Option<u64> {
         match self.phase {
-            AttemptPhase::Uploading { .. } | AttemptPhase::Done => None,
+            AttemptPhase::Done => None,
+            AttemptPhase::Uploading { .. } => self.upload_deadline_ms,
             AttemptPhase::Running if self.requeue_ms.is_some() => self.requeue_ms,
             _ if self.lacks_admission || self.end_reason.is_some() || self.coordinated => None,
             AttemptPhase::Running if !self.is_warned => {
@@ -413,6 +461,12 @@ impl AttemptMachine {
     fn warning_ms(&self) -> Option<u64> {
         let delay_ms = self.settings.wall_clock_ms?.checked_sub(self.settings.warn_before_ms?)?;
         (delay_ms > 0).then(|| self.started_ms.saturating_add(delay_ms))
+    }
+
+    /// Gives an upload as long as it might otherwise be without progress.
+    fn limit_upload(&mut self, now_ms: u64) {
+        let limit_ms = self.settings.stall_rules.limit_ms;
+        self.upload_deadline_ms.get_or_insert(now_ms.saturating_add(limit_ms));
     }
 
     fn start_stall_clock(&mut self, now_ms: u64, phase: TransferPhase) {

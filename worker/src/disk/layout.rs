@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! <data dir>/keeper/                 socket, exit records
+//! <data dir>/unstored/               results that outlive their node (`node::actor`)
 //! <data dir>/nodes/<node id>/state   what the node knows about itself (`node::journal`)
 //! <data dir>/nodes/<node id>/history earlier logs and usage (`node_files::task_history`)
 //! <data dir>/nodes/<node id>/root    AZ_BATCH_NODE_ROOT_DIR:
@@ -21,6 +22,9 @@ pub use lote_shared::file_names::safe_relative_path;
 /// Directories every node root has.
 pub const NODE_DIRECTORIES: [&str; 6] =
     ["applications", "fsmounts", "shared", "startup", "volatile", "workitems"];
+
+/// The folder in the data directory for results that a removed node could not store.
+pub(crate) const UNSTORED_FOLDER: &str = "unstored";
 
 /// The number of components in the path of a task's directory
 /// (`lote_types::model::task_directory`).

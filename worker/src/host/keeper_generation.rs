@@ -180,7 +180,7 @@ impl Supervisor {
             outgoing,
             has_session: false.into(),
             stop_deadline: tokio_util::sync::CancellationToken::new(),
-            stopped_writers: parking_lot::Mutex::default(),
+            stopped_work: parking_lot::Mutex::default(),
             ends,
             store: self.store.clone(),
             retries: config.retries,

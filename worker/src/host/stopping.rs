@@ -12,9 +12,11 @@ use lote_keeper::protocol::client;
 use lote_keeper::protocol::client::{KeeperConnection, KeeperLink};
 use lote_keeper::protocol::wire::{KeeperEvent, KeeperRequest};
 use lote_types::model::BootId;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 /// How long a stopping worker waits, after the tasks' grace period, for the leader to acknowledge
 /// the last reports.
@@ -23,20 +25,33 @@ const FINAL_ACK_TIMEOUT: Duration = Duration::from_secs(3);
 /// has ended their processes.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
 const QUIET_POLL_INTERVAL: Duration = Duration::from_millis(10);
+const UPLOAD_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl HostLoop {
     pub(super) async fn stop(
         mut self,
         grace: Duration,
+        give_up: CancellationToken,
         done: oneshot::Sender<()>,
     ) -> GenerationEnd {
         self.notify_nodes(|| ToNode::HostStopping { grace_ms: milliseconds(grace) });
         self.run_until_quiet(grace).await;
+
+        // Without a session no upload could succeed, and the results stay on the disk.
+        let may_store = self.context.has_session.load(Ordering::Relaxed);
+        while may_store && !give_up.is_cancelled() && !self.have_all_attempts_ended().await {
+            self.run_until_quiet(UPLOAD_POLL_INTERVAL).await;
+        }
+
         self.context.stop_deadline.cancel();
         self.wind_down(FINAL_ACK_TIMEOUT).await;
         stop_keeper(&self.context.keeper, &mut self.inputs.events, grace).await;
         let _ = done.send(());
         GenerationEnd::Stopped
+    }
+
+    pub(super) async fn have_all_attempts_ended(&self) -> bool {
+        self.context.ends.has_all(&self.held_attempts().await)
     }
 
     pub(super) fn begin_shutdown(&mut self) {
@@ -111,7 +126,7 @@ pub(super) async fn stop_while_connecting(
     control: Option<Control>,
     keeper: impl Future<Output = Result<KeeperConnection, client::Error>>,
 ) -> GenerationEnd {
-    let Some(Control::Stop { grace, done }) = control else { return GenerationEnd::Dropped };
+    let Some(Control::Stop { grace, done, .. }) = control else { return GenerationEnd::Dropped };
     match keeper.await {
         Ok(KeeperConnection { link, mut events, .. }) => {
             stop_keeper(&link, &mut events, grace).await

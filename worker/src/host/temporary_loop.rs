@@ -61,7 +61,7 @@ impl HostLoop {
                 }
                 _ = checks.tick() => self.check_activity(&handle).await,
                 command = control.recv() => match command {
-                    Some(Control::Stop { grace, done }) => {
+                    Some(Control::Stop { grace, done, .. }) => {
                         self.leave(&handle, grace).await;
                         let _ = done.send(());
                         return GenerationEnd::Stopped;
@@ -121,7 +121,7 @@ impl HostLoop {
         handover.cancel_uploads();
 
         let all_ended = async {
-            while !self.context.ends.has_all(&self.held_attempts().await) {
+            while !self.have_all_attempts_ended().await {
                 tokio::time::sleep(CHECK_INTERVAL).await;
             }
         };

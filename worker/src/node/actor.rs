@@ -8,6 +8,7 @@ mod admin_start_task;
 mod disk_fault;
 mod full_disk;
 mod preparing;
+mod unstored_results;
 
 pub(crate) use self::disk_fault::DiskChanged;
 
@@ -364,6 +365,7 @@ impl NodeActor {
                     outcome,
                     survivors: 0,
                     said: Some(String::new()),
+                    unstored_results: None,
                 });
             }
         }
@@ -756,6 +758,9 @@ impl Handler<AttemptDone> for NodeActor {
             AttemptName::Task(attempt) => {
                 self.attempts.remove(&attempt);
                 self.packages.release(attempt);
+                if let Some(folder) = &done.unstored_results {
+                    self.save_from_wipe(attempt, folder);
+                }
                 self.log.record_end(self.host.clock.now().time, attempt, &done.outcome);
                 self.check_storage(ctx);
 

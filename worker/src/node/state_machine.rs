@@ -259,6 +259,11 @@ impl NodeMachine {
         self.phase
     }
 
+    /// Whether the node is wiped as soon as its attempts have ended.
+    pub fn is_leaving(&self) -> bool {
+        self.removal != RemovalState::No
+    }
+
     /// Every attempt the node holds: queued, running, or ended and not acknowledged.
     pub fn inventory(&self) -> Vec<AttemptRef> {
         let queued = self.queue.iter().map(|work| work.launch.attempt);

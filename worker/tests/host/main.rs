@@ -14,8 +14,9 @@ use lote_types::model::{
 };
 use lote_types::protocol::files::{NodeFileOperation, NodeFileRequest, NodeFileResponse};
 use lote_types::protocol::host::{
-    HostMessage, KillReason, LeaderMessage, NodePhase, TaskDirectory,
+    HostMessage, KillReason, LeaderMessage, NodePhase, TaskDirectory, TaskLaunch,
 };
+use std::net::TcpListener;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use tokio::io::AsyncReadExt;
@@ -63,7 +64,7 @@ impl Rig {
 
     async fn stop(mut self) {
         if let Some(worker) = self.worker.take() {
-            worker.shutdown(Duration::from_millis(200)).await;
+            worker.shutdown(Duration::from_millis(200), async {}).await;
         }
         let keeper = self.directory.path().join("data/keeper");
         assert!(!keeper.join("keeper.sock").exists(), "the keeper is gone");
@@ -401,7 +402,7 @@ async fn a_stopping_worker_hands_its_tasks_back() {
     rig.leader.run(vec![launch(1, "sleep 1000"), launch(2, "sleep 1000")]).await;
     rig.leader.started(1).await;
     let worker = rig.worker.take().unwrap();
-    let stopping = tokio::spawn(worker.shutdown(Duration::from_secs(5)));
+    let stopping = tokio::spawn(worker.shutdown(Duration::from_secs(5), async {}));
     for task in [1, 2] {
         let outcome = rig.leader.outcome(task).await;
         assert!(
@@ -414,29 +415,43 @@ async fn a_stopping_worker_hands_its_tasks_back() {
     rig.stop().await;
 }
 
+/// A task that stores `out` at a server that accepts connections, and never answers.
+fn storing_at(silent: &TcpListener, task: u64, is_native: bool) -> TaskLaunch {
+    let url = format!("http://{}/results", silent.local_addr().unwrap());
+    let mut launch = launch(task, "touch out");
+    launch.spec.assignment = Some(Box::new(Assignment { is_native, ..Assignment::default() }));
+    launch.spec.output_files = vec![OutputFile {
+        pattern: "out".into(),
+        destination: ContainerDestination { url, path: String::new(), headers: Vec::new() },
+        condition: UploadCondition::TaskSuccess,
+    }];
+    launch
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_result_that_a_removed_node_cannot_store_stays_on_the_disk() {
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let mut rig = Rig::new(1).await;
+    rig.leader.ready().await;
+    rig.leader.run(vec![storing_at(&silent, 1, true)]).await;
+    let accepting = tokio::task::spawn_blocking(move || silent.accept().map(|it| (it, silent)));
+    let _upload = accepting.await.unwrap().unwrap();
+
+    rig.leader.say(LeaderMessage::Revoke(NODE)).await;
+    let is_gone = |message: &HostMessage| matches!(message, HostMessage::NodeGone { .. });
+    rig.leader.until("the node is gone", |leader| leader.heard(is_gone)).await;
+
+    assert!(!rig.task(1).exists());
+    assert!(rig.directory.path().join("data/unstored/tvm-3-1-1/out").exists());
+    rig.stop().await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stalled_upload_loses_a_native_task_and_fails_one_of_azure() {
-    // The kernel accepts the connections, and nothing answers on them.
-    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let url = format!("http://{}/results", silent.local_addr().unwrap());
-    let storing = |task, is_native| {
-        let mut launch = launch(task, "touch out");
-        launch.spec.assignment = Some(Box::new(Assignment { is_native, ..Assignment::default() }));
-        launch.spec.output_files = vec![OutputFile {
-            pattern: "out".into(),
-            destination: ContainerDestination {
-                url: url.clone(),
-                path: String::new(),
-                headers: Vec::new(),
-            },
-            condition: UploadCondition::TaskSuccess,
-        }];
-        launch
-    };
-
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let mut rig = Rig::new(2).await;
     rig.leader.ready().await;
-    rig.leader.run(vec![storing(1, true), storing(2, false)]).await;
+    rig.leader.run(vec![storing_at(&silent, 1, true), storing_at(&silent, 2, false)]).await;
 
     let native = rig.leader.outcome(1).await;
     assert!(matches!(native, AttemptOutcome::Lost { .. }), "{native:?}");
@@ -519,7 +534,7 @@ async fn a_worker_that_is_stopped_while_its_keeper_starts_leaves_none() {
     command.extend(keeper_command());
     let worker = worker_with(directory.path(), &leader, &identity, command).await;
     eventually("the keeper is being started", || begun.exists()).await;
-    worker.shutdown(Duration::from_millis(200)).await;
+    worker.shutdown(Duration::from_millis(200), async {}).await;
     eventually("nothing is left", || processes_of(directory.path()).is_empty()).await;
     let keeper = directory.path().join("data/keeper");
     assert!(keeper.join("id").exists(), "it was waited for");
@@ -538,7 +553,7 @@ async fn a_worker_that_is_stopped_between_two_tries_ends_its_keeper() {
     std::fs::write(&nodes, "no directory").unwrap();
     let keeper = directory.path().join("data/keeper");
     eventually("the keeper runs", || keeper.join("keeper.sock").exists()).await;
-    worker.shutdown(Duration::from_millis(200)).await;
+    worker.shutdown(Duration::from_millis(200), async {}).await;
     eventually("nothing is left", || processes_of(directory.path()).is_empty()).await;
     assert!(!keeper.join("keeper.sock").exists());
 }

@@ -410,7 +410,7 @@ fn render_job_notes(job: &JobDetails, usage: Option<JobUse>) -> Vec<String> {
     if usage.as_ref().is_some_and(|usage| usage.waits_for_storage) {
         lines.push(WAITS_FOR_STORAGE_NOTE.to_owned());
     }
-    let warnings = usage.iter().flat_map(|it| it.idle.iter().chain(&it.stopped_writer_warning));
+    let warnings = usage.iter().flat_map(|it| &it.idle);
     lines.extend(warnings.map(|warning| one_line(warning)));
     lines.extend(usage.filter(|usage| usage.measured > 0).map(|usage| usage.to_string()));
     lines.extend(job.turn.clone());

@@ -1,7 +1,7 @@
 //! Waits for a job with a progress bar, and reports its outcome.
 
+use super::delays::DelayWatch;
 use super::pruning::Pruning;
-use super::silence::SilenceWatch;
 use super::task_events::TaskEventPoller;
 use super::time_left::Countdown;
 use super::{failure_origin, failures, stored_files, usage_summary};
@@ -317,7 +317,7 @@ async fn poll_until_complete(
     let mut idle_polls = 0;
     let mut pause = FIRST_POLL_INTERVAL / 2;
     let mut last_reason = String::new();
-    let mut silence_watch = SilenceWatch::new();
+    let mut delay_watch = DelayWatch::new();
     let mut countdown = Countdown::default();
     let mut events = TaskEventPoller::new(client, job);
     loop {
@@ -392,8 +392,8 @@ async fn poll_until_complete(
             return Err(command_error(code, message));
         }
 
-        if let Some(silence) = silence_watch.poll(client, job).await {
-            bar.suspend(|| note!("{silence}"));
+        for delay in delay_watch.poll(client, job).await {
+            bar.suspend(|| note!("{delay}"));
         }
 
         let has_moved = bar.position() != completed;

@@ -3,7 +3,7 @@
 //! The logic works on [`BatchTask`]. The public functions pass the task as JSON only because their
 //! signatures are released.
 
-use super::silence::SilenceWatch;
+use super::delays::DelayWatch;
 use super::task_events::TaskEventPoller;
 use anyhow::{bail, ensure};
 use lote_api::errors::Code;
@@ -254,7 +254,7 @@ async fn may_become_readable(client: &Client, task: &BatchTask, error: &anyhow::
 struct WaitReporter {
     since: Instant,
     last_reason: String,
-    silence_watch: SilenceWatch,
+    delay_watch: DelayWatch,
 }
 
 impl Default for WaitReporter {
@@ -262,7 +262,7 @@ impl Default for WaitReporter {
         WaitReporter {
             since: Instant::now(),
             last_reason: String::new(),
-            silence_watch: SilenceWatch::new(),
+            delay_watch: DelayWatch::new(),
         }
     }
 }
@@ -276,8 +276,8 @@ impl WaitReporter {
         task: &str,
         current: &BatchTask,
     ) -> anyhow::Result<()> {
-        if let Some(silence) = self.silence_watch.poll(client, job).await {
-            note!("{silence}");
+        for delay in self.delay_watch.poll(client, job).await {
+            note!("{delay}");
         }
         if current.state == TaskState::Active && self.since.elapsed() < REASON_DELAY {
             return Ok(());

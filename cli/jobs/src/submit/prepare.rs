@@ -215,6 +215,7 @@ impl PreparedJob {
         let name = job.settings.name.as_deref();
         let id = job.id.clone().unwrap_or_else(|| generate_id(name));
         let patterns = PatternValues { job: &id, name, is_many: tasks != SubmissionTasks::One };
+        process.collected = job.collect.to_vec();
         process.output = job.tasks.output.files(client, place, person.as_ref(), &patterns).await?;
         let has_output_per_entry = output::resolve_entries(&mut tasks, place)?;
 

@@ -39,6 +39,8 @@ use tokio::signal::unix::{SignalKind, signal};
 
 /// Timeout for stopping the cluster. A slower stop counts as a failure.
 pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(60);
+/// How much of that time commands that have succeeded get to store their results.
+const UPLOAD_TIME: Duration = Duration::from_secs(30);
 /// How long to wait for the workers to connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Poll interval while waiting for the workers to connect.
@@ -314,7 +316,9 @@ impl EmbeddedCluster {
     pub async fn stop(self) -> anyhow::Result<()> {
         let removal = self.folder.remove_env().and(remove_ready_file(self.ready_file.as_deref()));
         let stop = async {
-            let workers = self.workers.into_iter().map(|worker| worker.shutdown(self.grace));
+            let stop =
+                |worker: Worker| worker.shutdown(self.grace, tokio::time::sleep(UPLOAD_TIME));
+            let workers = self.workers.into_iter().map(stop);
             futures::future::join_all(workers).await;
             self.coordinator.shutdown().await;
         };

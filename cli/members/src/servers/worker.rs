@@ -36,7 +36,11 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// How long a worker may take to stop, beyond its tasks' grace period.
+/// How long commands that have succeeded get to store their results after Ctrl-C.
+const UPLOAD_TIME: Duration = Duration::from_secs(600);
+/// How long a stop takes, beyond the tasks' grace period, before the worker explains that.
+const SILENT_TIME: Duration = Duration::from_secs(5);
+/// How long a worker may take to stop, beyond its tasks' grace period and their uploads.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The network gets one thread for this many cores.
@@ -127,7 +131,7 @@ pub(crate) async fn run(
 
     let config = worker_config(&settings, &folder, &saved, machine).await?;
     let grace = config.grace;
-    let stop_timeout = config.longest_grace() + STOP_TIMEOUT;
+    let stop_timeout = config.longest_grace() + UPLOAD_TIME + STOP_TIMEOUT;
     // Listen for signals first, or an early one would leave the worker's sockets and keeper behind.
     let mut signals = signals.map_or_else(StopSignals::listen, Ok)?;
     let worker = Worker::start(config).await?;
@@ -138,7 +142,7 @@ pub(crate) async fn run(
         match signal {
             StopSignal::Interrupt => {
                 outln!("stopping tasks ...");
-                worker.shutdown(grace).await;
+                worker.shutdown(grace, wait_for_uploads(grace, &mut signals)).await;
             }
             StopSignal::Terminate if is_machine_stopping() => {
                 outln!("the machine is shutting down; stopping tasks ...");
@@ -156,6 +160,19 @@ pub(crate) async fn run(
         .with_context(|| format!("the worker did not stop within {} s", stop_timeout.as_secs()))?;
     outln!("stopped");
     Ok(ExitCode::SUCCESS)
+}
+
+/// Returns when a stopping worker has to give up its uploads.
+async fn wait_for_uploads(grace: Duration, signals: &mut StopSignals) {
+    let waiting = async {
+        tokio::time::sleep(grace + SILENT_TIME).await;
+        outln!("waiting for finished tasks to store their results; Ctrl-C ends the wait");
+        tokio::time::sleep(UPLOAD_TIME - SILENT_TIME).await;
+    };
+    tokio::select! {
+        () = waiting => {}
+        _ = signals.next() => {}
+    }
 }
 
 /// The configuration of a worker that has joined.

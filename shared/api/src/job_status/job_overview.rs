@@ -52,6 +52,10 @@ pub struct JobOverview {
     /// Of the machines that run the job's tasks, the one that has not responded for longest.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub silent_machine: Option<SilentMachine>,
+    /// Whether the cluster's storage has put off the results of a running task. Lists of jobs do
+    /// not say.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub waits_for_storage: bool,
 }
 
 /// A machine that has stopped responding while it runs tasks of a job.

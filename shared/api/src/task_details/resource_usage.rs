@@ -87,9 +87,6 @@ pub struct JobUse {
     /// The share of their time that a sample of the ended tasks spent on inputs and results.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub transfer_percent: Option<u64>,
-    /// Warns of files whose writers were stopped. Only for callers who may read the job.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub stopped_writer_warning: Option<String>,
 }
 
 /// A higher share of transfers is worth a note.

@@ -61,6 +61,9 @@ pub struct ProcessSettings {
     /// paths have Slurm's patterns, and may be relative.
     #[serde(skip_serializing_if = "is_default")]
     pub output: Option<OutputTo>,
+    /// The patterns of `--collect`. Background processes get time to finish these files.
+    #[serde(skip_serializing_if = "is_default")]
+    pub collected: Vec<String>,
     /// Exported shell functions. They are apart from the other variables because `sh` drops
     /// variables with such names.
     #[serde(skip_serializing_if = "is_default")]

@@ -10,7 +10,7 @@ use crate::oracle::finished_work_is_kept::STALL_LIMIT_MS;
 use crate::planted_bugs::Sabotage;
 use lote_keeper::protocol::wire::ExitCause;
 use lote_types::model::{AttemptOutcome, AttemptRef, NodeKey};
-use lote_types::protocol::host::{AttemptRole, TaskLaunch};
+use lote_types::protocol::host::{AttemptRole, KillReason, TaskLaunch};
 use lote_worker::attempt::assigned_attempt::AssignedAttempt;
 use lote_worker::attempt::stall::StallRules;
 use lote_worker::attempt::state_machine::{
@@ -33,6 +33,7 @@ impl WorkerEnvironment<'_> {
             grace_ms: GRACE_MS,
             outlives_lease: launch.spec.outlives_lease(),
             is_subtask: matches!(launch.part, AttemptRole::Coordination { .. }),
+            keeps_success: launch.part == AttemptRole::Whole,
             frees_slots: self.may_free_slots(launch),
             ..AttemptSettings::default()
         };
@@ -126,11 +127,37 @@ impl SimulatedWorker {
             machine,
             idle: None,
             has_succeeded: false,
+            may_be_killed_ms: None,
             has_small_results: false,
             uploads: None,
         };
         self.attempts.insert(attempt, Box::new(running));
         self.on_attempt_input(environment, attempt, AttemptEvent::Begin);
+    }
+
+    pub(super) fn kill_attempt(
+        &mut self,
+        environment: &mut WorkerEnvironment,
+        attempt: AttemptRef,
+        mut reason: KillReason,
+    ) {
+        if reason == KillReason::Requeued {
+            environment.world.oracle.restarts.record_exit(attempt);
+        }
+
+        if let Some(running) = self.attempts.get_mut(&attempt) {
+            let is_spared = running.context.work.launch.part == AttemptRole::Whole
+                && matches!(reason, KillReason::Requeued | KillReason::Idle);
+            let at_ms = environment.clock_ms() + if is_spared { STALL_LIMIT_MS } else { 0 };
+            running.may_be_killed_ms = Some(running.may_be_killed_ms.unwrap_or(at_ms).min(at_ms));
+        }
+
+        if reason == KillReason::Requeued
+            && environment.world.has_bug(Sabotage::RequeueDropsResults)
+        {
+            reason = KillReason::Ended;
+        }
+        self.on_attempt_input(environment, attempt, AttemptEvent::Kill(reason));
     }
 
     pub(super) fn record_admission(

@@ -16,6 +16,7 @@ use crate::workload::ACCOUNT;
 use crate::world::{MachineId, peer};
 use lote_core::state::{Action, Command, IdempotencyKey};
 use lote_types::model::{AttemptOutcome, AttemptRef, FailureInfo, Producer};
+use lote_types::protocol::host::AttemptRole;
 use lote_worker::attempt::state_machine::AttemptEvent;
 use lote_worker::transfer::progress::{Fault, TransferId, TransferProgress, Trouble};
 
@@ -331,20 +332,30 @@ impl SimulatedWorker {
         self.on_attempt_input(environment, attempt, AttemptEvent::StopDeadlineReached);
     }
 
-    /// Checks the end of an attempt that has begun to store the results of a successful command.
+    /// Checks the end of an attempt whose command has succeeded.
     pub(super) fn check_finished_work(
         &self,
         environment: &mut WorkerEnvironment,
         attempt: AttemptRef,
         outcome: &AttemptOutcome,
     ) {
-        let Some(running) = self.attempts.get(&attempt) else { return };
-        let Some(uploads) = running.uploads.as_ref().filter(|_| running.has_succeeded) else {
+        let Some(running) = self.attempts.get(&attempt).filter(|it| it.has_succeeded) else {
             return;
         };
 
-        let facts = uploads.facts(self.session_ms(environment));
-        environment.world.oracle.retries.record_success(attempt);
+        let mut facts = match &running.uploads {
+            Some(uploads) => {
+                environment.world.oracle.retries.record_success(attempt);
+                uploads.facts(self.session_ms(environment))
+            }
+            None if running.context.work.launch.part == AttemptRole::Whole => {
+                UploadFacts::default()
+            }
+            // The success of a multi-node task depends on its other nodes.
+            None => return,
+        };
+        facts.may_be_killed =
+            running.may_be_killed_ms.is_some_and(|at_ms| at_ms <= environment.clock_ms());
         record_result(environment.world, finished_work_is_kept::check_end(attempt, outcome, facts));
     }
 }

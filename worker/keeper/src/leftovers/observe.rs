@@ -1,17 +1,16 @@
 //! Reads from `/proc` what an attempt's leftover processes do, with the rights of the task's user.
 
-use super::wait::{Leftover, WrittenFile};
+use super::wait::{Leftover, OpenFile};
 use crate::launch::users::UnixCredentials;
 use crate::monitoring::process_tree;
 use crate::monitoring::process_tree::ProcessInfo;
 use crate::process::ProcessSpec;
 use crate::sys;
-use rustix::fs::{FileType, Mode, OFlags};
+use lote_types::parse::glob::matches_path;
 use std::collections::BTreeSet;
 use std::fs::{self, Metadata};
 use std::io;
-use std::os::fd::AsRawFd;
-use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 /// How many descriptors, and how many threads, of one process are read.
@@ -24,26 +23,41 @@ type FileIdentity = (u64, u64);
 #[derive(Debug)]
 pub struct LeftoverView {
     credentials: Option<UnixCredentials>,
-    /// The task's logs and its input, which all its processes inherit.
+    /// The task's logs, which all its processes inherit.
     streams: Vec<PathBuf>,
+    /// Where relative patterns begin.
+    folder: PathBuf,
+    result_patterns: Vec<String>,
 }
 
 impl LeftoverView {
     pub fn of(spec: &ProcessSpec) -> LeftoverView {
+        let setup = spec.setup.as_deref();
+        let folder =
+            PathBuf::from(setup.and_then(|it| it.folder.as_ref()).unwrap_or(&spec.directory));
+
         let mut streams = vec![PathBuf::from(&spec.stdout), PathBuf::from(&spec.stderr)];
-        if let Some(setup) = &spec.setup {
-            let folder = Path::new(setup.folder.as_ref().unwrap_or(&spec.directory));
-            let logs = setup.output.iter().flat_map(|output| output.paths());
-            streams.extend(logs.chain(setup.input.as_deref()).map(|path| folder.join(path)));
+        if let Some(output) = setup.and_then(|setup| setup.output.as_ref()) {
+            streams.extend(output.paths().map(|path| folder.join(path)));
         }
-        LeftoverView { credentials: spec.credentials, streams }
+
+        let result_patterns = spec.result_patterns.clone();
+        LeftoverView { credentials: spec.credentials, streams, folder, result_patterns }
     }
 
     pub(super) fn observe(&self, processes: &[(u32, ProcessInfo)]) -> Vec<Leftover> {
         let observe_all = || {
             let streams = self.identify_streams(processes);
-            let observe = |(pid, process): &(u32, ProcessInfo)| observe(*pid, process, &streams);
-            processes.iter().map(observe).collect()
+            let mut leftovers: Vec<Leftover> =
+                processes.iter().map(|(pid, process)| observe(*pid, process, &streams)).collect();
+
+            // The kernel names open files by their real paths.
+            let folder = fs::canonicalize(&self.folder).unwrap_or_else(|_| self.folder.clone());
+            for file in leftovers.iter_mut().flat_map(|leftover| &mut leftover.open_files) {
+                let names_file = |pattern: &String| names(pattern, &folder, Path::new(&file.path));
+                file.is_result = self.result_patterns.iter().any(names_file);
+            }
+            leftovers
         };
         match self.credentials {
             Some(UnixCredentials { user, group, .. }) => sys::as_reader(user, group, observe_all),
@@ -70,25 +84,45 @@ fn identity(file: &Metadata) -> FileIdentity {
     (file.dev(), file.ino())
 }
 
-/// A process that has exited, or that hides its descriptors as `ssh-agent` does, shows no files.
+/// Whether a pattern names this file, or a folder that contains it.
+fn names(pattern: &str, folder: &Path, file: &Path) -> bool {
+    let base = if pattern.starts_with('/') { Path::new("/") } else { folder };
+    let Ok(relative) = file.strip_prefix(base) else { return false };
+
+    let may_name_folder = !pattern.contains(['*', '?']) || pattern.ends_with('/');
+    let mut candidates = relative.ancestors().take(if may_name_folder { usize::MAX } else { 1 });
+    matches!(pattern, "." | "./")
+        || candidates.any(|path| matches_path(pattern, &path.to_string_lossy()))
+}
+
+/// A process that has exited since the search shows nothing.
 fn observe(pid: u32, process: &ProcessInfo, streams: &BTreeSet<FileIdentity>) -> Leftover {
+    let read = |name: &str| fs::read_to_string(format!("/proc/{pid}/{name}")).unwrap_or_default();
+    let mut threads = names_in(pid, "task").into_iter().flatten();
     let mut leftover = Leftover {
         pid,
         parent: process.parent,
+        name: read("comm").trim_end().to_owned(),
         cpu_ms: process_tree::cpu_ms(pid).unwrap_or(0),
-        is_busy: names_in(pid, "task").any(|thread| is_thread_busy(pid, &thread)),
+        is_busy: threads.any(|thread| is_thread_busy(pid, &thread)),
+        written_bytes: field(&read("io"), "wchar:").parse().unwrap_or(0),
         ..Leftover::default()
     };
-    for descriptor in names_in(pid, "fd") {
-        // The process may have closed the descriptor since.
-        let _ = add_descriptor(&mut leftover, &descriptor, streams);
+
+    let is_denied = |error: &io::Error| error.kind() == io::ErrorKind::PermissionDenied;
+    let descriptors = names_in(pid, "fd");
+    leftover.hides_files = descriptors.as_ref().is_err_and(is_denied);
+    for descriptor in descriptors.into_iter().flatten() {
+        // Any other error means that the process has closed the descriptor since.
+        let added = add_descriptor(&mut leftover, &descriptor, streams);
+        leftover.hides_files |= added.as_ref().is_err_and(is_denied);
     }
     leftover
 }
 
-fn names_in(pid: u32, folder: &str) -> impl Iterator<Item = String> + use<> {
-    let entries = fs::read_dir(format!("/proc/{pid}/{folder}")).into_iter().flatten().flatten();
-    entries.take(ENTRIES_MAX).flat_map(|entry| entry.file_name().into_string())
+fn names_in(pid: u32, folder: &str) -> io::Result<impl Iterator<Item = String> + use<>> {
+    let entries = fs::read_dir(format!("/proc/{pid}/{folder}"))?.flatten();
+    Ok(entries.take(ENTRIES_MAX).flat_map(|entry| entry.file_name().into_string()))
 }
 
 fn is_thread_busy(pid: u32, thread: &str) -> bool {
@@ -103,57 +137,49 @@ fn add_descriptor(
     descriptor: &str,
     streams: &BTreeSet<FileIdentity>,
 ) -> io::Result<()> {
-    let flags = open_flags(leftover.pid, descriptor)?;
-    let is_written = flags & libc::O_ACCMODE != libc::O_RDONLY;
-    if !is_written && descriptor != "0" {
+    let info = fs::read_to_string(format!("/proc/{}/fdinfo/{descriptor}", leftover.pid))?;
+    let flags = i32::from_str_radix(field(&info, "flags:"), 8).map_err(io::Error::other)?;
+    if flags & libc::O_ACCMODE == libc::O_RDONLY {
         return Ok(());
     }
 
     let link = format!("/proc/{}/fd/{descriptor}", leftover.pid);
     let file = fs::metadata(&link)?;
-    if streams.contains(&identity(&file)) {
+    if !file.is_file() || streams.contains(&identity(&file)) {
         return Ok(());
     }
 
-    if file.file_type().is_fifo() {
-        if is_written {
-            leftover.written_pipes.push(file.ino());
-        } else {
-            leftover.input_pipe = Some(file.ino());
-            leftover.may_have_unread_input = may_have_unread_bytes(&link);
-        }
-    } else if file.is_file() && is_written && flags & libc::O_APPEND == 0 {
-        leftover.written_files.push(if file.nlink() == 0 {
-            WrittenFile::Deleted
-        } else {
-            WrittenFile::Named(fs::read_link(&link)?.display().to_string())
-        });
+    let position = field(&info, "pos:").parse().unwrap_or(0);
+    leftover.file_positions = leftover.file_positions.wrapping_add(position);
+    if flags & libc::O_APPEND == 0 && file.nlink() > 0 {
+        let path = fs::read_link(&link)?.display().to_string();
+        leftover.open_files.push(OpenFile { path, is_result: false });
     }
     Ok(())
 }
 
-/// A pipe that cannot be opened, such as another user's, may hold the rest of a result.
-fn may_have_unread_bytes(link: &str) -> bool {
-    match count_unread_bytes(link) {
-        Ok(count) => count > 0,
-        Err(error) => error.kind() != io::ErrorKind::NotFound,
-    }
+fn field<'a>(lines: &'a str, name: &str) -> &'a str {
+    lines.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default().trim()
 }
 
-fn count_unread_bytes(link: &str) -> io::Result<u64> {
-    // The process may have replaced its input by a device, and opening that could have effects.
-    let handle = rustix::fs::open(link, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
-    if !FileType::from_raw_mode(rustix::fs::fstat(&handle)?.st_mode).is_fifo() {
-        return Ok(0);
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pattern_names_its_matches_and_the_files_in_its_folders() {
+        for (pattern, file, expected) in [
+            ("out", "/wd/out", true),
+            ("./*.csv", "/wd/a.csv", true),
+            ("*.csv", "/wd/vm.log", false),
+            ("*", "/wd/logs/vm.log", false),
+            ("res", "/wd/res/deep/a", true),
+            ("r*/", "/wd/res/a", true),
+            (".", "/wd/res/a", true),
+            (".", "/tmp/a", false),
+            ("/tmp/*", "/tmp/a", true),
+        ] {
+            assert_eq!(names(pattern, Path::new("/wd"), Path::new(file)), expected, "{pattern}");
+        }
     }
-
-    let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
-    let path = format!("/proc/self/fd/{}", handle.as_raw_fd());
-    Ok(rustix::io::ioctl_fionread(rustix::fs::open(path, flags, Mode::empty())?)?)
-}
-
-fn open_flags(pid: u32, descriptor: &str) -> io::Result<i32> {
-    let info = fs::read_to_string(format!("/proc/{pid}/fdinfo/{descriptor}"))?;
-    let flags = info.lines().find_map(|line| line.strip_prefix("flags:")).unwrap_or_default();
-    i32::from_str_radix(flags.trim(), 8).map_err(io::Error::other)
 }

@@ -29,6 +29,8 @@ const SYSTEM_LEVEL: u32 = 3;
 const LAYER_OWNER_LEVEL: u32 = 4;
 /// The first level whose keepers let leftover processes finish their output.
 const LEFTOVERS_LEVEL: u32 = 6;
+/// The first level whose keepers know the results that such processes may write.
+const RESULT_PATTERNS_LEVEL: u32 = 7;
 
 /// The settings of a process that a keeper supports.
 #[derive(Debug, Clone, Copy, Default)]
@@ -67,6 +69,10 @@ impl KeeperFeatures {
 
     pub fn waits_for_leftovers(self) -> bool {
         self.level >= LEFTOVERS_LEVEL
+    }
+
+    pub fn knows_result_patterns(self) -> bool {
+        self.level >= RESULT_PATTERNS_LEVEL
     }
 
     /// Notes the feature that an event announces, if any.

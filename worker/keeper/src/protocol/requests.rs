@@ -1,7 +1,7 @@
 //! Carries out the worker's requests, under the keeper's lock.
 
 use super::other_builds::greeting;
-use super::wire::{self, ExitCause, KeeperEvent, KeeperRequest, SpawnError};
+use super::wire::{self, KeeperEvent, KeeperRequest, SpawnError};
 use crate::launch::spawn::{ProcessHandles, SpawnFailure, launch_failure};
 use crate::launch::terminals::PseudoTerminal;
 use crate::leftovers::LeftoverView;
@@ -46,7 +46,7 @@ impl Keeper {
             }
             KeeperRequest::ShareCores(cores) => self.share_cores(state, &cores),
             KeeperRequest::End { key, grace_ms } => {
-                state.table.end(&key, ExitCause::Asked, grace_ms);
+                state.table.request_end(&key, grace_ms, sys::boottime_ms());
                 self.wake_warden.notify_one();
             }
             KeeperRequest::List => {

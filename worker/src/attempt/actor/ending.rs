@@ -12,7 +12,7 @@ use actix::{ActorContext, ActorFutureExt, AsyncContext, Context, WrapFuture};
 use futures::future::OptionFuture;
 use lote_types::model::{
     AttemptOutcome, BYTES_FROM_WORKERS_PROPERTY, ExtraProperties, FailureInfo,
-    InaccessibleResource, STOPPED_WRITER_PROPERTY, SetupFailure, TransferTimes,
+    InaccessibleResource, SetupFailure, TransferTimes,
 };
 use lote_types::protocol::host::AttemptRole;
 use std::sync::atomic::Ordering;
@@ -198,13 +198,11 @@ impl AttemptActor {
         // another attempt.
         self.reservation = None;
         drop(self.overlap.take());
+        self.host.stopped_work.lock().remove(&self.plan.key());
 
         let attempt_ms = self.host.clock.now().ms.saturating_sub(self.started.ms);
         if let Some(times) = self.transfer_timer.report(attempt_ms) {
             result.get_or_insert_default().set(TransferTimes::MEMBER, serde_json::json!(times));
-        }
-        if let Some(file) = self.file_of_stopped_writer() {
-            result.get_or_insert_default().set(STOPPED_WRITER_PROPERTY, file.into());
         }
         if let bytes @ 1.. = self.bytes_from_workers.load(Ordering::Relaxed) {
             result.get_or_insert_default().set(BYTES_FROM_WORKERS_PROPERTY, bytes.into());
@@ -231,6 +229,9 @@ impl AttemptActor {
             | AttemptOutcome::Lost { .. } => Some(String::new()),
         };
 
+        let has_unstored_results =
+            self.machine.has_unstored_results() && self.plan.subject.follows_own_rules();
+
         #[expect(clippy::disallowed_methods, reason = "one for each attempt")]
         self.parent.done.do_send(AttemptDone {
             name: self.plan.name,
@@ -238,6 +239,7 @@ impl AttemptActor {
             survivors,
             said: failure_line,
             result,
+            unstored_results: has_unstored_results.then(|| self.plan.directories.working()),
         });
         ctx.stop();
     }

@@ -11,12 +11,11 @@ pub(super) const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl AttemptActor {
     pub(super) fn examine(&mut self, end: ProcessEnd, ctx: &mut Context<Self>) {
-        let end = match self.stop_disk_watch(&end) {
-            Some(explained) => explained,
-            None if end.needs_diagnosis() => return self.diagnose(end, ctx),
-            None => self.detect_container_failure(end, ""),
-        };
-        self.on_event(AttemptEvent::Examined(end), ctx);
+        match self.stop_disk_watch(&end) {
+            Some(explained) => self.examine_leftovers(explained, ctx),
+            None if end.needs_diagnosis() => self.diagnose(end, ctx),
+            None => self.examine_leftovers(self.detect_container_failure(end, ""), ctx),
+        }
     }
 
     /// Works on another thread, because opening a task's file may block.

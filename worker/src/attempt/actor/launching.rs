@@ -86,6 +86,7 @@ impl AttemptActor {
             }
         }
 
+        spec.result_patterns = self.result_patterns(&spec.environment);
         match self.plan.subject.container() {
             Some(container) => self.wrap_in_container(container, &mut spec)?,
             None => self.wrap_in_shell(&mut spec)?,

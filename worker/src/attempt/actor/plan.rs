@@ -76,6 +76,7 @@ impl AttemptPlan {
             warns_of_requeue: self.process().is_some_and(|process| process.warns_of_requeue),
             outlives_lease: self.outlives_lease(),
             is_subtask: matches!(self.role(), AttemptRole::Coordination { .. }),
+            keeps_success: self.role() == AttemptRole::Whole,
             reclaims_files: reclaims_files_at_end(&self.node, subject),
             frees_slots: self.may_free_slots(),
             stall_rules: StallRules {

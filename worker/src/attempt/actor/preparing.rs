@@ -41,7 +41,7 @@ impl AttemptSubject {
         work.launch.spec.process.as_ref().is_some_and(|process| process.has_tree)
     }
 
-    fn results(&self) -> &[OutputFile] {
+    pub(super) fn results(&self) -> &[OutputFile] {
         let AttemptSubject::Task(work) = self else { return &[] };
         &work.launch.spec.output_files
     }

@@ -31,17 +31,11 @@ impl AttemptActor {
 
         let retries = self.host.retries;
         let paths = self.plan.subject.stamped_inputs().map(|inputs| inputs.paths);
-        let check_writers = self.cut_results_check(&files, &context, &rules);
         let has_project = self.has_project();
         let find = self.find_results(files.clone(), context.clone(), rules.clone());
         let found_small = self.await_small_results(ctx);
 
         let work = async move {
-            if let Some(check) = check_writers
-                && let Err(failure) = spawn_blocking(check).await.map_err(|it| it.to_string())?
-            {
-                return Ok(Some(failure));
-            }
             if has_project
                 && let Err(failure) = upload::project_links::check(&files, &context).await
             {

@@ -42,7 +42,7 @@ pub enum AttemptEvent {
     /// Updates whether a non-zero exit code is final.
     LastTry(bool),
     /// The worker is shutting down. The task runs again elsewhere without using up a retry, unless
-    /// only its uploads are left.
+    /// its command has succeeded already.
     HostStopping {
         grace_ms: u64,
     },

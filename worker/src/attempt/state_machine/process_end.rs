@@ -19,6 +19,11 @@ pub enum ProcessEnd {
         error: SpawnError,
         message: String,
     },
+    /// The command has succeeded, but a background process was stopped in the middle of its work.
+    Unfinished {
+        failure: FailureInfo,
+        survivors: u32,
+    },
     /// A step before the process has failed.
     NotPrepared(FailureInfo),
     /// The attempt failed because files other than its own filled the disk.
@@ -65,11 +70,26 @@ impl ProcessEnd {
 impl AttemptMachine {
     pub(super) fn on_process_end(&mut self, now_ms: u64, end: ProcessEnd) -> Vec<AttemptEffect> {
         match end {
+            ProcessEnd::Exited { exit_code: 0, cause: ExitCause::Itself, survivors }
+                if self.settings.keeps_success =>
+            {
+                self.keep_success(now_ms, survivors)
+            }
             ProcessEnd::Exited { exit_code, cause, survivors } => {
                 self.on_exit(now_ms, exit_code, cause, survivors)
             }
             ProcessEnd::ShutDown { exit_code, survivors } => {
                 self.finish(EndReason::ShutDown.outcome(Some(exit_code)), survivors)
+            }
+            ProcessEnd::Unfinished { failure, survivors } => {
+                let outcome = match self.end_reason {
+                    None | Some(EndReason::WallClock) => {
+                        ProcessResult::Exited(0).outcome(Some(failure))
+                    }
+                    // The process might have finished if it had got its whole time.
+                    Some(reason) => reason.outcome(Some(0)),
+                };
+                self.finish(outcome, survivors)
             }
             ProcessEnd::NoRoom { why, survivors } => {
                 let outcome = match self.end_reason {

@@ -32,6 +32,9 @@ pub struct AttemptSettings {
     /// Whether the attempt is one node's part of a multi-node task. Its outcome `Killed` confirms
     /// that it lived until it was asked to end.
     pub is_subtask: bool,
+    /// Whether a command that has succeeded keeps its result if the attempt is then told to stop. A
+    /// part of a multi-node task does not, because its success depends on the other nodes.
+    pub keeps_success: bool,
     /// Whether the process may leave files under subordinate ids.
     pub reclaims_files: bool,
     /// Whether the attempt may give up its slots while it uploads.

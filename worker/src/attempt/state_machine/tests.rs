@@ -2,6 +2,7 @@
 //! effects.
 
 mod steps;
+mod successes;
 
 use super::process_end::interrupted;
 use super::*;
@@ -28,6 +29,7 @@ fn simple() -> AttemptSettings {
         preparations: [PreparationStep::MakeDirectories].into(),
         last_try: true,
         grace_ms: 5000,
+        keeps_success: true,
         ..AttemptSettings::default()
     }
 }

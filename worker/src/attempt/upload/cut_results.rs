@@ -1,7 +1,7 @@
 //! Finds the results among the files whose writers the keeper has stopped.
 
 use super::{UploadContext, find_all};
-use lote_keeper::leftovers::StoppedWriter;
+use lote_keeper::leftovers::StoppedWork;
 use lote_types::model::{FailureInfo, OutputFile, StoreRules};
 use std::collections::BTreeSet;
 use std::fs::canonicalize;
@@ -9,21 +9,21 @@ use std::io;
 
 /// Blocks.
 pub(in crate::attempt) fn first_among_results(
-    writers: Vec<StoppedWriter>,
+    stopped: Vec<StoppedWork>,
     files: &[OutputFile],
     context: &UploadContext,
     rules: &StoreRules,
-) -> Result<Option<StoppedWriter>, FailureInfo> {
+) -> Result<Option<StoppedWork>, FailureInfo> {
     let search = || -> io::Result<_> {
         let matches = find_all(files, context, rules)?;
         context.as_task(|| {
             // A result may be a link to the file that was written.
             let results = matches.iter().flat_map(|found| &found.items);
             let results: BTreeSet<_> = results.flat_map(|item| canonicalize(&item.file)).collect();
-            let is_result = |writer: &StoppedWriter| {
-                canonicalize(&writer.path).is_ok_and(|path| results.contains(&path))
+            let is_result = |work: &StoppedWork| {
+                work.path.iter().flat_map(canonicalize).any(|path| results.contains(&path))
             };
-            Ok(writers.into_iter().find(is_result))
+            Ok(stopped.into_iter().find(is_result))
         })
     };
 

@@ -201,6 +201,11 @@ async fn complete_specs<'a>(
     let mut specs = SubmissionSpecs::new(submission, principal, person)?;
     specs.job.is_interactive = submission.terminal.is_some();
     specs.task.retention = template::retention(submission, api.is_personal_queue);
+    if version < ClusterVersion::V19
+        && let Some(process) = &mut specs.task.spec.process
+    {
+        process.collected.clear();
+    }
     specs.task.spec.implied_variables = submission.process.implied_variables;
     specs.job.store = granted_store(api, caller, submission).map(Box::new);
     if let Some(snapshot) = &submission.snapshot {

@@ -5,6 +5,7 @@ use crate::api::batch::{BatchApi, BatchCaller, RouteAccess, lookup};
 use crate::api::error::{Code, Error};
 use crate::api::native::TableRoutes;
 use crate::api::native::job_status::{inspect, queue};
+use crate::api::native::task_details::resource_usage::has_marked_task;
 use crate::api::retries;
 use crate::auth::rights::Right;
 use crate::clock;
@@ -13,7 +14,9 @@ use actix_web::web;
 use lote_api::job_status::job_overview::{JobOverview, SilentMachine};
 use lote_api::{routes, wording};
 use lote_core::state::{Cluster, HostState, JobRecord, TaskRecord};
-use lote_types::model::{EndCause, FailureInfo, JobKey, TaskKey, TaskState, Timestamp};
+use lote_types::model::{
+    EndCause, FailureInfo, JobKey, TaskKey, TaskState, Timestamp, WAITED_FOR_STORAGE_PROPERTY,
+};
 use lote_types::parse::script;
 use lote_types::protocol::session::lost_after_ms;
 use lote_types::spec::{FailureLimit, TaskSpec};
@@ -39,8 +42,9 @@ async fn get(
     job: web::Path<String>,
     api: web::Data<BatchApi>,
 ) -> Result<JobOverview, Error> {
-    let key = api.engine.read(|cluster| lookup::job_key(cluster, caller.account, &job));
-    key.and_then(|key| with_silent_machine(&api, &caller, key))
+    let key = api.engine.read(|cluster| lookup::job_key(cluster, caller.account, &job))?;
+    let waits_for_storage = has_marked_task(&api.engine, key, WAITED_FOR_STORAGE_PROPERTY, 0);
+    Ok(JobOverview { waits_for_storage, ..with_silent_machine(&api, &caller, key)? })
 }
 
 /// Like [`job_overview`], and also names a machine of the job that has stopped responding.

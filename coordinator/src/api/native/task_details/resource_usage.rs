@@ -17,7 +17,7 @@ use lote_core::state::{Cluster, ROW_VERSION, TaskPlace, TaskRecord};
 use lote_types::format::duration;
 use lote_types::model::{
     AccountId, Attempt, AttemptRef, ExtraProperties, GPU_PERCENT_PROPERTY, GpuProblem, HostKey,
-    JobKey, NOTABLE_RUN_MS, NodeKey, STOPPED_WRITER_PROPERTY, TaskKey, TaskState, TransferTimes,
+    JobKey, NOTABLE_RUN_MS, NodeKey, TaskKey, TaskState, TransferTimes,
     Usage, WAITED_FOR_STORAGE_PROPERTY,
 };
 use lote_types::protocol::{codec, files};
@@ -49,14 +49,7 @@ async fn get_job_usage(
     job: web::Path<String>,
     api: web::Data<BatchApi>,
 ) -> Result<JobUse, Error> {
-    let read = move || {
-        let mut usage = job_usage(&api.engine, caller.account, &job)?;
-        if api.engine.read(|cluster| caller.may_read(cluster, &job)) {
-            usage.stopped_writer_warning =
-                stopped_writer_warning(&api.engine, caller.account, &job);
-        }
-        Ok(usage)
-    };
+    let read = move || job_usage(&api.engine, caller.account, &job);
     web::block(read).await.map_err(|_| Code::InternalError)?
 }
 
@@ -201,26 +194,6 @@ fn transfer_percent(engine: &Engine, job: JobKey) -> Option<u64> {
     };
     let transfer_ms = sample.iter().filter_map(transfer_ms_of).reduce(u64::saturating_add)?;
     transfer_ms.saturating_mul(100).checked_div(sample.iter().map(run_ms).sum())
-}
-
-/// Names the first of the job's first tasks whose leftover process was stopped with a file open.
-/// Reads from disk.
-fn stopped_writer_warning(engine: &Engine, account: AccountId, id: &str) -> Option<String> {
-    let tasks: Vec<TaskRecord> = engine.read(|cluster| {
-        let job = lookup::job_key(cluster, account, id).ok()?;
-        let tasks = cluster.latest_tasks(job, None).take(TASKS_MAX);
-        Some(tasks.filter(|task| task.exit_code == Some(0)).cloned().collect())
-    })?;
-
-    tasks.iter().find_map(|task| {
-        let file: String = result_property(engine, task, STOPPED_WRITER_PROPERTY)?;
-        Some(format!(
-            "task {} ended while a background process had `{file}` open for writing; the process \
-             was stopped, so the file may be incomplete. Let the command wait for it, for example \
-             with `wait`, or stop it first",
-            task.id
-        ))
-    })
 }
 
 /// A property of the result of a task's latest attempt. Reads from disk.

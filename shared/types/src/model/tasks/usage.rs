@@ -46,8 +46,7 @@ pub const GPU_PERCENT_PROPERTY: &str = "gpuPercent";
 pub const SEES_NO_GPU_PROPERTY: &str = "seesNoGpu";
 /// The property of a result that says that the cluster's storage has put off an upload.
 pub const WAITED_FOR_STORAGE_PROPERTY: &str = "waitedForStorage";
-/// The property of a result that names a file that a background process had open for writing when
-/// it was stopped.
+/// The property in which stored results of version 18 name a file of a background process.
 pub const STOPPED_WRITER_PROPERTY: &str = "stoppedWriter";
 /// The property of an attempt's result that says how many bytes of its inputs and packages it has
 /// pulled from other workers. It is missing if there were none.

@@ -188,5 +188,6 @@ fn join_spec(base: BaseSpawn, options: StartOptions) -> ProcessSpec {
         shutdown_grace_ms: None,
         system: None,
         waits_for_leftovers: false,
+        result_patterns: Vec::new(),
     }
 }

@@ -1,0 +1,47 @@
+//! Notices what delays the running tasks of a followed job: a machine that has stopped responding,
+//! or storage that does not take their results.
+
+use lote_api::routes;
+use lote_api::task_details::resource_usage::WAITS_FOR_STORAGE_NOTE;
+use lote_client::Client;
+use std::mem::replace;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How often to ask. A shorter silence, as when a worker restarts, is not reported.
+const INTERVAL_MS: u64 = 10_000;
+
+pub(super) struct DelayWatch {
+    asked_at: Instant,
+    was_silent: bool,
+    waited_for_storage: bool,
+}
+
+impl DelayWatch {
+    pub fn new() -> DelayWatch {
+        DelayWatch { asked_at: Instant::now(), was_silent: false, waited_for_storage: false }
+    }
+
+    /// Describes each delay once. The caller's own requests report any failure of the cluster.
+    pub async fn poll(&mut self, client: &Client, job: &str) -> Vec<String> {
+        if self.asked_at.elapsed() < Duration::from_millis(INTERVAL_MS) {
+            return Vec::new();
+        }
+        self.asked_at = Instant::now();
+        let Ok(overview) = client.ask(routes::JOB_OVERVIEW.at([job])).await else {
+            return Vec::new();
+        };
+
+        let mut delays = Vec::new();
+        let machine = overview.silent_machine.filter(|machine| machine.silent_ms >= INTERVAL_MS);
+        if !replace(&mut self.was_silent, machine.is_some()) {
+            delays.extend(machine.map(|machine| machine.to_string()));
+        }
+
+        let has_waited = replace(&mut self.waited_for_storage, overview.waits_for_storage);
+        if overview.waits_for_storage && !has_waited {
+            delays.push(WAITS_FOR_STORAGE_NOTE.to_owned());
+        }
+        delays
+    }
+}
