@@ -89,14 +89,15 @@ INPUT_SOURCES = [
     same("parallel echo ::: red 'dark blue' ''"),
     same("parallel wc -l ::: *.txt"),
     same("parallel echo ::: a b ::: 1 2"),
-    same("parallel echo ::: a b c :::+ 1 2 ::: x"),
+    same("parallel echo ::: a b :::+ 1 2 ::: x"),
+    refused("parallel echo ::: a b c :::+ 1 2", "the same length", "parallel echo ::: a b :::+ 1 2"),
     same("parallel echo :::: colours numbers"),
     same("parallel echo :::: colours ::::+ numbers ::: x"),
     same("parallel echo :::: unended"),
     same("parallel echo :::: <(seq 2)"),
     same("seq 2 | parallel echo :::: colours -"),
     same("find . -name '*.txt' -print0 | parallel -0 wc -c"),
-    same("parallel -a colours echo {}", "parallel --each colours echo {}"),
+    same("parallel -a colours echo {} {.} {#}", "parallel --each colours echo {} {.} {#}"),
     same("parallel echo frame{} ::: {08..10}", "parallel --array 08-10 echo frame{}"),
     same("parallel echo ::: '$HOME' '*' \"it's\" 'a;b' '~'"),
     warned("ls *.txt | parallel wc -l", ":::: -", "ls *.txt | parallel wc -l :::: -"),
@@ -150,27 +151,27 @@ PLACEHOLDERS = [
     same("parallel echo --rate={} {a} ::: 0.1"),
     same("parallel {} a.txt ::: cat sort"),
     same("parallel --shell 'cat {} > {/.}.log' ::: in/*", "parallel --stdout {/.}.log cat {} ::: in/*"),
-    warned("parallel echo {0} ::: a ::: b", "`{0}` becomes empty", "parallel echo {} ::: a ::: b"),
-    warned(
+    refused("parallel echo {0} ::: a ::: b", "no value for `{0}`", "parallel echo {} ::: a ::: b"),
+    refused(
         "parallel -j1 test {%} -ge 0 -a {} ::: a",
         "LOTE_SLOT",
         "parallel --shell 'test $LOTE_SLOT -ge 0 -a {}' ::: a",
         "parallel test {%} -ge 0 -a {} ::: a",
     ),
-    warned(
+    refused(
         "parallel --shell 'echo $PARALLEL_SEQ {}' ::: a b",
         "use `{#}` for the task's number",
         "parallel --shell 'echo {#} {}' ::: a b",
     ),
-    warned(
+    refused(
         "parallel echo '{= s/_\\d{1}//; =}' ::: s_1.fq",
-        "`{= … =}` is not replaced",
+        "GNU parallel's `{= … =}`",
         "parallel --shell 'f={}; echo \"${f/_1/}\"' ::: s_1.fq",
     ),
     *(
-        warned(
+        refused(
             f"parallel --plus echo {form} ::: in/s_1.fastq.gz",
-            f"`{form}` is not replaced; compute the value with --shell",
+            f"`{form}`; compute the value with --shell",
             f"parallel --shell 'f={value}; echo \"{expansion}\"' ::: in/s_1.fastq.gz",
             f"parallel echo {form} ::: in/s_1.fastq.gz",
         )
@@ -183,12 +184,8 @@ PLACEHOLDERS = [
             ("{:3:3}", "{}", "${f:3:3}"),
         ]
     ),
-    warned(
-        "parallel --shell 'SEED={} printenv SEED' ::: 1 2",
-        "--shell 'SEED={} COMMAND'",
-        "parallel --array 1-2 --shell 'SEED={} printenv SEED'",
-        "parallel --array 1-2 --env SEED={} printenv SEED",
-    ),
+    same("parallel --shell 'SEED={} printenv SEED' ::: 1 2", "parallel --array 1-2 --env SEED={} printenv SEED"),
+    same("parallel --shell 'SEED={} printenv SEED' ::: a 'b c'", "parallel --env SEED={} printenv SEED ::: a 'b c'"),
     warned("parallel touch {}.out ::: a ::: 1", "as one argument", "parallel touch {1} {2}.out ::: a ::: 1"),
 ]
 
@@ -234,7 +231,7 @@ COLUMNS = [
     refused(SHEET.format("{sample}"), "required arguments", TABLE.format("{sample}")),
     refused(
         "parallel --colsep ' +' echo {2} :::: aligned",
-        "no line has the column `{2}`",
+        "no value for `{2}`",
         "parallel --each <(tr -s ' ' < aligned) --colsep ' ' echo {2}",
         "parallel --each aligned --colsep ' +' echo {2}",
     ),

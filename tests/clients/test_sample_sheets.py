@@ -54,7 +54,7 @@ def tasks(lote, job: str) -> list[tuple[str, str, str]]:
 
 
 def test_a_row_that_is_commented_out_does_not_run(lote):
-    table = "id,file\n#q2:types,text\n# a,1\n#controls\n#b,2\nc,3\n"
+    table = "id,file\n#q2:types,text\n# a\n#controls\n#b,2\nc,3\n"
     code, commands, said = lote("submit", "--dry-run", "--table", "-", "x", "{file}", input=table)
 
     assert (code, commands) == (0, "x 2\nx 3\n")

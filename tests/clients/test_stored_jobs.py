@@ -148,7 +148,7 @@ def test_a_sample_sheet_with_empty_cells_and_further_lanes(user):
         "--store '{sample}{lane}' --store-in lote:out@@ --shell 'cat *.fq >{sample}{lane}'"
     )
     sheet.write_text("sample,lane,r1,r2\nA,1,a1.fq,a2.fq\nB,1,b1.fq,\n")
-    assert "gets all files in `lote:in@@/` (3 files)" in user(align.replace(".=", "") + " --dry-run")
+    assert "has an empty value for a path of --input" in user(align.replace(".=", ""), 1)
     user(align)
 
     sheet.write_text("sample,lane,r1,r2\nA,2,a2.fq,\nA,1,a1.fq,a2.fq\nB,1,b1.fq,\n")

@@ -1,4 +1,4 @@
-"""A sweep's inputs stay literal text: `--shell`, `--table`, `-0`, and the warnings about overwritten output."""
+"""A sweep's inputs stay literal text: `--shell`, `--table`, `-0`, and the refusals of doubtful sweeps."""
 
 from __future__ import annotations
 
@@ -83,11 +83,12 @@ def test_the_same_files_as_with_gnu_parallel(lote, tmp_path, ours, theirs):
         ('id\tthe text\n1\t"Hi" she said\n', "'{the text}'", "'\"Hi\" she said'", ""),
         ("Runs, May\n\nid|file\n1|in/a.fq\n", "{file/.} ${id}", "a '${id}'", "line 3 (`id file`) is the header"),
         ("file\na,b\n", "{file}", "a,b", ""),
-        ("rate,seed,,\n0.1,7,,\n", "", "0.1 7", "taken as the header"),
+        ("rate,seed,,\n0.1,7,,\n", "", None, "--header=1 if it is the header"),
         ("0.1,7\n", "{2}", "7", "taken as data"),
         ("id,file\n1\n", "{file}", "''", "no value for `{file}`"),
-        ("id,file\n1,a\n", "{id} {fiel}", "1 '{fiel}'", "`{fiel}` is not replaced"),
-        ("id,Run.Name\n1,a\n", "{id} {Run.Nmae}", "1 '{Run.Nmae}'", "Did you mean `{Run.Name}`"),
+        ("id,file\n1,a\n", "{id} {fiel}", None, "write `{{fiel}}`"),
+        ("id,file\n1,a\n", "{id} {{fiel}} {{id}} {print} %{code}", "1 '{fiel}' '{id}' '{print}' '%{code}'", ""),
+        ("id,Run.Name\n1,a\n", "{id} {Run.Nmae}", None, "Did you mean `{Run.Name}`"),
         ("id,file\n1,a\n", "{id} ${file}", "1 '${file}'", "write `{file}` to use"),
         ("id,file\n1,a\n", "{fiel}", None, "the table has `id`, `file`"),
         ("red,cat\nblue,dog\n", "{1}", None, "give --header=0 if it is data"),
@@ -105,30 +106,33 @@ def test_tables_as_people_save_them(lote, text, words, printed, said):
 @pytest.mark.parametrize(
     ("line", "first", "said"),
     [
-        ("-- sh -c 'x > {.}.out' ::: 'run 1.txt'", "sh -c 'x > run 1.out'", "split or interpret the value `run 1`"),
+        ("-- sh -c 'x > {.}.out' ::: 'run 1.txt'", None, "split or interpret the value `run 1`"),
         ("""-- sh -c 'x "{}"' ::: 'run 1'""", """sh -c 'x "run 1"'""", ""),
-        ("--each s.csv --colsep , --header -- x {2} {sample}", "x a '{sample}'", "`{sample}` is not replaced"),
-        ("x {} {%} ::: a", "x a '{%}'", "`{%}` is not replaced"),
-        ("x {2} ::: a", "x ''", "`{2}` becomes empty"),
-        ("--array 1-2 x {1}", "x '{1}'", "`{1}` is not replaced"),
-        ("--array 1-2 --stdout log x {}", "x 1 > log", "several tasks write to `log`"),
+        ("--each s.csv --colsep , --header -- x {2} {sample}", None, "use --table FILE"),
+        ("x {} {%} ::: a", None, "LOTE_SLOT"),
+        ("x {2} ::: a", None, "no value for `{2}`"),
+        ("--array 1-2 --stdout {#}.log x {1} {{3}} {{}}", "x 1 '{3}' {} > 1.log", ""),
+        ("--array 1-2 x [0-9]{3}", None, "write `{{3}}`"),
+        ("--each s.csv --header x {/.} ${1}", "x A1,a '${1}'", ""),
+        ("--array 1-2 --stdout log x {}", None, "several tasks would write to `log`"),
         ("--array 1-2 --stdout log --append x {}", "x 1 >> log", ""),
-        ("--stdout {/.}.log x ::: a/f.x b/f.x", "x a/f.x > f.log", "several tasks write to `f.log`"),
+        ("--stdout {/.}.log x ::: a/f.x b/f.x", None, "several tasks would write to `f.log`"),
         ("--stdout {/.}-{}.log --stderr /dev/null x ::: a/f b/f", "x a/f > f-1.log 2> /dev/null", ""),
         ("--shell 'x {} >{.}.o' ::: a.c a.h", "x a.c >a.o", "several tasks write to `a.o`"),
         ("--shell 'x ${1} | y' ::: 'a b' ::: c", "x ${1} | y 'a b' c", ""),
         ("--shell 'x {.}' --each s.csv", "x sample,reads", "looks like a header"),
         ("--notify http://127.0.0.1:9/ x --notify y -- z", "x --notify y -- z", ""),
-        ("--table s.csv --env S={sample} x {reads}", "x a", "as in --shell 'S={sample} COMMAND'"),
-        ("--table s.csv --input in/{genome} x {reads}", "x a", "`{genome}` is not replaced in --input"),
+        ("--table s.csv --env S={sample} x {reads}", "export S=A1; x a", ""),
+        ("--table s.csv --input in/{genome} x {reads}", None, "there is no column `{genome}`"),
+        ("--store {}.out x ::: a ''", None, "empty value for a path of --store"),
         ("--name run-{1} x ::: a", "x a", "`{1}` is not replaced in --name"),
-        ("--array 1-2 --input 'in/{}' --env 'O={\"a\": {}}' x {}", "x 1", ""),
+        ("--array 1-2 --input 'in/{}' --env 'O={\"a\": {{}}}' x {}", "x 1", ""),
         ("x {.}", "x '{.}'", "the job has no list of inputs"),
         ("find . -exec x {} +", "find . -exec x {} +", ""),
-        ("--shell '[[ {} -gt 1 ]]' ::: 2 a", "[[ 2 -gt 1 ]]", "evaluates the value `a`"),
-        ("--shell 'x $(({} + 9))' --array 08-10", "x $((08 + 9))", "write `10#{}`"),
+        ("--shell '[[ {} -gt 1 ]]' ::: 2 a", None, "evaluate the value `a`"),
+        ("--shell 'x $(({} + 9))' --array 08-10", None, "write `10#{}`"),
         ("--shell 'x $((10#{} + 9))' --array 08-10", "x $((10#08 + 9))", ""),
-        ("--shell 'sh -c \"x {}\"' ::: 'a;b'", "value_1='a;b'; sh -c \"x ${value_1}\"", "the inner shell"),
+        ("--shell 'sh -c \"x {}\"' ::: 'a;b'", None, "split or interpret the value `a;b`"),
         ("::: 'x > log' 'y > log'", "x > log", "several tasks write to `log`"),
         ("x {}.o ::: a ::: 1", "x 'a 1.o'", "as one argument"),
         ("--shell ' '", None, "there is nothing to run"),
@@ -145,6 +149,13 @@ def test_a_mistake_is_named(lote, tmp_path, line, first, said):
     code, commands, note = lote("submit", "--dry-run", *shlex.split(line))
     assert (code, commands.splitlines()[:1]) == ((1, []) if first is None else (0, [first])), note
     assert said in note and bool(said) == bool(note), note
+
+
+@pytest.mark.parametrize("count", [2, 101])
+def test_an_array_of_any_size_fills_and_escapes_placeholders(lote, count):
+    command = ["sh", "-c", 'echo "$SEED" {1} {{}} {{3}}']
+    assert lote("submit", "--wait", "--array", f"1-{count}", "--env", "SEED=s{}", *command)[0] == 0
+    assert lote("logs", "@last", "2")[1] == "s2 2 {} {3}\n"
 
 
 def test_a_script_from_standard_input_gets_the_values_as_arguments(lote, tmp_path):

@@ -179,7 +179,7 @@ def test_others_neither_resume_a_job_nor_read_its_inputs(own, lote, tmp_path):
         ("Runs\n0.1,7", "--colsep , --header", "{2}", None, "--header=1 if line 2"),
         ("Runs\n0.1,7", "--colsep ,", "{1}", "Runs\n0.1\n", "looks like a title"),
         ("a\nb\nc", "--header=2", "{}", "c\n", ""),
-        ('"a".tif', "", "{}{.}", '"a".tif{.}\n', "`{.}` is not replaced"),
+        ('"a".tif', "", "{}{.}", '"a".tif"a"\n', ""),
         ("a,1\nTotal,1", "--colsep ,", "{1}", "a\nTotal\n", "row of totals"),
         ("a ", "", "{}", "a \n", "spaces around a value"),
         ("a", "", "same", "same\n", "the command has no `{}`"),

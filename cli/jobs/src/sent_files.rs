@@ -52,8 +52,8 @@ pub struct FileOptions {
     pub(crate) folder: Option<PathBuf>,
     /// Give each task a stored file or folder, under its name in the container, e.g.
     /// `lote:reads/{sample}.fq` or `lote:genome/`; can be repeated. `ref=lote:genome/` places the
-    /// files in the folder `ref`. In a job without any `lote:` path, the name is a prefix:
-    /// `frames/{}` also gives task 1 the files of tasks 10 and 11
+    /// files in the folder `ref`. In a job without any `lote:` path, a final `*` matches the rest
+    /// of a name
     #[arg(long = "input", value_name = "lote:CONTAINER[/PATH]")]
     pub inputs: Vec<String>,
 }

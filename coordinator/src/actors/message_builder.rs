@@ -15,6 +15,7 @@ use crate::auth::{bearer, pool_identity};
 use crate::chunks::blob_address;
 use crate::engine::Engine;
 use crate::membership::join::PublicEndpoints;
+use crate::stored_jobs::StorageReader;
 use crate::stored_jobs::fingerprint::Fingerprinters;
 use lote_api::access::credentials::pin;
 use lote_api::cluster::remotes::REMOTE_VARIABLE;
@@ -205,6 +206,10 @@ impl MessageBuilder {
                     stored_launch::has_old_start(cluster, node, task.member.is_some())
                 });
                 stored_launch::prepare(fingerprinter, &mut spec, has_old_start, url);
+            } else if spec.has_whole_inputs {
+                let storage =
+                    StorageReader { engine, account: task.account, person: owner.clone() };
+                stored_launch::narrow_inputs(&storage, &mut spec, url);
             }
 
             // Renew first: the store is known by its original address, which signing may replace.

@@ -1,12 +1,14 @@
-//! Prepares a task of a stored job for its worker. This happens at each launch, so that a retry or
-//! a job that has waited is stamped with what it really reads.
+//! Prepares the stored inputs of a task for its worker. This happens at each launch, so that a retry
+//! or a stored job that has waited is stamped with what it really reads.
 
+use crate::api::native::job_control::submission::input_and_store::prefix_of_input;
+use crate::stored_jobs::StorageReader;
 use crate::stored_jobs::fingerprint::{Fingerprinter, input_path};
 use lote_core::state::Cluster;
 use lote_types::model::files::result_stamp::TaskStamp;
 use lote_types::model::{NodeKey, ResourceSource, StoreRules};
 use lote_types::spec::TaskSpec;
-use lote_types::spec::stored_job::is_folder;
+use lote_types::spec::stored_job::{InputPath, is_folder};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 /// Sets the task's stamp, and turns each input that is one file into a URL. `url` signs the URL of
@@ -37,14 +39,45 @@ pub(super) fn prepare(
     // Fingerprints skip the containers of sent files, so those keep the usual check of rights.
     for file in &mut spec.resource_files {
         if let Some(input) = input_path(file).filter(|input| !is_folder(input.name)) {
-            let encode = |part| utf8_percent_encode(part, NON_ALPHANUMERIC).to_string();
-            let encoded: Vec<String> = input.name.split('/').map(encode).collect();
-            let source = ResourceSource::HttpUrl(url(input.container, &encoded.join("/")));
-
-            file.file_path = input.destination();
-            file.source = source;
+            (file.source, file.file_path) = single_file(input, &url);
         }
     }
+}
+
+/// Makes the inputs of an ordinary job match whole parts of a path, because a worker knows only
+/// prefixes. An input that the job's owner may not read stays, and is refused later.
+pub(super) fn narrow_inputs(
+    storage: &StorageReader<'_>,
+    spec: &mut TaskSpec,
+    url: impl Fn(&str, &str) -> String,
+) {
+    for file in &mut spec.resource_files {
+        let Some(input) = input_path(file) else { continue };
+        let found = storage.engine.read(|cluster| {
+            let container = storage.container(cluster, input.container)?;
+            let has_longer_names = container.blobs_from(input.name.to_owned(), "").nth(1).is_some();
+            Some((prefix_of_input(container, input.name), has_longer_names))
+        });
+
+        match found {
+            Some((Some(prefix), _)) => {
+                let container = input.container.to_owned();
+                file.source = ResourceSource::AutoStorage { container, prefix };
+            }
+            Some((None, true)) => (file.source, file.file_path) = single_file(input, &url),
+            Some((None, false)) | None => {}
+        }
+    }
+}
+
+/// The source and the destination of an input that is one file.
+fn single_file(
+    input: InputPath<'_>,
+    url: impl Fn(&str, &str) -> String,
+) -> (ResourceSource, String) {
+    let encode = |part| utf8_percent_encode(part, NON_ALPHANUMERIC).to_string();
+    let encoded: Vec<String> = input.name.split('/').map(encode).collect();
+    (ResourceSource::HttpUrl(url(input.container, &encoded.join("/"))), input.destination())
 }
 
 /// Whether the task may use what a start task installed from other versions of the applications. A

@@ -144,6 +144,8 @@ impl<'a> Fingerprinter<'a> {
             affinity_id: _,
             table_row: _,
             command_template: _,
+            file_templates: _,
+            has_whole_inputs: _,
             value: _,
             implied_variables: _,
             others: _,
@@ -163,6 +165,11 @@ impl<'a> Fingerprinter<'a> {
         hasher.add(image.map_or("", String::as_str));
         if let Some(project) = project {
             hasher.add_digest(project.digest);
+        }
+        // The variables of `--env NAME={}` precede the entry.
+        let own = environment.iter().take_while(|setting| setting.name != ENTRY_VARIABLE);
+        for variable in own.filter(|_| entry.is_some()) {
+            hasher.add(&variable.name).add(&variable.value);
         }
         Some(hasher.finish())
     }

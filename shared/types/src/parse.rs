@@ -1,6 +1,7 @@
 //! Parsers for the values that users type in commands and forms.
 
 pub mod array_ranges;
+pub mod braces;
 pub mod duration;
 pub mod file_templates;
 pub mod glob;
@@ -10,6 +11,7 @@ pub mod parallel_placeholders;
 pub mod script;
 pub mod shell;
 pub mod slurm_file_patterns;
+pub mod sweep_templates;
 pub mod timestamp;
 
 pub use memory::MemorySize;

@@ -171,9 +171,8 @@ fn entry_for_text(number: u64) -> SweepEntry {
     SweepEntry {
         command: vec!["simulated".to_owned(), name.clone()],
         name,
-        output: None,
-        table_row: None,
         files: Some(Box::new(files)),
+        ..SweepEntry::default()
     }
 }
 

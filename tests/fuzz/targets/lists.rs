@@ -25,6 +25,9 @@ fuzz_target!(|text: &str| {
         if words[*mark] == ":::" || *mark == marks[0] {
             (before, rows) = (entries, source.iter().map(|word| vec![*word]).collect());
         } else {
+            if rows.len() != source.len() {
+                return;
+            }
             rows = rows.iter().zip(&source).map(|(row, word)| with(row, word)).collect();
         }
         entries = before
@@ -64,7 +67,8 @@ fuzz_target!(|text: &str| {
         ];
         let simple = |word: &String| {
             let (mark, value) = marks.iter().find(|(mark, _)| word.contains(mark))?;
-            (word.matches('{').count() == 1).then(|| word.replace(mark, value))
+            (word.matches('{').count() == 1 && !word.contains("${"))
+                .then(|| word.replace(mark, value))
         };
         for word in command.iter().filter_map(simple) {
             assert!(found.command.contains(&word), "{word:?} is missing in {:?}", found.command);

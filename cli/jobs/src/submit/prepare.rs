@@ -11,7 +11,6 @@ use super::options::{remote_option, start_conditions};
 use super::placement::workdir_and_env::PlaceArguments;
 use super::placement::{default_pool, script_variables};
 use super::stored_job::local_digest::{self, LocalDigest, LocalFiles};
-use super::stored_job::warn_about_widened_input;
 use super::{ResolvedJob, TasksToSubmit, generate_id, notify, stored_job};
 use crate::sent_files::FileSet;
 use crate::sent_files::origin_record::FileOrigins;
@@ -26,6 +25,7 @@ use lote_client::{Client, encode_segment};
 use lote_terminal::note;
 use lote_terminal::output::one_line;
 use lote_types::model::{EnvironmentSetting, RemoteChoice};
+use lote_types::parse::sweep_templates::SweepTemplates;
 use lote_types::spec::process::{FUNCTION_PREFIX, ProcessSettings};
 use lote_types::spec::stored_job::{StoredFolder, StoredJob};
 use serde_json::{Value, json};
@@ -190,12 +190,10 @@ impl PreparedJob {
         destination: &SubmitDestination,
     ) -> anyhow::Result<PreparedJob> {
         let place = &destination.place;
-        let TasksToSubmit { mut tasks, command, files, widened_input } = task_set;
-        if let Some(widened) = &widened_input {
-            warn_about_widened_input(client, widened).await;
-        }
+        let TasksToSubmit { mut tasks, templates } = task_set;
+        let SweepTemplates { command, files, variables, .. } = &templates;
 
-        let mut program = CommandWithFiles::new(job, &command, place)?;
+        let mut program = CommandWithFiles::new(job, command, place)?;
         if let SubmissionTasks::List { entries, .. } = &mut tasks
             && program.start.is_script()
         {
@@ -216,12 +214,14 @@ impl PreparedJob {
         let id = job.id.clone().unwrap_or_else(|| generate_id(name));
         let patterns = PatternValues { job: &id, name, is_many: tasks != SubmissionTasks::One };
         process.collected = job.collect.to_vec();
-        process.output = job.tasks.output.files(client, place, person.as_ref(), &patterns).await?;
+        let output = job.tasks.output.with_templates(&templates.output);
+        process.output = output.files(client, place, person.as_ref(), &patterns).await?;
         let has_output_per_entry = output::resolve_entries(&mut tasks, place)?;
 
         let mut environment = place.environment(&client.secret())?;
+        environment.extend(variables.iter().map(|own| (own.name.clone(), own.value.clone())));
         process.implied_variables = place.find_implied(&environment);
-        let code = command_texts(job, &command, &tasks);
+        let code = command_texts(job, command, &tasks);
         let local = if job.kind.is_stored() {
             let values: Vec<&str> = list_entries(&tasks).iter().map(|entry| &*entry.name).collect();
             local_digest::prepare(job, place, &code, &values, &mut environment, &mut program)?
@@ -248,7 +248,7 @@ impl PreparedJob {
         let stored = job.kind.is_stored().then(|| StoredJob {
             digest,
             results: results.clone(),
-            ..stored_job::from_options(job, &command, &files)
+            ..stored_job::from_options(job, &templates)
         });
         let mut submission = Submission {
             is_person_optional: !place.is_here() && process.output.is_none(),
@@ -258,7 +258,7 @@ impl PreparedJob {
             has_output_per_entry,
             process: ProcessSettings { functions, ..process },
             environment,
-            inputs: files.inputs,
+            inputs: files.inputs.clone(),
             store,
             stored,
             ..complete_settings(job, destination, id)?

@@ -23,7 +23,7 @@ use lote_client::{Client, has_code};
 use lote_terminal::note;
 use lote_terminal::output::one_line;
 use lote_types::model::RemoteChoice;
-use lote_types::parse::parallel_placeholders::{SweepEntry, fill_plain};
+use lote_types::parse::parallel_placeholders::{SweepEntry, fill_number};
 use lote_types::parse::shell;
 use lote_types::spec::JobDependency;
 use lote_types::spec::process::SCRIPT_FILE;
@@ -210,9 +210,12 @@ impl<'a> TaskMatcher<'a> {
     /// Keeps only the tasks that have to run. Returns their ids if the tasks come from a list of
     /// inputs.
     fn retain_pending(&mut self, task_set: &mut TasksToSubmit) -> anyhow::Result<Vec<u64>> {
-        let script =
-            if task_set.command.is_empty() { vec![SCRIPT_FILE.to_owned()] } else { Vec::new() };
-        let command = [&script[..], &task_set.command].concat();
+        let script = if task_set.templates.command.is_empty() {
+            vec![SCRIPT_FILE.to_owned()]
+        } else {
+            Vec::new()
+        };
+        let command = [&script[..], &task_set.templates.command].concat();
 
         match &mut task_set.tasks {
             SubmissionTasks::List { entries, .. } => {
@@ -227,7 +230,7 @@ impl<'a> TaskMatcher<'a> {
                     for number in range.numbers() {
                         let id = format!("{number:0width$}", width = *width);
                         let command: Vec<String> =
-                            command.iter().map(|word| fill_plain(word, &id)).collect();
+                            command.iter().map(|word| fill_number(word, &id)).collect();
                         if self.must_run_as(&id, &command)? {
                             append_number(ranges, number);
                         }

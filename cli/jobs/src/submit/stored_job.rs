@@ -10,7 +10,6 @@ mod unsent_files;
 
 use super::checks::common_inputs::note_large_copies;
 use super::expansion::lists;
-use super::expansion::task_set::WidenedInput;
 use super::options::job_kind::JobKind;
 use super::options::start_conditions::AfterSpec;
 use super::prepare::{PreparedJob, SubmitDestination};
@@ -22,7 +21,6 @@ use crate::sent_files::origin_record::FileOrigins;
 use crate::snapshot::project::ComparedFiles;
 use anyhow::{Context, bail, ensure};
 use locale::InheritedLocale;
-use lote_api::file_storage::job_files::count_files;
 use lote_api::job_control::size_limits::LIST_TASKS_MAX;
 use lote_api::job_control::submission::{NextRun, warnings};
 use lote_api::stored_jobs::local_facts::LocalFacts;
@@ -39,10 +37,10 @@ use lote_shared::file_selection::FileSelection;
 use lote_terminal::note;
 use lote_terminal::output::one_line;
 use lote_types::model::JobState;
-use lote_types::parse::file_templates::FileTemplates;
 use lote_types::parse::parallel_placeholders::placeholders;
+use lote_types::parse::sweep_templates::SweepTemplates;
 use lote_types::spec::DependencyEvent;
-use lote_types::spec::stored_job::{InputPath, STORAGE_PREFIX, StoredJob};
+use lote_types::spec::stored_job::{STORAGE_PREFIX, StoredJob};
 use remote_cluster::{RemoteCluster, fetch_runs};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -61,15 +59,12 @@ pub(super) fn parse_stored_folder(text: &str) -> Result<PathBuf, String> {
     ))
 }
 
-/// Describes the job as far as its options do. `command` and `files` are those of its tasks.
-pub(super) fn from_options(
-    job: &ResolvedJob<'_>,
-    command: &[String],
-    files: &FileTemplates,
-) -> StoredJob {
+/// Describes the job as far as its options do.
+pub(super) fn from_options(job: &ResolvedJob<'_>, templates: &SweepTemplates) -> StoredJob {
+    let SweepTemplates { command, files, .. } = templates;
     let each = job.kind.selected_path().map(str::to_owned);
     StoredJob {
-        command: command.to_vec(),
+        command: command.clone(),
         inputs: files.inputs[usize::from(each.is_some())..].to_vec(),
         is_each_folder: job.tasks.lists.each_folder.is_some(),
         has_parameters: each.is_some() && lists::has_lists(job.tasks.command),
@@ -349,21 +344,6 @@ impl StoredSubmission {
             note!("{}", one_line(&changes));
         }
     }
-}
-
-/// Warns that an empty cell gives a row all files of a folder.
-pub(super) async fn warn_about_widened_input(client: &Client, widened: &WidenedInput) {
-    let input = InputPath::parse(&widened.folder);
-    let size = match client.blobs_from(input.container, input.name).await {
-        Ok(blobs) => count_files(blobs.map_or(0, |blobs| blobs.len() as u64)),
-        Err(error) => format!("they could not be counted: {}", format_error(&error)),
-    };
-    note!(
-        "warning: the row `{}` has an empty cell, so its task gets all files in `{}` ({size}); to \
-         omit that input, begin it with `.=`, as in --input '.={STORAGE_PREFIX}reads/{{r2}}'",
-        one_line(&widened.row),
-        input.source()
-    );
 }
 
 async fn await_earlier_stages(client: &Client, job: &ResolvedJob<'_>) -> anyhow::Result<()> {

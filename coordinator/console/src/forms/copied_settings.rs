@@ -196,6 +196,8 @@ impl CopiedSettings {
             user_identity: _,
             is_person_optional: _,
             command_template: _,
+            file_templates: _,
+            has_whole_inputs: _,
             value: _,
         } = task;
         let properties = others.members();

@@ -1,26 +1,28 @@
 //! Fills in the job form (`JobFormData`) from the stored specs of a job, so that a user can submit
-//! a copy. Not every job can be copied.
+//! a copy. The form gets the job's templates and inputs. A job can be copied only if the form,
+//! unchanged, would make the same tasks again.
 
 use super::copied_settings::{CopiedSettings, CopyContext};
+use super::job::read_back;
 use super::new_job::{JobFormData, TaskValues};
 use crate::PageRequest;
-use lote_api::job_control::submission::{Notification, Submission};
+use lote_api::job_control::submission::{Notification, ResultUpload, Submission};
 use lote_coordinator::api::error::{Code, Error};
 use lote_coordinator::api::native::job_control::submission::input_and_store;
 use lote_coordinator::api::native::job_control::submission::specs::{
-    ARRAY_INDEX_VARIABLE, ENTRY_VARIABLE,
+    ARRAY_INDEX_VARIABLE, ENTRY_VARIABLE, SubmissionSpecs,
 };
 use lote_coordinator::api::retries;
-use lote_coordinator::auth::rights::Right;
+use lote_coordinator::auth::rights::{Principal, Right};
 use lote_core::state::{Cluster, JobRecord};
 use lote_types::model::{
     AFTER_VARIABLE, ElevationLevel, EnvironmentSetting, JobId, TaskConstraints, TaskKey,
     UserIdentity,
 };
-use lote_types::parse::parallel_placeholders::SweepList;
 use lote_types::parse::shell;
 use lote_types::spec::stored_job::{InputPath, StoredJob};
 use lote_types::spec::{JobSpec, TaskSpec};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Maximum number of individual tasks in a job that is copied.
@@ -33,7 +35,7 @@ pub enum NotCopyable {
     HasMore,
     /// The same, for a setting with this name.
     Unsupported(&'static str),
-    /// The job's tasks differ in more than their index or their line of an input list.
+    /// The form would make other tasks than the job has.
     Differ,
     TooMany,
     HasRemotes,
@@ -47,8 +49,8 @@ impl NotCopyable {
             }
             NotCopyable::Unsupported(setting) => &format!("the form does not support {setting}"),
             NotCopyable::Differ => {
-                "the form supports only the placeholder `{}`, and the job's tasks differ in other \
-                 ways"
+                "the form would not make the same tasks, because it has only one command, and one \
+                 number or line for each task"
             }
             NotCopyable::TooMany => "it has too many different tasks",
             NotCopyable::HasRemotes => {
@@ -62,8 +64,8 @@ impl NotCopyable {
 /// What the state holds in memory about the job to copy.
 struct OriginalJob {
     spec: Arc<JobSpec>,
-    /// The numbers and the command line of the array, if the job consists of one array.
-    array: Option<(TaskValues, String)>,
+    /// The numbers and the template of the array, if the job consists of one array.
+    array: Option<(TaskValues, TaskSpec)>,
     /// The tasks whose specs are compared.
     tasks: Vec<TaskKey>,
     slots: u16,
@@ -128,8 +130,8 @@ impl OriginalJob {
             return Err(NotCopyable::HasMore);
         }
 
-        // Two tasks of an array show which inputs depend on the task's number.
-        let sample_size = if array.is_some() || has_selection { 2 } else { TASKS_MAX };
+        // All tasks of an array or a selection come from one template.
+        let sample_size = if array.is_some() || has_selection { 1 } else { TASKS_MAX };
         Ok(OriginalJob {
             spec: Arc::new(JobSpec { id: job.id.clone(), ..JobSpec::clone(&latest.spec) }),
             array,
@@ -148,7 +150,7 @@ impl OriginalJob {
         let job = &self.spec;
         let first = tasks.first().ok_or(NotCopyable::HasMore)?;
         let copied = CopiedSettings::read(job, tasks, self.constraints.retention, &self.context)?;
-        if !tasks.iter().all(has_plain_user) {
+        if !tasks.iter().all(|task| has_plain_user(job, task)) {
             return Err(NotCopyable::Unsupported(
                 "tasks with their own user (--here) or variables",
             ));
@@ -158,36 +160,34 @@ impl OriginalJob {
         }
 
         let stored = job.stored.as_deref();
-        let (task_values, line) = match stored.filter(|stored| stored.each.is_some()) {
+        let (task_values, template) = match &self.array {
+            Some((numbers, template)) => (numbers.clone(), template),
+            None if stored.is_some_and(|stored| stored.each.is_some()) => (TaskValues::One, first),
+            None => (task_values(tasks), first),
+        };
+        let words = match stored.filter(|stored| stored.each.is_some()) {
             // The form cannot quote values for another shell.
             Some(stored) if has_foreign_shell(&stored.command) => return Err(NotCopyable::HasMore),
-            Some(stored) => (TaskValues::One, shell::join(&stored.command)),
-            None => self.array.or_else(|| infer_task_values(tasks)).ok_or(NotCopyable::Differ)?,
+            Some(stored) => stored.command.clone(),
+            None => command_template(template).ok_or(NotCopyable::HasMore)?,
         };
         let (inputs, stores) = match stored {
             Some(stored) => stored_files(stored, first)?,
-            None => {
-                let stores = stored_outputs(job, first).ok_or(NotCopyable::HasMore)?;
-                (input_containers(tasks)?, stores)
-            }
-        };
-        let is_default = |variable: &EnvironmentSetting| {
-            (variable.name.as_str(), variable.value.as_str()) == Submission::UNBUFFERED_PYTHON
+            None => plain_files(job, first, template).ok_or(NotCopyable::HasMore)?,
         };
         let variables = job
             .environment
             .iter()
-            .chain(&first.environment)
-            .filter(|variable| !is_per_task(variable) && !is_default(variable))
-            .filter(|variable| variable.name != AFTER_VARIABLE);
+            .chain(first.environment.iter().filter(|variable| !has_variable(job, variable)))
+            .filter(|variable| !is_per_task(variable) && !is_added(variable));
 
-        Ok(JobFormData {
+        let form = JobFormData {
             // Under another id, the copy of a stored job could replace none of its results.
             id: stored.map(|_| job.id.to_string()).unwrap_or_default(),
             resumes: stored.is_some(),
             each: stored.and_then(|stored| stored.each.clone()),
             pool: job.pool.to_string(),
-            words: shell::split(&line).ok_or(NotCopyable::HasMore)?,
+            words,
             task_values,
             priority: job.priority,
             slots: self.slots,
@@ -202,11 +202,19 @@ impl OriginalJob {
             inputs,
             stores,
             copied,
-        })
+        };
+
+        let copy = read_back(&form).filter(|copy| has_same_templates(copy, &form));
+        let has_one_template = self.array.is_some() || form.each.is_some();
+        if copy.is_some_and(|copy| has_one_template || makes_tasks(&copy, job, tasks)) {
+            Ok(form)
+        } else {
+            Err(NotCopyable::Differ)
+        }
     }
 }
 
-fn only_array(cluster: &Cluster, job: &JobRecord) -> Option<(TaskValues, String)> {
+fn only_array(cluster: &Cluster, job: &JobRecord) -> Option<(TaskValues, TaskSpec)> {
     let mut arrays = cluster.arrays_of(job.key);
     let array = arrays.next()?;
     let numbers = array.numbers;
@@ -217,7 +225,7 @@ fn only_array(cluster: &Cluster, job: &JobRecord) -> Option<(TaskValues, String)
 
     let step = if numbers.step == 1 { String::new() } else { format!(":{}", numbers.step) };
     let range = format!("{}-{}{step}", numbers.first, numbers.last()?);
-    Some((TaskValues::Numbers(range), array.task.spec.command_line.clone()))
+    Some((TaskValues::Numbers(range), array.task.spec.clone()))
 }
 
 fn copy_context(request: &PageRequest, cluster: &Cluster, job: &JobRecord) -> CopyContext {
@@ -236,14 +244,19 @@ fn copy_context(request: &PageRequest, cluster: &Cluster, job: &JobRecord) -> Co
     }
 }
 
-fn has_plain_user(task: &TaskSpec) -> bool {
+fn has_plain_user(job: &JobSpec, task: &TaskSpec) -> bool {
     // A browser cannot prove a Unix user's identity. A task that may run as a person also holds its
     // job's variables.
     let has_default_user = matches!(
         task.user_identity,
         UserIdentity::AutoUser { elevation: ElevationLevel::NonAdmin, .. }
     );
-    task.is_person_optional || (has_default_user && task.environment.iter().all(is_per_task))
+    let is_known = |variable| is_per_task(variable) || has_variable(job, variable);
+    task.is_person_optional || (has_default_user && task.environment.iter().all(is_known))
+}
+
+fn has_variable(job: &JobSpec, variable: &EnvironmentSetting) -> bool {
+    job.environment.iter().any(|setting| setting.name == variable.name)
 }
 
 /// Whether the variable gives a task its own number or input line.
@@ -302,8 +315,12 @@ fn stored_files(
     Ok((inputs, (patterns.clone(), folder)))
 }
 
-/// Returns the patterns of the files that the task stores, and their one container.
-fn stored_outputs(job: &JobSpec, task: &TaskSpec) -> Option<(Vec<String>, String)> {
+/// Returns the inputs and the results of any other job, with their placeholders.
+fn plain_files(
+    job: &JobSpec,
+    task: &TaskSpec,
+    template: &TaskSpec,
+) -> Option<(Vec<String>, ResultFields)> {
     let container_of =
         |file| input_and_store::store_container(file, job.id.as_str(), task.id.as_str());
     let container = task.output_files.first().map_or(Some(""), container_of)?;
@@ -311,86 +328,76 @@ fn stored_outputs(job: &JobSpec, task: &TaskSpec) -> Option<(Vec<String>, String
         return None;
     }
 
-    let patterns = task.output_files.iter().map(|file| file.pattern.clone());
-    Some((patterns.collect(), container.to_owned()))
+    if let Some(files) = &template.file_templates {
+        return Some((files.inputs.clone(), (files.patterns.clone(), container.to_owned())));
+    }
+    let inputs = template.resource_files.iter().map(input_and_store::input_location);
+    let patterns = template.output_files.iter().map(|file| file.pattern.clone());
+    Some((inputs.collect::<Option<_>>()?, (patterns.collect(), container.to_owned())))
 }
 
-/// Returns the containers from which the tasks get files; `{}` stands for each task's own value.
-fn input_containers(tasks: &[TaskSpec]) -> Result<Vec<String>, NotCopyable> {
-    let Some(first) = tasks.first() else { return Ok(Vec::new()) };
-    let last = tasks.last().unwrap_or(first);
-    let inputs_of = |task: &TaskSpec| {
-        let inputs: Option<Vec<String>> =
-            task.resource_files.iter().map(input_and_store::input_location).collect();
-        inputs.ok_or(NotCopyable::HasMore)
-    };
-    let own_suffix = |task: &TaskSpec| own_variable(task).map(|own| format!("/{}", own.value));
-
-    let mut inputs = inputs_of(first)?;
-    for input in &mut inputs {
-        if let Some(container) = own_suffix(first).and_then(|suffix| input.strip_suffix(&suffix)) {
-            *input = format!("{container}/{{}}");
-        }
+/// The words of the command, with their placeholders.
+fn command_template(task: &TaskSpec) -> Option<Vec<String>> {
+    let mut words = shell::split(task.command_template.as_ref().unwrap_or(&task.command_line))?;
+    // The form appends this `{}` itself.
+    if matches!(&words[..], [_, _, line, last] if line.contains(ENTRY_VARIABLE) && last == "{}") {
+        words.pop();
     }
-
-    let suffix = own_suffix(last).unwrap_or_default();
-    if inputs.iter().map(|input| input.replace("/{}", &suffix)).ne(inputs_of(last)?) {
-        return Err(NotCopyable::Differ);
-    }
-
-    Ok(inputs)
+    Some(words)
 }
 
-/// Returns each task's index or input line, and the command line template that the tasks share.
-fn infer_task_values(tasks: &[TaskSpec]) -> Option<(TaskValues, String)> {
-    let first = tasks.first()?;
-    let Some(kind) = own_variable(first).map(|own| &own.name) else {
-        return (tasks.len() == 1).then(|| (TaskValues::One, first.command_line.clone()));
-    };
-
-    let mut lines = Vec::new();
-    for task in tasks {
-        let own = own_variable(task).filter(|own| own.name == *kind)?;
-        lines.push((own.value.clone(), task.command_line.clone()));
+/// The number or the line of each task.
+fn task_values(tasks: &[TaskSpec]) -> TaskValues {
+    let values = tasks.iter().filter_map(own_variable).map(|own| own.value.clone());
+    match tasks.first().and_then(own_variable) {
+        None => TaskValues::One,
+        Some(own) if own.name == ARRAY_INDEX_VARIABLE => TaskValues::Numbers(format_ranges(values)),
+        Some(_) => TaskValues::Lines(values.collect()),
     }
-
-    let command_template = infer_template(&lines, kind == ARRAY_INDEX_VARIABLE)?;
-    let values = lines.into_iter().map(|(value, _)| value);
-    let task_values = if kind == ARRAY_INDEX_VARIABLE {
-        TaskValues::Numbers(format_ranges(values))
-    } else {
-        TaskValues::Lines(values.collect())
-    };
-    Some((task_values, command_template))
 }
 
-/// Finds a command line template that yields each task's command line when `{}` is replaced by the
-/// task's value. If `is_plain` is set, `{}` is the only placeholder.
-fn infer_template(tasks: &[(String, String)], is_plain: bool) -> Option<String> {
-    let split = |(_, line): &(String, String)| shell::split(line);
-    let commands = tasks.iter().map(split).collect::<Option<Vec<Vec<String>>>>()?;
+/// The form's fields cannot hold every text, such as a path with a comma.
+fn has_same_templates(copy: &JobFormData, form: &JobFormData) -> bool {
+    copy.typed_command() == form.typed_command()
+        && copy.each == form.each
+        && copy.inputs == form.inputs
+        && copy.stores == form.stores
+        && copy.variables == form.variables
+}
 
-    // Derive the template from the task with the longest value, which is the least likely to match
-    // unrelated text.
-    let longest = (0..tasks.len()).max_by_key(|index| tasks[*index].0.len())?;
-    let differs = |index: usize| {
-        commands.len() == 1
-            || commands.iter().any(|words| words.get(index) != commands[0].get(index))
+/// Whether the form makes exactly these tasks of this job.
+fn makes_tasks(form: &JobFormData, job: &JobSpec, tasks: &[TaskSpec]) -> bool {
+    // The address is not compared.
+    let store = ResultUpload { url: "none".to_owned(), patterns: form.stores.0.clone() };
+    let Ok(submission) = form.submission("copy", Some(store)) else { return false };
+    let Ok(specs) = SubmissionSpecs::new(&submission, &Principal::Operator, None) else {
+        return false;
     };
-    let words = commands[longest].iter().enumerate();
-    let command: Vec<String> = words
-        .map(
-            |(index, word)| {
-                if differs(index) { word.replace(&tasks[longest].0, "{}") } else { word.clone() }
-            },
-        )
-        .collect();
 
-    let entries = tasks.iter().map(|(value, _)| vec![value.clone()]).collect();
-    let list = SweepList { command, entries, is_plain };
-    let is_same = commands.len() == list.count()
-        && list.entries().zip(&commands).all(|(entry, words)| entry.command == *words);
-    is_same.then(|| shell::join(&list.command))
+    let made: Vec<TaskSpec> = specs.single_tasks(true).map(|task| task.spec).collect();
+    let patterns =
+        |task: &TaskSpec| Vec::from_iter(task.output_files.iter().map(|file| file.pattern.clone()));
+    let is_same = |(new, old): (&TaskSpec, &TaskSpec)| {
+        shell::split(&new.command_line) == shell::split(&old.command_line)
+            && new.resource_files == old.resource_files
+            && patterns(new) == patterns(old)
+            && variables_of(&specs.job, new) == variables_of(job, old)
+    };
+    made.len() == tasks.len() && made.iter().zip(tasks).all(is_same)
+}
+
+/// The variables that a task has from its user.
+fn variables_of<'a>(job: &'a JobSpec, task: &'a TaskSpec) -> BTreeMap<&'a str, &'a str> {
+    let all =
+        job.environment.iter().chain(&task.environment).filter(|variable| !is_added(variable));
+    let given = all.filter(|variable| !is_per_task(variable)).chain(own_variable(task));
+    given.map(|variable| (variable.name.as_str(), variable.value.as_str())).collect()
+}
+
+/// Whether Lote adds this variable to a job by itself.
+fn is_added(variable: &EnvironmentSetting) -> bool {
+    variable.name == AFTER_VARIABLE
+        || (variable.name.as_str(), variable.value.as_str()) == Submission::UNBUFFERED_PYTHON
 }
 
 /// Formats ascending numbers as the ranges that a user would type: `1-12`, `3,7-9`.
@@ -414,8 +421,6 @@ fn format_ranges(numbers: impl Iterator<Item = String>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lote_coordinator::api::native::job_control::submission::specs::SubmissionSpecs;
-    use lote_coordinator::auth::rights::Principal;
     use lote_types::spec::process::ProcessSettings;
 
     fn form(line: &str, many: TaskValues) -> JobFormData {
@@ -438,6 +443,7 @@ mod tests {
         change: fn(&mut TaskSpec),
     ) -> Result<JobFormData, NotCopyable> {
         let specs = SubmissionSpecs::new(submission, &Principal::Operator, None).unwrap();
+        let specs = SubmissionSpecs { describes_sweep: true, describes_files: true, ..specs };
         let mut tasks: Vec<_> = specs.singles().map(|task| task.spec).collect();
         change(tasks.last_mut().unwrap());
 
@@ -491,6 +497,30 @@ mod tests {
     }
 
     #[test]
+    fn a_copy_has_the_templates_as_they_were_typed() {
+        let lines =
+            |lines: &[&str]| TaskValues::Lines(lines.iter().map(|&line| line.into()).collect());
+        let mut quoted = JobFormData {
+            inputs: vec!["in/{/.}.txt".to_owned()],
+            variables: vec![("SEED".to_owned(), "{#}".to_owned())],
+            ..form("/bin/sh -c 'x {} > {.}.out'", lines(&["a b.c", "d"]))
+        };
+        quoted.prepare_templates(true).unwrap();
+        assert_eq!(quoted.typed_command(), "x {} > {.}.out");
+
+        for form in [
+            quoted,
+            form("train --epochs 10 {} {{3}}", TaskValues::Numbers("1".to_owned())),
+            form("/bin/sh -c 'echo $LOTE_ENTRY > out'", lines(&["a"])),
+        ] {
+            assert_eq!(copied(&form, |_| {}), Ok(form));
+        }
+
+        let with_line_end = form("x {}", lines(&["a\nb"]));
+        assert_eq!(copied(&with_line_end, |_| {}), Err(NotCopyable::Differ));
+    }
+
+    #[test]
     fn a_copy_keeps_the_words_after_a_hash_sign() {
         let add_options = |task: &mut TaskSpec| task.command_line += " --color #ff0000 --frames 10";
         let copy = copied(&form("echo", TaskValues::One), add_options).unwrap();
@@ -529,7 +559,7 @@ mod tests {
         assert_eq!(copied(&form, |task| task.resource_files.clear()), Err(NotCopyable::Differ));
         assert_eq!(
             copied(&form, |task| task.resource_files[0].file_mode = 0),
-            Err(NotCopyable::HasMore)
+            Err(NotCopyable::Differ)
         );
     }
 }

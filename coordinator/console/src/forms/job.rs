@@ -16,7 +16,8 @@ use lote_shared::file_selection::FileSelection;
 use lote_types::model::{JobId, Resources, TaskResources};
 use lote_types::parse::array_ranges::TaskNumbers;
 use lote_types::parse::duration::Seconds;
-use lote_types::parse::{MemorySize, script, shell};
+use lote_types::parse::parallel_placeholders::has_placeholder;
+use lote_types::parse::{MemorySize, shell};
 use lote_types::spec::stored_job::{STORAGE_PREFIX, StoredFolder, without_prefix};
 use maud::{Markup, html};
 
@@ -75,7 +76,7 @@ fn fill(values: &mut FormValues, job: &JobFormData) {
     if let Some(copied) = &job.copied {
         values.set("starts_like", &copied.job);
     }
-    values.set("command", shell::display_command(&job.words));
+    values.set("command", job.typed_command());
 
     match &job.task_values {
         TaskValues::One => values.set("many", "one"),
@@ -146,7 +147,8 @@ pub fn parse(values: &mut FormValues) -> JobFormData {
             // script would never see the line.
             let command = values.get("command");
             if shell::needs_shell(command)
-                && !script::contains_placeholder(command)
+                && !has_placeholder(command)
+                && !has_placeholder(values.get("variables"))
                 && !command.contains(ENTRY_VARIABLE)
             {
                 values.add_error(
@@ -250,8 +252,8 @@ fn readable_containers(request: &PageRequest) -> Vec<String> {
     names.into_iter().filter(is_offered).map(|name| format!("{STORAGE_PREFIX}{name}/")).collect()
 }
 
-/// Adds what the form only names: copied settings, and a container's files. Prevents the shell
-/// from running lines as commands.
+/// Adds what the form only names: copied settings, and a container's files. Checks the
+/// placeholders, and prevents the shell from running lines as commands.
 pub fn expand(request: &PageRequest, values: &mut FormValues, job: &mut JobFormData) {
     match JobId::new(values.get("starts_like")) {
         Ok(id) => {
@@ -264,12 +266,23 @@ pub fn expand(request: &PageRequest, values: &mut FormValues, job: &mut JobFormD
     }
 
     list_files(request, values, job);
-    if let (TaskValues::Lines(lines), [_, _, script]) = (&job.task_values, &job.words[..])
-        && shell::needs_shell(values.get("command"))
-        && let Some(words) = script::with_arguments(script, lines)
-    {
-        job.words = words;
+    prepare_templates(values, job);
+}
+
+fn prepare_templates(values: &mut FormValues, job: &mut JobFormData) {
+    if let Err(reason) = job.prepare_templates(shell::needs_shell(values.get("command"))) {
+        values.add_error("command", reason);
     }
+}
+
+/// What the form makes of a job that it shows, if the user changes nothing; `None` if it refuses.
+pub(super) fn read_back(job: &JobFormData) -> Option<JobFormData> {
+    let mut values = FormValues::default();
+    fill(&mut values, job);
+
+    let mut copy = parse(&mut values);
+    prepare_templates(&mut values, &mut copy);
+    values.is_valid().then_some(copy)
 }
 
 /// Adds one task per file of a container, if the user chose that option.

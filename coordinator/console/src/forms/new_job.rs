@@ -13,7 +13,9 @@ use lote_types::parse::array_ranges::TaskNumbers;
 use lote_types::parse::duration::Seconds;
 use lote_types::parse::file_templates::{FileTemplates, RowSource};
 use lote_types::parse::parallel_placeholders::SweepList;
+use lote_types::parse::script::{self, ValueRules};
 use lote_types::parse::shell;
+use lote_types::parse::sweep_templates::SweepTemplates;
 use lote_types::spec::stored_job::{STORAGE_PREFIX, StoredFolder, StoredJob, without_prefix};
 
 /// Maximum number of tasks that are created individually.
@@ -164,6 +166,67 @@ impl JobFormData {
         FileTemplates { inputs: implied.chain(typed).collect(), patterns: self.stores.0.clone() }
     }
 
+    fn templates(&self) -> SweepTemplates {
+        let variables = self.variables.iter().cloned();
+        SweepTemplates {
+            command: self.words.clone(),
+            files: self.file_templates(),
+            variables: variables.map(|(name, value)| EnvironmentSetting { name, value }).collect(),
+            ..SweepTemplates::default()
+        }
+    }
+
+    fn sweep_list(&self, lines: &[String]) -> SweepList {
+        SweepList {
+            command: self.words.clone(),
+            entries: lines.iter().map(|line| vec![line.clone()]).collect(),
+            appends_values: !self.templates().has_variables_per_entry(),
+        }
+    }
+
+    /// Refuses what `lote submit` refuses in a sweep, and gives the templates their final form.
+    /// With `is_line`, the last word is a line of shell, in which the values have to be quoted.
+    pub fn prepare_templates(&mut self, is_line: bool) -> Result<(), String> {
+        let mut templates = self.templates();
+        match &self.task_values {
+            TaskValues::One => Ok(()),
+            TaskValues::Lines(lines) => {
+                let list = self.sweep_list(lines);
+                let rules = match self.words.last() {
+                    Some(line) if is_line => ValueRules::for_line(line),
+                    _ => ValueRules::for_words(&list.template()),
+                };
+                templates.check_rows(&list.entries, rules, self.each.is_some())?;
+
+                let line = self.words.last().filter(|_| is_line);
+                if let Some(words) = line.and_then(|line| script::with_arguments(line, lines)) {
+                    self.words = words;
+                }
+                Ok(())
+            }
+            TaskValues::Numbers(text) => {
+                // The field of the numbers has its own error.
+                let Ok(numbers) = text.parse() else { return Ok(()) };
+                templates.files.inputs.clone_from(&self.inputs);
+                templates.prepare_for_numbers(&numbers)?;
+
+                let SweepTemplates { command, files, variables, .. } = templates;
+                self.words = command;
+                self.inputs = files.inputs;
+                self.stores.0 = files.patterns;
+                self.variables = variables.into_iter().map(|own| (own.name, own.value)).collect();
+                Ok(())
+            }
+        }
+    }
+
+    /// The command as the form shows it, without what [`JobFormData::prepare_templates`] adds.
+    pub fn typed_command(&self) -> String {
+        let typed = script::without_arguments(&shell::join(&self.words));
+        let words = typed.as_deref().and_then(shell::split);
+        shell::display_command(words.as_ref().unwrap_or(&self.words))
+    }
+
     /// Describes a stored job whose results go to `results`.
     pub fn stored_job(&self, results: Option<StoredFolder>) -> StoredJob {
         // Fingerprints leave out the files that were sent with a job, which a copy reuses.
@@ -184,7 +247,7 @@ impl JobFormData {
     /// Builds the submission of this job under `id`. Returns an error message if the task numbers
     /// are invalid.
     pub fn submission(&self, id: &str, store: Option<ResultUpload>) -> Result<Submission, String> {
-        let files = self.file_templates();
+        let templates = self.templates();
         let tasks = match &self.task_values {
             TaskValues::One => SubmissionTasks::One,
             TaskValues::Numbers(text) => {
@@ -203,30 +266,27 @@ impl JobFormData {
                 }
             }
             TaskValues::Lines(lines) => {
-                let entries = lines.iter().map(|line| vec![line.clone()]).collect();
-                let list = SweepList { command: self.words.clone(), entries, is_plain: false };
+                let list = self.sweep_list(lines);
                 let mut entries: Vec<_> = list.entries().collect();
 
                 let container =
                     self.each.as_deref().map(|each| FileSelection::parse(each).container);
                 let source = container.map_or(RowSource::List, RowSource::Container);
-                files.fill(&mut entries, &list.entries, source);
+                templates.files.fill(&mut entries, &list.entries, source);
+                templates.fill_variables(&mut entries, &list.entries);
                 SubmissionTasks::List { first: 1, entries }
             }
         };
 
-        let variables = self.variables.iter().cloned();
         let mut submission = Submission {
             id: id.to_owned(),
             pool: self.pool.clone(),
             command: self.words.clone(),
             has_files_per_entry: matches!(tasks, SubmissionTasks::List { .. }),
             tasks,
-            environment: variables
-                .map(|(name, value)| EnvironmentSetting { name, value })
-                .collect(),
+            environment: templates.variables,
             sent: self.inputs.iter().find(|input| input.starts_with(FILES_PREFIX)).cloned(),
-            inputs: files.inputs,
+            inputs: templates.files.inputs,
             packages: self.packages.clone(),
             store,
             slots: Some(self.slots.max(1)),

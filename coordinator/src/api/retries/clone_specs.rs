@@ -371,6 +371,8 @@ fn reset_task(task: &mut TaskSpec) {
         has_token: _,
         affinity_id: _,
         command_template: _,
+        file_templates: _,
+        has_whole_inputs: _,
         value: _,
         implied_variables: _,
     } = task;

@@ -8,7 +8,7 @@ use lote_types::model::{
     TaskResources, Terminal, Timestamp, WarnBefore,
 };
 use lote_types::parse::array_ranges::NumberRange;
-use lote_types::parse::parallel_placeholders::SweepEntry;
+use lote_types::parse::parallel_placeholders::{SweepEntry, has_escape};
 use lote_types::spec::StartConditions;
 use lote_types::spec::folder_snapshot::Snapshot;
 use lote_types::spec::process::ProcessSettings;
@@ -318,11 +318,13 @@ impl Submission {
         self.process.slurm.as_ref().map_or(1, |slurm_options| slurm_options.nodes.max(1))
     }
 
-    /// Whether the tasks of this range are stored once, as an array.
+    /// Whether the tasks of this range are stored once, as an array. A stored array knows no
+    /// doubled braces.
     pub fn is_array(&self, range: NumberRange) -> bool {
         matches!(self.tasks, SubmissionTasks::Numbers { width: 0, .. })
             && self.nodes() == 1
             && range.count() > ARRAY_THRESHOLD
+            && (self.process.slurm.is_some() || !self.command.iter().any(|word| has_escape(word)))
     }
 
     /// Splits the submission into several requests if its tasks do not fit into one request.
@@ -380,7 +382,10 @@ fn split_list(mut first: u64, all_entries: Vec<SweepEntry>) -> Vec<SubmissionTas
                 + 60
         });
         let texts_size: usize = word_sizes.chain(paths.map(|path| path.len() + 40)).sum();
-        let size = texts_size + row_size + files_size + 20;
+        let variables = entry.variables.iter();
+        let variables_size: usize =
+            variables.map(|variable| variable.name.len() + variable.value.len() + 40).sum();
+        let size = texts_size + row_size + files_size + variables_size + 20;
 
         let count = entries.len() as u64;
         if count == SINGLE_TASKS_MAX || (count > 0 && bytes + size > LIST_BYTES_MAX) {
@@ -459,9 +464,7 @@ mod tests {
         let entry = |number: u64| SweepEntry {
             command: vec!["x".repeat(500)],
             name: number.to_string(),
-            output: None,
-            table_row: None,
-            files: None,
+            ..SweepEntry::default()
         };
         let mut next = 1;
         for request in

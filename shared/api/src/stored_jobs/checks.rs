@@ -164,7 +164,7 @@ mod tests {
 
     fn refusal(names: &[&str], pattern: &str) -> String {
         let rows: Vec<Vec<String>> = names.iter().map(|name| vec![(*name).to_owned()]).collect();
-        let list = SweepList { command: Vec::new(), entries: rows.clone(), is_plain: false };
+        let list = SweepList { command: Vec::new(), entries: rows.clone(), appends_values: true };
         let patterns = vec![pattern.to_owned()];
         let mut entries: Vec<SweepEntry> = list.entries().collect();
         let templates = FileTemplates { inputs: Vec::new(), patterns: patterns.clone() };

@@ -213,7 +213,7 @@ mod tests {
 
     fn submission(values: &[&str]) -> Submission {
         let rows: Vec<Vec<String>> = values.iter().map(|value| vec![(*value).to_owned()]).collect();
-        let list = SweepList { command: Vec::new(), entries: rows.clone(), is_plain: false };
+        let list = SweepList { command: Vec::new(), entries: rows.clone(), appends_values: true };
         let mut entries: Vec<SweepEntry> = list.entries().collect();
         FileTemplates::default().fill(&mut entries, &rows, RowSource::List);
 

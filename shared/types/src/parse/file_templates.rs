@@ -1,6 +1,6 @@
 //! Fills the placeholders of `--input` and `--store` for each entry of a list.
 
-use super::parallel_placeholders::{SweepEntry, fill_with};
+use super::parallel_placeholders::{SweepEntry, fill_text, fill_with};
 use crate::model::files::result_stamp::Digest;
 use crate::spec::stored_job::{InputPath, is_folder};
 use serde::{Deserialize, Serialize};
@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 const SPECIAL: [char; 4] = ['*', '?', '[', '$'];
 
 /// The inputs and the patterns of results, with their placeholders.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileTemplates {
     pub inputs: Vec<String>,
     pub patterns: Vec<String>,
@@ -65,19 +65,6 @@ impl FileTemplates {
             }));
         }
     }
-
-    /// Finds the first row with an empty cell that turns an input into a whole folder, and returns
-    /// the row and that folder.
-    pub fn find_widened_input<'r>(
-        &self,
-        rows: &'r [Vec<String>],
-    ) -> Option<(&'r [String], String)> {
-        (1..).zip(rows).find_map(|(number, row)| {
-            let mut kept = self.inputs.iter().filter(|input| !InputPath::parse(input).is_placed());
-            let template = kept.find(|template| lacks_file_name(template, row))?;
-            Some((row.as_slice(), fill_input(template, row, number)))
-        })
-    }
 }
 
 /// The value of a row of [`RowSource::Container`].
@@ -86,7 +73,7 @@ pub fn value_in_container(container: &str, row: &[impl AsRef<str>]) -> Digest {
 }
 
 fn fill_input(template: &str, row: &[String], number: usize) -> String {
-    let path = fill_with(template, row, number, |value| value);
+    let path = fill_text(template, row, number);
     // `{//}` is `.` for a file without a folder.
     if template.contains("/./") { path } else { path.replace("/./", "/") }
 }
@@ -144,7 +131,7 @@ mod tests {
     fn filled(rows: &[&[&str]], source: RowSource<'_>) -> Vec<EntryFiles> {
         let to_row = |row: &&[&str]| row.iter().map(|cell| (*cell).to_owned()).collect();
         let rows: Vec<Vec<String>> = rows.iter().map(to_row).collect();
-        let list = SweepList { command: Vec::new(), entries: rows.clone(), is_plain: false };
+        let list = SweepList { command: Vec::new(), entries: rows.clone(), appends_values: true };
         let templates = FileTemplates {
             inputs: vec!["in/{1//}/{1/}".to_owned()],
             patterns: vec!["{1.}.png".to_owned(), "{1.}-*".to_owned()],
@@ -167,7 +154,7 @@ mod tests {
     #[test]
     fn an_empty_cell_omits_only_an_input_that_is_placed() {
         let rows = ["a", "folder/", ""].map(|cell| vec![cell.to_owned()]).to_vec();
-        let list = SweepList { command: Vec::new(), entries: rows.clone(), is_plain: false };
+        let list = SweepList { command: Vec::new(), entries: rows.clone(), appends_values: true };
         let inputs = [".=lote:other/{1}", "reads/{1}", "genome/"].map(str::to_owned).to_vec();
         let templates = FileTemplates { inputs, patterns: Vec::new() };
 
@@ -175,7 +162,6 @@ mod tests {
         templates.fill(&mut entries, &rows, RowSource::Table);
         assert_eq!(entries[1].files.as_ref().unwrap().inputs.len(), 3);
         assert_eq!(entries[2].files.as_ref().unwrap().inputs, ["reads/", "genome/"]);
-        assert_eq!(templates.find_widened_input(&rows), Some((&rows[2][..], "reads/".to_owned())));
     }
 
     #[test]

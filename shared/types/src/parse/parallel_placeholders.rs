@@ -1,9 +1,12 @@
 //! Expands a command template for each element of a list, by the rules of GNU parallel.
 //!
-//! Every placeholder is filled here: in commands, in lines of shell and in paths.
+//! Every placeholder is filled here: in commands, in lines of shell, in variables and in paths.
+//! Doubled braces escape a placeholder, so `{{3}}` is the text `{3}`, and `{{{}}}` is a value in
+//! braces.
 
+use super::braces::{Braced, find_braced, replace_braced};
 use super::file_templates::EntryFiles;
-use crate::model::OutputTo;
+use crate::model::{EnvironmentSetting, OutputTo};
 use crate::spec::table_row::TableRow;
 use serde::{Deserialize, Serialize};
 
@@ -13,12 +16,12 @@ pub struct SweepList {
     pub command: Vec<String>,
     /// The values of each task, one from each source or column.
     pub entries: Vec<Vec<String>>,
-    /// Whether `{}` is the only placeholder, as in earlier releases.
-    pub is_plain: bool,
+    /// Whether a command without a placeholder gets the values as its last arguments.
+    pub appends_values: bool,
 }
 
 /// The command of one task, and its input.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SweepEntry {
     pub command: Vec<String>,
     pub name: String,
@@ -31,6 +34,9 @@ pub struct SweepEntry {
     /// The task's own inputs and results, in place of the job's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub files: Option<Box<EntryFiles>>,
+    /// The task's own variables, in place of the job's variables with the same names.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub variables: Vec<EnvironmentSetting>,
 }
 
 impl SweepList {
@@ -38,96 +44,128 @@ impl SweepList {
         self.entries.len()
     }
 
-    pub fn entries(&self) -> impl Iterator<Item = SweepEntry> + '_ {
-        let has_placeholder = self.is_plain
-            || self
-                .command
-                .iter()
-                .any(|word| pieces(word).any(|piece| !matches!(piece, TemplatePiece::Text(_))));
+    /// The command with the `{}` that stands for appended values.
+    pub fn template(&self) -> Vec<String> {
+        let mut words = self.command.clone();
+        if self.appends_values && !words.iter().any(|word| has_placeholder(word)) {
+            words.push("{}".to_owned());
+        }
+        words
+    }
 
-        (1..).zip(&self.entries).map(move |(number, values)| {
-            let name = values.join(" ");
-            let words = self.command.iter();
-            let command = if self.is_plain {
-                words.map(|word| fill_plain(word, &name)).collect()
-            } else {
-                let appended: &[String] = if has_placeholder { &[] } else { values };
-                words
-                    .flat_map(|word| fill(word, values, number))
-                    .chain(appended.iter().cloned())
-                    .collect()
-            };
-            SweepEntry { command, name, output: None, table_row: None, files: None }
+    pub fn entries(&self) -> impl Iterator<Item = SweepEntry> + '_ {
+        let template = self.template();
+        (1..).zip(&self.entries).map(move |(number, values)| SweepEntry {
+            command: template.iter().flat_map(|word| fill(word, values, number)).collect(),
+            name: values.join(" "),
+            ..SweepEntry::default()
         })
     }
 }
 
-/// The placeholders in a word, each with the number of the column that it names.
-pub fn placeholders(word: &str) -> impl Iterator<Item = (&str, Option<isize>)> {
-    word.match_indices('{').filter_map(|(offset, _)| {
-        let (piece, length) = parse_placeholder(&word[offset..])?;
-        Some((
-            &word[offset..offset + length],
-            if let TemplatePiece::Value(column, _) = piece { column } else { None },
-        ))
-    })
-}
-
-/// A part of a word.
+/// What a text in braces stands for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum TemplatePiece<'a> {
-    Text(&'a str),
-    /// The placeholder `{#}`: the entry's sequence number.
+pub enum Placeholder<'a> {
+    /// `{#}`: the task's number.
     Number,
     /// `{}`, `{2}`, `{-1}`, `{.}`, `{2/.}`: the column of the value, and the modifier that selects
     /// a part of it.
     Value(Option<isize>, &'a str),
 }
 
-fn pieces(word: &str) -> impl Iterator<Item = TemplatePiece<'_>> {
-    let mut rest = word;
-    std::iter::from_fn(move || {
-        let offset = rest
-            .match_indices('{')
-            .find_map(|(offset, _)| Some((offset, parse_placeholder(&rest[offset..])?)));
-        match offset {
-            _ if rest.is_empty() => None,
-            Some((0, (piece, length))) => {
-                rest = &rest[length..];
-                Some(piece)
+impl<'a> Placeholder<'a> {
+    /// Reads the text between the braces.
+    pub fn parse(inside: &'a str) -> Option<Placeholder<'a>> {
+        let modifier = inside.trim_start_matches(|c: char| c.is_ascii_digit() || c == '-');
+        let number = &inside[..inside.len() - modifier.len()];
+
+        match (number, modifier) {
+            ("", "#") => Some(Placeholder::Number),
+            ("", "" | "." | "/" | "//" | "/.") => Some(Placeholder::Value(None, modifier)),
+            (number, "" | "." | "/" | "//" | "/.") => {
+                Some(Placeholder::Value(Some(number.parse().ok()?), modifier))
             }
-            offset => {
-                let (text, tail) = rest.split_at(offset.map_or(rest.len(), |(offset, _)| offset));
-                rest = tail;
-                Some(TemplatePiece::Text(text))
-            }
+            _ => None,
         }
-    })
+    }
+
+    /// Like [`Placeholder::parse`], but `${1}` and `${#}` belong to a shell.
+    pub fn of(braced: &Braced<'a>) -> Option<Placeholder<'a>> {
+        let placeholder = Placeholder::parse(braced.inside)?;
+        let is_shell_syntax = braced.is_after('$') && !matches!(placeholder, Self::Value(None, _));
+        (!is_shell_syntax).then_some(placeholder)
+    }
+
+    pub fn column(self) -> Option<isize> {
+        match self {
+            Placeholder::Value(column, _) => column,
+            Placeholder::Number => None,
+        }
+    }
+
+    /// The values that replace the placeholder: all of a task's, or one, or none if the task lacks
+    /// the column.
+    pub fn select(self, values: &[String], number: usize) -> Vec<String> {
+        let Placeholder::Value(column, modifier) = self else { return vec![number.to_string()] };
+        let selected = match column {
+            None => values,
+            Some(column) => {
+                column_index(column, values.len()).map_or(&[][..], |index| &values[index..=index])
+            }
+        };
+        selected.iter().map(|value| apply_modifier(value, modifier)).collect()
+    }
 }
 
-/// The placeholder at the start of a text, and its length.
-fn parse_placeholder(text: &str) -> Option<(TemplatePiece<'_>, usize)> {
-    // Search only 32 bytes: no placeholder is longer, and a word may contain thousands of `{`.
-    let end = text.bytes().take(32).position(|byte| byte == b'}')?;
-    let inside = text[..end].strip_prefix('{')?;
-    let digits =
-        inside.len() - inside.trim_start_matches(|c: char| c.is_ascii_digit() || c == '-').len();
-    let (number, modifier) = inside.split_at(digits);
-
-    let piece = match (number, modifier) {
-        ("", "#") => TemplatePiece::Number,
-        ("", "" | "." | "/" | "//" | "/.") => TemplatePiece::Value(None, modifier),
-        (number, "" | "." | "/" | "//" | "/.") => {
-            TemplatePiece::Value(Some(number.parse().ok()?), modifier)
-        }
-        _ => return None,
+/// The index of a placeholder's column among `width` columns. Negative columns count from the end.
+pub fn column_index(column: isize, width: usize) -> Option<usize> {
+    let index = if column < 0 {
+        width.checked_add_signed(column)
+    } else {
+        column.unsigned_abs().checked_sub(1)
     };
-    Some((piece, inside.len() + 2))
+    index.filter(|index| *index < width)
 }
 
-/// The placeholder that a text begins with, such as `{}` or `{/.}`.
-pub(super) fn leading_placeholder(text: &str) -> Option<&str> {
-    parse_placeholder(text).map(|(_, length)| &text[..length])
+/// The placeholders in a word that are not escaped, each with its text.
+pub fn placeholders(word: &str) -> impl Iterator<Item = (&str, Placeholder<'_>)> {
+    let active = find_braced(word).filter(|braced| !braced.is_escaped());
+    active.filter_map(|braced| Some((braced.innermost(), Placeholder::of(&braced)?)))
+}
+
+pub fn has_placeholder(word: &str) -> bool {
+    placeholders(word).next().is_some()
+}
+
+/// Whether the text between two braces is a placeholder that only GNU parallel has, mostly with
+/// `--plus`.
+pub(super) fn is_unsupported_form(inside: &str) -> bool {
+    let column = inside.strip_prefix('-').unwrap_or(inside);
+    let modifier = column.trim_start_matches(|letter: char| letter.is_ascii_digit());
+
+    match modifier.split_at_checked(1) {
+        Some(("=", expression)) => expression.ends_with('='),
+        // A comma belongs to a shell's `{a,b}` or to a regular expression, and a blank to code.
+        _ if Placeholder::parse(inside).is_some() || modifier.contains([',', ' ']) => false,
+        Some(("%" | "#" | "/" | "^" | "+", _)) => true,
+        Some((".", rest)) => rest.bytes().all(|byte| byte == b'.'),
+        // Python's `{:.2f}` and `{:03d}` are no such forms.
+        Some((":", rest)) => {
+            rest.starts_with('-') || rest.split(':').all(|number| number.parse::<u32>().is_ok())
+        }
+        _ => false,
+    }
+}
+
+/// The text for which doubled braces stand, if single ones would be replaced or refused.
+pub(super) fn unescape(braced: &Braced<'_>) -> Option<String> {
+    let is_escape = braced.is_escaped()
+        && (Placeholder::parse(braced.inside).is_some() || is_unsupported_form(braced.inside));
+    is_escape.then(|| braced.with_value(""))
+}
+
+pub fn has_escape(word: &str) -> bool {
+    find_braced(word).any(|braced| unescape(&braced).is_some())
 }
 
 /// The part of a path that a placeholder selects.
@@ -162,47 +200,76 @@ pub fn fill_plain(text: &str, value: &str) -> String {
     text.replace("{}", value)
 }
 
+/// Fills a word of an array's command, in which `{}` is the only placeholder.
+pub fn fill_number(word: &str, number: &str) -> String {
+    replace_braced(word, |braced| {
+        if braced.inside.is_empty() { Some(braced.with_value(number)) } else { unescape(braced) }
+    })
+}
+
 /// Fills the path of an output file. Its `{}` stays, because there it means the task's id, which
 /// the cluster fills in.
 pub fn fill_path(path: &str, values: &[String], number: usize) -> String {
-    let parts: Vec<String> =
-        path.split("{}").map(|part| fill(part, values, number).join(" ")).collect();
+    let parts: Vec<String> = path.split("{}").map(|part| fill_text(part, values, number)).collect();
     parts.join("{}")
 }
 
 /// Expands the placeholders in a word. Returns several words only if the word is a lone placeholder
 /// for several values.
 pub fn fill(word: &str, values: &[String], number: usize) -> Vec<String> {
-    let mut word_pieces = pieces(word);
-    match (word_pieces.next(), word_pieces.next()) {
-        (Some(TemplatePiece::Value(None, modifier)), None) => modified_values(values, modifier),
-        _ => vec![fill_with(word, values, number, |value| value)],
+    match placeholders(word).next() {
+        Some((text, all @ Placeholder::Value(None, _))) if text == word => {
+            all.select(values, number)
+        }
+        _ => vec![fill_text(word, values, number)],
     }
 }
 
-/// Expands the placeholders in a text. Each value passes through `quote`.
+/// Expands the placeholders in a text, and puts spaces between several values.
+pub fn fill_text(text: &str, values: &[String], number: usize) -> String {
+    fill_with(text, values, number, |value| value)
+}
+
+/// Like [`fill_text`], but each value passes through `quote`.
 pub(super) fn fill_with(
     text: &str,
     values: &[String],
     number: usize,
     quote: fn(String) -> String,
 ) -> String {
-    let fill_piece = |piece: TemplatePiece<'_>| match piece {
-        TemplatePiece::Text(text) => text.to_owned(),
-        TemplatePiece::Number => number.to_string(),
-        TemplatePiece::Value(None, modifier) => quote(modified_values(values, modifier).join(" ")),
-        TemplatePiece::Value(Some(column), modifier) => {
-            let from_end = values.len().checked_sub(column.unsigned_abs());
-            let index = if column < 0 { from_end } else { usize::try_from(column - 1).ok() };
-            index
-                .and_then(|index| values.get(index))
-                .map_or_else(String::new, |value| quote(apply_modifier(value, modifier)))
-        }
-    };
-
-    pieces(text).map(fill_piece).collect()
+    replace_braced(text, |braced| {
+        let Some(placeholder) = Placeholder::of(braced) else { return unescape(braced) };
+        Some(braced.with_value(&quote(placeholder.select(values, number).join(" "))))
+    })
 }
 
-fn modified_values(values: &[String], modifier: &str) -> Vec<String> {
-    values.iter().map(|value| apply_modifier(value, modifier)).collect()
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn doubled_braces_escape_only_placeholders() {
+        for (template, expected) in [
+            ("[0-9]{{3}}{1}", "[0-9]{3}a"),
+            ("{{}} {{{}}} {{{{}}}} {{%}}", "{} {a} {{}} {%}"),
+            (r#"{"x":{"y":{}}}"#, r#"{"x":{"y":a}}"#),
+            ("{{.Name}} {{print}} {a,b}", "{{.Name}} {{print}} {a,b}"),
+            ("${1} ${#} ${} ${{1}}", "${1} ${#} $a ${1}"),
+        ] {
+            assert_eq!(fill_text(template, &["a".to_owned()], 1), expected);
+        }
+        assert_eq!(fill_number("{} {{}} {3} {{3}}", "07"), "07 {} {3} {3}");
+    }
+
+    #[test]
+    fn forms_of_gnu_parallel_are_told_from_other_braces() {
+        let forms = "% ## .. /... +/ 1/.. -1.. /_1/_2 %.fastq.gz 2#in/ 0# ^^a :-none :2:3 =uc=";
+        for form in forms.split(' ') {
+            assert!(is_unsupported_form(form), "{form}");
+        }
+
+        for other in " 2/. # 1..3 2,3 .txt,.csv /a,/b :.2f 0:03d .name é -".split(' ') {
+            assert!(!is_unsupported_form(other), "{other}");
+        }
+    }
 }

@@ -2,10 +2,16 @@
 //! interprets them.
 
 mod arithmetic;
+mod commands;
+mod value_rules;
 
-pub use arithmetic::EvaluatedPlaceholder;
+pub use commands::{SHELLS, find_shell_script, program_name};
+pub use value_rules::ValueRules;
 
-use super::{parallel_placeholders, shell};
+use super::braces::find_braced;
+use super::parallel_placeholders::{self, Placeholder, unescape};
+use super::shell;
+use std::borrow::Cow;
 
 /// A line of shell with placeholders.
 #[derive(Debug)]
@@ -27,7 +33,7 @@ impl<'a> ShellLine<'a> {
 
     /// Whether a placeholder may be inside a here-document, where no quoting keeps a value as it
     /// is.
-    pub fn has_placeholder_in_document(&self) -> bool {
+    fn has_placeholder_in_document(&self) -> bool {
         let runs = self.0.chunk_by(|one, next| one.is_operator("<") && next.is_operator("<"));
         let after_operator = runs.skip_while(|run| run.len() != 2).flatten();
         after_operator.skip_while(|token| token.text != "\n").any(|token| token.is_placeholder)
@@ -36,7 +42,7 @@ impl<'a> ShellLine<'a> {
     /// Whether the line has a pipe outside of brackets, which hides the failure of the command
     /// before it.
     pub fn has_pipe(&self) -> bool {
-        let is_bar = |token: &ShellToken<'_>| token.is_operator("|") && !token.is_nested;
+        let is_bar = |token: &ShellToken<'_>| token.is_operator("|") && token.depth == 0;
         let mut runs = self.0.chunk_by(|one, next| one.is_operator("|>") && is_bar(next));
         runs.any(|run| matches!(run, [only] if is_bar(only)))
     }
@@ -50,14 +56,14 @@ impl<'a> ShellLine<'a> {
         let mut line = String::new();
         for token in &self.0 {
             if !token.is_placeholder {
-                line += token.text;
+                line += &token.unescaped();
                 continue;
             }
 
             let mut words = Vec::new();
             for value in parallel_placeholders::fill(token.text, values, number) {
                 let quoted = shell::quote_for_shell(std::slice::from_ref(&value));
-                if quoted == value || (token.quoting == Quoting::Words && !token.is_nested) {
+                if quoted == value || (token.quoting == Quoting::Words && token.depth == 0) {
                     words.push(quoted);
                 } else {
                     assignments.push(format!("value_{}={quoted}; ", assignments.len() + 1));
@@ -70,17 +76,6 @@ impl<'a> ShellLine<'a> {
         assignments.concat() + &line
     }
 
-    /// Finds a value that the shell would split or interpret, if it were filled in without quotes.
-    pub fn unsafe_value(&self, values: &[String]) -> Option<String> {
-        self.0.iter().filter(|token| token.is_placeholder).find_map(|token| {
-            let is_special =
-                |character: char| token.quoting.special_characters().contains(character);
-            parallel_placeholders::fill(token.text, values, 1)
-                .into_iter()
-                .find(|value| value.contains(is_special))
-        })
-    }
-
     /// The files that `>` replaces, with their placeholders. Leaves out names that the shell
     /// computes.
     pub fn replaced_files(&self) -> Vec<String> {
@@ -89,7 +84,7 @@ impl<'a> ShellLine<'a> {
             .0
             .iter()
             .enumerate()
-            .filter(|(_, token)| token.is_operator(">") && !token.is_nested)
+            .filter(|(_, token)| token.is_operator(">") && token.depth == 0)
         {
             let appends = self.0[..index].last().is_some_and(|before| before.is_operator(">"));
             let rest = self.0[index + 1..].iter().skip_while(|token| token.is_operator(" "));
@@ -109,16 +104,16 @@ impl<'a> ShellLine<'a> {
 /// arguments. If values were inserted into the script, the shell would split them at spaces, and
 /// execute any text after a `;`.
 ///
-/// Returns `None` to leave the command unchanged: if it has no placeholder, if all values are plain
-/// words, or if it has a here-document, in which the shell might not expand variables.
+/// Returns `None` to leave the command unchanged: if it has no placeholder, or if all values are
+/// plain words. The values have to satisfy [`ValueRules::for_line`].
 pub fn with_arguments(script: &str, values: &[String]) -> Option<Vec<String>> {
-    if values.iter().all(|value| shell::is_plain(value)) || script.contains("<<") {
+    if values.iter().all(|value| shell::is_plain(value)) {
         return None;
     }
 
     let mut placeholders = Vec::new();
     let mut rewritten = String::new();
-    for token in tokens(script) {
+    for token in ShellLine::parse(script).0 {
         if token.is_placeholder {
             placeholders.push(token.text.to_owned());
             rewritten += &token.quoting.variable(placeholders.len());
@@ -159,27 +154,27 @@ pub fn without_arguments(command_line: &str) -> Option<String> {
     Some(shell::join(&[program.clone(), option.clone(), script]))
 }
 
-/// Whether a script contains a placeholder such as `{}`.
-pub fn contains_placeholder(script: &str) -> bool {
-    script
-        .match_indices('{')
-        .any(|(index, _)| parallel_placeholders::leading_placeholder(&script[index..]).is_some())
-}
-
-/// A placeholder, a character, or a backslash with the character that it escapes.
+/// A placeholder, which may be escaped, a character, or a backslash with the character that it
+/// escapes.
 #[derive(Debug)]
 struct ShellToken<'a> {
     text: &'a str,
     is_placeholder: bool,
     quoting: Quoting,
-    /// Whether the token is inside brackets or backticks.
-    is_nested: bool,
+    /// The number of brackets and backticks around the token.
+    depth: usize,
 }
 
 impl ShellToken<'_> {
     /// Whether this is one of `characters`, without quotes.
     fn is_operator(&self, characters: &str) -> bool {
         self.quoting == Quoting::Words && characters.contains(self.text)
+    }
+
+    /// What a token that is no placeholder becomes in a task's line.
+    fn unescaped(&self) -> Cow<'_, str> {
+        let text = find_braced(self.text).next().and_then(|braced| unescape(&braced));
+        text.map_or(self.text.into(), Cow::Owned)
     }
 }
 
@@ -189,25 +184,35 @@ fn tokens(script: &str) -> Vec<ShellToken<'_>> {
     let mut outside_brackets = Vec::new();
     let mut outside_backticks = None;
     let mut rest = script;
+    let mut placeholders = find_braced(script)
+        .filter(|braced| Placeholder::parse(braced.inside).is_some() || unescape(braced).is_some())
+        .peekable();
 
     while let Some(character) = rest.chars().next() {
+        let before = &script[..script.len() - rest.len()];
         let next = &rest[character.len_utf8()..];
         let escapes = character == '\\' && quoting.has_escapes();
+        let precedes_braces =
+            placeholders.peek().filter(|braced| braced.before.len() == before.len() + 1);
         // Drop a backslash before a placeholder, so that it does not escape the quote that replaces
         // the placeholder.
-        if escapes && parallel_placeholders::leading_placeholder(next).is_some() {
+        if escapes && precedes_braces.is_some_and(|braced| !braced.is_escaped()) {
             rest = next;
             continue;
         }
 
-        let placeholder = parallel_placeholders::leading_placeholder(rest);
-        let escaped_bytes = if escapes { next.chars().next().map_or(0, char::len_utf8) } else { 0 };
+        let escaped = next.chars().next().filter(|_| escapes && precedes_braces.is_none());
+        let character_bytes = character.len_utf8() + escaped.map_or(0, char::len_utf8);
+        let braced = placeholders.next_if(|braced| braced.before.len() == before.len());
         let (text, tail) =
-            rest.split_at(placeholder.map_or(character.len_utf8() + escaped_bytes, str::len));
-        let is_nested = !outside_brackets.is_empty() || outside_backticks.is_some();
-        tokens.push(ShellToken { text, is_placeholder: placeholder.is_some(), quoting, is_nested });
+            rest.split_at(braced.map_or(character_bytes, |braced| braced.text.len()));
+        tokens.push(ShellToken {
+            text,
+            is_placeholder: braced.is_some_and(|braced| !braced.is_escaped()),
+            quoting,
+            depth: outside_brackets.len() + usize::from(outside_backticks.is_some()),
+        });
 
-        let before = &script[..script.len() - rest.len()];
         quoting = match (quoting, character) {
             // Start a new quoting context: `$(…)` has its own quotes, even inside double quotes.
             (Quoting::Words | Quoting::DoubleQuotes, '(')
@@ -242,15 +247,6 @@ enum Quoting {
 impl Quoting {
     fn has_escapes(self) -> bool {
         matches!(self, Quoting::Words | Quoting::DoubleQuotes)
-    }
-
-    fn special_characters(self) -> &'static str {
-        match self {
-            Quoting::Words => " \t\n'\"\\$`;&|<>()*?[#",
-            Quoting::SingleQuotes => "'",
-            Quoting::DoubleQuotes => "\"\\$`",
-            Quoting::Comment => "\n",
-        }
     }
 
     /// The quoting context after `character`, which follows the text `before`.
@@ -290,7 +286,7 @@ mod tests {
     fn written(script: &str) -> String {
         let values = vec![VALUE.to_owned()];
         let command = with_arguments(script, &values).unwrap();
-        let list = SweepList { command, entries: vec![values], is_plain: false };
+        let list = SweepList { command, entries: vec![values], appends_values: true };
         let words = list.entries().next().unwrap().command;
         let output = std::process::Command::new(&words[0]).args(&words[1..]).output().unwrap();
 
@@ -327,10 +323,12 @@ mod tests {
             ": \\\" '\\' \"it's (\"; printf %s. {}",
             "show() { printf %s. {}; }; show other",
             "printf %s {.} .csv.",
+            "cat <<END >/dev/null; printf %s. {}\nEND",
         ] {
             assert_eq!(written(script), format!("{VALUE}."), "{script}");
         }
         assert_eq!(written("printf %s, {//} {#}"), "in,1,");
+        assert_eq!(written("printf %s, '{{3}}' {{{//}}}"), "{3},{in},");
     }
 
     #[test]

@@ -8,6 +8,7 @@ use crate::model::{
     Assignment, Container, EnvironmentSetting, ExtraProperties, OutputFile, OutputTo,
     PackageReference, ResourceFile, TaskId, UserIdentity,
 };
+use crate::parse::file_templates::FileTemplates;
 use crate::parse::parallel_placeholders::fill_plain;
 use serde::{Deserialize, Serialize};
 
@@ -36,6 +37,10 @@ pub struct TaskSpec {
     pub packages: Vec<PackageReference>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub resource_files: Vec<ResourceFile>,
+    /// Whether the names of stored inputs are whole paths, as in `--input`, instead of Azure's
+    /// prefixes. Since cluster version 19.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub has_whole_inputs: bool,
     #[serde(default, skip_serializing_if = "is_default")]
     pub output_files: Vec<OutputFile>,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -61,6 +66,10 @@ pub struct TaskSpec {
     /// version 13.
     #[serde(default, skip_serializing_if = "is_default")]
     pub command_template: Option<String>,
+    /// Set in the first task of a sweep whose inputs or results have placeholders, unless it is a
+    /// stored job, which has them itself. Since cluster version 19.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub file_templates: Option<Box<FileTemplates>>,
     /// Identifies the entry of a stored job's list from which the task was made; read it with
     /// [`TaskSpec::stored_value`]. Since cluster version 15.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -88,6 +97,7 @@ impl TaskSpec {
             multi_instance: None,
             packages: Vec::new(),
             resource_files: Vec::new(),
+            has_whole_inputs: false,
             output_files: Vec::new(),
             environment: Vec::new(),
             user_identity: UserIdentity::default(),
@@ -96,6 +106,7 @@ impl TaskSpec {
             affinity_id: String::new(),
             table_row: None,
             command_template: None,
+            file_templates: None,
             value: None,
             implied_variables: ImpliedVariables::default(),
             others: ExtraProperties::default(),

@@ -31,9 +31,9 @@ pub(in crate::submit) async fn note_large_copies(client: &Client, submission: &S
         let Ok(Some(blobs)) = client.blobs_from(input.container, input.name).await else {
             continue;
         };
-        let is_prefix = submission.stored.is_none() || is_folder(input.name);
         for (name, (length, _)) in blobs {
-            if is_prefix || name == input.name {
+            let rest = name.strip_prefix(input.name).unwrap_or_default();
+            if is_folder(input.name) || rest.is_empty() || rest.starts_with('/') {
                 files += 1;
                 bytes += length;
             }

@@ -13,9 +13,10 @@ use lote_client::common_options::{client, print_json_value, stdout_is_terminal};
 use lote_terminal::output::{OutputFormat, one_line};
 use lote_terminal::{note, outln};
 use lote_types::format::is_terminal_control;
-use lote_types::model::OutputTo;
-use lote_types::parse::parallel_placeholders::fill_plain;
+use lote_types::model::{EnvironmentSetting, OutputTo};
+use lote_types::parse::parallel_placeholders::{fill_number, fill_plain};
 use lote_types::parse::shell;
+use lote_types::parse::sweep_templates::SweepTemplates;
 use lote_types::spec::process::SCRIPT_FILE;
 use lote_types::spec::stored_job::InputPath;
 use serde_json::json;
@@ -60,28 +61,24 @@ fn print_commands(
     resumed: Option<&ResumedJob>,
     reasons: Vec<RunReason>,
 ) -> anyhow::Result<ExitCode> {
-    let TasksToSubmit { tasks, command, .. } = task_set;
-    let output = job.tasks.output.templates();
-    let lines: Box<dyn Iterator<Item = String>> = match tasks {
+    let SweepTemplates { command, output, .. } = &task_set.templates;
+    let lines: Box<dyn Iterator<Item = String>> = match &task_set.tasks {
         SubmissionTasks::One => {
-            Box::new(std::iter::once(command_line(job.tasks.source, "1", command, &output)))
+            Box::new(std::iter::once(command_line(job.tasks.source, "1", command, output)))
         }
         SubmissionTasks::Numbers { ranges, width } => {
             Box::new(ranges.iter().flat_map(|range| range.numbers()).map(|number| {
                 let id = format!("{number:0width$}", width = *width);
-                let argv: Vec<String> = command.iter().map(|word| fill_plain(word, &id)).collect();
-                command_line(job.tasks.source, &id, &argv, &output)
+                let argv: Vec<String> = command.iter().map(|word| fill_number(word, &id)).collect();
+                command_line(job.tasks.source, &id, &argv, output)
             }))
         }
         SubmissionTasks::List { first, entries } => {
             let ids = resumed.into_iter().flat_map(ResumedJob::task_ids).copied().chain(*first..);
             Box::new(ids.zip(entries).map(|(id, entry)| {
-                command_line(
-                    job.tasks.source,
-                    &id.to_string(),
-                    &entry.command,
-                    entry.output.as_deref().unwrap_or(&output),
-                )
+                let output = entry.output.as_deref().unwrap_or(output);
+                let line = command_line(job.tasks.source, &id.to_string(), &entry.command, output);
+                entry.variables.iter().map(export_line).chain([line]).collect()
             }))
         }
     };
@@ -136,11 +133,22 @@ fn first_inputs(submission: &Submission) -> Option<Vec<String>> {
     })
 }
 
-fn command_line(source: CommandSource, id: &str, argv: &[String], output: &OutputTo) -> String {
-    // A script may pipe the lines into a shell that lacks `$'…'`.
-    let is_shown = stdout_is_terminal();
-    let quote = if is_shown { shell::quote_for_terminal } else { shell::quote_for_shell };
+/// Gives the command that follows on the same line a task's own variable.
+fn export_line(variable: &EnvironmentSetting) -> String {
+    format!("export {}={}; ", variable.name, quote(std::slice::from_ref(&variable.value)))
+}
 
+fn quote(words: &[String]) -> String {
+    // A script may pipe the lines into a shell that lacks `$'…'`.
+    if stdout_is_terminal() {
+        shell::quote_for_terminal(words)
+    } else {
+        shell::quote_for_shell(words)
+    }
+}
+
+fn command_line(source: CommandSource, id: &str, argv: &[String], output: &OutputTo) -> String {
+    let is_shown = stdout_is_terminal();
     let mut line = match (source, argv.last()) {
         (CommandSource::Script, _) => quote(&[&[SCRIPT_FILE.to_owned()], argv].concat()),
         (CommandSource::Words, _) | (_, None) => quote(argv),

@@ -114,10 +114,11 @@ fn check_shared_folder(submission: &Submission) -> Option<String> {
 }
 
 fn check_wildcards(inputs: &[String]) -> Option<String> {
-    let input = inputs.iter().find(|input| input.contains('*'))?;
+    let input =
+        inputs.iter().find(|input| input.strip_suffix('*').unwrap_or(input).contains('*'))?;
     Some(format!(
-        "`*` is no wildcard in --input `{input}`; name a folder that ends in `/` to get all its \
-         files"
+        "`*` is a wildcard only at the end of --input `{input}`; name a folder that ends in `/` to \
+         get all its files"
     ))
 }
 

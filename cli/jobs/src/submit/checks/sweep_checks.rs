@@ -1,64 +1,60 @@
-//! Finds the mistakes with which a sweep succeeds and gives wrong results: placeholders that stay,
-//! values that become shell code, and tasks that overwrite each other's output. Pure.
+//! Finds the mistakes with which a sweep succeeds and gives wrong results, beyond those of
+//! [`SweepTemplates`]. Pure.
 //!
-//! Most findings are warnings, because braces also occur in code, and because the command lines of
-//! earlier releases must still run.
+//! A finding is a warning if it rests on a guess about another program's arguments.
 
 mod placeholders;
 mod shell_syntax;
 
 use crate::submit::TaskTemplate;
-use crate::submit::expansion::column_names::used_columns;
 use crate::submit::expansion::command_source::CommandSource;
 use crate::submit::expansion::task_set::Sweep;
 use crate::submit::options::slurm::parse_directives;
-use anyhow::ensure;
+use anyhow::bail;
 use lote_types::model::OutputTo;
-use lote_types::parse::parallel_placeholders::{fill, fill_path, fill_plain};
-use lote_types::parse::script::ShellLine;
-pub(in crate::submit) use shell_syntax::SHELLS;
-use shell_syntax::find_shell_script;
+use lote_types::parse::parallel_placeholders::{fill_path, fill_text, has_placeholder};
+use lote_types::parse::script::{ShellLine, find_shell_script};
+use lote_types::parse::sweep_templates::SweepTemplates;
 use std::collections::BTreeSet;
 
+/// Returns the warnings.
 pub fn check_list(tasks: &TaskTemplate<'_>, sweep: &Sweep) -> anyhow::Result<Vec<String>> {
-    let mut warnings = placeholders::check_list(tasks, sweep)?;
-    warnings.extend(check_columns(tasks, sweep)?);
+    let rows = || (1..).zip(&sweep.list.entries);
+    let mut outputs = replaced_outputs(&sweep.templates.output);
+    refuse_shared_output(outputs.find_map(|path| {
+        find_duplicate(rows().map(|(number, values)| fill_path(path, values, number)))
+    }))?;
+
+    let mut warnings = placeholders::check_list(tasks, sweep);
     warnings.extend(shell_syntax::check_list(tasks, &sweep.list));
     warnings.extend(check_parallel_habits(tasks, sweep));
     warnings.extend(check_joined_values(tasks, sweep));
+    warnings.extend(check_unused_values(tasks, sweep));
     warnings.extend(check_directives(tasks));
-
-    let rows = || (1..).zip(&sweep.list.entries);
-    let mut outputs = replaced_outputs(&sweep.output);
-    let shared = outputs.find_map(|path| {
-        find_duplicate(rows().map(|(number, values)| fill_path(path, values, number)))
-    });
-    warnings.extend(shared.map(|path| shared_output_warning(&path)));
 
     let shared = find_shared_redirection(tasks, sweep);
     warnings.extend(shared.map(|path| shared_redirection_warning(&path)));
     Ok(warnings)
 }
 
-/// Checks a range or a single task.
-pub fn check_without_list(tasks: &TaskTemplate<'_>, is_input_piped: bool) -> Vec<String> {
+/// Checks a range or a single task, and returns the warnings.
+pub fn check_without_list(
+    tasks: &TaskTemplate<'_>,
+    templates: &SweepTemplates,
+    is_input_piped: bool,
+) -> anyhow::Result<Vec<String>> {
     let mut warnings = placeholders::check_without_list(tasks, is_input_piped);
     warnings.extend(shell_syntax::check_range(tasks));
 
     if tasks.array.is_some_and(|numbers| numbers.count() > 1) {
-        let output = tasks.output.templates();
-        warnings.extend(replaced_outputs(&output).next().map(shared_output_warning));
-        let files = find_shell_script(tasks.command)
-            .map(|script| replaced_files(tasks, script))
-            .unwrap_or_default();
-        warnings.extend(
-            files
-                .iter()
-                .find(|path| !path.contains("{}"))
-                .map(|path| shared_redirection_warning(path)),
-        );
+        refuse_shared_output(replaced_outputs(&templates.output).next().map(str::to_owned))?;
+
+        let script = find_shell_script(&templates.command);
+        let files = script.map(|script| replaced_files(tasks, script)).unwrap_or_default();
+        let shared = files.iter().find(|path| !path.contains("{}"));
+        warnings.extend(shared.map(|path| shared_redirection_warning(path)));
     }
-    warnings
+    Ok(warnings)
 }
 
 /// The hint for a line of shell whose pipe would hide a crash.
@@ -151,38 +147,24 @@ fn find_shared_redirection(tasks: &TaskTemplate<'_>, sweep: &Sweep) -> Option<St
         return find_duplicate(files);
     }
 
-    let fill_file_name = |path: &str, number, values: &[String]| {
-        if sweep.list.is_plain {
-            fill_plain(path, &values.join(" "))
-        } else {
-            fill(path, values, number).join(" ")
-        }
-    };
     let script = find_shell_script(&sweep.list.command)?;
     replaced_files(tasks, script).into_iter().find_map(|path| {
         let rows = (1..).zip(entries);
-        find_duplicate(rows.map(|(number, values)| fill_file_name(&path, number, values)))
+        find_duplicate(rows.map(|(number, values)| fill_text(&path, values, number)))
     })
 }
 
-fn check_columns(tasks: &TaskTemplate<'_>, sweep: &Sweep) -> anyhow::Result<Option<String>> {
-    let width = sweep.list.entries.iter().map(Vec::len).max().unwrap_or(0);
-    let command = if sweep.list.is_plain { &[] } else { &sweep.list.command[..] };
-
-    let words = command.iter().chain(&sweep.files.inputs).chain(&sweep.files.patterns);
-    for template in words.map(String::as_str).chain(sweep.output.paths()) {
-        if let Some((text, _)) =
-            used_columns(template, &[], width)?.into_iter().find(|(_, column)| column.is_none())
-        {
-            let reason = format!(
-                "the highest numbered placeholder is `{{{width}}}`. If you meant a repeat count in \
-                 a regular expression, write `{{3,3}}` instead of `{{3}}`"
-            );
-            ensure!(tasks.shell_line.is_none(), "there is no value for `{text}`: {reason}");
-            return Ok(Some(format!("`{text}` becomes empty: {reason}")));
-        }
-    }
-    Ok(None)
+/// `--each FILE` does not append its lines to the command.
+fn check_unused_values(tasks: &TaskTemplate<'_>, sweep: &Sweep) -> Option<String> {
+    let uses_line = |text: &str| has_placeholder(text) || text.contains("LOTE_ENTRY");
+    let is_unused = tasks.source == CommandSource::Words
+        && !sweep.list.appends_values
+        && !sweep.templates.texts().any(uses_line);
+    is_unused.then(|| {
+        "the command has no `{}`, so every task runs the same command; a task's input line is \
+         available only in the variable LOTE_ENTRY"
+            .to_owned()
+    })
 }
 
 fn is_device(path: &str) -> bool {
@@ -208,10 +190,11 @@ fn find_duplicate(mut paths: impl Iterator<Item = String>) -> Option<String> {
     paths.find_map(|path| seen.replace(path))
 }
 
-fn shared_output_warning(path: &str) -> String {
-    format!(
-        "several tasks write to `{path}`, and overwrite each other's output; put `{{}}` into the \
-         path of --stdout and --stderr, or add --append"
+fn refuse_shared_output(path: Option<String>) -> anyhow::Result<()> {
+    let Some(path) = path else { return Ok(()) };
+    bail!(
+        "several tasks would write to `{path}`, and overwrite each other's output; put `{{}}` into \
+         the path of --stdout and --stderr, or add --append"
     )
 }
 

@@ -5,7 +5,7 @@
 //! read only once, so it is kept in memory while it is counted.
 
 use anyhow::{Context, ensure};
-use lote_api::job_control::size_limits::{INPUT_BYTES_MAX, LIST_FILE_BYTES_MAX, LIST_ROWS_MAX};
+use lote_api::job_control::size_limits::{INPUT_BYTES_MAX, LIST_FILE_BYTES_MAX};
 use lote_client::text_encoding;
 use std::fs::File;
 use std::io::Read;
@@ -15,6 +15,8 @@ use std::path::Path;
 pub(in crate::submit) const STDIN: &str = "-";
 /// The size is even, so that no unit of UTF-16 is split between two chunks.
 const CHUNK_BYTES: usize = 1 << 20;
+/// Linux passes a program no argument and no variable of even half this size.
+const ROW_BYTES_MAX: usize = 256 << 10;
 
 /// How a list's rows are delimited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,18 +32,26 @@ pub(in crate::submit) fn display_name(file: &Path) -> String {
     if file == Path::new(STDIN) { "standard input".to_owned() } else { file.display().to_string() }
 }
 
-pub(in crate::submit) fn read_text(file: &Path, header_lines: usize) -> anyhow::Result<String> {
-    let bytes = read_bytes(file, ListFormat::Lines { header_lines })?;
+pub(in crate::submit) fn read_text(
+    file: &Path,
+    header_lines: usize,
+    rows_max: usize,
+) -> anyhow::Result<String> {
+    let bytes = read_bytes(file, ListFormat::Lines { header_lines }, rows_max)?;
     let hint = if bytes.ends_with(&[0]) { " (the output of `find -print0` needs -0)" } else { "" };
     text_encoding::decode(&bytes)
         .with_context(|| format!("could not read {}{hint}", display_name(file)))
 }
 
-pub(in crate::submit) fn read_bytes(file: &Path, format: ListFormat) -> anyhow::Result<Vec<u8>> {
+pub(in crate::submit) fn read_bytes(
+    file: &Path,
+    format: ListFormat,
+    rows_max: usize,
+) -> anyhow::Result<Vec<u8>> {
     let name = display_name(file);
     let is_stdin = file == Path::new(STDIN);
     let bytes_max = if is_stdin { INPUT_BYTES_MAX } else { LIST_FILE_BYTES_MAX };
-    let scan = ListScan { name: &name, format, bytes_max, rows_max: LIST_ROWS_MAX };
+    let scan = ListScan { name: &name, format, bytes_max, rows_max };
     let open = || File::open(file).with_context(|| format!("could not read {name}"));
 
     let mut chunks = Vec::new();
@@ -103,6 +113,12 @@ impl ListScan<'_> {
                 is_last || chunk.iter().any(|byte| *byte != 0),
                 "{name} is not a list of inputs: it contains a long run of NUL bytes"
             );
+            ensure!(
+                counter.longest_row <= ROW_BYTES_MAX,
+                "{name} has a row of more than {} KiB, which no program can get as an argument; \
+                 put such data into files, and list their names",
+                ROW_BYTES_MAX >> 10
+            );
 
             keep(chunk);
             if is_last {
@@ -118,7 +134,9 @@ struct RowCounter {
     /// Decodes two bytes, if the text is UTF-16.
     utf16_unit: Option<fn([u8; 2]) -> u16>,
     count: usize,
-    is_inside_row: bool,
+    /// The number of units that the current row has so far.
+    row_length: usize,
+    longest_row: usize,
 }
 
 impl RowCounter {
@@ -128,7 +146,7 @@ impl RowCounter {
             (ListFormat::Lines { .. }, [0xfe, 0xff, ..]) => Some(u16::from_be_bytes),
             _ => None,
         };
-        RowCounter { format, utf16_unit, count: 0, is_inside_row: false }
+        RowCounter { format, utf16_unit, count: 0, row_length: 0, longest_row: 0 }
     }
 
     fn add(&mut self, chunk: &[u8]) {
@@ -144,10 +162,11 @@ impl RowCounter {
             ListFormat::NullTerminated => unit == 0,
         };
 
-        if !ends_row && !self.is_inside_row {
+        if !ends_row && self.row_length == 0 {
             self.count += 1;
         }
-        self.is_inside_row = !ends_row;
+        self.row_length = if ends_row { 0 } else { self.row_length + 1 };
+        self.longest_row = self.longest_row.max(self.row_length);
     }
 
     fn rows(&self) -> usize {
@@ -173,7 +192,7 @@ mod tests {
     #[test]
     fn only_non_empty_rows_below_the_header_count() {
         let utf16 = |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect();
-        let across_chunks = format!("{}\nb\n", "a".repeat(CHUNK_BYTES + 1));
+        let across_chunks = format!("{}aa\nb\n", "\n".repeat(CHUNK_BYTES - 1));
         let cases: [(Vec<u8>, ListFormat, bool); 9] = [
             ("a\r\n\r\nb\r\n\n".into(), LINES, true),
             ("a\rb\rc".into(), LINES, false),
@@ -196,6 +215,7 @@ mod tests {
     #[test]
     fn endless_input_is_refused() {
         assert!(refusal(std::io::repeat(b'\n'), LINES).contains("larger than 2 MiB"));
+        assert!(refusal(std::io::repeat(b'a'), LINES).contains("a row of more than"));
         assert!(refusal(std::io::repeat(0), LINES).contains("NUL bytes"));
         assert!(refusal(std::io::repeat(0), ListFormat::NullTerminated).contains("NUL bytes"));
     }

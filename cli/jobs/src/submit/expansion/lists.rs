@@ -25,17 +25,18 @@ pub fn read_each_file(
     file: &Path,
     separator: Option<&str>,
     header: Header,
-    command: &[String],
-) -> anyhow::Result<SweepList> {
-    let text = read_text(file, header.known_lines()).context("--each")?;
+    templates: &[&str],
+    rows_max: usize,
+) -> anyhow::Result<Vec<Vec<String>>> {
+    let text = read_text(file, header.known_lines(), rows_max).context("--each")?;
     let option = format!("--each {}", file.display());
-    let (list, warnings) =
-        table::parse(&text, separator, header, command).context(option.clone())?;
+    let (rows, warnings) =
+        table::parse(&text, separator, header, templates).context(option.clone())?;
 
     for warning in warnings {
         note!("{option}: {}", one_line(&warning));
     }
-    Ok(list)
+    Ok(rows)
 }
 
 /// Reads the file of `--table`. `templates` are the texts that may name its columns.
@@ -44,6 +45,7 @@ pub(in crate::submit) fn read_table_file(
     separator: Option<&str>,
     header: Option<Header>,
     templates: &[&str],
+    rows_max: usize,
 ) -> anyhow::Result<(InputTable, Option<TableVersion>)> {
     let option = format!("--table {}", file.display());
     let is_workbook = |extension: &OsStr| {
@@ -55,7 +57,7 @@ pub(in crate::submit) fn read_table_file(
     );
 
     let header_lines = header.unwrap_or(Header::Present).known_lines();
-    let text = read_text(file, header_lines).context("--table")?;
+    let text = read_text(file, header_lines, rows_max).context("--table")?;
     let sheet = InputTable::parse(&text, separator, header, templates).context(option.clone())?;
     for warning in &sheet.warnings {
         note!("{option}: {}", one_line(warning));
@@ -65,7 +67,7 @@ pub(in crate::submit) fn read_table_file(
 
 /// All lines of a file, including the empty ones.
 pub(in crate::submit) fn read_lines(file: &Path) -> anyhow::Result<Vec<String>> {
-    let text = read_text(file, 0)?;
+    let text = read_text(file, 0, LIST_ROWS_MAX)?;
     // Empty lines were not counted while reading, but they take memory here.
     check_row_count(&display_name(file), text.lines().count(), LIST_ROWS_MAX)?;
     ensure!(!text.trim().is_empty(), "{} has no lines", display_name(file));
@@ -92,7 +94,7 @@ fn read_values(file: &Path) -> anyhow::Result<Vec<String>> {
 
 /// The values of a file for `-0`. They stay exactly as they are.
 pub(in crate::submit) fn read_null_terminated(file: &Path) -> anyhow::Result<Vec<String>> {
-    let bytes = read_bytes(file, ListFormat::NullTerminated)?;
+    let bytes = read_bytes(file, ListFormat::NullTerminated, LIST_ROWS_MAX)?;
     ensure!(
         bytes.contains(&0) || !bytes.ends_with(b"\n"),
         "-0: {} has lines and no NUL separators; create the file with `find -print0`, or use \
@@ -174,7 +176,7 @@ pub(in crate::submit) fn from_command_with(
 
         for source in sources {
             let group = match groups.pop_if(|_| separator.ends_with('+')) {
-                Some(before) => zip_rows(before, source),
+                Some(before) => zip_rows(before, source, separator)?,
                 None => source.into_iter().map(|value| vec![value]).collect(),
             };
             groups.push(group);
@@ -184,7 +186,7 @@ pub(in crate::submit) fn from_command_with(
     Ok(Some(SweepList {
         command: command.to_vec(),
         entries: cartesian_product(&groups)?,
-        is_plain: false,
+        appends_values: true,
     }))
 }
 
@@ -194,7 +196,7 @@ pub(in crate::submit) fn combine(
     command: &[String],
 ) -> anyhow::Result<SweepList> {
     let Some(lists) = from_command(command)? else {
-        return Ok(SweepList { command: command.to_vec(), entries: rows, is_plain: false });
+        return Ok(SweepList { command: command.to_vec(), entries: rows, appends_values: true });
     };
 
     let first_separator = &command[lists.command.len()];
@@ -233,22 +235,29 @@ fn cartesian_product(groups: &[Vec<Vec<String>>]) -> anyhow::Result<Vec<Vec<Stri
     Ok((0..count).map(entry).collect())
 }
 
-/// Appends each value to the row with the same index. The result is as long as the shorter list.
-fn zip_rows(entries: Vec<Vec<String>>, source: Vec<String>) -> Vec<Vec<String>> {
-    entries
-        .into_iter()
-        .zip(source)
-        .map(|(mut entry, value)| {
-            entry.push(value);
-            entry
-        })
-        .collect()
+/// Appends each value to the row with the same index.
+fn zip_rows(
+    mut rows: Vec<Vec<String>>,
+    values: Vec<String>,
+    separator: &str,
+) -> anyhow::Result<Vec<Vec<String>>> {
+    ensure!(
+        rows.len() == values.len(),
+        "`{separator}` would pair {} values with {}, so some would get no task; give both lists \
+         the same length",
+        values.len(),
+        rows.len()
+    );
+
+    for (row, value) in rows.iter_mut().zip(values) {
+        row.push(value);
+    }
+    Ok(rows)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lote_types::parse::parallel_placeholders::SweepEntry;
 
     fn all(line: &str) -> Vec<String> {
         let command: Vec<String> = line.split(' ').map(str::to_owned).collect();
@@ -264,12 +273,11 @@ mod tests {
         ) {
             let (mut line, mut groups) = ("run".to_owned(), Vec::new());
             for (at, (length, pairs)) in lists.iter().enumerate() {
-                match groups.last_mut().filter(|_| *pairs) {
-                    Some(shortest) => *shortest = usize::min(*length, *shortest),
-                    None => groups.push(*length),
+                if !*pairs || groups.is_empty() {
+                    groups.push(*length);
                 }
                 line += if *pairs && at > 0 { " :::+" } else { " :::" };
-                line.extend((0..*length).map(|number| format!(" {at}.{number}")));
+                line.extend((0..groups[groups.len() - 1]).map(|number| format!(" {at}.{number}")));
             }
             let tasks: std::collections::BTreeSet<String> = all(&line).into_iter().collect();
             proptest::prop_assert_eq!(tasks.len(), groups.iter().product::<usize>(), "{}", line);
@@ -289,11 +297,11 @@ mod tests {
             ("x {2}-{1} ::: a b ::: 1 2", &["x|1-a", "x|2-a", "x|1-b", "x|2-b"]),
             ("x ::: a b ::: 1", &["x|a|1", "x|b|1"]),
             ("x {} -{}- ::: a ::: 1", &["x|a|1|-a 1-"]),
-            ("x {1} {2/.} ::: a b c :::+ 1/x.y 2", &["x|a|x", "x|b|2"]),
+            ("x {1} {2/.} ::: a b :::+ 1/x.y 2", &["x|a|x", "x|b|2"]),
             ("x {#} {3} ${HOME} {a} ::: a", &["x|1||${HOME}|{a}"]),
             ("x {#} ::: a", &["x|1"]),
             ("x ::: a b ::: 1 2 :::+ p q", &["x|a|1|p", "x|a|2|q", "x|b|1|p", "x|b|2|q"]),
-            ("x ::: a b :::+ 1 2 3 ::: y z", &["x|a|1|y", "x|a|1|z", "x|b|2|y", "x|b|2|z"]),
+            ("x ::: a b :::+ 1 2 ::: y z", &["x|a|1|y", "x|a|1|z", "x|b|2|y", "x|b|2|z"]),
             ("x :::+ a b", &["x|a", "x|b"]),
             ("x {-1} {0} ::: a ::: b", &["x|b|"]),
             ("x {//} ::: a//b / //a a/b/", &["x|a", "x|/", "x|/", "x|a"]),
@@ -313,6 +321,8 @@ mod tests {
                 .to_string()
                 .contains("at least one argument")
         );
+        let unequal = from_command(&words("x ::: a b c :::+ 1 2")).unwrap_err();
+        assert!(unequal.to_string().contains("2 values with 3"), "{unequal}");
         let wide = format!("x{}{}", " ::: 0 1 2 3 4 5 6 7 8 9".repeat(6), " ::: a".repeat(200));
         assert!(from_command(&words(&wide)).unwrap_err().to_string().contains("values in total"));
     }
@@ -321,21 +331,9 @@ mod tests {
     fn lines_of_a_file_are_whole_unless_they_have_columns() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, "0.1 42\n\n0.2 43\n").unwrap();
-        let command = ["x", "{}", "{.}", "{2}"].map(str::to_owned);
-        let list =
-            |separator| read_each_file(file.path(), separator, Header::Absent, &command).unwrap();
-        let first = |list: &SweepList| list.entries().next().unwrap();
-        assert_eq!(
-            first(&list(None)),
-            SweepEntry {
-                command: ["x", "0.1 42", "{.}", "{2}"].map(str::to_owned).into(),
-                name: "0.1 42".to_owned(),
-                output: None,
-                table_row: None,
-                files: None,
-            }
-        );
-        assert_eq!(first(&list(Some(" "))).command, ["x", "0.1", "42", "0", "42", "42"]);
-        assert_eq!(list(None).count(), 2);
+        let rows =
+            |separator| read_each_file(file.path(), separator, Header::Absent, &[], 2).unwrap();
+        assert_eq!(rows(None), [["0.1 42"], ["0.2 43"]]);
+        assert_eq!(rows(Some(" ")), [["0.1", "42"], ["0.2", "43"]]);
     }
 }

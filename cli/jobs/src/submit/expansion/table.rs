@@ -7,7 +7,8 @@ mod detect_layout;
 pub(in crate::submit) use detect_layout::InputTable;
 
 use anyhow::{Context, bail, ensure};
-use lote_types::parse::parallel_placeholders::{SweepList, placeholders};
+use lote_types::parse::parallel_placeholders::placeholders;
+use lote_types::parse::sweep_templates::explain_missing_column;
 
 /// The separators that errors suggest, each as it is typed.
 const SEPARATORS: [(&str, &str); 5] =
@@ -73,13 +74,13 @@ impl InputRow {
     }
 }
 
-/// Returns the tasks, and warnings for the user. `text` has no NUL and no carriage return.
+/// Returns the rows, and warnings for the user. `text` has no NUL and no carriage return.
 pub fn parse(
     text: &str,
     separator: Option<&str>,
     header: Header,
-    command: &[String],
-) -> anyhow::Result<(SweepList, Vec<String>)> {
+    templates: &[&str],
+) -> anyhow::Result<(Vec<Vec<String>>, Vec<String>)> {
     let separator = separator.map(|given| unescape_separator(given, text));
     let mut rows = match separator {
         Some(separator) => split_rows(text, separator)?,
@@ -97,14 +98,12 @@ pub fn parse(
     ensure!(!rows.is_empty(), "the file has no lines");
 
     let mut warnings = Vec::from_iter(skip_header(&mut rows, header)?);
-    warnings.extend(match separator {
-        Some(separator) => check_columns(&rows, command, &suggest_separator(text, separator))?,
-        None => check_plain(command),
-    });
+    if let Some(separator) = separator {
+        warnings.extend(check_columns(&rows, templates, &suggest_separator(text, separator))?);
+    }
     warnings.extend(check_values(&rows));
 
-    let entries = rows.into_iter().map(|row| row.cells).collect();
-    Ok((SweepList { command: command.to_vec(), entries, is_plain: separator.is_none() }, warnings))
+    Ok((rows.into_iter().map(|row| row.cells).collect(), warnings))
 }
 
 /// The separator that `--colsep` means.
@@ -263,19 +262,14 @@ fn suggest_separator(text: &str, used: &str) -> String {
 
 fn check_columns(
     rows: &[InputRow],
-    command: &[String],
+    templates: &[&str],
     suggestion: &str,
 ) -> anyhow::Result<Vec<String>> {
     let width = rows.iter().map(|row| row.cells.len()).max().unwrap_or(0);
-    for (placeholder, column) in command.iter().flat_map(|word| placeholders(word)) {
+    for (text, placeholder) in templates.iter().flat_map(|template| placeholders(template)) {
         ensure!(
-            column != Some(0),
-            "there is no column `{placeholder}`; columns are numbered from `{{1}}`"
-        );
-        ensure!(
-            column.is_none_or(|column| column.unsigned_abs() <= width),
-            "no line has the column `{placeholder}`: the highest column number is \
-             {width}{suggestion}"
+            placeholder.column().is_none_or(|column| column.unsigned_abs() <= width),
+            explain_missing_column(text, width, suggestion)
         );
     }
 
@@ -317,25 +311,4 @@ fn check_values(rows: &[InputRow]) -> impl Iterator<Item = String> {
         (rows.last().filter(is_total), "looks like a row of totals, but runs as a task"),
     ];
     findings.into_iter().filter_map(|(row, remark)| Some(format!("{} {remark}", row?.describe())))
-}
-
-/// Warns about placeholders that stay literal: without `--colsep` only `{}` is replaced, unlike in
-/// GNU parallel.
-fn check_plain(command: &[String]) -> Vec<String> {
-    // Skip `${1}`, which is shell syntax and not a placeholder.
-    let mut found_placeholders =
-        command.iter().flat_map(|word| word.split("${")).flat_map(placeholders);
-    let literal =
-        found_placeholders.find(|(placeholder, _)| *placeholder != "{}").map(|(placeholder, _)| {
-            format!(
-                "`{placeholder}` is not replaced, because only `{{}}` is supported here; for GNU \
-                 parallel's placeholders, use --shell or write `COMMAND :::: FILE`"
-            )
-        });
-
-    let is_used = command.is_empty()
-        || command.iter().any(|word| word.contains("{}") || word.contains("LOTE_ENTRY"));
-    let unused = "the command has no `{}`, so every task runs the same command; a task's input \
-                  line is available only in the variable LOTE_ENTRY";
-    literal.into_iter().chain((!is_used).then(|| unused.to_owned())).collect()
 }

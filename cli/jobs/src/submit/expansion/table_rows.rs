@@ -45,11 +45,12 @@ pub(in crate::submit) fn marked_row(width: usize) -> Vec<String> {
     (0..width).map(|column| format!("{COLUMN_MARK}{column}_/{COLUMN_MARK}{column}_")).collect()
 }
 
-/// The columns that reach the command or the files of an entry made from [`marked_row`].
+/// The columns that reach the command, files or variables of an entry made from [`marked_row`].
 pub(in crate::submit) fn marked_columns(entry: &SweepEntry) -> BTreeSet<usize> {
     let paths = entry.output.iter().flat_map(|output| output.paths());
     let files = entry.files.iter().flat_map(|files| files.inputs.iter().chain(&files.patterns));
-    let texts = entry.command.iter().chain(files).map(String::as_str).chain(paths);
+    let values = entry.variables.iter().map(|variable| &variable.value);
+    let texts = entry.command.iter().chain(files).chain(values).map(String::as_str).chain(paths);
     let after_marks = texts.flat_map(|text| text.split(COLUMN_MARK).skip(1));
     after_marks.filter_map(|rest| rest.split_once('_')?.0.parse().ok()).collect()
 }
@@ -97,7 +98,7 @@ mod tests {
             ("x", &[0, 1, 2]),
         ] {
             let command = line.split(' ').map(str::to_owned).collect();
-            let list = SweepList { command, entries: vec![marked_row(3)], is_plain: false };
+            let list = SweepList { command, entries: vec![marked_row(3)], appends_values: true };
             let columns = marked_columns(&list.entries().next().unwrap());
             assert_eq!(Vec::from_iter(columns), expected, "{line}");
         }

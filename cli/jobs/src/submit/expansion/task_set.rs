@@ -7,41 +7,33 @@ use crate::snapshot::missing_program::{is_executable, is_in_search_path};
 use crate::submit::checks::sweep_checks;
 use crate::submit::expansion::{column_names, stdin, table_rows};
 use crate::submit::{ResolvedJob, TaskTemplate, stored_job};
-use anyhow::{bail, ensure};
+use anyhow::{anyhow, bail, ensure};
+use lote_api::job_control::size_limits::LIST_ROWS_MAX;
 use lote_api::job_control::submission::SubmissionTasks;
+use lote_api::stored_jobs::plan::RECIPE_TASKS_MAX;
 use lote_terminal::output::one_line;
 use lote_terminal::{Output, note};
 use lote_types::model::OutputTo;
 use lote_types::parse::file_templates::{FileTemplates, RowSource};
-use lote_types::parse::parallel_placeholders::{SweepEntry, fill_path, fill_plain, placeholders};
-use lote_types::parse::script::ShellLine;
+use lote_types::parse::parallel_placeholders::{SweepEntry, fill_path, fill_plain};
+use lote_types::parse::script::{ShellLine, ValueRules};
+use lote_types::parse::sweep_templates::SweepTemplates;
 use lote_types::spec::stored_job::{split_path, without_prefix};
 use lote_types::spec::table_row::TableVersion;
 use std::path::Path;
 
-/// The tasks of a job, and the command that they share.
+/// The tasks of a job, and the templates that they share.
 #[derive(Clone)]
 pub(in crate::submit) struct TasksToSubmit {
     pub tasks: SubmissionTasks,
-    /// The command without its `:::` lists.
-    pub command: Vec<String>,
-    /// The paths of `--input` and `--store`, which refer to columns by number.
-    pub files: FileTemplates,
-    pub widened_input: Option<WidenedInput>,
-}
-
-/// An input that an empty cell has turned into a whole folder.
-#[derive(Clone)]
-pub(in crate::submit) struct WidenedInput {
-    pub row: String,
-    pub folder: String,
+    /// They refer to columns by number, and the command lacks its `:::` lists.
+    pub templates: SweepTemplates,
 }
 
 /// A command with the values of its tasks. Its templates refer to columns by number.
 pub(in crate::submit) struct Sweep {
     pub list: SweepList,
-    pub output: OutputTo,
-    pub files: FileTemplates,
+    pub templates: SweepTemplates,
     /// The header of `--table`.
     pub names: Vec<String>,
     /// The file of `--table`, unless it is a pipe.
@@ -63,30 +55,32 @@ impl TasksToSubmit {
 
         if let Some(mut sweep) = Sweep::read(job, stored_rows)? {
             if job.kind.is_stored() {
-                let stored = stored_job::from_options(job, &sweep.list.command, &sweep.files);
+                let stored = stored_job::from_options(job, &sweep.templates);
                 stored_job::check_list_size(&stored, &job.kind, sweep.list.entries.len() as u64)?;
             }
 
+            sweep.check_values(job)?;
             print_warnings(&sweep_checks::check_list(&job.tasks, &sweep)?);
             print_pipefail_hint(&job.tasks, Some(&sweep));
-            let mut entries = sweep.entries(job)?;
-            let widened = sweep.files.find_widened_input(&sweep.list.entries);
-            let widened_input =
-                widened.map(|(row, folder)| WidenedInput { row: row.join(","), folder });
 
+            let mut entries = sweep.entries(job)?;
             sweep.move_rows_into(&mut entries, job)?;
-            return Ok(TasksToSubmit {
-                tasks: SubmissionTasks::List { first: 1, entries },
-                command: sweep.list.command,
-                files: sweep.files,
-                widened_input,
-            });
+            let tasks = SubmissionTasks::List { first: 1, entries };
+            return Ok(TasksToSubmit { tasks, templates: sweep.templates });
         }
 
-        // Slurm's commands print no notes of their own, because programs parse their output.
+        // Slurm's commands have no placeholders, and programs parse their output.
+        let mut templates = typed_templates(job);
         if job.kind.slurm().is_none() {
+            if let Some(numbers) = job.tasks.array {
+                templates.prepare_for_numbers(numbers).map_err(|reason| anyhow!(reason))?;
+            }
             let is_input_piped = stdin::detect() != stdin::StdinOwnership::None;
-            print_warnings(&sweep_checks::check_without_list(&job.tasks, is_input_piped));
+            print_warnings(&sweep_checks::check_without_list(
+                &job.tasks,
+                &templates,
+                is_input_piped,
+            )?);
         }
         print_pipefail_hint(&job.tasks, None);
 
@@ -97,13 +91,12 @@ impl TasksToSubmit {
             },
             None => SubmissionTasks::One,
         };
-        let files = file_templates(job);
-        Ok(TasksToSubmit { tasks, command: job.tasks.command.to_vec(), files, widened_input: None })
+        Ok(TasksToSubmit { tasks, templates })
     }
 
     /// The stored inputs of each task of a stored job, with their placeholders filled.
     pub fn inputs_by_task(&self) -> Vec<Vec<String>> {
-        let templates = &self.files.inputs;
+        let templates = &self.templates.files.inputs;
         match &self.tasks {
             SubmissionTasks::One => vec![templates.clone()],
             SubmissionTasks::Numbers { ranges, width } => {
@@ -129,13 +122,17 @@ pub(in crate::submit) fn list_entries(tasks: &SubmissionTasks) -> &[SweepEntry] 
 }
 
 /// The input that `--each lote:…` implies comes first.
-fn file_templates(job: &ResolvedJob<'_>) -> FileTemplates {
+fn typed_templates(job: &ResolvedJob<'_>) -> SweepTemplates {
     let name = if lists::has_lists(job.tasks.command) { "{1}" } else { "{}" };
     let implied = job.kind.file_selection().map(|selection| selection.input_for(name));
     let typed = job.files.inputs.iter().map(|input| without_prefix(input).to_owned());
-    FileTemplates {
-        inputs: implied.into_iter().chain(typed).collect(),
-        patterns: job.store.patterns.clone(),
+    let inputs = implied.into_iter().chain(typed).collect();
+
+    SweepTemplates {
+        command: job.tasks.command.to_vec(),
+        files: FileTemplates { inputs, patterns: job.store.patterns.clone() },
+        output: job.tasks.output.templates(),
+        variables: job.place.typed_variables(),
     }
 }
 
@@ -245,49 +242,40 @@ impl Sweep {
         stored_rows: Option<Vec<Vec<String>>>,
     ) -> anyhow::Result<Option<Sweep>> {
         let command = job.tasks.command;
-        let output = job.tasks.output.templates();
-        let mut files = file_templates(job);
+        let mut templates = typed_templates(job);
+        let texts: Vec<&str> = templates.texts().collect();
         let separator = job.tasks.lists.colsep.as_deref();
         let header =
             job.tasks.lists.header.map(|lines| lines.map_or(Header::Present, Header::Lines));
         let with_values =
-            |entries| SweepList { command: command.to_vec(), entries, is_plain: false };
+            |entries| SweepList { command: command.to_vec(), entries, appends_values: true };
 
-        if let Some(file) = &job.tasks.lists.table {
-            let words = command.iter().chain(&files.inputs).chain(&files.patterns);
-            let templates: Vec<&str> = words.map(String::as_str).chain(output.paths()).collect();
-            let (sheet, table) = lists::read_table_file(file, separator, header, &templates)?;
-            let command = command
-                .iter()
-                .map(|word| column_names::replace_names_with_numbers(word, &sheet.names))
-                .collect();
-            let output =
-                output.map(|path| column_names::replace_names_with_numbers(&path, &sheet.names));
-            for path in files.inputs.iter_mut().chain(&mut files.patterns) {
-                *path = column_names::replace_names_with_numbers(path, &sheet.names);
-            }
-            return Ok(Some(Sweep {
-                list: SweepList { command, ..with_values(sheet.rows) },
-                output,
-                files,
-                names: sheet.names,
-                table,
-            }));
-        }
-
-        let header = header.unwrap_or(Header::Absent);
+        let rows_max =
+            if job.kind.stage().is_some() { RECIPE_TASKS_MAX as usize } else { LIST_ROWS_MAX };
+        let mut names = None;
+        let mut table = None;
         let list = match job.tasks.list_file() {
             _ if stored_rows.is_some() => {
                 stored_rows.map(|rows| lists::combine(rows, command)).transpose()?
             }
+            Some(file) if job.tasks.lists.table.is_some() => {
+                let (sheet, version) =
+                    lists::read_table_file(file, separator, header, &texts, rows_max)?;
+                names = Some(sheet.names);
+                table = version;
+                Some(with_values(sheet.rows))
+            }
             Some(file) if job.tasks.lists.null => Some(with_values(
                 lists::read_null_terminated(file)?.into_iter().map(|value| vec![value]).collect(),
             )),
-            // These have all placeholders, so the checks of --each do not apply to them.
-            Some(file) if job.tasks.shell_line.is_some() || job.kind.is_stored() => {
-                Some(with_values(lists::read_each_file(file, separator, header, &[])?.entries))
+            Some(file) => {
+                let header = header.unwrap_or(Header::Absent);
+                let rows = lists::read_each_file(file, separator, header, &texts, rows_max)?;
+                // Otherwise the command may read its line from LOTE_ENTRY.
+                let appends_values =
+                    separator.is_some() || job.tasks.shell_line.is_some() || job.kind.is_stored();
+                Some(SweepList { appends_values, ..with_values(rows) })
             }
-            Some(file) => Some(lists::read_each_file(file, separator, header, command)?),
             None if job.tasks.array.is_some() => None,
             None if job.tasks.source == CommandSource::InputLines => read_input_lines(&job.tasks)?,
             None if job.tasks.lists.null => {
@@ -295,13 +283,29 @@ impl Sweep {
             }
             None => lists::from_command(command)?,
         };
-        Ok(list.map(|list| Sweep { list, output, files, names: Vec::new(), table: None }))
+        let Some(mut list) = list else { return Ok(None) };
+
+        templates.command = list.command;
+        if names.is_some() || separator.is_some() {
+            for text in templates.texts_mut() {
+                column_names::check_names(text, names.as_deref())?;
+                *text = column_names::replace_names_with_numbers(
+                    text,
+                    names.as_deref().unwrap_or_default(),
+                );
+            }
+        }
+        list.command = templates.command.clone();
+        list.appends_values &= !templates.has_variables_per_entry();
+        Ok(Some(Sweep { list, templates, names: names.unwrap_or_default(), table }))
     }
 
     fn entries(&self, job: &ResolvedJob<'_>) -> anyhow::Result<Vec<SweepEntry>> {
         let mut entries = match (job.tasks.source, self.list.command.split_last()) {
             (CommandSource::ShellLine, Some((line, shell))) => {
-                self.shell_line_entries(shell, line)?
+                let text = self.line_with_values(line);
+                let line = ShellLine::parse(&text);
+                self.entries_in_shell(shell, |values, number| line.fill(values, number))
             }
             (CommandSource::InputLines, Some((_, shell))) => {
                 let folder = job.place.cwd.as_deref().unwrap_or(Path::new("."));
@@ -310,7 +314,8 @@ impl Sweep {
             _ => self.list.entries().collect(),
         };
 
-        if self.output.paths().flat_map(placeholders).any(|(placeholder, _)| placeholder != "{}") {
+        self.templates.fill_variables(&mut entries, &self.list.entries);
+        if self.templates.output.paths().any(|path| path.replace("{}", "").contains('{')) {
             for ((number, values), entry) in (1..).zip(&self.list.entries).zip(&mut entries) {
                 entry.output = Some(Box::new(self.task_output(values, number)?));
             }
@@ -322,7 +327,7 @@ impl Sweep {
                 None if job.tasks.lists.table.is_some() => RowSource::Table,
                 None => RowSource::List,
             };
-            self.files.fill(&mut entries, &self.list.entries, source);
+            self.templates.files.fill(&mut entries, &self.list.entries, source);
         }
         Ok(entries)
     }
@@ -330,13 +335,13 @@ impl Sweep {
     /// Whether the files have placeholders that the cluster cannot fill. It knows only the `{}`
     /// after an input's container.
     fn has_files_per_entry(&self) -> bool {
-        let has_placeholder = |text: &str| placeholders(text).next().is_some();
+        let has_placeholder = |text: &str| text.contains('{');
         let is_beyond_cluster = |input: &String| {
             let (container, prefix) = split_path(input);
             has_placeholder(container) || has_placeholder(&prefix.replace("{}", ""))
         };
-        self.files.inputs.iter().any(is_beyond_cluster)
-            || self.files.patterns.iter().any(|pattern| has_placeholder(pattern))
+        self.templates.files.inputs.iter().any(is_beyond_cluster)
+            || self.templates.files.patterns.iter().any(|pattern| has_placeholder(pattern))
     }
 
     /// Moves each row of a table into the entry that was made from it.
@@ -361,18 +366,27 @@ impl Sweep {
         Ok(())
     }
 
-    fn shell_line_entries(&self, shell: &[String], given: &str) -> anyhow::Result<Vec<SweepEntry>> {
-        let uses_values = ShellLine::parse(given).has_placeholder() || given.contains("LOTE_ENTRY");
-        let text =
-            if uses_values { given.to_owned() } else { format!("{} {{}}", given.trim_end()) };
-        let line = ShellLine::parse(&text);
-        ensure!(
-            !line.has_placeholder_in_document(),
-            "--shell cannot quote a value in or after a here-document; begin the line with \
-             `value={{}};`, and write $value there"
-        );
+    /// The line of `--shell`, with the `{}` that stands for appended values.
+    fn line_with_values(&self, line: &str) -> String {
+        let uses_values = ShellLine::parse(line).has_placeholder() || line.contains("LOTE_ENTRY");
+        if uses_values || !self.list.appends_values {
+            return line.to_owned();
+        }
+        format!("{} {{}}", line.trim_end())
+    }
 
-        Ok(self.entries_in_shell(shell, |values, number| line.fill(values, number)))
+    /// Refuses placeholders without a value, and values that would not stay text.
+    fn check_values(&self, job: &ResolvedJob<'_>) -> anyhow::Result<()> {
+        let rules = match (job.tasks.source, self.list.command.last()) {
+            (CommandSource::ShellLine, Some(line)) => {
+                ValueRules::for_line(&self.line_with_values(line))
+            }
+            _ => ValueRules::for_words(&self.list.template()),
+        };
+        let are_files = job.kind.file_selection().is_some();
+        self.templates
+            .check_rows(&self.list.entries, rules, are_files)
+            .map_err(|reason| anyhow!(reason))
     }
 
     /// `line` returns the line of shell for the values and the number of a task.
@@ -384,18 +398,16 @@ impl Sweep {
         let entry = |(number, values): (usize, &Vec<String>)| SweepEntry {
             command: [shell, &[line(values, number)]].concat(),
             name: values.join(" "),
-            output: None,
-            table_row: None,
-            files: None,
+            ..SweepEntry::default()
         };
         (1..).zip(&self.list.entries).map(entry).collect()
     }
 
     fn task_output(&self, values: &[String], number: usize) -> anyhow::Result<OutputTo> {
-        let output = self.output.clone().map(|path| fill_path(&path, values, number));
+        let output = self.templates.output.clone().map(|path| fill_path(&path, values, number));
 
         // The cluster fills these later, and cannot tell that they were part of a value.
-        for (template, path) in self.output.paths().zip(output.paths()) {
+        for (template, path) in self.templates.output.paths().zip(output.paths()) {
             for pattern in ["{}", "%N"] {
                 ensure!(
                     path.matches(pattern).count() <= template.matches(pattern).count(),

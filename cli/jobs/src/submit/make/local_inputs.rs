@@ -101,22 +101,36 @@ pub(super) fn list_candidates(
     pattern: &str,
 ) -> anyhow::Result<Vec<String>> {
     // A name such as `[2025] trip` is first taken as it is.
-    if is_folder(pattern) && as_path(pattern).is_dir() {
-        return list_files(pattern, pattern, |folder| {
-            selection.may_select_below(folder) && is_visible(pattern, folder)
-        });
-    }
-
-    let root = selection.prefix().trim_end_matches(|letter| letter != '/');
+    let is_literal = is_folder(pattern) && as_path(pattern).is_dir();
+    let root = if is_literal {
+        pattern
+    } else {
+        selection.prefix().trim_end_matches(|letter| letter != '/')
+    };
     if !as_path(root).is_dir() {
         bail!(
             "there is no folder `{root}` here; for stored files, write `{STORAGE_PREFIX}{pattern}`"
         );
     }
+
     let names_hidden_folder = pattern[root.len()..].split('/').any(|part| part.starts_with('.'));
-    list_files(root, pattern, |folder| {
+    let LocalListing { files, folders } = list_folder(root, pattern, |folder| {
         selection.may_select_below(folder) && (names_hidden_folder || is_visible(root, folder))
-    })
+    })?;
+
+    let is_selected =
+        |folder: &str| selection.would_select(&format!("{}/{folder}", selection.container));
+    let has_files = |folder: &str| {
+        let next = files.get(files.partition_point(|file| file.as_str() < folder));
+        next.is_some_and(|file| file.starts_with(folder))
+    };
+    if let Some(empty) = folders.iter().find(|folder| is_selected(folder) && !has_files(folder)) {
+        bail!(
+            "the folder ./{empty} has no files, so it cannot get a task; put its files there, or \
+             remove it"
+        );
+    }
+    Ok(files)
 }
 
 /// Whether a folder below `root` is not hidden, given that its parent is not.
@@ -137,7 +151,7 @@ pub(super) fn expand(input: &str) -> anyhow::Result<Vec<String>> {
         return Ok(vec![input.to_owned()]);
     }
 
-    let files = list_files(input, input, |_| true)?;
+    let files = list_folder(input, input, |_| true)?.files;
     ensure!(!files.is_empty(), "{} has no files", context());
     Ok(files)
 }
@@ -159,13 +173,22 @@ fn skips_results(folder: &Path) -> bool {
     is_marked
 }
 
+#[derive(Default)]
+struct LocalListing {
+    /// These are in order.
+    files: Vec<String>,
+    folders: Vec<String>,
+}
+
 /// Lists a folder and the subfolders that `enters` accepts. Both have names that end in `/`.
 /// Keys and the like are listed only if `pattern` spells out their names.
-fn list_files(
+///
+/// What cannot be read is an error, because its files would otherwise count as deleted.
+fn list_folder(
     root: &str,
     pattern: &str,
     enters: impl Fn(&str) -> bool,
-) -> anyhow::Result<Vec<String>> {
+) -> anyhow::Result<LocalListing> {
     let root_path = as_path(root);
     withhold_credentials::refuse_key_folder(root_path, "name the files that you need one by one")?;
     let name_of = |path: &Path| {
@@ -174,33 +197,46 @@ fn list_files(
             format!("the name of {} is not valid UTF-8; rename it", path.display())
         })
     };
+    let is_skipped = |path: &Path| name_of(path).is_ok_and(|name| !enters(&format!("{name}/")));
     let is_wanted = |entry: &DirEntry| {
-        let is_skipped_folder = entry.file_type().is_dir()
-            && (name_of(entry.path()).is_ok_and(|name| !enters(&format!("{name}/")))
-                || skips_results(entry.path()));
+        let path = entry.path();
+        let is_directory = entry.file_type().is_dir();
+        if is_directory && (is_skipped(path) || skips_results(path)) {
+            return false;
+        }
+
+        // The walk reports a folder that cannot be read.
+        let is_closed = is_directory && path.join(".").metadata().is_err();
         let is_spelled_out = pattern[root.len()..].split('/').any(|part| entry.file_name() == part);
-        !is_skipped_folder
-            && (is_spelled_out || !stays_below_named_path(entry))
+        (is_spelled_out || !stays_below_named_path(entry))
             && !result_folder::is_reserved(&entry.file_name().to_string_lossy())
-            && !withhold_credentials::should_withhold(entry)
+            && (is_closed || !withhold_credentials::should_withhold(entry))
     };
 
-    let mut names = Vec::new();
+    let mut listing = LocalListing::default();
     let walk = WalkDir::new(root_path).min_depth(1).follow_links(true);
     for entry in walk.into_iter().filter_entry(is_wanted) {
         match entry {
-            Ok(entry) if entry.file_type().is_file() => names.push(name_of(entry.path())?),
+            Ok(entry) if entry.file_type().is_file() => listing.files.push(name_of(entry.path())?),
+            Ok(entry) if entry.file_type().is_dir() => {
+                listing.folders.push(name_of(entry.path())? + "/");
+            }
             Ok(_) => {}
-            Err(error) => match error.path() {
-                // A dangling link is an error only if a task gets it.
-                Some(link) if link.is_symlink() && !link.exists() => names.push(name_of(link)?),
-                _ => return Err(error).context(format!("could not read ./{root}")),
+            Err(error) => match error.path().filter(|link| link.is_symlink() && !link.exists()) {
+                // A link that cannot matter as a folder is an error only if a task gets it.
+                Some(link) if is_skipped(link) => listing.files.push(name_of(link)?),
+                Some(link) => bail!(
+                    "the input ./{} is a link whose target cannot be read; connect its disk, or \
+                     remove the link",
+                    name_of(link)?
+                ),
+                None => return Err(error).context(format!("could not read ./{root}")),
             },
         }
     }
 
-    names.sort();
-    Ok(names)
+    listing.files.sort();
+    Ok(listing)
 }
 
 #[cfg(test)]

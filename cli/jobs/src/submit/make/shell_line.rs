@@ -6,7 +6,6 @@
 use crate::follow::failures::lacks_only_results;
 use crate::snapshot::missing_program::is_executable;
 use crate::submit::ResolvedJob;
-use crate::submit::checks::sweep_checks::SHELLS;
 use crate::submit::expansion::command_source::is_empty_command;
 use crate::submit::expansion::task_command::note_windows_line_endings;
 use crate::submit::options::script_options::SCRIPT_BYTES_MAX;
@@ -18,7 +17,7 @@ use lote_api::job_status::jobs::FailureSummary;
 use lote_api::stored_jobs::BASH_PREFIX;
 use lote_terminal::note;
 use lote_types::model::EnvironmentSetting;
-use lote_types::parse::script::ShellLine;
+use lote_types::parse::script::{SHELLS, ShellLine};
 use lote_types::spec::folder_snapshot::is_sendable_folder;
 use std::collections::BTreeSet;
 use std::fs::File;

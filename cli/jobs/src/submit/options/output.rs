@@ -207,6 +207,15 @@ impl OutputArguments {
     pub(in crate::submit) fn templates(&self) -> OutputTo {
         if self.directive.is_some() { OutputTo::default() } else { self.paths() }
     }
+
+    /// Replaces [`OutputArguments::templates`] by their final form.
+    pub(in crate::submit) fn with_templates(&self, templates: &OutputTo) -> OutputArguments {
+        if self.directive.is_some() {
+            return self.clone();
+        }
+        let OutputTo { stdout, stderr, .. } = templates.clone();
+        OutputArguments { stdout, stderr, ..self.clone() }
+    }
 }
 
 /// Makes the paths of the tasks' own output files absolute. Returns whether there are any.

@@ -8,6 +8,7 @@ use lote_client::batch_types::{self, BatchPool};
 use lote_client::identity::withhold_credentials;
 use lote_client::text_encoding;
 use lote_terminal::note;
+use lote_types::model::EnvironmentSetting;
 use lote_types::model::files::result_stamp::Digest;
 use lote_types::spec::process::{FUNCTION_PREFIX as FUNCTION, ImpliedVariables, ProcessSettings};
 use lote_types::spec::slurm::variables::is_job_variable;
@@ -27,7 +28,7 @@ pub struct PlaceArguments {
     #[arg(long, value_name = "FOLDER", conflicts_with = "here")]
     pub(in crate::submit) cwd: Option<PathBuf>,
     /// Set an environment variable for the tasks. If you give only the name, the value is copied
-    /// from your environment
+    /// from your environment. In a sweep, placeholders work in the value: SEED={}
     #[arg(long = "env", value_name = "NAME[=VALUE]")]
     variables: Vec<String>,
     /// Set environment variables from a file of NAME=VALUE lines, such as a `.env` file. `${NAME}`
@@ -45,6 +46,9 @@ pub struct PlaceArguments {
     /// for `lote.Executor`
     #[arg(long, hide = true)]
     prefer_export_all: bool,
+    /// How many of the first `variables` come from `sbatch --export`, and have no placeholders.
+    #[arg(skip)]
+    exported_count: usize,
     /// Whether `export_all` is a default, and was not typed.
     #[arg(skip)]
     is_export_implied: bool,
@@ -118,6 +122,18 @@ impl PlaceArguments {
         let mut variables = Vec::from_iter(environment);
         variables.sort_by_cached_key(|(name, _)| position(name));
         form_digest(variables.into_iter(), std::iter::empty())
+    }
+
+    /// The variables whose values were typed after `--env`, and may have placeholders.
+    pub(in crate::submit) fn typed_variables(&self) -> Vec<EnvironmentSetting> {
+        let mut typed: Vec<EnvironmentSetting> = Vec::new();
+        for variable in &self.variables[self.exported_count..] {
+            typed.retain(|earlier| variable.split('=').next() != Some(&earlier.name));
+            if let Some((name, value)) = variable.split_once('=') {
+                typed.push(EnvironmentSetting { name: name.to_owned(), value: value.to_owned() });
+            }
+        }
+        typed
     }
 
     pub(in crate::submit) fn exports_all(&self) -> bool {
@@ -199,7 +215,10 @@ impl PlaceArguments {
                 "" | "NONE" | "NIL" => {}
                 // As in Slurm, a variable that is not set here is no error.
                 _ if !name.contains('=') && std::env::var(name).is_err() => {}
-                _ => self.variables.insert(0, name.to_owned()),
+                _ => {
+                    self.variables.insert(0, name.to_owned());
+                    self.exported_count += 1;
+                }
             }
         }
     }

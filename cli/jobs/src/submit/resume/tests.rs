@@ -12,9 +12,7 @@ fn entries(path: &str, table: &str) -> Vec<SweepEntry> {
     let entry = |row: &Vec<String>| SweepEntry {
         command: row.clone(),
         name: row.join(" "),
-        output: None,
-        table_row: None,
-        files: None,
+        ..SweepEntry::default()
     };
 
     let mut entries: Vec<SweepEntry> = rows.iter().map(entry).collect();

@@ -107,9 +107,11 @@ pub(super) fn tasks_since(tasks: &[TaskAdd]) -> ClusterVersion {
 
 pub(super) fn task_since(task: &TaskSpec) -> ClusterVersion {
     let TaskSpec {
-        process: _,
+        process,
         table_row: _,
         command_template: _,
+        file_templates,
+        has_whole_inputs,
         value: _,
         implied_variables: _,
         assignment: _,
@@ -128,6 +130,11 @@ pub(super) fn task_since(task: &TaskSpec) -> ClusterVersion {
         affinity_id: _,
         others: _,
     } = task;
+
+    let has_collected = process.as_ref().is_some_and(|process| !process.collected.is_empty());
+    if has_collected || file_templates.is_some() || *has_whole_inputs {
+        return ClusterVersion::V19;
+    }
     OLDEST
 }
 

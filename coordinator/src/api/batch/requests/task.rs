@@ -124,6 +124,8 @@ fn parse_task(mut task: ValidatedObject) -> Result<TaskAdd, Error> {
             affinity_id: affinity.unwrap_or_default(),
             table_row: None,
             command_template: None,
+            file_templates: None,
+            has_whole_inputs: false,
             value: None,
             implied_variables: Default::default(),
             others: ExtraProperties::new(echoed),

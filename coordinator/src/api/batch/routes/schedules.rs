@@ -212,6 +212,8 @@ fn keep_hidden_settings(stored: &JobSpec, job: &mut JobSpec) -> Result<(), Error
         affinity_id: _,
         table_row: _,
         command_template: _,
+        file_templates: _,
+        has_whole_inputs: _,
         value: _,
         implied_variables: _,
         // Azure's JSON has these, so the client's values apply.

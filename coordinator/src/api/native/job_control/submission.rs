@@ -201,6 +201,10 @@ async fn complete_specs<'a>(
     let mut specs = SubmissionSpecs::new(submission, principal, person)?;
     specs.job.is_interactive = submission.terminal.is_some();
     specs.task.retention = template::retention(submission, api.is_personal_queue);
+
+    let version = api.engine.read(|cluster| cluster.version());
+    specs.describes_files = version >= ClusterVersion::V19;
+    specs.task.spec.has_whole_inputs = input_and_store::has_whole_inputs(submission, version);
     if version < ClusterVersion::V19
         && let Some(process) = &mut specs.task.spec.process
     {

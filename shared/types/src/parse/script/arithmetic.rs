@@ -10,19 +10,9 @@ const DECIMAL_PREFIX: &str = "10#";
 
 /// A placeholder whose value bash evaluates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct EvaluatedPlaceholder<'a> {
+pub(super) struct EvaluatedPlaceholder<'a> {
     pub text: &'a str,
-    has_decimal_prefix: bool,
-}
-
-impl EvaluatedPlaceholder<'_> {
-    /// Whether the value is a whole number, and evaluates to the number that a reader expects.
-    pub fn keeps_value(&self, value: &str) -> bool {
-        let digits = value.trim().strip_prefix(['-', '+']).unwrap_or(value.trim());
-        let is_number = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
-        let is_octal = digits.len() > 1 && digits.starts_with('0') && !self.has_decimal_prefix;
-        is_number && !is_octal
-    }
+    pub has_decimal_prefix: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,7 +32,7 @@ struct Nesting {
 
 impl<'a> ShellLine<'a> {
     /// The placeholders inside `$(( ))` and `(( ))`, and those that `[[ ]]` compares as numbers.
-    pub fn evaluated_placeholders(&self) -> Vec<EvaluatedPlaceholder<'a>> {
+    pub(super) fn evaluated_placeholders(&self) -> Vec<EvaluatedPlaceholder<'a>> {
         let tokens = &self.0;
         let nestings = find_nestings(tokens);
         let in_arithmetic = (0..tokens.len()).filter(|index| nestings[*index].is_arithmetic);
@@ -148,21 +138,6 @@ mod tests {
             let found = ShellLine::parse(line).evaluated_placeholders();
             let texts: String = found.iter().map(|placeholder| placeholder.text).collect();
             assert_eq!(texts, expected, "{line}");
-        }
-    }
-
-    #[test]
-    fn only_decimal_numbers_keep_their_value() {
-        let found = ShellLine::parse("echo $(({} + 10#{}))").evaluated_placeholders();
-        for (value, expected) in [
-            ("0", [true, true]),
-            ("-12", [true, true]),
-            ("010", [false, true]),
-            ("0.5", [false, false]),
-            ("", [false, false]),
-            ("a[$(id)]", [false, false]),
-        ] {
-            assert_eq!([found[0].keeps_value(value), found[1].keeps_value(value)], expected);
         }
     }
 }

@@ -1,13 +1,11 @@
-//! Finds values that a shell would interpret, and shell syntax that no shell will read. Pure.
+//! Finds shell syntax that no shell will read. Pure.
 
 use crate::submit::TaskTemplate;
-use crate::submit::expansion::column_names::is_built_in;
 use crate::submit::expansion::command_source::CommandSource;
-use lote_types::parse::parallel_placeholders::{SweepList, fill};
-use lote_types::parse::script::ShellLine;
+use lote_types::parse::parallel_placeholders::{SweepList, fill, has_placeholder};
+use lote_types::parse::script::{find_shell_script, program_name};
 use lote_types::parse::shell;
 
-pub const SHELLS: [&str; 5] = ["bash", "dash", "ksh", "sh", "zsh"];
 const OPERATORS: [&str; 9] = [">", ">>", "<", "2>", "2>&1", "|", "&&", "||", ";"];
 /// Programs whose arguments are patterns or code, in which `$`, `*` and `>` have other meanings.
 const PROGRAMS_WITH_PATTERNS: [&str; 10] =
@@ -17,100 +15,30 @@ const PROGRAMS_WITH_COMMANDS: [&str; 5] = ["find", "lote", "parallel", "ssh", "t
 /// The usual options for a separator, as in `cut -d '|'`.
 const SEPARATOR_OPTIONS: [&str; 6] = ["-d", "-s", "-t", "-F", "--delim", "--sep"];
 
-pub fn program_name(word: &str) -> &str {
-    word.rsplit('/').next().unwrap_or(word)
-}
-
-/// The script of a command such as `sh -c SCRIPT` or `nice bash -ec SCRIPT`.
-pub fn find_shell_script(command: &[String]) -> Option<&str> {
-    let is_shell = |word: &str| SHELLS.contains(&program_name(word));
-    let takes_script =
-        |word: &str| word.starts_with('-') && !word.starts_with("--") && word.contains('c');
-    let words = command.iter().map(String::as_str);
-    words.skip_while(|word| !is_shell(word)).skip_while(|word| !takes_script(word)).nth(1)
-}
-
 pub fn check_list(tasks: &TaskTemplate<'_>, list: &SweepList) -> Vec<String> {
-    let script = find_shell_script(&list.command);
-    let mut warnings = Vec::new();
-
-    match (tasks.source, script) {
-        (CommandSource::InputLines | CommandSource::Script, _) => return warnings,
-        (CommandSource::ShellLine, line) => {
-            let words = line.and_then(shell::split).unwrap_or_default();
-            let unsafe_value =
-                find_shell_script(&words).and_then(|inner| find_unsafe_value(inner, list));
-            warnings.extend(unsafe_value.map(|value| {
-                format!(
-                    "the inner shell will split or interpret the value `{value}`; pass it as an \
-                     argument, as in sh -c 'COMMAND \"$1\"' sh {{}}"
-                )
-            }));
-            warnings.extend(check_program_placeholder(&words, list));
-        }
-        (CommandSource::Words, Some(script)) => {
-            warnings.extend(find_unsafe_value(script, list).map(|value| {
-                format!(
-                    "the shell will split or interpret the value `{value}`; replace `sh -c` with \
-                     --shell 'LINE', which quotes each value"
-                )
-            }));
+    match (tasks.source, find_shell_script(&list.command)) {
+        (CommandSource::ShellLine, Some(line)) => {
+            let words = shell::split(line).unwrap_or_default();
+            Vec::from_iter(check_program_placeholder(&words, list))
         }
         (CommandSource::Words, None) => {
-            warnings.extend(check_missing_shell(&list.command));
-            warnings.extend(check_program_placeholder(&list.command, list));
+            let program = check_program_placeholder(&list.command, list);
+            check_missing_shell(&list.command).into_iter().chain(program).collect()
         }
+        _ => Vec::new(),
     }
-
-    warnings.extend(script.and_then(|script| check_arithmetic(script, &list.entries)));
-    warnings
 }
 
 pub fn check_range(tasks: &TaskTemplate<'_>) -> Option<String> {
-    let numbers = tasks.array?;
-    let Some(script) = find_shell_script(tasks.command) else {
-        return check_missing_shell(tasks.command);
-    };
-
-    // If any number has a leading zero, then the smallest has.
-    let smallest = numbers.ranges().iter().filter_map(|range| range.numbers().next()).min()?;
-    check_arithmetic(script, &[vec![format!("{smallest:0width$}", width = numbers.width())]])
-}
-
-/// Finds a value that becomes code when it is filled into a script without quotes.
-fn find_unsafe_value(script: &str, list: &SweepList) -> Option<String> {
-    // With `sh -c {}`, the values are meant as commands.
-    if script == "{}" {
+    if tasks.array.is_none() || find_shell_script(tasks.command).is_some() {
         return None;
     }
-
-    let line = ShellLine::parse(script);
-    list.entries.iter().find_map(|values| line.unsafe_value(values))
-}
-
-fn check_arithmetic(script: &str, entries: &[Vec<String>]) -> Option<String> {
-    ShellLine::parse(script).evaluated_placeholders().into_iter().find_map(|placeholder| {
-        let text = placeholder.text;
-        let mut values = entries.iter().flat_map(|values| fill(text, values, 1));
-        let value = values.find(|value| !placeholder.keeps_value(value))?;
-
-        Some(if value.parse::<u64>().is_ok() {
-            format!(
-                "the shell reads the value `{value}` as an octal number, because of its leading \
-                 zero; write `10#{text}` in arithmetic"
-            )
-        } else {
-            format!(
-                "the shell evaluates the value `{value}` as an expression in `$(( ))` or `[[ ]]`, \
-                 which can run commands; `[ {text} -gt 1 ]` and `expr` accept only whole numbers"
-            )
-        })
-    })
+    check_missing_shell(tasks.command)
 }
 
 /// GNU parallel runs a value as shell code if its placeholder begins the command.
 fn check_program_placeholder(words: &[String], list: &SweepList) -> Option<String> {
-    let program = words.first().filter(|word| word.starts_with('{') && is_built_in(word))?;
+    let program = words.first().filter(|word| word.starts_with('{') && has_placeholder(word))?;
     let mut values = list.entries.iter().flat_map(|values| fill(program, values, 1));
     let value = values.find(|value| value.contains(char::is_whitespace))?;
     Some(format!(

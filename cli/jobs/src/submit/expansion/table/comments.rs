@@ -1,18 +1,20 @@
 //! Finds the rows of a `--table` that are commented out. Pure.
 //!
 //! A value may begin with `#` too, as a colour or a sample's number does. So only the rows that
-//! can hardly be data are skipped, and the others run with a warning.
+//! cannot be data are skipped. Others are refused if they look like comments, and else run.
 
 use super::InputRow;
+use anyhow::ensure;
 
-/// The beginnings of rows that are never data. QIIME 2 writes the types of columns after `#q2:`.
-const COMMENT_PREFIXES: [&str; 2] = ["# ", "#q2:"];
+/// QIIME 2 writes the types of the columns in a row with this beginning.
+const TYPES_PREFIX: &str = "#q2:";
+const COMMENT_PREFIXES: [&str; 2] = ["# ", TYPES_PREFIX];
 
 pub(super) fn begins_with_hash(row: &InputRow) -> bool {
     row.cells[0].starts_with('#')
 }
 
-/// Whether the row is a comment, whatever the table's width is.
+/// Whether the row begins like a comment, whatever the table's width is.
 pub(super) fn has_comment_prefix(row: &InputRow, separator: &str) -> bool {
     // With `--colsep ' '`, the prefix spans two cells.
     let begins_with = |prefix: &&str| row.cells.join(separator).starts_with(prefix);
@@ -24,7 +26,7 @@ pub(super) fn skip_comments(
     rows: &mut Vec<InputRow>,
     header: Option<&InputRow>,
     separator: &str,
-) -> Vec<String> {
+) -> anyhow::Result<Vec<String>> {
     let header = header.filter(|row| row.cells.len() > 1);
     let reference = header.or_else(|| rows.iter().find(|row| !begins_with_hash(row)));
     let width = reference.map_or(0, InputRow::filled_width);
@@ -33,6 +35,20 @@ pub(super) fn skip_comments(
         has_comment_prefix(row, separator) || (begins_with_hash(row) && row.cells.len() < width)
     };
     let comments: Vec<InputRow> = rows.extract_if(.., is_comment).collect();
+    for row in &comments {
+        ensure!(
+            row.filled_width() != width || row.cells[0].starts_with(TYPES_PREFIX),
+            "{} looks like a comment, but has as many cells as the other rows; delete the line if \
+             it is a comment, or remove the space after its `#` if it is data",
+            row.describe()
+        );
+        ensure!(
+            row.cells.iter().all(|cell| !cell.contains('\n')),
+            "the comment in line {} has a quotation mark that is not closed on that line, and \
+             would hide the following lines; remove the mark",
+            row.line
+        );
+    }
 
     let mut messages = Vec::new();
     if let Some(first) = comments.first() {
@@ -44,26 +60,17 @@ pub(super) fn skip_comments(
         ));
     }
 
-    let spans_lines = |row: &&InputRow| row.cells.iter().any(|cell| cell.contains('\n'));
-    if let Some(row) = comments.iter().find(spans_lines) {
-        messages.push(format!(
-            "the comment in line {} has a quotation mark that is not closed on that line, so the \
-             following lines are skipped too",
-            row.line
-        ));
-    }
-
     let mut doubtful = rows.iter().filter(|row| begins_with_hash(row));
     if let Some(first) = doubtful.next() {
         let count = 1 + doubtful.count();
         let rows_begin = if count == 1 { "row that begins" } else { "rows that begin" };
         messages.push(format!(
-            "{count} {rows_begin} with `#` will run, starting with {}. To skip a row, write a \
-             space after its `#`",
+            "{count} {rows_begin} with `#` will run, starting with {}. To skip a row, delete \
+             it",
             first.describe()
         ));
     }
-    messages
+    Ok(messages)
 }
 
 #[cfg(test)]
@@ -80,21 +87,20 @@ mod tests {
     #[test]
     fn comments_are_skipped_and_other_rows_with_a_hash_run() {
         for (text, template, running, message) in [
-            ("id,file\n# b,2\na,1\n# c,3\n", "{id}", "a", "skipped 2 rows that begin"),
+            ("id,file\n# b\na,1\n# c\n", "{id}", "a", "skipped 2 rows that begin"),
             ("id\tage\n#q2:types\tnumeric\na\t1\n", "{id}", "a", "starting with line 2"),
             ("id,file\n#controls\n#\na,1\n", "{id}", "a", "skipped 2 rows that begin"),
             ("id,file\n# one, two, three\na,1\n", "{id}", "a", "skipped 1 row that begins"),
             ("id,file\n\"# one, two\",\na,1\n", "{id}", "a", "skipped 1 row that begins"),
-            ("id,file\n# b,\"2\nc,3\"\na,1\n", "{id}", "a", "lines are skipped too"),
             ("id,file\n#b,2\na,1\n", "{id}", "#b a", "1 row that begins with `#` will run"),
             ("id,file,,\n#b,2\n", "{id}", "#b", "with `#` will run"),
-            ("colour\n#ff0000\n# blue\n", "{colour}", "#ff0000", "with `#` will run"),
+            ("colour\n#ff0000\n", "{colour}", "#ff0000", "with `#` will run"),
             ("#id,file\na,1\n", "{file}", "a", ""),
             ("id,file\na,#1\n", "{id}", "a", ""),
             // Comments do not mislead the guesses of the separator and of the header.
             (
                 "Runs\nrate\tseed\n# a,b\n# c,d\n# e,f\n0.1\t7\n",
-                "{1}",
+                "{rate}",
                 "0.1",
                 "skipped 3 rows that begin",
             ),
@@ -108,12 +114,18 @@ mod tests {
 
     #[test]
     fn a_table_without_a_header_has_comments_too() {
-        assert_eq!(parse("#note\na,1\n# b,2\n", Some(Header::Lines(0)), "{1}").0, "a");
+        assert_eq!(parse("#note\na,1\n# b\n", Some(Header::Lines(0)), "{1}").0, "a");
     }
 
     #[test]
-    fn a_table_of_comments_is_refused() {
-        let error = InputTable::parse("id,file\n# a,1\n", None, None, &["{id}"]).unwrap_err();
-        assert!(error.to_string().contains("commented out"), "{error}");
+    fn a_comment_that_could_hide_a_task_is_refused() {
+        for (text, reason) in [
+            ("id,file\n# a\n", "commented out"),
+            ("id,file\na,1\n# of genes,2\n", "line 3 (`# of genes 2`) looks like a comment"),
+            ("id,file\n# b,,\"2\nc,3\"\na,1\n", "would hide the following lines"),
+        ] {
+            let error = InputTable::parse(text, None, None, &["{id}"]).unwrap_err();
+            assert!(error.to_string().contains(reason), "{error}");
+        }
     }
 }

@@ -1,15 +1,16 @@
 //! Reads the text of `--table`: finds its separator and its header. Pure.
 //!
-//! The best evidence is a row with the names that the command uses. Without it, the shape of the
-//! rows decides, or the user is asked.
+//! The best evidence is a row with the names that the command uses. Without it, the user is
+//! asked, unless the first row has a number.
 
 use super::comments::{begins_with_hash, has_comment_prefix, skip_comments};
 use super::{
     Header, InputRow, SAMPLE_LINES, check_values, count_titles, split_rows, split_with_sentinel,
-    starts_with_names, suggest_separator, unescape_separator,
+    suggest_separator, unescape_separator,
 };
 use crate::submit::expansion::column_names;
 use anyhow::{bail, ensure};
+use lote_types::parse::sweep_templates::explain_missing_column;
 
 /// No text has this separator, so it yields one column.
 const ONE_COLUMN: &str = "\0";
@@ -63,7 +64,7 @@ impl InputTable {
         let names: Vec<String> =
             header.iter().flat_map(|row| &row.cells).map(|name| name.trim().to_owned()).collect();
 
-        warnings.extend(skip_comments(&mut rows, header.as_ref(), separator));
+        warnings.extend(skip_comments(&mut rows, header.as_ref(), separator)?);
         ensure!(!rows.is_empty(), "all rows of the table are commented out with `#`");
 
         let first = header.as_ref().filter(|row| row.cells.len() > 1).unwrap_or(&rows[0]);
@@ -86,11 +87,8 @@ impl InputTable {
         for template in templates {
             for (placeholder, column) in column_names::used_columns(template, &names, width)? {
                 let Some(column) = column else {
-                    bail!(
-                        "there is no column `{placeholder}`: the table's highest column number is \
-                         {width}{}",
-                        suggest_separator(text, separator)
-                    )
+                    let suggestion = suggest_separator(text, separator);
+                    bail!(explain_missing_column(placeholder, width, &suggestion))
                 };
                 let empty = rows.iter().find(|row| row.cells[column].is_empty());
                 warnings.extend(
@@ -171,8 +169,8 @@ fn without_later_hash_rows(rows: &[InputRow]) -> Vec<InputRow> {
     top.iter().chain(below.iter().filter(|row| !begins_with_hash(row))).cloned().collect()
 }
 
-/// The number of rows above the data. A guess adds a warning, because a wrong one would lose or add
-/// a task.
+/// The number of rows above the data. A header is never guessed, because a wrong guess would lose a
+/// task.
 fn count_header_rows(
     rows: &[InputRow],
     header: Option<Header>,
@@ -198,8 +196,8 @@ fn count_header_rows(
     let rows = &without_later_hash_rows(rows);
     let titles = count_titles(rows);
     let first = &rows[titles];
-    if header.is_some() || starts_with_names(&rows[titles..]) {
-        if header.is_none() || titles > 0 {
+    if header.is_some() {
+        if titles > 0 {
             warnings.push(format!(
                 "{} is taken as the header; --header={titles} runs it as a task",
                 first.describe()

@@ -2,13 +2,15 @@
 
 use crate::api::batch::requests::checks;
 use crate::api::error::Error;
-use lote_api::job_control::submission::ResultUpload;
+use lote_api::job_control::submission::{ResultUpload, Submission};
+use lote_core::state::ClusterVersion;
+use lote_core::state::blobs::BlobContainer;
 use lote_types::model::{
     ContainerDestination, OutputFile, ResourceFile, ResourceSource, UploadCondition,
 };
 use lote_types::parse::file_templates::EntryFiles;
 use lote_types::spec::TaskSpec;
-use lote_types::spec::stored_job::{InputPath, StoredFolder};
+use lote_types::spec::stored_job::{InputPath, StoredFolder, is_folder};
 
 /// Stands for each task's own number or input line.
 pub(super) const PLACEHOLDER: &str = "{}";
@@ -27,6 +29,34 @@ fn to_file(location: &str) -> ResourceFile {
     let source =
         ResourceSource::AutoStorage { container: container.to_owned(), prefix: prefix.to_owned() };
     ResourceFile { source, file_path: folder.to_owned(), file_mode: INPUT_MODE }
+}
+
+/// Whether the tasks need [`TaskSpec::has_whole_inputs`]. A stored job has its own rules.
+pub(super) fn has_whole_inputs(submission: &Submission, version: ClusterVersion) -> bool {
+    let may_name_file = |input: &String| !is_folder(InputPath::parse(input).name);
+    version >= ClusterVersion::V19
+        && submission.stored.is_none()
+        && submission.inputs.iter().any(may_name_file)
+}
+
+/// The prefix of the files that an input with a whole path names: a folder, or what precedes a
+/// final `*`. Returns `None` if a file has exactly this name.
+pub(crate) fn prefix_of_input(container: &BlobContainer, name: &str) -> Option<String> {
+    if is_folder(name) {
+        return Some(name.to_owned());
+    }
+
+    // Many tools mark a folder with an empty file of its name.
+    let first_with = |prefix: String| container.blobs_from(prefix, "").next();
+    let folder = format!("{name}/");
+    let is_file = first_with(name.to_owned()).is_some_and(|(first, _)| first == name);
+    if first_with(folder.clone()).is_some() {
+        Some(folder)
+    } else if is_file {
+        None
+    } else {
+        Some(name.strip_suffix('*').map_or(folder, str::to_owned))
+    }
 }
 
 /// The inverse of [`input_file`]; `None` if the file has another form.

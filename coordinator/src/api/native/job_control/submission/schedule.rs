@@ -4,7 +4,7 @@
 //! a schedule stores.
 
 use super::template::{self, span_from_secs};
-use super::{check_image, check_key, propose_once, specs, warnings};
+use super::{check_image, check_key, input_and_store, propose_once, specs, warnings};
 use crate::actors::job_retention::files_container;
 use crate::api::batch::access::{self, AccessProperties};
 use crate::api::batch::requests::checks;
@@ -53,6 +53,7 @@ pub async fn submit(
     job.faults.tries_other_hosts = true;
     if let Some(task) = &mut job.manager {
         task.retention = template::retention(&request.job, api.is_personal_queue);
+        task.spec.has_whole_inputs = input_and_store::has_whole_inputs(&request.job, version);
     }
 
     if let Some(notify) = &request.job.notification {

@@ -3,6 +3,7 @@
 pub use super::template::retention;
 use super::{input_and_store, template};
 use crate::api::batch::access;
+use crate::api::batch::requests::checks;
 use crate::api::error::Error;
 use crate::auth::rights::Principal;
 use lote_api::job_control::submission::{
@@ -15,7 +16,8 @@ use lote_types::model::{
     MetadataItem, NOTIFY_METADATA, Person, ResourceSource, TaskId,
 };
 use lote_types::parse::array_ranges::NumberRange;
-use lote_types::parse::parallel_placeholders::{SweepEntry, fill_plain};
+use lote_types::parse::file_templates::FileTemplates;
+use lote_types::parse::parallel_placeholders::{SweepEntry, fill_number, fill_plain};
 use lote_types::parse::shell;
 use lote_types::spec::folder_snapshot::{AwaitedResults, Snapshot};
 use lote_types::spec::process::ProcessSettings;
@@ -45,6 +47,8 @@ pub struct SubmissionSpecs<'a> {
     pub notification: Option<JobWithTasks>,
     /// Adapts a task's spec to the way in which it is started.
     pub convert: fn(&mut TaskSpec),
+    /// Whether the cluster version can store the templates of a sweep's files.
+    pub describes_files: bool,
 }
 
 impl<'a> SubmissionSpecs<'a> {
@@ -69,6 +73,7 @@ impl<'a> SubmissionSpecs<'a> {
             task,
             notification,
             convert: spec_converter(submission),
+            describes_files: false,
         })
     }
 
@@ -174,7 +179,7 @@ impl<'a> SubmissionSpecs<'a> {
     }
 
     /// As `singles`; `with_arrays` also expands the arrays into single tasks.
-    pub(super) fn single_tasks(&self, with_arrays: bool) -> Box<dyn Iterator<Item = TaskAdd> + '_> {
+    pub fn single_tasks(&self, with_arrays: bool) -> Box<dyn Iterator<Item = TaskAdd> + '_> {
         let command = &self.submission.command;
         match &self.submission.tasks {
             SubmissionTasks::One => {
@@ -195,7 +200,7 @@ impl<'a> SubmissionSpecs<'a> {
                         Some(entry.name.chars().take(NAME_CHARS_MAX).collect());
                     task.spec.table_row.clone_from(&entry.table_row);
                     if number == 1 {
-                        task.spec.command_template = self.command_template();
+                        self.add_templates(&mut task.spec);
                     }
                     task
                 }))
@@ -211,12 +216,12 @@ impl<'a> SubmissionSpecs<'a> {
                     let arguments = if self.task.spec.is_of_slurm() {
                         command.clone()
                     } else {
-                        command.iter().map(|word| fill_plain(word, &id)).collect()
+                        command.iter().map(|word| fill_number(word, &id)).collect()
                     };
                     let mut task =
                         self.build_task(&id, &arguments, Some((ARRAY_INDEX_VARIABLE, &id)), None);
                     if self.is_first_number(number) {
-                        task.spec.command_template = self.command_template();
+                        self.add_templates(&mut task.spec);
                     }
                     task
                 }))
@@ -226,6 +231,19 @@ impl<'a> SubmissionSpecs<'a> {
 
     fn is_first_number(&self, number: u64) -> bool {
         self.ranges().next().is_some_and(|range| range.first == number)
+    }
+
+    /// Lets the first of a sweep's single tasks keep what the tasks were made from.
+    fn add_templates(&self, spec: &mut TaskSpec) {
+        spec.command_template = self.command_template();
+
+        let Submission { inputs, store, stored, .. } = self.submission;
+        let patterns = store.as_ref().map(|store| store.patterns.clone()).unwrap_or_default();
+        let has_braces = inputs.iter().chain(&patterns).any(|path| path.contains('{'));
+        if self.describes_files && stored.is_none() && has_braces {
+            spec.file_templates =
+                Some(Box::new(FileTemplates { inputs: inputs.clone(), patterns }));
+        }
     }
 
     /// The command of a sweep with its placeholders, if that differs from the tasks' commands.
@@ -269,6 +287,10 @@ impl<'a> SubmissionSpecs<'a> {
         }
         spec.fill_outputs();
 
+        for own in entry.iter().flat_map(|entry| &entry.variables) {
+            spec.environment.retain(|setting| setting.name != own.name);
+            spec.environment.push(own.clone());
+        }
         if let Some((name, value)) = variable {
             spec.environment
                 .push(EnvironmentSetting { name: name.to_owned(), value: value.to_owned() });
@@ -347,6 +369,9 @@ fn check_tasks(submission: &Submission) -> Result<(), Error> {
 
             check_outputs(submission, entries)?;
             check_files(submission, entries)?;
+            for variable in entries.iter().flat_map(|entry| &entry.variables) {
+                checks::variable("variables", variable)?;
+            }
             entries.len() as u64
         }
     };

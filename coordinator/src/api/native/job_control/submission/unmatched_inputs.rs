@@ -1,7 +1,7 @@
-//! Finds the values of `--input` that match no stored file. In an ordinary job an input is a
-//! prefix, as in Azure, so its task would run without the file, and might even succeed.
+//! Finds the values of `--input` that match no stored file. The task of an ordinary job would run
+//! without the file, and might even succeed.
 
-use super::input_and_store::PLACEHOLDER;
+use super::input_and_store::{PLACEHOLDER, prefix_of_input};
 use super::stored;
 use crate::api::batch::{BatchApi, BatchCaller};
 use crate::stored_jobs::StorageReader;
@@ -43,7 +43,8 @@ fn check(storage: &StorageReader<'_>, input: &str, is_exact: bool) -> Option<Unm
     let InputPath { container, name, .. } = InputPath::parse(input);
     let has_prefix = storage.engine.read(|cluster| {
         let found = storage.container(cluster, container)?;
-        Some(found.blobs_from(name.to_owned(), "").next().is_some())
+        let prefix = prefix_of_input(found, name);
+        Some(prefix.is_none_or(|prefix| found.blobs_from(prefix, "").next().is_some()))
     });
 
     let prefix = match has_prefix {

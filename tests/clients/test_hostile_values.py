@@ -1,0 +1,122 @@
+"""A value of a sweep reaches its program byte for byte, or the job is refused before anything runs."""
+
+from __future__ import annotations
+
+import csv
+import os
+import random
+import subprocess
+from pathlib import Path
+
+import pytest
+import stored_job_user
+from lote_cluster import binary
+
+pytestmark = pytest.mark.once
+
+lab = stored_job_user.lab
+user = stored_job_user.user
+
+PIECES = [" ", "'", '"', "\\", "\n", "-", "$(touch ran)", "`touch ran`", "$HOME", ";", ">", "*", "#", "~", "{}", "é"]
+PYTHON = "import sys; sys.stdout.write"
+#: Commands that print their value. In these, no value may be refused.
+ALWAYS_SAFE = [
+    ["printf", "%s", "{}"],
+    ["sh", "-c", 'printf %s "${1}"', "sh", "{1}"],
+    ["--env", "VALUE={}", "sh", "-c", 'printf %s "$VALUE"'],
+    ["--shell", "printf %s {}"],
+    ["--shell", "printf %s '{}'"],
+    ["--shell", 'printf %s "{}"'],
+    ["--shell", "value={}; head -c -1 <<END\n$value\nEND"],
+    ["--shell", 'ssh host printf %s "$(printf %q {})"'],
+]
+PARSED_AGAIN = [
+    ["sh", "-c", "printf %s {}"],
+    ["bash", "-ec", "printf %s '{}'"],
+    ["sh", "-c", 'printf %s "{}"'],
+    ["ssh", "-p", "22", "host", "printf", "%s", "{}"],
+    ["python3", "-Sc", f"{PYTHON}('{{}}')"],
+    ["awk", 'BEGIN { printf "%s", "{}" }'],
+    ["--shell", 'sh -c "printf %s {}"'],
+    ["--shell", f"python3 -Sc \"{PYTHON}('{{}}')\""],
+    ["--shell", "ssh host \"printf %s '{}'\""],
+]
+#: Like `ssh`, this gives a shell the words after the host as one line.
+SSH = '#!/bin/bash\nwhile [ "$1" != host ]; do shift; done; shift; exec bash -c "$*"\n'
+
+
+def with_source(chance: random.Random, folder: Path, command: list[str], value: str) -> list[str]:
+    """Writes the value into one of the sources that can hold it, and returns the arguments of `lote submit`."""
+    (folder / "null").write_text(f"{value}\0")
+    (folder / "lines").write_text(f"{value}\n")
+    with (folder / "table").open("w", newline="") as table:
+        csv.writer(table, quoting=csv.QUOTE_ALL).writerows([["name"], [value]])
+
+    sources = [[*command, ":::", value], ["-0", "--each", "null", *command]]
+    if "\n" not in value:
+        sources += [["--each", "lines", *command], [*command, "::::", "lines"]]
+    if not value.startswith("#"):
+        sources.append(["--table", "table", "--header=1", "--colsep", ",", *command])
+    return chance.choice(sources)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_value_arrives_unchanged_or_is_refused(tmp_path, seed):
+    chance = random.Random(seed)
+    (tmp_path / "ssh").write_text(SSH)
+    (tmp_path / "ssh").chmod(0o755)
+    variables = {**os.environ, "PATH": f"{tmp_path}:{os.environ['PATH']}"}
+
+    def run(*words: object) -> subprocess.CompletedProcess[str]:
+        options = {"cwd": tmp_path, "env": variables, "stdin": subprocess.DEVNULL}
+        return subprocess.run(words, capture_output=True, text=True, check=False, **options)
+
+    for command in ALWAYS_SAFE + PARSED_AGAIN:
+        hostile = ["".join(chance.sample(["a", *chance.sample(PIECES, count)], count + 1)) for count in (1, 1, 1, 2, 4)]
+        for value in ["plain-1.txt", *hostile]:
+            words = with_source(chance, tmp_path, command, value)
+            planned = run(binary(), "submit", "--dry-run", *words)
+
+            if planned.returncode == 0:
+                assert run("bash", "-c", planned.stdout).stdout == value, (words, value)
+                assert not (tmp_path / "ran").exists(), (words, value)
+            else:
+                assert command in PARSED_AGAIN and value in hostile, (words, value, planned.stderr)
+                assert "the value `" in planned.stderr
+
+
+def test_a_selected_file_never_becomes_an_option(user):
+    user.upload("texts@@", {"-n": "1"})
+    stage = "make copy@@ --each lote:texts@@/ --store {}.out 'cat {} >{}.out'"
+
+    assert "write `./{}`" in user(stage, 1)
+    user(stage.replace("cat {}", "cat ./{}"))
+    assert user.files("copy@@") == {"-n.out": "1"}
+
+
+def test_an_input_matches_whole_parts_of_a_path(user):
+    user.upload("frames@@", dict.fromkeys(["1/a", "10/a", "2", "2.bak", "3-left", "3-right"], "x"))
+    user("submit --id whole@@ --wait --input frames@@/{} --shell 'find * -type f | sort; : {}' ::: 1 2 3-*")
+    assert user("logs whole@@ --all").split() == ["1/a", "2", "3-left", "3-right"]
+
+
+def test_a_stage_compares_the_variables_of_each_task(user):
+    stage = "make seeds@@ --env RANK={#} --store {}.out 'echo $RANK >{}.out' ::: "
+    user(stage + "a b")
+    user(stage + "b a")
+    assert user.files("seeds@@") == {"a.out": "2\n", "b.out": "1\n"}
+
+
+def test_a_local_folder_that_cannot_be_read_does_not_count_as_deleted(user):
+    scans = user.folder / "scans"
+    (scans / "a").mkdir(parents=True)
+    (scans / "a/x").write_text("1")
+    stage = "make sizes@@ --prune --each-folder scans/ --store {/}.n 'cat {}/x >{/}.n'"
+
+    (scans / "b").symlink_to(user.folder / "unplugged")
+    assert "./scans/b is a link whose target cannot be read" in user(stage, 1)
+    (scans / "b").unlink()
+    (scans / "b").mkdir()
+    assert "./scans/b/ has no files" in user(stage, 1)
+    (scans / "b").chmod(0)
+    assert "Permission denied" in user(stage, 1)
