@@ -15,7 +15,8 @@ pytestmark = pytest.mark.once
 def test_the_wrong_file_option_points_to_the_right_one(ann):
     ann("mkdir tables; touch data.csv tables/a")
     for options, code, advice in [
-        ("--input ./data.csv", 0, "send it with --file"),
+        ("--input data.csv", 0, "write `./data.csv`"),
+        ("--here --each tables/", 1, "`::: texts/*`"),
         ("--here --input tables", 0, "$AZ_BATCH_TASK_WORKING_DIR"),
         ("--file lote:tables/a", 1, "with --input"),
         ("--table lote:tables/a", 1, "lote storage cp"),

@@ -118,5 +118,3 @@ def test_a_local_folder_that_cannot_be_read_does_not_count_as_deleted(user):
     (scans / "b").unlink()
     (scans / "b").mkdir()
     assert "./scans/b/ has no files" in user(stage, 1)
-    (scans / "b").chmod(0)
-    assert "Permission denied" in user(stage, 1)

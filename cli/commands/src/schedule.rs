@@ -204,7 +204,8 @@ impl ScheduleIdArguments {
 }
 
 async fn create(arguments: ScheduleCreateArguments) -> anyhow::Result<()> {
-    let ScheduleCreateArguments { schedule, times, replace, mut submit } = arguments;
+    let ScheduleCreateArguments { schedule, times, replace, submit } = arguments;
+    let output = submit.common.output;
     let client = client(&submit.common)?;
     let request = ScheduleSubmission {
         id: schedule.clone(),
@@ -212,7 +213,7 @@ async fn create(arguments: ScheduleCreateArguments) -> anyhow::Result<()> {
         replaces: replace,
         ..Default::default()
     };
-    let receipt = submit::schedule::send(&client, &mut submit, request).await?;
+    let receipt = submit::schedule::send(&client, submit, request).await?;
 
     if let Some(FutureTime(at)) = times.start_after {
         note!("the schedule starts at {}", local_time::format_local(at));
@@ -220,7 +221,7 @@ async fn create(arguments: ScheduleCreateArguments) -> anyhow::Result<()> {
         if is_in_days && local_time::has_clock_change(at) {
             note!("the interval is fixed, so the local time shifts with daylight saving time");
         }
-    } else if !replace && submit.common.output == OutputFormat::Text {
+    } else if !replace && output == OutputFormat::Text {
         note!("the first job starts now, because there is no --start-after");
     }
     for warning in &receipt.warnings {
@@ -232,7 +233,7 @@ async fn create(arguments: ScheduleCreateArguments) -> anyhow::Result<()> {
         )?;
     }
 
-    report_next_job(&client, &schedule, submit.common.output).await
+    report_next_job(&client, &schedule, output).await
 }
 
 /// Prints when the schedule creates its next job.

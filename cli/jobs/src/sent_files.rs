@@ -50,12 +50,6 @@ pub struct FileOptions {
     /// such as `.ssh`, and what `.loteignore` names
     #[arg(long, value_name = "FOLDER")]
     pub(crate) folder: Option<PathBuf>,
-    /// Give each task a stored file or folder, under its name in the container, e.g.
-    /// `lote:reads/{sample}.fq` or `lote:genome/`; can be repeated. `ref=lote:genome/` places the
-    /// files in the folder `ref`. In a job without any `lote:` path, a final `*` matches the rest
-    /// of a name
-    #[arg(long = "input", value_name = "lote:CONTAINER[/PATH]")]
-    pub inputs: Vec<String>,
 }
 
 impl FileOptions {
@@ -64,13 +58,7 @@ impl FileOptions {
     }
 
     pub fn is_nothing(&self) -> bool {
-        self.files.is_empty() && self.folder.is_none() && self.inputs.is_empty()
-    }
-
-    /// The `--input` that is an earlier job's container, if any. It already holds the files that
-    /// the command names.
-    pub fn earlier(&self) -> Option<&String> {
-        self.inputs.iter().find(|input| input.starts_with(PREFIX))
+        self.files.is_empty() && self.folder.is_none()
     }
 }
 
@@ -564,7 +552,6 @@ mod tests {
         let from_elsewhere = FileOptions {
             folder: None,
             files: vec![folder.path().join("scene/deep"), folder.path().join("tool")],
-            ..FileOptions::default()
         };
         assert_eq!(names(from_elsewhere), ["deep/b c", "tool"]);
         let missing = FileOptions { files: vec!["not/there".into()], ..FileOptions::default() };
@@ -584,12 +571,8 @@ mod tests {
         write("cluster/deep/account.json", account);
         write("cluster/deep/state.snapshot", "");
         write("customers/account.json", r#"{"name": "Ann"}"#);
-        let files = || {
-            FileSet::from_options(&FileOptions {
-                folder: Some(folder.path().to_owned()),
-                ..FileOptions::default()
-            })
-        };
+        let files =
+            || FileSet::from_options(&FileOptions { folder: Some(folder.path().to_owned()) });
         let names = || files().unwrap().by_name.into_keys().collect::<Vec<_>>();
         assert_eq!(names(), ["a.txt", "cluster/", "customers/account.json"]);
         write("lote.env", "");

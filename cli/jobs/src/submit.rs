@@ -2,7 +2,10 @@
 //! of a job.
 
 mod checks;
+mod checksums;
+mod description;
 pub mod expansion;
+mod local_inputs;
 pub mod make;
 pub mod notify;
 pub mod options;
@@ -21,6 +24,8 @@ pub use self::options::availability::SubmittingCommand;
 use self::options::{output, start_conditions};
 use self::options::{remote_option, store_option};
 pub use self::resume::warn_about_newer_script;
+pub use description::JobDescription;
+use description::TaskTemplate;
 
 use crate::follow::progress::StoredResume;
 use crate::sent_files::origin_record::FileOrigins;
@@ -44,11 +49,8 @@ use lote_types::model::{JobLabel, PackageReference};
 use lote_types::parse::array_ranges::TaskNumbers;
 use lote_types::parse::duration::Seconds;
 use options::list_options::ListArguments;
-use options::resolved_job::{ResolvedJob, TaskTemplate};
 use options::resources::ResourceArguments;
 use options::script_options::DirectiveUse;
-use options::slurm::JobRequest;
-use options::slurm_settings::SlurmSettings;
 use options::start_conditions::AfterSpec;
 use options::typed_options::TypedOptions;
 use placement::workdir_and_env::PlaceArguments;
@@ -58,7 +60,6 @@ use serde_json::json;
 use std::num::NonZeroU32;
 use std::path::Path;
 use std::process::ExitCode;
-use stored_job::PendingJob;
 
 /// How many characters of a job's name go into its id. Ids are limited to 64 characters, including
 /// a `-notify` suffix.
@@ -72,7 +73,7 @@ pub struct SubmitArguments {
     /// Pool to run the job in, which does not have to exist yet [default: the pool marked with
     /// `lote pool set --default`, or else the oldest that a user created]
     #[arg(long)]
-    pub pool: Option<String>,
+    pool: Option<String>,
     /// Name to show in the queue; it does not have to be unique
     #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
     name: Option<String>,
@@ -102,7 +103,7 @@ pub struct SubmitArguments {
     /// Run one task for each number: `1-100`, `0-1000:10`, `20-25,3,7`, `0001-0100`. The number
     /// replaces `{}` in the command, and is also in LOTE_ARRAY_INDEX
     #[arg(long)]
-    pub array: Option<TaskNumbers>,
+    array: Option<TaskNumbers>,
     #[command(flatten)]
     lists: ListArguments,
     /// Run each task in a container from this image, using the worker's podman or docker. Files
@@ -129,22 +130,22 @@ pub struct SubmitArguments {
     /// Stop a task that runs longer than this, e.g. 90s, 10m, 1h30m or 01:30:00 [default: the
     /// pool's default, or no limit]
     #[arg(long)]
-    pub time_limit: Option<Seconds>,
+    time_limit: Option<Seconds>,
     /// Start after another job: `JOB` or `JOB:ok` if it succeeds, `JOB:failed` if it fails,
     /// `JOB:any` in either case, `JOB:started` once all its tasks have started. `JOB/TASK` waits
     /// for a single task. With `JOB:each`, each task starts when the task with the same number in
     /// JOB has succeeded
     #[arg(long, value_name = "JOB", value_delimiter = ',')]
-    pub after: Vec<AfterSpec>,
+    after: Vec<AfterSpec>,
     #[command(flatten)]
-    pub when: start_conditions::StartArguments,
+    when: start_conditions::StartArguments,
     /// When the job ends, run this shell command on a node, or send a POST request to this URL. The
     /// command receives the job's result in the variable LOTE_AFTER
     #[arg(long, value_name = "COMMAND|URL", env = notify::VARIABLE, hide_env_values = true)]
     notify: Option<String>,
     /// Maximum number of tasks that run at once [default: no limit]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=i32::MAX as i64))]
-    pub max_parallel: Option<u32>,
+    max_parallel: Option<u32>,
     /// Priority, from -1000 to 1000; jobs with a higher priority run first
     #[arg(long, default_value_t = 0, allow_negative_numbers = true)]
     #[arg(value_parser = clap::value_parser!(i16).range(-1000..=1000))]
@@ -168,7 +169,7 @@ pub struct SubmitArguments {
     #[arg(long, value_name = "TIME")]
     keep_output: Option<Seconds>,
     #[command(flatten)]
-    pub wants: ResourceArguments,
+    wants: ResourceArguments,
     #[command(flatten)]
     remote: remote_option::RemoteArguments,
     #[command(flatten)]
@@ -177,6 +178,11 @@ pub struct SubmitArguments {
     snapshot: snapshot::SnapshotArguments,
     #[command(flatten)]
     files: FileOptions,
+    /// Give each task a local or stored file or folder, e.g. `./ref.fa`, './reads/{sample}.fq' or
+    /// `lote:genome/`; can be repeated. `ref=lote:genome/` places the files in the folder `ref`. In
+    /// a job without any `./` or `lote:` path, a final `*` matches the rest of a name
+    #[arg(long = "input", value_name = "./PATH|lote:PATH")]
+    inputs: Vec<String>,
     #[command(flatten)]
     store: store_option::StoreArguments,
     #[command(flatten)]
@@ -187,12 +193,6 @@ pub struct SubmitArguments {
     /// Do not read standard input, e.g. inside a shell loop that reads from it
     #[arg(short = 'n', long, conflicts_with = "stdin")]
     no_stdin: bool,
-    /// Set by Slurm's commands, which have read it themselves.
-    #[arg(skip)]
-    slurm_script: Option<Vec<u8>>,
-    /// Set by other commands that submit jobs.
-    #[arg(skip)]
-    pub batch: Option<SlurmSettings>,
     /// Download matching files when the job ends, e.g. `out/*.png`. If the job has several tasks,
     /// each gets its own folder
     #[arg(long, value_name = "PATTERN")]
@@ -210,36 +210,38 @@ pub struct SubmitArguments {
     command: Vec<String>,
 }
 
-pub async fn submit(mut arguments: SubmitArguments) -> anyhow::Result<ExitCode> {
+pub async fn submit(arguments: SubmitArguments) -> anyhow::Result<ExitCode> {
     ensure!(
         arguments.wait || arguments.collect.is_empty(),
         "--collect needs --wait; to download the files later, use `lote job collect JOB PATTERN`"
     );
 
     arguments.check_unread_input()?;
-    let mut job = ResolvedJob::from_command_line(&mut arguments, DirectiveUse::Follow)?;
+    let mut job = arguments.into_description()?;
+    job.read_sources(DirectiveUse::Follow)?;
     if job.settings.dry_run {
-        if job.kind.is_stored() {
-            job.resolve_references(&client(job.common)?).await?;
+        if job.is_stored {
+            job.resolve_references(&client(&job.common)?).await?;
         }
-        return dry_run::print(&job).await;
+        return dry_run::print(&mut job).await;
     }
 
     let started_at = clock::wall();
-    let client = client(job.common)?;
+    let client = client(&job.common)?;
     job.resolve_references(&client).await?;
     let earlier_runs = match job.resumed_id() {
         Some(id) if job.waits => EndedRuns::fetch(&client, id).await,
         _ => EndedRuns::default(),
     };
-    let CreatedJob { id, count, resume } = create(&client, &job).await?;
+    let CreatedJob { id, count, resume } = create(&client, &mut job).await?;
     if job.waits {
-        origin_record::CollectRecord::remember(&client, &id, job.collect);
+        origin_record::CollectRecord::remember(&client, &id, &job.collect);
         let output = job.common.output;
         let exit_code =
             follow::progress::wait_and_prune(&client, &id, output, resume.as_ref(), &earlier_runs)
                 .await;
-        collect::collect_files(&client, &id, job.collect, Path::new("."), Some(started_at)).await?;
+        collect::collect_files(&client, &id, &job.collect, Path::new("."), Some(started_at))
+            .await?;
         return exit_code;
     }
 
@@ -283,29 +285,6 @@ fn job_id_from_name(name: &str) -> String {
 }
 
 impl SubmitArguments {
-    /// Takes the parts of a Slurm request that every submitting command treats the same. Options
-    /// that are already set take precedence.
-    fn apply_slurm_request(&mut self, request: &JobRequest, resources: ResourceArguments) {
-        self.wants = resources;
-        self.time_limit = self.time_limit.or(request.time_limit_s.map(Seconds));
-        self.no_requeue |= request.no_requeue;
-        if let Some(array) = &request.array {
-            self.array.get_or_insert_with(|| array.numbers.clone());
-            self.max_parallel = self.max_parallel.or(array.max_parallel);
-        }
-
-        self.place.export(request.exports.iter().map(String::as_str));
-        if let Some(folder) = &request.folder {
-            self.place.enter(folder);
-        }
-    }
-
-    fn is_sweep(&self) -> bool {
-        self.array.is_some()
-            || self.lists.file(&self.command).is_some()
-            || lists::has_lists(&self.command)
-    }
-
     fn reads_list_from_stdin(&self) -> bool {
         self.lists.file(&self.command) == Some(Path::new(lists::STDIN))
             || lists::names_stdin(&self.command)
@@ -317,13 +296,9 @@ fn option_definitions() -> clap::Command {
     <SubmitArguments as clap::Args>::augment_args(clap::Command::new("submit"))
 }
 
-/// Creates the job with all of its tasks. Returns the job's id and the number of tasks.
-pub async fn create_job(
-    client: &Client,
-    arguments: &SubmitArguments,
-) -> anyhow::Result<(String, u64)> {
-    let created = create(client, &ResolvedJob::from_program(arguments)).await?;
-    Ok((created.id, created.count))
+/// Creates the job with all of its tasks, and returns its id.
+pub async fn create_job(client: &Client, job: &mut JobDescription) -> anyhow::Result<String> {
+    Ok(create(client, job).await?.id)
 }
 
 struct CreatedJob {
@@ -333,9 +308,9 @@ struct CreatedJob {
     resume: Option<StoredResume>,
 }
 
-async fn create(client: &Client, job: &ResolvedJob<'_>) -> anyhow::Result<CreatedJob> {
-    if job.kind.is_stored() {
-        return PendingJob::plan(client, job).await?.submit(client, job).await;
+async fn create(client: &Client, job: &mut JobDescription) -> anyhow::Result<CreatedJob> {
+    if job.is_stored {
+        return stored_job::create(client, job).await;
     }
 
     // The list is read first, so that an error in it leaves no job behind.
@@ -343,7 +318,7 @@ async fn create(client: &Client, job: &ResolvedJob<'_>) -> anyhow::Result<Create
     let mut resumed = None;
     if let Some(id) = job.resumed_id() {
         resumed = ResumedJob::find(client, id, job, &mut task_set).await?;
-        if let Some(input) = resumed.as_ref().and(job.files.inputs.first()) {
+        if let Some(input) = resumed.as_ref().and(job.inputs.stored().next()) {
             note!(
                 "warning: --resume has not compared the files of --input, so a changed file keeps \
                  its old result; a job with `--input lote:{input}` compares them"
@@ -365,10 +340,10 @@ async fn create(client: &Client, job: &ResolvedJob<'_>) -> anyhow::Result<Create
         if submission.remotes.is_some() {
             remote_option::check_before_snapshot(client, person.as_ref(), &mut submission).await?;
         }
-        snapshot::choose_placement(client, job.snapshot, person.as_ref(), &mut submission).await?;
+        snapshot::choose_placement(client, &job.snapshot, person.as_ref(), &mut submission).await?;
     }
 
-    if let Some(slurm) = job.kind.slurm() {
+    if let Some(slurm) = job.slurm.as_ref() {
         slurm.allow_division(&mut submission);
     }
 
@@ -417,7 +392,7 @@ impl SentRun {
     async fn announce(
         self,
         client: &Client,
-        job: &ResolvedJob<'_>,
+        job: &JobDescription,
         destination: &SubmitDestination,
         receipt: &SubmissionReceipt,
     ) -> CreatedJob {
@@ -430,7 +405,7 @@ impl SentRun {
         if needs_pull && !job.waits {
             snapshot::pull::note_pull_needed(&id).print_as_note(job.common.output);
         }
-        if let Some(slurm) = job.kind.slurm() {
+        if let Some(slurm) = job.slurm.as_ref() {
             let _ = slurm.number.set(receipt.number);
         } else if job.when.hold && count > 0 {
             labels::look_up(client, &run_id).await;

@@ -3,11 +3,9 @@
 pub(super) mod availability;
 pub mod env_file;
 pub mod getopt;
-pub(super) mod job_kind;
 pub(super) mod list_options;
 pub mod output;
 pub(super) mod remote_option;
-pub(super) mod resolved_job;
 pub mod resources;
 pub(super) mod script_options;
 pub mod slurm;

@@ -11,7 +11,7 @@ use super::options::{remote_option, start_conditions};
 use super::placement::workdir_and_env::PlaceArguments;
 use super::placement::{default_pool, script_variables};
 use super::stored_job::local_digest::{self, LocalDigest, LocalFiles};
-use super::{ResolvedJob, TasksToSubmit, generate_id, notify, stored_job};
+use super::{JobDescription, TasksToSubmit, generate_id, notify, stored_job};
 use crate::sent_files::FileSet;
 use crate::sent_files::origin_record::FileOrigins;
 use crate::snapshot;
@@ -47,16 +47,16 @@ impl SubmitDestination {
     /// work there. A resumed job keeps its `earlier_remotes`, unless `--remote` names others.
     pub async fn for_job(
         client: &Client,
-        job: &ResolvedJob<'_>,
+        job: &JobDescription,
         earlier_remotes: Option<&RemoteChoice>,
     ) -> anyhow::Result<SubmitDestination> {
         let remotes = job.remote.choice(earlier_remotes);
         if remotes.is_some() {
-            remote_option::check_collect(job.collect)?;
+            remote_option::check_collect(&job.collect)?;
         }
 
         let mut destination = SubmitDestination::find(client, job, remotes).await?;
-        let can_have_snapshot = destination.place.is_here() || job.kind.is_stored();
+        let can_have_snapshot = destination.place.is_here() || job.is_stored;
         ensure!(
             can_have_snapshot || !job.snapshot.is_any_given(),
             "--bring, --with and --sync apply only to a job that runs in your folder; add --here. \
@@ -71,11 +71,11 @@ impl SubmitDestination {
 
     pub async fn find(
         client: &Client,
-        job: &ResolvedJob<'_>,
+        job: &JobDescription,
         remotes: Option<RemoteChoice>,
     ) -> anyhow::Result<SubmitDestination> {
-        let known_slots = job.kind.slurm().and_then(|slurm| slurm.pool_slots);
-        let (pool, pool_lookup) = match job.pool {
+        let known_slots = job.slurm.as_ref().and_then(|slurm| slurm.pool_slots);
+        let (pool, pool_lookup) = match job.pool.as_deref() {
             Some(pool) if known_slots.is_some() => {
                 (pool.to_owned(), Ok(json!({ "taskSlotsPerNode": known_slots })))
             }
@@ -88,11 +88,11 @@ impl SubmitDestination {
             }
         };
         let pool_lookup = match pool_lookup {
-            Err(error) if job.kind.slurm().is_some() => return Err(error),
+            Err(error) if job.slurm.is_some() => return Err(error),
             pool_lookup => pool_lookup,
         };
 
-        let wants_scratch_folder = job.tasks.wants_scratch_folder;
+        let wants_scratch_folder = job.wants_scratch_folder();
         let mut place = match &pool_lookup {
             _ if wants_scratch_folder => job.place.clone(),
             _ if remotes.is_some() => job.place.here_by_default(),
@@ -118,7 +118,7 @@ impl SubmitDestination {
         };
         // The variables of this machine would replace the `PATH` of an image.
         let implies_variables = !job.tasks.has_image && exports_all;
-        if implies_variables && job.kind.is_stored() {
+        if implies_variables && job.is_stored {
             place.export_path_by_default();
         } else if implies_variables {
             let is_implied = place.export_all_by_default();
@@ -135,7 +135,7 @@ impl SubmitDestination {
             None
         } else if place.is_here() {
             VouchedSubmitter::find(client).await?
-        } else if job.files.inputs.is_empty() && !job.kind.is_stored() {
+        } else if !job.inputs.has_named() && !job.is_stored {
             VouchedSubmitter::signed_in(client)
         } else {
             // A voucher (a worker's proof of who submitted what) cannot cover files that are
@@ -146,8 +146,8 @@ impl SubmitDestination {
     }
 
     /// The slots that each task takes.
-    fn slots(&self, job: &ResolvedJob<'_>) -> Option<u16> {
-        match (job.kind.slurm(), &self.pool_lookup) {
+    fn slots(&self, job: &JobDescription) -> Option<u16> {
+        match (job.slurm.as_ref(), &self.pool_lookup) {
             (Some(slurm), Ok(pool)) if slurm.takes_node => {
                 batch_types::read::<BatchPool>(pool).ok()?.task_slots_per_node
             }
@@ -185,7 +185,7 @@ impl PreparedJob {
     /// Builds the submission and uploads its files.
     pub(super) async fn build(
         client: &Client,
-        job: &ResolvedJob<'_>,
+        job: &JobDescription,
         task_set: TasksToSubmit,
         destination: &SubmitDestination,
     ) -> anyhow::Result<PreparedJob> {
@@ -206,7 +206,7 @@ impl PreparedJob {
         let can_be_vouched = || place.is_here() || program.files.can_be_summed();
         let person = destination.person.clone().filter(|_| can_be_vouched());
         let mut process = ProcessSettings { start: program.start, ..place.process()? };
-        if person.is_some() || job.kind.slurm().is_some() {
+        if person.is_some() || job.slurm.is_some() {
             program.protect_inputs(&mut process)?;
         }
 
@@ -222,7 +222,7 @@ impl PreparedJob {
         environment.extend(variables.iter().map(|own| (own.name.clone(), own.value.clone())));
         process.implied_variables = place.find_implied(&environment);
         let code = command_texts(job, command, &tasks);
-        let local = if job.kind.is_stored() {
+        let local = if job.is_stored {
             let values: Vec<&str> = list_entries(&tasks).iter().map(|entry| &*entry.name).collect();
             local_digest::prepare(job, place, &code, &values, &mut environment, &mut program)?
         } else {
@@ -245,7 +245,7 @@ impl PreparedJob {
 
         let (store, results) =
             job.store.request_store(client, job, &id, &files.patterns).await?.unzip();
-        let stored = job.kind.is_stored().then(|| StoredJob {
+        let stored = job.is_stored.then(|| StoredJob {
             digest,
             results: results.clone(),
             ..stored_job::from_options(job, &templates)
@@ -263,7 +263,7 @@ impl PreparedJob {
             stored,
             ..complete_settings(job, destination, id)?
         };
-        if let Some(slurm) = job.kind.slurm() {
+        if let Some(slurm) = job.slurm.as_ref() {
             slurm.apply_to(&mut submission);
         }
         submission.unbuffer_python();
@@ -289,12 +289,12 @@ impl PreparedJob {
 
 /// Adds what depends on a job's id and destination to its settings.
 fn complete_settings(
-    job: &ResolvedJob<'_>,
+    job: &JobDescription,
     destination: &SubmitDestination,
     id: String,
 ) -> anyhow::Result<Submission> {
     let settings = &job.settings;
-    let notification = job.notify.map(|notify| notify::for_job(notify, &id));
+    let notification = job.notify.as_deref().map(|notify| notify::for_job(notify, &id));
     let has_time_limit = settings.time_limit_s.is_some()
         || settings.request.as_ref().is_some_and(|demand| demand.is_preemptible);
 
@@ -304,7 +304,7 @@ fn complete_settings(
         pool: destination.pool.clone(),
         slots: destination.slots(job),
         remotes: destination.remotes.clone(),
-        start: start_conditions::from_arguments(&job.after, job.when)?,
+        start: start_conditions::from_arguments(&job.after, &job.when)?,
         warning: job.tasks.output.warning(has_time_limit)?.cloned(),
         notification: notification.transpose().context("--notify")?,
         ..settings.clone()
@@ -323,11 +323,7 @@ fn check(submission: &Submission, code: &[String]) -> anyhow::Result<()> {
 }
 
 /// The words and the shell code that the tasks run, with their placeholders.
-fn command_texts(
-    job: &ResolvedJob<'_>,
-    command: &[String],
-    tasks: &SubmissionTasks,
-) -> Vec<String> {
+fn command_texts(job: &JobDescription, command: &[String], tasks: &SubmissionTasks) -> Vec<String> {
     let mut texts = command.to_vec();
     match (job.tasks.source, tasks) {
         (CommandSource::Script, _) => {

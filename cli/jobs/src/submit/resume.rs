@@ -9,7 +9,7 @@ mod tests;
 pub use kept_results::warn_about_newer_script;
 
 use super::expansion::task_set::list_entries;
-use super::{ResolvedJob, TasksToSubmit};
+use super::{JobDescription, TasksToSubmit};
 use anyhow::{Context, ensure};
 use earlier_stages::EarlierStage;
 use lote_api::errors::Code;
@@ -43,7 +43,7 @@ impl ResumedJob {
     pub(super) async fn find(
         client: &Client,
         id: &str,
-        job: &ResolvedJob<'_>,
+        job: &JobDescription,
         task_set: &mut TasksToSubmit,
     ) -> anyhow::Result<Option<ResumedJob>> {
         let Some(run) = fetch_next_run(client, id).await? else { return Ok(None) };

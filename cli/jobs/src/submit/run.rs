@@ -3,7 +3,7 @@
 
 use super::checks::dry_run;
 use super::expansion::stdin;
-use super::{DirectiveUse, ResolvedJob, SubmitArguments, create, generate_id};
+use super::{DirectiveUse, JobDescription, SubmitArguments, create, generate_id};
 use crate::follow;
 use crate::follow::task::{CLOSED_PIPE_EXIT_CODE, cancel_job, task_exit_code};
 use crate::sent_files::collect;
@@ -41,30 +41,30 @@ impl fmt::Display for NotStartedInTime {
 }
 
 pub async fn main(mut arguments: SubmitArguments) -> anyhow::Result<ExitCode> {
-    ensure!(
-        !arguments.is_sweep(),
-        "`lote run` is for one task; use `lote submit --wait` for several tasks"
-    );
     if !arguments.stdin && !arguments.no_stdin {
         arguments.stdin = arguments.program().is_some_and(|program| stdin::should_forward(program));
     }
 
-    let directives = DirectiveUse::Ignore("`lote run`");
-    let mut job = ResolvedJob::from_command_line(&mut arguments, directives)?;
+    let mut job = arguments.into_description()?;
+    ensure!(
+        !job.tasks.is_sweep(),
+        "`lote run` is for one task; use `lote submit --wait` for several tasks"
+    );
+    job.read_sources(DirectiveUse::Ignore("`lote run`"))?;
     if job.settings.dry_run {
-        return dry_run::print(&job).await;
+        return dry_run::print(&mut job).await;
     }
 
     let started_at = clock::wall();
-    let client = client(job.common)?;
+    let client = client(&job.common)?;
     job.resolve_references(&client).await?;
-    let task = match print_output(&client, &mut job, || {}).await? {
+    let task = match run_attached(&client, &mut job, |_| {}).await? {
         ControlFlow::Continue(task) => task,
         ControlFlow::Break(code) => return Ok(code),
     };
 
     let id = job.id.as_deref().unwrap_or_default();
-    collect::collect_files(&client, id, job.collect, Path::new("."), Some(started_at)).await?;
+    collect::collect_files(&client, id, &job.collect, Path::new("."), Some(started_at)).await?;
     let exit_code = task_exit_code(&task);
     if job.settings.retries != 0 && has_reached_time_limit(&task)? {
         note!("the task reached its time limit; {}", follow::failures::time_limit_advice(id));
@@ -88,34 +88,24 @@ fn has_reached_time_limit(task: &Value) -> anyhow::Result<bool> {
 /// called when the task has started.
 pub async fn run_attached(
     client: &Client,
-    arguments: &mut SubmitArguments,
-    on_start: impl FnOnce(&SubmitArguments),
+    job: &mut JobDescription,
+    on_start: impl FnOnce(&JobDescription),
 ) -> anyhow::Result<ControlFlow<ExitCode, Value>> {
-    choose_id(arguments);
-    let arguments = &*arguments;
-    print_output(client, &mut ResolvedJob::from_program(arguments), || on_start(arguments)).await
-}
-
-async fn print_output(
-    client: &Client,
-    job: &mut ResolvedJob<'_>,
-    on_start: impl FnOnce(),
-) -> anyhow::Result<ControlFlow<ExitCode, Value>> {
-    let (id, mut interrupts) = match start(client, job).await? {
+    let (id, mut interrupts) = match submit_and_await_start(client, job).await? {
         ControlFlow::Continue(started) => started,
         ControlFlow::Break(code) => return Ok(ControlFlow::Break(code)),
     };
-    on_start();
+    on_start(job);
 
     let mut printing = pin!(async {
         let output = follow::task::print_output(client, &id, "1");
-        let task = if job.kind.slurm().is_none() && job.wants.gpus.is_none() {
+        let task = if job.slurm.is_none() && job.wants.gpus.is_none() {
             follow::gpu_note::print_during(client, &id, output).await?
         } else {
             output.await?
         };
 
-        crate::snapshot::pull::pull_and_report(client, &id, job.kind.slurm().is_some())
+        crate::snapshot::pull::pull_and_report(client, &id, job.slurm.is_some())
             .await
             .map(|()| task)
     });
@@ -145,24 +135,11 @@ async fn print_output(
 /// Returns the job's id and the signal listener, or an exit code if a signal arrived first.
 pub async fn submit_and_await_start(
     client: &Client,
-    arguments: &mut SubmitArguments,
-) -> anyhow::Result<ControlFlow<ExitCode, (String, Interrupts)>> {
-    choose_id(arguments);
-    start(client, &mut ResolvedJob::from_program(arguments)).await
-}
-
-/// Lets the caller read the job's id in its arguments.
-fn choose_id(arguments: &mut SubmitArguments) {
-    arguments.id.get_or_insert_with(|| generate_id(arguments.name.as_deref()));
-}
-
-/// See [`submit_and_await_start`].
-pub(super) async fn start(
-    client: &Client,
-    job: &mut ResolvedJob<'_>,
+    job: &mut JobDescription,
 ) -> anyhow::Result<ControlFlow<ExitCode, (String, Interrupts)>> {
     ensure!(!job.resumes, "--resume works only with `lote submit`");
-    let id = job.id.get_or_insert_with(|| generate_id(job.settings.name.as_deref())).clone();
+    let name = job.settings.name.as_deref().filter(|_| job.slurm.is_none());
+    let id = job.id.get_or_insert_with(|| generate_id(name)).clone();
     job.waits = true;
 
     // Catch signals from here on, because there may be a job to cancel.
@@ -172,7 +149,7 @@ pub(super) async fn start(
     let started = async {
         create(client, job).await?;
 
-        if let Some(patience) = job.kind.slurm().and_then(|slurm| slurm.patience)
+        if let Some(patience) = job.slurm.as_ref().and_then(|slurm| slurm.patience)
             && tokio::time::timeout(patience, follow::task::wait_until_started(client, &id, "1"))
                 .await
                 .is_err()
@@ -186,13 +163,16 @@ pub(super) async fn start(
             bail!(NotStartedInTime(patience));
         }
 
-        if job.settings.terminal.is_some() || job.kind.slurm().is_some() {
+        if job.settings.terminal.is_some() || job.slurm.is_some() {
             follow::task::wait_until_started(client, &id, "1").await?;
         }
 
         // Wait for the real start: a multi-node task counts as running while its machines are still
         // connecting.
-        if job.kind.slurm().is_some_and(|slurm| slurm.order.nodes > 1 || slurm.divisible.is_some())
+        if job
+            .slurm
+            .as_ref()
+            .is_some_and(|slurm| slurm.order.nodes > 1 || slurm.divisible.is_some())
             || job.wants.ranks.is_some()
         {
             client.jobs_once_started(query, |_, _| true).await?;

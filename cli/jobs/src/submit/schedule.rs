@@ -1,7 +1,7 @@
 //! Submits a command with the options of `lote job submit` as the job of a schedule.
 
 use super::prepare::{PreparedJob, SubmitDestination};
-use super::{DirectiveUse, ResolvedJob, SubmitArguments, TasksToSubmit};
+use super::{DirectiveUse, JobDescription, SubmitArguments, TasksToSubmit};
 use crate::snapshot;
 use anyhow::bail;
 use lote_api::job_control::schedule::{ScheduleReceipt, ScheduleSubmission, UnschedulableOption};
@@ -14,14 +14,14 @@ use lote_terminal::note;
 /// Fills the job of `request` from the options, uploads its files, and sends the request.
 pub async fn send(
     client: &Client,
-    arguments: &mut SubmitArguments,
+    arguments: SubmitArguments,
     mut request: ScheduleSubmission,
 ) -> anyhow::Result<ScheduleReceipt> {
-    if let Some(option) = find_unsupported_option(&ResolvedJob::from_program(arguments)) {
+    let job = &mut arguments.into_description()?;
+    if let Some(option) = find_unsupported_option(job) {
         bail!(option);
     }
-
-    let job = &ResolvedJob::from_command_line(arguments, DirectiveUse::Ignore("a schedule"))?;
+    job.read_sources(DirectiveUse::Ignore("a schedule"))?;
 
     let mut destination = SubmitDestination::find(client, job, None).await?;
     // A schedule takes no snapshot, so a pool's default of --here must not send a person's jobs to
@@ -54,15 +54,15 @@ pub async fn send(
 
 /// Finds an option that a schedule cannot take, before any file is read or sent. The list has only
 /// those that the job's settings do not show yet.
-fn find_unsupported_option(job: &ResolvedJob<'_>) -> Option<UnschedulableOption> {
-    let start = job.when;
+fn find_unsupported_option(job: &JobDescription) -> Option<UnschedulableOption> {
+    let start = &job.when;
     let has_start_conditions =
         !job.after.is_empty() || start.after_any || start.hold || start.begin.is_some();
 
     let options = [
         (job.id.is_some(), UnschedulableOption::Id),
-        (job.kind.is_stored(), UnschedulableOption::StoredJob),
-        (job.tasks.is_sweep, UnschedulableOption::SeveralTasks),
+        (job.is_stored, UnschedulableOption::StoredJob),
+        (job.tasks.is_sweep(), UnschedulableOption::SeveralTasks),
         (has_start_conditions, UnschedulableOption::StartConditions),
         (!job.store.is_empty(), UnschedulableOption::Store),
         (job.remote.choice(None).is_some(), UnschedulableOption::Remote),

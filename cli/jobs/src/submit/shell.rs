@@ -1,6 +1,8 @@
 //! `lote shell`: submits a task that is attached to the local terminal.
 
-use super::{DirectiveUse, ResolvedJob, SubmitArguments, SubmittingCommand, job_id_from_name, run};
+use super::{
+    DirectiveUse, JobDescription, SubmitArguments, SubmittingCommand, job_id_from_name, run,
+};
 use crate::follow;
 use crate::shell::{OnHangup, SHELL_TASK_ID, attach_terminal};
 use anyhow::ensure;
@@ -51,12 +53,7 @@ pub async fn main(arguments: ShellArguments) -> anyhow::Result<ExitCode> {
         .await;
     }
 
-    ensure!(
-        !submit.is_sweep(),
-        "`lote shell` is for one task; use `lote submit` for several tasks"
-    );
-    ensure!(!submit.dry_run, "--dry-run works only with `lote submit` and `lote run`");
-    if submit.program().is_none() {
+    if submit.program().is_none() && submit.command.is_empty() {
         let folder = if submit.place.is_shared() {
             ".".to_owned()
         } else {
@@ -65,42 +62,39 @@ pub async fn main(arguments: ShellArguments) -> anyhow::Result<ExitCode> {
         submit.command = ["/bin/sh", "-c", START_SCRIPT, "lote", &folder].map(str::to_owned).into();
     }
 
-    submit.id.get_or_insert_with(|| job_id_from_name(DEFAULT_NAME));
-    let mut job = ResolvedJob::from_command_line(&mut submit, DirectiveUse::Unread)?;
+    let mut job = submit.into_description()?;
+    ensure!(
+        !job.tasks.is_sweep(),
+        "`lote shell` is for one task; use `lote submit` for several tasks"
+    );
+    ensure!(!job.settings.dry_run, "--dry-run works only with `lote submit` and `lote run`");
+
+    job.read_sources(DirectiveUse::Unread)?;
     job.resolve_references(&client).await?;
-    start_and_attach(&client, job, || {}).await
+    submit_and_attach(&client, &mut job, |_| {}).await
 }
 
 /// Creates the job, and attaches to its terminal until it ends or the user detaches. `on_start` is
 /// called when the task has started.
 pub async fn submit_and_attach(
     client: &Client,
-    arguments: &mut SubmitArguments,
-    on_start: impl FnOnce(&SubmitArguments),
+    job: &mut JobDescription,
+    on_start: impl FnOnce(&JobDescription),
 ) -> anyhow::Result<ExitCode> {
-    let name = arguments.batch.as_ref().map_or(DEFAULT_NAME, |slurm| slurm.order.name.as_str());
-    arguments.id.get_or_insert_with(|| job_id_from_name(name));
+    let name = job.slurm.as_ref().map_or(DEFAULT_NAME, |slurm| slurm.order.name.as_str());
+    job.id.get_or_insert_with(|| job_id_from_name(name));
 
-    let arguments = &*arguments;
-    start_and_attach(client, ResolvedJob::from_program(arguments), || on_start(arguments)).await
-}
-
-async fn start_and_attach(
-    client: &Client,
-    mut job: ResolvedJob<'_>,
-    on_start: impl FnOnce(),
-) -> anyhow::Result<ExitCode> {
     let terminal = LocalTerminal::look()?;
     let size = TerminalSize { rows: terminal.rows, columns: terminal.columns };
     job.settings.terminal = Some(Terminal { size, term: terminal.term });
 
-    let (id, mut interrupts) = match run::start(client, &mut job).await? {
+    let (id, mut interrupts) = match run::submit_and_await_start(client, job).await? {
         ControlFlow::Continue(started) => started,
         ControlFlow::Break(code) => return Ok(code),
     };
-    on_start();
+    on_start(job);
 
     // As in Slurm, a job from Slurm's commands ends as soon as its terminal closes.
-    let on_hangup = if job.kind.slurm().is_some() { OnHangup::EndsJob } else { OnHangup::KeepsJob };
+    let on_hangup = if job.slurm.is_some() { OnHangup::EndsJob } else { OnHangup::KeepsJob };
     attach_terminal(client, &id, true, on_hangup, &mut interrupts).await
 }

@@ -1,4 +1,4 @@
-//! Submits a stored job: a job with `lote:` in `--each`, `--input` or `--store-in`. This module
+//! Submits a stored job: a job with `lote:` paths or local inputs. This module
 //! gathers the job and shows its plan, and [`lote_api::stored_jobs::submitting`] has the steps.
 
 pub(super) mod local_digest;
@@ -10,10 +10,11 @@ mod unsent_files;
 
 use super::checks::common_inputs::note_large_copies;
 use super::expansion::lists;
-use super::options::job_kind::JobKind;
+use super::local_inputs::StoredTasks;
 use super::options::start_conditions::AfterSpec;
 use super::prepare::{PreparedJob, SubmitDestination};
-use super::{CreatedJob, ResolvedJob, SentRun, TasksToSubmit, make};
+use super::send::UnconfirmedSubmission;
+use super::{CreatedJob, JobDescription, SentRun, TasksToSubmit, make};
 use crate::follow::progress::StoredResume;
 use crate::follow::pruning::Pruning;
 use crate::follow::stored_files;
@@ -43,31 +44,40 @@ use lote_types::spec::DependencyEvent;
 use lote_types::spec::stored_job::{STORAGE_PREFIX, StoredJob};
 use remote_cluster::{RemoteCluster, fetch_runs};
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
-/// Parses the value of `--each-folder`.
-pub(super) fn parse_stored_folder(text: &str) -> Result<PathBuf, String> {
-    if text.starts_with(STORAGE_PREFIX) {
-        return Ok(text.into());
+/// Submits a stored job that is no stage of `lote make`.
+pub(super) async fn create(
+    client: &Client,
+    job: &mut JobDescription,
+) -> anyhow::Result<CreatedJob> {
+    let StoredTasks { stored, task_set, mirror } = StoredTasks::read(client, job).await?;
+    if let Some(problem) = mirror.find_name_conflict()? {
+        bail!("{}; choose another --id", problem.message);
     }
-    Err(format!(
-        "it must be a stored folder, such as `{STORAGE_PREFIX}scans/`; for local folders, end the \
-         command with `::: scans/*/`"
-    ))
+
+    let submitted = async {
+        mirror.upload(client).await?;
+        PendingJob::plan(client, job, stored, task_set).await?.submit(client, job).await
+    };
+    let created = submitted.await;
+    if !job.resumes && created.as_ref().is_err_and(|error| !error.is::<UnconfirmedSubmission>()) {
+        mirror.discard(client).await;
+    }
+    created
 }
 
 /// Describes the job as far as its options do.
-pub(super) fn from_options(job: &ResolvedJob<'_>, templates: &SweepTemplates) -> StoredJob {
+pub(super) fn from_options(job: &JobDescription, templates: &SweepTemplates) -> StoredJob {
     let SweepTemplates { command, files, .. } = templates;
-    let each = job.kind.selected_path().map(str::to_owned);
+    let each = job.inputs.selected_path().map(str::to_owned);
     StoredJob {
         command: command.clone(),
         inputs: files.inputs[usize::from(each.is_some())..].to_vec(),
         is_each_folder: job.tasks.lists.each_folder.is_some(),
-        has_parameters: each.is_some() && lists::has_lists(job.tasks.command),
+        has_parameters: each.is_some() && lists::has_lists(&job.tasks.command),
         each,
         patterns: files.patterns.clone(),
         // The project is sent only after the checks.
@@ -79,7 +89,7 @@ pub(super) fn from_options(job: &ResolvedJob<'_>, templates: &SweepTemplates) ->
 /// Refuses a list that is too large for a stored job, before its tasks take time and memory.
 pub(super) fn check_list_size(
     stored: &StoredJob,
-    kind: &JobKind<'_>,
+    job: &JobDescription,
     tasks: u64,
 ) -> anyhow::Result<()> {
     // Each task has at least the text around the command's placeholders.
@@ -89,10 +99,10 @@ pub(super) fn check_list_size(
     let bytes_per_task: usize = stored.command.iter().map(fixed_bytes).sum();
     let bytes = tasks.saturating_mul(bytes_per_task as u64);
 
-    if kind.stage().is_some() {
+    if job.stage.is_some() {
         return make::check_size(tasks, bytes);
     }
-    Ok(check_size(stored, kind.prunes(), tasks, bytes)?)
+    Ok(check_size(stored, job.prunes, tasks, bytes)?)
 }
 
 /// The error for an `--each` or `--each-folder` that selects no input.
@@ -112,15 +122,9 @@ pub(super) struct PendingJob {
 
 impl PendingJob {
     /// Sends the job's files, and shows its plan.
-    pub async fn plan(client: &Client, job: &ResolvedJob<'_>) -> anyhow::Result<PendingJob> {
-        let (stored, task_set) = StoredSubmission::begin(client, job).await?;
-        PendingJob::plan_tasks(client, job, stored, task_set).await
-    }
-
-    /// Like [`PendingJob::plan`], after [`StoredSubmission::begin`].
-    pub async fn plan_tasks(
+    pub async fn plan(
         client: &Client,
-        job: &ResolvedJob<'_>,
+        job: &JobDescription,
         stored: StoredSubmission,
         task_set: TasksToSubmit,
     ) -> anyhow::Result<PendingJob> {
@@ -130,11 +134,7 @@ impl PendingJob {
         Ok(PendingJob { planned, origin, destination })
     }
 
-    pub async fn submit(
-        self,
-        client: &Client,
-        job: &ResolvedJob<'_>,
-    ) -> anyhow::Result<CreatedJob> {
+    pub async fn submit(self, client: &Client, job: &JobDescription) -> anyhow::Result<CreatedJob> {
         let PendingJob { planned, origin, destination } = self;
         let run = SentRun::new(&planned.selected, origin);
         let stage =
@@ -161,7 +161,7 @@ impl PendingJob {
 
         // Without a serial, the coordinator refuses to prune, and says why.
         let request = PruneRequest { stage, recipe_serial: recipe_serial.unwrap_or_default() };
-        let pruning = job.kind.prunes().then_some(Pruning { request, results_before });
+        let pruning = job.prunes.then_some(Pruning { request, results_before });
         let resume = job.resumes.then_some(StoredResume { pruning, recipe_serial });
         let created = run.announce(client, job, &destination, &submitted.receipt).await;
         Ok(CreatedJob { resume, ..created })
@@ -181,20 +181,13 @@ pub(super) struct StoredSubmission {
 
 impl StoredSubmission {
     /// Waits for the earlier stages if the tasks depend on what they store, and reads the tasks.
+    /// `--each` selects among `local_files`, if they are given.
     pub async fn begin(
         client: &Client,
-        job: &ResolvedJob<'_>,
-    ) -> anyhow::Result<(StoredSubmission, TasksToSubmit)> {
-        StoredSubmission::begin_with(client, job, None).await
-    }
-
-    /// Like [`StoredSubmission::begin`]. `--each` selects among `local_files`, if they are given.
-    pub async fn begin_with(
-        client: &Client,
-        job: &ResolvedJob<'_>,
+        job: &JobDescription,
         local_files: Option<Vec<String>>,
     ) -> anyhow::Result<(StoredSubmission, TasksToSubmit)> {
-        let selection = job.kind.file_selection();
+        let selection = job.inputs.selection();
         if selection.is_some() || job.resumes {
             await_earlier_stages(client, job).await?;
         }
@@ -222,7 +215,7 @@ impl StoredSubmission {
     /// Like [`StoredSubmission::begin`], for tasks that have been read already.
     pub async fn for_known_tasks(
         client: &Client,
-        job: &ResolvedJob<'_>,
+        job: &JobDescription,
     ) -> anyhow::Result<StoredSubmission> {
         let next_run = match job.resumed_id() {
             Some(id) => super::resume::fetch_next_run(client, id).await?,
@@ -236,7 +229,7 @@ impl StoredSubmission {
     pub async fn plan(
         self,
         client: &Client,
-        job: &ResolvedJob<'_>,
+        job: &JobDescription,
         task_set: TasksToSubmit,
         destination: &SubmitDestination,
     ) -> anyhow::Result<(PlannedJob, FileOrigins)> {
@@ -247,15 +240,15 @@ impl StoredSubmission {
             submission,
             resumes: job.resumes,
             next_run: self.next_run.as_ref().map(|run| run.id.clone()),
-            prunes: job.kind.prunes(),
+            prunes: job.prunes,
             // `lote run` gives an account only of a job that stores results.
             waits: job.waits && !job.store.is_empty(),
             is_table: job.tasks.lists.table.is_some(),
             sent_files: local_files.sent,
             local: LocalFacts {
-                origin: job.kind.stage().map(|stage| stage.origin.clone()),
-                sets_aside: job.kind.stage().is_some(),
-                frees_names: job.kind.stage().is_some_and(|stage| stage.frees_names),
+                origin: job.stage.as_ref().map(|stage| stage.origin.clone()),
+                sets_aside: job.stage.is_some(),
+                frees_names: job.stage.as_ref().is_some_and(|stage| stage.frees_names),
                 ..local_files.facts
             },
         };
@@ -286,7 +279,7 @@ impl StoredSubmission {
     async fn fetch_plan(
         &self,
         client: &Client,
-        job: &ResolvedJob<'_>,
+        job: &JobDescription,
         request: PlanRequest,
         locale: Option<&InheritedLocale>,
     ) -> anyhow::Result<PlannedJob> {
@@ -298,7 +291,7 @@ impl StoredSubmission {
         };
 
         if let Some(own) = locale
-            && let Some(earlier) = job.kind.stage().and_then(|stage| stage.locale.as_ref())
+            && let Some(earlier) = job.stage.as_ref().and_then(|stage| stage.locale.as_ref())
             && *earlier != own.variables
         {
             let planned = plan(own.replace(request.clone(), earlier)).await?;
@@ -346,7 +339,7 @@ impl StoredSubmission {
     }
 }
 
-async fn await_earlier_stages(client: &Client, job: &ResolvedJob<'_>) -> anyhow::Result<()> {
+async fn await_earlier_stages(client: &Client, job: &JobDescription) -> anyhow::Result<()> {
     let needs_whole_job = |stage: &AfterSpec| {
         stage.task.is_none()
             && ![DependencyEvent::Each, DependencyEvent::Started].contains(&stage.until)

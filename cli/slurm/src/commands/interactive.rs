@@ -9,7 +9,7 @@ use crate::commands::srun::{request, take_input};
 use crate::invocation::{self, EarlyExit, SlurmCommand, SlurmInvocation};
 use lote_client::Client;
 use lote_jobs::follow::task::task_exit_code;
-use lote_jobs::submit::SubmitArguments;
+use lote_jobs::submit::JobDescription;
 use lote_jobs::submit::options::getopt::ValueKind::{Maybe, Nothing};
 use lote_jobs::submit::options::getopt::{OptionSpec, ignored, works};
 use lote_jobs::submit::options::slurm::OPTIONS;
@@ -152,13 +152,13 @@ impl InteractiveAllocation {
             std::iter::empty(),
         )?;
 
-        let (client, mut submit) =
+        let (client, mut job) =
             sbatch::prepare(script, &options, SubmitMode::Attached(command)).await?;
-        if let Some(slurm_settings) = &mut submit.batch {
+        if let Some(slurm_settings) = &mut job.slurm {
             (slurm_settings.input, slurm_settings.patience) = (input, start_timeout);
         }
 
-        attach(&client, &mut submit, &mode, is_verbose)
+        attach(&client, &mut job, &mode, is_verbose)
             .await
             .map_err(|error| sbatch::submission_failure(&error))
     }
@@ -166,22 +166,22 @@ impl InteractiveAllocation {
 
 async fn attach(
     client: &Client,
-    submit: &mut SubmitArguments,
+    job: &mut JobDescription,
     mode: &AttachMode,
     is_verbose: bool,
 ) -> anyhow::Result<ExitCode> {
-    let report = |verb: &str, submit: &SubmitArguments| {
+    let report = |verb: &str, job: &JobDescription| {
         if let Some(number) =
-            submit.batch.as_ref().and_then(|batch| batch.number.get()).filter(|_| is_verbose)
+            job.slurm.as_ref().and_then(|slurm| slurm.number.get()).filter(|_| is_verbose)
         {
             errln!("salloc: {verb} job allocation {number}");
         }
     };
-    let on_granted = |submit: &SubmitArguments| report("Granted", submit);
+    let on_granted = |job: &JobDescription| report("Granted", job);
 
     let code = match mode {
-        AttachMode::Terminal => submit_and_attach(client, submit, on_granted).await?,
-        AttachMode::Command(_) => match run_attached(client, submit, on_granted).await? {
+        AttachMode::Terminal => submit_and_attach(client, job, on_granted).await?,
+        AttachMode::Command(_) => match run_attached(client, job, on_granted).await? {
             ControlFlow::Continue(task) => {
                 task_exit_code(&task).unwrap_or_else(|error| invocation::finish(Err(error.into())))
             }
@@ -189,12 +189,12 @@ async fn attach(
         },
         AttachMode::Detached => {
             let started =
-                submit_and_await_start(client, submit).await?.map_continue(|_| on_granted(submit));
+                submit_and_await_start(client, job).await?.map_continue(|_| on_granted(job));
             return Ok(started.break_value().unwrap_or(ExitCode::SUCCESS));
         }
     };
 
-    report("Relinquishing", submit);
+    report("Relinquishing", job);
     Ok(code)
 }
 

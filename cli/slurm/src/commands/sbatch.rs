@@ -86,16 +86,16 @@ async fn run(invocation: SlurmInvocation) -> Result<u8, EarlyExit> {
     }
 
     let mode = if options.has("test-only") { SubmitMode::Test } else { SubmitMode::Batch };
-    let (client, submit) = prepare(script, &options, mode).await?;
-    let (id, _) =
-        submit::create_job(&client, &submit).await.map_err(|error| submission_failure(&error))?;
+    let (client, mut job) = prepare(script, &options, mode).await?;
+    let id =
+        submit::create_job(&client, &mut job).await.map_err(|error| submission_failure(&error))?;
     if mode == SubmitMode::Test {
         errln!("sbatch: the job would be accepted");
         return Ok(0);
     }
 
-    let number = submit
-        .batch
+    let number = job
+        .slurm
         .as_ref()
         .and_then(|slurm_settings| slurm_settings.number.get().copied())
         .unwrap_or_default();

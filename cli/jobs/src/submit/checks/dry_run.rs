@@ -1,11 +1,11 @@
 //! `--dry-run`: prints the command of each task, as a shell would read it.
 
 use crate::submit::expansion::command_source::CommandSource;
+use crate::submit::local_inputs::StoredTasks;
 use crate::submit::prepare::SubmitDestination;
 use crate::submit::resume::ResumedJob;
 use crate::submit::send::warn_about_inputs;
-use crate::submit::stored_job::StoredSubmission;
-use crate::submit::{ResolvedJob, TasksToSubmit};
+use crate::submit::{JobDescription, TasksToSubmit};
 use lote_api::job_control::submission::{Submission, SubmissionTasks};
 use lote_api::stored_jobs::resume::RunReason;
 use lote_api::stored_jobs::submitting::PlannedJob;
@@ -22,11 +22,11 @@ use lote_types::spec::stored_job::InputPath;
 use serde_json::json;
 use std::process::ExitCode;
 
-/// Needs a cluster only with `--resume` or `lote:` paths.
-pub async fn print(job: &ResolvedJob<'_>) -> anyhow::Result<ExitCode> {
-    if job.kind.is_stored() {
-        let client = client(job.common)?;
-        let (stored, task_set) = StoredSubmission::begin(&client, job).await?;
+/// Needs a cluster only with `--resume`, and for a stored job.
+pub async fn print(job: &mut JobDescription) -> anyhow::Result<ExitCode> {
+    if job.is_stored {
+        let client = client(&job.common)?;
+        let StoredTasks { stored, task_set, .. } = StoredTasks::read(&client, job).await?;
         let destination = SubmitDestination::find(&client, job, None).await?;
         let (planned, _) = stored.plan(&client, job, task_set.clone(), &destination).await?;
         print_effects(&planned);
@@ -35,7 +35,7 @@ pub async fn print(job: &ResolvedJob<'_>) -> anyhow::Result<ExitCode> {
 
     let mut task_set = TasksToSubmit::from_job(job)?;
     let resumed = match job.resumed_id() {
-        Some(id) => ResumedJob::find(&client(job.common)?, id, job, &mut task_set).await?,
+        Some(id) => ResumedJob::find(&client(&job.common)?, id, job, &mut task_set).await?,
         None => None,
     };
     print_commands(job, &task_set, resumed.as_ref(), Vec::new())
@@ -43,7 +43,7 @@ pub async fn print(job: &ResolvedJob<'_>) -> anyhow::Result<ExitCode> {
 
 /// Of a stored job that is resumed, prints only the tasks that have to run, each with its reason.
 pub(in crate::submit) fn print_planned(
-    job: &ResolvedJob<'_>,
+    job: &JobDescription,
     mut task_set: TasksToSubmit,
     planned: PlannedJob,
 ) -> anyhow::Result<ExitCode> {
@@ -56,7 +56,7 @@ pub(in crate::submit) fn print_planned(
 }
 
 fn print_commands(
-    job: &ResolvedJob<'_>,
+    job: &JobDescription,
     task_set: &TasksToSubmit,
     resumed: Option<&ResumedJob>,
     reasons: Vec<RunReason>,

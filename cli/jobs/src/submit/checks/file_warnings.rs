@@ -1,7 +1,7 @@
 //! Finds the mistakes with which a job succeeds, but reads or stores other files than the user
 //! means, and paths that were given to the wrong option. Pure.
 
-use crate::submit::options::job_kind::KindOptions;
+use crate::submit::{JobDescription, TaskTemplate};
 use anyhow::bail;
 use lote_api::job_control::submission::Submission;
 use lote_api::job_control::submission::warnings::{find_variables, unused_versions};
@@ -33,13 +33,15 @@ pub(in crate::submit) fn check(
 /// Refuses file options that cannot work, and returns warnings about doubtful ones. `exists` says
 /// whether the submitter has a file.
 pub(in crate::submit) fn check_options(
-    KindOptions { files, lists, place, .. }: KindOptions<'_>,
+    job: &JobDescription,
     exists: impl Fn(&Path) -> bool,
 ) -> anyhow::Result<Vec<String>> {
+    let JobDescription { files, inputs, place, tasks: TaskTemplate { lists, .. }, .. } = job;
+    let each = if inputs.has_selection() { &[] } else { lists.each.as_slice() };
     let local_paths = [
         ("--file", files.files.as_slice()),
         ("--folder", files.folder.as_slice()),
-        ("--each", lists.each.as_slice()),
+        ("--each", each),
         ("--table", lists.table.as_slice()),
     ];
     for (option, paths) in local_paths {
@@ -51,19 +53,19 @@ pub(in crate::submit) fn check_options(
     }
 
     let mut warnings = Vec::new();
-    for input in &files.inputs {
+    for input in inputs.stored() {
         if let Some(reason) = explain_url(without_prefix(input)) {
             bail!("--input: {reason}");
         }
         // An uploaded folder often has the name of its container.
         if exists(Path::new(input)) && !may_be_stored(input) {
             warnings.push(format!(
-                "--input takes stored files, but `{input}` is on this machine; send it with --file, \
-                 or write `./{input}` in `lote make`"
+                "--input `{input}` names a stored file; for the file on this machine, write \
+                 `./{input}`"
             ));
         }
     }
-    if place.is_shared() && !files.inputs.is_empty() {
+    if place.is_shared() && inputs.has_named() {
         warnings.push(
             "--input puts its files into $AZ_BATCH_TASK_WORKING_DIR, not into the folder in which \
              the task runs"

@@ -6,10 +6,10 @@
 mod placeholders;
 mod shell_syntax;
 
-use crate::submit::TaskTemplate;
 use crate::submit::expansion::command_source::CommandSource;
 use crate::submit::expansion::task_set::Sweep;
 use crate::submit::options::slurm::parse_directives;
+use crate::submit::{JobDescription, TaskTemplate};
 use anyhow::bail;
 use lote_types::model::OutputTo;
 use lote_types::parse::parallel_placeholders::{fill_path, fill_text, has_placeholder};
@@ -18,7 +18,8 @@ use lote_types::parse::sweep_templates::SweepTemplates;
 use std::collections::BTreeSet;
 
 /// Returns the warnings.
-pub fn check_list(tasks: &TaskTemplate<'_>, sweep: &Sweep) -> anyhow::Result<Vec<String>> {
+pub fn check_list(job: &JobDescription, sweep: &Sweep) -> anyhow::Result<Vec<String>> {
+    let tasks = &job.tasks;
     let rows = || (1..).zip(&sweep.list.entries);
     let mut outputs = replaced_outputs(&sweep.templates.output);
     refuse_shared_output(outputs.find_map(|path| {
@@ -32,25 +33,26 @@ pub fn check_list(tasks: &TaskTemplate<'_>, sweep: &Sweep) -> anyhow::Result<Vec
     warnings.extend(check_unused_values(tasks, sweep));
     warnings.extend(check_directives(tasks));
 
-    let shared = find_shared_redirection(tasks, sweep);
+    let shared = find_shared_redirection(job, sweep);
     warnings.extend(shared.map(|path| shared_redirection_warning(&path)));
     Ok(warnings)
 }
 
 /// Checks a range or a single task, and returns the warnings.
 pub fn check_without_list(
-    tasks: &TaskTemplate<'_>,
+    job: &JobDescription,
     templates: &SweepTemplates,
     is_input_piped: bool,
 ) -> anyhow::Result<Vec<String>> {
+    let tasks = &job.tasks;
     let mut warnings = placeholders::check_without_list(tasks, is_input_piped);
     warnings.extend(shell_syntax::check_range(tasks));
 
-    if tasks.array.is_some_and(|numbers| numbers.count() > 1) {
+    if tasks.array.as_ref().is_some_and(|numbers| numbers.count() > 1) {
         refuse_shared_output(replaced_outputs(&templates.output).next().map(str::to_owned))?;
 
         let script = find_shell_script(&templates.command);
-        let files = script.map(|script| replaced_files(tasks, script)).unwrap_or_default();
+        let files = script.map(|script| replaced_files(job, script)).unwrap_or_default();
         let shared = files.iter().find(|path| !path.contains("{}"));
         warnings.extend(shared.map(|path| shared_redirection_warning(path)));
     }
@@ -58,12 +60,12 @@ pub fn check_without_list(
 }
 
 /// The hint for a line of shell whose pipe would hide a crash.
-pub fn pipefail_hint(tasks: &TaskTemplate<'_>, sweep: Option<&Sweep>) -> Option<String> {
+pub fn pipefail_hint(tasks: &TaskTemplate, sweep: Option<&Sweep>) -> Option<String> {
     let hides_failure = |line: &str| {
         line.contains('|') && !line.contains("pipefail") && ShellLine::parse(line).has_pipe()
     };
     let is_needed = match tasks.source {
-        CommandSource::ShellLine => tasks.shell_line.is_some_and(hides_failure),
+        CommandSource::ShellLine => tasks.shell_line.as_deref().is_some_and(hides_failure),
         CommandSource::InputLines => {
             sweep?.list.entries.iter().flatten().any(|line| hides_failure(line))
         }
@@ -80,7 +82,7 @@ pub fn pipefail_hint(tasks: &TaskTemplate<'_>, sweep: Option<&Sweep>) -> Option<
 }
 
 /// Finds arguments that Lote accepts, but reads differently from GNU parallel.
-fn check_parallel_habits(tasks: &TaskTemplate<'_>, sweep: &Sweep) -> Option<String> {
+fn check_parallel_habits(tasks: &TaskTemplate, sweep: &Sweep) -> Option<String> {
     if tasks.source == CommandSource::Words {
         let program = tasks.command.first()?;
         if tasks.typed.has("no_stdin") && program.parse::<u32>().is_ok() {
@@ -109,7 +111,7 @@ fn check_parallel_habits(tasks: &TaskTemplate<'_>, sweep: &Sweep) -> Option<Stri
 }
 
 /// With several lists, GNU parallel makes two arguments of `{}.out`, where Lote makes one.
-fn check_joined_values(tasks: &TaskTemplate<'_>, sweep: &Sweep) -> Option<String> {
+fn check_joined_values(tasks: &TaskTemplate, sweep: &Sweep) -> Option<String> {
     let has_several_lists = tasks.list_file().is_none() && sweep.list.entries.first()?.len() > 1;
     if tasks.source != CommandSource::Words || !has_several_lists {
         return None;
@@ -125,7 +127,7 @@ fn check_joined_values(tasks: &TaskTemplate<'_>, sweep: &Sweep) -> Option<String
 }
 
 /// The directives of a script are read only if nothing follows the options.
-fn check_directives(tasks: &TaskTemplate<'_>) -> Option<String> {
+fn check_directives(tasks: &TaskTemplate) -> Option<String> {
     if tasks.source != CommandSource::Script || tasks.command.is_empty() {
         return None;
     }
@@ -139,23 +141,23 @@ fn check_directives(tasks: &TaskTemplate<'_>) -> Option<String> {
 }
 
 /// Finds a file that the `>` of several tasks replaces.
-fn find_shared_redirection(tasks: &TaskTemplate<'_>, sweep: &Sweep) -> Option<String> {
+fn find_shared_redirection(job: &JobDescription, sweep: &Sweep) -> Option<String> {
     let entries = &sweep.list.entries;
-    if tasks.source == CommandSource::InputLines {
+    if job.tasks.source == CommandSource::InputLines {
         let lines = entries.iter().map(|values| values.join(" "));
-        let files = lines.flat_map(|line| BTreeSet::from_iter(replaced_files(tasks, &line)));
+        let files = lines.flat_map(|line| BTreeSet::from_iter(replaced_files(job, &line)));
         return find_duplicate(files);
     }
 
     let script = find_shell_script(&sweep.list.command)?;
-    replaced_files(tasks, script).into_iter().find_map(|path| {
+    replaced_files(job, script).into_iter().find_map(|path| {
         let rows = (1..).zip(entries);
         find_duplicate(rows.map(|(number, values)| fill_text(&path, values, number)))
     })
 }
 
 /// `--each FILE` does not append its lines to the command.
-fn check_unused_values(tasks: &TaskTemplate<'_>, sweep: &Sweep) -> Option<String> {
+fn check_unused_values(tasks: &TaskTemplate, sweep: &Sweep) -> Option<String> {
     let uses_line = |text: &str| has_placeholder(text) || text.contains("LOTE_ENTRY");
     let is_unused = tasks.source == CommandSource::Words
         && !sweep.list.appends_values
@@ -177,8 +179,8 @@ fn replaced_outputs(output: &OutputTo) -> impl Iterator<Item = &str> {
 }
 
 /// The files that a script replaces, unless each task is likely to have a folder of its own.
-fn replaced_files(tasks: &TaskTemplate<'_>, script: &str) -> Vec<String> {
-    let has_scratch_folder = tasks.wants_scratch_folder && !tasks.is_in_shared_folder;
+fn replaced_files(job: &JobDescription, script: &str) -> Vec<String> {
+    let has_scratch_folder = job.wants_scratch_folder() && !job.place.is_shared();
     if has_scratch_folder || script.split([' ', ';', '&', '(', '\n']).any(|word| word == "cd") {
         return Vec::new();
     }

@@ -1,13 +1,13 @@
 //! Decides where a job's command comes from, and what becomes of standard input.
 
-use crate::submit::SubmitArguments;
 use crate::submit::expansion::{lists, stdin};
+use crate::submit::{SubmitArguments, TaskTemplate};
 use anyhow::{bail, ensure};
 use lote_terminal::note;
 use std::io::IsTerminal;
 
 /// What the tasks of a job run.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(in crate::submit) enum CommandSource {
     /// A program and its arguments.
     Words,
@@ -16,6 +16,7 @@ pub(in crate::submit) enum CommandSource {
     /// Each input after `:::` or `::::` is a line of shell.
     InputLines,
     /// A script from standard input or from Slurm's commands. Inputs after `:::` are its arguments.
+    #[default]
     Script,
 }
 
@@ -75,10 +76,12 @@ impl SubmitArguments {
         }
         Ok(())
     }
+}
 
+impl TaskTemplate {
     /// Reads standard input if it is the script or the command's input.
     pub(in crate::submit) fn read_input(&self) -> anyhow::Result<Option<Vec<u8>>> {
-        if self.command_source() == CommandSource::Script {
+        if self.source == CommandSource::Script {
             ensure!(
                 !(self.command.is_empty() && std::io::stdin().is_terminal()),
                 "there is nothing to run: give a command after the options, or pass a script on \
@@ -92,13 +95,13 @@ impl SubmitArguments {
             return Ok(Some(script));
         }
 
-        let input = if self.stdin { stdin::read()? } else { Vec::new() };
+        let input = if self.takes_input { stdin::read()? } else { Vec::new() };
         Ok((!input.is_empty()).then_some(input))
     }
 
     /// Puts the shell and the line of `--shell` before the command's lists.
     pub(in crate::submit) fn add_shell(&mut self) -> anyhow::Result<()> {
-        let Some(line) = &self.shell else { return Ok(()) };
+        let Some(line) = &self.shell_line else { return Ok(()) };
         if let Some(word) = self.command.first().filter(|word| !lists::is_list_separator(word)) {
             bail!(
                 "--shell takes the whole line as one argument, but `{word}` follows it; put the \
@@ -113,7 +116,7 @@ impl SubmitArguments {
             "there is nothing to run: the --shell argument contains no command"
         );
 
-        let words = shell_command(line, self.image.is_some());
+        let words = shell_command(line, self.has_image);
         self.command.splice(..0, words);
         Ok(())
     }

@@ -5,7 +5,7 @@ use crate::find_script::find_script;
 use crate::sent_files::FileSet;
 use crate::sent_files::collect::matches_pattern;
 use crate::snapshot::missing_program::is_executable;
-use crate::submit::ResolvedJob;
+use crate::submit::JobDescription;
 use crate::submit::placement::workdir_and_env::PlaceArguments;
 use anyhow::Context;
 use lote_client::text_encoding;
@@ -33,11 +33,11 @@ impl CommandWithFiles {
     /// Builds the command line and collects its files. `command` is the command without its `:::`
     /// lists.
     pub fn new(
-        job: &ResolvedJob<'_>,
+        job: &JobDescription,
         command: &[String],
         place: &PlaceArguments,
     ) -> anyhow::Result<CommandWithFiles> {
-        let mut files = FileSet::from_options(job.files)?;
+        let mut files = FileSet::from_options(&job.files)?;
         let Some(program) = command.first() else {
             return CommandWithFiles::for_script(job, files);
         };
@@ -53,7 +53,8 @@ impl CommandWithFiles {
             );
         }
 
-        if job.tasks.is_sweep && std::env::var_os(format!("{FUNCTION_PREFIX}{program}%%")).is_some()
+        if job.tasks.is_sweep()
+            && std::env::var_os(format!("{FUNCTION_PREFIX}{program}%%")).is_some()
         {
             note!(
                 "`{program}` is treated as the name of a program; to call your shell's function, \
@@ -66,12 +67,12 @@ impl CommandWithFiles {
             note_windows_line_endings(Path::new(program));
         }
 
-        if !place.is_shared() && job.files.earlier().is_none() {
-            for file in named_files(command, job.collect, !job.has_files()) {
+        if !place.is_shared() && job.inputs.earlier_files().is_none() {
+            for file in named_files(command, &job.collect, !job.has_files()) {
                 files.add(file)?;
             }
             if job.tasks.source == CommandSource::InputLines {
-                let inputs = named_files(job.tasks.command, &[], true).into_iter();
+                let inputs = named_files(&job.tasks.command, &[], true).into_iter();
                 inputs.filter(|file| is_executable(file)).try_for_each(|file| files.add(file))?;
             }
         }
@@ -87,9 +88,9 @@ impl CommandWithFiles {
     }
 
     /// The command of a job whose script is sent along as text.
-    fn for_script(job: &ResolvedJob<'_>, mut files: FileSet) -> anyhow::Result<CommandWithFiles> {
+    fn for_script(job: &JobDescription, mut files: FileSet) -> anyhow::Result<CommandWithFiles> {
         let script = job.tasks.input.clone().context("there is no command and no script to run")?;
-        let (script, command) = match job.kind.slurm() {
+        let (script, command) = match job.slurm.as_ref() {
             // `sbatch` has decoded its file, and the text of `--wrap` stays as it was typed.
             Some(slurm) => (script, slurm.command.clone()),
             None => (text_encoding::normalize_script(script), vec![SCRIPT_FILE.to_owned()]),
@@ -98,7 +99,7 @@ impl CommandWithFiles {
             if script.starts_with(b"#!") { ProgramKind::Script } else { ProgramKind::ShellScript };
 
         files.add_text(SCRIPT_FILE, script);
-        if let Some(input) = job.kind.slurm().and_then(|slurm| slurm.input.clone()) {
+        if let Some(input) = job.slurm.as_ref().and_then(|slurm| slurm.input.clone()) {
             files.add_text(INPUT_FILE, input);
         }
         Ok(CommandWithFiles { start, command, files })

@@ -6,7 +6,7 @@ use super::table::Header;
 use crate::snapshot::missing_program::{is_executable, is_in_search_path};
 use crate::submit::checks::sweep_checks;
 use crate::submit::expansion::{column_names, stdin, table_rows};
-use crate::submit::{ResolvedJob, TaskTemplate, stored_job};
+use crate::submit::{JobDescription, TaskTemplate, stored_job};
 use anyhow::{anyhow, bail, ensure};
 use lote_api::job_control::size_limits::LIST_ROWS_MAX;
 use lote_api::job_control::submission::SubmissionTasks;
@@ -18,7 +18,7 @@ use lote_types::parse::file_templates::{FileTemplates, RowSource};
 use lote_types::parse::parallel_placeholders::{SweepEntry, fill_path, fill_plain};
 use lote_types::parse::script::{ShellLine, ValueRules};
 use lote_types::parse::sweep_templates::SweepTemplates;
-use lote_types::spec::stored_job::{split_path, without_prefix};
+use lote_types::spec::stored_job::split_path;
 use lote_types::spec::table_row::TableVersion;
 use std::path::Path;
 
@@ -42,25 +42,25 @@ pub(in crate::submit) struct Sweep {
 
 impl TasksToSubmit {
     /// Reads the lists, and prints warnings about them.
-    pub fn from_job(job: &ResolvedJob<'_>) -> anyhow::Result<TasksToSubmit> {
+    pub fn from_job(job: &JobDescription) -> anyhow::Result<TasksToSubmit> {
         TasksToSubmit::read(job, None)
     }
 
     /// Like [`TasksToSubmit::from_job`]. `stored_rows` are the files of `--each lote:…`.
     pub fn read(
-        job: &ResolvedJob<'_>,
+        job: &JobDescription,
         stored_rows: Option<Vec<Vec<String>>>,
     ) -> anyhow::Result<TasksToSubmit> {
         check_lists(job)?;
 
         if let Some(mut sweep) = Sweep::read(job, stored_rows)? {
-            if job.kind.is_stored() {
+            if job.is_stored {
                 let stored = stored_job::from_options(job, &sweep.templates);
-                stored_job::check_list_size(&stored, &job.kind, sweep.list.entries.len() as u64)?;
+                stored_job::check_list_size(&stored, job, sweep.list.entries.len() as u64)?;
             }
 
             sweep.check_values(job)?;
-            print_warnings(&sweep_checks::check_list(&job.tasks, &sweep)?);
+            print_warnings(&sweep_checks::check_list(job, &sweep)?);
             print_pipefail_hint(&job.tasks, Some(&sweep));
 
             let mut entries = sweep.entries(job)?;
@@ -71,20 +71,16 @@ impl TasksToSubmit {
 
         // Slurm's commands have no placeholders, and programs parse their output.
         let mut templates = typed_templates(job);
-        if job.kind.slurm().is_none() {
-            if let Some(numbers) = job.tasks.array {
+        if job.slurm.is_none() {
+            if let Some(numbers) = &job.tasks.array {
                 templates.prepare_for_numbers(numbers).map_err(|reason| anyhow!(reason))?;
             }
             let is_input_piped = stdin::detect() != stdin::StdinOwnership::None;
-            print_warnings(&sweep_checks::check_without_list(
-                &job.tasks,
-                &templates,
-                is_input_piped,
-            )?);
+            print_warnings(&sweep_checks::check_without_list(job, &templates, is_input_piped)?);
         }
         print_pipefail_hint(&job.tasks, None);
 
-        let tasks = match job.tasks.array {
+        let tasks = match &job.tasks.array {
             Some(numbers) => SubmissionTasks::Numbers {
                 ranges: numbers.ranges().to_vec(),
                 width: numbers.width(),
@@ -122,14 +118,13 @@ pub(in crate::submit) fn list_entries(tasks: &SubmissionTasks) -> &[SweepEntry] 
 }
 
 /// The input that `--each lote:…` implies comes first.
-fn typed_templates(job: &ResolvedJob<'_>) -> SweepTemplates {
-    let name = if lists::has_lists(job.tasks.command) { "{1}" } else { "{}" };
-    let implied = job.kind.file_selection().map(|selection| selection.input_for(name));
-    let typed = job.files.inputs.iter().map(|input| without_prefix(input).to_owned());
-    let inputs = implied.into_iter().chain(typed).collect();
+fn typed_templates(job: &JobDescription) -> SweepTemplates {
+    let name = if lists::has_lists(&job.tasks.command) { "{1}" } else { "{}" };
+    let implied = job.inputs.selection().map(|selection| selection.input_for(name));
+    let inputs = implied.into_iter().chain(job.inputs.paths()).collect();
 
     SweepTemplates {
-        command: job.tasks.command.to_vec(),
+        command: job.tasks.command.clone(),
         files: FileTemplates { inputs, patterns: job.store.patterns.clone() },
         output: job.tasks.output.templates(),
         variables: job.place.typed_variables(),
@@ -143,7 +138,7 @@ fn print_warnings(warnings: &[String]) {
 }
 
 /// The line does what a shell does, so the hint is left out of the logs of scripts.
-fn print_pipefail_hint(tasks: &TaskTemplate<'_>, sweep: Option<&Sweep>) {
+fn print_pipefail_hint(tasks: &TaskTemplate, sweep: Option<&Sweep>) {
     if Output::Stderr.is_terminal()
         && let Some(hint) = sweep_checks::pipefail_hint(tasks, sweep)
     {
@@ -153,9 +148,9 @@ fn print_pipefail_hint(tasks: &TaskTemplate<'_>, sweep: Option<&Sweep>) {
 
 /// Reads the lists of a command line without a command, and drops the inputs that would run
 /// nothing.
-fn read_input_lines(tasks: &TaskTemplate<'_>) -> anyhow::Result<Option<SweepList>> {
+fn read_input_lines(tasks: &TaskTemplate) -> anyhow::Result<Option<SweepList>> {
     let read = if tasks.lists.null { lists::read_null_terminated } else { lists::read_lines };
-    let Some(mut list) = lists::from_command_with(tasks.command, read)? else {
+    let Some(mut list) = lists::from_command_with(&tasks.command, read)? else {
         return Ok(None);
     };
 
@@ -200,8 +195,8 @@ fn input_as_line(values: &[String], folder: &Path) -> String {
 }
 
 /// Refuses `:::` lists that would not be read as the user means them.
-fn check_lists(job: &ResolvedJob<'_>) -> anyhow::Result<()> {
-    if !lists::has_lists(job.tasks.command) {
+fn check_lists(job: &JobDescription) -> anyhow::Result<()> {
+    if !lists::has_lists(&job.tasks.command) {
         return Ok(());
     }
 
@@ -209,9 +204,9 @@ fn check_lists(job: &ResolvedJob<'_>) -> anyhow::Result<()> {
     if job.tasks.source != CommandSource::Words
         || job.tasks.lists.table.is_some()
         || job.tasks.lists.null
-        || job.kind.is_stored()
+        || job.is_stored
     {
-        let has_local_list = job.tasks.list_file().is_some() && job.kind.selected_path().is_none();
+        let has_local_list = job.tasks.list_file().is_some() && !job.inputs.has_selection();
         ensure!(
             job.tasks.array.is_none() && !has_local_list,
             "`:::` cannot be combined with --array, --each or --table, except with `--each \
@@ -238,10 +233,10 @@ fn check_lists(job: &ResolvedJob<'_>) -> anyhow::Result<()> {
 impl Sweep {
     /// Returns `None` for a range or a single task.
     fn read(
-        job: &ResolvedJob<'_>,
+        job: &JobDescription,
         stored_rows: Option<Vec<Vec<String>>>,
     ) -> anyhow::Result<Option<Sweep>> {
-        let command = job.tasks.command;
+        let command = &job.tasks.command;
         let mut templates = typed_templates(job);
         let texts: Vec<&str> = templates.texts().collect();
         let separator = job.tasks.lists.colsep.as_deref();
@@ -250,8 +245,7 @@ impl Sweep {
         let with_values =
             |entries| SweepList { command: command.to_vec(), entries, appends_values: true };
 
-        let rows_max =
-            if job.kind.stage().is_some() { RECIPE_TASKS_MAX as usize } else { LIST_ROWS_MAX };
+        let rows_max = if job.stage.is_some() { RECIPE_TASKS_MAX as usize } else { LIST_ROWS_MAX };
         let mut names = None;
         let mut table = None;
         let list = match job.tasks.list_file() {
@@ -273,7 +267,7 @@ impl Sweep {
                 let rows = lists::read_each_file(file, separator, header, &texts, rows_max)?;
                 // Otherwise the command may read its line from LOTE_ENTRY.
                 let appends_values =
-                    separator.is_some() || job.tasks.shell_line.is_some() || job.kind.is_stored();
+                    separator.is_some() || job.tasks.shell_line.is_some() || job.is_stored;
                 Some(SweepList { appends_values, ..with_values(rows) })
             }
             None if job.tasks.array.is_some() => None,
@@ -300,7 +294,7 @@ impl Sweep {
         Ok(Some(Sweep { list, templates, names: names.unwrap_or_default(), table }))
     }
 
-    fn entries(&self, job: &ResolvedJob<'_>) -> anyhow::Result<Vec<SweepEntry>> {
+    fn entries(&self, job: &JobDescription) -> anyhow::Result<Vec<SweepEntry>> {
         let mut entries = match (job.tasks.source, self.list.command.split_last()) {
             (CommandSource::ShellLine, Some((line, shell))) => {
                 let text = self.line_with_values(line);
@@ -321,8 +315,8 @@ impl Sweep {
             }
         }
 
-        if job.kind.is_stored() || self.has_files_per_entry() {
-            let source = match job.kind.file_selection() {
+        if job.is_stored || self.has_files_per_entry() {
+            let source = match job.inputs.selection() {
                 Some(selection) => RowSource::Container(selection.container),
                 None if job.tasks.lists.table.is_some() => RowSource::Table,
                 None => RowSource::List,
@@ -348,7 +342,7 @@ impl Sweep {
     fn move_rows_into(
         &mut self,
         entries: &mut [SweepEntry],
-        job: &ResolvedJob<'_>,
+        job: &JobDescription,
     ) -> anyhow::Result<()> {
         let Some(table) = self.table.take() else { return Ok(()) };
         let width = self.list.entries[0].len();
@@ -358,7 +352,7 @@ impl Sweep {
         let marked = self.entries(job)?;
         let mut used_columns = table_rows::marked_columns(&marked[0]);
         // The cluster fills the whole row into `--input`.
-        if job.files.inputs.iter().any(|input| input.contains("{}")) {
+        if job.inputs.paths().any(|input| input.contains("{}")) {
             used_columns.extend(0..width);
         }
 
@@ -376,14 +370,14 @@ impl Sweep {
     }
 
     /// Refuses placeholders without a value, and values that would not stay text.
-    fn check_values(&self, job: &ResolvedJob<'_>) -> anyhow::Result<()> {
+    fn check_values(&self, job: &JobDescription) -> anyhow::Result<()> {
         let rules = match (job.tasks.source, self.list.command.last()) {
             (CommandSource::ShellLine, Some(line)) => {
                 ValueRules::for_line(&self.line_with_values(line))
             }
             _ => ValueRules::for_words(&self.list.template()),
         };
-        let are_files = job.kind.file_selection().is_some();
+        let are_files = job.inputs.has_selection();
         self.templates
             .check_rows(&self.list.entries, rules, are_files)
             .map_err(|reason| anyhow!(reason))

@@ -6,11 +6,11 @@
 //! delivery that was killed at any moment. A power cut is no different, because each of these steps
 //! is synced before the next.
 
-use super::checksums::{CONCURRENT_TRANSFERS_MAX, Checksums, progress_bar};
 use super::durable;
 use crate::result_folder::{self, PARTIAL_FOLDER, RECORD_FILE, REMOVED_FOLDER};
 use crate::sent_files::keep_attributes;
 use crate::snapshot::hash_cache::file_stamp;
+use crate::submit::checksums::{CONCURRENT_TRANSFERS_MAX, Checksums, progress_bar};
 use anyhow::{Context, bail, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use lote_api::file_storage::job_files::{COMMAND_LINE_START, count_files};

@@ -1,15 +1,15 @@
 //! Submits a stage whose plan has no problem, and follows it to its checked and delivered results.
 
 use super::deliver::LocalFolder;
-use super::mirror::MirrorContents;
 use super::outcome::MakeOutcome;
 use super::{moves, shell_line};
 use crate::follow::progress::{EndedJob, INTERRUPTED_EXIT_CODE};
 use crate::follow::pruning::{PruneOutcome, Pruning};
 use crate::follow::stored_files;
 use crate::local_programs;
+use crate::submit::local_inputs::MirrorContents;
 use crate::submit::stored_job::PendingJob;
-use crate::submit::{CreatedJob, ResolvedJob};
+use crate::submit::{CreatedJob, JobDescription};
 use anyhow::Context;
 use lote_api::file_storage::job_files::JobFiles;
 use lote_api::stored_jobs::aside::{MoveKind, MovePlan};
@@ -50,7 +50,7 @@ pub(super) struct SubmittedStage {
 impl SubmittedStage {
     pub async fn submit(
         client: &Client,
-        job: &ResolvedJob<'_>,
+        job: &JobDescription,
         stage: StageId,
         mut pending: PendingJob,
         unclaimed_mirror: Option<MirrorContents>,

@@ -1,21 +1,15 @@
 //! The options of `lote make`, and the options of `lote submit` that they stand for.
 
 use super::deliver::LocalFolder;
-use super::local_inputs::{self, InputOptions, is_local_path};
-use super::{check_size, shell_line};
+use super::{StageSettings, check_size, shell_line};
+use crate::submit::description::is_local_path;
 use crate::submit::expansion::lists;
-use crate::submit::options::resolved_job::resolve_resumed_id;
-use crate::submit::{DirectiveUse, ListArguments, ResolvedJob, SubmitArguments, SubmittingCommand};
-use anyhow::{Context, bail, ensure};
+use crate::submit::local_inputs::current_origin;
+use crate::submit::{DirectiveUse, JobDescription, SubmitArguments, SubmittingCommand};
+use anyhow::{bail, ensure};
+use clap::Arg;
 use clap::builder::Resettable;
-use clap::{Arg, value_parser};
-use lote_api::stored_jobs::local_facts::StageOrigin;
-use lote_api::stored_jobs::recipe::StageId;
-use lote_client::Client;
-use lote_client::common_options::client;
-use lote_shared::machine_id;
-use lote_types::spec::stored_job::{STORAGE_PREFIX, StoredFolder, is_container_name};
-use std::path::PathBuf;
+use lote_types::spec::stored_job::{STORAGE_PREFIX, is_container_name};
 
 /// The length of the longest name of a container.
 const NAME_BYTES_MAX: usize = 63;
@@ -46,20 +40,6 @@ fn adapt_option(option: Arg) -> Arg {
             "Store the matching files or folders that a task makes, e.g. `{.}.png`, `out/*.csv` or \
              `tables/`; can be repeated. A task fails if it has none",
         ),
-        "each" => option.value_name("PATH").help(
-            "Run one task for each file in this folder, or for each that wildcards match: \
-             `texts/`, 'reads/*.fq' or `lote:STAGE/`. The file's path replaces `{}` in the line. \
-             A local file or `-` is a list, with a task for each line",
-        ),
-        "each_folder" => option.value_name("FOLDER").value_parser(value_parser!(PathBuf)).help(
-            "Run one task for each subfolder of this local or stored folder, or for each folder \
-             that wildcards match. The task gets all files of its folder, whose path replaces `{}`",
-        ),
-        "inputs" => option.value_name("./PATH|lote:PATH").help(
-            "Give each task a local or stored file or folder, e.g. `./ref.fa`, \
-             './reads/{sample}.fq' or `lote:STAGE/`; can be repeated. `ref=lote:genome/` places \
-             the files in the folder `ref`",
-        ),
         "store_in" => option.value_name("./FOLDER|lote:PATH").help(
             "Also download the results into this local folder, or store them in another container \
              [default: lote:NAME]",
@@ -74,50 +54,9 @@ fn adapt_option(option: Arg) -> Arg {
     }
 }
 
-/// A stage as the `lote submit` that submits the same job, and what that command lacks.
-#[derive(Debug)]
-pub(super) struct StageOptions {
-    arguments: SubmitArguments,
-    pub origin: StageOrigin,
-    pub local_folder: Option<LocalFolder>,
-}
-
-impl StageOptions {
-    pub fn client(&self) -> anyhow::Result<Client> {
-        client(&self.arguments.common)
-    }
-
-    /// Looks up the stage's name, and returns its job's id as it is shown, and the stage.
-    pub async fn identify(&mut self, client: &Client) -> anyhow::Result<(String, StageId)> {
-        let name = self.arguments.id.get_or_insert_default();
-        *name = resolve_resumed_id(client, name).await?;
-
-        let folder = self.arguments.store.store_in.as_deref().map(StoredFolder::parse);
-        Ok((name.clone(), StageId { job: name.to_ascii_lowercase(), folder }))
-    }
-
-    /// Turns local paths into paths in `mirror`. Returns whether there are any.
-    pub fn rewrite_local_inputs(&mut self, mirror: Option<&str>) -> anyhow::Result<bool> {
-        let SubmitArguments { lists, files, .. } = &mut self.arguments;
-        let ListArguments { each, each_folder, .. } = lists;
-        local_inputs::rewrite(InputOptions { each, each_folder, files }, mirror)
-    }
-
-    /// Applies the `#SBATCH` lines of a script.
-    pub fn resolve(&mut self) -> anyhow::Result<ResolvedJob<'_>> {
-        let job = ResolvedJob::from_command_line(&mut self.arguments, DirectiveUse::Follow)?;
-        ensure!(
-            job.after.is_empty() && !job.when.hold,
-            "`lote make` starts its job at once; remove the script's #SBATCH lines for \
-             --dependency and --hold, or use `lote submit`"
-        );
-        job.tasks.array.iter().try_for_each(|numbers| check_size(numbers.count(), 0))?;
-        Ok(job)
-    }
-}
-
 impl MakeArguments {
-    pub(super) fn into_stage_options(self) -> anyhow::Result<StageOptions> {
+    /// Returns the stage's job, and the folder to which its results are delivered.
+    pub(super) fn into_stage(self) -> anyhow::Result<(JobDescription, Option<LocalFolder>)> {
         let MakeArguments { stage: name, has_short_no_stdin, mut submit } = self;
         ensure!(
             !has_short_no_stdin,
@@ -144,14 +83,25 @@ impl MakeArguments {
         }
         let local_folder = local_path.map(|path| LocalFolder::new(&path, &name)).transpose()?;
 
-        let folder = std::env::current_dir().context("could not find the current folder")?;
-        let origin = StageOrigin {
-            machine: machine_id::name(),
-            folder: folder.to_string_lossy().into_owned(),
+        let mut job = JobDescription {
+            id: Some(name),
+            resumes: true,
+            waits: true,
+            stage: Some(StageSettings {
+                origin: current_origin()?,
+                locale: None,
+                frees_names: false,
+            }),
+            ..submit.into_description()?
         };
-        let arguments =
-            SubmitArguments { id: Some(name), resume: true, wait: true, no_stdin: true, ..submit };
-        Ok(StageOptions { arguments, origin, local_folder })
+        job.read_sources(DirectiveUse::Follow)?;
+        ensure!(
+            job.after.is_empty() && !job.when.hold,
+            "`lote make` starts its job at once; remove the script's #SBATCH lines for \
+             --dependency and --hold, or use `lote submit`"
+        );
+        job.tasks.array.iter().try_for_each(|numbers| check_size(numbers.count(), 0))?;
+        Ok((job, local_folder))
     }
 }
 
@@ -207,20 +157,20 @@ mod tests {
         make: MakeArguments,
     }
 
-    fn convert(typed: &str) -> anyhow::Result<SubmitArguments> {
+    fn convert(typed: &str) -> anyhow::Result<JobDescription> {
         let words = shell_words::split(&format!("make {typed}"))?;
-        Ok(Typed::try_parse_from(words)?.make.into_stage_options()?.arguments)
+        Ok(Typed::try_parse_from(words)?.make.into_stage()?.0)
     }
 
     #[test]
     fn a_stage_is_a_stored_job_that_is_resumed_and_waited_for() {
         let submit =
             convert("loud --prune --no-stdin --store '{}.out' 'echo {} >{}.out' ::: a b").unwrap();
-        assert!(submit.resume && submit.wait && submit.no_stdin && submit.prune);
+        assert!(submit.is_stored && submit.resumes && submit.waits && submit.prunes);
         assert_eq!(submit.id.as_deref(), Some("loud"));
         assert_eq!(submit.store.store_in.as_deref(), Some("lote:loud"));
-        assert_eq!(submit.shell.as_deref(), Some("set -eo pipefail; echo {} >{}.out"));
-        assert_eq!(submit.command, [":::", "a", "b"]);
+        let line = "set -eo pipefail; echo {} >{}.out";
+        assert_eq!(submit.tasks.command, ["bash", "-c", line, ":::", "a", "b"]);
 
         let elsewhere = convert("qc --store-in lote:rna/qc --store o 'touch o'").unwrap();
         assert_eq!(elsewhere.store.store_in.as_deref(), Some("lote:rna/qc"));

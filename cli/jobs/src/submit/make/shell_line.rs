@@ -5,7 +5,7 @@
 
 use crate::follow::failures::lacks_only_results;
 use crate::snapshot::missing_program::is_executable;
-use crate::submit::ResolvedJob;
+use crate::submit::JobDescription;
 use crate::submit::expansion::command_source::is_empty_command;
 use crate::submit::expansion::task_command::note_windows_line_endings;
 use crate::submit::options::script_options::SCRIPT_BYTES_MAX;
@@ -52,10 +52,10 @@ pub(super) fn with_error_checks(line: &str, has_image: bool) -> anyhow::Result<S
 
 /// Checks the line, and the user's own scripts that it names. `environment` is that of the tasks.
 pub(super) fn check_scripts(
-    job: &ResolvedJob<'_>,
+    job: &JobDescription,
     environment: &[EnvironmentSetting],
 ) -> anyhow::Result<()> {
-    let Some(line) = job.tasks.shell_line else { return Ok(()) };
+    let Some(line) = job.tasks.shell_line.as_deref() else { return Ok(()) };
     let search_path = environment.iter().find(|setting| setting.name == "PATH");
 
     let mut scripts = Vec::new();

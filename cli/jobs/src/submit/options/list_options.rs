@@ -1,21 +1,20 @@
 //! The options that give a job one task for each line, row, value or stored file.
 
 use crate::submit::expansion::lists;
-use crate::submit::stored_job;
 use std::path::{Path, PathBuf};
 
 #[derive(Debug, Default, clap::Args)]
 pub(in crate::submit) struct ListArguments {
-    /// Run one task for each stored file, e.g. 'lote:photos/**/*.jpg', or for each line of this
-    /// local file or of standard input (`-`). The file's name or the line replaces `{}` in the
-    /// command, and is also in LOTE_ENTRY
-    #[arg(long, value_name = "FILE", group = "rows", conflicts_with = "array")]
+    /// Run one task for each file of a folder or pattern, or for each line of a file. The files may
+    /// be local, as in `texts/` and 'reads/*.fq', or stored, as in 'lote:photos/**/*.jpg'; `-` is
+    /// the lines of standard input. The file's path or the line replaces `{}` in the command, and
+    /// is also in LOTE_ENTRY
+    #[arg(long, value_name = "PATH", group = "rows", conflicts_with = "array")]
     pub each: Option<PathBuf>,
-    /// Run one task for each subfolder of this stored folder, or for each folder that wildcards
-    /// match, e.g. 'lote:run/barcode*'. The task gets all files of its folder, whose name replaces
-    /// `{}` in the command
-    #[arg(long, value_name = "lote:CONTAINER[/FOLDER]", group = "rows", conflicts_with = "array")]
-    #[arg(value_parser = stored_job::parse_stored_folder)]
+    /// Run one task for each subfolder of this local or stored folder, or for each folder that
+    /// wildcards match, e.g. 'lote:run/barcode*'. The task gets all files of its folder, whose path
+    /// replaces `{}` in the command
+    #[arg(long, value_name = "FOLDER", group = "rows", conflicts_with = "array")]
     pub each_folder: Option<PathBuf>,
     /// Run one task for each row of this CSV or TSV file. In the command, `{sample}` stands for the
     /// column named sample, and `{2}` for the second column

@@ -9,7 +9,7 @@ use super::slurm::{
     Directive, Directives, JobRequest, RequestDefaults, find_foreign_directive, parse_directives,
 };
 use super::start_conditions::AfterSpec;
-use crate::submit::SubmitArguments;
+use crate::submit::JobDescription;
 use anyhow::bail;
 use lote_client::text_encoding;
 use lote_shared::clock;
@@ -86,7 +86,6 @@ const EQUIVALENTS: [(&str, &str); 9] = [
 pub(in crate::submit) struct SubmittedScript {
     pub text: String,
     pub kind: ScriptKind,
-    pub job_name: Option<String>,
     pub order: SlurmJobOptions,
 }
 
@@ -118,12 +117,7 @@ impl SubmittedScript {
             );
         }
 
-        Some(SubmittedScript {
-            text,
-            kind: ScriptKind::Plain,
-            job_name: None,
-            order: SlurmJobOptions::default(),
-        })
+        Some(SubmittedScript { text, kind: ScriptKind::Plain, order: SlurmJobOptions::default() })
     }
 }
 
@@ -138,15 +132,10 @@ pub(in crate::submit) enum DirectiveUse {
 }
 
 impl DirectiveUse {
-    /// `input` has the bytes from standard input.
-    pub fn read_script(
-        self,
-        arguments: &mut SubmitArguments,
-        input: Option<&[u8]>,
-    ) -> anyhow::Result<Option<SubmittedScript>> {
+    pub fn read_script(self, job: &mut JobDescription) -> anyhow::Result<Option<SubmittedScript>> {
         let script = match self {
             DirectiveUse::Unread => None,
-            _ => SubmittedScript::read(&arguments.command, input),
+            _ => SubmittedScript::read(&job.tasks.command, job.tasks.input.as_deref()),
         };
         let Some(script) = script else { return Ok(None) };
 
@@ -160,32 +149,32 @@ impl DirectiveUse {
                 );
                 Ok(Some(SubmittedScript { kind: ScriptKind::DirectivesIgnored, ..script }))
             }
-            _ => apply_directives(arguments, script, directives).map(Some),
+            _ => apply_directives(job, script, directives).map(Some),
         }
     }
 }
 
 /// Applies a script's directives to the options that the command line left unset.
 fn apply_directives(
-    arguments: &mut SubmitArguments,
+    job: &mut JobDescription,
     script: SubmittedScript,
     all_directives: Vec<Directive>,
 ) -> anyhow::Result<SubmittedScript> {
-    let (followed, mut ignored) = partition_directives(all_directives, arguments)?;
+    let (followed, mut ignored) = partition_directives(all_directives, job)?;
     let request = JobRequest::read(&followed, DEFAULTS, clock::wall())?;
-    let size = request.size_on(1, arguments.wants.clone())?;
+    let mut size = request.size_on(1, job.wants.clone())?;
     ignored.extend_from_slice(&request.size.unsupported);
 
-    arguments.apply_slurm_request(&request, size.resources);
-    arguments.wants.exclusive |= request.is_exclusive;
-    arguments.place.leave_out_slurm_job();
+    size.resources.exclusive |= request.is_exclusive;
+    job.apply_slurm_request(&request, size.resources);
+    job.place.leave_out_slurm_job();
     if followed.last("export").is_some() {
-        arguments.place.export_nothing_by_default();
+        job.place.export_nothing_by_default();
     }
 
-    apply_start_conditions(arguments, &request.start)?;
+    apply_start_conditions(job, &request.start)?;
     if let Some(directive) = followed.last("output").or(followed.last("error")) {
-        arguments.output.adopt_from_script(
+        job.tasks.output.adopt_from_script(
             directive.to_string(),
             request.stdout,
             request.stderr,
@@ -193,7 +182,7 @@ fn apply_directives(
         );
     }
     match request.signal {
-        Some(signal) if signal.is_for_shell() => arguments.output.set_default_warning(signal),
+        Some(signal) if signal.is_for_shell() => job.tasks.output.set_default_warning(signal),
         // Without `B:` the signal is meant for steps of `srun`, and would kill the script.
         _ => ignored.extend(followed.last("signal").cloned()),
     }
@@ -205,14 +194,14 @@ fn apply_directives(
         note!("these #SBATCH lines are ignored: {}", list_with_equivalents(&ignored));
     }
 
-    let kind = ScriptKind::DirectivesFollowed;
-    Ok(SubmittedScript { kind, job_name: request.name, order: size.order, ..script })
+    job.settings.name = job.settings.name.take().or(request.name);
+    Ok(SubmittedScript { kind: ScriptKind::DirectivesFollowed, order: size.order, ..script })
 }
 
 /// Divides the directives into those to follow and those to name in a note.
 fn partition_directives(
     mut all_directives: Vec<Directive>,
-    arguments: &SubmitArguments,
+    job: &JobDescription,
 ) -> anyhow::Result<(Directives, Vec<Directive>)> {
     all_directives.retain(|directive| {
         directive.option != "nodes" || !["1", "1-1"].contains(&directive.value.as_str())
@@ -225,15 +214,15 @@ fn partition_directives(
 
     // The command line replaces these as a whole, so they may be a template's placeholders.
     let mut all_directives = Directives(all_directives);
-    if arguments.is_sweep() {
+    if job.tasks.is_sweep() {
         all_directives.take("array");
     }
-    if !arguments.after.is_empty() {
+    if !job.after.is_empty() {
         all_directives.take("dependency");
     }
 
-    let has_time_limit = arguments.time_limit.is_some()
-        || arguments.wants.preemptible
+    let has_time_limit = job.settings.time_limit_s.is_some()
+        || job.wants.preemptible
         || all_directives.time_limit_s()?.is_some();
     let is_followed =
         |option: &str| FOLLOWED.contains(&option) && (has_time_limit || option != "signal");
@@ -242,10 +231,7 @@ fn partition_directives(
     Ok((Directives(followed), ignored))
 }
 
-fn apply_start_conditions(
-    arguments: &mut SubmitArguments,
-    start: &StartConditions,
-) -> anyhow::Result<()> {
+fn apply_start_conditions(job: &mut JobDescription, start: &StartConditions) -> anyhow::Result<()> {
     for dependency in &start.after {
         let DependencyTarget::Id(id) = &dependency.on else {
             bail!(
@@ -253,11 +239,11 @@ fn apply_start_conditions(
                  slurm sbatch`"
             );
         };
-        arguments.after.push(AfterSpec { id: id.to_string(), task: None, until: dependency.until });
-        arguments.when.after_any = start.after_any;
+        job.after.push(AfterSpec { id: id.to_string(), task: None, until: dependency.until });
+        job.when.after_any = start.after_any;
     }
 
-    arguments.when.hold |= start.hold == UserHold::of_job(true);
+    job.when.hold |= start.hold == UserHold::of_job(true);
     Ok(())
 }
 
@@ -275,9 +261,9 @@ fn list_with_equivalents(ignored: &[Directive]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::submit::SubmitArguments;
     use clap::Parser;
     use lote_types::parse::array_ranges::TaskNumbers;
-    use lote_types::parse::duration::Seconds;
 
     #[derive(Debug, Parser)]
     struct Typed {
@@ -286,38 +272,39 @@ mod tests {
     }
 
     /// Applies a script with these lines to the options that are typed after `lote job submit`.
-    fn followed(typed: &str, lines: &str) -> anyhow::Result<SubmitArguments> {
-        let mut arguments =
-            Typed::parse_from(["lote"].into_iter().chain(typed.split_whitespace())).submit;
+    fn followed(typed: &str, lines: &str) -> anyhow::Result<JobDescription> {
+        let words = ["lote"].into_iter().chain(typed.split_whitespace());
+        let mut job = Typed::parse_from(words).submit.into_description()?;
         let lines: String = lines.split('|').map(|line| format!("#SBATCH {line}\n")).collect();
         let text = format!("#!/bin/bash\n{lines}true\n");
-        let script = DirectiveUse::Follow.read_script(&mut arguments, Some(text.as_bytes()))?;
-        Ok(SubmitArguments { name: script.and_then(|script| script.job_name), ..arguments })
+        job.tasks.input = Some(text.into());
+        DirectiveUse::Follow.read_script(&mut job)?;
+        Ok(job)
     }
 
     #[test]
     fn lines_fill_in_what_was_not_typed() {
         let all_directives = "--job-name=fit|--array=1-9:2%3|--time=1:30:00 \
                    --cpus-per-task=4|--mem-per-cpu=1G|--gres=gpu:a100:2|-d afterok:a:b,afterany:c";
-        let arguments = followed("", all_directives).unwrap();
-        assert_eq!(arguments.array.as_ref().map(TaskNumbers::count), Some(5));
-        assert_eq!((arguments.max_parallel, arguments.time_limit), (Some(3), Some(Seconds(5_400))));
-        assert_eq!((arguments.wants.cores, arguments.wants.gpu_count()), (Some(4), Some(2)));
-        assert_eq!(arguments.wants.memory, "4G".parse().ok());
+        let job = followed("", all_directives).unwrap();
+        assert_eq!(job.tasks.array.as_ref().map(TaskNumbers::count), Some(5));
+        assert_eq!((job.settings.max_parallel, job.settings.time_limit_s), (Some(3), Some(5_400)));
+        assert_eq!((job.wants.cores, job.wants.gpu_count()), (Some(4), Some(2)));
+        assert_eq!(job.wants.memory, "4G".parse().ok());
         let after: Vec<String> =
-            arguments.after.iter().map(|after| format!("{}:{:?}", after.id, after.until)).collect();
+            job.after.iter().map(|after| format!("{}:{:?}", after.id, after.until)).collect();
         assert_eq!(after, ["a:Succeeded", "b:Succeeded", "c:Ended"]);
-        assert_eq!(arguments.name.as_deref(), Some("fit"));
+        assert_eq!(job.settings.name.as_deref(), Some("fit"));
 
         let typed =
             followed("--array 7 --time-limit 5s --cores 2 --after x", all_directives).unwrap();
         assert_eq!(
-            (typed.array.as_ref().map(TaskNumbers::count), typed.max_parallel),
+            (typed.tasks.array.as_ref().map(TaskNumbers::count), typed.settings.max_parallel),
             (Some(1), None)
         );
         assert_eq!(
-            (typed.time_limit, typed.wants.cores, typed.after.len()),
-            (Some(Seconds(5)), Some(2), 1)
+            (typed.settings.time_limit_s, typed.wants.cores, typed.after.len()),
+            (Some(5), Some(2), 1)
         );
         assert_eq!(typed.wants.memory, "2G".parse().ok());
         assert!(followed("", "--hold").unwrap().when.hold);
@@ -327,12 +314,12 @@ mod tests {
 
     #[test]
     fn lines_that_do_not_count_may_be_invalid() {
-        let arguments = followed(
+        let job = followed(
             "--array 1-2 --after x",
             "-a $N -d $LAST|--signal=soon -C a*2 --mincpus=8 --gres=fpga --what",
         )
         .unwrap();
-        assert_eq!((arguments.wants.request(), arguments.wants.hosts()), (None, None));
+        assert_eq!((job.wants.request(), job.wants.hosts()), (None, None));
     }
 
     #[test]

@@ -3,8 +3,8 @@
 use super::remote_option::RemoteArguments;
 use super::resources::ResourceArguments;
 use super::slurm::{JobRequest, JobSize};
-use crate::submit::SubmitArguments;
 use crate::submit::placement::workdir_and_env::PlaceArguments;
+use crate::submit::{JobDescription, TaskTemplate};
 use lote_api::job_control::submission::{Notification, Submission};
 use lote_client::Client;
 use lote_client::common_options::ClientOptions;
@@ -56,30 +56,31 @@ pub struct SlurmSettings {
     pub number: OnceLock<u64>,
 }
 
-impl SubmitArguments {
-    /// The options of a job from Slurm's commands. `resources` is its request for each machine.
+impl JobDescription {
+    /// A job from Slurm's commands. `resources` is its request for each machine.
     pub fn for_slurm(
         script: Vec<u8>,
         request: &JobRequest,
         resources: ResourceArguments,
         pool: Option<String>,
-        settings: SlurmSettings,
-    ) -> SubmitArguments {
-        let mut arguments = SubmitArguments {
+        slurm: SlurmSettings,
+    ) -> JobDescription {
+        let name = Some(slurm.order.name.clone());
+        let mut job = JobDescription {
+            tasks: TaskTemplate { input: Some(script), ..TaskTemplate::default() },
+            settings: Submission { name, slots: Some(1), ..Submission::default() },
             pool,
-            slots: 1,
-            slurm_script: Some(script),
             place: PlaceArguments::for_sbatch(
-                PathBuf::from(&settings.order.work_dir),
+                PathBuf::from(&slurm.order.work_dir),
                 std::iter::empty(),
             ),
-            remote: RemoteArguments::new(settings.remotes.clone()),
-            batch: Some(settings),
+            remote: RemoteArguments::new(slurm.remotes.clone()),
+            slurm: Some(slurm),
             common: ClientOptions::from_environment(),
-            ..SubmitArguments::default()
+            ..JobDescription::default()
         };
-        arguments.apply_slurm_request(request, resources);
-        arguments
+        job.apply_slurm_request(request, resources);
+        job
     }
 }
 

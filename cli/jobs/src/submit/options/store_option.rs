@@ -1,6 +1,6 @@
 //! `--store`: results that outlive their node.
 
-use crate::submit::ResolvedJob;
+use crate::submit::JobDescription;
 use anyhow::Context;
 use lote_api::errors::Code;
 use lote_api::job_control::submission::{ResultUpload, StoreGrant, StoreRequest};
@@ -33,7 +33,7 @@ impl StoreArguments {
     pub(in crate::submit) async fn request_store(
         &self,
         client: &Client,
-        job: &ResolvedJob<'_>,
+        job: &JobDescription,
         id: &str,
         patterns: &[String],
     ) -> anyhow::Result<Option<(ResultUpload, StoredFolder)>> {
@@ -43,7 +43,7 @@ impl StoreArguments {
 
         let named = self.store_in.as_deref().map(StoredFolder::parse);
         if let Some(folder) = &named
-            && !job.kind.is_stored()
+            && !job.is_stored
             && !folder.prefix.is_empty()
         {
             let message = format!(
@@ -65,7 +65,7 @@ impl StoreArguments {
         }
 
         let upload = grant.store(&client.blob_endpoint, patterns);
-        let folder = named.filter(|_| job.kind.is_stored()).unwrap_or_else(|| StoredFolder {
+        let folder = named.filter(|_| job.is_stored).unwrap_or_else(|| StoredFolder {
             container: grant.container,
             prefix: format!("{id}/"),
         });

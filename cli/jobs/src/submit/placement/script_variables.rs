@@ -3,7 +3,7 @@
 //! The values come from the table that also serves `sbatch`. They are sent with the job, so those
 //! that describe the machine are missing.
 
-use crate::submit::ResolvedJob;
+use crate::submit::JobDescription;
 use crate::submit::options::script_options::{ScriptKind, SubmittedScript};
 use crate::submit::options::slurm::ArrayRequest;
 use crate::submit::prepare::SubmitDestination;
@@ -34,7 +34,7 @@ const OPTIONAL_VARIABLES: [&str; 3] =
 /// the script reads in vain. Returns how the script may divide its work by them.
 pub(in crate::submit) fn add(
     environment: &mut BTreeMap<String, String>,
-    job: &ResolvedJob<'_>,
+    job: &JobDescription,
     destination: &SubmitDestination,
     id: &str,
 ) -> anyhow::Result<Option<Division>> {
@@ -126,7 +126,7 @@ fn is_plain_message(line: &str) -> bool {
     prints && !does_more
 }
 
-fn misleads_launchers(name: &str, job: &ResolvedJob<'_>) -> bool {
+fn misleads_launchers(name: &str, job: &JobDescription) -> bool {
     match name {
         // Open MPI's `mpirun` recognises Slurm by this old name, and then fails without a list of
         // nodes.
@@ -141,7 +141,7 @@ fn misleads_launchers(name: &str, job: &ResolvedJob<'_>) -> bool {
 /// values.
 fn slurm_variables(
     script: &SubmittedScript,
-    job: &ResolvedJob<'_>,
+    job: &JobDescription,
     destination: &SubmitDestination,
     id: &str,
 ) -> anyhow::Result<Vec<(&'static str, String)>> {
@@ -152,7 +152,7 @@ fn slurm_variables(
             .place
             .folder()?
             .unwrap_or_else(|| "$AZ_BATCH_TASK_WORKING_DIR".to_owned()),
-        array: job.tasks.array.cloned().map(|numbers| {
+        array: job.tasks.array.clone().map(|numbers| {
             ArrayRequest { numbers, max_parallel: job.settings.max_parallel }.summary()
         }),
         ..script.order.clone()

@@ -3,7 +3,7 @@
 
 use super::{command_words, fetch_next_run};
 use crate::snapshot::python_environments::normalize;
-use crate::submit::ResolvedJob;
+use crate::submit::JobDescription;
 use crate::submit::options::start_conditions::AfterSpec;
 use crate::submit::stored_job::local_digest::find_programs;
 use anyhow::Context;
@@ -31,7 +31,7 @@ const SEARCHED_TASKS_MAX: usize = 200;
 
 pub(super) async fn warnings(
     client: &Client,
-    job: &ResolvedJob<'_>,
+    job: &JobDescription,
     next_run: &NextRun,
     kept: &[&TaskRow],
 ) -> Vec<String> {

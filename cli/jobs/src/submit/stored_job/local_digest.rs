@@ -13,7 +13,7 @@ use crate::sent_files::FileSource;
 use crate::snapshot::missing_program::is_executable;
 use crate::snapshot::project::{ComparedFiles, ProjectListing};
 use crate::snapshot::python_environments::normalize;
-use crate::submit::ResolvedJob;
+use crate::submit::JobDescription;
 use crate::submit::expansion::lists;
 use crate::submit::expansion::task_command::CommandWithFiles;
 use crate::submit::placement::workdir_and_env::PlaceArguments;
@@ -125,7 +125,7 @@ pub(in crate::submit) struct LocalFiles {
 /// passed, and the programs that have to be sent to the other files. `values` are those of the
 /// tasks of a list. Blocks.
 pub(in crate::submit) fn prepare(
-    job: &ResolvedJob<'_>,
+    job: &JobDescription,
     place: &PlaceArguments,
     code: &[String],
     values: &[&str],
@@ -136,7 +136,7 @@ pub(in crate::submit) fn prepare(
     hasher.add_digest(Digest::of(environment.iter().flat_map(|(name, value)| [name, value])));
     let form_digest = place.form_digest(environment);
     let locale = InheritedLocale::add_to(environment, place);
-    let locale = job.kind.stage().and(locale);
+    let locale = job.stage.as_ref().and(locale);
 
     let project = list_project(job, code, environment, command)?;
     if let Some(project) = &project {
@@ -146,7 +146,7 @@ pub(in crate::submit) fn prepare(
 
     let search_path = environment.get("PATH").map(String::as_str);
     let programs = LocalPrograms::find(code.iter().map(String::as_str), search_path);
-    if let Some(container) = job.files.earlier() {
+    if let Some(container) = job.inputs.earlier_files() {
         hasher.add(container);
     } else {
         programs.relative.iter().try_for_each(|file| command.files.add(file))?;
@@ -164,7 +164,7 @@ pub(in crate::submit) fn prepare(
     hasher.add_digest(Digest::of(checksums.iter().flat_map(|(name, md5)| [name.as_bytes(), md5])));
 
     let has_local_code = project.is_some()
-        || job.files.earlier().is_some()
+        || job.inputs.earlier_files().is_some()
         || !checksums.is_empty()
         || !programs.absolute.is_empty();
     let mut facts = LocalFacts {
@@ -185,11 +185,11 @@ pub(in crate::submit) fn prepare(
         let Some(path) = program.to_str() else { continue };
         if is_sendable_folder(program) {
             facts.programs.insert(path.to_owned(), Digest::of([checksum]));
-        } else if job.kind.stage().is_some() {
+        } else if job.stage.is_some() {
             facts.system_programs.insert(path.to_owned(), Digest::of([checksum]));
         }
     }
-    if job.kind.stage().is_some() {
+    if job.stage.is_some() {
         note_programs(job, &programs, search_path.is_some());
     }
 
@@ -210,7 +210,7 @@ pub(in crate::submit) fn prepare(
 }
 
 /// Names the programs that a stage compares, or else those that a user may expect it to compare.
-fn note_programs(job: &ResolvedJob<'_>, programs: &LocalPrograms, has_search_path: bool) {
+fn note_programs(job: &JobDescription, programs: &LocalPrograms, has_search_path: bool) {
     let list = |paths: Vec<&PathBuf>| {
         one_line(&Vec::from_iter(paths.iter().map(|path| path.to_string_lossy())).join(", "))
     };
@@ -224,7 +224,8 @@ fn note_programs(job: &ResolvedJob<'_>, programs: &LocalPrograms, has_search_pat
     }
     if !has_search_path && !has_image {
         let own_path = std::env::var("PATH").ok();
-        let named = LocalPrograms::find(job.tasks.shell_line.into_iter(), own_path.as_deref());
+        let named =
+            LocalPrograms::find(job.tasks.shell_line.as_deref().into_iter(), own_path.as_deref());
         let others = list(named.absolute.difference(&programs.absolute).collect());
         if !others.is_empty() {
             note!("tasks use their machine's PATH, so Lote does not notice a change of {others}");
@@ -233,7 +234,7 @@ fn note_programs(job: &ResolvedJob<'_>, programs: &LocalPrograms, has_search_pat
 }
 
 fn list_project(
-    job: &ResolvedJob<'_>,
+    job: &JobDescription,
     code: &[String],
     environment: &BTreeMap<String, String>,
     command: &CommandWithFiles,
@@ -247,11 +248,10 @@ fn list_project(
     named.extend(environment.values().flat_map(std::env::split_paths));
     named.extend(std::env::var_os("PATH").iter().flat_map(std::env::split_paths));
 
-    let lists = lists::list_files(job.tasks.command).map(Path::new).chain(job.tasks.list_file());
+    let lists = lists::list_files(&job.tasks.command).map(Path::new).chain(job.tasks.list_file());
     let lists: Vec<&Path> = lists.collect();
-    let inputs = job.kind.stage().into_iter().flat_map(|stage| &stage.local_inputs);
-    let inputs: Vec<&Path> = inputs.map(Path::new).collect();
-    ProjectListing::new(job.snapshot, program.map(String::as_str), &named, &lists, &inputs)
+    let inputs: Vec<&Path> = job.inputs.local_files.iter().map(Path::new).collect();
+    ProjectListing::new(&job.snapshot, program.map(String::as_str), &named, &lists, &inputs)
         .map(Some)
 }
 

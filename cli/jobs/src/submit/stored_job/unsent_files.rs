@@ -5,9 +5,9 @@ use super::{named_paths, python_code};
 use crate::sent_files::collect::matches_pattern;
 use crate::snapshot::project::ProjectListing;
 use crate::snapshot::python_environments::normalize;
-use crate::submit::ResolvedJob;
+use crate::submit::JobDescription;
 use lote_types::spec::folder_snapshot::is_sendable_folder;
-use lote_types::spec::stored_job::{InputPath, without_prefix};
+use lote_types::spec::stored_job::InputPath;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
@@ -36,17 +36,17 @@ pub(in crate::submit) struct UnsentFiles {
 impl UnsentFiles {
     /// `compared` has the local files that the job's digest covers.
     pub(super) fn find(
-        job: &ResolvedJob<'_>,
+        job: &JobDescription,
         code: &[String],
         variables: &BTreeMap<String, String>,
         values: &[&str],
         compared: &[&PathBuf],
         project: Option<&ProjectListing>,
     ) -> UnsentFiles {
-        let options = job.files;
+        let options = &job.files;
         let mut unsent = UnsentFiles::default();
         // The files of an earlier job were chosen elsewhere.
-        if options.earlier().is_some() {
+        if job.inputs.earlier_files().is_some() {
             return unsent;
         }
 
@@ -59,7 +59,7 @@ impl UnsentFiles {
         };
 
         let mut named = named_paths::find(code, variables);
-        if job.kind.stage().is_some() {
+        if job.stage.is_some() {
             let words = values
                 .iter()
                 .take(SEARCHED_VALUES_MAX)
@@ -156,16 +156,14 @@ fn belongs_to_system(path: &Path) -> bool {
 }
 
 /// Whether a local file may be a mere copy of one that a task gets or makes.
-fn may_be_in_task_folder(job: &ResolvedJob<'_>, path: &Path) -> bool {
+fn may_be_in_task_folder(job: &JobDescription, path: &Path) -> bool {
     if path.is_absolute() {
         return false;
     }
     let path = path.strip_prefix(".").unwrap_or(path);
 
-    let is_input = job.files.inputs.iter().any(|typed| {
-        let input = InputPath::parse(without_prefix(typed));
-        path.starts_with(input.destination())
-    });
+    let is_input =
+        job.inputs.paths().any(|input| path.starts_with(InputPath::parse(&input).destination()));
     let is_in_folder = job.files.folder.iter().any(|folder| folder.join(path).exists());
     let is_sent_by_name = job.files.files.iter().any(|file| file.ends_with(path));
     let name = path.to_string_lossy();

@@ -1,7 +1,7 @@
 //! Tests of the jobs that the options of `sbatch` describe.
 
 use super::*;
-use lote_jobs::submit::SubmitArguments;
+use lote_jobs::submit::JobDescription;
 use lote_types::model::OutputTo;
 use lote_types::spec::slurm::{SlurmArray, SlurmJobOptions};
 
@@ -10,7 +10,7 @@ fn ordered(
     words: &str,
     script: &str,
     variables: &[(&str, &str)],
-) -> Result<(SlurmJobOptions, SubmitArguments), String> {
+) -> Result<(SlurmJobOptions, JobDescription), String> {
     let said = |end: EarlyExit| match end.attribute_to(COMMAND.name) {
         EarlyExit::Printed(text) | EarlyExit::Failed(text) | EarlyExit::NotSubmitted(text) => text,
     };
@@ -27,7 +27,7 @@ fn ordered(
     );
     Ok((
         settings.order.clone(),
-        SubmitArguments::for_slurm(text.into(), &job.request, job.size.resources, None, settings),
+        JobDescription::for_slurm(text.into(), &job.request, job.size.resources, None, settings),
     ))
 }
 
@@ -68,7 +68,7 @@ fn a_job_on_several_hosts_has_its_cores_on_each() {
 
 #[test]
 fn output_goes_where_the_user_wants_it() {
-    let settings = |line: &str| ordered(line, "", &[]).unwrap().1.batch.unwrap();
+    let settings = |line: &str| ordered(line, "", &[]).unwrap().1.slurm.unwrap();
     let made =
         settings("-a 0-3%2 -D out --error /dev/null --signal=B:SIGUSR2@90 --open-mode=Append");
     let stdout = Some("slurm-%A_%a.out".to_owned());

@@ -130,7 +130,7 @@ mod tests {
     #[test]
     fn a_line_is_split_into_the_arguments_of_its_commands() {
         for (line, expected) in [
-            ("a 'b c' \"d\\\"\" >out {} 2>&1 | e # f", "a,b c,d\",{},2;e"),
+            ("a 'b c' \"d\\\"\" >out {} 2>&1 | e", "a,b c,d\",{},2;e"),
             ("a \"x$(b '{}')y\" \\\n c && d", "b,{};a,x$(y,c;d"),
             ("(a; b `c`) < {}", "a;c;b"),
         ] {

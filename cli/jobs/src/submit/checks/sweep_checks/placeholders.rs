@@ -18,7 +18,7 @@ const TEMPLATE_OPTIONS: [&str; 5] = ["env", "input", "stderr", "stdout", "store"
 const PROGRAMS_WITH_BRACES: [&str; 8] =
     ["fd", "fdfind", "find", "jq", "lote", "parallel", "rush", "xargs"];
 
-pub fn check_list(tasks: &TaskTemplate<'_>, sweep: &Sweep) -> Vec<String> {
+pub fn check_list(tasks: &TaskTemplate, sweep: &Sweep) -> Vec<String> {
     let mut warnings = Vec::from_iter(check_column_variables(&sweep.list.command, &sweep.names));
     warnings.extend(check_script(tasks, "LOTE_ENTRY"));
     warnings.extend(check_options(tasks, &sweep.names));
@@ -26,11 +26,11 @@ pub fn check_list(tasks: &TaskTemplate<'_>, sweep: &Sweep) -> Vec<String> {
 }
 
 /// Checks a range or a single task.
-pub fn check_without_list(tasks: &TaskTemplate<'_>, is_input_piped: bool) -> Vec<String> {
+pub fn check_without_list(tasks: &TaskTemplate, is_input_piped: bool) -> Vec<String> {
     let in_command = if tasks.array.is_some() {
         check_script(tasks, "LOTE_ARRAY_INDEX")
     } else {
-        check_single_task(tasks.command, is_input_piped)
+        check_single_task(&tasks.command, is_input_piped)
     };
     in_command.into_iter().chain(check_options(tasks, &[])).collect()
 }
@@ -101,7 +101,7 @@ fn check_single_task(command: &[String], is_input_piped: bool) -> Option<String>
 }
 
 /// Checks the shell script of a sweep. `variable` has each task's input.
-fn check_script(tasks: &TaskTemplate<'_>, variable: &str) -> Option<String> {
+fn check_script(tasks: &TaskTemplate, variable: &str) -> Option<String> {
     if tasks.source != CommandSource::Script {
         return None;
     }
@@ -121,11 +121,11 @@ fn check_script(tasks: &TaskTemplate<'_>, variable: &str) -> Option<String> {
 }
 
 /// Checks every option that takes a value. `names` are the columns of `--table`.
-fn check_options(tasks: &TaskTemplate<'_>, names: &[String]) -> Vec<String> {
+fn check_options(tasks: &TaskTemplate, names: &[String]) -> Vec<String> {
     let mut warnings = Vec::new();
     for (option, value) in tasks.typed.with_braces() {
         let is_json = value.contains("{\"");
-        let is_filled = tasks.is_sweep && TEMPLATE_OPTIONS.contains(&option.as_str());
+        let is_filled = tasks.is_sweep() && TEMPLATE_OPTIONS.contains(&option.as_str());
         if is_json || is_filled || OPTIONS_WITH_OWN_RULES.contains(&option.as_str()) {
             continue;
         }
@@ -140,7 +140,7 @@ fn check_options(tasks: &TaskTemplate<'_>, names: &[String]) -> Vec<String> {
         let Some(Braced { text, .. }) = find_braced(value).find(stays) else { continue };
 
         let remedy = match option.as_str() {
-            _ if !tasks.is_sweep => "the job has no list of inputs".to_owned(),
+            _ if !tasks.is_sweep() => "the job has no list of inputs".to_owned(),
             "cwd" => format!("change the folder with --shell 'cd {text} && COMMAND'"),
             _ => "placeholders work only in the command, --shell, --env, --input, --store, \
                   --stdout and --stderr"

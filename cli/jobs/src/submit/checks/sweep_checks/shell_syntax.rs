@@ -15,7 +15,7 @@ const PROGRAMS_WITH_COMMANDS: [&str; 5] = ["find", "lote", "parallel", "ssh", "t
 /// The usual options for a separator, as in `cut -d '|'`.
 const SEPARATOR_OPTIONS: [&str; 6] = ["-d", "-s", "-t", "-F", "--delim", "--sep"];
 
-pub fn check_list(tasks: &TaskTemplate<'_>, list: &SweepList) -> Vec<String> {
+pub fn check_list(tasks: &TaskTemplate, list: &SweepList) -> Vec<String> {
     match (tasks.source, find_shell_script(&list.command)) {
         (CommandSource::ShellLine, Some(line)) => {
             let words = shell::split(line).unwrap_or_default();
@@ -29,11 +29,11 @@ pub fn check_list(tasks: &TaskTemplate<'_>, list: &SweepList) -> Vec<String> {
     }
 }
 
-pub fn check_range(tasks: &TaskTemplate<'_>) -> Option<String> {
-    if tasks.array.is_none() || find_shell_script(tasks.command).is_some() {
+pub fn check_range(tasks: &TaskTemplate) -> Option<String> {
+    if tasks.array.is_none() || find_shell_script(&tasks.command).is_some() {
         return None;
     }
-    check_missing_shell(tasks.command)
+    check_missing_shell(&tasks.command)
 }
 
 /// GNU parallel runs a value as shell code if its placeholder begins the command.

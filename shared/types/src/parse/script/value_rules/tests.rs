@@ -22,7 +22,7 @@ fn a_value_is_refused_only_where_it_would_not_stay_text() {
         ("$ awk '$1==\"{}\"' f > {}.out", "it's", "a\\b", "between the quotes"),
         ("sh -c \"python3 -c \\\"open('{}')\\\"\"", "a b", "it's", "between the quotes"),
         ("curl -d '{\"name\": \"{}\"}'", "O'Brien", "a\nb", "between the quotes"),
-        ("$ echo $(({} + 1))", "-12", "010", "write `10#{}`"),
+        ("$ echo $(({} + 1))", "12", "010", "write `10#{}`"),
         ("$ echo $((10#{} + 1))", "010", "a[$(id)]", "as an expression"),
         ("$ cat {} > {.}.out", "in/-n", "-n", "write `./{}`"),
     ] {

@@ -1,92 +1,17 @@
-//! Lets `--each`, `--each-folder` and `--input` name local files, by rewriting them to paths in the
-//! stage's [mirror](super::mirror). A file has the same name there, in the current folder, and in
-//! its task's folder. Blocks.
+//! Lists the local files that a job's inputs name. Blocks.
 
 use crate::result_folder;
-use crate::sent_files::FileOptions;
 use crate::snapshot::ignore_rules::stays_below_named_path;
 use anyhow::{Context, bail, ensure};
 use lote_client::identity::withhold_credentials;
 use lote_shared::file_selection::FileSelection;
 use lote_terminal::note;
 use lote_terminal::output::one_line;
-use lote_types::spec::stored_job::{InputPath, STORAGE_PREFIX, is_folder, split_path};
-use std::path::{Path, PathBuf};
+use lote_types::spec::stored_job::{STORAGE_PREFIX, is_folder};
+use std::path::Path;
 use walkdir::{DirEntry, WalkDir};
 
-const WILDCARDS: [char; 3] = ['*', '?', '['];
-
-/// The options that may name local files.
-pub(super) struct InputOptions<'a> {
-    pub each: &'a mut Option<PathBuf>,
-    pub each_folder: &'a mut Option<PathBuf>,
-    pub files: &'a mut FileOptions,
-}
-
-/// Rewrites the options that name local files. `mirror` is `None` if the cluster has no mirrors.
-/// Returns whether there is such an option.
-pub(super) fn rewrite(options: InputOptions<'_>, mirror: Option<&str>) -> anyhow::Result<bool> {
-    let mut has_local_inputs = false;
-    let mut to_stored = |option: &str, typed: &str| {
-        let name = to_name(typed).with_context(|| format!("{option} {typed}"))?;
-        let mirror = mirror.context(
-            "local inputs need cluster version 18 (see `lote upgrade status`); until then, upload \
-             them with `lote storage cp`, and name them with `lote:`",
-        )?;
-        has_local_inputs = true;
-        anyhow::Ok(format!("{STORAGE_PREFIX}{mirror}/{name}"))
-    };
-
-    let each = options.each.as_mut().filter(|path| names_local_files(path));
-    let each_folder = options.each_folder.as_mut().filter(|path| !is_stored(path));
-    for (option, path) in [("--each", each), ("--each-folder", each_folder)] {
-        let Some(path) = path else { continue };
-        let typed = path.to_str().with_context(|| format!("{option}: the path is not UTF-8"))?;
-        *path = to_stored(option, typed)?.into();
-    }
-
-    for input in &mut options.files.inputs {
-        let path_start = match input.find('=') {
-            Some(sign) if !input[..sign].contains('/') => sign + 1,
-            _ => 0,
-        };
-        let (placement, path) = input.split_at(path_start);
-        if !InputPath::is_stored(input) && is_local_path(path) {
-            *input = format!("{placement}{}", to_stored("--input", path)?);
-        }
-    }
-    Ok(has_local_inputs)
-}
-
-/// Whether a path cannot begin with the name of a container.
-pub(super) fn is_local_path(path: &str) -> bool {
-    ["", ".", ".."].contains(&split_path(path).0) && !path.is_empty()
-}
-
-fn is_stored(path: &Path) -> bool {
-    path.to_string_lossy().starts_with(STORAGE_PREFIX)
-}
-
-/// Any existing file is a list of values, as in `lote submit`.
-fn names_local_files(each: &Path) -> bool {
-    let text = each.to_string_lossy();
-    let is_pattern = (text.contains(WILDCARDS) || text.ends_with('/')) && !text.contains("://");
-    !is_stored(each) && (each.is_dir() || (is_pattern && !each.exists()))
-}
-
-/// The name of a typed path in the mirror. That of a folder ends in `/`, or is empty.
-fn to_name(typed: &str) -> anyhow::Result<String> {
-    check_below_current_folder(typed)?;
-
-    let parts = typed.split('/').filter(|part| !["", "."].contains(part));
-    let mut name = Vec::from_iter(parts).join("/");
-    if !name.is_empty() && (typed.ends_with('/') || Path::new(typed).is_dir()) {
-        name.push('/');
-    }
-    Ok(name)
-}
-
-fn check_below_current_folder(path: &str) -> anyhow::Result<()> {
+pub(in crate::submit) fn check_below_current_folder(path: &str) -> anyhow::Result<()> {
     ensure!(
         !path.starts_with('/') && !path.split('/').any(|part| part == ".."),
         "a local input must be a relative path without `..`, because tasks find it under the same \
@@ -237,37 +162,4 @@ fn list_folder(
 
     listing.files.sort();
     Ok(listing)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Unit tests run in the crate's folder.
-    fn rewritten(each: &str, input: &str) -> anyhow::Result<String> {
-        let mut each = Some(PathBuf::from(each));
-        let mut files = FileOptions { inputs: vec![input.to_owned()], ..FileOptions::default() };
-        let options = InputOptions { each: &mut each, each_folder: &mut None, files: &mut files };
-
-        rewrite(options, Some("m"))?;
-        Ok(format!("{} {}", each.unwrap().display(), files.inputs[0]))
-    }
-
-    #[test]
-    fn only_local_paths_are_rewritten() {
-        for (each, input, expected) in [
-            ("src", "./src", "lote:m/src/ lote:m/src/"),
-            ("./src//*.rs", "./Cargo.toml", "lote:m/src/*.rs lote:m/Cargo.toml"),
-            (".", "ref=./{r1}", "lote:m/ ref=lote:m/{r1}"),
-            ("Cargo.toml", "src/lib.rs", "Cargo.toml src/lib.rs"),
-            ("lote:a/*", ".=lote:b/{}", "lote:a/* .=lote:b/{}"),
-            ("-", "./a=b", "- lote:m/a=b"),
-        ] {
-            assert_eq!(rewritten(each, input).unwrap(), expected);
-        }
-
-        for (each, input) in [("../jobs/", "lote:a"), ("-", "/etc/hosts"), ("-", "./a/../../b")] {
-            assert!(format!("{:#}", rewritten(each, input).unwrap_err()).contains("ln -s"));
-        }
-    }
 }

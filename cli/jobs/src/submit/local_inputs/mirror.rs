@@ -1,9 +1,9 @@
-//! Keeps a stage's private container equal to its local inputs. It is no backup: a copy goes when
+//! Keeps a job's private container equal to its local inputs. It is no backup: a copy goes when
 //! its original does.
 
-use super::checksums::{CONCURRENT_TRANSFERS_MAX, Checksums, progress_bar};
-use super::local_inputs;
+use super::listing;
 use crate::snapshot::hash_cache::{FileStamp, file_stamp};
+use crate::submit::checksums::{CONCURRENT_TRANSFERS_MAX, Checksums, progress_bar};
 use anyhow::{Context, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use indicatif::BinaryBytes;
@@ -34,7 +34,7 @@ pub(super) struct MirrorUpdate {
 
 /// What a mirror holds after an update.
 #[derive(Clone)]
-pub(super) struct MirrorContents {
+pub(in crate::submit) struct MirrorContents {
     container: String,
     files: BTreeMap<String, BlobFingerprint>,
 }
@@ -86,7 +86,7 @@ impl MirrorUpdate {
             inputs.iter().flat_map(|own| names_in(&container, own)).collect();
         let mut files = BTreeSet::new();
         for input in named {
-            files.extend(local_inputs::expand(input)?);
+            files.extend(listing::expand(input)?);
         }
 
         // A signed-in user may not ask for a reserved container that does not exist yet.

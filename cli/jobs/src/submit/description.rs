@@ -1,0 +1,291 @@
+//! The description of a job, which every submitting command builds, and which all later steps read.
+
+mod inputs;
+
+pub(super) use inputs::{JobInputs, is_local_path};
+
+use super::SubmitArguments;
+use super::checks::file_warnings;
+use super::expansion::command_source::CommandSource;
+use super::expansion::lists;
+use super::make::StageSettings;
+use super::notify;
+use super::options::list_options::ListArguments;
+use super::options::output::OutputArguments;
+use super::options::remote_option::RemoteArguments;
+use super::options::resources::ResourceArguments;
+use super::options::script_options::{DirectiveUse, SubmittedScript};
+use super::options::slurm::JobRequest;
+use super::options::slurm_settings::SlurmSettings;
+use super::options::start_conditions::{AfterSpec, StartArguments};
+use super::options::store_option::StoreArguments;
+use super::options::typed_options::TypedOptions;
+use super::placement::workdir_and_env::PlaceArguments;
+use crate::sent_files::FileOptions;
+use crate::snapshot::SnapshotArguments;
+use anyhow::{bail, ensure};
+use lote_api::job_control::submission::Submission;
+use lote_api::stored_jobs::{checks, has_stored_paths};
+use lote_client::Client;
+use lote_client::common_options::ClientOptions;
+use lote_client::connection::outage_retry::with_retries;
+use lote_client::identity::secret_arguments;
+use lote_client::jobs::reference;
+use lote_terminal::note;
+use lote_types::parse::array_ranges::TaskNumbers;
+use lote_types::parse::duration::Seconds;
+use std::path::Path;
+
+#[derive(Debug, Default)]
+pub struct JobDescription {
+    /// `None` until one is generated.
+    pub(super) id: Option<String>,
+    pub(super) tasks: TaskTemplate,
+    pub(super) inputs: JobInputs,
+    /// The script that the job runs, unless it comes from Slurm's commands.
+    pub(super) script: Option<SubmittedScript>,
+    /// The members of the submission that come straight from options.
+    pub(super) settings: Submission,
+
+    /// Whether the job's inputs and results are named files in the cluster's storage.
+    pub(super) is_stored: bool,
+    pub(super) resumes: bool,
+    pub(super) waits: bool,
+    pub(super) prunes: bool,
+    /// Set by `lote make`.
+    pub(super) stage: Option<StageSettings>,
+    /// Set by `sbatch`, `srun` and `salloc`.
+    pub slurm: Option<SlurmSettings>,
+
+    pub(super) pool: Option<String>,
+    pub(super) remote: RemoteArguments,
+    pub(super) place: PlaceArguments,
+    pub wants: ResourceArguments,
+    pub(super) after: Vec<AfterSpec>,
+    pub(super) when: StartArguments,
+    pub(super) notify: Option<String>,
+
+    pub(super) files: FileOptions,
+    pub(super) snapshot: SnapshotArguments,
+    pub(super) store: StoreArguments,
+    pub(super) collect: Vec<String>,
+    pub(super) common: ClientOptions,
+}
+
+/// What the tasks of a job run, and for which values.
+#[derive(Debug, Default)]
+pub(super) struct TaskTemplate {
+    pub source: CommandSource,
+    /// The command with its `:::` lists. A line of `--shell` is part of it.
+    pub command: Vec<String>,
+    pub shell_line: Option<String>,
+    /// Whether the command gets standard input.
+    pub takes_input: bool,
+    /// The bytes from standard input: the script, or the command's input.
+    pub input: Option<Vec<u8>>,
+    pub output: OutputArguments,
+    pub has_image: bool,
+
+    pub array: Option<TaskNumbers>,
+    pub lists: ListArguments,
+    pub typed: TypedOptions,
+}
+
+impl TaskTemplate {
+    pub fn list_file(&self) -> Option<&Path> {
+        self.lists.file(&self.command)
+    }
+
+    pub fn is_sweep(&self) -> bool {
+        self.array.is_some() || self.list_file().is_some() || lists::has_lists(&self.command)
+    }
+}
+
+impl SubmitArguments {
+    /// First re-executes the program if the arguments contain a secret. The description is complete
+    /// after [`JobDescription::read_sources`].
+    pub(super) fn into_description(self) -> anyhow::Result<JobDescription> {
+        if self.notify.as_deref().is_some_and(notify::is_url) {
+            secret_arguments::hide_argument("--notify", notify::VARIABLE, self.command.len())?;
+        }
+
+        let inputs = JobInputs::parse(&self.lists, &self.inputs)?;
+        let store_in = self.store.store_in.as_deref().unwrap_or_default();
+        let is_stored = inputs.has_selection()
+            || inputs.has_local()
+            || has_stored_paths(&self.inputs, &self.store.patterns, store_in);
+
+        let mut tasks = TaskTemplate {
+            source: self.command_source(),
+            command: self.command,
+            shell_line: self.shell,
+            takes_input: self.stdin,
+            input: None,
+            output: self.output,
+            has_image: self.image.is_some(),
+            array: self.array,
+            lists: self.lists,
+            typed: self.typed,
+        };
+        tasks.add_shell()?;
+
+        let settings = Submission {
+            name: self.name,
+            dry_run: self.dry_run,
+            image: self.image,
+            packages: self.packages,
+            sent: inputs.earlier_files().cloned(),
+            slots: Some(self.slots),
+            request: self.wants.request(),
+            hosts: self.wants.hosts(),
+            priority: self.priority,
+            max_parallel: self.max_parallel,
+            time_limit_s: self.time_limit.map(|Seconds(seconds)| seconds),
+            retries: self.retries,
+            max_failures: self.max_failures,
+            if_cut_off: self.if_cut_off,
+            no_requeue: self.no_requeue,
+            keep: self.keep,
+            output_time_s: self.keep_output.map(|Seconds(seconds)| seconds),
+            share: self.share,
+            ..Submission::default()
+        };
+
+        Ok(JobDescription {
+            id: self.id,
+            tasks,
+            inputs,
+            script: None,
+            settings,
+            is_stored,
+            resumes: self.resume,
+            waits: self.wait,
+            prunes: self.prune,
+            stage: None,
+            slurm: None,
+            pool: self.pool,
+            remote: self.remote,
+            place: self.place,
+            wants: self.wants,
+            after: self.after,
+            when: self.when,
+            notify: self.notify,
+            files: self.files,
+            snapshot: self.snapshot,
+            store: self.store,
+            collect: self.collect,
+            common: self.common,
+        })
+    }
+}
+
+impl JobDescription {
+    /// Checks the options, and reads standard input and the script.
+    pub(super) fn read_sources(&mut self, directives: DirectiveUse) -> anyhow::Result<()> {
+        self.check_stored_options()?;
+        for warning in file_warnings::check_options(self, Path::exists)? {
+            note!("warning: {warning}");
+        }
+
+        self.tasks.input = self.tasks.read_input()?;
+        self.script = directives.read_script(self)?;
+        Ok(())
+    }
+
+    /// Refuses the first option that only a stored job, or only another job, can have.
+    fn check_stored_options(&self) -> anyhow::Result<()> {
+        if !self.is_stored {
+            ensure!(
+                !self.prunes,
+                "--prune works only in a stored job; write `lote:` before the path of --each, \
+                 --input or --store-in"
+            );
+            return Ok(());
+        }
+
+        let JobDescription { tasks: TaskTemplate { lists, .. }, snapshot, .. } = self;
+        let splits_list = lists.null || lists.colsep.is_some() || lists.header.is_some();
+        let refusals = [
+            (
+                snapshot.has_sync(),
+                "--sync does not apply to a job with `lote:` paths, because nothing is copied \
+                 back; keep results with --store",
+            ),
+            (
+                snapshot.has_policy_without_project(),
+                "a job with `lote:` paths sends only the folders of --with, and always sends them; \
+                 omit --bring, or write `--with . --bring always` for a large project",
+            ),
+            (
+                snapshot.has_project() && self.files.has_folder(),
+                "--folder cannot be used with --with; to run the tasks in that folder, change to \
+                 it, and write `--with .`",
+            ),
+            (
+                self.place.is_shared() && self.inputs.has_local(),
+                "local files in --each, --each-folder and --input are copied to scratch folders, \
+                 so the job cannot have --here or --cwd; to work on the files where they are, end \
+                 the command with a list such as `::: texts/*`",
+            ),
+            (self.place.is_shared(), checks::RUNS_IN_SCRATCH_FOLDERS),
+            (
+                self.inputs.has_selection() && splits_list,
+                "-0, --colsep and --header apply to a local list, but `--each lote:…` takes the \
+                 names of stored files; download a stored list with `lote storage cp`",
+            ),
+        ];
+        if let Some((_, reason)) = refusals.into_iter().find(|(is_refused, _)| *is_refused) {
+            bail!(reason);
+        }
+        Ok(())
+    }
+
+    /// Takes the parts of a Slurm request that every submitting command treats the same. Options
+    /// that are already set take precedence.
+    pub(super) fn apply_slurm_request(&mut self, request: &JobRequest, wants: ResourceArguments) {
+        let settings = &mut self.settings;
+        settings.request = wants.request();
+        settings.hosts = wants.hosts();
+        self.wants = wants;
+
+        settings.time_limit_s = settings.time_limit_s.or(request.time_limit_s);
+        settings.no_requeue |= request.no_requeue;
+        if let Some(array) = &request.array {
+            self.tasks.array.get_or_insert_with(|| array.numbers.clone());
+            settings.max_parallel = settings.max_parallel.or(array.max_parallel);
+        }
+
+        self.place.export(request.exports.iter().map(String::as_str));
+        if let Some(folder) = &request.folder {
+            self.place.enter(folder);
+        }
+    }
+
+    /// Whether the options give the tasks any file.
+    pub(super) fn has_files(&self) -> bool {
+        self.is_stored || !self.files.is_nothing() || self.inputs.has_named()
+    }
+
+    /// Whether the options ask for a scratch folder, by giving the tasks files or an image.
+    pub(super) fn wants_scratch_folder(&self) -> bool {
+        self.tasks.has_image || self.has_files()
+    }
+
+    /// The id of the job that `--resume` continues.
+    pub(super) fn resumed_id(&self) -> Option<&str> {
+        self.id.as_deref().filter(|_| self.resumes)
+    }
+
+    /// Replaces `@17`, `@last` and names in the options that refer to an existing job.
+    pub(super) async fn resolve_references(&mut self, client: &Client) -> anyhow::Result<()> {
+        for after in &mut self.after {
+            after.id = with_retries(|| reference::resolve_dependency(client, &after.id)).await?;
+        }
+
+        if let Some(id) = self.resumed_id() {
+            let resolved = reference::resolve_exact(client, id).await;
+            self.id = Some(resolved.or_else(reference::keep_as_id)?);
+        }
+        Ok(())
+    }
+}
