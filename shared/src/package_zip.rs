@@ -5,7 +5,7 @@ use crate::file_names::safe_relative_path;
 use std::borrow::Cow;
 use std::collections::HashMap;
 use std::fs::{self, File};
-use std::io::{self, Read, Write};
+use std::io::{self, Read, Seek, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, symlink};
 use std::path::{Component, Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -34,6 +34,8 @@ pub enum Error {
     Io(#[from] io::Error),
     #[error("there is no zip archive in the file, or it is damaged: {0}")]
     Zip(#[from] zip::result::ZipError),
+    #[error("entry `{0}` is damaged: {1}")]
+    Damaged(String, io::Error),
     #[error("entry `{0}` would not be inside the package's directory after unpacking")]
     Outside(String),
     #[error(
@@ -51,9 +53,13 @@ pub enum Error {
     TooMany,
 }
 
-/// Whether nodes will be able to unpack this zip. File contents are not read, so corruption goes
-/// unnoticed.
+/// Whether nodes will be able to unpack this zip. Reads every file, to find damaged ones.
 pub fn check(zip: &Path) -> Result<(), Error> {
+    check_content(File::open(zip)?)
+}
+
+/// Like [`check`], for a zip that is no local file.
+pub fn check_content(zip: impl Read + Seek) -> Result<(), Error> {
     read(zip, None)
 }
 
@@ -66,12 +72,12 @@ pub fn unpack(
     destination: &Path,
     check_disk_space: CheckDiskSpace,
 ) -> Result<(), Error> {
-    read(zip, Some((destination, check_disk_space)))
+    read(File::open(zip)?, Some((destination, check_disk_space)))
 }
 
 /// Validates a package's entries, and unpacks them if `destination` is given.
-fn read(zip: &Path, destination: Option<(&Path, CheckDiskSpace)>) -> Result<(), Error> {
-    let mut archive = ZipArchive::new(io::BufReader::new(File::open(zip)?))?;
+fn read(zip: impl Read + Seek, destination: Option<(&Path, CheckDiskSpace)>) -> Result<(), Error> {
+    let mut archive = ZipArchive::new(io::BufReader::new(zip))?;
     if archive.len() > ENTRIES_MAX {
         return Err(Error::TooMany);
     }
@@ -113,6 +119,9 @@ fn read(zip: &Path, destination: Option<(&Path, CheckDiskSpace)>) -> Result<(), 
             } else {
                 write_file(&mut archive.by_index(index)?, &target, check_disk_space)?
             }
+        } else if !is_directory {
+            copy_content(&mut archive.by_index(index)?, &mut io::sink())
+                .map_err(|error| Error::Damaged(path.display().to_string(), error))?;
         }
     }
 
@@ -174,6 +183,19 @@ fn entry_path<R: Read>(entry: &ZipFile<'_, R>) -> Result<(PathBuf, bool), Error>
     safe_relative_path(&name).map(|path| (path, is_directory)).ok_or(Error::Outside(name))
 }
 
+/// Decompresses an entry, and verifies its size and its checksum.
+fn copy_content<R: Read>(entry: &mut ZipFile<'_, R>, target: &mut impl Write) -> io::Result<()> {
+    let declared_size = entry.size();
+    let written = io::copy(&mut entry.take(declared_size.saturating_add(1)), target)?;
+    if written != declared_size {
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            "the size of a file in the zip archive differs from the size in its header",
+        ));
+    }
+    Ok(())
+}
+
 fn write_file<R: Read>(
     entry: &mut ZipFile<'_, R>,
     target: &Path,
@@ -196,17 +218,8 @@ fn write_file<R: Read>(
 
     let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(target)?;
 
-    // An entry that exceeds its declared size is corrupt.
-    let declared_size = entry.size();
-    check_disk_space(&file, declared_size)?;
-    let written = io::copy(&mut entry.take(declared_size.saturating_add(1)), &mut file)?;
-    if written != declared_size {
-        return Err(io::Error::new(
-            io::ErrorKind::InvalidData,
-            "the size of a file in the zip archive differs from the size in its header",
-        )
-        .into());
-    }
+    check_disk_space(&file, entry.size())?;
+    copy_content(entry, &mut file)?;
 
     file.flush()?;
     if let Some(time) = modification_time(entry) {

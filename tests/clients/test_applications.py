@@ -121,11 +121,13 @@ def test_what_cannot_be_used_is_refused_or_fails_the_task(sdk, make_job, pool, a
         link.external_attr = 0o120777 << 16
         made.writestr(link, "../../../out")
     assert "`out` is a link to" in app.lote("package", "add", name, "1", str(path), ok=False)
-    # Files are read by nodes alone.
     with zipfile.ZipFile(path, "w") as made:
         made.writestr("damaged", "content")
-    path.write_bytes(path.read_bytes().replace(b"content", b"c0ntent"))
     app.lote("package", "add", name, "1", str(path))
+    path.write_bytes(path.read_bytes().replace(b"content", b"c0ntent"))
+    assert "`damaged` is damaged" in app.lote("package", "add", name, "2", str(path), ok=False)
+    # A zip that is damaged later fails the task.
+    app.cluster.lote("storage", "cp", str(path), f"lote:lote-applications/{name}/1.zip")
     task = job.run("/bin/true", application_package_references=[sdk.package(name, "1")])
     details = failure_of(task, "ApplicationPackageError")
     assert details["ApplicationPackageReference"] == f"{name}:1"

@@ -96,14 +96,14 @@ def test_a_page_keeps_up_until_nobody_looks(farm, visit, gate):
     playwright.expect(page.get_by_role("button", name="Release")).to_be_visible()
     page.get_by_role("button", name="Release").press("Enter")
     playwright.expect(page.get_by_role("button", name="Hold")).to_be_visible()
-    assert len(streams) == 1
+    wait_for("its stream", lambda: page.wait_for_timeout(50) or len(streams) == 1)
     page.evaluate(
         "Object.defineProperty(document, 'hidden', { value: true }); document.dispatchEvent(new Event('visibilitychange'))"
     )
     wait_for("the end of its stream", lambda: page.wait_for_timeout(50) or not streams)
     page.on("dialog", lambda dialog: dialog.accept())
     page.get_by_role("button", name="Cancel …").press("Enter")
-    playwright.expect(page.locator("#said")).to_have_text("The job is being cancelled.")
+    playwright.expect(page.locator("#said")).to_contain_text("watched is being cancelled.")
     page.reload()
     playwright.expect(page.locator("#head")).to_contain_text("cancelled", timeout=20_000)
     # They did not fail by themselves.
@@ -203,7 +203,7 @@ def test_a_link_is_good_once_and_forms_come_from_here(farm, visit, browser):
     again = second.goto(once)
     with promise(RIGHTS_ARE_KEPT):
         assert again.status == 401
-    assert "lote console" in second.inner_text("main")
+    assert "lote console" in second.inner_text("main") and "already been used" in second.inner_text("main")
     unsigned = second.goto(f"{page.base}/jobs/frames")
     foreign = page.request.post(
         f"{page.base}/do", form={"what": "delete", "job": "frames"}, headers={"origin": "http://evil.test"}
@@ -290,6 +290,30 @@ def test_the_page_goes_on_when_its_coordinator_is_killed(members, browser):
     members.kill("c1")
     playwright.expect(page.locator("#others")).to_be_visible(timeout=10_000)
     assert str(ports[2]) in page.locator("#others").inner_text()
+    page.context.close()
+
+
+def test_every_page_says_that_there_is_no_majority_and_signing_out_fails(members, browser):
+    members.found()
+    members.coordinator("c2", "--join", members.token("--role", "coordinator"))
+    members.coordinator("c3", "--join", members.token("--role", "coordinator"))
+    wait_for("three voters", lambda: len(voters(members, "c1")) == 3, 60)
+    sdk = load_sdk(members.endpoints("c1"))
+    sdk.create_pool(sdk.pool("idle", nodes=0))
+    page = sign_in(browser.new_context().new_page(), members.operate("console", "--print", at="c1")["link"])
+    settled(page, "/timeline")
+    warning = page.locator("#majority")
+    playwright.expect(warning).to_be_empty(timeout=30_000)
+
+    members.kill("c2", "c3")
+    playwright.expect(warning).to_contain_text("no working majority", timeout=60_000)
+    for path in ("/usage", "/pools", "/pools/idle"):
+        settled(page, path)
+        playwright.expect(warning.locator(f'a[href$="/lote/ui{path}"]')).to_have_count(2)
+
+    page.locator("header summary").click()
+    page.get_by_role("button", name="Sign out").click(timeout=60_000)
+    playwright.expect(page.locator("h1")).to_have_text("Signing out failed", timeout=60_000)
     page.context.close()
 
 

@@ -52,7 +52,7 @@ def test_jobs(farm, page, gate):
     # A hold takes back what has not started, and these two are needed running below.
     wait_for("its first tasks", lambda: all(sdk.get_task("long", task).state == "running" for task in "12"))
     settled(page, "/jobs/long")
-    assert "no more tasks" in press(page, "Hold")
+    assert "is on hold" in press(page, "Hold")
     wait_for("the hold", lambda: sdk.get_job("long").state in ("disabling", "disabled"))
     assert "continues" in press(page, "Release")
     page.get_by_text("Priority", exact=True).click()
@@ -63,10 +63,10 @@ def test_jobs(farm, page, gate):
     settled(page, "/jobs/long?state=running")
     page.get_by_label("Choose 2").focus()
     page.keyboard.press("x")
-    assert press(page, "Cancel chosen") == "1 task cancelled."
+    assert "cancelling 1 of the tasks" in press(page, "Cancel chosen")
     wait_for("the end of 2", lambda: sdk.get_task("long", "2").state == "completed")
     assert sdk.get_task("long", "1").state == "running"
-    settled(page, "/jobs/long?state=failed")
+    settled(page, "/jobs/long?state=cancelled")
     page.get_by_label("Choose 2").check()
     assert press(page, "Retry chosen") == "1 task will run again."
     wait_for("its next turn", lambda: sdk.get_task("long", "2").state != "completed")
@@ -89,7 +89,7 @@ def test_tasks(farm, page, gate):
     # The state alone does not tell the second run from the first.
     wait_for("its second process", lambda: set(gate.waiting()) - first)
     wait_for("its second run", lambda: sdk.get_task("one", "1").state == "running")
-    assert press(page, "Cancel …") == "The task is being cancelled."
+    assert "cancelling 1 of the tasks" in press(page, "Cancel …")
     wait_for("its end", lambda: sdk.get_task("one", "1").state == "completed")
     sdk.create_job(sdk.job("memory", "farm"))
     sdk.create_task("memory", sdk.task("t", shell('exec python3 -c "x = bytearray(200_000_000)"')))

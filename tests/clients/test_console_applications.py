@@ -41,6 +41,12 @@ def test_two_versions_reach_a_pool_and_a_job(farm, visit, tmp_path):
     page.get_by_label("Zip file").set_input_files(__file__)
     assert "is not a zip file" in press(page, "Upload")
     upload(page, tmp_path, "1")
+    whole = (tmp_path / "tool.zip").read_bytes()
+    origin = {"origin": page.base.removesuffix("/lote/ui")}
+    for damaged in (whole[:-30], whole.replace(b"1\n", b"7\n", 1)):
+        assert page.request.put(f"{page.base}/package/tool/2", data=damaged, headers=origin).ok
+        form = {"what": "package-activate", "application": "tool", "version": "2"}
+        assert "is damaged" in page.request.post(f"{page.base}/do", form=form, headers=origin).text()
     upload(page, tmp_path, "2", LARGE)
     expect(page.locator("#contents li")).to_have_text(["padding", "version"])
     assert "already has a version" in put(page, "/package/tool/1").text()

@@ -37,6 +37,10 @@ def test_a_training_is_found_watched_and_given_more_time(people, gate, visit):
     with promise(RIGHTS_ARE_KEPT):
         for path in ("", "/jobs/his"):
             assert "private" not in page.request.get(page.base + path).text()
+        for action in ("hold", "release", "start-now", "priority", "retry", "end", "delete"):
+            form = {"what": action, "job": "his", "priority": "-1"}
+            headers = {"Origin": page.base.removesuffix("/lote/ui")}
+            assert page.request.post(f"{page.base}/do", form=form, headers=headers).status == 403, action
     page.get_by_role("link", name="mine").click()
     expect(page.locator("#jobs tbody tr")).to_have_count(1)
     expect(page.locator("#jobs tbody th")).to_contain_text(f"{job} · anna")
@@ -53,13 +57,12 @@ def test_a_training_is_found_watched_and_given_more_time(people, gate, visit):
     assert not page.locator("#chosen").count() and not faults(page)
 
     page.locator("summary", has_text="Time limit").click()
-    for time, answer in (("6h", "Only an operator"), ("2h", "The job has been updated")):
+    for time, answer in (("6h", "Only an operator"), ("2h", "has been updated")):
         body = {"what": "needs", "job": anna.show(job)["job"], "time": time}
         origin = {"Origin": page.base.removesuffix("/lote/ui"), "Accept": "application/json"}
         assert answer in page.request.post(f"{page.base}/do", form=body, headers=origin).text()
     page.get_by_label("Time for each task").fill("3h")
-    assert press(page, "Change") == "The job has been updated."
-    page.reload()
+    assert "has been updated" in press(page, "Change")
     expect(fact(page, "time limit")).to_have_text("3 h 0 min")
     page.set_viewport_size({"width": 390, "height": 844})
     assert not page.evaluate(CUT_OFF)

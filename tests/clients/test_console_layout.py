@@ -104,7 +104,7 @@ def test_messages_do_not_move_the_page(farm, visit):
     settled(page, "/jobs/slow")
     top = lambda: page.locator("#tasks").bounding_box()["y"]
     before = top()
-    assert "no more tasks" in press(page, "Hold")
+    assert "is on hold" in press(page, "Hold")
     assert top() == before
     page.get_by_role("button", name="Close the message").click()
     playwright.expect(page.locator("#said")).to_be_hidden()

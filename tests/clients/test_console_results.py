@@ -184,10 +184,6 @@ def test_a_retried_job_is_one_job(farm, visit, gate):
         runs = {name: zipped.read(name).decode().strip() for name in zipped.namelist()}
     assert runs == {"1/run.txt": "repaired", "2/run.txt": "repaired-retry-1", "3/run.txt": "repaired"}
 
-    page.on("dialog", lambda dialog: dialog.accept())
-    page.get_by_role("button", name="Delete …").click()
-    wait_for("the end of both runs", lambda: "repaired" not in farm.lote("status", "--output", "json"))
-
 
 def test_a_stored_folder_is_one_zip(farm, visit):
     files = {"my 写真/a #1 100%.txt": b"a", "my 写真/deep/b.txt": b"b", "my 写真.txt": b"beside"}

@@ -141,7 +141,7 @@ def test_a_range_is_cancelled_in_three_clicks_and_one_question(farm, visit, gate
     click_task(page, 150, modifiers=["Shift"])
     playwright.expect(page.locator("#chosen output")).to_have_text("51 chosen")
     page.get_by_role("button", name="Cancel chosen").click()
-    playwright.expect(page.locator("#said")).to_have_text("51 tasks cancelled.", timeout=20_000)
+    playwright.expect(page.locator("#said")).to_contain_text("cancelling 51 of the tasks", timeout=20_000)
     assert asked == ["Cancel 51 tasks?"]
     ended = [int(task.id) for task in farm.sdk.list_tasks("long") if task.state == "completed"]
     assert sorted(ended) == list(range(100, 151))
@@ -168,7 +168,7 @@ def test_news_between_pressing_and_releasing_do_not_swallow_the_click(farm, visi
     page.locator("canvas[data-map]").hover(position=place_of_task(page, 30))
     page.mouse.down()
     farm.lote("job", "cancel", "slow", "40")
-    playwright.expect(page.get_by_role("navigation", name="Which tasks")).not_to_contain_text("0 failed")
+    playwright.expect(page.get_by_role("navigation", name="Which tasks")).to_contain_text("1 cancelled")
     page.mouse.up()
     playwright.expect(page.locator("#picked h2")).to_have_text("30")
     delete_job(farm, page, "slow")
@@ -195,7 +195,7 @@ def test_a_log_is_followed_from_when_its_task_begins(farm, visit, gate, second_g
     submit(farm, "second", "1-1", f"echo begun >&2; {second_gate.wait}", "--after", "first")
     page = settled(visit(link(farm)), "/jobs/second?state=all&task=1")
     follows = page.locator("#picked [data-following]")
-    playwright.expect(follows).not_to_be_checked()
+    playwright.expect(page.locator("#picked")).to_contain_text("no log until the task starts")
     gate.open()
     playwright.expect(follows).to_be_checked(timeout=30_000)
     playwright.expect(page.locator("#picked .log pre")).to_have_text("begun\n", timeout=30_000)

@@ -38,7 +38,7 @@ def shared(own_cluster, tmp_path, gate):
 def test_who_has_how_much_and_what_waits(shared, visit, browser):
     cluster, ben = shared
     page = settled(visit(link(cluster)), "/usage?over=hour")
-    expect(page.locator("#usage")).to_contain_text("4 of 4 slots are busy")
+    expect(page.locator("#usage")).to_contain_text("Cores in use: 1 ·")
     people = page.locator("#over-time table.who tbody th")
     assert people.all_inner_texts() == ["anna", "ben"]
     # Who has most is the lowest on the chart.
@@ -113,7 +113,12 @@ def test_each_coordinator_shows_the_same_also_after_the_leader_is_lost(members, 
     def all_show_it(names: tuple[str, ...]) -> bool:
         """Each minute the chart has another end, so they are compared with each other."""
         first, *others = [looks[name]() for name in names]
-        return len(first) == 2 and "3 of 4" in first[0] and "<path" in first[1] and all(one == first for one in others)
+        return (
+            len(first) == 2
+            and "in use: 0.8" in first[0]
+            and "<path" in first[1]
+            and all(one == first for one in others)
+        )
 
     wait_for("the same at all of them", lambda: all_show_it(names))
     members.kill("c1")
@@ -121,7 +126,7 @@ def test_each_coordinator_shows_the_same_also_after_the_leader_is_lost(members, 
 
 
 def look(link: str):
-    """Signs in; what is given then looks at the slots in use and at the chart."""
+    """Signs in; what is given then looks at the cores in use and at the chart."""
     address, _, path = link.removeprefix("http://").partition("/")
 
     def ask(path: str, cookie: str) -> http.client.HTTPResponse:
@@ -133,6 +138,6 @@ def look(link: str):
 
     def shown() -> list[str]:
         text = ask("/lote/ui/usage", cookie).read().decode()
-        return re.findall(r"<p class=\"note\">[^<]* slots are busy|<svg.*</svg>", text)
+        return re.findall(r"Cores in use: [^<]*|<svg.*</svg>", text)
 
     return shown

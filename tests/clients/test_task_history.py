@@ -119,7 +119,7 @@ def test_tails_failed_tasks_and_last_lines(anna, visit):
     )
 
     page = settled(visit(link(anna)), "/jobs/grid?state=all&sort=-line")
-    expect(page.locator("td.last-line")).to_have_text(["score 0.9", "score 0.85", "score 0.1"])
+    expect(page.locator("td.last-line")).to_have_text(["score 0.9", "score 0.1", "broken"])
     expect(page.locator("[data-fact=command] dd")).to_have_text(re.compile(r" x \{\}$"))
 
 

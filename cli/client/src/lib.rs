@@ -8,6 +8,7 @@
 
 #![deny(clippy::print_stdout, clippy::print_stderr, reason = "use `lote_terminal::streams`")]
 
+mod actions;
 pub mod async_runtime;
 pub mod batch_types;
 mod blobs;

@@ -8,21 +8,21 @@ use crate::admin::inspect::render_node_failures;
 use crate::admin::node::RunningTaskPolicy;
 use anyhow::{Context, bail, ensure};
 use indicatif::{ProgressBar, ProgressStyle};
+use lote_api::actions::{self, DEFAULT_NODE_SIZE, check_cores, outcomes};
 use lote_api::capacity::azure_pool;
 use lote_api::capacity::azure_pool::{MACHINE_SYSTEM, NAMED_SYSTEM, vm_configuration};
 use lote_api::capacity::inspect_pool_and_node::{PoolDetails, PoolShortfall};
-use lote_api::errors::Code;
 use lote_api::{routes, wording};
 use lote_client::batch_types::{self, BatchFailure, BatchNode, BatchPool, WithJson, add_members};
 use lote_client::common_options::{ClientOptions, choose_wording, client};
 use lote_client::local_cluster::{data_dir, personal_queue};
 use lote_client::reporting::hints;
-use lote_client::{Client, encode_segment, error_status, has_code};
+use lote_client::{Client, encode_segment, error_status};
 use lote_jobs::local_pool::{HERE_METADATA_KEY, local_cores, pool_definition};
 use lote_terminal::output::{self, OutputFormat, one_line, or_dash, print_result};
 use lote_terminal::{note, outln};
 use lote_types::model::pools::pool::{CONTAINERS_METADATA, GIVES_WAY_METADATA, WHOLE_MACHINE};
-use lote_types::model::pools::size_catalogue::{Catalogue, parse_cores};
+use lote_types::model::pools::size_catalogue::Catalogue;
 use lote_types::model::{AllocationState, NodeState, PoolState};
 use node_setup::NodeSetupOptions;
 use serde_json::{Value, json};
@@ -30,12 +30,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
-/// Maximum number of tries for a resize while an earlier resize is being stopped.
-const RESIZE_TRIES_MAX: u32 = 100;
 /// After this many polls without a new node, the command prints the reason.
 const EXPLAIN_AFTER_POLLS: u32 = 10;
-/// The size of nodes if the user names none.
-const DEFAULT_NODE_SIZE: &str = "standard_a1_v2";
 
 #[derive(Debug, clap::Subcommand)]
 pub enum PoolCommand {
@@ -211,23 +207,20 @@ pub fn main(command: PoolCommand) -> anyhow::Result<ExitCode> {
                 let client = client(&common)?;
                 let current = fetch_pool(&client, &pool).await?;
                 if data_dir::is_embedded_cluster(&common.data_dir) {
-                    check_cores(&current.vm_size, nodes.total(), local_cores())?;
+                    check_cores(&current.vm_size, nodes.total(), local_cores())
+                        .map_err(anyhow::Error::msg)?;
                 }
 
-                let mut resized = resize(&client, &pool, &body).await;
+                let mut resized = actions::resize_pool(&client, &pool, &body).await;
                 if current.enable_auto_scale {
                     resized = resized
                         .context(format!("run `lote pool set {pool} --autoscale none` first"));
                 }
-                resized?;
+                ensure!(resized?, outcomes::pool_still_resizing(&pool));
                 report_or_wait(&client, &pool, wait, &common).await?;
             }
             PoolCommand::Delete { pool, common } => {
-                match client(&common)?.delete(&format!("/pools/{}", encode_segment(&pool))).await {
-                    Err(error) if has_code(&error, Code::PoolBeingDeleted) => {}
-                    deleted => drop(deleted?),
-                }
-
+                actions::delete_pool(&client(&common)?, &pool).await?;
                 print_result(
                     common.output,
                     &json!({ "deleting": pool }),
@@ -238,42 +231,6 @@ pub fn main(command: PoolCommand) -> anyhow::Result<ExitCode> {
 
         Ok(ExitCode::SUCCESS)
     })?
-}
-
-/// Resizes a pool, and stops any resize that is under way.
-async fn resize(client: &Client, pool: &str, body: &Value) -> anyhow::Result<()> {
-    for _ in 0..RESIZE_TRIES_MAX {
-        match client.post(&format!("/pools/{}/resize", encode_segment(pool)), body).await {
-            Err(error) if has_code(&error, Code::PoolBeingResized) => {}
-            resized => return resized.map(drop),
-        }
-        // Ignore a failure, because the earlier resize may just have ended.
-        let _ =
-            client.post(&format!("/pools/{}/stopresize", encode_segment(pool)), &json!({})).await;
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-    bail!(
-        "the pool `{pool}` is still being resized; `lote inspect pool {pool}` shows what it is \
-         waiting for"
-    )
-}
-
-/// Checks `--cores` against this machine's real cores, because `lote up` offers more than exist so
-/// that cloud sizes fit.
-fn check_cores(size: &str, nodes: u64, local_cores: u64) -> anyhow::Result<()> {
-    let Some(cores) = parse_cores(size).map(u64::from) else { return Ok(()) };
-    let suggestion = match local_cores / cores {
-        0 => format!("--cores {local_cores}"),
-        suggestion => format!("--nodes {suggestion}"),
-    };
-    ensure!(
-        cores * nodes <= local_cores,
-        "the requested nodes ({nodes} with --cores {cores} each) need {} cores, and this machine \
-         has {local_cores}: try {suggestion}, or use a cloud VM size such as --size \
-         {DEFAULT_NODE_SIZE}, which is not limited by the number of physical cores",
-        cores * nodes
-    );
-    Ok(())
 }
 
 async fn create(arguments: &PoolCreateArguments) -> anyhow::Result<()> {
@@ -332,7 +289,7 @@ async fn create(arguments: &PoolCreateArguments) -> anyhow::Result<()> {
     let cores = local_cores();
     if is_embedded {
         let nodes = if arguments.nodes.is_empty() { 1 } else { arguments.nodes.total() };
-        check_cores(&size, nodes, cores)?;
+        check_cores(&size, nodes, cores).map_err(anyhow::Error::msg)?;
     }
 
     let total_slots = slots * planned.target_dedicated_nodes;
@@ -653,21 +610,5 @@ fn print_shortfall(details: &PoolDetails) {
 
     if let Some(explanation) = explanation {
         note!("pool {id}: {explanation}");
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn cores_that_are_counted_have_to_exist() {
-        let refusal =
-            |size: &str, nodes| check_cores(size, nodes, 2).err().map(|error| error.to_string());
-        assert_eq!(refusal("standard_d4_v3", 62), None);
-        assert_eq!((refusal("1cores", 2), refusal("3cores", 0)), (None, None));
-        let many = refusal("1cores", 62).unwrap();
-        assert!(many.contains("need 62 cores, and this machine has 2: try --nodes 2,"), "{many}");
-        assert!(refusal("3cores", 1).unwrap().contains("try --cores 2,"));
     }
 }

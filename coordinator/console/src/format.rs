@@ -22,15 +22,19 @@ pub const CANCEL: &str = "Cancel …";
 /// Says what went wrong. Some of Azure's sentences tell a person nothing, so they are left out or
 /// replaced.
 pub fn error_text(error: &Error) -> String {
-    let has_detail = !error.detail.is_empty();
-    match error.code {
-        Code::InvalidRequestBody | Code::OperationInvalidForCurrentState if has_detail => {
-            error.detail.clone()
-        }
-        Code::TaskFilesUnavailable if !has_detail => {
+    let text = error.text();
+    match (error.code, text.split_once('\n')) {
+        (
+            Code::InvalidRequestBody
+            | Code::InvalidPropertyValue
+            | Code::OperationInvalidForCurrentState,
+            Some((_, detail)),
+        ) => detail.to_owned(),
+        (Code::ServerBusy, Some((_, detail))) => format!("The cluster cannot answer: {detail}"),
+        (Code::TaskFilesUnavailable, None) => {
             "The task's files were on a node that has been removed or is not responding.".to_owned()
         }
-        _ => error.text(),
+        _ => text,
     }
 }
 
@@ -93,11 +97,25 @@ pub fn sentence(text: &str) -> Markup {
             @else {
                 @for piece in part.split_inclusive(" UTC") {
                     @if let Some((before, at)) = split_time(piece) {
-                        (before) (planned_time(at))
+                        (with_local_times(before)) (planned_time(at))
                     } @else {
-                        (piece)
+                        (with_local_times(piece))
                     }
                 }
+            }
+        }
+    }
+}
+
+/// Renders a text, and marks the times in it that are written like `2027-01-05T07:04:07Z`.
+fn with_local_times(text: &str) -> Markup {
+    html! {
+        @for piece in text.split_inclusive(' ') {
+            @let word = piece.trim_end_matches([' ', ',', ';', '.', ')']);
+            @if word.ends_with('Z') && let Some(at) = Timestamp::parse(word) {
+                (timestamp(at)) (piece[word.len()..])
+            } @else {
+                (piece)
             }
         }
     }
@@ -140,7 +158,7 @@ pub enum DisplayState {
     Running,
     Failed,
     Waiting,
-    /// A user or a program terminated the task. It counts as failed.
+    /// A user or a program terminated the task. The cluster's counts include it in the failed ones.
     Cancelled,
 }
 
@@ -148,9 +166,13 @@ pub enum DisplayState {
 pub(crate) const STORING_LABEL: &str = "storing";
 
 impl DisplayState {
-    /// The states that have a counter of their own.
-    pub const ALL: [DisplayState; 4] =
-        [DisplayState::Done, DisplayState::Running, DisplayState::Failed, DisplayState::Waiting];
+    pub const ALL: [DisplayState; 5] = [
+        DisplayState::Done,
+        DisplayState::Running,
+        DisplayState::Failed,
+        DisplayState::Cancelled,
+        DisplayState::Waiting,
+    ];
 
     /// The name used in URLs, CSS classes and maps.
     pub fn name(self) -> &'static str {
@@ -166,11 +188,6 @@ impl DisplayState {
     /// The label shown to users. Waiting tasks of an ended job are labelled as never run.
     pub fn label(self, is_over: bool) -> &'static str {
         if self == DisplayState::Waiting && is_over { "never ran" } else { self.name() }
-    }
-
-    /// The state whose counter includes this state.
-    pub fn counted_as(self) -> DisplayState {
-        if self == DisplayState::Cancelled { DisplayState::Failed } else { self }
     }
 
     pub fn from_job_status(status: JobStatus) -> DisplayState {
@@ -201,36 +218,43 @@ impl DisplayState {
             (_, TaskState::Active) => DisplayState::Waiting,
         }
     }
-
-    pub fn count(self, counts: &JobTaskCounts) -> u64 {
-        match self.counted_as() {
-            DisplayState::Done => counts.succeeded,
-            DisplayState::Running => counts.running,
-            DisplayState::Waiting => counts.active,
-            DisplayState::Failed | DisplayState::Cancelled => counts.failed,
-        }
-    }
 }
 
-/// The facts about a job that decide the wording of its task counts.
+/// How many of a job's tasks are in each [`DisplayState`].
 #[derive(Debug, Clone, Copy, Default)]
-pub struct JobWording {
+pub struct TaskTally {
+    pub counts: JobTaskCounts,
+    /// The part of `counts.failed` that was cancelled.
+    pub cancelled: u64,
+    /// Whether the job will start no more tasks.
     pub is_over: bool,
-    /// Whether all tasks that are counted as failed were cancelled.
-    pub are_cancelled: bool,
 }
 
-impl JobWording {
-    pub fn kind(self, counted: DisplayState) -> DisplayState {
-        if counted == DisplayState::Failed && self.are_cancelled {
-            DisplayState::Cancelled
-        } else {
-            counted
+impl TaskTally {
+    pub fn count(&self, kind: DisplayState) -> u64 {
+        match kind {
+            DisplayState::Done => self.counts.succeeded,
+            DisplayState::Running => self.counts.running,
+            DisplayState::Waiting => self.counts.active,
+            DisplayState::Failed => self.failed(),
+            DisplayState::Cancelled => self.cancelled,
         }
     }
 
-    pub fn label(self, counted: DisplayState) -> &'static str {
-        self.kind(counted).label(self.is_over)
+    /// The number of tasks that failed without being cancelled.
+    pub fn failed(&self) -> u64 {
+        self.counts.failed.saturating_sub(self.cancelled)
+    }
+
+    /// Says how many tasks are in a state: `3 failed`.
+    pub fn describe(&self, kind: DisplayState) -> String {
+        format!("{} {}", count(self.count(kind)), kind.label(self.is_over))
+    }
+
+    /// Describes those of the states that any task is in: `96 done, 3 failed`.
+    pub fn summarise(&self, kinds: &[DisplayState]) -> String {
+        let present = kinds.iter().filter(|kind| self.count(**kind) > 0);
+        present.map(|kind| self.describe(*kind)).collect::<Vec<_>>().join(", ")
     }
 }
 
@@ -240,9 +264,13 @@ pub fn state(class: &str, text: &str) -> Markup {
 }
 
 /// Renders a job's status. `is_blocked` means that no task can start until a user intervenes.
-pub fn job_status(status: JobStatus, failed: u64, is_blocked: bool) -> Markup {
+pub fn job_status(status: JobStatus, tally: &TaskTally, is_blocked: bool) -> Markup {
     let label = match status {
-        JobStatus::Failed => return state("failed", &format!("{} failed", count(failed))),
+        JobStatus::Failed => {
+            let kind =
+                if tally.failed() > 0 { DisplayState::Failed } else { DisplayState::Cancelled };
+            return state(kind.name(), &tally.describe(kind));
+        }
         JobStatus::Waiting if is_blocked => return state("failed", "can't start"),
         other => other.word(),
     };
@@ -270,13 +298,6 @@ pub fn node_state(state: NodeState) -> Markup {
     self::state(node_class(state), label)
 }
 
-/// Summarises a job's task counts in a sentence.
-pub fn summarise_counts(counts: &JobTaskCounts, wording: JobWording) -> String {
-    let kinds = DisplayState::ALL.into_iter().filter(|kind| kind.count(counts) > 0);
-    let parts = kinds.map(|kind| format!("{} {}", count(kind.count(counts)), wording.label(kind)));
-    parts.collect::<Vec<_>>().join(", ")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -289,20 +310,33 @@ mod tests {
 
     #[test]
     fn a_job_says_what_needs_a_person() {
-        let said = |status, is_blocked| job_status(status, 1_085, is_blocked).into_string();
+        let counts = JobTaskCounts { failed: 1_100, ..JobTaskCounts::default() };
+        let tally = TaskTally { counts, cancelled: 15, is_over: true };
+        let said = |status, is_blocked| job_status(status, &tally, is_blocked).into_string();
         assert!(said(JobStatus::Failed, false).contains(">1\u{202f}085 failed<"));
         assert!(said(JobStatus::Waiting, true).contains("failed\">can't start<"));
         assert!(said(JobStatus::Waiting, false).contains("waiting\">waiting<"));
     }
 
     #[test]
-    fn counts_are_a_sentence() {
-        let counts = JobTaskCounts { succeeded: 9_999, failed: 1, ..JobTaskCounts::default() };
-        assert_eq!(summarise_counts(&counts, JobWording::default()), "9\u{202f}999 done, 1 failed");
-        let skipped = JobTaskCounts { active: 7, failed: 1, ..JobTaskCounts::default() };
-        assert_eq!(
-            summarise_counts(&skipped, JobWording { is_over: true, are_cancelled: true }),
-            "1 cancelled, 7 never ran"
-        );
+    fn cancelled_tasks_are_not_called_failed() {
+        let counts = JobTaskCounts { active: 7, failed: 3, ..JobTaskCounts::default() };
+        let tally = |cancelled| TaskTally { counts, cancelled, is_over: true };
+        assert_eq!(tally(1).summarise(&DisplayState::ALL), "2 failed, 1 cancelled, 7 never ran");
+        let status = job_status(JobStatus::Failed, &tally(3), false).into_string();
+        assert!(status.contains("cancelled\">3 cancelled<"), "{status}");
+    }
+
+    #[test]
+    fn times_in_a_sentence_are_marked_for_the_script() {
+        let html = sentence("its job begins at 2027-01-05T07:04:07.267Z, or later").into_string();
+        assert!(html.contains("<time datetime=\"2027-01-05T07:04:07.267Z\">"), "{html}");
+        assert!(html.ends_with("</time>, or later"), "{html}");
+    }
+
+    #[test]
+    fn errors_leave_out_the_general_sentences_of_azure() {
+        let error = Error::property("tasks", "x", "the job has no such task");
+        assert_eq!(error_text(&error), "Invalid value for tasks: the job has no such task");
     }
 }

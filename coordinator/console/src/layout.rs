@@ -3,7 +3,7 @@
 use super::page_url::link;
 use super::{PageRequest, ROOT, with_security_headers};
 use actix_web::cookie::Cookie;
-use actix_web::http::header;
+use actix_web::http::{Method, header};
 use actix_web::{HttpResponse, HttpResponseBuilder, web};
 use lote_coordinator::api::batch;
 use maud::{DOCTYPE, Markup, html};
@@ -102,6 +102,7 @@ pub fn respond(
         other => other,
     };
 
+    let majority = majority_warning(request);
     let script = html! { script type="module" src=(format!("{ROOT}/assets/console.js")) {} };
     let document = html! {
         (DOCTYPE)
@@ -143,6 +144,7 @@ pub fn respond(
                         }
                     }
                 }
+                section id=(majority.id) { (majority.html) }
                 main #main {
                     @if tab == "cluster" {
                         nav.tabs aria-label="Views of the machines" {
@@ -175,19 +177,43 @@ pub fn respond(
 
 /// Renders the hidden warning that appears when this coordinator stops answering.
 fn outdated_warning(request: &PageRequest) -> Markup {
-    let peers = peer_urls(request);
+    let peer_links = peer_links(request);
     html! {
         p.warning #outdated role="alert" hidden {
             "Not connected. This page shows the state as of " time {}
             ", and will update when the coordinator responds again."
-            @if !peers.is_empty() {
-                span #others {
-                    " Other coordinators: "
-                    @for url in peers { a href=(format!("{url}{ROOT}")) { (url) } " " }
-                }
-            }
+            @if let Some(links) = peer_links { span #others { (links) } }
         }
     }
+}
+
+/// The section above every page. It is empty while the cluster has a majority.
+pub fn majority_warning(request: &PageRequest) -> PageSection {
+    let html = html! {
+        @if !request.has_majority() {
+            p.warning role="alert" {
+                "This coordinator has no working majority of the coordinators. Changes cannot be \
+                 saved, and this page may be out of date. "
+                a href=(link(&["cluster"])) { "Show the machines" } "."
+                @if let Some(links) = peer_links(request) { (links) }
+            }
+        }
+    };
+    PageSection { id: "majority", html }
+}
+
+/// Links to the same page at the other coordinators; `None` if there are none.
+fn peer_links(request: &PageRequest) -> Option<Markup> {
+    let peers = peer_urls(request);
+    let is_page = request.http.method() == Method::GET;
+    let path = request.http.uri().path_and_query().filter(|_| is_page);
+    let path = path.map_or(ROOT, |path| path.as_str());
+
+    let links = html! {
+        " Other coordinators: "
+        @for url in &peers { a href=(format!("{url}{path}")) { (url) } " " }
+    };
+    (!peers.is_empty()).then_some(links)
 }
 
 /// Returns the Batch URLs of the other coordinators.
@@ -212,6 +238,15 @@ pub fn not_found_page() -> HtmlPage {
     HtmlPage::new("Not found", vec![("missing", text)])
 }
 
+/// Stands in for a page that needs the latest state.
+pub fn unavailable_page() -> HtmlPage {
+    let text = html! {
+        h1 { "Not available" }
+        p { "This page cannot be shown until a majority of the coordinators works again." }
+    };
+    HtmlPage::new("Not available", vec![("unavailable", text)])
+}
+
 fn plain_document(title: &str, body: &Markup, extra_head: &Markup) -> String {
     html! { (DOCTYPE) html lang="en" { (head(title, extra_head)) body { main { (body) } } } }
         .into_string()
@@ -224,18 +259,20 @@ pub fn static_page(title: &str, body: &Markup) -> HttpResponse {
         .body(plain_document(title, body, &html! {}))
 }
 
-/// The page for a browser without a valid session. `return_cookie` records the requested page.
-pub fn sign_in_page(return_cookie: Option<Cookie<'static>>) -> HttpResponse {
+/// The page for a browser without a valid session. `return_cookie` records the requested page,
+/// and `refusal` says why a link did not work.
+pub fn sign_in_page(return_cookie: Option<Cookie<'static>>, refusal: Option<&str>) -> HttpResponse {
     let body = html! {
         h1 { "Sign in" }
+        @if let Some(refusal) = refusal { p.warning { (refusal) } }
         // Visible only if the URL's fragment names this element; the page's script sets that
         // fragment.
         p.warning #not-done { "You were signed out, so nothing was done." }
         p { "On a machine that has the cluster's settings, run" }
         pre { "lote console" }
         p {
-            "and open the link that it prints. The link works once, expires after a minute, and \
-             brings you back to this page."
+            "and open the link that it prints. The link works once, and expires after a minute. \
+             If it leads to this coordinator, it brings you back to this page."
         }
         p { a href=(link(&["help"])) { "The manual" } " is available without signing in." }
     };

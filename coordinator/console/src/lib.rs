@@ -3,7 +3,7 @@
 //! ```text
 //! GET  ─► cookie (sign_in) ─► a page's sections ─┬─► a document (layout)
 //!                             (jobs, task, …)    └─► or a stream of the changed sections (live)
-//! POST ─► cookie, Origin ─► actions ─► operations of the Azure Batch API
+//! POST ─► cookie, Origin ─► button_actions ─► the steps and routes of the commands
 //! ```
 //! Each view has a URL, and each page is complete without JavaScript. The script only adds live
 //! updates, draws maps and follows logs. The templates escape all text that comes from users and
@@ -48,6 +48,7 @@ use lote_coordinator::api::blob::BlobApi;
 use lote_coordinator::api::console_tokens::ROOT;
 use lote_coordinator::api::error::{Code, Error};
 use lote_coordinator::api::native::TableRoutes;
+use lote_coordinator::api::native::cluster::health;
 use lote_coordinator::api::native::cluster::status::StatusSources;
 use lote_coordinator::auth::blob::is_closed_to;
 use lote_coordinator::auth::rights::{ResourceRef, Right};
@@ -58,9 +59,13 @@ use page_url::PageUrl;
 use serde_json::Value;
 use sign_in::SignedInUser;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Route pattern for all other paths under `ROOT`.
 const CATCH_ALL_ROUTE: &str = "/lote/ui{path:.*}";
+
+/// Longer than the Machines page takes to find out which coordinators answer.
+const PATIENCE_WITHOUT_MAJORITY: Duration = Duration::from_secs(6);
 
 /// Shared data of the console's pages; cheap to clone.
 #[derive(Clone)]
@@ -156,7 +161,7 @@ impl FromRequest for PageRequest {
         let request = request.clone();
         Box::pin(async move {
             let not_signed_in = || {
-                let page = layout::sign_in_page(sign_in::return_cookie(&request));
+                let page = layout::sign_in_page(sign_in::return_cookie(&request), None);
                 InternalError::from_response("not signed in", page)
             };
 
@@ -181,6 +186,11 @@ impl PageRequest {
         let accept = self.http.headers().get(header::ACCEPT);
         accept
             .is_some_and(|accept: &HeaderValue| accept.as_bytes().starts_with(b"text/event-stream"))
+    }
+
+    /// Whether this coordinator and those that answer it can save changes.
+    fn has_majority(&self) -> bool {
+        health::has_majority(&self.console.status)
     }
 
     /// Requires a key holder, for actions that the APIs refuse to access tokens.
@@ -319,12 +329,25 @@ async fn serve_page(request: PageRequest) -> HttpResponse {
     }
     match render_page(&request).await {
         Some(page) => layout::respond(&request, HttpResponse::Ok(), &page),
+        None if !request.has_majority() => {
+            let response = HttpResponse::ServiceUnavailable();
+            layout::respond(&request, response, &layout::unavailable_page())
+        }
         None => layout::respond(&request, HttpResponse::NotFound(), &layout::not_found_page()),
     }
 }
 
-/// Renders the page for the request's address; `None` if there is no such page.
+/// Renders the page for the request's address; `None` if there is no such page, or if it waits in
+/// vain for a majority.
 async fn render_page(request: &PageRequest) -> Option<HtmlPage> {
+    let page = Box::pin(route_to_page(request));
+    if request.has_majority() {
+        return page.await;
+    }
+    tokio::time::timeout(PATIENCE_WITHOUT_MAJORITY, page).await.ok()?
+}
+
+async fn route_to_page(request: &PageRequest) -> Option<HtmlPage> {
     let address = PageUrl::from_request(&request.http);
     let parts: Vec<&str> = address.parts.iter().map(String::as_str).collect();
     let request = &request.for_page(&address, &parts);

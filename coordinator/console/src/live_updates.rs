@@ -3,7 +3,7 @@
 //!
 //! A page is rendered once for all visitors who have it open.
 
-use super::layout::PageSection;
+use super::layout::{self, PageSection};
 use super::sign_in::SignedInUser;
 use super::{PageRequest, render_page, with_security_headers};
 use actix_web::http::header;
@@ -62,29 +62,36 @@ impl LiveUpdates {
 
     /// The page's sections at this tick; `None` if the page no longer exists.
     async fn sections(&self, request: &PageRequest, tick: u64) -> Option<Sections> {
-        let visitor = &request.visitor;
-        let BatchCaller { account, person, .. } = &visitor.caller;
-        let key = format!("{} {} {person:?} {}", account.0, visitor.may_act, request.http.uri());
-        if let Some((_, sections)) =
-            self.cache.lock().get(&key).filter(|(cached, _)| *cached == tick)
-        {
-            return Some(Arc::clone(sections));
+        let cached = self.cache.lock().get(&cache_key(request)).cloned();
+        match cached {
+            Some((cached_tick, sections)) if cached_tick == tick => Some(sections),
+            _ => self.render(request, tick).await,
         }
+    }
 
+    /// Renders the page anew, and caches it.
+    async fn render(&self, request: &PageRequest, tick: u64) -> Option<Sections> {
         let page = render_page(request).await?;
-        let event = |PageSection { id, html }: PageSection| {
-            let data = json!({ "id": id, "html": html.into_string() });
-            (id, Arc::from(format!("data: {data}\n\n")))
-        };
-        let sections: Sections = Arc::new(page.sections.into_iter().map(event).collect());
+        let sections: Sections = Arc::new(page.sections.into_iter().map(as_event).collect());
 
         let mut cached = self.cache.lock();
         if cached.len() >= CACHED_PAGES_MAX {
             cached.retain(|_, (cached, _)| *cached == tick);
         }
-        cached.insert(key, (tick, Arc::clone(&sections)));
+        cached.insert(cache_key(request), (tick, Arc::clone(&sections)));
         Some(sections)
     }
+}
+
+fn cache_key(request: &PageRequest) -> String {
+    let visitor = &request.visitor;
+    let BatchCaller { account, person, .. } = &visitor.caller;
+    format!("{} {} {person:?} {}", account.0, visitor.may_act, request.http.uri())
+}
+
+fn as_event(PageSection { id, html }: PageSection) -> (&'static str, Arc<str>) {
+    let data = json!({ "id": id, "html": html.into_string() });
+    (id, Arc::from(format!("data: {data}\n\n")))
 }
 
 pub fn stream_updates(request: PageRequest) -> HttpResponse {
@@ -103,8 +110,16 @@ pub fn stream_updates(request: PageRequest) -> HttpResponse {
                 return;
             }
 
-            let Some(sections) = live.sections(&request, current_tick).await else { return };
-            for (id, event) in sections.iter() {
+            // The browser has just loaded its page, and a cached one may be older than that.
+            let sections = if sent.is_empty() {
+                live.render(&request, current_tick).await
+            } else {
+                live.sections(&request, current_tick).await
+            };
+            let Some(sections) = sections else { return };
+
+            let majority = as_event(layout::majority_warning(&request));
+            for (id, event) in sections.iter().chain([&majority]) {
                 if sent.get(id) != Some(event) {
                     sent.insert(id, Arc::clone(event));
                     pending.push_str(event);

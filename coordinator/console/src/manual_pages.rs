@@ -46,7 +46,7 @@ async fn search(query: web::Query<ManualSearchQuery>) -> HttpResponse {
                     }
                     " · " (hits.title)
                 }
-                dd.note { (hits.line) }
+                dd.note { (plain_text(&hits.line)) }
             }
         }
     };
@@ -64,7 +64,9 @@ async fn show(path: web::Path<String>) -> HttpResponse {
             _ => String::new(),
         };
         let title = text.lines().find_map(|line| line.strip_prefix("# ")).unwrap_or("Manual");
-        return page(title, "", &render_markdown(text, &link_prefix));
+        let body =
+            render_markdown(text, &link_prefix, |link| is_served(manual, current_path, link));
+        return page(title, "", &body);
     }
 
     if let Some(file) = manual.file(&path) {
@@ -108,6 +110,39 @@ fn page(title: &str, query: &str, body: &Markup) -> HttpResponse {
     layout::static_page(title, &body)
 }
 
+/// A line of Markdown without its marks.
+fn plain_text(line: &str) -> String {
+    let cells = line.trim_matches([' ', '|']).replace(" | ", " · ");
+    let texts = Parser::new(&cells).filter_map(|event| match event {
+        Event::Text(text) | Event::Code(text) => Some(text.into_string()),
+        _ => None,
+    });
+    texts.collect()
+}
+
+/// Whether a link on the page at `page_path` leads to something that the manual has.
+fn is_served(manual: &Manual, page_path: &str, link: &str) -> bool {
+    let file = link.split('#').next().unwrap_or_default();
+    if file.is_empty() || link.contains("://") {
+        return true;
+    }
+
+    let mut parts: Vec<&str> = page_path.split('/').collect();
+    parts.pop();
+    for part in file.split('/') {
+        match part {
+            ".." => drop(parts.pop()),
+            "" | "." => {}
+            part => parts.push(part),
+        }
+    }
+
+    let target = parts.join("/");
+    manual.file(&target).is_some()
+        || manual.find_page(&target).is_some()
+        || manual.below(&target).next().is_some()
+}
+
 /// Returns the URL fragment of a heading, by GitHub's rules.
 fn anchor(heading: &str) -> String {
     let characters = heading
@@ -117,9 +152,21 @@ fn anchor(heading: &str) -> String {
 }
 
 /// Renders Markdown as HTML. The URLs mirror the paths in the repository, so relative links need
-/// a `link_prefix` only in a page that is served at its former address.
-fn render_markdown(text: &str, link_prefix: &str) -> Markup {
-    let mut events: Vec<Event> = Parser::new_ext(text, Options::ENABLE_TABLES).collect();
+/// a `link_prefix` only in a page that is served at its former address. A link that `is_served`
+/// rejects, such as one to source code, becomes plain text.
+fn render_markdown(text: &str, link_prefix: &str, is_served: impl Fn(&str) -> bool) -> Markup {
+    let mut is_link_kept = true;
+    let is_kept = |event: &Event| match event {
+        Event::Start(Tag::Link { dest_url, .. }) => {
+            is_link_kept = is_served(dest_url);
+            is_link_kept
+        }
+        Event::End(TagEnd::Link) => is_link_kept,
+        _ => true,
+    };
+    let mut events: Vec<Event> =
+        Parser::new_ext(text, Options::ENABLE_TABLES).filter(is_kept).collect();
+
     for event in &mut events {
         if let Event::Start(Tag::Link { dest_url, .. } | Tag::Image { dest_url, .. }) = event
             && !dest_url.starts_with('#')
@@ -169,6 +216,7 @@ mod tests {
         let html = render_markdown(
             "# A `b` c\n\n## Same\n\n## Same\n\n| a |\n| --- |\n| <script>x</script> |\n",
             "",
+            |_| true,
         )
         .into_string();
         assert!(html.contains(r#"<h1 id="a-b-c">"#), "{html}");
@@ -179,13 +227,25 @@ mod tests {
         assert!(html.contains("<table>"), "{html}");
     }
 
+    #[test]
+    fn links_to_source_code_become_text() {
+        let manual = from_checkout().unwrap();
+        let text = "[a](../README.md#top) [`b`](../../cli/src/main.rs)";
+        let html = render_markdown(text, "", |link| is_served(&manual, "docs/guides/x.md", link));
+        assert_eq!(
+            html.into_string(),
+            "<p><a href=\"../README.md#top\">a</a> <code>b</code></p>\n"
+        );
+        assert_eq!(plain_text("| [a](b.md) | **c** `d` |"), "a · c d");
+    }
+
     /// Every link between manual pages points to an existing page and heading.
     #[test]
     fn links_between_pages_hold() {
         let manual = from_checkout().unwrap();
         let drawn: BTreeMap<&str, String> = manual
             .pages()
-            .map(|(path, text)| (path, render_markdown(text, "").into_string()))
+            .map(|(path, text)| (path, render_markdown(text, "", |_| true).into_string()))
             .collect();
         let mut broken = Vec::new();
         for (path, html) in &drawn {

@@ -6,8 +6,10 @@
 //! works only once, whichever coordinators create and open it, and revoking the token of a console
 //! session (a "view") ends that session.
 
+use super::format::error_text;
+use super::layout::HtmlPage;
 use super::page_url::encode;
-use super::{CATCH_ALL_ROUTE, Console, ROOT, layout, with_security_headers};
+use super::{CATCH_ALL_ROUTE, Console, PageRequest, ROOT, layout, with_security_headers};
 use actix_web::cookie::{Cookie, SameSite, time};
 use actix_web::http::header;
 use actix_web::{HttpRequest, HttpResponse, web};
@@ -19,6 +21,7 @@ use lote_coordinator::api::is_secure;
 use lote_coordinator::auth::bearer::{Bearer, TokenAudience};
 use lote_coordinator::auth::percent_decode;
 use lote_core::state::accounts::access_tokens::Rights;
+use maud::html;
 use serde::Deserialize;
 
 const MINUTE_MS: u64 = 60_000;
@@ -57,21 +60,23 @@ pub(super) async fn create_link(
     Ok(ConsoleLink { link: format!("{}{path}", batch::base_url(&request)) })
 }
 
-/// Exchanges a link's code for the cookie's token, and invalidates the link.
-async fn redeem_link(api: &BatchApi, code: &str) -> Option<String> {
+/// Exchanges a link's code for the cookie's token, and invalidates the link. Returns `None` if the
+/// link is not valid.
+async fn redeem_link(api: &BatchApi, code: &str) -> Result<Option<String>, Error> {
     let now = (api.clock)();
     // Another coordinator may have created the link a moment ago.
-    api.engine.linearize().await.ok()?;
-    let link = api.engine.read(|cluster| Bearer::at(TokenAudience::Link, code, cluster, now))?;
+    api.engine.linearize().await?;
+    let link = api.engine.read(|cluster| Bearer::at(TokenAudience::Link, code, cluster, now));
+    let Some(link) = link else { return Ok(None) };
 
     // If two requests open the same link, only one of them succeeds in revoking it.
-    if !revoke(api, link.account, TokenAudience::Link.name(link.number)).await {
-        return None;
+    if !revoke(api, link.account, TokenAudience::Link.name(link.number)).await? {
+        return Ok(None);
     }
 
     let lifetime_ms =
         if link.rights == Rights::Read { READ_ONLY_LIFETIME_MS } else { SESSION_LIFETIME_MS };
-    issue(api, link.account, TokenAudience::Console, link.rights, lifetime_ms).await.ok()
+    issue(api, link.account, TokenAudience::Console, link.rights, lifetime_ms).await.map(Some)
 }
 
 /// A signed-in user of the console.
@@ -169,8 +174,11 @@ pub(super) async fn handle_sign_in(
     query: web::Query<SignInQuery>,
     console: web::Data<Console>,
 ) -> HttpResponse {
-    let Some(token) = redeem_link(&console.api, &query.code).await else {
-        return layout::sign_in_page(None);
+    let refuse = |reason: &str| layout::sign_in_page(None, Some(reason));
+    let token = match redeem_link(&console.api, &query.code).await {
+        Ok(Some(token)) => token,
+        Ok(None) => return refuse("This link has already been used, or it has expired."),
+        Err(error) => return refuse(&error_text(&error)),
     };
 
     let mut cookie = session_cookie(&request, token);
@@ -198,10 +206,13 @@ pub(super) async fn handle_sign_out(
     request: HttpRequest,
     console: web::Data<Console>,
 ) -> HttpResponse {
-    if let Some(SignedInUser { caller, token_number: number, .. }) =
-        SignedInUser::from_cookie(&request, &console.api)
-    {
-        revoke(&console.api, caller.account, TokenAudience::Console.name(number)).await;
+    if let Some(visitor) = SignedInUser::from_cookie(&request, &console.api) {
+        let name = TokenAudience::Console.name(visitor.token_number);
+        if let Err(error) = revoke(&console.api, visitor.caller.account, name.clone()).await {
+            let request = PageRequest { console: Console::clone(&console), http: request, visitor };
+            let page = still_signed_in_page(&error, &name);
+            return layout::respond(&request, HttpResponse::ServiceUnavailable(), &page);
+        }
     }
 
     let mut removal = session_cookie(&request, String::new());
@@ -210,4 +221,17 @@ pub(super) async fn handle_sign_out(
         .cookie(removal)
         .insert_header((header::LOCATION, ROOT))
         .finish()
+}
+
+/// The browser keeps its cookie, because only with it can the visitor try again.
+fn still_signed_in_page(error: &Error, token_name: &str) -> HtmlPage {
+    let text = html! {
+        h1 { "Signing out failed" }
+        p.warning { (error_text(error)) }
+        p {
+            "You may still be signed in. When the cluster works again, sign out once more, or run "
+            code { "lote account token revoke " (token_name) } "."
+        }
+    };
+    HtmlPage::new("Signing out failed", vec![("error", text)])
 }

@@ -2,6 +2,7 @@
 
 pub(super) mod job_tasks;
 pub(super) mod last_lines;
+pub(super) mod log_redaction;
 pub(super) mod retried_tasks;
 pub(super) mod shown_tasks;
 pub(super) mod stuck_tasks;

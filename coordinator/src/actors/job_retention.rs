@@ -66,7 +66,7 @@ fn job_files_container(job: &JobRecord) -> Option<&str> {
 
 /// The container with the files that the job's owner uploaded for it. The owner is checked because
 /// a job's metadata can name any container.
-pub(crate) fn uploaded_container<'a>(cluster: &Cluster, job: &'a JobRecord) -> Option<&'a str> {
+pub fn uploaded_container<'a>(cluster: &Cluster, job: &'a JobRecord) -> Option<&'a str> {
     let name = job_files_container(job).filter(|name| name.starts_with(FILES_PREFIX))?;
     let container = cluster.blobs().container(job.account, name).ok()?;
     (container.owner() == cluster.exact_owner(job.key)).then_some(name)
@@ -117,7 +117,7 @@ pub(crate) async fn sweep(
 
 /// Deletes the containers of deleted jobs, except those that are still in use: jobs with the same
 /// files share a container.
-pub(crate) async fn delete_unused_containers(
+pub async fn delete_unused_containers(
     engine: &Engine,
     account: AccountId,
     containers: BTreeSet<String>,

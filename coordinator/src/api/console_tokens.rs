@@ -24,7 +24,7 @@ pub async fn issue(
     if let Some(name) =
         api.engine.read(|cluster| token_to_evict(cluster.access_tokens(account), now))
     {
-        revoke(api, account, name).await;
+        revoke(api, account, name).await?;
     }
 
     let number = rand::rng().next_u64().max(1);
@@ -58,9 +58,9 @@ fn token_to_evict<'a>(
 }
 
 /// Revokes a token. Returns whether the token existed and was revoked.
-pub async fn revoke(api: &BatchApi, account: AccountId, name: String) -> bool {
+pub async fn revoke(api: &BatchApi, account: AccountId, name: String) -> Result<bool, Error> {
     let change = AccessChange::Revoke(name);
-    matches!(api.engine.propose(account, Action::AccessChange { change }).await, Ok(Ok(_)))
+    Ok(api.engine.propose(account, Action::AccessChange { change }).await?.is_ok())
 }
 
 /// Creates a sign-in link and returns its path.

@@ -2,6 +2,7 @@
 //! answers, error codes and credentials.
 
 pub mod access;
+pub mod actions;
 pub mod capacity;
 pub mod cluster;
 pub mod command_codes;

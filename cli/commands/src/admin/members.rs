@@ -1,6 +1,7 @@
 //! `lote token` and `lote host`: join tokens, and listing, draining and removing members.
 
 use crate::times;
+use lote_api::actions::outcomes;
 use lote_api::cluster::members::{
     ANY_SIZE, ClusterTimeStatus, JoinTokenList, JoinTokenRequest, LeaseStatus, LoadSummary,
     MachineSummary, MaintenanceRequest, MaintenanceResponse, MemberDetails, MemberListing,
@@ -17,7 +18,7 @@ use lote_client::find_members::{
 };
 use lote_terminal::output::{self, OutputFormat, TableColumn, one_line, or_dash};
 use lote_terminal::{errln, note};
-use lote_types::format::{age, size};
+use lote_types::format::age;
 use lote_types::model::{MemberRole, TokenId};
 use lote_types::parse::duration::Seconds;
 use serde::Deserialize;
@@ -298,20 +299,15 @@ async fn drain(
         && !wait
     {
         format!("{host} will be drained at {}; `{resume_command}` cancels this", at.0)
-    } else if busy_nodes > 0 && !wait {
-        format!(
-            "{host} accepts no new tasks, but tasks are still running on {busy_nodes} of its \
-             nodes; `lote host list` shows when it is drained"
-        )
     } else {
-        format!("{host} is drained; `{resume_command}` lets it accept tasks again")
+        outcomes::host_drained(host, if wait { 0 } else { busy_nodes }, &resume_command)
     };
     output::print_result(common.output, &response, &text)
 }
 
 async fn resume(common: &ClientOptions, host: &str) -> anyhow::Result<()> {
     let (.., response) = request_maintenance(common, host, &MaintenanceRequest::default()).await?;
-    output::print_result(common.output, &response, &format!("{host} is accepting tasks again"))
+    output::print_result(common.output, &response, &outcomes::host_resumed(host))
 }
 
 async fn remove(common: &ClientOptions, host: &str, force: bool) -> anyhow::Result<()> {
@@ -329,10 +325,7 @@ async fn remove(common: &ClientOptions, host: &str, force: bool) -> anyhow::Resu
     let removal = MemberRemoval::deserialize(&response)?;
 
     if let (Some(token), OutputFormat::Text) = (&removal.revoked_token, common.output) {
-        note!(
-            "token {token} has been revoked, so that the removed machine cannot use it to join \
-             again. Create a new token for any machines that still need to join"
-        );
+        note!("{}", outcomes::join_token_revoked(token));
     }
 
     if removal.draining.is_some() {
@@ -342,7 +335,7 @@ async fn remove(common: &ClientOptions, host: &str, force: bool) -> anyhow::Resu
         response = json!(MemberRemoval { removed, revoked_token, ..MemberRemoval::default() });
     }
 
-    output::print_result(common.output, &response, &describe_removal(host, &peer, &removal))
+    output::print_result(common.output, &response, &outcomes::host_removed(host, &peer, &removal))
 }
 
 async fn warn_if_files_cannot_fit(
@@ -364,35 +357,9 @@ async fn warn_if_files_cannot_fit(
 
     let status = client.ask(routes::STORAGE_STATUS).await?;
     if let Some(excess_bytes @ 1..) = excess_bytes_without(&status, &leaving) {
-        note!(
-            "warning: about {} of the stored files will not fit on the other coordinators; keep \
-             this one running, and add a coordinator, enlarge their disks or delete files",
-            size(excess_bytes)
-        );
+        note!("warning: {}", outcomes::files_will_not_fit(excess_bytes));
     }
     Ok(())
-}
-
-fn describe_removal(host: &str, peer: &str, removal: &MemberRemoval) -> String {
-    if removal.leaving.is_some() {
-        let chunks = match removal.needed_for_chunks.flatten() {
-            Some(count) => format!("{count} chunks of stored files"),
-            None => "its chunks of stored files".to_owned(),
-        };
-        format!(
-            "{host} ({peer}) is leaving the cluster. Before it can leave, {chunks} must be \
-             copied to other coordinators, and any coordinator that replaces it as a voter must \
-             catch up. Keep {host} running until `lote host list` on another coordinator no \
-             longer shows it"
-        )
-    } else if removal.nodes_until_lease_ends.unwrap_or(0) > 0 {
-        format!(
-            "{host} ({peer}) has been removed; its tasks will restart on other machines when \
-             the worker's lease expires"
-        )
-    } else {
-        format!("{host} ({peer}) has been removed")
-    }
 }
 
 async fn show_or_set_clock(common: &ClientOptions, should_set: bool) -> anyhow::Result<()> {
@@ -484,10 +451,7 @@ async fn wait_until_gone(
     let mut report = |nodes: Option<usize>| {
         let nodes = nodes.unwrap_or(0);
         if output == OutputFormat::Text && last_reported != Some(nodes) {
-            errln!(
-                "{host} is draining, and will be removed once its nodes have stopped ({nodes} \
-                 left)"
-            );
+            errln!("{}", outcomes::host_giving_up_nodes(host, nodes));
             last_reported = Some(nodes);
         }
     };

@@ -3,11 +3,10 @@
 use crate::admin::inspect;
 use lote_api::capacity::inspect_pool_and_node::PoolDetails;
 use lote_api::capacity::pools::{AllowReimageRequest, NodeChangeRequest, NodeTaskHandling};
-use lote_api::errors::Code;
-use lote_api::{routes, wording};
+use lote_api::{actions, routes, wording};
 use lote_client::batch_types::{BatchNode, ResourceId, WithJson};
 use lote_client::common_options::{ClientOptions, client, plain_sentence};
-use lote_client::{Client, encode_segment, has_code};
+use lote_client::{Client, encode_segment};
 use lote_terminal::output::{self, OutputFormat, TableColumn, one_line, or_dash, print_result};
 use lote_terminal::{Output, outln};
 use serde_json::json;
@@ -129,26 +128,22 @@ pub fn main(command: NodeCommand) -> anyhow::Result<ExitCode> {
             }
             NodeCommand::Disable(NodeActionArguments { target, tasks }) => {
                 let change = NodeChangeRequest::Disable { tasks: tasks.handling() };
-                change_node(&target, change, "accepts no new tasks").await?
+                change_node(&target, change).await?
             }
-            NodeCommand::Enable(target) => {
-                change_node(&target, NodeChangeRequest::Enable, "is accepting tasks again").await?
-            }
+            NodeCommand::Enable(target) => change_node(&target, NodeChangeRequest::Enable).await?,
             NodeCommand::Reboot(NodeActionArguments { target, tasks }) => {
                 let change = NodeChangeRequest::Reboot { tasks: tasks.handling() };
-                change_node(&target, change, "is restarting").await?
+                change_node(&target, change).await?
             }
             NodeCommand::Reimage(NodeActionArguments { target, tasks }) => {
                 let change = NodeChangeRequest::Reimage { tasks: tasks.handling() };
-                change_node(&target, change, "is being wiped and restarted").await?
+                change_node(&target, change).await?
             }
             NodeCommand::Deallocate(NodeActionArguments { target, tasks }) => {
                 let change = NodeChangeRequest::Deallocate { tasks: tasks.handling() };
-                change_node(&target, change, "is being deallocated").await?
+                change_node(&target, change).await?
             }
-            NodeCommand::Start(target) => {
-                change_node(&target, NodeChangeRequest::Start, "is starting").await?
-            }
+            NodeCommand::Start(target) => change_node(&target, NodeChangeRequest::Start).await?,
             NodeCommand::AllowReimage { allow, common } => {
                 let body = AllowReimageRequest { is_allowed: allow };
                 client(&common)?.call(routes::ALLOW_REIMAGE.body(&body)?).await?;
@@ -162,19 +157,10 @@ pub fn main(command: NodeCommand) -> anyhow::Result<ExitCode> {
     })?
 }
 
-async fn change_node(
-    target: &NodeArguments,
-    change: NodeChangeRequest,
-    outcome: &str,
-) -> anyhow::Result<()> {
+async fn change_node(target: &NodeArguments, change: NodeChangeRequest) -> anyhow::Result<()> {
     let client = client(&target.common)?;
     let node = resolve_node_id(&client, &target.pool, &target.node).await?;
-    match client.call(routes::CHANGE_NODE.at([&target.pool, &node]).body(&change)?).await {
-        // The node is already in the requested state.
-        Err(error) if has_code(&error, Code::NodeAlreadyInTargetSchedulingState) => {}
-        changed => drop(changed?),
-    }
-
+    let outcome = actions::change_node(&client, &target.pool, &node, &change).await?;
     print_result(target.common.output, &json!(change), &format!("{} {outcome}", target.node))
 }
 

@@ -4,6 +4,7 @@
 use crate::job::list::{CONCURRENT_REQUESTS_MAX, JobListFilter, fetch_newest};
 use anyhow::{Context, bail};
 use futures::{StreamExt, stream};
+use lote_api::actions::{self, JobDeletion, outcomes};
 use lote_api::errors::Code;
 use lote_api::job_status::job_views::JobStatus;
 use lote_api::job_status::jobs::{JobSummary, LISTED_JOBS_MAX};
@@ -77,64 +78,15 @@ pub enum JobAction {
 impl JobAction {
     /// Applies the action, and returns a description of the outcome.
     async fn apply(self, client: &Client, job: &str) -> anyhow::Result<String> {
-        let path = format!("/jobs/{}", encode_segment(job));
         match self {
-            JobAction::Cancel => {
-                let mut outcome = "had already ended";
-                for run in [job.to_owned()]
-                    .into_iter()
-                    .chain(latest_runs::fetch(client, job).await?.retries)
-                {
-                    match client
-                        .post(&format!("/jobs/{}/terminate", encode_segment(&run)), &json!({}))
-                        .await
-                    {
-                        Err(error)
-                            if has_any_code(
-                                &error,
-                                &[Code::JobCompleted, Code::JobBeingTerminated],
-                            ) => {}
-                        result => outcome = result.map(|_| "is being cancelled")?,
-                    }
-                }
-
-                Ok(outcome.to_owned())
-            }
+            JobAction::Cancel => Ok(actions::cancel_job(client, job).await?.to_owned()),
             JobAction::Delete => {
-                let batch_job = client.get(&path).await.unwrap_or_default();
-                let details = lote_client::jobs::details(client, job).await.ok();
-                let mut retries = latest_runs::fetch(client, job).await?.retries;
-                if !retries.is_empty() && stored_files::fetch(client, job).await?.is_stored_job {
-                    // The id can be used again only when all runs are gone.
-                    for run in std::mem::take(&mut retries).iter().rev() {
-                        Box::pin(JobAction::Delete.apply(client, run)).await?;
-                    }
-                }
-                client.delete(&path).await?;
-                report_remaining_retries(client, job, &retries).await;
-
-                if let Some(container) = sent_files::job_container(&batch_job) {
-                    remove_sent_files(client, container).await?;
-                }
-
-                if let Some(JobSummary { results_wait: true, number, .. }) =
-                    details.and_then(|details| details.with_retries)
-                {
-                    note!(
-                        "the results of job {} have not been copied back to your folder. Stored \
-                         results are kept for seven days: run `lote job pull {number}` with `--to \
-                         FOLDER` to fetch them, or with `--discard` to delete them",
-                        labels::label(job)
-                    );
-                }
-
-                Ok("is being removed".to_owned())
+                delete_job(client, job).await?;
+                Ok(outcomes::JOB_DELETED.to_owned())
             }
             JobAction::Hold => {
                 start_conditions::change(client, job, &StartChange::Hold(Vec::new())).await?;
-                Ok("is on hold and will not start any more tasks until you run `lote job \
-                     release`"
-                    .to_owned())
+                Ok(outcomes::JOB_HELD.to_owned())
             }
             JobAction::Release => {
                 let before = start_conditions::change(client, job, &StartChange::Proceed).await?;
@@ -143,7 +95,7 @@ impl JobAction {
                 {
                     labels::look_up(client, awaited.as_str()).await;
                 }
-                Ok(start_conditions::describe_release(&before))
+                Ok(outcomes::job_released(&before, labels::label))
             }
         }
     }
@@ -166,6 +118,39 @@ impl JobAction {
     }
 }
 
+async fn delete_job(client: &Client, job: &str) -> anyhow::Result<()> {
+    let retries = latest_runs::fetch(client, job).await?.retries;
+    let is_stored_job =
+        !retries.is_empty() && stored_files::fetch(client, job).await?.is_stored_job;
+
+    let deletion = JobDeletion::plan(job, &retries, is_stored_job);
+    for run in deletion.deleted {
+        delete_run(client, run).await?;
+    }
+    for retry in deletion.remaining {
+        labels::look_up(client, retry).await;
+        note!("{}", outcomes::retry_remains(job, retry));
+    }
+    Ok(())
+}
+
+async fn delete_run(client: &Client, run: &str) -> anyhow::Result<()> {
+    let path = format!("/jobs/{}", encode_segment(run));
+    let batch_job = client.get(&path).await.unwrap_or_default();
+    let details = lote_client::jobs::details(client, run).await.ok();
+    client.delete(&path).await?;
+
+    if let Some(container) = sent_files::job_container(&batch_job) {
+        remove_sent_files(client, container).await?;
+    }
+    if let Some(JobSummary { results_wait: true, number, .. }) =
+        details.and_then(|details| details.with_retries)
+    {
+        note!("{}", outcomes::results_remain(&labels::label(run), number));
+    }
+    Ok(())
+}
+
 async fn remove_sent_files(client: &Client, container: &str) -> anyhow::Result<()> {
     if let Some(account) = selected_account::name() {
         note!(
@@ -177,17 +162,6 @@ async fn remove_sent_files(client: &Client, container: &str) -> anyhow::Result<(
 
     let removed = sent_files::delete_container_if_unused(client, container).await;
     removed.context("could not remove the files that were sent with the job")
-}
-
-/// Says that the retries of a deleted job stay, because the queue shows them from now on.
-async fn report_remaining_retries(client: &Client, job: &str, retries: &[String]) {
-    for retry in retries {
-        labels::look_up(client, retry).await;
-        note!(
-            "job `{job}` was retried or resumed, and that later run stays in the queue as job \
-             `{retry}`; `lote job delete {retry}` deletes it"
-        );
-    }
 }
 
 pub async fn cancel(arguments: &JobCancelArguments) -> anyhow::Result<ExitCode> {
@@ -363,38 +337,30 @@ async fn cancel_tasks(
 ) -> anyhow::Result<ExitCode> {
     let latest = &LatestRuns::fetch(client, job).await?;
     let requests = stream::iter(tasks).map(|task| async move {
-        let path = format!(
-            "/jobs/{}/tasks/{}/terminate",
-            encode_segment(latest.run(task)),
-            encode_segment(task)
-        );
-        (task, client.post(&path, &json!({})).await)
+        (task, actions::cancel_task(client, latest.run(task), task).await)
     });
 
     let mut results = requests.buffered(CONCURRENT_REQUESTS_MAX);
     let mut ended = Vec::new();
     let mut exit_code = ExitCode::SUCCESS;
     while let Some((task, result)) = results.next().await {
-        let Err(error) = result else {
-            ended.push(task);
-            continue;
-        };
-
-        match known_code(&error) {
-            Some(Code::TaskCompleted) => {
+        match result {
+            Ok(was_open) => {
                 ended.push(task);
-                note!("task {task} had already ended");
+                if !was_open {
+                    note!("task {task} had already ended");
+                }
             }
-            Some(Code::TaskNotFound) => {
+            Err(error) if known_code(&error) == Some(Code::TaskNotFound) => {
                 exit_code = ExitCode::FAILURE;
                 note!("job {} has no task {task}", labels::label(job));
                 CodedMessage::from_error(&error).about_job(job).report_as_error(output);
             }
-            _ => return Err(error).context(format!("could not cancel task {task}")),
+            Err(error) => return Err(error).context(format!("could not cancel task {task}")),
         }
     }
 
-    let text = format!("cancelling {} of the tasks of job {}", ended.len(), labels::label(job));
+    let text = outcomes::tasks_cancelled(ended.len(), &labels::label(job));
     output::print_result(output, &json!({ "cancelled": ended }), &text)?;
     Ok(exit_code)
 }

@@ -4,6 +4,7 @@
 
 use super::set::NewResourceOptions;
 use anyhow::{bail, ensure};
+use lote_api::actions::outcomes;
 use lote_api::job_control::retry::{RetryRequest, RetryResponse, RetrySelection};
 use lote_client::common_options::{ClientOptions, client, print_json_value};
 use lote_client::jobs::retry::{plan, run};
@@ -85,7 +86,7 @@ pub async fn main(arguments: &RetryArguments) -> anyhow::Result<ExitCode> {
         output::print_result(
             output,
             &json!({ "job": name, "tasks": 0 }),
-            &format!("no task of {label} failed"),
+            &outcomes::nothing_to_retry(&label),
         )?;
         if arguments.tasks.is_none() {
             note!("to run successful tasks again, name them with --tasks");
@@ -93,12 +94,9 @@ pub async fn main(arguments: &RetryArguments) -> anyhow::Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
 
-    ensure!(
-        !python_calls::is_executor_job(&client, name).await?,
-        "job {label} cannot be retried, because its Python calls exist only while the program that \
-         submitted them is waiting; {}",
-        python_calls::RETRY_ADVICE
-    );
+    if python_calls::is_executor_job(&client, name).await? {
+        bail!(outcomes::python_retry_refused(&label));
+    }
 
     for table in table_rows::changed_tables(&plan.tables) {
         note!(
@@ -213,10 +211,7 @@ async fn retry_with_changed_files(
         note!("{message}");
     }
     if plan.has_text {
-        note!(
-            "the retry uses the same standard input as the original job; if the input has changed, \
-             submit the job again"
-        );
+        note!("{}", outcomes::RETRY_KEEPS_INPUT);
     }
 
     if let Some(changes) = changes.as_mut().filter(|changes| !changes.is_empty()) {

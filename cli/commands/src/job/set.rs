@@ -1,7 +1,7 @@
 //! `lote job set`: changes a job that has been submitted.
 
 use anyhow::{Context, ensure};
-use lote_api::errors::Code;
+use lote_api::actions;
 use lote_api::job_control::change_resources::{GpuRequest, NeedsChange, TaskNeeds};
 use lote_api::job_control::retry::JobRuns;
 use lote_api::job_control::submission::Submission;
@@ -11,7 +11,7 @@ use lote_client::common_options::{ClientOptions, client};
 use lote_client::jobs::{change_resources, first_task, labels, latest_runs, reference};
 use lote_client::local_cluster::personal_queue;
 use lote_client::reporting::applied_changes::AppliedChanges;
-use lote_client::{Client, encode_segment, has_code};
+use lote_client::{Client, encode_segment};
 use lote_shared::clock;
 use lote_terminal::{note, output};
 use lote_types::format;
@@ -175,11 +175,12 @@ pub async fn main(arguments: &JobSetArguments) -> anyhow::Result<()> {
         let request = routes::SET_MAY_IDLE.at([&job]).body(&may_idle)?;
         applied.record("--may-idle", client.call(request).await)?;
     }
-    for run in run_ids(&job, &runs) {
+    for run in runs.ids(&job) {
         let mut patch = arguments.patch();
         add_members(&mut patch, json!({ "constraints": constraints.get(run) }));
         if !patch.is_null() {
-            let patched = patch_run(&client, arguments, run, &runs, &patch).await;
+            let for_ended = arguments.patch_for_ended();
+            let patched = actions::patch_run(&client, run, &runs, &patch, &for_ended).await;
             applied.record(&format!("the settings of the run `{run}`"), patched)?;
         }
     }
@@ -200,10 +201,6 @@ pub async fn main(arguments: &JobSetArguments) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn run_ids<'a>(job: &'a str, runs: &'a JobRuns) -> impl Iterator<Item = &'a str> {
-    [job].into_iter().chain(runs.retries.iter().map(String::as_str))
-}
-
 /// Returns a warning if sharing the job shows variables of its submitter to other users.
 async fn warning_about_variables(
     client: &Client,
@@ -211,7 +208,7 @@ async fn warning_about_variables(
     runs: &JobRuns,
 ) -> anyhow::Result<Option<String>> {
     let mut names = BTreeSet::new();
-    for run in run_ids(job, runs) {
+    for run in runs.ids(job) {
         // The variables are stored with the tasks if these run as a person, else with the job.
         let details: BatchJob = client.fetch(&format!("/jobs/{}", encode_segment(run))).await?;
         let task: BatchTask = batch_types::read(&first_task(client, run).await?)?;
@@ -236,11 +233,6 @@ fn is_private(NameValue { name, .. }: &NameValue) -> bool {
     !["HOME", "PATH", unbuffered].contains(&name.as_str()) && !name.starts_with("LOTE_")
 }
 
-/// If all runs have ended, the cluster refuses the change of the current one, and says why.
-fn is_earlier_run(run: &str, runs: &JobRuns) -> bool {
-    !runs.retries.is_empty() && run != runs.current
-}
-
 /// Checks the deadline, and adds the new constraints of each run that has not ended. Returns a note
 /// on when the job ends.
 async fn plan_deadline(
@@ -251,10 +243,10 @@ async fn plan_deadline(
     constraints_by_run: &mut BTreeMap<String, Value>,
 ) -> anyhow::Result<Option<String>> {
     let mut note = None;
-    for run in run_ids(job, runs) {
+    for run in runs.ids(job) {
         let details: BatchJob = client.fetch(&format!("/jobs/{}", encode_segment(run))).await?;
         let has_ended = details.state == JobState::Completed;
-        if has_ended && is_earlier_run(run, runs) {
+        if has_ended && runs.is_earlier(run) {
             continue;
         }
 
@@ -294,22 +286,4 @@ fn check_deadline(run: &BatchJob, limit: Seconds) -> anyhow::Result<String> {
          waiting; {OTHER_OPTION}",
         format::duration(left_ms)
     ))
-}
-
-/// Patches a job, or one of its retries or resumed runs.
-async fn patch_run(
-    client: &Client,
-    arguments: &JobSetArguments,
-    run: &str,
-    runs: &JobRuns,
-    patch: &Value,
-) -> anyhow::Result<()> {
-    let path = format!("/jobs/{}", encode_segment(run));
-    match client.patch(&path, patch).await {
-        Err(error) if has_code(&error, Code::JobCompleted) && is_earlier_run(run, runs) => {
-            let patch = arguments.patch_for_ended();
-            if patch.is_null() { Ok(()) } else { client.patch(&path, &patch).await }
-        }
-        patched => patched,
-    }
 }

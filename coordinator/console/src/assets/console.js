@@ -7,8 +7,9 @@ import { chooseLog, isRead, readLog, showLog } from "./log.js";
 import { uploadPackage } from "./upload.js";
 
 let unsaid;
-const say = (text) => {
+const say = (original) => {
   clearTimeout(unsaid);
+  const text = original.replace(/\d{4}-\d\d-\d\dT[\d:.]+Z/g, (time) => new Date(time).toLocaleString());
   const message = document.getElementById("said");
   message.textContent = text;
 
@@ -99,9 +100,11 @@ const keepChosen = (section, fresh) => {
   if (field && old) field.value = old.value;
 };
 
+/** The parts of a page that the coordinator updates. */
+const SECTIONS = "main > section, #majority";
 const waiting = new Map();
 /** Each part as the coordinator sent it last, so that news without a change leaves it alone. */
-const shown = new Map([...document.querySelectorAll("main > section")].map((section) => [section.id, section.innerHTML]));
+const shown = new Map([...document.querySelectorAll(SECTIONS)].map((section) => [section.id, section.innerHTML]));
 /** The element under the pressed pointer. Replacing it now would lose the click. */
 let pressed;
 /** Exchanges a part of the page for a newer one, or for one that was asked for. */
@@ -124,15 +127,11 @@ const place = ({ id, html }, isWanted) => {
   shown.set(id, text);
   keepChosen(section, fresh);
   if (!isWanted) holdBack(section, fresh);
-  // A log that is there goes on, whatever else is new around it.
+  // The log of the same attempt goes on, whatever else is new around it.
+  const identify = (log) => `${log.querySelector("[data-log]").dataset.log} ${log.dataset.attempt}`;
   for (const log of fresh.querySelectorAll(".log")) {
-    const source = log.querySelector("[data-log]").dataset.log;
-    const old = [...section.querySelectorAll(".log")].find((old) => old.querySelector("[data-log]").dataset.log === source);
-    if (!old) continue;
-    // Its task has begun to run since.
-    if (log.dataset.follow && !old.dataset.follow) old.querySelector("[data-following]").checked = true;
-    old.dataset.follow = log.dataset.follow ?? "";
-    log.replaceWith(old);
+    const old = [...section.querySelectorAll(".log")].find((old) => identify(old) === identify(log));
+    if (old) log.replaceWith(old);
   }
   // So do pictures, which would be asked for again.
   const pictures = new Map([...section.querySelectorAll("img")].map((image) => [image.src, image]));
@@ -207,7 +206,7 @@ setInterval(async () => {
   const text = answer?.ok ? await answer.text().catch(() => undefined) : undefined;
   if (text === undefined || hasNews) return;
   const page = new DOMParser().parseFromString(text, "text/html");
-  for (const section of page.querySelectorAll("main > section")) place({ id: section.id, html: section.innerHTML });
+  for (const section of page.querySelectorAll(SECTIONS)) place({ id: section.id, html: section.innerHTML });
   isCurrent();
 }, 5000);
 window.addEventListener("pagehide", () => stream?.close());
@@ -244,7 +243,7 @@ const view = async (url) => {
   if (answer && text === undefined) location.reload();
   if (!answer) say("The coordinator does not answer requests at the moment.");
   const page = new DOMParser().parseFromString(text ?? "", "text/html");
-  for (const section of page.querySelectorAll("main > section")) place({ id: section.id, html: section.innerHTML }, true);
+  for (const section of page.querySelectorAll(SECTIONS)) place({ id: section.id, html: section.innerHTML }, true);
   pin();
   // Keys that are held down ask for many.
   setTimeout(() => turn === views && listen(), 300);
@@ -328,7 +327,7 @@ document.addEventListener("submit", async (event) => {
   const refusal = await uploadPackage(form, say).catch(String);
   if (refusal) return say(refusal);
   const headers = { accept: "application/json" };
-  const { said, to } = await send(form.action, { method: "POST", body, headers });
+  const { said, to, isDone } = await send(form.action, { method: "POST", body, headers });
   if (to) {
     // This page's subject may be deleted now, and the stream would ask for it again.
     stream?.close();
@@ -336,13 +335,18 @@ document.addEventListener("submit", async (event) => {
     location.href = to;
     return;
   }
-  say(said);
+  // After a refusal, the form keeps what was typed, so that the user can correct it.
+  if (!isDone) return say(said);
+
   if (form.id === "chosen") {
     form.reset();
     for (const box of document.querySelectorAll(".choose")) box.checked = false;
     tally();
   }
+  form.closest("details")?.removeAttribute("open");
   document.activeElement?.blur();
+  await view(location.href);
+  say(said);
 });
 
 /** Returns whether the text was copied. Over plain HTTP there is no clipboard object, but a selection can still be copied. */

@@ -86,6 +86,14 @@ const read = async (log, source) => {
   const said = await answer?.text().catch(() => undefined);
   // Another one may have been chosen while this one came.
   if (!answer?.ok || said === undefined || !log.isConnected || source.getAttribute("aria-pressed") !== "true") return undefined;
+  // Another read was faster, so this text may be there already.
+  if (logs.get(log) !== known) return read(log, source);
+  // A log belongs to one attempt. If the task has started again, its log begins anew.
+  const attempt = answer.headers.get("x-lote-attempt");
+  if (goesOn && attempt !== known.attempt) {
+    logs.delete(log);
+    return read(log, source);
+  }
   const obstacle = decodeURIComponent(answer.headers.get("x-lote-obstacle") ?? "");
   log.querySelector("[data-obstacle]").textContent = obstacle;
   const element = log.querySelector("pre");
@@ -99,7 +107,7 @@ const read = async (log, source) => {
   const text = (isNew ? "" : known.text) + said;
   const isCut = text.length > KEPT;
   const isAtEnd = isNew || element.scrollTop + element.clientHeight >= element.scrollHeight - 20;
-  logs.set(log, { url, length, text: isCut ? text.slice(-KEPT / 2) : text, write: isNew || isCut ? undefined : known.write });
+  logs.set(log, { url, attempt, length, text: isCut ? text.slice(-KEPT / 2) : text, write: isNew || isCut ? undefined : known.write });
   const { write } = logs.get(log);
   if (write && said) write(said);
   else if (isNew || said) showLog(log);

@@ -12,7 +12,7 @@ use lote_api::wording;
 use lote_coordinator::api::batch::operations::Operation;
 use lote_coordinator::api::native::job_status::inspect::node_details;
 use lote_core::state::{Cluster, NodeRecord};
-use lote_types::model::{NodeKey, NodeState, PoolKey, SchedulingState, Timestamp};
+use lote_types::model::{NodeKey, NodeState, PoolId, PoolKey, SchedulingState, Timestamp};
 use maud::{Markup, html};
 use serde_json::Value;
 use std::ops::ControlFlow;
@@ -140,12 +140,14 @@ pub async fn page(request: &PageRequest, address: &PageUrl) -> HtmlPage {
         nodes.iter().filter(|(found, _)| *found == urgency_rank(pool_filter)).count() as u64
     };
     let total = nodes.len();
+    let offset = offset.min(total.saturating_sub(1) / PAGE_SIZE * PAGE_SIZE);
 
     let head = html! {
         div.head {
             h1 { "Nodes" }
             p.note {
-                (counted(total as u64, "node")) " in " (counted(pools.len() as u64, "pool"))
+                (counted(total as u64, "node"))
+                @if pool_filter.is_empty() { " in " (counted(pools.len() as u64, "pool")) }
                 " · " (count(count_in_class("running"))) " busy · "
                 (count(count_in_class("failed"))) " failed · "
                 (count(count_in_class("unknown"))) " unknown"
@@ -204,7 +206,7 @@ pub async fn page(request: &PageRequest, address: &PageUrl) -> HtmlPage {
                         th { "Machine" }
                         th.number { "Running" }
                         th.number { "Tasks run" }
-                        th.number { "Failed" }
+                        th.number { "Succeeded" }
                         th { "Since" }
                     }
                 }
@@ -230,7 +232,7 @@ fn row(cluster: &Cluster, node: &NodeRecord) -> Markup {
             td { @if let Some(host) = cluster.host(node.host) { (host.name) } }
             td.number { (running) }
             td.number { (node.tasks_run) }
-            td.number { (node.tasks_run.saturating_sub(node.tasks_succeeded + running)) }
+            td.number { (node.tasks_succeeded) }
             td { (timestamp(node.state_changed)) }
         }
     }
@@ -311,6 +313,18 @@ fn detail_head(request: &PageRequest, details: &NodeDetails, pool: &str, name: &
         && !matches!(node_state, NodeState::Deallocated | NodeState::Preempted);
     let is_enabled = details.scheduling == SchedulingState::Enabled;
 
+    let (is_drained, awaits_reboot) = request.console.api.engine.read(|cluster| {
+        let pool = PoolId::new(pool).ok();
+        let pool = pool.and_then(|id| cluster.pool_by_id(request.visitor.caller.account, &id));
+        let node = pool.and_then(|pool| cluster.node_by_id(pool.key, &details.node));
+        (
+            node.is_some_and(|node| cluster.is_draining(node.host)),
+            node.is_some_and(|node| cluster.is_rebooting(node.key)) && !details.holds.is_empty(),
+        )
+    });
+    let enable_question =
+        is_drained.then_some("This node's machine is drained. Let new tasks start on it anyway?");
+
     html! {
         div.head {
             h1 title=(details.node) { (wording::node(&details.node)) }
@@ -327,7 +341,7 @@ fn detail_head(request: &PageRequest, details: &NodeDetails, pool: &str, name: &
                     (button(request, "Start", &action("node-start", None)))
                 } @else if !details.leaving {
                     @if is_enabled { (button(request, "Disable", &action("node-disable", None))) }
-                    @else { (button(request, "Enable", &action("node-enable", None))) }
+                    @else { (button(request, "Enable", &action("node-enable", enable_question))) }
                 }
                 @if can_restart {
                     (button(request, "Reboot when idle", &action("node-reboot-idle", None)))
@@ -347,6 +361,13 @@ fn detail_head(request: &PageRequest, details: &NodeDetails, pool: &str, name: &
                 }
             }
         }
+        @if is_drained {
+            p.warning {
+                "This node's machine is drained; you can resume it on the page "
+                a href=(link(&["cluster"])) { "Machines" } "."
+            }
+        }
+        @if awaits_reboot { p.note { "The node will restart when its tasks have ended." } }
         @for error in &details.errors { p.warning { (error) } }
     }
 }

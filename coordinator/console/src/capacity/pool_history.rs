@@ -24,7 +24,12 @@ const NODE_LAYERS: [Layer; 2] = [
 ];
 
 pub fn render(history: &PoolSampleHistory, now: Timestamp) -> Markup {
-    let last_column = now.0 / SAMPLE_INTERVAL_MS;
+    // The sample of this half minute may be about to be taken, which is no gap.
+    let current_column = now.0 / SAMPLE_INTERVAL_MS;
+    let is_sampled =
+        history.0.last().is_some_and(|(at, _)| at.0 / SAMPLE_INTERVAL_MS >= current_column);
+    let last_column = if is_sampled { current_column } else { current_column.saturating_sub(1) };
+
     let samples: Vec<(Timestamp, PoolCounts)> = (0..COLUMN_COUNT)
         .rev()
         .map(|age| {
@@ -56,6 +61,7 @@ fn draw(caption: &str, layers: &[Layer], samples: &[(Timestamp, PoolCounts)]) ->
         layers: layers.iter().map(|(color, name, _)| ((*color).to_owned(), *name)).collect(),
         times: samples.iter().map(|(at, _)| *at).collect(),
         columns: &columns,
+        known_peak: None,
         is_whole_number: true,
     };
     if chart.peak() == 0 {

@@ -69,7 +69,7 @@ pub fn page(request: &PageRequest) -> HtmlPage {
                                     @if pool.spec.follows_machines { "by cores" }
                                     @else { (pool.spec.task_slots_per_node) }
                                 }
-                                td { (wording::size(&pool.spec.vm_size)) }
+                                td { (describe_size(&pool.spec.vm_size)) }
                                 td {
                                     @for error in pool.resize_errors.iter().take(1) {
                                         span.failed { (explain_resize_error(cluster, pool, error)) }
@@ -95,6 +95,10 @@ pub fn page(request: &PageRequest) -> HtmlPage {
     HtmlPage::new("Pools", vec![("pools", html)])
 }
 
+fn describe_size(name: &str) -> String {
+    if name == WHOLE_MACHINE { "whole machines".to_owned() } else { wording::size(name) }
+}
+
 fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
@@ -110,6 +114,16 @@ pub async fn detail_page(request: &PageRequest, id: &str) -> Option<HtmlPage> {
         .map(|node| node.node.as_str())
         .collect();
 
+    let running: u64 = engine.read(|cluster| {
+        let loads = cluster.nodes_of(key, None).map(|node| cluster.node_load(node.key));
+        loads.map(|load| u64::from(load.running)).sum()
+    });
+    let mut delete_question = "Delete the pool, with its nodes and their task files?".to_owned();
+    if running > 0 {
+        delete_question += &format!(" This stops {}.", counted(running, "running task"));
+    }
+    delete_question += " Its jobs will wait for a new pool with the same name.";
+
     let head = html! {
         div.head {
             h1 { (id) }
@@ -119,13 +133,13 @@ pub async fn detail_page(request: &PageRequest, id: &str) -> Option<HtmlPage> {
                 @if pool["vmSize"] != WHOLE_MACHINE {
                     " · " (counted(pool["taskSlotsPerNode"].as_u64().unwrap_or(1), "slot")) " each"
                 }
-                " · " (wording::size(text(&pool["vmSize"])))
+                " · " (describe_size(text(&pool["vmSize"])))
             }
             div.deeds {
                 (button(request, "Delete …", &FormAction {
                     kind: "pool-delete",
                     targets: &[("pool", id)],
-                    confirmation: Some("Delete the pool, and release its machines?")
+                    confirmation: Some(&delete_question)
                 }))
             }
         }
@@ -237,6 +251,13 @@ fn render_size(request: &PageRequest, id: &str, details: &PoolDetails, pool: &Va
                         input type="number" name="low" min="0" max="10000"
                             value=(pool["targetLowPriorityNodes"]);
                     }
+                    label {
+                        "If the pool shrinks "
+                        select name="tasks" {
+                            option value="requeue" { "stop and requeue tasks" }
+                            option value="taskcompletion" { "let tasks finish" }
+                        }
+                    }
                     button { "Resize" }
                 }
             ))
@@ -289,7 +310,7 @@ fn render_size(request: &PageRequest, id: &str, details: &PoolDetails, pool: &Va
 fn render_nodes(cluster: &Cluster, pool: PoolKey, details: &PoolDetails) -> Markup {
     let has_systems = details.nodes.iter().any(|node| node.system.is_some());
     let slots_heading =
-        if cluster.is_per_machine_pool(pool) { "Cores in use" } else { "Slots in use" };
+        if cluster.is_per_machine_pool(pool) { "Machine's cores in use" } else { "Slots in use" };
 
     html! {
         h2 { "Nodes" }

@@ -6,13 +6,13 @@ mod past_usage_charts;
 pub use past_usage_charts::PastUsageCache;
 
 use crate::PageRequest;
-use crate::capacity::nodes;
-use crate::format::{count, counted, timestamp};
+use crate::format::{count, timestamp};
 use crate::job_status::wait_reasons::PageForecast;
 use crate::layout::HtmlPage;
 use crate::page_url::PageUrl;
-use chart::{Chart, ChartResource};
-use lote_types::model::{AccountId, NodeState};
+use chart::{Chart, ChartResource, format_amount};
+use lote_coordinator::api::native::cluster::status::machine_cores;
+use lote_core::state::{Cluster, HostRecord, HostState};
 use maud::{Markup, html};
 
 /// How far back a chart goes.
@@ -33,23 +33,13 @@ impl UsagePeriod {
     ];
 }
 
-/// Counts the busy slots, and all slots of the nodes that accept tasks.
-async fn count_slots(request: &PageRequest, account: AccountId) -> (u64, u64) {
-    let engine = &request.console.api.engine;
-    let pools: Vec<_> =
-        engine.read(|cluster| cluster.pools(account, None).map(|pool| pool.key).collect());
-
-    let mut busy = 0;
-    let mut total = 0;
-    let scan = nodes::for_each_node(request, pools, |cluster, node| {
-        if matches!(node.state, NodeState::Idle | NodeState::Running) {
-            busy += u64::from(nodes::busy_slots(cluster, node));
-            total += u64::from(node.slots);
-        }
-    });
-    scan.await;
-
-    (busy, total)
+/// The cores of the machines that are not lost. Workers that share a machine count once.
+fn count_cores(cluster: &Cluster) -> u64 {
+    let cores = |hosts: Vec<&HostRecord>| {
+        let live = hosts.into_iter().filter(|host| host.state != HostState::Lost);
+        live.map(|host| u64::from(machine_cores(cluster, host))).max()
+    };
+    cluster.hosts_by_machine().filter_map(cores).sum()
 }
 
 pub async fn page(request: &PageRequest, address: &PageUrl) -> HtmlPage {
@@ -63,7 +53,8 @@ pub async fn page(request: &PageRequest, address: &PageUrl) -> HtmlPage {
         if address.get("of") == "gpus" { ChartResource::Gpus } else { ChartResource::Cores };
 
     let account = request.visitor.caller.account;
-    let (busy, total) = count_slots(request, account).await;
+    let busy = past_usage_charts::in_use_now(request, account, now).cores;
+    let total = request.console.api.engine.read(count_cores);
     let chart = match period {
         UsagePeriod::Hour | UsagePeriod::Day => {
             Ok(past_usage_charts::chart_by_minute(request, account, period, now))
@@ -77,12 +68,7 @@ pub async fn page(request: &PageRequest, address: &PageUrl) -> HtmlPage {
         div.head {
             h1 { "Usage" }
             p.note {
-                @if total > 0 {
-                    (count(busy)) " of " (counted(total, "slot"))
-                    @if total == 1 { " is busy" } @else { " are busy" }
-                } @else {
-                    "No node accepts tasks"
-                }
+                "Cores in use: " (format_amount(busy)) " · the machines have " (count(total))
             }
         }
     };
@@ -137,6 +123,10 @@ fn render_chart(chart: &Chart, period: UsagePeriod, resource: ChartResource) -> 
             } @else {
                 "The chart counts the resources that running tasks asked for. A task that asked \
                  for slots counts as the corresponding fraction of its node."
+                @if period == UsagePeriod::Day {
+                    " Each column is the average of ten minutes. The peak is that of single \
+                     minutes."
+                }
                 @if let Some(since) = chart.since {
                     " No data was recorded before " (timestamp(since)) "."
                 }

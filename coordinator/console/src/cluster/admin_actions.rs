@@ -2,37 +2,24 @@
 //! exists as a command, too (`lote host`, `token`, `upgrade`, `storage`).
 
 use crate::PageRequest;
-use crate::button_actions::{ActionOutcome, SubmittedForm};
-use actix_web::HttpResponse;
-use actix_web::body::to_bytes;
-use lote_api::cluster::members::{CreatedJoinToken, JoinTokenRequest};
+use crate::button_actions::{ActionOutcome, SubmittedForm, with_notes};
+use actix_web::web;
+use lote_api::actions::outcomes;
+use lote_api::cluster::members::{JoinTokenRequest, MaintenanceRequest};
+use lote_api::file_storage::storage_room::excess_bytes_without;
+use lote_coordinator::api::batch::SignedJson;
 use lote_coordinator::api::error::{Code, Error};
-use lote_coordinator::api::native::cluster::members;
 use lote_coordinator::api::native::cluster::members::AdminContext;
+use lote_coordinator::api::native::cluster::{members, upgrade};
 use lote_coordinator::api::native::file_storage::chunk_status::{
-    CoordinatorStores, start_on_all_coordinators,
+    CoordinatorStores, start_on_all_coordinators, storage_status,
 };
 use lote_core::state::Action;
 use lote_core::state::blobs::BlobAction;
-use lote_core::state::persistence::keys;
-use lote_types::model::{AccountId, MemberRole, TokenId};
+use lote_types::model::MemberRole;
 use lote_types::protocol::storage::MaintenanceKind;
-use serde_json::Value;
 
 const HOUR_S: u64 = 60 * 60;
-
-/// Returns the JSON of an API response, or a readable error if the request was refused.
-async fn parse_response(response: HttpResponse) -> Result<Value, Error> {
-    let is_success = response.status().is_success();
-    let body = to_bytes(response.into_body()).await.unwrap_or_default();
-    let body: Value = serde_json::from_slice(&body).unwrap_or_default();
-    let message = body["message"]["value"].as_str().unwrap_or_default().to_owned();
-    if is_success {
-        Ok(body)
-    } else {
-        Err(Error::new(Code::OperationInvalidForCurrentState).because(message))
-    }
-}
 
 pub async fn perform(request: &PageRequest, form: &SubmittedForm) -> Result<ActionOutcome, Error> {
     let action_name = form.get("what");
@@ -45,27 +32,12 @@ pub async fn perform(request: &PageRequest, form: &SubmittedForm) -> Result<Acti
 
     let stores = request.app_data::<CoordinatorStores>().ok_or(Code::InternalError)?;
     let admin = request.app_data::<AdminContext>().ok_or(Code::InternalError)?;
-    let peer = || form.get("peer").to_owned();
+    let peer = form.get("peer");
 
     match action_name {
-        "host-drain" => {
-            propose(request, keys::CLUSTER, Action::HostMaintain { peer: peer(), begins: true })
-                .await?;
-            ActionOutcome::message(
-                "Draining: no more tasks will start here, and running ones will finish.",
-            )
-        }
-        "host-resume" => {
-            propose(request, keys::CLUSTER, Action::HostMaintain { peer: peer(), begins: false })
-                .await?;
-            ActionOutcome::message("New tasks can start here again.")
-        }
-        "member-remove" => {
-            parse_response(members::remove(&admin, peer(), false).await).await?;
-            ActionOutcome::message(
-                "The machine will be removed as soon as the cluster can run without it.",
-            )
-        }
+        "host-drain" => set_maintenance(request, admin, peer, true).await,
+        "host-resume" => set_maintenance(request, admin, peer, false).await,
+        "member-remove" => remove_member(request, &admin, &stores, peer).await,
         "token-make" => {
             let role = form.get("role");
             let new_token = JoinTokenRequest {
@@ -82,29 +54,24 @@ pub async fn perform(request: &PageRequest, form: &SubmittedForm) -> Result<Acti
             let command =
                 if new_token.role == MemberRole::Worker { "worker" } else { "coordinator" };
 
-            let response = parse_response(members::issue_token(&admin, new_token).await).await?;
-            let CreatedJoinToken { token, .. } = serde_json::from_value(response)
-                .map_err(|error| Error::new(Code::InternalError).because(error.to_string()))?;
+            let token = members::add_token(&admin, new_token).await?.token;
             ActionOutcome::shown_once(format!(
                 "On each new machine:\nlote {command} --data-dir FOLDER --join {token}"
             ))
         }
         "token-revoke" => {
-            let token = form.get("token");
-            let token: TokenId =
-                token.parse().map_err(|_| Error::property("token", token, "no such token"))?;
-            propose(request, keys::CLUSTER, Action::TokenRevoke { token }).await?;
+            members::revoke_token(form.get("token").to_owned().into(), admin).await?;
             ActionOutcome::message("The token has been revoked.")
         }
         "upgrade-hold" => {
-            propose(request, keys::CLUSTER, Action::VersionHold).await?;
+            upgrade::hold(admin).await?;
             ActionOutcome::message(
                 "The cluster version is now held. Until you release the hold, you can upgrade to a \
                  new build and still roll back.",
             )
         }
         "upgrade-release" => {
-            propose(request, keys::CLUSTER, Action::VersionRelease).await?;
+            upgrade::release(admin).await?;
             ActionOutcome::message(
                 "The cluster version will be raised once all coordinators support the next one.",
             )
@@ -126,7 +93,7 @@ pub async fn perform(request: &PageRequest, form: &SubmittedForm) -> Result<Acti
         "storage-copies" => {
             let copies = u8::try_from(form.number("copies")?).unwrap_or(0);
             let action = Action::Blob(Box::new(BlobAction::Copies { copies }));
-            propose(request, request.visitor.caller.account, action).await?;
+            admin.engine.propose(request.visitor.caller.account, action).await??;
             start_on_all_coordinators(&stores, MaintenanceKind::Repair).await;
             ActionOutcome::message("Missing copies of stored files are being created.")
         }
@@ -134,7 +101,65 @@ pub async fn perform(request: &PageRequest, form: &SubmittedForm) -> Result<Acti
     }
 }
 
-async fn propose(request: &PageRequest, account: AccountId, action: Action) -> Result<(), Error> {
-    request.console.api.engine.propose(account, action).await??;
-    Ok(())
+fn member_name(request: &PageRequest, peer: &str) -> String {
+    let engine = &request.console.api.engine;
+    let name = engine.read(|cluster| cluster.member(peer).map(|member| member.name.clone()));
+    name.unwrap_or_else(|| peer.to_owned())
+}
+
+async fn set_maintenance(
+    request: &PageRequest,
+    admin: web::Data<AdminContext>,
+    peer: &str,
+    begins: bool,
+) -> Result<ActionOutcome, Error> {
+    let body = SignedJson(MaintenanceRequest { begins, ..MaintenanceRequest::default() });
+    let response = members::set_maintenance(peer.to_owned().into(), admin, body).await?;
+
+    let host = member_name(request, peer);
+    let outcome = if begins {
+        outcomes::host_drained(&host, response.busy_nodes, &format!("lote host resume {host}"))
+    } else {
+        outcomes::host_resumed(&host)
+    };
+    ActionOutcome::message(&format!("{outcome}."))
+}
+
+async fn remove_member(
+    request: &PageRequest,
+    admin: &AdminContext,
+    stores: &web::Data<CoordinatorStores>,
+    peer: &str,
+) -> Result<ActionOutcome, Error> {
+    let host = member_name(request, peer);
+    let mut notes = Vec::from_iter(warning_about_room(request, stores, peer).await);
+
+    let removal = members::remove(admin, peer.to_owned(), false).await?;
+    notes.extend(removal.revoked_token.as_deref().map(outcomes::join_token_revoked));
+    let outcome = if removal.draining.is_some() {
+        outcomes::host_giving_up_nodes(&host, removal.nodes.unwrap_or(0))
+    } else {
+        outcomes::host_removed(&host, peer, &removal)
+    };
+    ActionOutcome::message(&with_notes(request, format!("{outcome}."), &notes))
+}
+
+/// Warns if `peer` is a coordinator whose files will not fit on those that stay.
+async fn warning_about_room(
+    request: &PageRequest,
+    stores: &web::Data<CoordinatorStores>,
+    peer: &str,
+) -> Option<String> {
+    let leaving: Vec<String> = request.console.api.engine.read(|cluster| {
+        let peers = cluster.coordinators().map(|member| member.peer.clone());
+        peers.filter(|other| other == peer || cluster.is_leaving(other)).collect()
+    });
+    let leaving: Vec<&str> = leaving.iter().map(String::as_str).collect();
+    if !leaving.contains(&peer) {
+        return None;
+    }
+
+    let status = storage_status(stores, request.visitor.caller.account).await;
+    let excess_bytes = excess_bytes_without(&status, &leaving)?;
+    (excess_bytes > 0).then(|| outcomes::files_will_not_fit(excess_bytes))
 }

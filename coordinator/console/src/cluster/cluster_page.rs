@@ -10,8 +10,13 @@ use lote_api::cluster::upgrade::{BlockingCoordinator, UpgradeStatus};
 use lote_api::states::{MemberState, TokenState};
 use lote_coordinator::api::native::cluster::members::tokens as tokens_of;
 use lote_coordinator::api::native::cluster::status::build_status;
+use lote_types::format::age;
 use lote_types::model::{HostKey, Mib, Timestamp};
 use maud::{Markup, html};
+
+const WORKER_REMOVAL: &str = "Its running tasks will be restarted on other machines.";
+const COORDINATOR_REMOVAL: &str = "The cluster will then need a majority of the remaining \
+                                   coordinators. With fewer than three, it cannot lose another.";
 
 pub async fn page(request: &PageRequest) -> HtmlPage {
     let is_operator = request.is_operator();
@@ -59,7 +64,12 @@ pub async fn page(request: &PageRequest) -> HtmlPage {
                             }
                             td {
                                 @if is_operator && coordinators.len() > 1 {
-                                    (remove_button(request, &member.name, &member.peer))
+                                    (remove_button(
+                                        request,
+                                        &member.name,
+                                        &member.peer,
+                                        COORDINATOR_REMOVAL,
+                                    ))
                                 }
                             }
                         }
@@ -105,8 +115,19 @@ pub async fn page(request: &PageRequest) -> HtmlPage {
                         }
                         td {
                             (state(class, host_state.as_str()))
+                            @if host_state == MemberState::Unknown
+                                && let Some(silent_ms) = host.silent_ms
+                            {
+                                br; small { "no response for " (age(silent_ms)) }
+                            }
                             @if let Some(drain) = &host.drain {
-                                br; small { (drain.reason) " (" (drain.at) ")" }
+                                br;
+                                small {
+                                    @if host_state == MemberState::Joined { "drain planned for " }
+                                    @else { "drain from " }
+                                    (optional_timestamp(Timestamp::parse(&drain.at)))
+                                    @if !drain.reason.is_empty() { ": " (drain.reason) }
+                                }
                             }
                         }
                         td.number { (host.cores_text()) }
@@ -137,8 +158,15 @@ pub async fn page(request: &PageRequest) -> HtmlPage {
                                         confirmation: None
                                     }))
                                 }
+                                @if host_state == MemberState::Joined && host.drain.is_some() {
+                                    (button(request, "Cancel the drain", &FormAction {
+                                        kind: "host-resume",
+                                        targets: &targets,
+                                        confirmation: None
+                                    }))
+                                }
                                 @if !coordinators.is_empty() {
-                                    (remove_button(request, name, &host.peer))
+                                    (remove_button(request, name, &host.peer, WORKER_REMOVAL))
                                 }
                             }
                         }
@@ -231,9 +259,8 @@ pub fn render_load(load: &LoadSummary) -> [Markup; 3] {
     })
 }
 
-fn remove_button(request: &PageRequest, name: &str, peer: &str) -> Markup {
-    let confirmation =
-        format!("Remove {name}? Its running tasks will be restarted on other machines.");
+fn remove_button(request: &PageRequest, name: &str, peer: &str, consequence: &str) -> Markup {
+    let confirmation = format!("Remove {name}? {consequence}");
     let targets = [("peer", peer)];
     button(
         request,

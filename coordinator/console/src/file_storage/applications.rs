@@ -7,9 +7,12 @@ use crate::file_storage::package_contents;
 use crate::format::{state, timestamp};
 use crate::layout::{FormAction, HtmlPage, button, form, unseen_heading};
 use crate::page_url::{PageUrl, link};
-use lote_coordinator::api::error::Error;
+use lote_coordinator::api::error::{Code, Error};
 use lote_coordinator::api::native::file_storage::applications;
-use lote_core::state::{ApplicationRecord, Cluster, PackageRecord, PoolRecord};
+use lote_core::state::blobs::BlobAction;
+use lote_core::state::{
+    Action, ApplicationRecord, Cluster, PackageRecord, PoolRecord, Precondition,
+};
 use lote_types::format::size;
 use lote_types::model::{ApplicationId, PackageReference};
 use maud::{Markup, html};
@@ -240,10 +243,28 @@ pub async fn activate(request: &PageRequest, form: &SubmittedForm) -> Result<Act
     let version = form.get("version").trim();
     let is_default = !form.get("default").is_empty();
 
+    check_upload(request, id, version).await?;
     let caller = &request.visitor.caller;
     applications::activate_package(&request.console.api, caller, id, version, is_default).await?;
     let message = format!("Version {version} has been uploaded.");
     ActionOutcome::redirect(&message, link(&["applications", id]))
+}
+
+/// Refuses and deletes an uploaded zip that no node could unpack.
+async fn check_upload(request: &PageRequest, id: &str, version: &str) -> Result<(), Error> {
+    let api = &request.console.api;
+    let caller = &request.visitor.caller;
+    let (container, blob) = applications::prepare_upload(api, caller, id, version).await?;
+    let zip = api.engine.read(|cluster| {
+        cluster.blobs().blob(caller.account, &container, &blob).map(|blob| blob.content)
+    });
+    // The activation reports a missing file.
+    let Ok(zip) = zip else { return Ok(()) };
+    let Err(reason) = package_contents::check(request, zip).await else { return Ok(()) };
+
+    let deletion = BlobAction::Delete { container, blob, condition: Precondition::default() };
+    api.engine.propose(caller.account, Action::Blob(Box::new(deletion))).await??;
+    Err(Error::new(Code::InvalidRequestBody).because(format!("The zip was rejected: {reason}")))
 }
 
 pub async fn set_default(

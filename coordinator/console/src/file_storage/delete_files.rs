@@ -38,6 +38,10 @@ pub async fn page(request: &PageRequest, address: &PageUrl, container: &str) -> 
         tokio::task::yield_now().await;
     }
 
+    if files == 0 && !name.is_empty() {
+        return not_found_page();
+    }
+
     let description = match name {
         "" => format!("the container {container} with {}", format_file_count(files)),
         folder if is_folder(folder) => format!("{} below {folder}", format_file_count(files)),

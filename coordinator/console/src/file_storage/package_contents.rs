@@ -1,4 +1,5 @@
-//! Lists the files of an application package, so that a user sees the paths that tasks must use.
+//! Lists the files of an application package, so that a user sees the paths that tasks must use,
+//! and checks an uploaded package.
 
 use crate::PageRequest;
 use crate::format::{self, count};
@@ -6,6 +7,7 @@ use futures::TryStreamExt;
 use lote_coordinator::auth::rights::Right;
 use lote_core::state::PackageRecord;
 use lote_shared::chunks::read;
+use lote_shared::package_zip;
 use lote_types::content::{ChunkId, Manifest};
 use maud::{Markup, html};
 use parking_lot::Mutex;
@@ -66,6 +68,20 @@ pub async fn render(request: &PageRequest, package: &PackageRecord) -> Markup {
             Err(reason) => p.warning { "The zip cannot be read: " (format::sentence(&reason)) },
         }
     }
+}
+
+/// Checks an uploaded zip as `lote app package add` does, and gives the reason if it is refused.
+pub async fn check(request: &PageRequest, zip: Manifest) -> Result<(), String> {
+    // Read the directory without the zip library first; see `entry_names`.
+    if fetch(request, zip).await?.is_none() {
+        return Err("it is damaged, or has too many files for an upload from a browser; `lote \
+                    app package add` takes larger packages"
+            .to_owned());
+    }
+
+    let reader = read::StoredFileReader::new(&request.console.blobs.storage.chunks, zip);
+    let checked = tokio::task::spawn_blocking(move || package_zip::check_content(reader)).await;
+    checked.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
 }
 
 fn render_files(contents: &PackageContents) -> Markup {

@@ -14,8 +14,8 @@ pub mod stored_folder_zip;
 pub mod zip;
 
 use crate::page_url::{encode, encode_path};
-use crate::task_details::task_files;
 use crate::task_details::task_files::TaskFileEntry;
+use crate::task_details::{log_redaction, task_files};
 use crate::{PageRequest, ROOT};
 use actix_web::http::header::{HeaderMap, HeaderName, HeaderValue};
 use bytes::Bytes;
@@ -75,7 +75,12 @@ impl ResultFile {
 
     /// The file's display name.
     pub fn name(&self) -> &str {
-        self.path.strip_prefix(WORKING_DIR).unwrap_or(&self.path)
+        match self.location {
+            ResultLocation::Task { .. } => {
+                self.path.strip_prefix(WORKING_DIR).unwrap_or(&self.path)
+            }
+            ResultLocation::Container(_) | ResultLocation::Folder { .. } => &self.path,
+        }
     }
 
     /// The URL that serves the file's content.
@@ -114,6 +119,7 @@ pub async fn open(
                 headers.insert(HeaderName::from_static("ocp-range"), range);
             }
 
+            let is_masked = log_redaction::applies(request, path);
             let query_and_headers = (Query::default(), &headers);
             match request
                 .perform_with(
@@ -128,6 +134,9 @@ pub async fn open(
                 Err(error) if error.code == Code::InvalidRange => Ok(empty()),
                 Err(error) => Err(error),
                 Ok(response) => match response.body {
+                    BatchResponseBody::File { length, bytes } if is_masked => {
+                        Ok((length, log_redaction::mask_stream(bytes, 0)))
+                    }
                     BatchResponseBody::File { length, bytes } => Ok((length, bytes)),
                     _ => Ok(empty()),
                 },

@@ -63,7 +63,7 @@ pub async fn page(request: &PageRequest, address: &PageUrl) -> HtmlPage {
                 vec![("containers", render_containers(request, address)), ("kept", copies)],
             )
         }
-        container if !request.has_container_right(Right::Read, container) => {
+        container if !may_open(request, container) => {
             let text = html! {
                 h1 { (container) }
                 p { "There is no such container, or it belongs to another user." }
@@ -85,6 +85,13 @@ pub async fn page(request: &PageRequest, address: &PageUrl) -> HtmlPage {
             vec![("blob", render_blob(request, address, container).await)],
         ),
     }
+}
+
+fn may_open(request: &PageRequest, container: &str) -> bool {
+    let account = request.visitor.caller.account;
+    let engine = &request.console.api.engine;
+    request.has_container_right(Right::Read, container)
+        && engine.read(|cluster| cluster.blobs().container(account, container).is_ok())
 }
 
 fn next_page_link(address: &PageUrl, next: Option<&String>) -> Markup {
@@ -273,7 +280,10 @@ fn render_upload_form(request: &PageRequest, container: &str, prefix: &str) -> M
         @if request.visitor.may_act {
             noscript { p.note { "Uploading files needs JavaScript." } }
             form.fields.upload hidden data-upload=(upload_url) {
-                p { "Drop files and folders here, or choose them:" }
+                p {
+                    "Drop files and folders here, or choose them. They replace files of the same \
+                     name."
+                }
                 label { "Upload files " input type="file" multiple; }
                 label { "Upload a folder " input type="file" webkitdirectory; }
                 progress max="1" value="0" aria-label="Upload" hidden {}

@@ -6,12 +6,14 @@ use crate::PageRequest;
 use crate::file_storage::results::{BLOBS_MAX, BlobListing, list_stored_blobs};
 use crate::page_url::{PageUrl, link};
 use lote_api::job_control::submission::{ResultUpload, Submission, warnings};
+use lote_coordinator::api::batch::lookup;
 use lote_coordinator::api::blob::reserved_containers;
-use lote_coordinator::api::error::Error;
+use lote_coordinator::api::error::{Code, Error};
 use lote_coordinator::api::native::file_storage::results_container;
 use lote_coordinator::api::native::job_control::submission::specs::ENTRY_VARIABLE;
 use lote_coordinator::api::native::job_control::submission::unmatched_inputs;
 use lote_coordinator::auth::rights::Right;
+use lote_core::state::Cluster;
 use lote_shared::file_selection::FileSelection;
 use lote_types::model::{JobId, Resources, TaskResources};
 use lote_types::parse::array_ranges::TaskNumbers;
@@ -207,6 +209,10 @@ pub fn parse_common_fields(values: &mut FormValues) -> JobFormData {
     let mut variables = Vec::new();
     for line in values.get("variables").to_owned().lines().filter(|line| !line.trim().is_empty()) {
         match line.split_once('=') {
+            Some((name, _)) if name.trim().contains(char::is_whitespace) => {
+                let reason = format!("`{}` is not a valid variable name", name.trim());
+                values.add_error("variables", reason);
+            }
             Some((name, value)) if !name.trim().is_empty() => {
                 variables.push((name.trim().to_owned(), value.trim_end().to_owned()));
             }
@@ -482,6 +488,9 @@ async fn prepare_store(
 ) -> Option<(ResultUpload, StoredFolder)> {
     let (patterns, typed) = &job.stores;
     if patterns.is_empty() {
+        if !typed.is_empty() {
+            values.add_error("store", "name the results to keep, or clear their container");
+        }
         return None;
     }
 
@@ -514,6 +523,13 @@ pub async fn create(
         "" => format!("job-{}", &uuid::Uuid::new_v4().simple().to_string()[..8]),
         id => id.to_owned(),
     };
+
+    // Refuse a used id before the container for the results is created.
+    let account = request.visitor.caller.account;
+    let is_used = |cluster: &Cluster| lookup::job_key(cluster, account, &id).is_ok();
+    if !job.resumes && request.console.api.engine.read(is_used) {
+        return Err(Code::JobExists.into());
+    }
 
     let stores =
         if values.is_valid() { prepare_store(request, values, &job, &id).await } else { None };

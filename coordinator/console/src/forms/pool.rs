@@ -2,6 +2,7 @@
 
 use super::{FormValues, TextField, packages};
 use crate::PageRequest;
+use crate::capacity::pool_actions;
 use crate::page_url::link;
 use actix_web::http::header::HeaderMap;
 use lote_api::capacity::azure_pool;
@@ -103,11 +104,12 @@ pub async fn create(
     let id = values.get("id").to_owned();
     let mut pool = azure_pool::pool_of_machines(&id);
     if values.get("of") == "nodes" {
-        azure_pool::set_cores(
-            &mut pool,
-            u32::try_from(values.number("cores", CORES_RANGE, 1)).unwrap_or(1),
-        );
-        pool["targetDedicatedNodes"] = json!(values.number("nodes", NODES_RANGE, 0));
+        let cores = u32::try_from(values.number("cores", CORES_RANGE, 1)).unwrap_or(1);
+        let nodes = values.number("nodes", NODES_RANGE, 0).unsigned_abs();
+        azure_pool::set_cores(&mut pool, cores);
+        pool_actions::check_cores(request, pool["vmSize"].as_str().unwrap_or_default(), nodes)?;
+
+        pool["targetDedicatedNodes"] = json!(nodes);
         pool["metadata"] = json!([{ "name": GIVES_WAY_METADATA, "value": "true" }]);
     }
     if !values.get("start").is_empty() {

@@ -35,13 +35,14 @@ pub fn fields(request: &PageRequest, values: &FormValues) -> Markup {
             (field(
                 "start_after",
                 "First job",
-                "A time such as 2026-12-24T02:00Z, or a delay such as 8h; if empty, the first job \
+                "A time such as 2030-12-24T02:00Z, or a delay such as 8h; if empty, the first job \
                  starts now"
             ))
             (field(
                 "end",
                 "No jobs after",
-                "A date such as 2026-12-31, or a period from now such as 30d"
+                "A time such as 2030-12-31T23:59Z, or a period from now such as 30d; a date alone \
+                 means the start of that day in UTC"
             ))
         }
         (job::size_fields(values))
@@ -59,11 +60,17 @@ pub fn fields(request: &PageRequest, values: &FormValues) -> Markup {
 }
 
 fn parse_times(values: &mut FormValues, now: Timestamp) -> ScheduleTimes {
+    let start_after = parse_time(values, "start_after", now);
+    let end = parse_time(values, "end", now);
+    if end.is_some_and(|end| end <= now.max(start_after.unwrap_or_default())) {
+        values.add_error("end", "this time is before the first job, so no job would run");
+    }
+
     ScheduleTimes {
         every_s: parse_seconds(values, "every"),
         window_s: parse_seconds(values, "window"),
-        start_after: parse_time(values, "start_after", now),
-        end: parse_time(values, "end", now),
+        start_after,
+        end,
     }
 }
 

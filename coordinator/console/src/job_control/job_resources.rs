@@ -1,7 +1,8 @@
 //! The form that changes the time limit and the resources of a job's tasks.
 
 use crate::PageRequest;
-use crate::button_actions::{ActionOutcome, SubmittedForm};
+use crate::button_actions::{ActionOutcome, SubmittedForm, with_notes};
+use crate::job_status::job_labels;
 use crate::layout::{FormAction, form};
 use lote_api::job_control::change_resources::{NeedsChange, TaskNeeds};
 use lote_coordinator::api::error::Error;
@@ -12,7 +13,6 @@ use lote_types::parse::MemorySize;
 use lote_types::parse::duration::Seconds;
 use maud::{Markup, html};
 use std::fmt::Display;
-use std::num::NonZeroU32;
 use std::str::FromStr;
 
 /// Renders the fields that can still change in `run`, the open run of the job `id`.
@@ -47,9 +47,14 @@ pub async fn change_resources(
     let job = form.get("job");
     request.check(Right::Change, job)?;
 
+    let cores = form.optional_count("cores")?;
+    if cores == Some(0) {
+        return Err(Error::property("cores", "0", "a task needs at least one core"));
+    }
+
     let needs = TaskNeeds {
         time_limit_s: parse_field(form, "time")?.map(|Seconds(seconds)| seconds),
-        cores: parse_field(form, "cores")?.map(NonZeroU32::get),
+        cores,
         memory_mib: parse_field(form, "memory")?.map(MemorySize::mib),
         gpus: parse_field(form, "gpus")?,
     };
@@ -58,13 +63,10 @@ pub async fn change_resources(
     }
 
     let change = NeedsChange { needs, ..NeedsChange::default() };
-    let mut lines = vec!["The job has been updated.".to_owned()];
-    lines.extend(
-        change_resources::change(&request.console.api, &request.visitor.caller, job, &change)
-            .await?
-            .warnings,
-    );
-    ActionOutcome::message(&lines.join("\n"))
+    let caller = &request.visitor.caller;
+    let changed = change_resources::change(&request.console.api, caller, job, &change).await?;
+    let outcome = format!("Job {} has been updated.", job_labels::label(request, job));
+    ActionOutcome::message(&with_notes(request, outcome, &changed.warnings))
 }
 
 fn parse_field<T: FromStr<Err: Display>>(

@@ -2,22 +2,131 @@
 //! new snapshot, so tasks that ran as a user or in a snapshot need `lote job retry`.
 
 use crate::PageRequest;
-use lote_api::job_control::retry::{RetryRequest, RetryResponse, RetrySelection};
-use lote_coordinator::api::error::Error;
+use crate::button_actions::{ActionOutcome, SubmittedForm, with_notes};
+use crate::format::counted;
+use crate::job_control::task_selection;
+use crate::job_status::job_labels;
+use crate::page_url::link;
+use lote_api::actions::{self, outcomes};
+use lote_api::job_control::retry::{RetryRequest, RetrySelection};
+use lote_coordinator::actors::job_retention::uploaded_container;
+use lote_coordinator::api::batch::lookup;
+use lote_coordinator::api::error::{Code, Error};
 use lote_coordinator::api::retries;
 use lote_coordinator::auth::rights::Right;
-use lote_core::state::JobRecord;
-use lote_types::model::{JobId, JobState, UserIdentity};
+use lote_coordinator::membership::members;
+use lote_core::state::{Cluster, JobRecord};
+use lote_types::model::{JobId, JobState, TaskId, UserIdentity};
 use maud::{Markup, html};
+use std::time::Duration;
 
-pub async fn retry_tasks(
+/// How long to wait for a task to end before running it again.
+const TASK_END_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Retries one failure group, or else all tasks that `lote retry` would.
+pub async fn retry_failed(
+    request: &PageRequest,
+    form: &SubmittedForm,
+    job: &str,
+) -> Result<ActionOutcome, Error> {
+    let selection = form.get("group").parse().map_or(RetrySelection::Failed, RetrySelection::Group);
+    retry(request, job, selection).await
+}
+
+pub async fn retry_selected(
+    request: &PageRequest,
+    form: &SubmittedForm,
+    job: &str,
+) -> Result<ActionOutcome, Error> {
+    let selected = task_selection::selected_tasks(request, form, job).await?;
+    let ids = selected.iter().map(ToString::to_string).collect();
+    retry(request, job, RetrySelection::Tasks(ids)).await
+}
+
+/// Cancels the task if it is running, and then runs it again.
+pub async fn restart_task(
+    request: &PageRequest,
+    run: &str,
+    task: &str,
+) -> Result<ActionOutcome, Error> {
+    check_retryable(request, run)?;
+    actions::cancel_task(request, run, task).await?;
+
+    let account = request.visitor.caller.account;
+    let ids = JobId::new(run).ok().zip(TaskId::new(task).ok());
+    let has_ended = |cluster: &Cluster| {
+        let record = ids
+            .as_ref()
+            .and_then(|(job, task)| cluster.task_by_id(cluster.job_by_id(account, job)?.key, task));
+        record.is_none_or(|task| task.ended.is_some())
+    };
+
+    if !members::wait_until(&request.console.api.engine, TASK_END_TIMEOUT, has_ended).await {
+        return ActionOutcome::message(
+            "The task is still being stopped. Retry it once it has stopped.",
+        );
+    }
+    retry(request, run, RetrySelection::Tasks(vec![task.to_owned()])).await
+}
+
+async fn retry(
     request: &PageRequest,
     job: &str,
     which: RetrySelection,
-) -> Result<RetryResponse, Error> {
-    request.check(Right::Change, job)?;
+) -> Result<ActionOutcome, Error> {
+    check_retryable(request, job)?;
+    let PageRequest { console, visitor, .. } = request;
     let retry_request = RetryRequest { job: job.to_owned(), which, ..RetryRequest::default() };
-    retries::retry(&request.console.api, &request.visitor.caller, &retry_request, None).await
+    let retried = retries::retry(&console.api, &visitor.caller, &retry_request, None).await?;
+    if retried.tasks == 0 {
+        let reason = outcomes::nothing_to_retry(&job_labels::label(request, job));
+        return ActionOutcome::message(&format!("Nothing was retried: {reason}."));
+    }
+
+    let (first_run, has_sent_files) = console.api.engine.read(|cluster| {
+        let run = cluster.job(lookup::job_key(cluster, visitor.caller.account, job)?);
+        let run = run.ok_or(Code::JobNotFound)?;
+        let has_sent_files = uploaded_container(cluster, run).is_some();
+        Ok::<_, Error>((cluster.listed_job(run).id.to_string(), has_sent_files))
+    })?;
+
+    let mut notes = retried.notes();
+    if retried.has_text {
+        notes.push(outcomes::RETRY_KEEPS_INPUT.to_owned());
+    }
+    if has_sent_files {
+        notes.push(format!(
+            "the tasks get the files that were sent with the job; `lote job retry {first_run}` \
+             sends their current versions"
+        ));
+    }
+
+    let outcome = format!("{} will run again.", counted(retried.tasks, "task"));
+    let text = with_notes(request, outcome, &notes);
+    if retried.job == job {
+        return ActionOutcome::message(&text);
+    }
+
+    // Only the page of the first run has all tasks and all results.
+    ActionOutcome::redirect(&text, format!("{}?state=all", link(&["jobs", &first_run])))
+}
+
+/// Refuses a job that the visitor may not change, and a job of `lote.Executor`.
+fn check_retryable(request: &PageRequest, job: &str) -> Result<(), Error> {
+    request.check(Right::Change, job)?;
+
+    let engine = &request.console.api.engine;
+    let account = request.visitor.caller.account;
+    let task =
+        engine.read(|cluster| cluster.first_task(lookup::job_key(cluster, account, job).ok()?));
+    let Some(task) = task else { return Ok(()) };
+
+    let spec = engine.task_spec(account, task)?;
+    if spec.is_some_and(|spec| actions::runs_python_call(&spec.command_line)) {
+        let reason = outcomes::python_retry_refused(&job_labels::label(request, job));
+        return Err(Error::new(Code::OperationInvalidForCurrentState).because(reason));
+    }
+    Ok(())
 }
 
 /// Which tasks of a job the visitor can retry in the browser.

@@ -5,14 +5,13 @@ use crate::PageRequest;
 use crate::button_actions::SubmittedForm;
 use crate::task_details::retried_tasks;
 use futures::{StreamExt, TryStreamExt, stream};
-use lote_coordinator::api::batch::operations::Operation;
+use lote_api::actions;
 use lote_coordinator::api::error::{Code, Error};
 use lote_core::state::{Cluster, TaskRecord};
 use lote_types::model::{JobId, JobKey, TaskId, TaskKey};
-use serde_json::Value;
 use std::ops::{ControlFlow, RangeInclusive};
 
-/// Maximum number of tasks that are terminated concurrently.
+/// Maximum number of tasks that are cancelled concurrently.
 const CONCURRENCY_MAX: usize = 64;
 
 /// One entry of a task selection.
@@ -105,28 +104,21 @@ pub async fn selected_tasks(
     }
 }
 
-/// Terminates these tasks, and returns how many had not already ended.
-pub async fn terminate(request: &PageRequest, job: &str, tasks: &[TaskId]) -> Result<usize, Error> {
-    let no_body = Value::Null;
-    let terminations = stream::iter(tasks).map(|task| {
-        let no_body = &no_body;
+/// Cancels these tasks, and returns how many had not already ended.
+pub async fn cancel(request: &PageRequest, job: &str, tasks: &[TaskId]) -> Result<usize, Error> {
+    let cancellations = stream::iter(tasks).map(|task| {
         let run = request.console.api.engine.read(|cluster| {
             let job = cluster.job_by_id(request.visitor.caller.account, &JobId::new(job).ok()?)?;
             Some(cluster.job(cluster.latest_task(job.key, task)?.job)?.id.clone())
         });
         async move {
-            let job = run.as_ref().map_or(job, |run| run.as_str());
-            match request.perform(Operation::TaskTerminate, &[job, task.as_str()], no_body).await {
-                Ok(_) => Ok(1),
-                // Do not count a task that has already ended.
-                Err(error) if error.code == Code::TaskCompleted => Ok(0),
-                Err(error) => Err(error),
-            }
+            let run = run.as_ref().map_or(job, |run| run.as_str());
+            actions::cancel_task(request, run, task.as_str()).await
         }
     });
 
-    terminations
+    cancellations
         .buffer_unordered(CONCURRENCY_MAX)
-        .try_fold(0, |sum, count| async move { Ok(sum + count) })
+        .try_fold(0, |sum, was_open| async move { Ok(sum + usize::from(was_open)) })
         .await
 }

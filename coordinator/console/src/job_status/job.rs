@@ -2,7 +2,7 @@
 //! task's log beside it.
 
 use super::job_overview::{self, OnlyTask};
-use super::jobs::{blocked_reason, estimate_time_left, is_over, job_wording, render_status};
+use super::jobs::{blocked_reason, estimate_time_left, is_over, render_status, task_tally};
 use super::wait_reasons::PageForecast;
 use super::{job_labels, pipeline_graph};
 use crate::PageRequest;
@@ -28,6 +28,9 @@ use lote_types::model::{JobId, JobKey, JobState};
 use lote_types::spec::JobSpec;
 use maud::{Markup, html};
 use std::sync::Arc;
+
+/// The head of the page links to this many of the latest retries.
+const LINKED_RETRIES_MAX: usize = 3;
 
 /// The data from which the sections of the job page are rendered.
 struct JobPageContext<'a> {
@@ -158,6 +161,26 @@ impl JobPageContext<'_> {
         may_get_more || self.job.counts.active > 0 || self.cluster.array_left(run.key) > 0
     }
 
+    /// Renders the button for `lote retry`. It asks first if that would also run tasks that were
+    /// stopped on purpose.
+    fn retry_button(&self) -> Markup {
+        let tally = task_tally(self.cluster, self.job);
+        let targets = [("job", self.id())];
+        let action = |confirmation| FormAction { kind: "retry", targets: &targets, confirmation };
+
+        let mut kinds = vec![DisplayState::Failed, DisplayState::Cancelled];
+        kinds.extend(tally.is_over.then_some(DisplayState::Waiting));
+        let total: u64 = kinds.iter().map(|kind| tally.count(*kind)).sum();
+        if total == tally.failed() {
+            let label = format!("{} {}", format::RETRY, tally.describe(DisplayState::Failed));
+            return main_button(self.request, &label, &action(None));
+        }
+
+        let tasks = format::counted(total, "task");
+        let question = format!("Run {tasks} again ({})?", tally.summarise(&kinds));
+        button(self.request, &format!("{} {tasks} …", format::RETRY), &action(Some(&question)))
+    }
+
     /// Renders the buttons for `lote job hold` and `lote job release`.
     fn start_buttons(&self) -> Markup {
         let start = self.cluster.start_conditions(self.job);
@@ -182,30 +205,22 @@ impl JobPageContext<'_> {
         let job = self.job;
         let id = self.id();
         let failed = job.counts.failed;
-        let wording = job_wording(self.cluster, job);
         let job_targets = [("job", id)];
-        let run_targets = [(
-            "job",
-            self.cluster.job(job.key).map_or(id, |job| self.cluster.current_run(job).id.as_str()),
-        )];
-
-        // The cancel button acts on the job's unfinished run.
-        let action = |kind, confirmation| FormAction {
-            kind,
-            targets: if kind == "end" { &run_targets } else { &job_targets },
-            confirmation,
-        };
+        let action = |kind, confirmation| FormAction { kind, targets: &job_targets, confirmation };
 
         let first_run =
             self.cluster.job(job.key).and_then(|job| self.cluster.job(job.spec.retry_of?));
         let name = display_name(self.cluster, &request.visitor.caller, job);
+        let hidden_retries = self.cluster.runs(job.key).skip(1 + LINKED_RETRIES_MAX).count();
         let is_deleting = job.state == JobState::Deleting;
         let delete_question = if first_run.is_some() {
             "Delete only this retry? The earlier runs of its tasks will count again."
-        } else if self.cluster.runs(job.key).nth(1).is_some() {
+        } else if self.cluster.runs(job.key).nth(1).is_none() {
+            "Delete the job, with its tasks and their files?"
+        } else if job.spec.stored.is_some() {
             "Delete the job and its retries, with their tasks and files?"
         } else {
-            "Delete the job, with its tasks and their files?"
+            "Delete the job, with its tasks and their files? Its retries stay as jobs of their own."
         };
 
         let tab = |view: &str, text: &str| {
@@ -235,23 +250,15 @@ impl JobPageContext<'_> {
                             (job_names::label(self.cluster, &request.visitor.caller, first))
                         }
                     }
-                    @for retry in self.cluster.runs(job.key).skip(1) {
+                    @if hidden_retries > 0 {
+                        " · " (format::counted(hidden_retries as u64, "earlier run"))
+                    }
+                    @for retry in self.cluster.runs(job.key).skip(1 + hidden_retries) {
                         " · " a href=(link(&["jobs", retry.id.as_str()])) { (retry.id) }
                     }
                 }
                 div.deeds {
-                    @if failed > 0 && self.retryable != Retryable::None {
-                        (main_button(
-                            request,
-                            &format!(
-                                "{} {} {}",
-                                format::RETRY,
-                                count(failed),
-                                wording.label(DisplayState::Failed),
-                            ),
-                            &action("retry", None),
-                        ))
-                    }
+                    @if failed > 0 && self.retryable != Retryable::None { (self.retry_button()) }
                     @if !is_over(job) { (self.start_buttons()) }
                     @if !is_over(job) {
                         (button(
@@ -286,15 +293,15 @@ impl JobPageContext<'_> {
     /// Renders the task counts, which filter the table.
     fn counts(&self) -> Markup {
         let job = self.job;
-        let active_filter = job_tasks::parse_filter(self.address, &job.counts);
-        let wording = job_wording(self.cluster, job);
+        let active_filter = job_tasks::parse_filter(self.address, self.cluster, job);
+        let tally = task_tally(self.cluster, job);
         let shows_table = self.address.get("view").is_empty();
-        // An ended job has no more running or waiting tasks, so hide those filters when they are
-        // empty.
-        let is_visible = |kind: &DisplayState| {
-            !is_over(job)
-                || matches!(kind, DisplayState::Done | DisplayState::Failed)
-                || kind.count(&job.counts) > 0
+        // An empty filter is shown only if tasks are likely to arrive in it.
+        let is_visible = |kind: &DisplayState| match kind {
+            _ if tally.count(*kind) > 0 => true,
+            DisplayState::Done | DisplayState::Failed => true,
+            DisplayState::Running | DisplayState::Waiting => !tally.is_over,
+            DisplayState::Cancelled => false,
         };
 
         html! {
@@ -302,10 +309,10 @@ impl JobPageContext<'_> {
             nav.chips aria-label="Which tasks" {
                 @for kind in DisplayState::ALL.into_iter().filter(is_visible) {
                     @let is_current = shows_table && active_filter == TaskFilter::State(kind);
-                    a.(wording.kind(kind).name()) href=(self.filter_url(kind.name()))
+                    a.(kind.name()) href=(self.filter_url(kind.name()))
                         aria-current=[is_current.then_some("true")]
                     {
-                        (count(kind.count(&job.counts))) " " (wording.label(kind))
+                        (tally.describe(kind))
                     }
                 }
                 a href=(self.filter_url("all"))
@@ -360,7 +367,7 @@ impl JobPageContext<'_> {
                             self.request,
                             &FormAction {
                                 kind: "priority",
-                                targets: &[("job", run.id.as_str())],
+                                targets: &[("job", self.id())],
                                 confirmation: None,
                             },
                             &html! {
@@ -393,7 +400,7 @@ impl JobPageContext<'_> {
         job_charts::render_strip(
             &self.request.console,
             self.job,
-            job_wording(self.cluster, self.job),
+            &task_tally(self.cluster, self.job),
         )
     }
 
@@ -405,7 +412,7 @@ impl JobPageContext<'_> {
         let total = shown.count(self.cluster);
         // The page's script reloads the task grid whenever these counts change.
         let stamp = format!("{} {} {}", counts.succeeded, counts.failed, counts.running);
-        let highlighted = match job_tasks::parse_filter(self.address, counts) {
+        let highlighted = match job_tasks::parse_filter(self.address, self.cluster, self.job) {
             TaskFilter::Group(group) => job_charts::group_letter(group),
             _ => None,
         };

@@ -2,7 +2,7 @@
 //! failed.
 
 use super::job_charts::group_letter;
-use super::jobs::job_wording;
+use super::jobs::task_tally;
 use super::specs::SpecRedaction;
 use crate::PageRequest;
 use crate::format::{count, counted, machine};
@@ -73,21 +73,19 @@ pub fn render(
     job: JobKey,
     retryable: Retryable,
 ) -> Markup {
-    let job = request.console.api.engine.read(|cluster| {
-        // No table is needed if the tasks were cancelled.
+    let found = request.console.api.engine.read(|cluster| {
         let job = cluster.with_retries(cluster.job(job)?);
-        (job.counts.failed > 0 && !job_wording(cluster, &job).are_cancelled)
-            .then(|| job.into_owned())
+        let failed = task_tally(cluster, &job).failed();
+        (failed > 0).then(|| (failed, parse_filter(address, cluster, &job), job.into_owned()))
     });
-    let Some(job) = job else { return html! {} };
+    let Some((failed, active_filter, job)) = found else { return html! {} };
 
     let groups = failure_rows(request, job.key);
-    let ungrouped = job.counts.failed.saturating_sub(groups.iter().map(|group| group.tasks).sum());
-    let active_filter = parse_filter(address, &job.counts);
+    let ungrouped = failed.saturating_sub(groups.iter().map(|group| group.tasks).sum());
     let redaction = SpecRedaction::for_visitor(request);
 
     html! {
-        h2 { "Why " (counted(job.counts.failed, "task")) " failed" }
+        h2 { "Why " (counted(failed, "task")) " failed" }
         table {
             thead { tr {
                 th { "Group" }
@@ -145,7 +143,7 @@ pub fn render(
                     tr {
                         td {}
                         td { "other" }
-                        td { "Cancelled, or no reason known" }
+                        td { "No reason is known" }
                         td.number { (count(ungrouped)) }
                         td {} td {} td {}
                     }

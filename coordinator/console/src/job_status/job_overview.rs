@@ -4,13 +4,14 @@ use super::specs::SpecRedaction;
 use crate::PageRequest;
 use crate::page_url::link;
 use crate::task_details::task_attempts::TaskAttempts;
+use crate::task_details::task_files::LogState;
 use crate::task_details::{task, task_charts, task_files};
 use lote_api::job_status::job_overview::JobOverview;
 use lote_api::stored_jobs::BASH_PREFIX;
 use lote_coordinator::api::native::job_status::job_overview;
 use lote_coordinator::api::native::task_details::resource_usage;
 use lote_core::state::Cluster;
-use lote_types::model::{JobKey, TaskKey, TaskState};
+use lote_types::model::{JobKey, TaskKey};
 use maud::{Markup, html};
 
 const LINE_BYTES_MAX: usize = 1_000;
@@ -80,7 +81,7 @@ pub struct OnlyTask {
     key: TaskKey,
     run: String,
     id: String,
-    state: TaskState,
+    log: LogState,
     has_started: bool,
     /// Whether the job was submitted whole. Azure's interface adds tasks one by one, so its jobs
     /// keep their table.
@@ -96,7 +97,7 @@ impl OnlyTask {
                 key: task.key,
                 run: cluster.job(task.job)?.id.to_string(),
                 id: task.id.to_string(),
-                state: task.state(),
+                log: LogState::of(task),
                 has_started: task.started.is_some(),
                 is_complete_job: job.spec.faults.is_native() && !job.spec.is_partial,
             })
@@ -118,12 +119,11 @@ impl OnlyTask {
             engine.task_spec(account, self.key).ok().flatten().and_then(|spec| spec.output_to());
         let attempts = TaskAttempts::read(request, &self.run, &self.id);
         let charts = task_charts::render(request, attempts.current()).await;
-        let is_running = self.state == TaskState::Running;
         let log = html! {
             (attempts.render_earlier(SpecRedaction::for_visitor(request)))
             (task::render_output_note(output_to))
             @if self.has_started {
-                (task_files::render_log(&self.run, &self.id, "Log", is_running))
+                (task_files::render_log(&self.run, &self.id, "Log", &self.log))
             }
             p {
                 a href=(link(&["jobs", &self.run, &self.id])) {

@@ -10,7 +10,7 @@ use lote_api::wording;
 use lote_coordinator::api::batch::operations::Operation;
 use lote_coordinator::api::native::job_status::events::TaskEventBuffer;
 use lote_core::state::{TaskEventKind, TaskLifecycleEvent};
-use lote_types::model::JobId;
+use lote_types::model::{EndCause, JobId};
 use maud::{Markup, html};
 use serde_json::Value;
 
@@ -33,14 +33,25 @@ const SHOWN_PROPERTIES: [&str; 14] = [
 ];
 
 pub fn events(request: &PageRequest, job: &JobId) -> Markup {
-    let events = request.app_data::<TaskEventBuffer>();
-    let events = events
-        .map(|events| events.latest(request.visitor.caller.account, job, EVENTS_MAX))
-        .unwrap_or_default();
+    let caller = &request.visitor.caller;
+    let runs: Vec<JobId> = request.console.api.engine.read(|cluster| {
+        let job = cluster.job_by_id(caller.account, job);
+        let runs = job.into_iter().flat_map(|job| cluster.runs(job.key));
+        let readable = runs.filter(|run| caller.may_read(cluster, run.id.as_str()));
+        readable.map(|run| run.id.clone()).collect()
+    });
+    let buffer = request.app_data::<TaskEventBuffer>();
+    let events =
+        buffer.map(|buffer| buffer.latest(caller.account, &runs, EVENTS_MAX)).unwrap_or_default();
+    let redaction = SpecRedaction::for_visitor(request);
 
+    let is_cancelled = |event: &TaskLifecycleEvent| {
+        event.failure.as_ref().and_then(|failure| failure.end_cause()) == Some(EndCause::Cancelled)
+    };
     let describe = |event: &TaskLifecycleEvent| match event.happened {
         TaskEventKind::Start | TaskEventKind::SpecialStart => ("running", "started"),
         TaskEventKind::Complete | TaskEventKind::SpecialComplete => ("done", "ended"),
+        TaskEventKind::Fail if is_cancelled(event) => ("cancelled", "cancelled"),
         TaskEventKind::Fail => ("failed", "failed"),
         TaskEventKind::ScheduleFail => ("failed", "could not start on the node"),
         TaskEventKind::Requeue => ("waiting", "requeued"),
@@ -67,21 +78,22 @@ pub fn events(request: &PageRequest, job: &JobId) -> Markup {
                 tbody {
                     @for event in &events {
                         @let (class, text) = describe(event);
+                        @let run = event.job.as_str();
                         tr {
                             td { (timestamp(event.at)) }
                             th scope="row" {
-                                a href=(link(&["jobs", job.as_str(), event.task.as_str()])) {
-                                    (task_inputs::name_by_id(
-                                        request,
-                                        job.as_str(),
-                                        event.task.as_str(),
-                                    ))
+                                a href=(link(&["jobs", run, event.task.as_str()])) {
+                                    (task_inputs::name_by_id(request, run, event.task.as_str()))
                                 }
                             }
                             td { (state(class, text)) }
                             td { @if let Some(node) = &event.node { (wording::node(node)) } }
                             td.number { @if let Some(code) = event.exit_code { (code) } }
-                            td { @if let Some(failure) = &event.failure { (failure.message) } }
+                            td {
+                                @if let Some(failure) = &event.failure {
+                                    (redaction.redact(&failure.message))
+                                }
+                            }
                         }
                     }
                 }

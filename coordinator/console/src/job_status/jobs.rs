@@ -4,7 +4,7 @@
 use super::wait_reasons::PageForecast;
 use crate::PageRequest;
 use crate::cluster::alerts;
-use crate::format::{self, DisplayState, JobWording, count, timestamp};
+use crate::format::{self, DisplayState, TaskTally, count, timestamp};
 use crate::job_status::{job_charts, job_overview};
 use crate::layout::HtmlPage;
 use crate::page_url::{PageUrl, link};
@@ -30,7 +30,7 @@ pub fn render_status(cluster: &Cluster, job: &JobRecord) -> Markup {
         || cluster.waiting(job.key).next().is_some_and(|first| first.reason.needs_a_change());
     let status = format::job_status(
         job_status,
-        cluster.with_retries(job).counts.failed,
+        &task_tally(cluster, &cluster.with_retries(job)),
         job_status == JobStatus::Waiting && is_blocked(),
     );
 
@@ -48,13 +48,28 @@ pub fn is_over(job: &JobRecord) -> bool {
     matches!(job.state, JobState::Terminating | JobState::Completed | JobState::Deleting)
 }
 
-/// Returns two flags that decide the wording of a job's task counts: the job has ended, and all its
-/// failed tasks were cancelled.
-pub fn job_wording(cluster: &Cluster, job: &JobRecord) -> JobWording {
-    let are_cancelled = job.counts.failed > 0
-        && jobs::job_status(cluster, job) == JobStatus::Cancelled
-        && cluster.failure_groups(job.key).next().is_none();
-    JobWording { is_over: is_over(job), are_cancelled }
+/// Counts the tasks of a job whose record includes its retries.
+pub fn task_tally(cluster: &Cluster, job: &JobRecord) -> TaskTally {
+    TaskTally {
+        counts: job.counts,
+        cancelled: cluster.cancelled_count(job.key),
+        is_over: is_over(job),
+    }
+}
+
+/// Whether a job passes the list's filter for this state.
+fn is_in_state(cluster: &Cluster, job: &JobRecord, wanted: DisplayState) -> bool {
+    let job_state = || DisplayState::from_job_status(jobs::job_status(cluster, job));
+    let tally = || task_tally(cluster, &cluster.with_retries(job));
+
+    // A job with failed or cancelled tasks matches even while its other tasks run.
+    match wanted {
+        DisplayState::Failed => {
+            tally().failed() > 0 || jobs::job_status(cluster, job) == JobStatus::TimedOut
+        }
+        DisplayState::Cancelled => tally().cancelled > 0 || job_state() == wanted,
+        _ => job_state() == wanted,
+    }
 }
 
 /// Explains why a job has no running task or never started; `None` if nothing blocks it.
@@ -158,18 +173,12 @@ pub async fn page(request: &PageRequest, address: &PageUrl) -> HtmlPage {
     let engine = &request.console.api.engine;
     let account = request.visitor.caller.account;
 
-    let state_filter = address.get("state");
-    let has_state = |cluster: &Cluster, job: &JobRecord| {
-        state_filter.is_empty()
-            || DisplayState::from_job_status(jobs::job_status(cluster, job)).name() == state_filter
-            // A job with failed tasks matches "failed" even while its other tasks run.
-            || state_filter == DisplayState::Failed.name()
-                && cluster.failure_groups(job.key).next().is_some()
-    };
+    let state_filter =
+        DisplayState::ALL.into_iter().find(|kind| kind.name() == address.get("state"));
     let only_mine = !address.get("mine").is_empty();
     let is_match = |cluster: &Cluster, job: &JobRecord| {
         (!only_mine || cluster.exact_owner(job.key) == request.visitor.caller.person)
-            && has_state(cluster, job)
+            && state_filter.is_none_or(|wanted| is_in_state(cluster, job, wanted))
     };
 
     let cursor = parse_cursor(address.get("after"));
@@ -231,15 +240,17 @@ fn row(
 /// Renders the bar and the counts of a job that has several tasks.
 fn render_progress(request: &PageRequest, cluster: &Cluster, job: &JobRecord) -> Markup {
     let total = request.console.former_tasks.shown(cluster, job.key).count(cluster) as u64;
-    let wording = job_wording(cluster, job);
+    let tally = task_tally(cluster, job);
     html! {
         @if total > 1 {
-            (job_charts::render_strip(&request.console, job, wording))
+            (job_charts::render_strip(&request.console, job, &tally))
             (count(job.counts.completed())) " of " (count(total)) " ended"
-            @if job.counts.failed > 0 {
-                ", "
-                a href=(format!("{}?state=failed", link(&["jobs", job.id.as_str()]))) {
-                    (count(job.counts.failed)) " " (wording.label(DisplayState::Failed))
+            @for kind in [DisplayState::Failed, DisplayState::Cancelled] {
+                @if tally.count(kind) > 0 {
+                    ", "
+                    a href=(format!("{}?state={}", link(&["jobs", job.id.as_str()]), kind.name())) {
+                        (tally.describe(kind))
+                    }
                 }
             }
         }

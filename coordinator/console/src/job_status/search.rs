@@ -6,9 +6,11 @@ use crate::job_status::{job_labels, job_overview};
 use crate::layout::HtmlPage;
 use crate::page_url::{PageUrl, link};
 use crate::task_details::task_inputs;
+use lote_api::job_status::job_overview::JobOverview;
 use lote_api::wording;
 use lote_coordinator::api::error::Error;
-use lote_coordinator::api::native::job_status::job_search;
+use lote_coordinator::api::native::job_status::jobs::{JobListOrder, find};
+use lote_coordinator::api::native::job_status::{job_names, job_search};
 use lote_core::state::{Cluster, JobRecord};
 use lote_types::model::{JobId, JobKey, PoolKey, TaskId};
 use maud::html;
@@ -25,7 +27,7 @@ type SearchHits = Vec<(String, String)>;
 fn job_hit(request: &PageRequest, job: JobKey) -> Option<(String, String)> {
     let id = request.console.api.engine.read(|cluster| Some(cluster.job(job)?.id.to_string()))?;
     let mut text = format!("job {}", job_labels::label(request, &id));
-    if let Some(command) = job_overview::read(request, job).command {
+    if let Some(command) = job_overview::read(request, job).shown_command() {
         let is_cut = command.chars().nth(COMMAND_CHARS_MAX).is_some();
         text.push_str(": ");
         text.extend(command.chars().take(COMMAND_CHARS_MAX).chain(is_cut.then_some('…')));
@@ -51,7 +53,11 @@ fn task_hit(request: &PageRequest, (job, task): (JobId, TaskId)) -> (String, Str
 async fn search_job_texts(request: &PageRequest, query: &str) -> Result<Vec<JobKey>, Error> {
     let engine = &request.console.api.engine;
     let is_listed = |cluster: &Cluster, job: &JobRecord| !cluster.is_part_of_another(job);
-    let shown_command = |job| Ok(job_overview::read(request, job).command);
+    // The list shows a sweep's command with its placeholders, and its page also the first task's.
+    let shown_command = |job| {
+        let JobOverview { command, command_template, .. } = job_overview::read(request, job);
+        Ok(Some(command_template.into_iter().chain(command).collect::<Vec<_>>().join("\n")))
+    };
     job_search::search(
         engine,
         &request.visitor.caller,
@@ -100,6 +106,32 @@ async fn search_exact(request: &PageRequest, query: &str) -> (Vec<JobKey>, Searc
     (jobs, tasks.into_iter().map(|ids| task_hit(request, ids)).collect())
 }
 
+/// Looks up a query of the form `JOB/TASK` or `JOB TASK`. `JOB` is a number, an id or a name.
+async fn search_task_of_job(request: &PageRequest, query: &str) -> SearchHits {
+    let Some((job, task)) = query.split_once(['/', ' ']) else { return SearchHits::new() };
+    let Ok(task) = TaskId::new(task.trim()) else { return SearchHits::new() };
+
+    let engine = &request.console.api.engine;
+    let caller = &request.visitor.caller;
+    let is_meant = |cluster: &Cluster, record: &JobRecord| {
+        let name = || job_names::label(cluster, caller, record).name;
+        let is_named = || name().is_some_and(|name| name.to_lowercase() == job);
+        record.id.as_str().eq_ignore_ascii_case(job)
+            || job.strip_prefix('@').is_some_and(|number| number.parse() == Ok(record.key.0))
+            || (!cluster.is_part_of_another(record) && is_named())
+    };
+    let from = (JobListOrder::Newest, None);
+    let (jobs, _) = find(engine, caller.account, from, is_meant, HITS_MAX + 1, usize::MAX).await;
+
+    let latest_run = |job: JobKey| {
+        engine.read(|cluster| {
+            let latest = cluster.latest_task(job, &task)?;
+            Some((cluster.job(latest.job)?.id.clone(), latest.id.clone()))
+        })
+    };
+    jobs.into_iter().filter_map(latest_run).map(|ids| task_hit(request, ids)).collect()
+}
+
 /// Finds the pools and nodes whose names, or whose machines' names, contain `query`.
 async fn search_nodes(request: &PageRequest, query: &str) -> SearchHits {
     let engine = &request.console.api.engine;
@@ -143,17 +175,7 @@ pub async fn page(request: &PageRequest, address: &PageUrl) -> HtmlPage {
     let mut has_more = false;
     let mut failure = None;
     if !query.is_empty() {
-        // Look up a query of the form `job task` or `job/task` as a task.
-        let exact_task = request.console.api.engine.read(|cluster| {
-            let (job, task) = query.split_once(['/', ' '])?;
-            let job =
-                cluster.job_by_id(request.visitor.caller.account, &JobId::new(job.trim()).ok()?)?;
-            Some((
-                job.id.clone(),
-                cluster.task_by_id(job.key, &TaskId::new(task.trim()).ok()?)?.id.clone(),
-            ))
-        });
-        hits.extend(exact_task.map(|ids| task_hit(request, ids)));
+        hits.extend(search_task_of_job(request, &query).await);
 
         let (mut jobs, tasks) = search_exact(request, &query).await;
         match search_job_texts(request, &query).await {

@@ -12,7 +12,7 @@ use lote_coordinator::api::native::job_status::jobs::{JobListOrder, find};
 use lote_coordinator::api::native::job_status::queue_position;
 use lote_core::scheduling::{Forecast, TaskReservation};
 use lote_core::state::query::WaitReason;
-use lote_core::state::{Cluster, JobRecord};
+use lote_core::state::{Cluster, JobRecord, StartObstacle};
 use lote_types::format::duration;
 use lote_types::model::{JobKey, NodeState, Timestamp};
 use maud::{Markup, html};
@@ -73,6 +73,10 @@ impl<'a> PageForecast<'a> {
         let reason = self.reason(cluster, run);
         if reason.as_ref().is_some_and(|reason| reason.needs_a_change()) {
             return html! { "blocked until you fix a problem with the job or the cluster" };
+        }
+
+        if let Some(WaitReason::Start(StartObstacle::NotBefore(at))) = reason {
+            return html! { "not before " b { (planned_time(at)) } };
         }
 
         let reservation =

@@ -2,17 +2,18 @@
 
 use super::shown_tasks::ShownTasks;
 use super::sweep_columns::{self, SortKey, TaskInput};
+use super::task_files::LogState;
 use crate::PageRequest;
 use crate::format::{self, DisplayState, count, optional_timestamp, state};
 use crate::job_control::retry::Retryable;
 use crate::job_status::job_failures;
-use crate::job_status::jobs::{is_over, job_wording, pagination_links};
+use crate::job_status::jobs::{is_over, pagination_links, task_tally};
 use crate::page_url::{PageUrl, link};
 use crate::task_details::{last_lines, retried_tasks, task_files, task_inputs};
 use lote_coordinator::api::batch::lookup::{ListSlice, collect_slice};
 use lote_coordinator::clock::monotonic;
 use lote_coordinator::engine::ReadBudget;
-use lote_core::state::{Cluster, JobRecord, JobTaskCounts, TaskRecord};
+use lote_core::state::{Cluster, JobRecord, TaskRecord};
 use lote_types::format::duration;
 use lote_types::model::{JobKey, TaskId, TaskKey, Timestamp};
 use maud::{Markup, html};
@@ -39,8 +40,12 @@ pub enum TaskFilter {
     All,
 }
 
-pub fn parse_filter(address: &PageUrl, counts: &JobTaskCounts) -> TaskFilter {
-    if let Ok(group) = address.get("group").parse() {
+/// Reads the filter in an address. `job` includes its retries.
+pub fn parse_filter(address: &PageUrl, cluster: &Cluster, job: &JobRecord) -> TaskFilter {
+    // A group disappears when its tasks are retried.
+    if let Ok(group) = address.get("group").parse()
+        && cluster.failure_groups(job.key).any(|(number, ..)| number == group)
+    {
         return TaskFilter::Group(group);
     }
 
@@ -48,8 +53,8 @@ pub fn parse_filter(address: &PageUrl, counts: &JobTaskCounts) -> TaskFilter {
     match DisplayState::ALL.into_iter().find(|kind| kind.name() == state_name) {
         Some(kind) => TaskFilter::State(kind),
         None if state_name == "all" => TaskFilter::All,
-        None if counts.failed > 0 => TaskFilter::State(DisplayState::Failed),
-        None if counts.running > 0 => TaskFilter::State(DisplayState::Running),
+        None if task_tally(cluster, job).failed() > 0 => TaskFilter::State(DisplayState::Failed),
+        None if job.counts.running > 0 => TaskFilter::State(DisplayState::Running),
         None => TaskFilter::All,
     }
 }
@@ -71,9 +76,7 @@ fn list_matching(
     limit: usize,
 ) -> ListSlice<TaskKey> {
     let is_match = |task: &&TaskRecord| match filter {
-        TaskFilter::State(kind) => {
-            DisplayState::from_task(cluster.latest_of(job, task)).counted_as() == kind
-        }
+        TaskFilter::State(kind) => DisplayState::from_task(cluster.latest_of(job, task)) == kind,
         TaskFilter::Group(_) | TaskFilter::All => true,
     };
     let key = |task: &&TaskRecord| Some(task.key);
@@ -90,7 +93,7 @@ fn list_matching(
             by_key,
             key,
         ),
-        TaskFilter::State(DisplayState::Failed) if !has_retries => {
+        TaskFilter::State(DisplayState::Failed | DisplayState::Cancelled) if !has_retries => {
             let by_end =
                 |task: &&TaskRecord| format!("{}.{}", task.ended.unwrap_or_default().0, task.key);
             let before = parse_pair(after).map(|(at, task)| (Timestamp(at), TaskKey(task)));
@@ -288,13 +291,9 @@ pub async fn render(
         return Default::default();
     };
 
-    let filter = parse_filter(address, &job.counts);
+    let filter = engine.read(|cluster| parse_filter(address, cluster, &job));
     let title = match filter {
-        TaskFilter::State(DisplayState::Failed)
-            if engine.read(|cluster| job_wording(cluster, &job).are_cancelled) =>
-        {
-            "Cancelled tasks".to_owned()
-        }
+        TaskFilter::State(DisplayState::Cancelled) => "Cancelled tasks".to_owned(),
         TaskFilter::State(DisplayState::Failed) => "Failed tasks".to_owned(),
         TaskFilter::Group(group) => {
             let cause = engine.read(|cluster| {
@@ -343,6 +342,9 @@ pub async fn render(
         .map(|task| task_inputs::name(request, task.key, task.id.as_str()))
         .unwrap_or_default();
 
+    let retry_counts: Vec<u32> =
+        tasks.iter().map(|task| retried_tasks::retry_count(request, &job, *task)).collect();
+
     let can_select = request.visitor.may_act && (retryable == Retryable::All || !is_over(&job));
     let (rows, panel) = engine.read(|cluster| {
         let table = TaskTable {
@@ -355,9 +357,10 @@ pub async fn render(
             columns: &columns,
             has_lines,
         };
-        let rows = tasks.iter().zip(&inputs).zip(&lines).filter_map(|((task, input), line)| {
+        let rows = tasks.iter().enumerate().filter_map(|(index, task)| {
             let task = cluster.latest_of(job.key, cluster.task(*task)?);
-            Some(table.row(task, input.as_deref(), line.as_deref()))
+            let input = inputs[index].as_deref();
+            Some(table.row(task, input, lines[index].as_deref(), retry_counts[index]))
         });
         (rows.collect::<Vec<_>>(), picked.as_ref().map(|task| table.panel(task, &name)))
     });
@@ -408,6 +411,8 @@ fn selection_form(job: &JobRecord, retryable: Retryable) -> Markup {
                     input name="tasks" size="12" placeholder="100-150, 200" autocomplete="off";
                 }
                 output {}
+                // Enter would press the form's first button, unless that is disabled.
+                button disabled hidden {}
                 @if retryable == Retryable::All {
                     button name="what" value="retry-chosen" { "Retry chosen" }
                 }
@@ -458,7 +463,13 @@ impl TaskTable<'_> {
         link(&["jobs", self.run_id(task), task.id.as_str()])
     }
 
-    fn row(&self, task: &TaskRecord, input: Option<&TaskInput>, line: Option<&str>) -> Markup {
+    fn row(
+        &self,
+        task: &TaskRecord,
+        input: Option<&TaskInput>,
+        line: Option<&str>,
+        retry_count: u32,
+    ) -> Markup {
         let id = task.id.as_str();
         html! {
             tr aria-current=[(self.picked == Some(task.key)).then_some("true")] {
@@ -478,7 +489,7 @@ impl TaskTable<'_> {
                     td.input { @if let Some(input) = input { span { (input.cell(*column)) } } }
                 }
                 td { (self.result(task)) }
-                td.number.minor { (task.retry_count) }
+                td.number.minor { (retry_count) }
                 td.number { @if let Some(took) = self.took(task) { (took) } }
                 td { @if let Some(host) = self.host(task) { (host) } }
                 td.minor { (optional_timestamp(task.ended.or(start_time(task)))) }
@@ -498,12 +509,7 @@ impl TaskTable<'_> {
                 @if let Some(host) = self.host(task) { " · " (host) }
                 " · " a href=(self.task_url(task)) { "details" }
             }
-            (task_files::render_log(
-                self.run_id(task),
-                task.id.as_str(),
-                name,
-                DisplayState::from_task(task) == DisplayState::Running,
-            ))
+            (task_files::render_log(self.run_id(task), task.id.as_str(), name, &LogState::of(task)))
         }
     }
 }

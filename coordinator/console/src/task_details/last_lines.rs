@@ -5,6 +5,7 @@
 
 use super::sweep_columns::SortKey;
 use crate::PageRequest;
+use crate::format::DisplayState;
 use crate::job_status::specs::SpecRedaction;
 use actix_web::http::header::{HeaderMap, HeaderName, HeaderValue};
 use actix_web::rt;
@@ -35,8 +36,11 @@ const CACHE_ENTRIES_MAX: usize = 20_000;
 #[derive(Default)]
 pub struct LastLineCache(Mutex<BTreeMap<LineKey, CachedLine>>);
 
-/// An attempt, and whether it has ended.
-type LineKey = (AttemptRef, bool);
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct LineKey {
+    attempt: AttemptRef,
+    has_ended: bool,
+}
 
 #[derive(Default)]
 struct CachedLine {
@@ -50,6 +54,8 @@ struct LogSource {
     key: LineKey,
     run: String,
     task: String,
+    /// The logs to try, in order.
+    names: [&'static str; 2],
 }
 
 /// Returns the last line of each of these tasks of `job`, as far as the visitor may read it.
@@ -70,7 +76,8 @@ pub async fn for_tasks(
     let cache = request.console.last_lines.0.lock();
     let line = |source: Option<LogSource>| {
         let line = cache.get(&source?.key)?.line.as_deref()?;
-        Some(redaction.redact(line).into_owned())
+        // Redact first, because a URL is not recognised without its beginning.
+        Some(shorten(&redaction.redact(line)))
     };
     sources.into_iter().map(line).collect()
 }
@@ -82,10 +89,17 @@ fn find_source(request: &PageRequest, job: JobKey, task: TaskKey) -> Option<LogS
         let has_ended = task.state() == TaskState::Completed;
         let has_log = task.started.is_some() && (has_ended || task.state() == TaskState::Running);
 
+        // A failed task has probably written its last words to stderr.
+        let names = match DisplayState::from_task(task) {
+            DisplayState::Failed => ["stderr.txt", "stdout.txt"],
+            _ => ["stdout.txt", "stderr.txt"],
+        };
+
         (has_log && request.visitor.caller.may_read(cluster, run)).then(|| LogSource {
-            key: (task.attempt_ref(), has_ended),
+            key: LineKey { attempt: task.attempt_ref(), has_ended },
             run: run.to_owned(),
             task: task.id.to_string(),
+            names,
         })
     })
 }
@@ -115,13 +129,14 @@ fn claim_outdated<'a>(
 async fn refresh(request: PageRequest, sources: Vec<LogSource>) {
     let request = &request;
     let refresh_one = |source: LogSource| async move {
-        let Some(stdout) = read_end(request, &source, "stdout.txt").await else { return };
-        let line = match last_line(&stdout) {
+        let [first, second] = source.names;
+        let Some(log) = read_end(request, &source, first).await else { return };
+        let line = match last_line(&log) {
             Some(line) => Some(line),
-            None => read_end(request, &source, "stderr.txt").await.as_deref().and_then(last_line),
+            None => read_end(request, &source, second).await.as_deref().and_then(last_line),
         };
 
-        let (_, has_ended) = source.key;
+        let has_ended = source.key.has_ended;
         let expires_at = monotonic() + if has_ended { ENDED_LIFETIME } else { SHORT_LIFETIME };
         request.console.last_lines.0.lock().insert(source.key, CachedLine { expires_at, line });
     };
@@ -148,12 +163,14 @@ async fn read_end(request: &PageRequest, source: &LogSource, name: &str) -> Opti
 /// progress bar.
 fn last_line(log: &[u8]) -> Option<String> {
     let text = anstream::adapter::strip_str(&String::from_utf8_lossy(log)).to_string();
-    let line = text.rsplit(['\n', '\r']).map(str::trim).find(|line| !line.is_empty())?;
+    text.rsplit(['\n', '\r']).map(str::trim).find(|line| !line.is_empty()).map(str::to_owned)
+}
 
-    // A result usually ends its line, so a long line loses its beginning.
+/// A result usually ends its line, so a long line loses its beginning.
+fn shorten(line: &str) -> String {
     match line.char_indices().nth_back(LINE_CHARS_MAX - 1) {
-        Some((start @ 1.., _)) => Some(format!("…{}", &line[start..])),
-        _ => Some(line.to_owned()),
+        Some((start @ 1.., _)) => format!("…{}", &line[start..]),
+        _ => line.to_owned(),
     }
 }
 

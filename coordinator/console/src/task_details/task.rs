@@ -1,7 +1,7 @@
 //! The task page: why the task waits or how it ended, its log and files, and its settings.
 
 use super::task_attempts::TaskAttempts;
-use super::task_files::{self, TaskFileEntry};
+use super::task_files::{self, LogState, TaskFileEntry};
 use crate::PageRequest;
 use crate::file_storage::results::{ResultFile, ResultLocation, preview};
 use crate::format::{self, DisplayState, state};
@@ -66,7 +66,12 @@ pub async fn page(
     let details =
         task_details(&request.console.status, &request.visitor.caller, job, task).await.ok()??;
     let spec = request.perform(Operation::TaskGet, &[job, task], &Value::Null).await.ok()?;
-    let files = task_files::list(request, job, task, "", FILES_MAX).await;
+    let log_state = LogState::find(request, job, task)?;
+    let files = if log_state.is_waiting() {
+        Ok((Vec::new(), false))
+    } else {
+        task_files::list(request, job, task, "", FILES_MAX).await
+    };
     let is_running = details.state == TaskState::Running;
     let (key, kind, state_label) = request.console.api.engine.read(|cluster| {
         let job = cluster.job_by_id(account, &JobId::new(job).ok()?)?;
@@ -102,7 +107,7 @@ pub async fn page(
                 (render_output_note(output_to))
                 @match picked {
                     Some(picked) => (attempts.render_log(&picked.attempt)),
-                    None => (task_files::render_log(job, task, &name, is_running)),
+                    None => (task_files::render_log(job, task, &name, &log_state)),
                 }
             },
         ),
@@ -121,6 +126,16 @@ pub async fn page(
     }
 
     Some(HtmlPage::new(format!("{name} of {}", job_labels::title(request, job)), sections))
+}
+
+/// The retry that has the task's latest attempt, unless that is `run` itself.
+fn find_later_run(request: &PageRequest, run: &str, task: &str) -> Option<JobId> {
+    request.console.api.engine.read(|cluster| {
+        let run = cluster.job_by_id(request.visitor.caller.account, &JobId::new(run).ok()?)?;
+        let latest = cluster.latest_task(run.first_run(), &TaskId::new(task).ok()?)?;
+        let latest_run = cluster.job(latest.job)?;
+        (latest_run.key > run.key).then(|| latest_run.id.clone())
+    })
 }
 
 fn render_head(
@@ -142,7 +157,8 @@ fn render_head(
         .and_then(|last| last.exit_code)
         .filter(|_| failure.starts_with("FailureExitCode"));
     let retryable = Retryable::for_job(request, job);
-    let has_failed = is_over && !failure.is_empty();
+    let later_run = find_later_run(request, job, task);
+    let can_repeat = is_over && !failure.is_empty() && later_run.is_none();
     let is_job_over = matches!(
         details.job_state.known(),
         Some(JobState::Terminating | JobState::Completed | JobState::Deleting)
@@ -158,7 +174,7 @@ fn render_head(
                 (status) " · pool " a href=(link(&["pools", &details.pool])) { (details.pool) }
             }
             div.deeds {
-                @if has_failed && retryable != Retryable::None {
+                @if can_repeat && retryable != Retryable::None {
                     (main_button(request, format::RETRY, &action("task-again", None)))
                 }
                 @if !is_over && !is_job_over {
@@ -173,9 +189,15 @@ fn render_head(
                 }
             }
         }
-        @if has_failed && retryable == Retryable::None {
+        @if can_repeat && retryable == Retryable::None {
             @let job = job_labels::argument(request, job);
             (retry::render_command_hint(request, &format!("{job} --tasks {task}")))
+        }
+        @if let Some(run) = &later_run {
+            p.note {
+                "This task has been run again since. "
+                a href=(link(&["jobs", run.as_str(), task])) { "Show its latest run" }
+            }
         }
         @if let Some(code) = exit_code { p.warning { "The task ended with exit code " (code) "." } }
         @else if !failure.is_empty() {

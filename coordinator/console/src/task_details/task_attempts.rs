@@ -1,6 +1,7 @@
 //! A task's attempts through its job's retries: their table, and the log of an earlier one.
 
-use super::task_files::{self, FileContentQuery};
+use super::log_redaction;
+use super::task_files::{self, FileContentQuery, LogState};
 use crate::format;
 use crate::job_status::specs::SpecRedaction;
 use crate::layout::unseen_heading;
@@ -31,6 +32,10 @@ impl<'a> TaskAttempts<'a> {
         let engine = &request.console.api.engine;
         let attempts = task_history::list(engine, &request.visitor.caller, run, task);
         TaskAttempts { run, task, attempts: attempts.unwrap_or_default() }
+    }
+
+    pub fn start_count(&self) -> u32 {
+        self.attempts.iter().filter_map(|found| found.attempt.number).max().unwrap_or(0)
     }
 
     /// The attempt whose files the task has.
@@ -142,7 +147,11 @@ impl<'a> TaskAttempts<'a> {
     pub fn render_log(&self, attempt: &TaskAttempt) -> Markup {
         let number = attempt.number.unwrap_or_default();
         let folder = format!("{ROOT}/attempt/{}/{}/{number}", encode(self.run), encode(self.task));
-        task_files::render_log_in(&folder, &format!("Log of attempt {number}"), false)
+        task_files::render_log_in(
+            &folder,
+            &format!("Log of attempt {number}"),
+            &LogState::default(),
+        )
     }
 }
 
@@ -162,7 +171,12 @@ pub async fn serve_log(
         None => Err(Code::InternalError.into()),
     };
     match log {
-        Ok(log) => task_files::respond_with_log(&name, log, &file_query),
+        Ok(mut log) => {
+            if log_redaction::applies(&request, &name) {
+                log_redaction::mask(&mut log);
+            }
+            task_files::respond_with_log(&name, log, &file_query)
+        }
         Err(error) => task_files::respond_with_error(&error, &file_query),
     }
 }

@@ -1,6 +1,7 @@
 //! Serves files of tasks and nodes, as log text or as a download. The browser never interprets a
 //! task's output as a page.
 
+use super::log_redaction;
 use crate::file_storage::results::{ResultLocation, preview};
 use crate::page_url::{self, encode};
 use crate::{PageRequest, ROOT, format, with_security_headers};
@@ -14,7 +15,8 @@ use lote_coordinator::api::batch::request_context::Query;
 use lote_coordinator::api::error::{Code, Error};
 use lote_coordinator::auth::blob::sas::{self, ContainerSas};
 use lote_coordinator::auth::rights::Right;
-use lote_types::model::Timestamp;
+use lote_core::state::TaskRecord;
+use lote_types::model::{JobId, TaskId, TaskState, Timestamp};
 use maud::{Markup, html};
 use serde::Deserialize;
 use serde_json::Value;
@@ -22,6 +24,8 @@ use serde_json::Value;
 /// A log starts with this many bytes from the end of its file.
 const TAIL_BYTES: u64 = 64 * 1024;
 const LENGTH_HEADER: &str = "x-lote-length";
+/// The response header with [`LogState::attempt`].
+const ATTEMPT_HEADER: &str = "x-lote-attempt";
 /// The response header that explains why a log could not be read.
 const OBSTACLE_HEADER: &str = "x-lote-obstacle";
 /// The page size of the Azure Batch API's file lists.
@@ -29,16 +33,55 @@ const PAGE_SIZE: usize = 1_000;
 /// How long a link to a blob is valid.
 const LINK_LIFETIME_MS: u64 = 10 * 60_000;
 
+/// Which attempt a task's log belongs to, and whether it grows.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct LogState {
+    /// Differs for each attempt. It is empty while the task waits.
+    attempt: String,
+    is_running: bool,
+}
+
+impl LogState {
+    pub fn of(task: &TaskRecord) -> LogState {
+        let state = task.state();
+        if state == TaskState::Active {
+            return LogState::default();
+        }
+
+        // Until an attempt has started, its node may still have the log of the one before.
+        let started = task.started.unwrap_or_default();
+        LogState {
+            attempt: format!("{}-{}-{}", task.key, task.attempt.0, started.0),
+            is_running: state != TaskState::Completed,
+        }
+    }
+
+    /// `None` if there is no such task.
+    pub fn find(request: &PageRequest, run: &str, task: &str) -> Option<LogState> {
+        request.console.api.engine.read(|cluster| {
+            let run = cluster.job_by_id(request.visitor.caller.account, &JobId::new(run).ok()?)?;
+            Some(LogState::of(cluster.task_by_id(run.key, &TaskId::new(task).ok()?)?))
+        })
+    }
+
+    pub fn is_waiting(&self) -> bool {
+        self.attempt.is_empty()
+    }
+}
+
 /// Renders the element for a task's log. The page's script loads the text and appends new output.
-pub fn render_log(job: &str, task: &str, name: &str, is_running: bool) -> Markup {
-    render_log_in(&format!("{ROOT}/file/{}/{}", encode(job), encode(task)), name, is_running)
+pub fn render_log(job: &str, task: &str, name: &str, state: &LogState) -> Markup {
+    if state.is_waiting() {
+        return html! { h2 { (name) } p.note { "There is no log until the task starts." } };
+    }
+    render_log_in(&format!("{ROOT}/file/{}/{}", encode(job), encode(task)), name, state)
 }
 
 /// Renders the element for the log whose two streams are below `folder_url`.
-pub fn render_log_in(folder_url: &str, name: &str, is_running: bool) -> Markup {
+pub fn render_log_in(folder_url: &str, name: &str, state: &LogState) -> Markup {
     let file_url = |name: &str| format!("{folder_url}/{name}");
     html! {
-        div.log data-follow=[is_running.then_some("yes")] {
+        div.log data-attempt=(state.attempt) {
             div.head {
                 h2 { (name) }
                 button type="button" data-log=(file_url("stderr.txt")) aria-pressed="true" {
@@ -48,7 +91,7 @@ pub fn render_log_in(folder_url: &str, name: &str, is_running: bool) -> Markup {
                     "stdout"
                 }
                 label { "Find " input type="search" data-find; }
-                label { input type="checkbox" data-following checked[is_running]; " follow" }
+                label { input type="checkbox" data-following checked[state.is_running]; " follow" }
                 a data-whole href=(format!("{}?whole=yes", file_url("stderr.txt"))) { "whole file" }
             }
             p.note data-obstacle role="status" {}
@@ -141,7 +184,14 @@ pub async fn serve_task_file(
         get_properties: Operation::TaskFileProperties,
         get_content: Operation::TaskFileGet,
     };
-    respond(&request, operations, &[&job, &task, &file], &file_query).await
+    let mut response = respond(&request, operations, &[&job, &task, &file], &file_query).await;
+
+    // Look the attempt up afterwards: if the file has been replaced, the attempt has changed too.
+    let state = LogState::find(&request, &job, &task).unwrap_or_default();
+    if let Ok(attempt) = HeaderValue::try_from(state.attempt) {
+        response.headers_mut().insert(HeaderName::from_static(ATTEMPT_HEADER), attempt);
+    }
+    response
 }
 
 pub async fn serve_node_file(
@@ -247,19 +297,28 @@ async fn read(
         _ => length.saturating_sub(TAIL_BYTES),
     };
 
-    let mut response = log_response(names.last().copied().unwrap_or_default(), length, file_query);
+    let name = names.last().copied().unwrap_or_default();
+    let mut response = log_response(name, length, file_query);
     if from == length {
         return Ok(response.finish());
     }
 
+    let is_masked = log_redaction::applies(request, name);
+    let context_bytes = if is_masked { from.min(log_redaction::URL_BYTES_MAX) } else { 0 };
+
     let mut headers = HeaderMap::new();
-    if let Ok(range) = HeaderValue::try_from(format!("bytes={from}-{}", length - 1)) {
+    let range = format!("bytes={}-{}", from - context_bytes, length - 1);
+    if let Ok(range) = HeaderValue::try_from(range) {
         headers.insert(HeaderName::from_static("ocp-range"), range);
     }
     let content =
         request.perform_with(get_content, names, &no_body, (Query::default(), &headers)).await?;
 
     match content.body {
+        BatchResponseBody::File { length, bytes } if is_masked => {
+            let bytes = log_redaction::mask_stream(bytes, context_bytes as usize);
+            Ok(response.body(SizedStream::new(length.saturating_sub(context_bytes), bytes)))
+        }
         BatchResponseBody::File { length, bytes } => {
             Ok(response.body(SizedStream::new(length, bytes)))
         }

@@ -366,6 +366,8 @@ pub(super) struct IndexedJob {
     pub held: TaskBitSet,
     /// Failed tasks, ordered by their end time.
     pub failed: LazyBox<BTreeSet<(Timestamp, TaskKey)>>,
+    /// The failed tasks that were cancelled.
+    pub cancelled: LazyBox<TaskBitSet>,
     /// Tasks that wait for other tasks, or for a per-task start condition.
     pub dependent: LazyBox<TaskBitSet>,
     pub superseded: LazyBox<SupersededTasks>,
@@ -416,6 +418,7 @@ impl IndexedJob {
             open_subtasks: LazyBox::default(),
             held: TaskBitSet::default(),
             failed: LazyBox::default(),
+            cancelled: LazyBox::default(),
             dependent: LazyBox::default(),
             superseded: LazyBox::default(),
             dependencies: LazyBox::default(),

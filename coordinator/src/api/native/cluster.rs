@@ -1,6 +1,6 @@
 //! The routes for the cluster itself: its members, health, metrics, backups and upgrades.
 
-pub(super) mod admin_error;
+pub mod admin_error;
 pub mod backup;
 pub mod health;
 pub mod host_show_and_reboot;

@@ -132,3 +132,16 @@ pub struct JobRuns {
     /// The number of tasks whose latest run failed.
     pub failed: u64,
 }
+
+impl JobRuns {
+    /// The ids of `job` and of its retries, the oldest first.
+    pub fn ids<'a>(&'a self, job: &'a str) -> impl Iterator<Item = &'a str> {
+        [job].into_iter().chain(self.retries.iter().map(String::as_str))
+    }
+
+    /// Whether a later run represents the job. If all runs have ended, the cluster refuses a change
+    /// of the current one, and says why.
+    pub fn is_earlier(&self, run: &str) -> bool {
+        !self.retries.is_empty() && run != self.current
+    }
+}

@@ -54,6 +54,10 @@ impl Amount {
         if resource == ChartResource::Gpus { self.gpus } else { self.cores }
     }
 
+    pub fn max_of_each(self, other: Amount) -> Amount {
+        Amount { cores: self.cores.max(other.cores), gpus: self.gpus.max(other.gpus) }
+    }
+
     pub fn add(&mut self, other: Amount) {
         self.cores = self.cores.saturating_add(other.cores);
         self.gpus = self.gpus.saturating_add(other.gpus);
@@ -73,6 +77,10 @@ pub struct Chart {
     pub columns: Vec<ChartColumn>,
     /// Number of chart columns that are merged into one table row.
     pub columns_per_row: usize,
+    /// Whether each column is a day in UTC.
+    pub is_by_day: bool,
+    /// The highest usage, if the columns are averages that may hide it.
+    pub peak: Option<Amount>,
     /// Each user's current usage, or the total for a chart by days.
     pub sums: UsageByUser,
     /// No data exists before this time.
@@ -125,12 +133,18 @@ pub struct StackedChart<'a> {
     pub times: Vec<Timestamp>,
     /// The amount of each layer in each column, in thousandths.
     pub columns: &'a [Vec<u64>],
+    /// The highest amount, if it may be higher than every column.
+    pub known_peak: Option<u64>,
     /// Whether the amounts are counts, so that the axis shows no fractions.
     pub is_whole_number: bool,
 }
 
 impl StackedChart<'_> {
     pub fn peak(&self) -> u64 {
+        self.known_peak.unwrap_or_else(|| self.highest_column())
+    }
+
+    fn highest_column(&self) -> u64 {
         self.columns.iter().map(|column| column.iter().sum()).max().unwrap_or(0)
     }
 
@@ -239,6 +253,7 @@ impl Chart {
             layers: users.map(|(rank, user)| (color(rank, top_users.len()), user.name())).collect(),
             times: self.columns.iter().map(|column| column.from).collect(),
             columns: &columns,
+            known_peak: self.peak.map(|peak| peak.of(resource)),
             is_whole_number: false,
         };
 
@@ -252,6 +267,16 @@ impl Chart {
                 }
             }
         }
+    }
+
+    fn row_heading(&self, column: &ChartColumn) -> Markup {
+        if !self.is_by_day {
+            return timestamp(column.from);
+        }
+
+        // In the reader's zone, the day might begin on another date.
+        let time = column.from.to_string();
+        html! { (time.split('T').next().unwrap_or_default()) }
     }
 
     fn table(&self, top_users: &[ChartUser], columns: &[Vec<u64>]) -> Markup {
@@ -274,7 +299,7 @@ impl Chart {
                     @for (times, group) in lines {
                         tr {
                             th scope="row" {
-                                @if let Some(column) = times.first() { (timestamp(column.from)) }
+                                @if let Some(column) = times.first() { (self.row_heading(column)) }
                             }
                             @for rank in 0..people.len() {
                                 td.number { (format_amount(mean(group, rank))) }
@@ -350,8 +375,12 @@ mod tests {
             |n: u64| (ChartUser::Person(format!("p{n}")), Amount { cores: n * 1_000, gpus: 0 });
         let people: UsageByUser = (1..=9).map(person).collect();
         let column = ChartColumn { from: Timestamp(0), people: people.clone() };
-        let chart =
-            Chart { columns: vec![column; 2], columns_per_row: 2, sums: people, since: None };
+        let chart = Chart {
+            columns: vec![column; 2],
+            columns_per_row: 2,
+            sums: people,
+            ..Chart::default()
+        };
         let drawn = chart.draw(ChartResource::Cores, "cores in use").into_string();
         assert!(drawn.contains("a peak of <b>45</b>"), "{drawn}");
         assert!(
@@ -362,6 +391,9 @@ mod tests {
         assert!(drawn.contains("<title>(others)</title>"), "{drawn}");
         assert!(drawn.contains("<td class=\"number\">3</td></tr></tbody>"), "{drawn}");
         assert!(!chart.has_usage(ChartResource::Gpus));
+        let averaged = Chart { peak: Some(Amount { cores: 70_000, gpus: 0 }), ..chart };
+        let drawn = averaged.draw(ChartResource::Cores, "cores in use").into_string();
+        assert!(drawn.contains("a peak of <b>70</b>"), "{drawn}");
         let nothing = Chart::default().draw(ChartResource::Cores, "cores in use").into_string();
         assert!(nothing.contains("No usage"), "{nothing}");
     }

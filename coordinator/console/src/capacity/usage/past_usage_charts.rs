@@ -30,6 +30,18 @@ fn usage_in_sample(sample: &UsageSample) -> UsageByUser {
         .collect()
 }
 
+fn total_in_sample(sample: &UsageSample) -> Amount {
+    let mut total = Amount::default();
+    usage_in_sample(sample).into_values().for_each(|amount| total.add(amount));
+    total
+}
+
+/// What the account's running tasks have asked for.
+pub fn in_use_now(request: &PageRequest, account: AccountId, now: Timestamp) -> Amount {
+    let samples = request.console.api.engine.read(|cluster| cluster.usage_by_minute(account, now));
+    samples.at(minute(now).saturating_add(1)).map(total_in_sample).unwrap_or_default()
+}
+
 /// The chart of the last hour in one-minute columns, or of the last day in ten-minute columns.
 pub fn chart_by_minute(
     request: &PageRequest,
@@ -58,10 +70,16 @@ pub fn chart_by_minute(
         ChartColumn { from: minute_start(from), people }
     };
 
+    let shown_minutes = until.saturating_sub(minutes) + 1..=current_minute;
+    let totals = shown_minutes.filter_map(|minute| samples.at(minute)).map(total_in_sample);
+    let peak = totals.fold(Amount::default(), Amount::max_of_each);
+
     let column_starts = (until.saturating_sub(minutes)..until).step_by(column_minutes as usize);
     Chart {
         columns: column_starts.map(column).collect(),
         columns_per_row: if period == UsagePeriod::Hour { 5 } else { 6 },
+        is_by_day: false,
+        peak: Some(peak),
         sums: samples.at(current_minute).map(usage_in_sample).unwrap_or_default(),
         since: samples
             .since()
@@ -128,5 +146,11 @@ pub async fn chart_by_day(
 
     let columns =
         columns.into_iter().map(|(day, people)| ChartColumn { from: day.begins(), people });
-    Ok(Chart { columns: columns.collect(), columns_per_row: 1, sums, since: None })
+    Ok(Chart {
+        columns: columns.collect(),
+        columns_per_row: 1,
+        is_by_day: true,
+        sums,
+        ..Chart::default()
+    })
 }

@@ -63,7 +63,12 @@ impl Gallery {
         limit: usize,
     ) -> Gallery {
         let has_more = results.has_more || results.files.len() > limit;
+        if has_more {
+            // A gallery is for pictures, so they are the last to be left out.
+            results.files.sort_by_key(|file| !is_named_like_picture(&file.path));
+        }
         results.files.truncate(limit);
+
         let files = stream::iter(results.files).map(|file| async move {
             let is_picture = is_picture(request, &file).await;
             GalleryItem { file, is_picture }
@@ -79,6 +84,11 @@ impl Gallery {
     fn filter_files(&self, are_pictures: bool) -> impl Iterator<Item = &ResultFile> {
         self.files.iter().filter(move |item| item.is_picture == are_pictures).map(|item| &item.file)
     }
+}
+
+fn is_named_like_picture(path: &str) -> bool {
+    let extension = path.rsplit('.').next().unwrap_or_default().to_lowercase();
+    ["png", "jpg", "jpeg", "gif", "webp"].contains(&extension.as_str())
 }
 
 /// The result files, or the reason why they cannot be listed.

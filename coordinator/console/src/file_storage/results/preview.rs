@@ -6,6 +6,7 @@ use actix_web::HttpResponse;
 use actix_web::body::SizedStream;
 use actix_web::http::{StatusCode, header};
 use bytes::{Bytes, BytesMut};
+use encoding_rs::{Encoding, UTF_8, WINDOWS_1252};
 use futures::StreamExt;
 use lote_types::format::size;
 use maud::{Markup, html};
@@ -22,7 +23,7 @@ const COLUMNS_MAX: usize = 30;
 pub enum FileKind {
     /// A picture, with its MIME type.
     Picture(&'static str),
-    Text,
+    Text(&'static Encoding),
     Other,
 }
 
@@ -38,17 +39,20 @@ impl FileKind {
             [b'R', b'I', b'F', b'F', _, _, _, _, b'W', b'E', b'B', b'P', ..] => {
                 FileKind::Picture("image/webp")
             }
-            _ if is_text(prefix) => FileKind::Text,
-            _ => FileKind::Other,
+            _ => text_encoding(prefix).map_or(FileKind::Other, FileKind::Text),
         }
     }
 }
 
-fn is_text(prefix: &[u8]) -> bool {
+/// `None` if the bytes are no text. A text without a byte order mark that is not UTF-8 is taken to
+/// come from Windows.
+fn text_encoding(prefix: &[u8]) -> Option<&'static Encoding> {
     let is_truncated = |error: std::str::Utf8Error| error.error_len().is_none();
-    let is_plain =
-        |byte: &u8| *byte >= b' ' || matches!(byte, b'\t' | b'\n' | b'\r' | 0x08 | 0x0c | 0x1b);
-    prefix.iter().all(is_plain) && std::str::from_utf8(prefix).err().is_none_or(is_truncated)
+    let is_utf8 = std::str::from_utf8(prefix).err().is_none_or(is_truncated);
+    let (text, encoding, _) = if is_utf8 { UTF_8 } else { WINDOWS_1252 }.decode(prefix);
+
+    let is_plain = |letter: char| letter >= ' ' || "\t\n\r\x08\x0c\x1b".contains(letter);
+    text.chars().all(is_plain).then_some(encoding)
 }
 
 /// Reads at least `min_bytes` bytes from the start of a file, or all of a shorter file.
@@ -99,7 +103,9 @@ pub async fn serve(
     response.insert_header((header::CONTENT_SECURITY_POLICY, "default-src 'none'; sandbox"));
     match FileKind::detect(&prefix) {
         FileKind::Picture(mime_type) if !is_download => response.content_type(mime_type),
-        FileKind::Text if !is_download => response.content_type("text/plain; charset=utf-8"),
+        FileKind::Text(encoding) if !is_download => {
+            response.content_type(format!("text/plain; charset={}", encoding.name().to_lowercase()))
+        }
         _ => response
             .content_type("application/octet-stream")
             .insert_header((header::CONTENT_DISPOSITION, attachment(path))),
@@ -137,7 +143,7 @@ pub async fn render(request: &PageRequest, file: &ResultFile) -> Markup {
                     }
                 }
             }
-            FileKind::Text => text(file, &String::from_utf8_lossy(&prefix)),
+            FileKind::Text(encoding) => text(file, &encoding.decode(&prefix).0),
             FileKind::Other => html! {
                 p { "No preview is available, because the file is neither an image nor text." }
             },
@@ -156,15 +162,18 @@ pub async fn render(request: &PageRequest, file: &ResultFile) -> Markup {
 
 fn text(file: &ResultFile, text: &str) -> Markup {
     let is_truncated = file.length > PREVIEW_BYTES_MAX;
-    // Drop the incomplete last line of a truncated text.
-    let text =
-        if is_truncated { text.rsplit_once('\n').map_or(text, |(whole, _)| whole) } else { text };
-
-    let name = file.path.to_lowercase();
-    let rows =
-        if name.ends_with(".csv") || name.ends_with(".tsv") { parse_csv(text) } else { Vec::new() };
+    let separator = table_separator(&file.path, text);
+    let rows: Vec<csv::StringRecord> = match separator {
+        // The last row of a truncated table is incomplete.
+        Some(separator) if is_truncated => {
+            parse_table(text.rsplit_once('\n').map_or(text, |(whole, _)| whole), separator)
+                .collect()
+        }
+        Some(separator) => parse_table(text, separator).collect(),
+        None => Vec::new(),
+    };
     let is_table_truncated =
-        rows.len() > ROWS_MAX || rows.iter().any(|row| row.len() > COLUMNS_MAX);
+        rows.len() > 1 + ROWS_MAX || rows.iter().any(|row| row.len() > COLUMNS_MAX);
 
     html! {
         @if let [head, rest @ ..] = &rows[..] {
@@ -185,41 +194,23 @@ fn text(file: &ResultFile, text: &str) -> Markup {
     }
 }
 
-/// Parses CSV with commas, semicolons or tabs as separators. Cells may be quoted, and a doubled
-/// quote stands for one quote.
-fn parse_csv(text: &str) -> Vec<Vec<String>> {
-    let head = text.lines().next().unwrap_or_default();
-    let separator = [',', ';', '\t']
-        .into_iter()
-        .max_by_key(|candidate| head.matches(*candidate).count())
-        .unwrap_or(',');
-
-    let mut rows = Vec::new();
-    let mut row = Vec::new();
-    let mut cell = String::new();
-    let mut is_quoted = false;
-    let mut characters = text.chars().peekable();
-    while let Some(character) = characters.next() {
-        match character {
-            '"' if is_quoted && characters.next_if_eq(&'"').is_some() => cell.push('"'),
-            '"' if is_quoted || cell.is_empty() => is_quoted = !is_quoted,
-            '\r' if !is_quoted && characters.peek() == Some(&'\n') => {}
-            '\n' if !is_quoted => {
-                row.push(std::mem::take(&mut cell));
-                rows.push(std::mem::take(&mut row));
-            }
-            character if character == separator && !is_quoted => {
-                row.push(std::mem::take(&mut cell))
-            }
-            character => cell.push(character),
-        }
+/// `None` if the file is no table. Spreadsheets also write CSV with semicolons or tabs, so the
+/// separator that finds the most columns in the header counts.
+fn table_separator(path: &str, text: &str) -> Option<u8> {
+    let column_count =
+        |separator: &u8| parse_table(text, *separator).next().map(|header| header.len());
+    match path.rsplit_once('.')?.1.to_lowercase().as_str() {
+        "tsv" => Some(b'\t'),
+        "csv" => [b'\t', b';', b','].into_iter().max_by_key(column_count),
+        _ => None,
     }
+}
 
-    if !(cell.is_empty() && row.is_empty()) {
-        row.push(cell);
-        rows.push(row);
-    }
-    rows
+fn parse_table(text: &str, separator: u8) -> impl Iterator<Item = csv::StringRecord> {
+    let mut builder = csv::ReaderBuilder::new();
+    builder.delimiter(separator).has_headers(false).flexible(true);
+    // Rows of any length, read from valid UTF-8 in memory, cause no errors.
+    builder.from_reader(text.as_bytes()).into_records().map_while(Result::ok)
 }
 
 #[cfg(test)]
@@ -228,15 +219,17 @@ mod tests {
 
     #[test]
     fn a_file_is_what_its_first_bytes_say() {
-        let cases: [(&[u8], FileKind); 9] = [
+        let cases: [(&[u8], FileKind); 11] = [
             (b"\x89PNG\r\n\x1a\n\0\0\0\rIHDR", FileKind::Picture("image/png")),
             (b"\xff\xd8\xff\xe0\0\x10JFIF", FileKind::Picture("image/jpeg")),
             (b"GIF89a\x01\0", FileKind::Picture("image/gif")),
             (b"RIFF\x24\0\0\0WEBPVP8 ", FileKind::Picture("image/webp")),
-            (b"<svg onload='alert(1)'>", FileKind::Text),
-            ("zw\u{f6}lf".as_bytes(), FileKind::Text),
-            (b"zw\xc3", FileKind::Text),
-            (b"", FileKind::Text),
+            (b"<svg onload='alert(1)'>", FileKind::Text(UTF_8)),
+            ("zw\u{f6}lf".as_bytes(), FileKind::Text(UTF_8)),
+            (b"zw\xc3", FileKind::Text(UTF_8)),
+            (b"zw\xf6lf", FileKind::Text(WINDOWS_1252)),
+            (b"\xff\xfea\0b\0", FileKind::Text(encoding_rs::UTF_16LE)),
+            (b"", FileKind::Text(UTF_8)),
             (b"\x7fELF\x02\x01\x01\0", FileKind::Other),
         ];
         for (prefix, expected) in cases {
@@ -246,10 +239,16 @@ mod tests {
 
     #[test]
     fn a_table_has_cells() {
-        let cells = |text| parse_csv(text).into_iter().map(|row| row.join("|")).collect::<Vec<_>>();
-        assert_eq!(cells("a,b\r\n1,\"x, \"\"y\"\"\"\n"), ["a|b", "1|x, \"y\""]);
-        assert_eq!(cells("a;b\n1,5;\"two\nlines\""), ["a|b", "1,5|two\nlines"]);
-        assert_eq!(cells("a\tb\n\n5\" disk\t"), ["a|b", "", "5\" disk|"]);
-        assert!(cells("").is_empty());
+        let cells = |path: &str, bytes: &[u8]| {
+            let (text, ..) = UTF_8.decode(bytes);
+            let rows = parse_table(&text, table_separator(path, &text).unwrap());
+            rows.map(|row| Vec::from_iter(&row).join("|")).collect::<Vec<_>>()
+        };
+        assert_eq!(cells("a.csv", b"a,b\r\n1,\"x, \"\"y\"\"\"\n"), ["a|b", "1|x, \"y\""]);
+        assert_eq!(cells("a.CSV", b"a;b\n1,5;\"two\nlines\""), ["a|b", "1,5|two\nlines"]);
+        assert_eq!(cells("a.csv", b"\xef\xbb\xbf\"a;b;c, d\",e"), ["a;b;c, d|e"]);
+        assert_eq!(cells("a.tsv", b"(x,y,z)\tb\n5\" disk\t"), ["(x,y,z)|b", "5\" disk|"]);
+        assert!(cells("a.csv", b"").is_empty());
+        assert_eq!(table_separator("a.txt", "a,b"), None);
     }
 }

@@ -3,7 +3,7 @@
 
 use super::TaskScan;
 use crate::Console;
-use crate::format::{DisplayState, JobWording, summarise_counts};
+use crate::format::{DisplayState, TaskTally};
 use actix_web::rt;
 use lote_coordinator::clock::monotonic;
 use lote_core::state::{JobRecord, JobTaskCounts};
@@ -158,12 +158,12 @@ pub async fn refresh_strips(console: &Console, jobs: &[JobKey]) {
 }
 
 /// Renders the job's cached strip, or an empty strip if the first drawing is not ready yet.
-pub fn render_strip(console: &Console, job: &JobRecord, wording: JobWording) -> Markup {
+pub fn render_strip(console: &Console, job: &JobRecord, tally: &TaskTally) -> Markup {
     let drawing = console.strips.0.lock().get(&job.key).and_then(|strip| strip.drawing.clone());
     let drawing = drawing.unwrap_or_default();
     html! {
         svg.strip viewBox=(format!("0 0 {} 14", drawing.width.max(1))) preserveAspectRatio="none"
-            role="img" aria-label=(summarise_counts(&job.counts, wording))
+            role="img" aria-label=(tally.summarise(&DisplayState::ALL))
             stroke-dasharray=[drawing.has_gaps.then_some("7 1")]
         {
             @for (kind, path) in IMPORTANCE_ORDER

@@ -5,7 +5,9 @@ use crate::state::cluster::Cluster;
 use crate::state::jobs::run_times::TaskTimes;
 use crate::state::records::{AwaitedEnd, JobTaskCounts, TaskPlace, TaskRecord};
 use crate::state::tasks::task_set::TaskBitSet;
-use lote_types::model::{Attempt, JobKey, NodeKey, TaskKey, TaskResult, Timestamp};
+use lote_types::model::{
+    Attempt, EndCause, FailureInfo, JobKey, NodeKey, TaskKey, TaskResult, Timestamp,
+};
 
 /// The phase of an attempt that occupies a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,6 +44,7 @@ pub(in crate::state) struct TaskIndexEntry {
     pub retry_at: Option<Timestamp>,
     /// When the task finally failed.
     pub failed_at: Option<Timestamp>,
+    pub is_cancelled: bool,
     pub times: TaskTimes,
 }
 
@@ -60,6 +63,7 @@ impl TaskIndexEntry {
             is_storing,
             retry_at: None,
             failed_at: None,
+            is_cancelled: false,
             times: TaskTimes::for_task(task),
         };
 
@@ -87,6 +91,8 @@ impl TaskIndexEntry {
             TaskPlace::Completed { result: TaskResult::Failure } => {
                 entry.visible_state = VisibleTaskState::Failed;
                 entry.failed_at = Some(task.ended.unwrap_or_default());
+                let cause = task.failure.as_deref().and_then(FailureInfo::end_cause);
+                entry.is_cancelled = cause == Some(EndCause::Cancelled);
             }
         }
 
@@ -174,6 +180,10 @@ impl IndexedJob {
             Some(at) if is_added => drop(self.failed.insert((at, key))),
             Some(at) => drop(self.failed.remove(&(at, key))),
             None => {}
+        }
+
+        if entry.is_cancelled {
+            set_membership(&mut self.cancelled, key, is_added);
         }
 
         let Some((_, phase)) = entry.held else { return };

@@ -158,6 +158,11 @@ mod tests {
 
         assert_eq!(w.job_record("j").counts.failed, 2);
         assert!(!has_stopped(&w, "j"));
+
+        let job = w.job_record("j").key;
+        assert_eq!((w.cluster.cancelled_count(job), w.reload().cancelled_count(job)), (1, 1));
+        w.reactivate("j", "2").unwrap();
+        assert_eq!(w.cluster.cancelled_count(job), 0);
     }
 
     #[test]

@@ -238,6 +238,18 @@ impl Cluster {
         }
     }
 
+    /// How many of the failed tasks in [`Cluster::latest_counts`] were cancelled.
+    pub fn cancelled_count(&self, job: JobKey) -> u64 {
+        let count = |run: &IndexedJob| {
+            let superseded = &run.superseded.tasks;
+            if superseded.is_empty() {
+                return run.cancelled.len();
+            }
+            run.cancelled.iter().filter(|task| !superseded.contains(*task)).count()
+        };
+        self.run_jobs(job).map(count).sum::<usize>() as u64
+    }
+
     /// Returns the jobs that depended on the success of `job` and were skipped or may have skipped
     /// tasks, each as its latest retry.
     pub fn skipped_followers(&self, job: JobKey) -> Vec<&JobRecord> {

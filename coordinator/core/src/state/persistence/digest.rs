@@ -282,6 +282,7 @@ impl DigestWriter {
             owner: _,
             hosts_and_start: _,
             failed: _,
+            cancelled: _,
             queued: _,
             // These hints are not stored, so they differ after a load.
             round_robin_number: _,

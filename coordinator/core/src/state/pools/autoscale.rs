@@ -11,6 +11,7 @@
 //!
 //! From version 18, a pool without a formula gets a sample only when its counts have changed, so
 //! that an idle cluster writes nothing. The omitted samples are filled in when they are read.
+//! From version 19, no sample is omitted while tasks run, so a gap then means an outage.
 
 use crate::autoscale::{FormulaOutcome, SAMPLE_INTERVAL_MS, SampleSource, SampledMetric, Targets};
 use crate::state::applying::apply_context::ApplyContext;
@@ -137,6 +138,11 @@ pub struct PoolCounts {
 }
 
 impl PoolCounts {
+    /// Whether later samples are omitted as long as they equal this one.
+    fn stands_for_later_samples(&self, version: ClusterVersion) -> bool {
+        self.running == 0 || version < ClusterVersion::V19
+    }
+
     fn value(&self, variable: SampledMetric) -> Option<f64> {
         let count = match variable {
             SampledMetric::ActiveTasks => self.active,
@@ -182,13 +188,14 @@ impl PoolSampleHistory {
 
     /// The samples of the blocks that a pool without a formula keeps at `now`. Each omitted sample
     /// repeats the one before it.
-    fn filled_until(&self, now: Timestamp) -> PoolSampleHistory {
+    fn filled_until(&self, now: Timestamp, version: ClusterVersion) -> PoolSampleHistory {
         let first_block = block_number(now).saturating_sub(BLOCKS_WITHOUT_AUTOSCALE);
         let times =
             (u64::from(first_block) * BLOCK_MS..=now.0).step_by(SAMPLE_INTERVAL_MS as usize);
         let latest_at = |at: Timestamp| {
             let count = self.0.partition_point(|(sampled, _)| *sampled <= at);
-            self.0[..count].last().map(|(_, counts)| (at, *counts))
+            let (sampled, counts) = self.0[..count].last()?;
+            (*sampled == at || counts.stands_for_later_samples(version)).then_some((at, *counts))
         };
         PoolSampleHistory(times.map(Timestamp).filter_map(latest_at).collect())
     }
@@ -272,7 +279,7 @@ impl AutoscaleState {
 
     /// Stores the omitted samples before the pool gets a formula, to which a gap means an outage.
     fn store_omitted_samples(&mut self, context: &mut ApplyContext, pool: &PoolRecord) {
-        let PoolSampleHistory(samples) = self.history().filled_until(context.now);
+        let PoolSampleHistory(samples) = self.history().filled_until(context.now, context.version);
         for block in
             samples.chunk_by(|(left, _), (right, _)| block_number(*left) == block_number(*right))
         {
@@ -538,7 +545,7 @@ impl Cluster {
         let history = self.pool_history(pool);
         let omits_samples = |pool: &IndexedPool| pool.scaling.omits_samples(self.version());
         if self.pools.get(&pool).is_some_and(omits_samples) {
-            return history.filled_until(now);
+            return history.filled_until(now, self.version());
         }
         history
     }
@@ -547,7 +554,9 @@ impl Cluster {
     pub(crate) fn needs_sample(&self, pool: PoolKey, counts: &PoolCounts) -> bool {
         self.pools.get(&pool).is_some_and(|pool| {
             let is_unchanged = pool.scaling.last_sample().is_some_and(|(_, last)| last == counts);
-            !(is_unchanged && pool.scaling.omits_samples(self.version()))
+            let may_omit = pool.scaling.omits_samples(self.version())
+                && counts.stands_for_later_samples(self.version());
+            !(is_unchanged && may_omit)
         })
     }
 

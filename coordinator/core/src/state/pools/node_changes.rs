@@ -317,7 +317,7 @@ impl Cluster {
     }
 
     /// Whether a reboot of the node is pending.
-    pub(in crate::state) fn is_rebooting(&self, key: NodeKey) -> bool {
+    pub fn is_rebooting(&self, key: NodeKey) -> bool {
         self.nodes
             .get(key)
             .is_some_and(|node| matches!(node.transition, Some(NodeTransition::Rebooting { .. })))

@@ -293,6 +293,21 @@ fn an_unchanged_pool_without_a_formula_stores_no_samples_and_still_has_its_histo
 }
 
 #[test]
+fn running_tasks_are_not_filled_in_over_an_outage() {
+    let mut w = World::new();
+    w.pool("p", 1, 1);
+    w.job("j", "p");
+    let task = w.task("j", "t");
+    w.run(w.nodes("p")[0], task);
+    assert_eq!(sample_for(&mut w, 4), 4);
+
+    w.pass_ms(10 * MINUTE);
+    assert_eq!(sample_for(&mut w, 1), 1);
+    let history = w.cluster.pool_history_until(w.pool_key("p"), w.now).0;
+    assert_eq!(Vec::from_iter(history.iter().map(|(_, counts)| counts.running)), [1; 5]);
+}
+
+#[test]
 fn spec_a_the_history_is_bounded_and_goes_with_the_pool() {
     let mut w = World::new();
     w.ok(scaled_spec(5));

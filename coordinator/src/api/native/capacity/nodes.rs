@@ -18,7 +18,7 @@ pub fn service(config: &mut web::ServiceConfig) {
     config.serve(routes::CHANGE_NODE, RouteAccess::KeyHolders, change_node);
 }
 
-async fn change_node(
+pub async fn change_node(
     BatchCaller { account, .. }: BatchCaller,
     path: web::Path<(String, String)>,
     api: web::Data<BatchApi>,

@@ -1,7 +1,7 @@
 //! The error of the routes that administer the cluster. It names refusals of membership by their
 //! own codes, which the common [`Error`](crate::api::error::Error) lacks.
 
-use crate::api::error::Code;
+use crate::api::error::{Code, Error};
 use crate::engine::Unavailable;
 use crate::membership::members;
 use actix_web::HttpResponse;
@@ -9,7 +9,8 @@ use actix_web::http::StatusCode;
 use lote_core::state::{MembershipCode, Refusal, RefusalCode};
 use serde_json::json;
 
-pub(in crate::api::native) struct AdminError {
+#[derive(Debug)]
+pub struct AdminError {
     status: StatusCode,
     code: String,
     message: String,
@@ -32,6 +33,15 @@ impl From<AdminError> for HttpResponse {
     fn from(AdminError { status, code, message }: AdminError) -> HttpResponse {
         HttpResponse::build(status)
             .json(json!({ "code": code, "message": { "lang": "en-US", "value": message } }))
+    }
+}
+
+/// For the console, which shows only the message.
+impl From<AdminError> for Error {
+    fn from(error: AdminError) -> Error {
+        let is_busy = error.status == StatusCode::SERVICE_UNAVAILABLE;
+        let code = if is_busy { Code::ServerBusy } else { Code::OperationInvalidForCurrentState };
+        Error::new(code).because(error.message)
     }
 }
 

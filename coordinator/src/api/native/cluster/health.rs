@@ -322,6 +322,13 @@ pub fn cached_problems(sources: &StatusSources, viewer: StatusViewer) -> Vec<Pro
     diagnose(&gather_inputs(sources, viewer)).problems
 }
 
+/// Whether a majority of the voters can save changes, by their cached reports.
+pub fn has_majority(sources: &StatusSources) -> bool {
+    let reports = CoordinatorReports::now(sources);
+    let coordinators = sources.engine.read(|cluster| reports.coordinators(cluster));
+    verdict(&Evidence::default(), &coordinators, None).spare_losses != SpareLosses::NoMajority
+}
+
 async fn is_current(sources: &StatusSources) -> bool {
     let leadership = sources.tree.leadership();
     let has_leader = leadership.is_ours || leadership.leader.is_some();

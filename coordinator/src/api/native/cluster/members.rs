@@ -14,7 +14,7 @@ use crate::membership::join::server::JoinPort;
 use crate::membership::members;
 use crate::{clock, clock_steps};
 use actix_web::http::StatusCode;
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::{HttpRequest, web};
 use lote_api::access::credentials::join_token as token;
 use lote_api::access::credentials::join_token::JoinToken;
 use lote_api::cluster::members::{
@@ -55,6 +55,13 @@ pub struct AdminContext {
     pub lease_ms: u64,
 }
 
+impl AdminContext {
+    /// Whether this is the coordinator of `lote up`.
+    pub fn is_embedded(&self) -> bool {
+        self.doors.as_ref().is_none_or(|join_port| join_port.is_embedded)
+    }
+}
+
 /// Registers the routes. Call this before registering a catch-all route.
 pub fn service(config: &mut web::ServiceConfig, admin: AdminContext) {
     config
@@ -81,11 +88,7 @@ async fn create_token(
     add_token(&admin, request).await
 }
 
-pub async fn issue_token(admin: &AdminContext, request: JoinTokenRequest) -> HttpResponse {
-    add_token(admin, request).await.map_or_else(Into::into, |token| HttpResponse::Ok().json(token))
-}
-
-async fn add_token(
+pub async fn add_token(
     admin: &AdminContext,
     request: JoinTokenRequest,
 ) -> Result<CreatedJoinToken, AdminError> {
@@ -213,7 +216,7 @@ pub fn tokens(cluster: &Cluster) -> Vec<TokenView> {
     views.collect()
 }
 
-async fn revoke_token(
+pub async fn revoke_token(
     path: web::Path<String>,
     admin: web::Data<AdminContext>,
 ) -> Result<Value, AdminError> {
@@ -328,19 +331,17 @@ async fn remove_member(
         return Err(AdminError::with_code(Code::InvalidQueryParameterValue, message));
     }
 
-    begin_removal(&admin, peer, forced).await
+    let removal = remove(&admin, peer, forced).await?;
+    let status = if removal.removed.is_some() { StatusCode::OK } else { StatusCode::ACCEPTED };
+    Ok(CustomAnswer::with_status(status, removal))
 }
 
-/// Removes a member. `forced` applies only to workers.
-pub async fn remove(admin: &AdminContext, peer: String, forced: bool) -> HttpResponse {
-    begin_removal(admin, peer, forced).await.map_or_else(Into::into, Into::into)
-}
-
-async fn begin_removal(
+/// Begins to remove a member. `forced` applies only to workers.
+pub async fn remove(
     admin: &AdminContext,
     peer: String,
     forced: bool,
-) -> Result<CustomAnswer<MemberRemoval>, AdminError> {
+) -> Result<MemberRemoval, AdminError> {
     let role = admin.engine.read(|cluster| cluster.member(&peer).map(|member| member.role));
     match role {
         Some(MemberRole::Coordinator) => remove_coordinator(admin, peer).await,
@@ -349,7 +350,7 @@ async fn begin_removal(
 }
 
 /// Begins or ends a worker's maintenance. A worker in maintenance gets no new tasks.
-async fn set_maintenance(
+pub async fn set_maintenance(
     path: web::Path<String>,
     admin: web::Data<AdminContext>,
     batch::SignedJson(request): batch::SignedJson<MaintenanceRequest>,
@@ -395,7 +396,7 @@ async fn set_lease(
     admin: web::Data<AdminContext>,
     batch::SignedJson(NewLease { lease_ms }): batch::SignedJson<NewLease>,
 ) -> Result<LeaseStatus, AdminError> {
-    if admin.doors.as_ref().is_none_or(|join_port| join_port.is_embedded) {
+    if admin.is_embedded() {
         let message = "To change the lease of `lote up`, start it with --lease-seconds.";
         return Err(AdminError::with_code(Code::InvalidPropertyValue, message));
     }
@@ -455,7 +456,7 @@ async fn remove_worker(
     admin: &AdminContext,
     peer: String,
     forced: bool,
-) -> Result<CustomAnswer<MemberRemoval>, AdminError> {
+) -> Result<MemberRemoval, AdminError> {
     // Revoke the worker's join token if it is still valid; otherwise the worker could rejoin with
     // it. Temporary workers share theirs with the workers that are still to come.
     let token = admin.engine.read(|cluster| {
@@ -489,15 +490,9 @@ async fn remove_worker(
         )
     });
     if is_member {
-        return Ok(CustomAnswer::with_status(
-            StatusCode::ACCEPTED,
-            MemberRemoval { draining: Some(peer), nodes: Some(nodes), ..removal },
-        ));
+        return Ok(MemberRemoval { draining: Some(peer), nodes: Some(nodes), ..removal });
     }
-    Ok(CustomAnswer::with_status(
-        StatusCode::OK,
-        MemberRemoval { removed: Some(peer), nodes_until_lease_ends: Some(nodes), ..removal },
-    ))
+    Ok(MemberRemoval { removed: Some(peer), nodes_until_lease_ends: Some(nodes), ..removal })
 }
 
 /// Marks a coordinator as leaving. The leader then removes that coordinator in a second step, even
@@ -505,7 +500,7 @@ async fn remove_worker(
 async fn remove_coordinator(
     admin: &AdminContext,
     peer: String,
-) -> Result<CustomAnswer<MemberRemoval>, AdminError> {
+) -> Result<MemberRemoval, AdminError> {
     let leave = Action::CoordinatorLeave { peer: peer.clone() };
     members::propose_removal(&admin.engine, leave).await??;
 
@@ -514,19 +509,13 @@ async fn remove_coordinator(
     let is_gone = |cluster: &Cluster| cluster.member(&peer).is_none();
     let is_removed = !is_own && members::wait_until(&admin.engine, REMOVAL_TIMEOUT, is_gone).await;
     if is_removed {
-        return Ok(CustomAnswer::with_status(
-            StatusCode::OK,
-            MemberRemoval { removed: Some(peer), ..MemberRemoval::default() },
-        ));
+        return Ok(MemberRemoval { removed: Some(peer), ..MemberRemoval::default() });
     }
 
     let chunks = chunks_needed(&admin.farewells, &peer);
-    Ok(CustomAnswer::with_status(
-        StatusCode::ACCEPTED,
-        MemberRemoval {
-            leaving: Some(peer),
-            needed_for_chunks: Some(chunks),
-            ..MemberRemoval::default()
-        },
-    ))
+    Ok(MemberRemoval {
+        leaving: Some(peer),
+        needed_for_chunks: Some(chunks),
+        ..MemberRemoval::default()
+    })
 }

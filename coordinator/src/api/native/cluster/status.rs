@@ -344,7 +344,7 @@ pub(in crate::api::native) fn drain_view(cluster: &Cluster, host: &HostRecord) -
 }
 
 /// The cores that the host's tasks can claim. Older workers do not report their machine.
-pub(in crate::api::native) fn machine_cores(cluster: &Cluster, host: &HostRecord) -> u32 {
+pub fn machine_cores(cluster: &Cluster, host: &HostRecord) -> u32 {
     let reported = cluster.machine_of(host.key).map(|(capacity, _)| capacity.cores);
     reported.filter(|cores| *cores > 0).unwrap_or_else(|| host.capacity.real_cores())
 }

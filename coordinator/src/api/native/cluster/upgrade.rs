@@ -22,11 +22,11 @@ pub fn service(config: &mut web::ServiceConfig) {
     config.serve(routes::RELEASE_UPGRADE, RouteAccess::Operator, release);
 }
 
-async fn hold(admin: web::Data<AdminContext>) -> Result<CurrentVersion, AdminError> {
+pub async fn hold(admin: web::Data<AdminContext>) -> Result<CurrentVersion, AdminError> {
     propose(&admin, Action::VersionHold).await
 }
 
-async fn release(admin: web::Data<AdminContext>) -> Result<CurrentVersion, AdminError> {
+pub async fn release(admin: web::Data<AdminContext>) -> Result<CurrentVersion, AdminError> {
     propose(&admin, Action::VersionRelease).await
 }
 

@@ -53,7 +53,7 @@ async fn retry(
     retries::retry(api, caller, &request, person.as_ref()).await
 }
 
-async fn get_runs(
+pub async fn get_runs(
     caller: BatchCaller,
     job: web::Path<String>,
     api: web::Data<BatchApi>,

@@ -139,11 +139,16 @@ impl TaskEventBuffer {
     }
 
     /// Up to `limit` task events of a job, newest first.
-    pub fn latest(&self, account: AccountId, job: &JobId, limit: usize) -> Vec<TaskLifecycleEvent> {
+    pub fn latest(
+        &self,
+        account: AccountId,
+        runs: &[JobId],
+        limit: usize,
+    ) -> Vec<TaskLifecycleEvent> {
         let recent = self.recent.lock();
         let newest_first = recent.events.iter().rev().map(|(_, event)| event);
         newest_first
-            .filter(|event| event.account == account && event.job == *job)
+            .filter(|event| event.account == account && runs.contains(&event.job))
             .take(limit)
             .cloned()
             .collect()

@@ -1,0 +1,64 @@
+//! Lets buttons take the steps that they share with the commands.
+
+use crate::PageRequest;
+use actix_web::web;
+use lote_api::actions::{ActionTarget, ChangeRequest};
+use lote_api::job_control::retry::JobRuns;
+use lote_coordinator::api::batch::SignedJson;
+use lote_coordinator::api::batch::operations::Operation;
+use lote_coordinator::api::error::{Code, Error};
+use lote_coordinator::api::native::capacity::nodes;
+use lote_coordinator::api::native::job_control::retry;
+use serde_json::{Value, json};
+use std::time::Duration;
+
+const PAUSE: Duration = Duration::from_millis(100);
+
+impl ActionTarget for PageRequest {
+    type Error = Error;
+
+    fn error_code(error: &Error) -> Option<Code> {
+        Some(error.code)
+    }
+
+    async fn request_change(&self, request: ChangeRequest<'_>) -> Result<(), Error> {
+        let no_options = json!({});
+        let answer = match request {
+            ChangeRequest::TerminateRun { run } => {
+                self.perform(Operation::JobTerminate, &[run], &no_options).await
+            }
+            ChangeRequest::PatchRun { run, patch } => {
+                self.perform(Operation::JobPatch, &[run], patch).await
+            }
+            ChangeRequest::TerminateTask { run, task } => {
+                self.perform(Operation::TaskTerminate, &[run, task], &no_options).await
+            }
+            ChangeRequest::ResizePool { pool, sizes } => {
+                self.perform(Operation::PoolResize, &[pool], sizes).await
+            }
+            ChangeRequest::StopResize { pool } => {
+                self.perform(Operation::PoolStopResize, &[pool], &no_options).await
+            }
+            ChangeRequest::DeletePool { pool } => {
+                self.perform(Operation::PoolDelete, &[pool], &Value::Null).await
+            }
+            ChangeRequest::ChangeNode { pool, node, change } => {
+                self.require_key()?;
+                let caller = self.visitor.caller.clone();
+                let path = (pool.to_owned(), node.to_owned()).into();
+                let api = web::Data::new(self.console.api.clone());
+                nodes::change_node(caller, path, api, SignedJson(change.clone())).await
+            }
+        };
+        answer.map(drop)
+    }
+
+    async fn job_runs(&self, job: &str) -> Result<JobRuns, Error> {
+        let api = web::Data::new(self.console.api.clone());
+        retry::get_runs(self.visitor.caller.clone(), job.to_owned().into(), api).await
+    }
+
+    async fn pause(&self) {
+        tokio::time::sleep(PAUSE).await;
+    }
+}
