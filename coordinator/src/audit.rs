@@ -57,6 +57,11 @@ fn describe_action(action: &Action) -> Option<(&'static str, String)> {
         Action::TrustTokenAdd { token, .. } => {
             ("create join token that grants trust", token.to_string())
         }
+        Action::OwnedTokenAdd { token } => {
+            ("create join token for one owner", token.id.to_string())
+        }
+        Action::OwnAccountSet { is_own: true } => ("declare account own", String::new()),
+        Action::OwnAccountSet { is_own: false } => ("declare account not own", String::new()),
         Action::TokenRevoke { token } => ("revoke join token", token.to_string()),
         Action::PoolAdd { spec } => ("create pool", spec.id.to_string()),
         Action::PoolPatch { pool, .. } | Action::PoolAutoScale { pool, .. } => {

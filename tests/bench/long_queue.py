@@ -49,7 +49,7 @@ def main():
     parser.add_argument("--jobs", type=int, default=15_000, help="of one person")
     parser.add_argument("--tasks", type=int, default=1_000_000, help="in one array of another")
     arguments = parser.parse_args()
-    cluster = Cluster("long-queue", workers=1)
+    cluster = Cluster("long-queue", workers=1, is_shared=True)
     try:
         cluster.start()
         with tempfile.TemporaryDirectory() as folder:

@@ -97,8 +97,12 @@ class Cluster:
         ports: dict[str, int] | None = None,
         cores: int | None = None,
         variables: dict[str, str] | None = None,
+        is_shared: bool = False,
     ):
+        """With `is_shared`, root's tasks run as isolated users, so that the cluster serves several owners."""
         self.home = Path(tempfile.mkdtemp(prefix=f"lote-{name}-"))
+        if is_shared:
+            self.home.chmod(0o755)
         self.data_dir = self.home / "data"
         self.log = self.home / "lote.log"
         self.workers = workers
@@ -124,6 +128,9 @@ class Cluster:
         written = self.data_dir / "lote.env"
         written.unlink(missing_ok=True)
         environment = dict(os.environ, **self.variables, **{CANARY: "leak", "RUST_BACKTRACE": "1"})
+        if any(folder.exists() and not folder.stat().st_mode & 0o001 for folder in self.data_dir.parents):
+            # Isolated users cannot reach a closed folder.
+            environment.setdefault("LOTE_TASK_USERS", "worker")
         with self.log.open("ab") as log:
             log.write(f"--- {shlex.join(self.command())}\n".encode())
             log.flush()

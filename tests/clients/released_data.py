@@ -164,7 +164,7 @@ def add_azure_resources(user: User) -> None:
 
 def add_requests_and_accounts(user: User) -> None:
     user.lote("limit set licence 3")
-    user.lote("account add guests")
+    user.lote("account add guests --own")
     user.lote("job submit --pool slots --id sized --cores 1 --memory 300M --needs licence --wait -- true")
     user.lote("job submit --pool slots --id second --after queued:failed --time-limit 2h -- true")
 

@@ -20,13 +20,20 @@ These are not pinned:
 
 from __future__ import annotations
 
+import os
 import socket
 import zipfile
+from contextlib import contextmanager
+from unittest import mock
 
 from harness.gates import Gate
+from harness.unix_users import path_with_user
 from lote_cluster import wait_for
 from member_processes import Members
 from released_calls import Calls
+
+#: The record calls its user `nobody`, but the machine's user of that name cannot sign in.
+USER_ID = 60_000
 
 
 def play() -> Calls:
@@ -154,13 +161,31 @@ def jobs_that_end(c: Calls):
     c.until("/lote/inspect/jobs", lambda found: [job["state"] for job in found["jobs"]] == ["completed"] * 3)
 
 
+@contextmanager
+def shared_worker(c: Calls):
+    """Adds a worker that serves all owners for a while, because `w1` serves only the operator."""
+    c.members.home.chmod(0o755)
+    name = f"shared{len(c.members.running)}"
+    # A pool of machines gives only one worker of this machine a node.
+    c.plain("host drain w1")
+    c.members.worker(name, "--join", c.members.token(), "--task-users=own")
+    c.until("/lote/status", lambda status: (name, "joined") in [(one["name"], one["state"]) for one in status["hosts"]])
+    yield
+    c.plain(f"host remove --force {name}")
+    c.plain("host resume w1")
+
+
 def job_of_a_person(c: Calls):
     """Without this job, every `owner`, `person` and `by` would be null."""
-    login = c.route("POST /lote/logins", {"person": "nobody", "user": 65534, "account": None, "seconds": 3600})
+    login = c.route("POST /lote/logins", {"person": "nobody", "user": USER_ID, "account": None, "seconds": 3600})
     as_person = {"Authorization": f"Bearer {login['token']}"}
     c.route("GET /lote/whoami", headers=as_person)
-    c.route("POST /lote/submissions", {"key": "owned", "id": "owned", "pool": "main", "command": ["true"]}, as_person)
-    c.until("/lote/inspect/jobs/owned", lambda job: job["state"] == "completed")
+    with shared_worker(c):
+        c.plain("pool create lab --machines --wait")
+        job = {"key": "owned", "id": "owned", "pool": "lab", "command": ["true"]}
+        c.route("POST /lote/submissions", job, as_person)
+        c.until("/lote/inspect/jobs/owned", lambda job: job["state"] == "completed")
+        c.plain("pool delete lab")
 
 
 def jobs_that_stay(c: Calls):
@@ -272,9 +297,11 @@ def schedules(c: Calls):
 
 
 def accounts(c: Calls):
-    c.route("POST /lote/accounts/second", {})
+    with shared_worker(c):
+        c.route("POST /lote/accounts/second", {})
+        c.lote("account add third --to third")
+        c.plain("account add team")
     c.route("POST /lote/accounts/second/users/nobody", {})
-    c.lote("account add third --to third")
     c.lote("account allow third nobody")
     c.route("GET /lote/accounts")
     c.lote("account list")
@@ -314,7 +341,8 @@ def access(c: Calls):
     c.lote("whoami")
     c.route("POST /lote/console", {"readOnly": True})
     c.lote("console --print")
-    c.lote("login", input=c.lote("login --token --person nobody")["login"])
+    with mock.patch.dict(os.environ, PATH=path_with_user(c.folder, "nobody", USER_ID)):
+        c.lote("login", input=c.lote("login --token --person nobody")["login"])
     c.lote("logout")
 
 
@@ -431,7 +459,6 @@ def stored_jobs(c: Calls):
 
 
 def teams(c: Calls):
-    c.plain("account add team")
     c.lote("limit set cores 3 --account team")
     c.lote("limit list --account team")
     c.lote("usage --by account")

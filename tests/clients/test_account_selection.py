@@ -28,7 +28,7 @@ OTHER_CREDENTIALS = ("/lote/ui", "/lote/identity")
 @pytest.fixture
 def cluster(own_cluster):
     """The accounts `lote` and `vfx` each have a pool `p`, and a job `same` that has printed the account's name."""
-    cluster = own_cluster("selection", workers=1)
+    cluster = own_cluster("selection", workers=1, is_shared=True)
     cluster.start()
     cluster.lote("account", "add", "vfx", "--to", str(cluster.home / "vfx"))
 

@@ -16,7 +16,7 @@ pytestmark = pytest.mark.once
 
 
 def test_accounts_know_nothing_of_each_other(own_cluster, tmp_path):
-    cluster = own_cluster("accounts", workers=1)
+    cluster = own_cluster("accounts", workers=1, is_shared=True)
     cluster.start()
     operator = typed(cluster.data_dir, tmp_path)
     assert operator("account", "add", "Team")[0] == 1

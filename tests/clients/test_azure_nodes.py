@@ -67,7 +67,7 @@ def by_identity(cluster, container: str) -> dict:
 @pytest.fixture
 def lab(own_cluster):
     """A cluster whose pool fetches a script by its identity, and installs it in the shared directory."""
-    cluster = own_cluster("azure-nodes", workers=1)
+    cluster = own_cluster("azure-nodes", workers=1, is_shared=True)
     cluster.start()
     Blobs(cluster.endpoints).service.create_container("data").upload_blob("greet", b"#!/bin/sh\necho hello\n")
     start = {

@@ -104,7 +104,8 @@ def test_recover_after_a_damaged_log(own):
     # What is before it stays, wherever the entries came to lie.
     content[content.index(b"damaged-later")] ^= 1
     segments[-1].write_bytes(content)
-    code, said = run("up", "--data-dir", str(own.data_dir), "--batch-port=0", "--blob-port=0", "--p2p-port=0")
+    options = ["--task-users=worker", "--batch-port=0", "--blob-port=0", "--p2p-port=0"]
+    code, said = run("up", "--data-dir", str(own.data_dir), *options)
     assert code != 0 and "lote recover" in said
     code, said = run("recover", "--data-dir", str(own.data_dir))
     assert code != 0 and "--force-single" in said

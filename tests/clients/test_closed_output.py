@@ -12,6 +12,7 @@ import zipfile
 from contextlib import contextmanager
 
 import pytest
+from harness.unix_users import path_with_user
 from harness.workstation import new_desk
 from lote_cluster import Cluster, binary, wait_for
 
@@ -98,17 +99,17 @@ TABLE = {
         ("limit set seat 2", 0, "lote limit list", "seat"),
         ("limit remove seat", 0, "lote limit list", "!seat"),
         ("fairshare set --gpu-cores 77", 0, "lote fairshare set --half-life 7d", "77 cores"),
-        ("account add guest --to guest", 0, "ls guest", "lote.env"),
-        ("account allow guest nobody", 0, "lote account list --output json", "nobody"),
-        ("account disallow guest nobody", 0, "lote account list --output json", "!nobody"),
+        ("account add guest --own --to guest", 0, "ls guest", "lote.env"),
+        ("account allow guest anna", 0, "lote account list --output json", "anna"),
+        ("account disallow guest anna", 0, "lote account list --output json", "!anna"),
         ("account remove guest", 0, "lote account list", "!guest"),
         ("account token issue robot", 0, "lote account token list", "robot"),
         ("account token revoke robot", 0, "lote account token list", "!robot"),
         ("account key add", 0, "lote account key list | wc -l", "3"),
-        ("login < <(lote login --token --person nobody)", 0, "ls ~/.config/lote", "login.json"),
+        ("login < <(lote login --token --person anna)", 0, "ls ~/.config/lote", "login.json"),
         ("logout", 0, "ls ~/.config/lote", "!login.json"),
-        ("person remove nobody", 0, "lote login --token --person nobody || echo refused", "refused"),
-        ("person allow nobody", 0, "lote login --token --person nobody", "lote-login"),
+        ("person remove anna", 0, "lote login --token --person anna || echo refused", "refused"),
+        ("person allow anna", 0, "lote login --token --person anna", "lote-login"),
         ("host drain worker-0 --wait", 0, "lote host list", "drained"),
         ("host resume worker-0", 0, "lote host list", "!drained"),
         ("upgrade hold", 0, "lote events --audit", "hold upgrade"),
@@ -153,7 +154,7 @@ def own():
 @pytest.fixture(autouse=True)
 def surroundings(own, tmp_path, monkeypatch):
     monkeypatch.setenv("LOTE_DATA_DIR", str(own.data_dir))
-    monkeypatch.setenv("PATH", str(binary().parent), prepend=":")
+    monkeypatch.setenv("PATH", f"{binary().parent}:{path_with_user(tmp_path, 'anna', 60_000)}")
     monkeypatch.chdir(tmp_path)
 
 

@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.once, pytest.mark.skipif(not shutil.which("chromium"),
 
 @pytest.fixture(scope="module")
 def people(tmp_path_factory):
-    cluster = Cluster("inputs", workers=1)
+    cluster = Cluster("inputs", workers=1, is_shared=True)
     try:
         cluster.start()
         cluster.lote("pool", "create", "p", "--nodes", "1", "--slots", "4", "--wait")

@@ -23,7 +23,7 @@ pytestmark = [pytest.mark.once, pytest.mark.skipif(not shutil.which("chromium"),
 @pytest.fixture
 def lab(own_cluster, tmp_path):
     """One machine with two GPUs and two workers, and two users."""
-    cluster = own_cluster("timeline", variables={"LOTE_GPUS": "2"})
+    cluster = own_cluster("timeline", variables={"LOTE_GPUS": "2"}, is_shared=True)
     cluster.start()
     cluster.lote("pool", "create", "p", "--machines", "--wait")
     return cluster, *(Person(cluster, tmp_path, name, new_user_id()) for name in ("anna", "ben"))

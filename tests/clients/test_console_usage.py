@@ -23,7 +23,7 @@ pytestmark = [pytest.mark.once, pytest.mark.skipif(not shutil.which("chromium"),
 @pytest.fixture
 def shared(own_cluster, tmp_path, gate):
     """Anna has three of four slots and Ben one; two tasks of his wait. Each test changes that, so each has its own."""
-    cluster = own_cluster("usage", workers=1)
+    cluster = own_cluster("usage", workers=1, is_shared=True)
     cluster.start()
     cluster.lote("pool", "create", "p", "--nodes", "1", "--slots", "4", "--wait")
     anna, ben = (Person(cluster, tmp_path, name, new_user_id()) for name in ("anna", "ben"))

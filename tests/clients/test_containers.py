@@ -353,7 +353,8 @@ def test_a_container_trusts_its_image_and_the_cluster(runtime, tmp_path):
     made = runtime.call("import", "--change", "ENV REQUESTS_CA_BUNDLE=/of-the-image", str(tmp_path / "image.tar"), name)
     assert made.returncode == 0, made.stderr
     program = str(Path(__file__).parent / "programs/in_container.py")
-    command = [str(binary()), "up", "--tls", "--data-dir", str(tmp_path / "c"), "--", sys.executable, program, name]
+    command = [str(binary()), "up", "--tls", "--task-users=worker", "--data-dir", str(tmp_path / "c")]
+    command += ["--", sys.executable, program, name]
     environment = {**os.environ, **runtime.environment}
     done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=150, check=False)
     assert done.returncode == 0, done.stderr

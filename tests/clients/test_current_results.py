@@ -241,7 +241,7 @@ def test_a_task_whose_input_changes_before_it_is_fetched_gets_a_new_stamp(member
 
 
 def test_a_recipe_goes_when_its_job_and_its_results_are_gone(own_cluster, tmp_path):
-    cluster = own_cluster("recipes", workers=1, ports=free_ports())
+    cluster = own_cluster("recipes", workers=1, ports=free_ports(), is_shared=True)
     cluster.start()
     cluster.lote("pool", "create", "p", "--nodes", "1", "--wait")
     user = User(cluster, tmp_path)
@@ -278,7 +278,7 @@ def test_a_job_is_resumed_every_night(user):
 def test_an_unchanged_resume_runs_nothing_after_the_upgrade_from_version_15(own_cluster, tmp_path, monkeypatch):
     this_build = str(binary())
     monkeypatch.setenv("LOTE_BIN", release("a6ab4321", tmp_path))
-    cluster = own_cluster("stamps", workers=1, ports=free_ports())
+    cluster = own_cluster("stamps", workers=1, ports=free_ports(), is_shared=True)
     cluster.start()
     cluster.lote("pool", "create", "p", "--nodes", "1", "--slots", "4", "--wait")
 

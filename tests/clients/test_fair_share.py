@@ -54,7 +54,8 @@ def test_a_newcomer_gets_the_next_gpu(gate, members, monkeypatch):
     for name in ("c2", "c3"):
         members.coordinator(name, "--join", token)
     wait_for("three voters", lambda: voters(members, "c3") == {"c1", "c2", "c3"}, 60)
-    members.worker("w1", "--join", members.token())
+    members.home.chmod(0o755)
+    members.worker("w1", "--task-users=own", "--join", members.token())
     members.ok("pool", "create", "gpus", "--machines", "--wait", "--data-dir", str(members.data("c1")))
     # A task runs until the test ends it, so that no GPU becomes free while the newcomer submits.
     anna, ben = Person(members, "anna", gate.wait), Person(members, "ben", gate.wait)

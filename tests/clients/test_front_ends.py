@@ -136,7 +136,7 @@ def test_the_console_shows_the_warnings_of_the_command(user):
 def test_an_unchanged_resume_runs_nothing_after_the_upgrade_from_version_16(own_cluster, tmp_path, monkeypatch):
     this_build = str(binary())
     monkeypatch.setenv("LOTE_BIN", release("d3852c45", tmp_path))
-    cluster = own_cluster("front-ends", workers=1, ports=free_ports())
+    cluster = own_cluster("front-ends", workers=1, ports=free_ports(), is_shared=True)
     cluster.start()
     cluster.lote("pool", "create", "p", "--nodes", "1", "--slots", "4", "--wait")
     user = User(cluster, tmp_path)

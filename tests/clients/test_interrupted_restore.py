@@ -23,7 +23,7 @@ def test_half_a_restore_is_no_cluster(job, tmp_path):  # noqa: F811
     restore.kill()
     restore.wait()
     if (tmp_path / "r" / "restore-unfinished").exists():
-        code, said = run("up", *restored, "--batch-port=0", "--blob-port=0")
+        code, said = run("up", *restored, "--task-users=worker", "--batch-port=0", "--blob-port=0")
         assert code != 0 and "`lote restore` has not finished" in said, said
         assert run("restore", str(tmp_path / "b"), *restored)[0] == 0
     assert (tmp_path / "r" / "coordinator").is_dir()

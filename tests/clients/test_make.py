@@ -285,7 +285,7 @@ def test_a_cancelled_stage_stays_cancelled_after_a_conflict(user, gate):
 
 @pytest.mark.parametrize("command", ["waits", "is-repeated"])
 def test_a_conflict_is_resolved_after_a_restart(own_cluster, tmp_path, gate, command):
-    cluster = own_cluster("restart", workers=1, ports=free_ports())
+    cluster = own_cluster("restart", workers=1, ports=free_ports(), is_shared=True)
     cluster.start()
     cluster.lote("pool", "create", "p", "--nodes", "1", "--slots", "2", "--wait")
     user = User(cluster, tmp_path)
@@ -359,7 +359,7 @@ def test_a_local_folder_of_results_keeps_the_users_files(user):
 
 
 def test_a_lost_result_is_made_again(own_cluster, tmp_path):
-    cluster = own_cluster("lost", workers=1)
+    cluster = own_cluster("lost", workers=1, is_shared=True)
     cluster.start()
     cluster.lote("pool", "create", "p", "--nodes", "1", "--wait")
     user = User(cluster, tmp_path)
@@ -556,7 +556,7 @@ def test_a_name_belongs_to_the_folder_from_which_it_was_made(ann):
 
 
 def test_a_name_is_not_taken_over_while_its_recipe_cannot_be_read(own_cluster, tmp_path):
-    cluster = own_cluster("recipe", workers=1)
+    cluster = own_cluster("recipe", workers=1, is_shared=True)
     cluster.start()
     cluster.lote("pool", "create", "p", "--nodes", "1", "--wait")
     user = User(cluster, tmp_path)
@@ -595,7 +595,7 @@ def test_a_failed_task_keeps_its_last_good_results(user: User):
 def test_the_stages_of_version_17_run_nothing_after_the_upgrade(own_cluster, tmp_path, monkeypatch):
     this_build = str(binary())
     monkeypatch.setenv("LOTE_BIN", release("2086a74e", tmp_path))
-    cluster = own_cluster("stages", workers=1, ports=free_ports())
+    cluster = own_cluster("stages", workers=1, ports=free_ports(), is_shared=True)
     cluster.start()
     cluster.lote("pool", "create", "p", "--nodes", "1", "--slots", "2", "--wait")
     user = User(cluster, tmp_path)

@@ -174,7 +174,7 @@ pkill -P $!; wait
 until test -e ready; do sleep 0.1; done
 kill $!; wait; test ! -e ready
 """
-    ports = {"LOTE_BATCH_PORT": "0", "LOTE_BLOB_PORT": "0"}
+    ports = {"LOTE_BATCH_PORT": "0", "LOTE_BLOB_PORT": "0", "LOTE_TASK_USERS": "worker"}
     path = f"{binary().parent}:{Path(sys.executable).parent}:{os.environ['PATH']}"
     process = subprocess.Popen(
         ["bash", "-ec", script], cwd=tmp_path, env={**os.environ, **ports, "PATH": path},

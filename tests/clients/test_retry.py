@@ -27,7 +27,7 @@ SHOWS_AND_FAILS = ["sh", "-c", "echo $(nproc) core, GPU $CUDA_VISIBLE_DEVICES; e
 
 @pytest.fixture(scope="module")
 def own():
-    cluster = Cluster("retry", workers=1, variables={"LOTE_GPUS": "1"})
+    cluster = Cluster("retry", workers=1, variables={"LOTE_GPUS": "1"}, is_shared=True)
     try:
         cluster.start()
         cluster.lote("pool", "create", "all", "--machines", "--wait")

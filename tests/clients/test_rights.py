@@ -21,7 +21,7 @@ pytestmark = pytest.mark.once
 
 @pytest.fixture(scope="module")
 def with_a_pool():
-    cluster = Cluster("rights", workers=1)
+    cluster = Cluster("rights", workers=1, is_shared=True)
     try:
         cluster.start()
         cluster.lote("pool", "create", "p", "--nodes", "1", "--wait")
@@ -365,8 +365,12 @@ def test_people_run_no_containers_in_a_pool_that_asks_for_none(shared):
     anna.send("DELETE", "/jobs/prepared").expect(202)
 
 
-def test_names_are_text_in_the_commands_of_slurm(shared):
-    _, anna, _ = shared
+def test_names_are_text_in_the_commands_of_slurm(own_cluster, tmp_path):
+    # On the shared cluster, the worker would identify the user of the tests as root.
+    cluster = own_cluster("names", workers=1)
+    cluster.start()
+    anna = Person(cluster, tmp_path, "anna", new_user_id())
+    cluster.lote("pool", "create", "p", "--nodes", "1")
     name = "fit\x1b[2J\nx"
     code, number, complaint = anna("slurm", "sbatch", "--parsable", "--hold", "-J", name, "--wrap", "true")
     assert code == 0, complaint
@@ -377,3 +381,9 @@ def test_names_are_text_in_the_commands_of_slurm(shared):
     ):
         (line,) = anna("slurm", *command, number.strip())[1].splitlines()
         assert "fit\\u{1b}[2J x" in line
+
+
+def test_nobody_gets_no_login(with_a_pool):
+    login = {"person": "nobody", "user": 65534, "seconds": 3600}
+    with promise(RIGHTS_ARE_KEPT):
+        assert "65534" in RawBatch(with_a_pool.endpoints).send("POST", "/lote/logins", body=login).expect(400).message

@@ -18,7 +18,7 @@ pytestmark = pytest.mark.once
 @pytest.fixture(scope="module")
 def people(tmp_path_factory):
     """Three people of a cluster without pools, so that every job waits."""
-    cluster, folder = Cluster("queue", workers=1), tmp_path_factory.mktemp("queue")
+    cluster, folder = Cluster("queue", workers=1, is_shared=True), tmp_path_factory.mktemp("queue")
     try:
         cluster.start()
         yield [Person(cluster, folder, name, new_user_id()) for name in ("anna", "ben", "cleo")]

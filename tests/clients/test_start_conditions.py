@@ -17,7 +17,7 @@ QUIET = ["-o", "/dev/null"]
 
 @pytest.fixture(scope="module")
 def own():
-    cluster = Cluster("start", workers=1)
+    cluster = Cluster("start", workers=1, is_shared=True)
     try:
         cluster.start()
         for pool in ("p", "q"):

@@ -53,7 +53,7 @@ class User:
 
 @pytest.fixture(scope="module")
 def lab():
-    cluster = Cluster("mirror", workers=1)
+    cluster = Cluster("mirror", workers=1, is_shared=True)
     try:
         cluster.start()
         cluster.lote("pool", "create", "p", "--nodes", "1", "--slots", "4", "--wait")

@@ -16,7 +16,7 @@ pytestmark = pytest.mark.once
 
 @pytest.fixture
 def own(own_cluster):
-    cluster = own_cluster("store", workers=1)
+    cluster = own_cluster("store", workers=1, is_shared=True)
     cluster.start()
     cluster.lote("pool", "create", "p", "--nodes", "1", "--wait")
     return cluster

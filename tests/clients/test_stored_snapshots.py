@@ -10,10 +10,11 @@ import subprocess
 from pathlib import Path
 
 import pytest
+from harness.owned_cluster import OwnedCluster, owned_cluster
 from harness.promises import RIGHTS_ARE_KEPT, promise
 from harness.signed_in import Person
 from harness.unix_users import new_user_id
-from lote_cluster import Cluster, binary, wait_for
+from lote_cluster import binary, wait_for
 from raw import RawBatch
 
 pytestmark = [pytest.mark.once, pytest.mark.skipif(os.geteuid() != 0, reason="mounts snapshots")]
@@ -23,14 +24,9 @@ MIB = 1 << 20
 
 @pytest.fixture
 def cluster():
-    cluster = Cluster("stored", workers=1, variables={"LOTE_TASK_USERS": "worker"})
-    try:
-        cluster.start()
-        cluster.lote("pool", "create", "p", "--nodes", "1", "--wait")
+    with owned_cluster("anna", "p") as cluster:
         cluster.lote("limit", "set", "storage", "--each", "12M")
         yield cluster
-    finally:
-        cluster.remove()
 
 
 @pytest.fixture
@@ -53,12 +49,12 @@ def submit(person: Person, *words: str) -> tuple[int, str]:
     return done.returncode, done.stderr
 
 
-def counted_mib(cluster: Cluster) -> int:
+def counted_mib(cluster: OwnedCluster) -> int:
     (person,) = json.loads(cluster.lote("person", "list", "--output", "json"))["people"]
     return person["storedBytes"] // MIB
 
 
-def coordinator_files(cluster: Cluster, pattern: str) -> list[Path]:
+def coordinator_files(cluster: OwnedCluster, pattern: str) -> list[Path]:
     return [path for path in cluster.home.glob(f"*/coordinator/{pattern}") if path.is_file()]
 
 

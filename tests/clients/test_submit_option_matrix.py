@@ -14,13 +14,16 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
+from harness.owned_cluster import owned_cluster
 from harness.signed_in import Person
 from harness.unix_users import new_user_id
-from lote_cluster import Cluster, binary, wait_for
+from lote_cluster import binary, wait_for
 from raw import RawBatch
 
 pytestmark = pytest.mark.once
 
+#: The worker serves the first user who signs in under the owner's name.
+USER_ID = new_user_id()
 WAYS = ["run", "job submit", "schedule", "sbatch", "srun", "console"]
 
 
@@ -55,24 +58,23 @@ exit 3
 """
 
 
+@pytest.fixture(scope="module", params=[None, "ann"], ids=["key", "person"])
+def person(request):
+    return request.param
+
+
 @pytest.fixture(scope="module")
-def own():
-    cluster = Cluster("combinations", workers=1, variables={"LOTE_TASK_USERS": "worker"})
-    try:
-        cluster.start()
-        cluster.lote("pool", "create", "all", "--machines", "--wait")
+def own(person):
+    with owned_cluster(person, "all") as cluster:
         yield cluster
-    finally:
-        cluster.remove()
 
 
 class User:
     """Types commands in a shell with a umask and a limit of its own."""
 
     def __init__(self, own, folder: Path, name: str | None):
-        user = new_user_id()
-        self.home = Person(own, folder, name, user).folder if name else folder
-        self.results = f"lote-results-{user}" if name else "results"
+        self.home = Person(own, folder, name, USER_ID).folder if name else folder
+        self.results = f"lote-results-{USER_ID}" if name else "results"
         config = {"HOME": str(self.home), "XDG_CONFIG_HOME": str(self.home / "config")}
         self.variables = config if name else {"LOTE_DATA_DIR": str(own.data_dir)}
         (self.home / "sent").write_text("sent along\n")
@@ -106,7 +108,6 @@ class User:
         return self(*begin, *words, given=PROBE).stderr
 
 
-@pytest.mark.parametrize("person", [None, "ann"], ids=["key", "person"])
 @pytest.mark.parametrize("way", WAYS)
 def test_each_part_works_or_is_refused_with_its_reason(own, tmp_path, unique, way, person):
     user, name, batch = User(own, tmp_path, person), unique("cell"), RawBatch(own.endpoints)

@@ -21,7 +21,7 @@ STEP = ["sh", "-c", 'echo "$ROUND"; [ "$0" != "$BAD" ]', "{}"]
 
 @pytest.fixture(scope="module")
 def own():
-    cluster = Cluster("sweeps", workers=1)
+    cluster = Cluster("sweeps", workers=1, is_shared=True)
     try:
         cluster.start()
         cluster.lote("pool", "create", "all", "--machines", "--wait")

@@ -23,7 +23,7 @@ FAILS_FIRST = 'test -n "$LOTE_RESTARTS" || { echo secret cause >&2; exit 2; }'
 
 @pytest.fixture(scope="module")
 def cluster():
-    cluster = Cluster("history", workers=1)
+    cluster = Cluster("history", workers=1, is_shared=True)
     try:
         cluster.start()
         cluster.lote("pool", "create", "p", "--nodes", "1", "--slots", "4", "--wait")

@@ -10,26 +10,18 @@ from harness.commands import run
 from harness.one_job import job
 from harness.promises import RIGHTS_ARE_KEPT, promise
 from lote_cluster import wait_for
-from typed import typed
 
 __all__ = ["job"]
 pytestmark = [pytest.mark.once, pytest.mark.skipif(os.geteuid() != 0, reason="only root can run tasks as others")]
 
 
-def test_tasks_are_not_root_for_a_closed_folder(job, tmp_path):
+@pytest.mark.parametrize("command", ["worker", "up --batch-port=0 --blob-port=0"])
+def test_tasks_are_not_root_for_a_closed_folder(job, tmp_path, command):
     assert int(job.succeeded(job.run_shell("id -u"))) > 1_000
     closed = tmp_path / "closed"
     closed.mkdir(mode=0o700)
-    code, said = run("worker", "--data-dir", str(closed / "w"))
-    assert code != 0 and "tasks would run as root" in said and f"chmod o+x {tmp_path.parent.parent}" in said, said
-
-
-def test_lote_up_below_a_closed_folder_works_and_says_that_tasks_are_root(own_cluster, tmp_path):
-    cluster = own_cluster("closed", workers=1)
-    cluster.home.chmod(0o700)
-    cluster.start()
-    assert typed(cluster.data_dir, tmp_path)("run", "--", "id", "-u")[:2] == (0, "0\n")
-    assert f"tasks run as root, since other users cannot enter `{cluster.home}`" in cluster.log.read_text()
+    code, said = run(*command.split(), "--data-dir", str(closed / "data"))
+    assert code != 0 and "--task-users worker" in said and "chmod o+x /" in said, said
 
 
 def test_what_stands_in_the_place_of_a_stream(job):

@@ -135,7 +135,8 @@ def test_who_asks_us_to_stop_asks_the_command(tmp_path, asked, gate):
 def test_a_ready_file_says_where_the_cluster_is(tmp_path):
     ready = tmp_path / "ready"
     ready.write_text("of an earlier one")
-    process = start(tmp_path, "--data-dir", "data", "--batch-port=0", "--blob-port=0", "--ready-file", "ready")
+    options = ["--task-users=worker", "--batch-port=0", "--blob-port=0"]
+    process = start(tmp_path, "--data-dir", "data", *options, "--ready-file", "ready")
     # The earlier one is removed at the start, which must not come between looking for it and reading it.
     wait_for("the cluster", (tmp_path / "data/lote.env").exists, interval=0.02)
     wait_for("the file", lambda: ready.exists() and "earlier" not in ready.read_text(), interval=0.02)

@@ -31,7 +31,7 @@ ALONE = 'ip link set lo up && mount --bind hosts /etc/hosts && exec "$@"'
 def test_terraform_keeps_its_state(tmp_path):
     (tmp_path / "hosts").write_text(f"127.0.0.1 localhost lote.blob.{DOMAIN} lote.batch.{DOMAIN}\n")
     program = Path(__file__).parent / "programs/terraform.py"
-    command = [str(binary()), "up", "--tls", "--domain", DOMAIN, "--data-dir", "data", "--"]
+    command = [str(binary()), "up", "--tls", "--domain", DOMAIN, "--task-users=worker", "--data-dir", "data", "--"]
     variables, start = lines_of("docs/guides/azure-programs.md", "terraform init")
     assert start == "terraform init"
     command += ["sh", "-c", f'{variables}\nexec "$@"', "sh", sys.executable, str(program), str(TERRAFORM)]

@@ -45,7 +45,7 @@ def test_a_port_that_is_taken(tmp_path):
         port = taken.getsockname()[1]
         code, said = run(
             "up", "--data-dir", str(tmp_path / "d"), f"--batch-port={port}", "--blob-port=0",
-            "--p2p-port=0",
+            "--p2p-port=0", "--task-users=worker",
         )  # fmt: skip
     assert code != 0
     assert str(port) in said

@@ -25,14 +25,8 @@ MARKER = "zqmarker"
 
 
 @pytest.fixture
-def task_users() -> str:
-    return "worker"
-
-
-@pytest.fixture
-def shared(tmp_path, task_users):
-    cluster = Cluster("each", workers=1, cores=8, variables={"LOTE_TASK_USERS": task_users})
-    cluster.home.chmod(0o755)
+def shared(tmp_path):
+    cluster = Cluster("each", workers=1, cores=8, is_shared=True)
     try:
         cluster.start()
         cluster.lote("pool", "create", "p", "--nodes", "1", "--slots", "4", "--wait")
@@ -140,7 +134,6 @@ def test_who_has_left_is_shut_out_and_a_namesake_inherits_nothing(shared, tmp_pa
 
 
 @pytest.mark.skipif(os.getuid() != 0, reason="only root runs tasks as other users")
-@pytest.mark.parametrize("task_users", ["own"])
 def test_a_preparation_and_a_package_are_closed_to_other_peoples_tasks(shared):
     _, anna, ben = shared
     packed = io.BytesIO()
@@ -159,7 +152,6 @@ def test_a_preparation_and_a_package_are_closed_to_other_peoples_tasks(shared):
 
 
 @pytest.mark.skipif(os.getuid() != 0, reason="only root runs tasks as other users")
-@pytest.mark.parametrize("task_users", ["own"])
 def test_no_task_changes_a_package_whose_zip_lets_everyone_write(shared, tmp_path):
     cluster, _, ben = shared
     entry = zipfile.ZipInfo("tool")

@@ -102,7 +102,7 @@ def test_local_jobs_are_the_same_with_a_remote(workstation):
         assert "remote gpu1: connected, 1 worker with 0 tasks" in workstation.run(command).stdout
     assert "connected, 1 worker with 0 tasks" in read_console_page(workstation, "/cluster")
 
-    workstation.run("lote account add colleagues")
+    workstation.run("lote account add colleagues --own")
     refused = workstation.run("lote remote add uni", check=False)
     assert refused.returncode == 1
     assert "Several users share this cluster" in refused.stderr

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import grp
+import os
 import pwd
 import socket
+from pathlib import Path
 
 #: Above the ids of people on most machines, and below those that workers give to tasks.
 IDS = range(40_000, 60_000)
@@ -31,3 +33,12 @@ def _claim(id: int) -> bool:
         return False
     _claims.append(claim)
     return True
+
+
+def path_with_user(folder: Path, name: str, id: int) -> str:
+    """A `PATH` whose `getent` knows only this user. The machine's own users stay as they are."""
+    getent = folder / "directory/getent"
+    getent.parent.mkdir(exist_ok=True)
+    getent.write_text(f'#!/bin/sh\ntest "$3" = {name} || exit 2\necho {name}:x:{id}:{id}::/:/bin/sh\n')
+    getent.chmod(0o755)
+    return f"{getent.parent}:{os.environ['PATH']}"

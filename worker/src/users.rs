@@ -9,7 +9,8 @@
 //! machine has verified the person's identity, and otherwise under an id of that person's own from
 //! the same range.
 //!
-//! A worker that is not root cannot switch users, so all its tasks run as the worker's user.
+//! A worker that is not root cannot switch users, so all its tasks run as the worker's user. The
+//! leader gives such a worker the jobs of one owner only.
 
 mod account_groups;
 pub(crate) mod ids;
@@ -70,8 +71,13 @@ impl TaskUsers {
                  tasks as other users",
                 requested.name()
             )),
-            _ => permissions::find_obstacle(data_dir, ids::choose_range(data_dir)?)
-                .map_or(Ok(requested.unwrap_or(TaskUsers::Own)), Err),
+            Some(requested) => check_separate_users(data_dir).map(|()| requested),
+            None => check_separate_users(data_dir).map(|()| TaskUsers::Own).map_err(|reason| {
+                format!(
+                    "tasks cannot run as separate users, because {reason}. To run them as root \
+                     instead, add --task-users worker"
+                )
+            }),
         }
     }
 
@@ -214,6 +220,10 @@ impl TaskUsers {
             is_person: false,
         }))
     }
+}
+
+fn check_separate_users(data_dir: &Path) -> Result<(), String> {
+    permissions::find_obstacle(data_dir, ids::choose_range(data_dir)?).map_or(Ok(()), Err)
 }
 
 impl FromStr for TaskUsers {

@@ -276,7 +276,7 @@ impl MessageBuilder {
             let pool = cluster.pool(node.pool)?;
             let account = cluster.account(node.account)?.name.clone();
             let cores = cores_of(cluster, &node, &self.0.catalogue);
-            let start_task = pool.spec.start_task.clone();
+            let start_task = task_users::allowed_start_task(cluster, &node, pool);
             let mut start_task = pool_mounts::add_to_start_task(&pool.spec.others, start_task);
             if let Some(system) = cluster.node_system(node.key) {
                 let carrier = start_task.get_or_insert_with(pool_mounts::empty_start_task);

@@ -1,8 +1,9 @@
 //! Resolves a task's user identity before the task is sent to a node (`pools-and-nodes.md` §12):
 //! replaces a user name with the pool's user account of that name.
 
-use lote_core::state::Cluster;
+use lote_core::state::{Cluster, NodeRecord, PoolRecord};
 use lote_types::model::{ElevationLevel, ExtraProperties, NodeKey, UserAccount, UserIdentity};
+use lote_types::spec::StartTask;
 use serde_json::Value;
 
 /// Returns the identity to send to the node's host; `None` if the host is too old to run tasks as
@@ -29,6 +30,26 @@ pub(super) fn resolve(
 pub(super) fn runs_people(cluster: &Cluster, node: NodeKey) -> bool {
     let host = cluster.node(node).and_then(|node| cluster.host(node.host));
     host.is_some_and(|host| host.capacity.runs_people())
+}
+
+/// The pool's start task, or one that fails with the reason. A node stays when its worker stops
+/// serving the pool's account, but a reboot must not run the account's commands there.
+pub(super) fn allowed_start_task(
+    cluster: &Cluster,
+    node: &NodeRecord,
+    pool: &PoolRecord,
+) -> Option<StartTask> {
+    let start_task = pool.spec.start_task.as_ref()?;
+    if cluster.serves_account(node.host, pool.account) {
+        return Some(start_task.clone());
+    }
+
+    let refusal = "sh -c 'echo this worker runs only the jobs of another owner >&2; exit 1'";
+    Some(StartTask {
+        command_line: refusal.to_owned(),
+        wait_for_success: true,
+        ..StartTask::default()
+    })
 }
 
 /// Looks up `name` in the pool's `userAccounts`.

@@ -110,5 +110,5 @@ fn a_remotes_worker_vouches_for_no_user() {
     join_remote(&mut world, claim, "uni-1");
 
     assert!(!world.cluster.is_trusted("uni-1"));
-    assert!(!world.cluster.may_vouch("uni-1"));
+    assert!(!world.cluster.is_trusted("uni-1"));
 }

@@ -2,7 +2,7 @@
 
 use crate::admin::account_token::{self, AccountTokenCommand};
 use anyhow::{Context, ensure};
-use lote_api::access::accounts::{AccountSummary, NewAccount};
+use lote_api::access::accounts::{AccountSettings, AccountSummary, NewAccount};
 use lote_api::routes;
 use lote_client::common_options::{ClientOptions, client};
 use lote_client::identity::env_file;
@@ -31,6 +31,20 @@ pub enum AccountCommand {
         /// `--data-dir FOLDER` [default: ./NAME]
         #[arg(long, value_name = "FOLDER")]
         to: Option<PathBuf>,
+        /// Declare the account your own. Its tasks may then run on workers that cannot separate
+        /// Unix users, where they can read your files and keys
+        #[arg(long)]
+        own: bool,
+        #[command(flatten)]
+        common: ClientOptions,
+    },
+    /// Change an account.
+    Set {
+        /// Name of the account
+        name: String,
+        /// Whether the account is your own, as with `lote account add --own`
+        #[arg(long, value_name = "BOOL", action = clap::ArgAction::Set, required = true)]
+        own: bool,
         #[command(flatten)]
         common: ClientOptions,
     },
@@ -101,8 +115,12 @@ pub fn main(command: AccountCommand) -> anyhow::Result<ExitCode> {
         let command = match command {
             AccountCommand::Key(command) => command,
             AccountCommand::Token(command) => return account_token::main(command).await,
-            AccountCommand::Add { name, to, common } => {
-                add(&name, &to.unwrap_or_else(|| PathBuf::from(&name)), &common).await?;
+            AccountCommand::Add { name, to, own, common } => {
+                add(&name, &to.unwrap_or_else(|| PathBuf::from(&name)), own, &common).await?;
+                return Ok(ExitCode::SUCCESS);
+            }
+            AccountCommand::Set { name, own, common } => {
+                set_own(&name, own, &common).await?;
                 return Ok(ExitCode::SUCCESS);
             }
             AccountCommand::List { common } => {
@@ -170,6 +188,18 @@ pub fn main(command: AccountCommand) -> anyhow::Result<ExitCode> {
     })?
 }
 
+async fn set_own(name: &str, is_own: bool, common: &ClientOptions) -> anyhow::Result<()> {
+    let request = routes::SET_ACCOUNT.at([name]).body(&AccountSettings { is_own })?;
+    let response = client(common)?.call(request).await?;
+
+    let text = if is_own {
+        format!("account {name} may now use the workers that run only your jobs")
+    } else {
+        format!("account {name} may no longer use the workers that run only your jobs")
+    };
+    print_result(common.output, &response.json()?, &text)
+}
+
 async fn list(common: &ClientOptions) -> anyhow::Result<()> {
     let list = client(common)?.ask(routes::LIST_ACCOUNTS).await?;
 
@@ -221,7 +251,12 @@ fn warn_of_storing_jobs(jobs: &[String]) {
 }
 
 /// Creates an account, and the folder with its client settings.
-async fn add(name: &str, folder: &Path, common: &ClientOptions) -> anyhow::Result<()> {
+async fn add(
+    name: &str,
+    folder: &Path,
+    is_own: bool,
+    common: &ClientOptions,
+) -> anyhow::Result<()> {
     let client = client(common)?;
     ensure!(
         !folder.exists(),
@@ -246,7 +281,7 @@ async fn add(name: &str, folder: &Path, common: &ClientOptions) -> anyhow::Resul
 
     let created = async {
         write_gitignore(&folder)?;
-        let created = client.call(routes::ADD_ACCOUNT.at([name])).await?;
+        let created = client.call(routes::ADD_ACCOUNT.at([name]).query("isOwn", &is_own)).await?;
         let written = write_settings(&client, &folder, name, &created, authority.as_deref());
         if written.is_err() {
             client.call(routes::REMOVE_ACCOUNT.at([name])).await.context(

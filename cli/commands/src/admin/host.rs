@@ -58,6 +58,7 @@ fn render_properties(details: &HostDetails) -> String {
     let properties = [
         ("worker", Some(summary.name.clone())),
         ("state", Some(state)),
+        ("serves", summary.owner.as_ref().map(|owner| format!("only {owner}"))),
         ("drain", drain),
         ("reboot", details.reboot.map(describe_reboot_phase)),
         ("machine", summary.machine.clone()),

@@ -5,7 +5,7 @@ use lote_api::actions::outcomes;
 use lote_api::cluster::members::{
     ANY_SIZE, ClusterTimeStatus, JoinTokenList, JoinTokenRequest, LeaseStatus, LoadSummary,
     MachineSummary, MaintenanceRequest, MaintenanceResponse, MemberDetails, MemberListing,
-    MemberRemoval, NewLease, TokenView, TrustRequest,
+    MemberRemoval, NewLease, TokenView, TrustRequest, WorkerOwnerName,
 };
 use lote_api::cluster::status::shared_mark;
 use lote_api::file_storage::storage_room::excess_bytes_without;
@@ -44,6 +44,10 @@ pub enum JoinTokenCommand {
         /// Trust the worker that joins with this single-use token, as `lote host trust` does.
         #[arg(long)]
         trust: bool,
+        /// Let the workers run only the jobs of this user, or of `account/NAME`. Without an owner,
+        /// a worker that is not root runs only the operator's jobs
+        #[arg(long, value_name = "USER", conflicts_with = "trust")]
+        owner: Option<WorkerOwnerName>,
         /// Note shown in `lote token list`.
         #[arg(long, default_value = "")]
         note: String,
@@ -171,13 +175,14 @@ pub enum HostCommand {
 pub fn token(command: JoinTokenCommand) -> anyhow::Result<ExitCode> {
     lote_client::async_runtime::block_on(async move {
         match command {
-            JoinTokenCommand::Create { role, uses, expires, trust, note, common } => {
+            JoinTokenCommand::Create { role, uses, expires, trust, owner, note, common } => {
                 let body = JoinTokenRequest {
                     role,
                     uses,
                     expires_seconds: expires.0,
                     note,
                     grants_trust: trust,
+                    owner,
                 };
                 let created = client(&common)?.call(routes::CREATE_JOIN_TOKEN.body(&body)?).await?;
 
@@ -423,19 +428,7 @@ async fn set_trust(common: &ClientOptions, host: &str, is_trusted: bool) -> anyh
     } else {
         format!("users of {host} can no longer use the cluster without a key or a token")
     };
-    output::print_result(common.output, &response.json()?, &text)?;
-
-    let hosts = lote_client::find_members::hosts(&client).await?;
-    let root_hosts = hosts.iter().filter(|host| matches!(host.user(), Some((0, _))));
-    let root_hosts: Vec<String> = root_hosts.map(|host| one_line(&host.name)).collect();
-    if is_trusted && !root_hosts.is_empty() {
-        note!(
-            "tasks on {} run as root, so every user of the cluster has full control of those \
-             machines; start the workers with `lote worker --task-users people` to prevent this",
-            root_hosts.join(", ")
-        );
-    }
-    Ok(())
+    output::print_result(common.output, &response.json()?, &text)
 }
 
 /// Waits while the host gives up its nodes, at most until its lease expires. The removal continues

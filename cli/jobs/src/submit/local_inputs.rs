@@ -20,7 +20,7 @@ use lote_api::stored_jobs::problems::Problem;
 use lote_api::stored_jobs::recipe::StageId;
 use lote_api::stored_jobs::stage_setup::{SetupRequest, StageSetup};
 use lote_client::connection::outage_retry::with_retries;
-use lote_client::{Client, has_code, is_unknown_route};
+use lote_client::{Client, has_code};
 use lote_shared::machine_id;
 use lote_terminal::note;
 use lote_types::model::JobState;
@@ -132,10 +132,7 @@ impl Mirror {
     ) -> anyhow::Result<Option<StageSetup>> {
         let request = SetupRequest { stage: self.stage.clone(), creates_mirror };
         let request = routes::SET_UP_STAGE.body(&request)?;
-        match with_retries(|| client.ask(request.clone())).await {
-            Err(error) if is_unknown_route(&error) => Ok(None),
-            answer => answer,
-        }
+        with_retries(|| client.ask(request.clone())).await
     }
 
     /// The place from which `lote make` last made a stage of this name.

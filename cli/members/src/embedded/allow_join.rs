@@ -170,6 +170,7 @@ pub(crate) fn worker_token_request(note: &str) -> JoinTokenRequest {
         expires_seconds: TOKEN_LIFETIME_S,
         note: note.to_owned(),
         grants_trust: false,
+        owner: None,
     }
 }
 

@@ -76,13 +76,8 @@ impl MachineSetup {
         settings: &WorkerSettings,
         folder: &LockedDataDir,
     ) -> anyhow::Result<MachineSetup> {
-        let task_users = TaskUsers::choose(settings.task_users, folder.path());
-        let task_users = task_users.map_err(|reason| match settings.task_users {
-            None => anyhow!(
-                "tasks would run as root, since {reason}; to allow that, add --task-users worker"
-            ),
-            Some(_) => anyhow!(reason),
-        })?;
+        let task_users =
+            TaskUsers::choose(settings.task_users, folder.path()).map_err(anyhow::Error::msg)?;
         settings.account_groups.check(task_users).map_err(anyhow::Error::msg)?;
         if let Some(warning) =
             ReservedPorts::denied_if(settings.no_reserved_ports).warning(task_users)

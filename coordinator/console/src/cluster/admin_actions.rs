@@ -50,6 +50,7 @@ pub async fn perform(request: &PageRequest, form: &SubmittedForm) -> Result<Acti
                     .saturating_mul(HOUR_S),
                 note: form.get("note").to_owned(),
                 grants_trust: false,
+                owner: None,
             };
             let command =
                 if new_token.role == MemberRole::Worker { "worker" } else { "coordinator" };

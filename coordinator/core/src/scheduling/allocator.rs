@@ -150,6 +150,16 @@ fn target(pool: &PoolRecord, dedicated: bool) -> u32 {
     if dedicated { pool.spec.target_dedicated } else { pool.spec.target_low_priority }
 }
 
+/// Whether the host's worker serves the pool's account, and has the image that its nodes need.
+fn supports_pool(cluster: &Cluster, host: HostKey, pool: &PoolRecord) -> bool {
+    cluster.serves_pool(host, pool) && !cluster.lacks_image(host, pool.key)
+}
+
+fn explain_other_owners(cluster: &Cluster, pool: &PoolRecord) -> String {
+    let remedy = cluster.remedy_for_account(pool.account);
+    format!("the workers that have room run only the jobs of other owners; {remedy}")
+}
+
 fn explain_missing_image(cluster: &Cluster, pool: &PoolRecord) -> Option<String> {
     let system = cluster.unoffered_system(pool)?;
     Some(format!(
@@ -197,8 +207,11 @@ pub fn explain_no_capacity(cluster: &Cluster, pool: &PoolRecord) -> Option<Strin
 
     let mut with_room = allocator.free_capacity(cluster);
     with_room.retain(|_, free| free.fits(size));
-    if with_room.keys().any(|host| !cluster.lacks_image(*host, pool.key)) {
+    if with_room.keys().any(|host| supports_pool(cluster, *host, pool)) {
         return None;
+    }
+    if !with_room.is_empty() && !with_room.keys().any(|host| cluster.serves_pool(*host, pool)) {
+        return Some(explain_other_owners(cluster, pool));
     }
     if !with_room.is_empty()
         && let Some(system) = pool.spec.required_system()
@@ -243,7 +256,7 @@ pub fn can_resize_again(cluster: &Cluster, pool: &PoolRecord) -> bool {
 
     let size = allocator.size_of(cluster, pool);
     let mut hosts = allocator.free_capacity(cluster).into_iter();
-    hosts.any(|(host, free)| free.fits(size) && !cluster.lacks_image(host, pool.key))
+    hosts.any(|(host, free)| free.fits(size) && supports_pool(cluster, host, pool))
         || personal_machine::takes_first_node(cluster, pool).is_some()
 }
 
@@ -340,7 +353,7 @@ impl Allocator {
             let size = self.size_of(cluster, pool);
             let fitting = free
                 .iter_mut()
-                .find(|(host, free)| free.fits(size) && !cluster.lacks_image(**host, pool.key));
+                .find(|(host, free)| free.fits(size) && supports_pool(cluster, **host, pool));
             let Some((_, capacity)) = fitting else { continue };
             capacity.take(size);
             if allocations.len() < DECISIONS_MAX && self.revoking.insert(node.key) {
@@ -498,7 +511,7 @@ impl Allocator {
         };
         let fitting = free
             .iter()
-            .filter(|(host, free)| free.fits(size) && !cluster.lacks_image(**host, pool.key));
+            .filter(|(host, free)| free.fits(size) && supports_pool(cluster, **host, pool));
         let mut fitting: BTreeSet<_> = fitting
             .map(|(host, free)| rank(*host, *free, nodes_per_host.get(host).copied().unwrap_or(0)))
             .collect();
@@ -659,9 +672,14 @@ impl Allocator {
 
         let is_timed_out = resize_deadline(pool).is_some_and(|at| at <= now);
         is_timed_out.then(|| {
-            let reason = explain_missing_image(cluster, pool).unwrap_or_else(|| {
-                "not enough capacity became free before the resize timed out".to_owned()
-            });
+            let is_served = |host: &HostRecord| cluster.serves_pool(host.key, pool);
+            let reason = if has_hosts && !cluster.present_hosts().any(is_served) {
+                explain_other_owners(cluster, pool)
+            } else {
+                explain_missing_image(cluster, pool).unwrap_or_else(|| {
+                    "not enough capacity became free before the resize timed out".to_owned()
+                })
+            };
             ("AllocationTimedout", reason)
         })
     }

@@ -82,6 +82,7 @@ impl Cluster {
             context.delete(keys::account_user(id, user));
         }
         self.remove_retention(context, id);
+        self.forget_own_account(context, id);
         for thumbprint in self
             .certificates(id)
             .map(|certificate| certificate.thumbprint.clone())

@@ -485,6 +485,8 @@ impl Cluster {
             Action::TrustTokenAdd { token, secret_hash, expires, note } => {
                 self.add_trust_token(context, *token, *secret_hash, *expires, note)
             }
+            Action::OwnedTokenAdd { token } => self.add_owned_token(context, token),
+            Action::OwnAccountSet { is_own } => self.set_own_account(context, *is_own),
             Action::TokenRevoke { token } => self.revoke_token(context, *token),
             Action::MemberAdmit { token, admission, replacing } => {
                 self.admit_member(context, token.as_ref(), admission, *replacing)

@@ -324,6 +324,7 @@ impl Action {
             Action::ScheduleChange { change: ScheduleOperation::Patch(patch), .. } => {
                 patch.job.as_ref().map_or(OLDEST, |job| specs::job_since(job))
             }
+            Action::OwnedTokenAdd { .. } | Action::OwnAccountSet { .. } => ClusterVersion::V19,
             #[cfg(debug_assertions)]
             Action::Rehearse { .. } => ClusterVersion::NEXT,
 

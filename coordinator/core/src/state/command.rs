@@ -21,6 +21,7 @@ use super::cluster_version;
 use super::cluster_version::{ClusterVersion, VersionSupportReport};
 pub use super::members::ReplacementMode;
 pub use super::members::admission::{AdmissionRequest, TokenClaim};
+use super::members::worker_owners::OwnedToken;
 use super::people::known_people::PersonChange;
 use super::people::recent_usage::FairShareRules;
 use super::pools::autoscale::{PoolCounts, ScalingChange, ScalingRun};
@@ -739,6 +740,13 @@ pub enum Action {
         node: NodeKey,
         attempt: AttemptRef,
         started: Timestamp,
+    },
+    OwnedTokenAdd {
+        token: Box<OwnedToken>,
+    },
+    /// Declares the account to be the operator's own, or withdraws that.
+    OwnAccountSet {
+        is_own: bool,
     },
     /// A dummy command of the future release that upgrade tests simulate
     /// (`cluster_version::play_next_build`). Must stay the last variant.

@@ -15,8 +15,10 @@ pub mod reboots;
 pub(super) mod temporary_hosts;
 mod trusted_workers;
 pub mod worker_history;
+pub mod worker_owners;
 pub(super) mod worker_removal;
 
+use self::worker_owners::WorkerOwners;
 use self::worker_removal::Draining;
 use super::applying::apply_context::{ApplyContext, ROW_VERSION};
 use super::applying::long_operations::AttemptEndCause;
@@ -78,6 +80,7 @@ pub(super) struct Membership {
     trusted: BTreeSet<String>,
     /// The tokens whose worker is trusted when it joins.
     trust_tokens: BTreeSet<TokenId>,
+    owners: WorkerOwners,
 }
 
 impl Membership {
@@ -115,6 +118,17 @@ impl Membership {
             }
             Some(9) => {
                 self.trust_tokens.insert(decode(value)?);
+            }
+            Some(13) => {
+                let (token, owner) = decode(value)?;
+                self.owners.of_token.insert(token, owner);
+            }
+            Some(14) => {
+                let (peer, owner) = decode(value)?;
+                self.owners.of_member.insert(peer, owner);
+            }
+            Some(15) => {
+                self.owners.own_accounts.insert(decode(value)?);
             }
             _ => return Err("the type of the record is unknown".to_owned()),
         }
@@ -225,6 +239,9 @@ impl Cluster {
             if self.membership.trust_tokens.remove(&expired) {
                 context.delete(keys::trust_token(expired));
             }
+            if self.membership.owners.of_token.remove(&expired).is_some() {
+                context.delete(keys::token_owner(expired));
+            }
         }
 
         context.put(keys::token(token.id), &token);
@@ -279,6 +296,7 @@ impl Cluster {
         }
 
         self.check_same_remote(&admission.peer, id)?;
+        self.check_same_owner(&admission.peer, id)?;
 
         let is_repeated = self.membership.members.get(&admission.peer).is_some_and(|member| {
             member.token == Some(id)
@@ -403,6 +421,7 @@ impl Cluster {
 
         if let (Some(claim), None) = (claim, &existing) {
             self.record_remote_member(context, &admission.peer, claim.token);
+            self.record_member_owner(context, &admission.peer, claim.token);
         }
 
         // A repeated join uses no token, so it cannot undo `lote host distrust`.
@@ -573,6 +592,7 @@ impl Cluster {
         self.remember_endpoint(context, &member);
         self.distrust(context, peer);
         self.forget_remote_member(context, peer);
+        self.forget_member_owner(context, peer);
         if let Some(host) = self.peers.get(peer).copied() {
             self.record_host_event(context, host, worker_history::HostEvent::Removed);
         }

@@ -623,6 +623,7 @@ impl<'a> ReadyPool<'a> {
         job.hosts_and_start.chooses_hosts()
             || job.record.spec.remotes.is_some()
             || self.cluster.has_unfit_hosts(job.record.key)
+            || !self.cluster.is_served_everywhere(&job.record)
             || job.record.spec.worker_protocol > 0
             || job.record.spec.needs_mounts()
             || job.record.spec.preparation.is_some()

@@ -33,8 +33,8 @@ pub async fn prepare(
 ) -> Result<(), Error> {
     let was_joinable = engine.read(|cluster| cluster.settings().is_some());
     if was_joinable || settings.is_some() {
-        // Trust these workers explicitly: once any worker is marked as trusted, only trusted
-        // workers can authenticate their local users.
+        // Once other machines can join, only workers that are marked as trusted can authenticate
+        // their local users.
         for peer in undecided {
             propose_with_retry(engine, Action::HostTrust { peer, is_trusted: true }).await??;
         }

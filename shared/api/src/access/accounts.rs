@@ -22,10 +22,21 @@ pub struct AccountList {
 pub struct AccountSummary {
     pub name: String,
     pub is_operator: bool,
+    /// See [`AccountSettings::is_own`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_own: bool,
     pub pools: usize,
     pub jobs: usize,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub users: Vec<String>,
+}
+
+/// The body of `PUT /lote/accounts/{name}`, and the query of `POST`.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct AccountSettings {
+    /// Whether the account's key holders count as the operator on workers that serve one owner.
+    pub is_own: bool,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]

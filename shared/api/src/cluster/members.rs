@@ -5,6 +5,9 @@ use crate::cluster::remotes::RemoteStatus;
 use crate::states::{MemberState, Reported, TokenState};
 use lote_types::model::{MachineFault, MachineLoad, MemberRole};
 use serde::{Deserialize, Serialize};
+use std::convert::Infallible;
+use std::fmt;
+use std::str::FromStr;
 
 /// The answer of `/lote/members`; with [`MachineSummary`], the answer of `/lote/machines`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,6 +47,9 @@ pub struct MachineSummary {
     /// The remote on which the worker runs.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub remote: Option<String>,
+    /// Whose jobs the worker runs; `None` if it runs everybody's.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub owner: Option<WorkerOwnerName>,
     /// The member's state; `None` for a coordinator that is not leaving, and for a worker that has
     /// not connected yet.
     pub state: Option<Reported<MemberState>>,
@@ -81,6 +87,36 @@ pub struct MachineSummary {
     pub faults: Vec<MachineFault>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub load: Option<LoadSummary>,
+}
+
+/// The only owner whose jobs a worker runs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum WorkerOwnerName {
+    Operator,
+    Account(String),
+    User(String),
+}
+
+impl FromStr for WorkerOwnerName {
+    type Err = Infallible;
+
+    fn from_str(text: &str) -> Result<WorkerOwnerName, Infallible> {
+        Ok(match text.strip_prefix("account/") {
+            Some(name) => WorkerOwnerName::Account(name.to_owned()),
+            None => WorkerOwnerName::User(text.to_owned()),
+        })
+    }
+}
+
+impl fmt::Display for WorkerOwnerName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            WorkerOwnerName::Operator => f.write_str("the operator"),
+            WorkerOwnerName::Account(name) => write!(f, "account {name}"),
+            WorkerOwnerName::User(name) => f.write_str(name),
+        }
+    }
 }
 
 pub const ANY_SIZE: &str = "any size, ";
@@ -170,6 +206,9 @@ pub struct TokenView {
     pub note: String,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub grants_trust: bool,
+    /// The only owner whose jobs the token's workers run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub owner: Option<WorkerOwnerName>,
     /// The remote whose workers join with the token. Such a token admits any number of them, and
     /// lasts as long as the remote.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -184,7 +223,11 @@ impl TokenView {
 
     /// The kind of member that the token admits, in words.
     pub fn admits(&self) -> String {
-        if self.grants_trust { format!("trusted {}", self.role) } else { self.role.to_string() }
+        match &self.owner {
+            Some(owner) => format!("{} of {owner}", self.role),
+            None if self.grants_trust => format!("trusted {}", self.role),
+            None => self.role.to_string(),
+        }
     }
 }
 
@@ -200,6 +243,9 @@ pub struct JoinTokenRequest {
     /// Omitted unless set, because older coordinators refuse the field.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub grants_trust: bool,
+    /// The only owner whose jobs the token's workers are to run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner: Option<WorkerOwnerName>,
 }
 
 /// The answer of `POST /lote/tokens`. No other answer includes the token's secret.

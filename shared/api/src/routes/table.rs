@@ -7,8 +7,8 @@ use super::{
     ByteStream, Repetition, Route, RouteDeclaration, RouteMethod, Vouchable, count_parameters,
 };
 use crate::access::accounts::{
-    AccessTokenRequest, AccessTokens, AccountKeys, AccountList, CallerIdentity, ConsoleLink,
-    LoginRequest, NewAccessToken, NewAccount, NewKey, RemovedKey, SignInRequest,
+    AccessTokenRequest, AccessTokens, AccountKeys, AccountList, AccountSettings, CallerIdentity,
+    ConsoleLink, LoginRequest, NewAccessToken, NewAccount, NewKey, RemovedKey, SignInRequest,
 };
 use crate::access::people::{PersonRemoval, PersonView};
 use crate::capacity::inspect_pool_and_node::{NodeDetails, PoolDetails};
@@ -87,6 +87,7 @@ routes! {
     REMOVE_KEY: Delete "/lote/account/keys/{id}", () => RemovedKey, Once;
     LIST_ACCOUNTS: Get "/lote/accounts", () => AccountList, Repeatable;
     ADD_ACCOUNT: Post "/lote/accounts/{name}", () => NewAccount, Once;
+    SET_ACCOUNT: Put "/lote/accounts/{name}", AccountSettings => Value, Repeatable;
     REMOVE_ACCOUNT: Delete "/lote/accounts/{name}", () => Value, Once;
     ADD_ACCOUNT_USER: Post "/lote/accounts/{name}/users/{user}", () => Value, Once;
     REMOVE_ACCOUNT_USER: Delete "/lote/accounts/{name}/users/{user}", () => Value, Once;

@@ -4,7 +4,7 @@
 use super::{EmbeddedCluster, admission, keeper_command, worker_data_dir, worker_name};
 use crate::embedded::locked_data_dir::LockedDataDir;
 use crate::embedded::up_settings::UpSettings;
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use lote_client::local_cluster::personal_queue;
 use lote_core::state::AdmissionRequest;
 use lote_shared::network::{PeerIdentity, multiaddr};
@@ -158,8 +158,7 @@ fn offered_capacity(cores: u32) -> HostCapacity {
     }
 }
 
-/// Chooses the users that tasks run as. A single-machine cluster must work in any folder, so this
-/// function only warns if tasks must run as root.
+/// Chooses the users that tasks run as.
 pub(super) fn choose_task_users(
     settings: &UpSettings,
     folder: &LockedDataDir,
@@ -185,15 +184,5 @@ pub(super) fn choose_task_users(
         }
     }
 
-    match TaskUsers::choose(settings.task_users, &workers) {
-        Err(reason) if settings.task_users.is_none() && settings.join.is_some() => bail!(
-            "--allow-join: tasks would run as root, since {reason}; to allow that, add \
-             --task-users worker"
-        ),
-        Err(reason) if settings.task_users.is_none() => {
-            note!("tasks run as root, since {reason}");
-            Ok(TaskUsers::Worker)
-        }
-        chosen => chosen.map_err(anyhow::Error::msg),
-    }
+    TaskUsers::choose(settings.task_users, &workers).map_err(anyhow::Error::msg)
 }

@@ -250,10 +250,11 @@ impl Cluster {
     }
 
     /// The worker that copies the job's results to the submitter's folder, if that worker is
-    /// connected and no restore holds the job.
+    /// connected and serves the job's owner, and no restore holds the job.
     pub fn courier(&self, job: &JobRecord) -> Option<HostKey> {
         let host = self.host(job.spec.snapshot.as_ref()?.courier?)?;
-        (host.state == HostState::Joined && !job.is_held_after_restore()).then_some(host.key)
+        let is_available = host.state == HostState::Joined && self.serves_job(host.key, job);
+        (is_available && !job.is_held_after_restore()).then_some(host.key)
     }
 }
 

@@ -11,8 +11,8 @@ use crate::state::records::TokenRecord;
 use crate::state::reply::{CommandOutcome, MembershipCode as Code, Reply};
 use lote_types::model::{MemberRole, Timestamp, TokenId};
 
-/// Sentinel in the trusted set: records that an operator has trusted or distrusted a worker at
-/// least once. No peer has this id.
+/// An entry of the trusted set that is no peer's id. Nothing reads it, but it is among the rows that
+/// earlier logs produce.
 const TRUST_CONFIGURED_SENTINEL: &str = "";
 
 impl Cluster {
@@ -21,13 +21,6 @@ impl Cluster {
     pub fn is_trusted(&self, peer: &str) -> bool {
         self.is_local_worker(peer)
             && (self.settings().is_none() || self.membership.trusted.contains(peer))
-    }
-
-    /// Whether this worker may state which user submitted a task with an account key. As before
-    /// version 10, every worker may do so until an operator first trusts or distrusts a worker.
-    /// After that, only trusted workers may.
-    pub fn may_vouch(&self, peer: &str) -> bool {
-        self.is_local_worker(peer) && (self.membership.trusted.is_empty() || self.is_trusted(peer))
     }
 
     fn is_local_worker(&self, peer: &str) -> bool {
@@ -188,20 +181,15 @@ mod tests {
         };
         w.ok(Action::ClusterInit { settings: Box::new(settings) });
         w.ok(admit(coordinator("c")));
-        assert!(
-            !w.cluster.is_trusted("w") && w.cluster.may_vouch("w") && !w.cluster.may_vouch("c")
-        );
+        assert!(!w.cluster.is_trusted("w") && !w.cluster.is_trusted("c"));
         w.ok(trust("w", true));
-        assert!(
-            w.cluster.is_trusted("w") && w.reload().is_trusted("w") && w.cluster.may_vouch("w")
-        );
+        assert!(w.cluster.is_trusted("w") && w.reload().is_trusted("w"));
         assert_eq!(w.reload().digest(), w.cluster.digest());
         for (peer, code) in [("c", Code::MemberRoleMismatch), ("x", Code::MemberNotFound)] {
             assert_eq!(w.act(trust(peer, true)).unwrap_err().code, RefusalCode::Membership(code));
         }
         w.ok(trust("w", false));
         assert!(!w.cluster.is_trusted("w") && !w.reload().is_trusted("w"));
-        assert!(!w.cluster.may_vouch("w") && !w.reload().may_vouch("w"));
         // A worker that is removed and rejoins is no longer trusted.
         w.ok(trust("w", true));
         w.ok(Action::MemberRemove { peer: "w".to_owned() });

@@ -488,6 +488,21 @@ pub fn trusted(peer: &str) -> RowKey {
     key(CLUSTER, StoreTable::Membership, &rest)
 }
 
+/// The row with the owner that a join token names.
+pub(in crate::state) fn token_owner(token: TokenId) -> RowKey {
+    key(CLUSTER, StoreTable::Membership, &[&[13], &token.0.to_be_bytes()[..]].concat())
+}
+
+/// The row with the owner that a worker's join token has named.
+pub(in crate::state) fn member_owner(peer: &str) -> RowKey {
+    key(CLUSTER, StoreTable::Membership, &[&[14], peer.as_bytes()].concat())
+}
+
+/// The row that marks an account as the operator's own.
+pub(in crate::state) fn own_account(account: AccountId) -> RowKey {
+    key(CLUSTER, StoreTable::Membership, &[&[15], &account.0.to_be_bytes()[..]].concat())
+}
+
 /// The row that marks a join token as one that grants trust.
 pub fn trust_token(token: TokenId) -> RowKey {
     let mut rest = vec![9];

@@ -81,7 +81,7 @@ impl Cluster {
 }
 
 /// Whether a node on this host would supply what no node of the pool has.
-fn remedies(host: &HostRecord, reason: &WaitReason) -> bool {
+pub(in crate::state) fn remedies(host: &HostRecord, reason: &WaitReason) -> bool {
     match reason {
         WaitReason::MachineTooSmall { needs, .. } => {
             Machine::of(&host.capacity).is_some_and(|machine| needs.fit_in(&machine.has))

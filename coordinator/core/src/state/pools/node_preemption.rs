@@ -75,14 +75,16 @@ impl Cluster {
     ) -> Reply {
         let fenced = || Refusal::new(RefusalCode::Fenced);
         let is_draining = self.is_draining(host_key);
-        let lacks_image = self.node(key).is_some_and(|node| self.lacks_image(host_key, node.pool));
+        let is_unsuited = self.node(key).is_some_and(|node| {
+            self.lacks_image(host_key, node.pool) || !self.serves_account(host_key, node.account)
+        });
         let node =
             self.nodes.get_mut(key).filter(|node| waits_for_host(node)).ok_or_else(fenced)?;
         let pool = self.pools.get(&node.record.pool);
         let is_joined =
             self.hosts.get(&host_key).is_some_and(|host| host.record.state == HostState::Joined);
         let is_active = pool.is_some_and(|pool| pool.record.state == PoolState::Active);
-        if !is_joined || !is_active || is_draining || lacks_image {
+        if !is_joined || !is_active || is_draining || is_unsuited {
             return Err(fenced());
         }
 

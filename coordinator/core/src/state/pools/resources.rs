@@ -117,6 +117,8 @@ pub(in crate::state) struct ResourceAccounting {
     pub(super) hosts_with_gpu_type: BTreeSet<HostKey>,
     /// The hosts that run tasks as the users who submit them.
     pub hosts_for_people: BTreeSet<HostKey>,
+    /// The hosts that run all tasks as one Unix user.
+    pub single_user_hosts: BTreeSet<HostKey>,
     /// Whether any task released resources during the current command.
     pub(super) has_released: bool,
 }
@@ -141,6 +143,7 @@ impl ResourceAccounting {
     pub fn remove_host(&mut self, host: HostKey) {
         self.hosts_with_gpu_type.remove(&host);
         self.hosts_for_people.remove(&host);
+        self.single_user_hosts.remove(&host);
         if let Some(old) = self.machines.remove(&host)
             && let Some(hosts) = self.by_machine.get_mut(&old.id)
         {
@@ -155,6 +158,7 @@ impl ResourceAccounting {
     pub fn index_host(&mut self, host: HostKey, capacity: &HostCapacity) {
         self.remove_host(host);
         self.hosts_for_people.extend(capacity.runs_people().then_some(host));
+        self.single_user_hosts.extend(capacity.has_single_user().then_some(host));
         if let Some(machine) = Machine::of(capacity) {
             self.hosts_with_gpu_type
                 .extend((machine.has.gpus > 0 && capacity.gpu_type().is_some()).then_some(host));

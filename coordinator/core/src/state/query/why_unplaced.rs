@@ -8,7 +8,9 @@ use super::{ReadyPool, WaitReason};
 use crate::state::attempts::prepare_release::PreparationStatus;
 use crate::state::cluster::Cluster;
 use crate::state::index::{IndexedJob, IndexedNode, IndexedPool, NodeRequirements};
-use crate::state::records::{NodeRecord, TaskRecord};
+use crate::state::members::worker_owners::OwnerRemedy;
+use crate::state::pools::blocked_workers::remedies;
+use crate::state::records::{HostRecord, HostState, NodeRecord, TaskRecord};
 use crate::state::remotes::RemoteObstacle;
 use lote_types::model::{AllocationState, NodeState, PoolState, RemoteChoice, SchedulingState};
 
@@ -69,7 +71,47 @@ impl Cluster {
 
         let lacks_only_time = nodes_with_time.len() < nodes.len()
             && has_suitable_node(&self.explain_among(job, task, pool, &nodes));
-        if lacks_only_time { WaitReason::WorkersEndTooSoon } else { reason }
+        if lacks_only_time {
+            return WaitReason::WorkersEndTooSoon;
+        }
+
+        if self.is_kept_from_worker(job, pool, &reason) {
+            return self.explain_other_owner(job);
+        }
+        reason
+    }
+
+    /// Whether a worker that serves another owner has what the job lacks according to `reason`.
+    fn is_kept_from_worker(
+        &self,
+        job: &IndexedJob,
+        pool: &IndexedPool,
+        reason: &WaitReason,
+    ) -> bool {
+        let is_about_to_start = matches!(reason, WaitReason::NoReadyNode { nodes: 1.., .. })
+            && !reason.needs_a_change();
+        if is_about_to_start || self.is_served_everywhere(&job.record) {
+            return false;
+        }
+
+        let pool = pool.record.key;
+        let can_grow = self.present_hosts().any(|host| self.takes_nodes_of(host.key, pool));
+        let would_help = |host: &HostRecord| {
+            host.state == HostState::Joined
+                && !self.serves_job(host.key, &job.record)
+                && (!can_grow || self.nodes_on_host(host.key).any(|node| node.pool == pool))
+                && job.host_choice().is_none_or(|choice| choice.admits(&host.name, &host.capacity))
+                && remedies(host, reason)
+        };
+        self.hosts().any(would_help)
+    }
+
+    fn explain_other_owner(&self, job: &IndexedJob) -> WaitReason {
+        let remedy = match self.owner(job.record.key) {
+            Some(user) => OwnerRemedy::User(user.to_owned()),
+            None => self.remedy_for_account(job.record.account),
+        };
+        WaitReason::OtherOwner { remedy }
     }
 
     /// Explains the wait of a task that no present worker suits by the remotes that its job names.

@@ -67,6 +67,9 @@ impl Cluster {
 
     /// Whether the host may get a new node of the pool.
     pub(in crate::state) fn takes_nodes_of(&self, host: HostKey, pool: PoolKey) -> bool {
+        if self.pool(pool).is_some_and(|pool| !self.serves_pool(host, pool)) {
+            return false;
+        }
         if !self.is_per_machine_pool(pool) {
             return self.is_ordinary_host(host);
         }
@@ -74,15 +77,18 @@ impl Cluster {
         self.remote_of_host(host).is_none() || self.is_remote_pool(pool)
     }
 
-    /// Whether the host is among the places that the job has chosen: its remotes, and the cluster's
-    /// own machines. Other hosts do not exist for the job, in any check or explanation.
+    /// Whether the host serves the job's owner, and is among the places that the job has chosen:
+    /// its remotes, and the cluster's own machines. Other hosts do not exist for the job, in any
+    /// check or explanation.
     pub fn is_place_of_job(&self, host: HostKey, job: JobKey) -> bool {
         self.jobs.get(&job).is_some_and(|job| self.is_place_of(host, job))
     }
 
     pub(in crate::state) fn is_place_of(&self, host: HostKey, job: &IndexedJob) -> bool {
         let remote = self.remote_of_host(host);
-        job.record.spec.remotes.as_ref().map_or(remote.is_none(), |choice| choice.admits(remote))
+        let choice = job.record.spec.remotes.as_ref();
+        choice.map_or(remote.is_none(), |choice| choice.admits(remote))
+            && self.serves_job(host, &job.record)
     }
 
     /// Whether the host may run a part of a multi-node task. A remote's workers cannot be reached

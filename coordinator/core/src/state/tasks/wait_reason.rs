@@ -2,6 +2,7 @@
 
 use crate::state::jobs::start_conditions::StartObstacle;
 use crate::state::jobs::task_dependencies::Dependency;
+use crate::state::members::worker_owners::OwnerRemedy;
 use crate::state::people::user_limits::UserLimit;
 use crate::state::pools::blocked_workers::BlockedWorker;
 use crate::state::remotes::RemoteObstacle;
@@ -153,6 +154,10 @@ pub enum WaitReason {
         remote: RemoteName,
         obstacle: RemoteObstacle,
     },
+    /// The workers that suit the task serve other owners.
+    OtherOwner {
+        remedy: OwnerRemedy,
+    },
     /// Only temporary workers suit the task, and they end before it is expected to.
     WorkersEndTooSoon,
     /// The task has just failed within seconds on this machine, so its retry waits for another.
@@ -179,6 +184,7 @@ impl WaitReason {
             | WaitReason::Start(StartObstacle::Never(_) | StartObstacle::HeldByCluster(_))
             | WaitReason::PoolDeleting
             | WaitReason::BlockedWorker(_)
+            | WaitReason::OtherOwner { .. }
             | WaitReason::TooOld
             | WaitReason::TooLarge { .. }
             | WaitReason::PreparationFailed { .. }
@@ -355,6 +361,9 @@ impl fmt::Display for WaitReason {
                  workers",
             ),
             WaitReason::BlockedWorker(worker) => worker.fmt(f),
+            WaitReason::OtherOwner { remedy } => {
+                write!(f, "the suitable workers run only the jobs of other owners; {remedy}")
+            }
             WaitReason::Remote { remote, obstacle } => obstacle.write(f, remote),
             WaitReason::WorkersEndTooSoon => f.write_str(
                 "the suitable temporary workers will exit before the task could finish. The \

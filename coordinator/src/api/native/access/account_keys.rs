@@ -1,15 +1,15 @@
 //! `/lote/account/keys`: the keys of the caller's account. `/lote/accounts`: all accounts, for
 //! operators. Signed like a Batch request.
 
-use crate::api::batch::{BatchApi, BatchCaller, RouteAccess};
-use crate::api::error::Error;
+use crate::api::batch::{BatchApi, BatchCaller, RouteAccess, SignedJson};
+use crate::api::error::{Code, Error};
 use crate::api::native::TableRoutes;
 use actix_web::web;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use lote_api::access::accounts::{
-    AccountKeys, AccountList, AccountResources, AccountSummary, KeySummary, NewAccount, NewKey,
-    RemovedKey,
+    AccountKeys, AccountList, AccountResources, AccountSettings, AccountSummary, KeySummary,
+    NewAccount, NewKey, RemovedKey,
 };
 use lote_api::routes;
 use lote_core::scheduling::NodeTotals;
@@ -32,6 +32,7 @@ pub fn service(config: &mut web::ServiceConfig) {
         .serve(routes::REMOVE_KEY, RouteAccess::KeyHolders, remove_key)
         .serve(routes::LIST_ACCOUNTS, RouteAccess::Operator, list_accounts)
         .serve(routes::ADD_ACCOUNT, RouteAccess::Operator, add_account)
+        .serve(routes::SET_ACCOUNT, RouteAccess::Operator, set_account)
         .serve(routes::REMOVE_ACCOUNT, RouteAccess::Operator, remove_account)
         .serve(routes::ADD_ACCOUNT_USER, RouteAccess::Operator, allow_user)
         .serve(routes::REMOVE_ACCOUNT_USER, RouteAccess::Operator, disallow_user);
@@ -118,6 +119,7 @@ async fn list_accounts(api: web::Data<BatchApi>) -> Result<AccountList, Error> {
         let summarize = |(id, account): (AccountId, &AccountRecord)| AccountSummary {
             name: account.name.clone(),
             is_operator: cluster.operator() == Some(id),
+            is_own: cluster.operator() != Some(id) && cluster.is_own_account(id),
             pools: cluster.pools(id, None).count(),
             jobs: cluster.job_count(id),
             users: cluster.account_users(id).map(str::to_owned).collect(),
@@ -157,32 +159,70 @@ fn check_account_name(name: &str) -> Result<(), Error> {
 
 async fn add_account(
     name: web::Path<String>,
+    settings: web::Query<AccountSettings>,
     api: web::Data<BatchApi>,
 ) -> Result<NewAccount, Error> {
     check_account_name(&name)?;
+    let exists = || Error::property("name", &name, "An account with this name already exists.");
+
+    api.engine.linearize().await?;
+    if find_account(&api, &name).is_ok() {
+        return Err(exists());
+    }
+    if !settings.is_own && api.engine.read(Cluster::has_only_owned_workers) {
+        return Err(no_worker_for(&name));
+    }
 
     let key = new_key();
     let add = Action::AccountAdd { name: name.clone(), keys: vec![key.clone()] };
     api.engine.propose(keys::CLUSTER, add).await??;
 
     // An existing account keeps its key, so the key shows whether the account is new.
-    let is_new = api.engine.read(|cluster| {
-        cluster
-            .account_by_name(&name)
-            .is_some_and(|(_, account)| account.keys.first() == Some(&key))
-    });
-    if is_new {
-        Ok(NewAccount { name: name.clone(), key: STANDARD.encode(&key) })
-    } else {
-        Err(Error::property("name", &name, "An account with this name already exists."))
+    let account = find_account(&api, &name)?;
+    if account_keys(&api, account).first() != Some(&key) {
+        return Err(exists());
     }
+
+    if settings.is_own
+        && let Err(refusal) =
+            api.engine.propose(account, Action::OwnAccountSet { is_own: true }).await?
+    {
+        // Nobody will learn the key of this account.
+        api.engine.propose(keys::CLUSTER, Action::AccountRemove { name: name.clone() }).await??;
+        return Err(refusal.into());
+    }
+    Ok(NewAccount { name: name.clone(), key: STANDARD.encode(&key) })
+}
+
+fn no_worker_for(name: &str) -> Error {
+    Error::new(Code::OperationInvalidForCurrentState).because(format!(
+        "No worker could serve the account `{name}`, because only a worker that runs as root can \
+         keep the tasks of several owners apart. If the account is for yourself, run `lote account \
+         add {name} --own`; its tasks can then read your files and keys."
+    ))
+}
+
+fn find_account(api: &BatchApi, name: &str) -> Result<AccountId, Error> {
+    let account = api.engine.read(|cluster| cluster.account_by_name(name).map(|(id, _)| id));
+    account.ok_or_else(|| Error::property("name", name, "There is no such account."))
+}
+
+async fn set_account(
+    name: web::Path<String>,
+    api: web::Data<BatchApi>,
+    SignedJson(AccountSettings { is_own }): SignedJson<AccountSettings>,
+) -> Result<Value, Error> {
+    let account = find_account(&api, &name)?;
+    if api.engine.read(Cluster::operator) == Some(account) {
+        return Err(Error::property("name", &name, "The first account is always the operator's."));
+    }
+
+    api.engine.propose(account, Action::OwnAccountSet { is_own }).await??;
+    Ok(json!({ "name": *name, "isOwn": is_own }))
 }
 
 async fn remove_account(name: web::Path<String>, api: web::Data<BatchApi>) -> Result<Value, Error> {
-    if api.engine.read(|cluster| cluster.account_by_name(&name).is_none()) {
-        return Err(Error::property("name", &name, "There is no such account."));
-    }
-
+    find_account(&api, &name)?;
     api.engine.propose(keys::CLUSTER, Action::AccountRemove { name: name.clone() }).await??;
     Ok(json!({ "removed": *name }))
 }
@@ -203,11 +243,7 @@ async fn disallow_user(
 
 /// Changes an account's list of operating-system users.
 async fn change_users(name: &str, api: &BatchApi, change: AccessChange) -> Result<Value, Error> {
-    let Some(account) = api.engine.read(|cluster| cluster.account_by_name(name).map(|(id, _)| id))
-    else {
-        return Err(Error::property("name", name, "There is no such account."));
-    };
-
+    let account = find_account(api, name)?;
     api.engine.propose(account, Action::AccessChange { change }).await??;
     let users = api
         .engine

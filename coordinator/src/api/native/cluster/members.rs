@@ -21,10 +21,12 @@ use lote_api::cluster::members::{
     ANY_SIZE, ClusterTimeStatus, CreatedJoinToken, JoinTokenList, JoinTokenRequest, LeaseStatus,
     LoadSummary, MachineSummary, MaintenanceRequest, MaintenanceResponse, MemberDetails,
     MemberEndpoints, MemberListing, MemberRemoval, NewLease, TokenView, TrustRequest,
+    WorkerOwnerName,
 };
 use lote_api::routes;
 use lote_api::states::{MemberState, Reported, TokenState};
 use lote_core::scheduling::{Forecast, free_capacity_by_host};
+use lote_core::state::members::worker_owners::{OwnedToken, WorkerOwner};
 use lote_core::state::persistence::keys;
 use lote_core::state::{Action, Cluster};
 use lote_types::model::{MemberRole, Timestamp, TokenId};
@@ -123,6 +125,7 @@ pub async fn add_token(
         return Err(AdminError::with_code(Code::InvalidPropertyValue, message));
     }
 
+    let owner = admin.engine.read(|cluster| requested_owner(cluster, &request))?;
     let authority = join_port
         .authority
         .fingerprint()
@@ -139,7 +142,11 @@ pub async fn add_token(
 
     let expires = clock::wall().plus_ms(request.expires_seconds.saturating_mul(1000));
     let secret_hash = token::hash(&secret);
-    let action = if request.grants_trust {
+    let action = if let Some(owner) = owner {
+        let token =
+            OwnedToken { id, secret_hash, expires, uses: request.uses, note: request.note, owner };
+        Action::OwnedTokenAdd { token: Box::new(token) }
+    } else if request.grants_trust {
         Action::TrustTokenAdd { token: id, secret_hash, expires, note: request.note }
     } else {
         Action::TokenAdd {
@@ -161,6 +168,41 @@ pub async fn add_token(
     };
     admin.engine.propose(keys::CLUSTER, action).await??;
     Ok(response)
+}
+
+fn requested_owner(
+    cluster: &Cluster,
+    request: &JoinTokenRequest,
+) -> Result<Option<WorkerOwner>, AdminError> {
+    let invalid = |message: &str| Err(AdminError::with_code(Code::InvalidPropertyValue, message));
+    let Some(owner) = &request.owner else { return Ok(None) };
+    if request.grants_trust || request.role != MemberRole::Worker {
+        return invalid("a join token with an owner must be for workers, and cannot grant trust");
+    }
+
+    Ok(Some(match owner {
+        WorkerOwnerName::Operator => WorkerOwner::Operator,
+        WorkerOwnerName::User(name) => WorkerOwner::User(name.clone()),
+        WorkerOwnerName::Account(name) => match cluster.account_by_name(name) {
+            Some((account, _)) => WorkerOwner::Account(account),
+            None => {
+                return invalid(&format!(
+                    "there is no account `{name}`; `lote account list` shows the accounts"
+                ));
+            }
+        },
+    }))
+}
+
+fn owner_name(cluster: &Cluster, owner: &WorkerOwner) -> WorkerOwnerName {
+    match owner {
+        WorkerOwner::Operator => WorkerOwnerName::Operator,
+        WorkerOwner::User(name) => WorkerOwnerName::User(name.clone()),
+        WorkerOwner::Account(account) => {
+            let name = cluster.account(*account).map_or("(removed)", |account| &account.name);
+            WorkerOwnerName::Account(name.to_owned())
+        }
+    }
 }
 
 async fn list_tokens(admin: web::Data<AdminContext>) -> Result<JoinTokenList, AdminError> {
@@ -211,6 +253,7 @@ pub fn tokens(cluster: &Cluster) -> Vec<TokenView> {
         expires: token.expires.to_string(),
         note: token.note.clone(),
         grants_trust: cluster.grants_trust(token.id),
+        owner: cluster.token_owner(token.id).map(|owner| owner_name(cluster, owner)),
         remote: cluster.remote_of_token(token.id).map(ToString::to_string),
     });
     views.collect()
@@ -250,6 +293,9 @@ pub(in crate::api::native) fn member_views(
             role: member.role.into(),
             name: member.name.clone(),
             remote: cluster.remote_of_peer(&member.peer).map(ToString::to_string),
+            owner: host
+                .and_then(|host| cluster.worker_owner(host.key))
+                .map(|owner| owner_name(cluster, owner)),
             state: state.map(Reported::Known),
             cores: host.map(|host| host.capacity.real_cores()),
             machine: machine.map(|(total, _)| total.to_string()),

@@ -178,7 +178,10 @@ impl CandidateHosts {
         let mut candidates = CandidateHosts { has_node_per_machine, ..CandidateHosts::default() };
         // A remote's workers run only the jobs that name the remote, and those take a snapshot.
         let is_local = |host: &&HostRecord| cluster.remote_of_host(host.key).is_none();
-        for host in cluster.present_hosts().filter(is_local) {
+        let principal = caller.who(cluster);
+        let serves_caller =
+            |host: &&HostRecord| cluster.serves(host.key, caller.account, principal.person());
+        for host in cluster.present_hosts().filter(is_local).filter(serves_caller) {
             let entry = unanswered_host(host, probe, slots.get(&host.key).copied());
             // A pool without nodes may later get nodes on any host.
             let is_in_pool = slots.is_empty()

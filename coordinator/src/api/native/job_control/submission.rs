@@ -340,12 +340,15 @@ pub(crate) fn warnings(cluster: &Cluster, key: JobKey) -> Vec<String> {
     });
 
     let is_about_request = |reason: &WaitReason| {
-        use WaitReason::{BlockedWorker, MachineTooSmall, NoGpuType, Remote, Share, TooFewNodes};
+        use WaitReason::{
+            BlockedWorker, MachineTooSmall, NoGpuType, OtherOwner, Remote, Share, TooFewNodes,
+        };
         matches!(
             reason,
             BlockedWorker(_)
                 | MachineTooSmall { .. }
                 | NoGpuType { .. }
+                | OtherOwner { .. }
                 | Remote { .. }
                 | Share { .. }
                 | TooFewNodes { .. }

@@ -72,10 +72,10 @@ impl VouchedRequest {
             })
             .map_err(|error| api.allow_for_own_clock(error))?;
 
-        let (role, may_vouch) = api.engine.read(|cluster| {
+        let (role, is_trusted) = api.engine.read(|cluster| {
             (
                 cluster.member(&voucher.peer).map(|member| member.role),
-                cluster.may_vouch(&voucher.peer),
+                cluster.is_trusted(&voucher.peer),
             )
         });
         if role != Some(MemberRole::Worker) {
@@ -84,7 +84,7 @@ impl VouchedRequest {
                     .to_owned(),
             ));
         }
-        if !may_vouch {
+        if !is_trusted {
             let reason = "The worker that confirmed your identity is not trusted; an operator can \
                           mark it as trusted with `lote host trust`.";
             return Err(authentication_failed(reason.to_owned()));

@@ -458,6 +458,7 @@ pub(crate) fn wait_cause(reason: &WaitReason) -> WaitCause {
         WaitReason::NoPool { .. }
         | WaitReason::PoolDeleting
         | WaitReason::BlockedWorker(_)
+        | WaitReason::OtherOwner { .. }
         | WaitReason::NoReadyNode { .. } => WaitCause::Pool,
         _ => WaitCause::Resources,
     }

@@ -17,6 +17,11 @@ impl HostCapacity {
         self.labels.iter().any(|(name, users)| name == USERS_LABEL && users == "people")
     }
 
+    /// Whether the worker runs all tasks as its own Unix user (`--task-users worker`).
+    pub fn has_single_user(&self) -> bool {
+        self.labels.iter().any(|(name, users)| name == USERS_LABEL && users == "worker")
+    }
+
     /// Whether the worker keeps pools from the machine's users (`--task-users own` or `people`).
     pub fn isolates_pools(&self) -> bool {
         self.runs_people()
@@ -75,6 +80,8 @@ pub struct Person {
 impl Person {
     /// The lowest user id of a regular user; lower ids are system accounts.
     pub const FIRST_USER: u32 = 1_000;
+    /// The id of unprivileged services, and of users whom a container or NFS cannot map.
+    pub const NOBODY: u32 = 65_534;
 
     /// Refuses a system account, or a user whom the machine's user database cannot resolve now.
     pub fn check(id: u32, name: &str) -> Result<(), String> {
@@ -89,6 +96,9 @@ impl Person {
                 "user id {id} belongs to a system account; systemd reserves 61184 to 65519 for \
                  services"
             ));
+        }
+        if id == Person::NOBODY {
+            return Err(format!("user id {id} is `nobody`, which many services share"));
         }
         if name.is_empty() || name == id.to_string() {
             return Err(format!(

@@ -45,8 +45,8 @@ fn a_member_stays_inside_or_outside_its_remote() {
     }
 
     let cluster = &queue.w.cluster;
-    assert!(cluster.is_trusted("desk") && cluster.may_vouch("desk"));
-    assert!(!cluster.is_trusted("1") && !cluster.may_vouch("1"));
+    assert!(cluster.is_trusted("desk"));
+    assert!(!cluster.is_trusted("1"));
 }
 
 #[test]
