@@ -39,6 +39,17 @@ def test_extensions_say_that_they_did_not_run(raw, sdk, unique):
     sdk.delete_pool(id)
 
 
+def test_an_auto_pool_that_asks_for_encryption_is_refused_by_name(raw, unique):
+    machine = {
+        "imageReference": {"publisher": "canonical", "offer": "ubuntuserver", "sku": "18.04-lts"},
+        "nodeAgentSKUId": "batch.node.ubuntu 18.04",
+        "diskEncryptionConfiguration": {"targets": ["temporarydisk"]},
+    }
+    auto = {"poolLifetimeOption": "job", "pool": {"vmSize": "standard_a1_v2", "virtualMachineConfiguration": machine}}
+    refused = raw.send("POST", "/jobs", body={"id": unique("secret"), "poolInfo": {"autoPoolSpecification": auto}})
+    assert "diskEncryptionConfiguration.targets" in refused.expect(400, "InvalidPropertyValue").body.decode()
+
+
 def test_ports_are_reached_at_the_machine(raw, sdk, unique):
     """Programs look up there where a service on a node answers."""
     id = unique("open")

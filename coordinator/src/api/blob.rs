@@ -13,7 +13,7 @@
 //! a further upload waits, and has to be retried if the wait times out.
 //!
 //! These features return 501 `NotImplemented`: page blobs, snapshots and versions, queries,
-//! statistics, customer-provided keys. Encryption scopes of writes are ignored. Tiers and service
+//! statistics, customer-provided keys. Encryption scopes are refused too. Tiers and service
 //! properties are stored but have no effect.
 
 mod append;

@@ -46,7 +46,7 @@ const CONCURRENT_BLOCKS_MAX: usize = 3;
 const BLOB_PROPERTY_HEADERS: [&str; 4] =
     ["content-type", "content-encoding", "content-language", "cache-control"];
 /// The only header of an upload that its blocks need too.
-const ENCRYPTION_SCOPE_HEADER: &str = "x-ms-encryption-scope";
+pub(super) const ENCRYPTION_SCOPE_HEADER: &str = "x-ms-encryption-scope";
 
 /// The characters to percent-encode in a URL path: all but the unreserved characters and `/`.
 const PATH_ENCODE_SET: &AsciiSet =

@@ -2,8 +2,8 @@
 //!
 //! [`super::schema`] first checks each body's syntax. A builder here then checks the values and
 //! creates the domain type. An unimplemented property is refused by name if it would change how
-//! tasks run. Properties that only a cloud could use are stored in [`ExtraProperties`] and returned
-//! in responses.
+//! tasks run, or protect them. Other properties that only a cloud could use are stored in
+//! [`ExtraProperties`] and returned in responses.
 
 pub mod autoscale;
 pub mod certificate;
@@ -17,6 +17,7 @@ mod missing_secrets;
 pub mod node;
 pub mod pool;
 mod process_settings;
+mod protections;
 pub mod schedule;
 pub mod task;
 

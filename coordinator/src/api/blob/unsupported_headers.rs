@@ -12,10 +12,20 @@ const UNSUPPORTED: &[(&str, &str)] = &[
     ("x-ms-encryption-key", "encryption with a customer-provided key"),
     ("x-ms-source-encryption-key", "encryption with a customer-provided key"),
     ("x-ms-immutability-policy-until-date", "setting an immutability policy"),
+    ("x-ms-immutability-policy-mode", "setting an immutability policy"),
     ("x-ms-legal-hold", "setting a legal hold"),
     ("x-ms-access-tier-if-modified-since", "a condition on the access tier"),
     ("x-ms-access-tier-if-unmodified-since", "a condition on the access tier"),
 ];
+
+/// Headers that ask for a protection which Lote lacks, each with the value that asks for none.
+const PROTECTIONS: &[(&str, &str)] = &[
+    ("x-ms-encryption-scope", DEFAULT_SCOPE),
+    ("x-ms-default-encryption-scope", DEFAULT_SCOPE),
+    ("x-ms-immutable-storage-with-versioning-enabled", "false"),
+];
+/// The encryption scope that every container reports, and that a client may send back.
+const DEFAULT_SCOPE: &str = "$account-encryption-key";
 
 pub fn check(headers: &HeaderMap, operation: BlobOperation) -> Result<(), Error> {
     refuse_unreadable(headers)?;
@@ -63,6 +73,12 @@ fn refuse_unsupported(headers: &HeaderMap, operation: BlobOperation) -> Result<(
         UNSUPPORTED.iter().find(|(name, _)| header_text(headers, name).is_some())
     {
         return Err(Error::not_implemented(feature));
+    }
+    for (name, harmless) in PROTECTIONS {
+        if headers.get(*name).is_some_and(|value| value != *harmless) {
+            let reason = format!("The header {name} asks for a protection that Lote lacks.");
+            return Err(Error::new(Code::InvalidHeaderValue).because(reason));
+        }
     }
     if header_text(headers, "x-ms-tags").is_some() && !operation.creates_blob() {
         return Err(Error::not_implemented("setting blob tags with this operation"));

@@ -117,6 +117,9 @@ pub(super) fn check_signature(
              `srq`) are not supported",
         ));
     }
+    if !fields.get("ses").is_empty() {
+        return Err(failed("encryption scopes (`ses`) are not supported"));
+    }
 
     let version = fields.get("sv");
     if !is_version(version) {

@@ -8,6 +8,7 @@
 use super::chunk_stream::{CacheCopy, ChunkStream};
 use super::tracking::{FailedTry, TrackedTransfer};
 use super::{ClusterStore, StorageClient, StorageRoute, blocking, convert_error};
+use crate::transfer::http::ENCRYPTION_SCOPE_HEADER;
 use crate::transfer::{DownloadSource, Error, UploadSink};
 use base64::Engine;
 use lote_shared::chunks::fetch::small_file::SmallUpload;
@@ -297,6 +298,13 @@ type Metadata = Vec<(String, String)>;
 
 /// Interprets the headers as Put Blob does: `x-ms-blob-…` overrides the plain header.
 fn blob_headers(headers: &[(String, String)]) -> Result<(BlobHeaders, Metadata), Error> {
+    if headers.iter().any(|(name, _)| name.eq_ignore_ascii_case(ENCRYPTION_SCOPE_HEADER)) {
+        return Err(Error::Refused(format!(
+            "the cluster does not encrypt stored files; remove {ENCRYPTION_SCOPE_HEADER} from \
+             `uploadHeaders`"
+        )));
+    }
+
     let find = |name: &str| {
         let value = |header_name: &str| {
             headers

@@ -2,7 +2,7 @@
 
 use super::common::{display_name, metadata, packages, required_name, start_task};
 use super::container::registry;
-use super::{ValidatedObject, autoscale, certificate, missing_secrets, parse_body};
+use super::{ValidatedObject, autoscale, certificate, missing_secrets, parse_body, protections};
 use crate::api::batch::errors::{Code, Error};
 use lote_core::state::pools::per_machine_pools;
 use lote_core::state::pools::per_machine_pools::WHOLE_MACHINE;
@@ -87,6 +87,7 @@ pub fn spec(pool: &mut ValidatedObject, id: PoolId) -> Result<PoolSpec, Error> {
         };
 
     check_extra_properties(pool)?;
+    protections::check_pool(pool)?;
     let (fill_type, job_order) = scheduling_policy(pool);
     let packages = packages(pool)?;
 
@@ -137,6 +138,7 @@ pub fn patch(bytes: &[u8]) -> Result<PoolPatch, Error> {
     }
 
     check_extra_properties(&pool)?;
+    protections::check_pool(&pool)?;
     let (fill_type, job_order) = scheduling_policy(&mut pool);
     let vm_size = if pool.has("vmSize") { Some(pool.required_text("vmSize")?) } else { None };
     let has_metadata = pool.has("metadata");

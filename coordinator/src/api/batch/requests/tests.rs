@@ -244,6 +244,64 @@ fn what_only_a_cloud_can_use_is_kept_without_secrets() {
 }
 
 #[test]
+fn a_protection_that_the_pool_would_lack_is_refused_by_name() {
+    let machine = |name: &str, value: Value| {
+        let mut machine = pool_body()["virtualMachineConfiguration"].clone();
+        machine[name] = value;
+        json!({"virtualMachineConfiguration": machine})
+    };
+    let port = |access: &str, source: &str| {
+        let rule = json!({"priority": 150, "access": access, "sourceAddressPrefix": source});
+        let port = json!({
+            "name": "app",
+            "protocol": "tcp",
+            "backendPort": 80,
+            "frontendPortRangeStart": 20000,
+            "frontendPortRangeEnd": 20100,
+            "networkSecurityGroupRules": [rule],
+        });
+        json!({"networkConfiguration": {"endpointConfiguration": {"inboundNATPools": [port]}}})
+    };
+    let share = |options: &str| {
+        let nfs = json!({"source": "nas:/a", "relativeMountPath": "a", "MountOptions": options});
+        json!({"mountConfiguration": [{"nfsMountConfiguration": nfs}]})
+    };
+    let container = |sas: &str| {
+        let blobs = json!({
+            "accountName": "a",
+            "containerName": "c",
+            "relativeMountPath": "c",
+            "sasKey": sas,
+        });
+        json!({"mountConfiguration": [{"azureBlobFileSystemConfiguration": blobs}]})
+    };
+    let private = json!({"publicIPAddressConfiguration": {"provision": "NoPublicIPAddresses"}});
+
+    for (more, refused) in [
+        (machine("diskEncryptionConfiguration", json!({"targets": ["OsDisk"]})), Some("targets")),
+        (machine("diskEncryptionConfiguration", json!({"targets": []})), None),
+        (machine("securityProfile", json!({"encryptionAtHost": "true"})), Some("encryptionAtHost")),
+        (machine("securityProfile", json!({"encryptionAtHost": false})), None),
+        (port("deny", "*"), Some("networkSecurityGroupRules")),
+        (port("allow", "10.0.0.0/8"), Some("networkSecurityGroupRules")),
+        (port("Allow", "Internet"), None),
+        (json!({"networkConfiguration": private}), Some("provision")),
+        (share("-o ro"), Some("mountOptions")),
+        (share("-o vers=4"), None),
+        (container("?sv=2024-11-04&sp=rl&sig=x"), Some("sasKey")),
+        (container("sp=racwdl&spr=https&sig=x"), None),
+    ] {
+        let added = pool::add(&with(pool_body(), more.clone())).map(drop);
+        let patched = pool::patch(more.to_string().as_bytes()).map(drop);
+
+        for outcome in [added, patched] {
+            let path = outcome.is_err().then(|| fault(outcome).1);
+            assert_eq!(path.as_deref().and_then(|path| path.rsplit('.').next()), refused, "{more}");
+        }
+    }
+}
+
+#[test]
 fn windows_images_are_taken_and_marked() {
     let windows = json!({"virtualMachineConfiguration": {
         "imageReference": {

@@ -160,6 +160,14 @@ async fn what_is_not_built_says_so() {
         assert_eq!(answer.outcome(), (501, "NotImplemented"), "{method} {target}");
         assert_eq!(answer.texts("Code"), ["NotImplemented"]);
     }
+
+    for (target, header) in [
+        ("/acct/cont/b?comp=metadata", "x-ms-encryption-scope"),
+        ("/acct/new?restype=container", "x-ms-default-encryption-scope"),
+    ] {
+        let answer = rig.send("PUT", target, &[(header, "team")], b"").await;
+        assert_eq!(answer.outcome(), (400, "InvalidHeaderValue"), "{header}");
+    }
 }
 
 #[actix_rt::test]
