@@ -109,7 +109,7 @@ pub fn visible_rows() -> Option<usize> {
 }
 
 /// Formats a table whose columns fit their content. A terminal gets only the columns that it has
-/// room for, preferring those on the left.
+/// room for, preferring those on the left. Headings and cells may hold untrusted text.
 pub fn table<'a, C: Copy + Into<TableColumn<'a>>>(headings: &[C], rows: &[Vec<String>]) -> String {
     let columns: Vec<TableColumn<'a>> = headings.iter().map(|heading| (*heading).into()).collect();
     render_fitted(&columns, rows, terminal_width())
@@ -152,15 +152,18 @@ fn render_fitted(
     rows: &[Vec<String>],
     width_max: Option<usize>,
 ) -> String {
-    let width = |(index, column): (usize, &TableColumn<'_>)| {
-        let cells =
-            rows.iter().filter_map(|row| row.get(index)).map(|cell| measure_text_width(cell));
-        cells.chain([measure_text_width(column.heading())]).max().unwrap_or(0)
+    let headings = columns.iter().map(|column| one_line(column.heading())).collect();
+    let rows = rows.iter().map(|row| row.iter().map(|cell| one_line(cell)).collect());
+    let lines: Vec<Vec<String>> = std::iter::once(headings).chain(rows).collect();
+
+    let width = |index: usize| {
+        let cells = lines.iter().filter_map(|line| line.get(index));
+        cells.map(|cell| measure_text_width(cell)).max().unwrap_or(0)
     };
-    let widths: Vec<usize> = columns.iter().enumerate().map(width).collect();
+    let widths: Vec<usize> = (0..columns.len()).map(width).collect();
     let widths = fit_widths(columns, &widths, width_max.unwrap_or(usize::MAX));
 
-    let render_line = |cells: Vec<&str>| {
+    let render_line = |cells: &Vec<String>| {
         let padded =
             cells.iter().zip(columns).zip(&widths).filter_map(|((cell, column), width)| {
                 let alignment = if matches!(column, TableColumn::Number(_)) {
@@ -173,9 +176,7 @@ fn render_fitted(
         padded.collect::<Vec<Cow<'_, str>>>().join(GAP).trim_end().to_owned()
     };
 
-    let mut lines = vec![render_line(columns.iter().map(|column| column.heading()).collect())];
-    lines.extend(rows.iter().map(|row| render_line(row.iter().map(String::as_str).collect())));
-    lines.join("\n")
+    lines.iter().map(render_line).collect::<Vec<_>>().join("\n")
 }
 
 /// Prints the result of an action: `json` or `text`, as `output` asks.
@@ -208,6 +209,12 @@ mod tests {
     fn a_text_commands_no_terminal() {
         let failure = json!("no program `\u{1b}[31mx\u{7}`\nin here, ä");
         assert_eq!(cell(&failure), r"no program `\u{1b}[31mx\u{7}` in here, ä");
+    }
+
+    #[test]
+    fn a_table_escapes_its_cells() {
+        let rows = [vec!["a\u{1b}[2J\nb".to_owned(), "x".to_owned()]];
+        assert_eq!(table(&["FILE", "N"], &rows), "FILE          N\na\\u{1b}[2J b  x");
     }
 
     #[test]
