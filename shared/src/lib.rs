@@ -32,6 +32,7 @@ pub mod package_zip;
 pub mod protocol_io;
 pub mod sign_in;
 pub mod snapshots;
+pub mod socket_owner;
 pub mod sparse;
 pub mod tty;
 pub mod user_database;

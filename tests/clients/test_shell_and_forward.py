@@ -15,6 +15,7 @@ import urllib.request
 import pytest
 from harness.promises import RIGHTS_ARE_KEPT, promise
 from harness.terminals import PATIENCE_S, Terminal
+from harness.unix_users import new_user_id
 from lote_cluster import Cluster, binary, wait_for
 from machine import machine  # noqa: F401
 from manual import lines_of
@@ -187,6 +188,11 @@ def test_a_port_of_the_machine_answers_here(home, tmp_path):
 
         wait_for("the server in the task", page)
         assert page() == "from the task"
+        if os.geteuid() == 0:
+            curl = ["curl", "-s", "--noproxy", "*", f"{address}/page"]
+            with promise(RIGHTS_ARE_KEPT):
+                assert subprocess.run(curl, user=new_user_id(), capture_output=True, check=False).stdout == b""
+            assert any("refused a connection" in line for line in forward.stderr)
         forward.terminate()
     request = b"GET /page HTTP/1.0\r\n\r\n"
     through = subprocess.run(

@@ -3,7 +3,7 @@
 use crate::follow;
 use crate::shell::spawn_stdin_reader;
 use actix_http::ws::Message;
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use bytes::{Bytes, BytesMut};
 use futures::{SinkExt, StreamExt};
 use lote_api::routes;
@@ -13,13 +13,14 @@ use lote_client::connection::websocket::{
 };
 use lote_client::jobs::reference;
 use lote_client::reporting::api_error;
+use lote_shared::socket_owner::is_own_user;
 use lote_terminal::{Output, note, outln};
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::str::FromStr;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 use tokio_util::io::StreamReader;
 
 /// Size of one message. The cluster's limit is about twice this.
@@ -103,19 +104,32 @@ pub async fn main(arguments: &ForwardArguments) -> anyhow::Result<()> {
     );
 
     loop {
-        let (connection, _) = listener.accept().await?;
+        let (connection, peer) = listener.accept().await?;
         let client = client.clone();
         let path = path.clone();
         tokio::spawn(async move {
-            let _ = connection.set_nodelay(true);
-            let (reader, writer) = connection.into_split();
-            if let Err(error) =
-                async { relay(client.socket(&path).await?, reader, writer).await }.await
-            {
+            if let Err(error) = serve(&client, &path, connection, peer).await {
                 note!("{}", api_error::format_error(&error));
             }
         });
     }
+}
+
+async fn serve(
+    client: &Client,
+    path: &str,
+    connection: TcpStream,
+    peer: SocketAddr,
+) -> anyhow::Result<()> {
+    let address = connection.local_addr()?;
+    let is_own = tokio::task::spawn_blocking(move || is_own_user(peer, address))
+        .await?
+        .context("could not find out which user has connected")?;
+    ensure!(is_own, "refused a connection, because no running program of yours has opened it");
+
+    let _ = connection.set_nodelay(true);
+    let (reader, writer) = connection.into_split();
+    relay(client.socket(path).await?, reader, writer).await
 }
 
 /// Carries bytes in both directions until the task's side ends.
