@@ -16,6 +16,7 @@ mod account_selection;
 pub mod errors;
 pub mod http_response;
 pub mod identity_reference;
+mod job_tokens;
 pub mod json_writer;
 pub mod lookup;
 mod old_api_versions;
@@ -195,6 +196,7 @@ async fn dispatch(
         api,
         account: caller.account,
         who: api.engine.read(|cluster| caller.who(cluster)),
+        job_token: job_tokens::JobTokenHolder::of(&caller),
         subject: AccessProperties::default(),
         base: format!("{base}{prefix}"),
         address: format!("{base}{raw_path}"),
@@ -271,6 +273,7 @@ pub async fn perform(
         api,
         account: caller.account,
         who: api.engine.read(|cluster| caller.who(cluster)),
+        job_token: job_tokens::JobTokenHolder::of(caller),
         subject: AccessProperties::default(),
         address: format!("{base}/{}", parameters.join("/")),
         base,

@@ -204,6 +204,7 @@ pub struct BatchCall<'a> {
     pub api: &'a BatchApi,
     pub account: AccountId,
     pub who: Principal,
+    pub(super) job_token: Option<super::job_tokens::JobTokenHolder>,
     /// Access properties of the job or schedule that the request addresses. Set by the access
     /// check.
     pub subject: AccessProperties,

@@ -177,6 +177,9 @@ async fn apply_patch(call: &BatchCall<'_>, patch: JobPatch) -> Result<BatchRespo
     // A patch cannot give a job an auto pool.
     check_job(&call.who, &call.subject, patch.priority, false)?;
     if let Some(pool) = &patch.pool {
+        if let Some(holder) = call.job_token {
+            call.api.engine.read(|cluster| holder.check_pool(cluster, pool))?;
+        }
         change_resources::check_move(
             &call.api.engine,
             &call.who,

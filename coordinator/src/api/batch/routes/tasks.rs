@@ -67,8 +67,16 @@ fn url(call: &BatchCall, task: &str) -> String {
     answers::url(&call.base, call.parameter(0), task)
 }
 
+/// Passes a task that gets no more rights than the caller has.
+fn admit(call: &BatchCall, task: TaskAdd) -> Result<TaskAdd, Error> {
+    if let Some(holder) = call.job_token {
+        call.api.engine.read(|cluster| holder.check_task(cluster, &task.spec))?;
+    }
+    Ok(task)
+}
+
 pub async fn add(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
-    let task = requests::add(&call.body)?;
+    let task = admit(call, requests::add(&call.body)?)?;
     let task_url = url(call, task.spec.id.as_str());
     let action = Action::TasksAdd { job: named_job(call)?, tasks: vec![task] };
     match call.propose(action).await? {
@@ -95,7 +103,7 @@ pub async fn add_collection(call: &BatchCall<'_>) -> Result<BatchResponse, Error
     let mut results: Vec<Option<ItemResult>> = Vec::with_capacity(items.len());
     let mut tasks = Vec::with_capacity(items.len());
     for item in items {
-        match item.task {
+        match item.task.and_then(|task| admit(call, task)) {
             Ok(task) => {
                 tasks.push((results.len(), task));
                 results.push(None);
