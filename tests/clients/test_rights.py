@@ -387,3 +387,16 @@ def test_nobody_gets_no_login(with_a_pool):
     login = {"person": "nobody", "user": 65534, "seconds": 3600}
     with promise(RIGHTS_ARE_KEPT):
         assert "65534" in RawBatch(with_a_pool.endpoints).send("POST", "/lote/logins", body=login).expect(400).message
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root runs tasks as other users")
+def test_a_users_file_in_a_folder_of_all_is_closed_to_other_users(shared):
+    cluster, anna, ben = shared
+    folder = cluster.home / "tmp"
+    folder.mkdir()
+    folder.chmod(0o1777)
+
+    assert anna("run", "--pool", "p", "--shell", f"echo secret >{folder}/left")[0] == 0
+    assert anna("run", "--pool", "p", "--", "cat", f"{folder}/left")[1] == "secret\n"
+    with promise(RIGHTS_ARE_KEPT):
+        assert "Permission denied" in ben("run", "--pool", "p", "--", "cat", f"{folder}/left")[2]

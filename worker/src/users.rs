@@ -118,6 +118,11 @@ impl TaskUsers {
             (![user.credentials.group, user.credentials.also].contains(&job_group))
                 .then_some(job_group),
         );
+
+        // Users are in the pool's group too, so only the start task's files may belong to it.
+        if self == TaskUsers::People && task.is_some() && user.is_of_pool() {
+            user.credentials.group = job_group;
+        }
         Ok(Some(user))
     }
 

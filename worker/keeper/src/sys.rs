@@ -549,6 +549,9 @@ unsafe fn exec_in_child(context: &ChildContext<'_>) -> io::Error {
         // SAFETY: plain system calls on numbers and a list of them. glibc's wrappers would try to
         // change the parent's threads too, which the child lacks.
         unsafe {
+            if crate::launch::users::is_pool_id(user) {
+                libc::umask(crate::launch::users::POOL_UMASK);
+            }
             libc::syscall(libc::SYS_setgroups, groups.len(), groups.as_ptr()) != -1
                 && libc::syscall(libc::SYS_setresgid, group, group, group) != -1
                 && libc::syscall(libc::SYS_setresuid, user, user, user) != -1

@@ -374,6 +374,9 @@ impl NewContainer<'_> {
         let mut words = [&labels[..], access.login.as_slice()].concat();
         words.extend(self.task_options()?);
         words.extend(limit_options);
+        // A job has a group of its own if it is a user's, or if the worker serves a lab.
+        let reserved_ports =
+            if limits.job_group.is_some() { ReservedPorts::Denied } else { reserved_ports };
         words.extend(reserved_ports.options(&confined_options));
         words.extend_from_slice(&confined_options);
 

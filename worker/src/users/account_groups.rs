@@ -4,7 +4,7 @@
 //! `manage-gids` discards all other groups that a client sends. The pool's group stays a
 //! supplementary one.
 
-use super::{TaskUser, TaskUsers, ids, pool_group_id};
+use super::{TaskUser, TaskUsers, ids};
 use lote_shared::user_database::UserDatabase;
 use lote_types::protocol::host::NodeGrant;
 use std::collections::BTreeMap;
@@ -73,11 +73,11 @@ impl AccountGroups {
     }
 
     /// Gives a pool's generated user the account's group. The jobs of signed-in users gain nothing,
-    /// because their primary group is not the pool's.
+    /// because each of them has a group with the user's own id.
     pub(crate) fn apply(&self, user: &mut TaskUser, node: &NodeGrant) {
         if let Some(group) = self.0.get(node.account_name.as_str())
             && user.is_of_pool()
-            && user.credentials.group == pool_group_id(node)
+            && user.credentials.group != user.credentials.user
         {
             user.credentials.group = *group;
         }

@@ -50,11 +50,17 @@ impl TreeOwnership {
     pub fn of_process(credentials: UnixCredentials, readers: Option<u32>) -> TreeOwnership {
         let user = credentials.user;
         let group = readers.unwrap_or(credentials.group);
+        if readers.is_none() {
+            let subdirectory_mode = SUBDIRECTORY_MODE;
+            return TreeOwnership { user, group, mode: PRIVATE_MODE, subdirectory_mode };
+        }
+
+        // New files are closed to others, so they must inherit the group of the readers.
         TreeOwnership {
             user,
             group,
-            mode: if readers.is_some() { GROUP_READABLE_MODE } else { PRIVATE_MODE },
-            subdirectory_mode: SUBDIRECTORY_MODE,
+            mode: GROUP_READABLE_MODE | SET_GROUP_ID_BIT,
+            subdirectory_mode: SUBDIRECTORY_MODE | SET_GROUP_ID_BIT,
         }
     }
 

@@ -20,6 +20,10 @@ pub const POOL_IDS_FIRST: u32 = 0x7000_0000;
 /// The mask of the bits that vary within the id range for pools' users and groups.
 pub const POOL_IDS_MASK: u32 = 0x0fff_ffff;
 
+/// The umask with which the users in that range start. It closes their files to other owners, also
+/// in folders that all share, such as `/tmp`.
+pub(crate) const POOL_UMASK: libc::mode_t = 0o027;
+
 /// Whether this id lies in the range of pools' users and groups. Active Directory and FreeIPA give
 /// such ids to people, too.
 pub fn is_pool_id(id: u32) -> bool {

@@ -45,9 +45,11 @@ impl ReservedPorts {
     pub fn warning(self, users: TaskUsers) -> Option<String> {
         let is_confined = matches!(users, TaskUsers::Own | TaskUsers::People);
         match self {
-            ReservedPorts::Allowed if is_confined && runtime().is_some() && has_nfs_mount() => Some(
-                "containers on this machine can claim any user's id at its NFS servers; start the \
-                 worker with --no-reserved-ports (see `lote docs nfs`)"
+            ReservedPorts::Allowed if runtime().is_none() || !has_nfs_mount() => None,
+            ReservedPorts::Allowed if users == TaskUsers::People => check_kernel_setting(),
+            ReservedPorts::Allowed if is_confined => Some(
+                "the containers of key holders can claim any user's id at this machine's NFS \
+                 servers; start the worker with --no-reserved-ports (see `lote docs nfs`)"
                     .to_owned(),
             ),
             ReservedPorts::Allowed => None,
@@ -65,13 +67,13 @@ fn check_kernel_setting() -> Option<String> {
     let path = format!("/proc/sys/{}", KERNEL_SETTING.replace('.', "/"));
     let value = match fs::read_to_string(&path) {
         Ok(value) => value,
-        Err(error) => return Some(format!("--no-reserved-ports could not check {path}: {error}")),
+        Err(error) => return Some(format!("could not check {path}: {error}")),
     };
 
     let first_open_port: u32 = value.trim().parse().ok()?;
     (first_open_port < FIRST_UNRESERVED_PORT).then(|| {
         format!(
-            "despite --no-reserved-ports, every task can use the ports from {first_open_port}; run \
+            "every task can use the ports from {first_open_port}, which NFS servers trust; run \
              `sysctl {KERNEL_SETTING}={FIRST_UNRESERVED_PORT}`"
         )
     })
