@@ -1,17 +1,26 @@
 //! How the HTTP interfaces listen, and how long they wait for clients.
 
+mod handshake;
+
+pub use handshake::PortSecurity;
+
 use crate::api::router::ConfigureRoutes;
 use crate::request_span;
 use crate::service::Error;
 use actix_cors::Cors;
-use actix_web::dev::ServerHandle;
+use actix_http::error::DispatchError;
+use actix_http::{HttpService, Protocol};
+use actix_service::{IntoServiceFactory, ServiceFactoryExt, fn_service, map_config};
+use actix_web::App;
+use actix_web::dev::{AppConfig, ServerHandle};
 use actix_web::middleware::{Condition, from_fn};
-use actix_web::{App, HttpServer};
+use handshake::Connection;
 use lote_shared::open_files;
 use rustix::net::sockopt;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::net::TcpStream;
 
 /// HTTP worker threads of each of the two servers.
 const HTTP_WORKERS: usize = 2;
@@ -26,10 +35,11 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Timeout for a client that stops reading its response, which ties up a connection, a file and
 /// memory. Azure allows two minutes per MiB.
 const UNREAD_TIMEOUT: Duration = Duration::from_secs(600);
-/// Timeout for the TLS handshake. It is generous because clients that upload hundreds of files at
-/// once connect first and start the handshakes later.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for the TLS handshake, and for the head of a request. It is generous because clients
+/// that upload hundreds of files at once connect first and start the handshakes later.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a client has to close its side of a connection that the server ends.
+const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a browser may cache the result of a CORS preflight request.
 const PREFLIGHT_MAX_AGE_S: usize = 60 * 60;
@@ -54,7 +64,7 @@ fn cors(origins: &[String]) -> Cors {
 
 pub fn serve(
     listener: TcpListener,
-    tls: Option<Arc<rustls::ServerConfig>>,
+    security: PortSecurity,
     origins: &[String],
     configure: Arc<ConfigureRoutes>,
 ) -> Result<ServerHandle, Error> {
@@ -63,28 +73,42 @@ pub fn serve(
     let failed = |source| Error::Listen { address, source };
     set_unread_timeout(&listener, UNREAD_TIMEOUT).map_err(failed)?;
 
-    let server = HttpServer::new(move || {
-        let origins = Condition::new(!origins.is_empty(), cors(&origins));
-        App::new()
-            .wrap(from_fn(request_span::trace))
-            .wrap(origins)
-            .configure(|config| configure(config))
-    })
-    .workers(HTTP_WORKERS)
-    .worker_max_blocking_threads(BLOCKING_THREADS_MAX)
-    .max_connections(connection_limit())
-    .tcp_nodelay(true)
-    .keep_alive(IDLE_TIMEOUT)
-    .client_request_timeout(HEAD_TIMEOUT)
-    .tls_handshake_timeout(HANDSHAKE_TIMEOUT)
-    .disable_signals()
-    .shutdown_timeout(5);
+    let builder = actix_server::Server::build()
+        .workers(HTTP_WORKERS)
+        .worker_max_blocking_threads(BLOCKING_THREADS_MAX)
+        .max_concurrent_connections(connection_limit())
+        .disable_signals()
+        .shutdown_timeout(5);
+    let shutdown = builder.graceful_shutdown_signal();
 
-    let listening = match tls {
-        Some(tls) => server.listen_rustls_0_23(listener, rustls::ServerConfig::clone(&tls)),
-        None => server.listen(listener),
+    // `actix_web::HttpServer` puts together the same parts, but cannot serve both plain HTTP and
+    // TLS on one port.
+    let worker = move || {
+        let app = App::new()
+            .wrap(from_fn(request_span::trace))
+            .wrap(Condition::new(!origins.is_empty(), cors(&origins)))
+            .configure(|config| configure(config))
+            .into_factory()
+            .map_err(|error: actix_web::Error| error.error_response());
+        let app_config = AppConfig::new(address).with_secure(security.is_https());
+
+        let shutdown = shutdown.clone();
+        let http = HttpService::build()
+            .keep_alive(IDLE_TIMEOUT)
+            .client_request_timeout(HEAD_TIMEOUT)
+            .client_disconnect_timeout(DISCONNECT_TIMEOUT)
+            .graceful_shutdown_signal(move || {
+                let shutdown = shutdown.clone();
+                async move { shutdown.notified().await }
+            })
+            .finish(map_config(app, move |()| app_config.clone()));
+
+        let security = security.clone();
+        fn_service(move |stream: TcpStream| open_connection(security.clone(), stream))
+            .and_then(http)
     };
-    let server = listening.map_err(failed)?.run();
+
+    let server = builder.listen(address.to_string(), listener, worker).map_err(failed)?.run();
     let handle = server.handle();
 
     actix::spawn(async move {
@@ -93,6 +117,19 @@ pub fn serve(
         }
     });
     Ok(handle)
+}
+
+/// Prepares a new connection for HTTP. Also returns the client's address.
+async fn open_connection(
+    security: PortSecurity,
+    stream: TcpStream,
+) -> Result<(Connection, Protocol, Option<SocketAddr>), DispatchError> {
+    let peer = stream.peer_addr().ok();
+    stream.set_nodelay(true)?;
+
+    let accepted = tokio::time::timeout(HEAD_TIMEOUT, security.accept(stream)).await;
+    let (connection, protocol) = accepted.map_err(|_| DispatchError::SlowRequestTimeout)??;
+    Ok((connection, protocol, peer))
 }
 
 /// The connection limit of one worker thread. Both servers together use at most half of the

@@ -102,7 +102,11 @@ impl CoordinatorConfig {
                     tls: joinable.tls.clone(),
                     authority: joinable.authority.certificate.clone(),
                 };
-                let front = PublicEndpoints { https: Some(https), ..self.front.clone() };
+                let front = PublicEndpoints {
+                    https: Some(https),
+                    requires_https: true,
+                    ..self.front.clone()
+                };
                 MessageBuilder::new(&format!("https://{address}"), &endpoints.blob, &front)
             }
             _ => MessageBuilder::new(&endpoints.batch, &endpoints.blob, &self.front),

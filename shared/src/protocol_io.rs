@@ -3,3 +3,4 @@
 
 pub mod data;
 pub mod members;
+pub mod own_url;

@@ -46,7 +46,8 @@ pub struct Pass {
     pub expires: Timestamp,
     /// The coordinators' URLs, starting with the coordinator that issued this credential.
     pub coordinators: Vec<CoordinatorUrls>,
-    /// The SHA-256 hash of the CA certificate for HTTPS, in hexadecimal; `None` without HTTPS.
+    /// The SHA-256 hash of the cluster's CA certificate, in hexadecimal. Below version 19, a
+    /// coordinator with plain HTTP gives none.
     pub authority: Option<String>,
 }
 

@@ -16,6 +16,7 @@ from urllib.request import urlopen
 
 import pytest
 from harness.promises import NOTHING_IS_LOST, promise
+from harness.relays import trusted_server
 from lote_cluster import binary, free_ports, wait_for
 from member_processes import Members, voters
 
@@ -142,7 +143,7 @@ def copies(members):
     made = Copies(members)
     with ExitStack() as relays:
         for name, target in targets.items():
-            relay = relays.enter_context(http.server.ThreadingHTTPServer(("127.0.0.1", 0), FaultyRelay))
+            relay = relays.enter_context(trusted_server(FaultyRelay, members.data(name)))
             relay.target, relay.coordinator, relay.copies = target, name, made
             threading.Thread(target=relay.serve_forever, args=[0.01], daemon=True).start()
             relays.callback(relay.shutdown)

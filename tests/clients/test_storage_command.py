@@ -17,6 +17,7 @@ from urllib.parse import urlsplit
 import pytest
 from azure.storage.blob import BlobServiceClient
 from harness.promises import RIGHTS_ARE_KEPT, promise
+from harness.relays import trusted_server
 from lote_cluster import Endpoints, binary
 
 pytestmark = pytest.mark.once
@@ -182,11 +183,13 @@ class DamagingRelay(http.server.BaseHTTPRequestHandler):
         connection = http.client.HTTPConnection(self.server.target)
         connection.request(self.command, self.path, body and b"!" + body[1:], dict(self.headers))
         answer = connection.getresponse()
+        content = answer.read()
 
         self.send_response(answer.status)
+        self.send_header("content-length", str(len(content)))
         self.send_header("x-ms-error-code", answer.getheader("x-ms-error-code", ""))
         self.end_headers()
-        self.wfile.write(answer.read())
+        self.wfile.write(content)
         connection.close()
 
     do_GET = do_PUT
@@ -198,7 +201,7 @@ def test_bytes_that_are_damaged_on_their_way_are_not_stored(cluster, storage, un
     with (storage.folder / "file").open("wb") as file:
         file.truncate(length)
 
-    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), DamagingRelay) as relay:
+    with trusted_server(DamagingRelay, cluster.data_dir) as relay:
         settings = cluster.data_dir / "lote.env"
         relay.target = urlsplit(Endpoints.read(settings).blob_url).netloc
         relayed = settings.read_text().replace(relay.target, f"127.0.0.1:{relay.server_port}")

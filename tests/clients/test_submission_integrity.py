@@ -8,11 +8,12 @@ import re
 import stat
 import threading
 from http.client import HTTPConnection
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from http.server import BaseHTTPRequestHandler
 from pathlib import Path
 
 import pytest
 from harness.promises import NOTHING_RUNS_TWICE, RIGHTS_ARE_KEPT, promise
+from harness.relays import trusted_server
 from harness.signed_in import Person
 from harness.submissions import queue_entry
 from harness.unix_users import new_user_id
@@ -186,7 +187,7 @@ class Relay(BaseHTTPRequestHandler):
 def relayed(own, folder: Path, loses: list[str]):
     settings = (own.data_dir / "lote.env").read_text()
     target = re.search(r"(?<=AZURE_BATCH_ENDPOINT='http://)[^']+", settings)[0]
-    with ThreadingHTTPServer(("127.0.0.1", 0), Relay) as server:
+    with trusted_server(Relay, own.data_dir) as server:
         server.target, server.loses, server.seen = target, loses, []
         threading.Thread(target=server.serve_forever, daemon=True).start()
         folder.mkdir()

@@ -9,12 +9,13 @@ import stat
 import subprocess
 import threading
 from http.client import HTTPConnection
-from http.server import BaseHTTPRequestHandler, HTTPServer, ThreadingHTTPServer
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from typing import ClassVar
 
 import pytest
 from harness.promises import RIGHTS_ARE_KEPT, promise
+from harness.relays import trusted_server
 from lote_cluster import Cluster, binary, wait_for
 from typed import typed
 
@@ -323,7 +324,7 @@ def test_a_job_is_made_in_one_request_or_not_at_all(own, lote, tmp_path):
     relay = type("To", (Relay,), {"target": endpoint[0], "writes": writes})
     before = "before"
     assert lote("job", "submit", "--id", before, "--", "true")[0] == 0
-    with ThreadingHTTPServer(("127.0.0.1", 0), relay) as server:
+    with trusted_server(relay, own.data_dir) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
         folder = tmp_path / "relayed"
         folder.mkdir()

@@ -26,16 +26,14 @@ pub mod testing;
 pub mod text_encoding;
 mod xml;
 
-use self::connection::tls;
+use self::connection::tls::{self, ClusterHttp};
 use self::identity::{env_file, selected_account, sign_in};
 use self::local_cluster::{data_dir, personal_queue};
 
 pub use blobs::files::{FileChanged, FileTransfers};
 pub use blobs::{BlobFingerprint, ListedBlob};
 pub use call::Answer;
-use connection::coordinator_failover::{
-    COORDINATOR_TIMEOUT, CoordinatorSelector, CoordinatorTimeout, ResendPolicy,
-};
+use connection::coordinator_failover::{CoordinatorSelector, CoordinatorTimeout, ResendPolicy};
 use connection::retry_policy::RetryPolicy;
 use lote_api::access::credentials::sign;
 use lote_api::errors::Code;
@@ -45,9 +43,8 @@ use reporting::api_error::{ApiError, ErrorBody};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use crate::local_cluster::data_dir::CA_FILE;
 use crate::reporting::error_report::command_error;
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, bail};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -88,9 +85,7 @@ pub struct Client {
     pub blob_endpoint: String,
     pub account: String,
     credentials: ClientCredentials,
-    /// The fingerprint of the cluster's certificate authority; `None` for plain HTTP.
-    authority: Option<[u8; 32]>,
-    http: reqwest::Client,
+    http: ClusterHttp,
     coordinators: Arc<CoordinatorSelector>,
 }
 
@@ -119,24 +114,7 @@ struct ListPage<T> {
 impl Client {
     /// Creates a client from a cluster's `lote.env`.
     pub fn from_env_file(path: &Path) -> anyhow::Result<Client> {
-        let mut env = env_file::read_env(path)?;
-
-        // If the CA file is missing, look next to `lote.env`: both files may have been copied from
-        // another machine.
-        let adjacent_ca_file = path.with_file_name(CA_FILE);
-        if let Some(file) = env.get_mut("LOTE_CA_FILE").filter(|file| !Path::new(file).exists()) {
-            ensure!(
-                adjacent_ca_file.exists(),
-                "{} is missing: the cluster is served over HTTPS, and clients need that \
-                 certificate to verify it. Copy the certificate from the folder from which you \
-                 copied {}",
-                adjacent_ca_file.display(),
-                path.display()
-            );
-            *file = adjacent_ca_file.display().to_string();
-        }
-
-        Client::with_key(&env, Some(path))
+        Client::with_key(&env_file::read_env(path)?, Some(path))
     }
 
     pub fn from_env(env: &BTreeMap<String, String>) -> anyhow::Result<Client> {
@@ -144,15 +122,20 @@ impl Client {
     }
 
     fn with_key(env: &BTreeMap<String, String>, env_path: Option<&Path>) -> anyhow::Result<Client> {
-        let coordinators = env_file::parse_coordinators(env)?;
+        let mut coordinators = env_file::parse_coordinators(env)?;
         let account = env_file::required_variable(env, "AZURE_BATCH_ACCOUNT")?;
         selected_account::warn_of_ignored_variable(&account);
 
         let key = STANDARD.decode(env_file::required_variable(env, "AZURE_BATCH_ACCESS_KEY")?);
         let credentials =
             ClientCredentials::Key(key.context("the access key is not valid base64")?);
-        let ca_file = env.get("LOTE_CA_FILE").map(Path::new);
-        let authority = ca_file.map(tls::file_fingerprint).transpose()?;
+
+        let authority = env_file::parse_authority(env, env_path)?;
+        if authority.is_none() {
+            // Nothing shows who listens at any other address.
+            coordinators.truncate(1);
+            return Client::new(None, coordinators, account, credentials, None);
+        }
         Client::new(authority, coordinators, account, credentials, env_path)
     }
 
@@ -167,7 +150,7 @@ impl Client {
             .first()
             .context("the cluster's settings contain no coordinator address")?
             .clone();
-        let http = tls::pinned_client(authority)?.connect_timeout(COORDINATOR_TIMEOUT).build()?;
+        let http = ClusterHttp::new(authority)?;
 
         // Always reload from `lote.env`, which replaces `stopped.lote.env` when the coordinator
         // restarts.
@@ -179,7 +162,6 @@ impl Client {
             blob_endpoint: first.blob,
             account,
             credentials,
-            authority,
             http,
             coordinators,
         })
@@ -245,16 +227,19 @@ impl Client {
         interfaces: CoordinatorUrls,
     ) -> anyhow::Result<Client> {
         let pass = renewing_pass.pass();
-        let mut coordinators: Vec<&CoordinatorUrls> = sign_in::safe_coordinators(&pass).collect();
+        let mut coordinators: Vec<&CoordinatorUrls> = pass.coordinators.iter().collect();
         coordinators.sort_by_key(|endpoints| **endpoints != interfaces);
         let coordinators = coordinators
             .into_iter()
             .map(|endpoints| env_file::with_account(endpoints, &pass.account))
             .collect();
 
-        let authority = pass.authority.as_deref().map(tls::parse_fingerprint).transpose()?;
+        let authority = pass.authority.as_deref().context(
+            "your sign-in is from an older version of Lote, and does not say how to recognise the \
+             cluster; upgrade the coordinators, and sign in again",
+        )?;
         Client::new(
-            authority,
+            Some(tls::parse_fingerprint(authority)?),
             coordinators,
             pass.account,
             ClientCredentials::Pass(Arc::new(renewing_pass)),
@@ -282,6 +267,11 @@ impl Client {
         others.filter_map(without_account).collect()
     }
 
+    /// The fingerprint of the cluster's certificate authority.
+    pub fn authority(&self) -> Option<[u8; 32]> {
+        self.http.authority
+    }
+
     /// Tells the proxy of `lote azure` where this cluster is.
     pub fn azure_route(&self) -> AzureRoute {
         let coordinators = self.coordinators.all().into_iter();
@@ -290,7 +280,7 @@ impl Client {
             account: self.account.clone(),
             batch_urls,
             blob_urls,
-            authority: self.authority,
+            authority: self.authority(),
         }
     }
 
@@ -637,7 +627,7 @@ impl Client {
         let url = format!("{}{resource}?{}", endpoints.batch, pairs.join("&"));
         let mut request = self
             .http
-            .request(method.clone(), url)
+            .request(method.clone(), &url)
             .header("authorization", self.authorization(&string_to_sign));
 
         for (name, value) in ocp_headers {
@@ -694,6 +684,7 @@ async fn send(endpoints: &CoordinatorUrls, request: RequestBuilder) -> anyhow::R
     request
         .send()
         .await
+        .map_err(tls::explain)
         .with_context(|| format!("could not reach the cluster at {}", endpoints.batch))
 }
 

@@ -1,7 +1,7 @@
 //! Clients of stand-in servers, for the tests of this crate and of those that use it.
 
-use crate::Client;
-use crate::identity::env_file;
+use crate::{Client, ClientCredentials};
+use lote_shared::sign_in::CoordinatorUrls;
 use tokio::net::TcpListener;
 
 /// A client for the server behind `listener`.
@@ -9,18 +9,10 @@ pub fn client_of(listener: &TcpListener) -> anyhow::Result<Client> {
     client_of_all(&[&format!("http://{}", listener.local_addr()?)])
 }
 
-/// A client of the coordinators with these endpoints.
+/// A client of the coordinators with these endpoints, which speak plain HTTP.
 pub fn client_of_all(endpoints: &[&str]) -> anyhow::Result<Client> {
     let _ = lote_api::access::credentials::crypto_provider().install_default();
-    let others: Vec<String> =
-        endpoints[1..].iter().map(|other| format!("{other},{other}")).collect();
-    let env = [
-        ("AZURE_BATCH_ENDPOINT", endpoints[0]),
-        ("AZURE_STORAGE_BLOB_ENDPOINT", endpoints[0]),
-        ("AZURE_BATCH_ACCOUNT", "a"),
-        ("AZURE_BATCH_ACCESS_KEY", "a2V5"),
-        (env_file::OTHER_COORDINATORS_VARIABLE, &others.join(" ")),
-    ];
-    let env = env.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
-    Client::from_env(&env)
+    let urls = |url: &&str| CoordinatorUrls { batch: url.to_string(), blob: url.to_string() };
+    let key = ClientCredentials::Key(b"key".to_vec());
+    Client::new(None, endpoints.iter().map(urls).collect(), "a".to_owned(), key, None)
 }

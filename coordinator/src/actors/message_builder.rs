@@ -17,7 +17,6 @@ use crate::engine::Engine;
 use crate::membership::join::PublicEndpoints;
 use crate::stored_jobs::StorageReader;
 use crate::stored_jobs::fingerprint::Fingerprinters;
-use lote_api::access::credentials::pin;
 use lote_api::cluster::remotes::REMOTE_VARIABLE;
 use lote_core::scheduling::{Catalogue, LaunchBatch, cores_of};
 use lote_core::state::Cluster;
@@ -28,8 +27,6 @@ use lote_types::model::{
 };
 use lote_types::protocol::host::{AttemptRole, LeaderMessage, NodeGrant};
 use lote_types::spec::{StartTask, TaskSpec};
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use tracing::field::display;
@@ -48,9 +45,10 @@ struct MessageBuilderInner {
     batch: String,
     /// Blob endpoint without the account and without a final slash.
     blob: String,
-    /// The PEM certificate of the CA that signed the endpoints' TLS certificates; `None` for plain
-    /// HTTP.
+    /// The PEM certificate of the CA that tasks have to trust; `None` for plain HTTP.
     authority: Option<String>,
+    /// The fingerprint of the CA, by which a worker's proxy recognises the coordinators.
+    fingerprint: Option<[u8; 32]>,
     /// The domain under which each account has its own host name; see [`PublicEndpoints`].
     domain: Option<String>,
     names: Vec<String>,
@@ -91,8 +89,10 @@ impl MessageBuilder {
         endpoints: &PublicEndpoints,
     ) -> MessageBuilder {
         let trim = |text: &str| text.trim_end_matches('/').to_owned();
+        let https = endpoints.https.as_ref().filter(|_| endpoints.requires_https);
         MessageBuilder(Arc::new(MessageBuilderInner {
-            authority: endpoints.https.as_ref().map(|https| https.authority.clone()),
+            authority: https.map(|https| https.authority.clone()),
+            fingerprint: endpoints.fingerprint(),
             domain: endpoints.domain.clone(),
             names: endpoints.names.clone(),
             batch: trim(batch_endpoint),
@@ -237,6 +237,7 @@ impl MessageBuilder {
                 |name| engine.read(|cluster| packages::job_sets_variable(cluster, task.job, name)),
                 url,
             );
+            own_urls::mark(&self.0.blob, &mut spec.resource_files, &mut spec.output_files);
 
             if let Some(container) = &mut spec.container {
                 engine.read(|cluster| add_registries(cluster, node, container));
@@ -329,6 +330,7 @@ impl MessageBuilder {
                 |_| false,
                 url,
             );
+            own_urls::mark(&self.0.blob, &mut start.resource_files, &mut []);
             start
         });
 
@@ -373,11 +375,6 @@ impl MessageBuilder {
     /// Tells a worker's proxy where the cluster is. The endpoints are sorted, so that a new leader
     /// sends the same route and the worker keeps its proxy.
     fn azure_route(&self, engine: &Engine, account: AccountId) -> Option<Box<AzureRoute>> {
-        let authority = match self.authority() {
-            Some(pem) => Some(CertificateDer::from_pem_slice(pem.as_bytes()).ok()?),
-            None => None,
-        };
-
         engine.read(|cluster| {
             let mut batch_urls = BTreeSet::from([self.0.batch.clone()]);
             let mut blob_urls = BTreeSet::from([self.0.blob.clone()]);
@@ -390,7 +387,7 @@ impl MessageBuilder {
                 account: cluster.account(account)?.name.clone(),
                 batch_urls: batch_urls.into_iter().collect(),
                 blob_urls: blob_urls.into_iter().collect(),
-                authority: authority.as_ref().map(pin::fingerprint),
+                authority: self.0.fingerprint,
             }))
         })
     }

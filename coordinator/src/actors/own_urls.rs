@@ -1,59 +1,112 @@
-//! Recognises the cluster's own files among URLs that name Azure's host or a former coordinator.
+//! Recognises the cluster's own files by the key that has signed their URLs.
 //!
-//! The host alone does not decide. A real storage account may have the name of one of the cluster's
-//! accounts, and another server may have taken a coordinator's address.
+//! The host does not decide. A real storage account may have the name of one of the cluster's
+//! accounts, another server may have taken a coordinator's address, and the cluster may be reached
+//! under names that it does not know.
 
 use crate::auth::blob::{self, BlobSignedRequest};
-use crate::chunks::blob_address::{self, AccountHints, UrlParts};
+use crate::chunks::blob_address::{self, AccountHints, BlobAddress};
 use crate::chunks::identity_url;
 use actix_web::http::header::HeaderMap;
 use lote_core::state::Cluster;
+use lote_shared::protocol_io::own_url;
 use lote_types::model::azure_names::NormalHost;
+use lote_types::model::{AccountId, OutputFile, ResourceFile, ResourceSource};
 
-/// Moves `url` below `blob_endpoint`, if a present or removed key of the account has signed it, or
-/// if it has no signature and names an identity. The signature stays as it is, so the cluster
-/// refuses that of a removed key.
+/// Moves `url` below `blob_endpoint`, if a present or removed key of an account has signed it, or
+/// if it has no signature and names an identity and an account. The signature stays as it is, so
+/// the cluster refuses that of a removed key. Returns `None` if the URL stays where it is.
 pub(super) fn to_cluster_url(cluster: &Cluster, blob_endpoint: &str, url: &str) -> Option<String> {
-    let parts = blob_address::split(url)?;
-    let after_host = url.split_once("://")?.1.strip_prefix(parts.host)?;
+    if is_below(blob_endpoint, url) {
+        return None;
+    }
 
-    let moved = match NormalHost::of(parts.host).storage_account() {
-        Some(account) => format!("{blob_endpoint}/{account}{after_host}"),
-        None if is_former_endpoint(cluster, parts) => format!("{blob_endpoint}{after_host}"),
-        None => return None,
+    let has_identity = identity_url::split(url).1.is_some();
+    let is_own = |reading: &UrlReading| {
+        let present = cluster.account(reading.account).map_or(&[][..], |account| &account.keys);
+        let keys = [present, cluster.removed_keys(reading.account)].concat();
+        reading.is_signed_with(&keys).unwrap_or(has_identity && reading.names_account)
     };
-    has_own_credentials(cluster, &moved)?.then_some(moved)
+    let own = UrlReading::all(cluster, url).into_iter().find(is_own)?;
+    Some(format!("{blob_endpoint}{}", own.after_host))
 }
 
-fn is_former_endpoint(cluster: &Cluster, url: UrlParts) -> bool {
-    let former = cluster.former_blob_endpoints().iter();
-    former
-        .filter_map(|endpoint| blob_address::split(endpoint))
-        .any(|endpoint| endpoint.host.eq_ignore_ascii_case(url.host))
+/// Tells the worker which of a task's URLs are the cluster's. Call this when they are complete, and
+/// have been moved below `blob_endpoint`.
+pub(super) fn mark(blob_endpoint: &str, inputs: &mut [ResourceFile], outputs: &mut [OutputFile]) {
+    let inputs = inputs.iter_mut().filter_map(|file| match &mut file.source {
+        ResourceSource::HttpUrl(url) | ResourceSource::ContainerUrl { url, .. } => Some(url),
+        _ => None,
+    });
+    let outputs = outputs.iter_mut().map(|file| &mut file.destination.url);
+
+    for url in inputs.chain(outputs).filter(|url| is_below(blob_endpoint, url)) {
+        own_url::mark(url);
+    }
 }
 
-/// Returns `None` unless the URL's path starts with one of the cluster's accounts.
-fn has_own_credentials(cluster: &Cluster, url: &str) -> Option<bool> {
-    let parts = blob_address::split(url)?;
-    let hints = AccountHints { host: None, claimed: None, default: "" };
-    let address = blob_address::locate(parts.path, hints, |_| true).ok()?;
-    let (id, account) = cluster.account_by_name(&address.account)?;
+fn is_below(endpoint: &str, url: &str) -> bool {
+    url.strip_prefix(endpoint).is_some_and(|rest| rest.starts_with('/'))
+}
 
-    let request = BlobSignedRequest {
-        method: "GET",
-        path: parts.path,
-        query: parts.query,
-        headers: &HeaderMap::new(),
-        account: &account.name,
-        container: address.container.as_deref(),
-        blob: address.blob.as_deref(),
-        secure: true,
-        peer: None,
-    };
+/// One way to read a URL as that of a file in one of the cluster's accounts.
+struct UrlReading {
+    account: AccountId,
+    address: BlobAddress,
+    /// The path, which begins with the account, and all that follows it.
+    after_host: String,
+    /// Whether the URL itself names the account, in its host or its path.
+    names_account: bool,
+}
 
-    let keys = [&account.keys[..], cluster.removed_keys(id)].concat();
-    let (_, identity) = identity_url::split(url);
-    Some(blob::is_signed_with(&request, &keys).unwrap_or(identity.is_some()))
+impl UrlReading {
+    /// The readings that the Blob interface would try.
+    fn all(cluster: &Cluster, url: &str) -> Vec<UrlReading> {
+        let Some((_, after_scheme)) = url.split_once("://") else { return Vec::new() };
+        let Some(path_start) = after_scheme.find('/') else { return Vec::new() };
+        let (host, after_host) = after_scheme.split_at(path_start);
+        let in_account = |account: &str| format!("/{account}{after_host}");
+
+        if let Some(account) = blob_address::account_from_host(NormalHost::of(host).as_str()) {
+            return Vec::from_iter(UrlReading::new(cluster, in_account(account), true));
+        }
+
+        let as_written = UrlReading::new(cluster, after_host.to_owned(), true);
+        let first_account = cluster.operator().and_then(|id| cluster.account(id));
+        let in_first_account = first_account
+            .and_then(|account| UrlReading::new(cluster, in_account(&account.name), false));
+        as_written.into_iter().chain(in_first_account).collect()
+    }
+
+    /// Returns `None` unless the path begins with one of the cluster's accounts.
+    fn new(cluster: &Cluster, after_host: String, names_account: bool) -> Option<UrlReading> {
+        let hints = AccountHints { host: None, claimed: None, default: "" };
+        let address = blob_address::locate(path_and_query(&after_host).0, hints, |_| true).ok()?;
+        let (account, _) = cluster.account_by_name(&address.account)?;
+        Some(UrlReading { account, address, after_host, names_account })
+    }
+
+    /// Returns `None` if the URL has no signature.
+    fn is_signed_with(&self, keys: &[Vec<u8>]) -> Option<bool> {
+        let (path, query) = path_and_query(&self.after_host);
+        let request = BlobSignedRequest {
+            method: "GET",
+            path,
+            query,
+            headers: &HeaderMap::new(),
+            account: &self.address.account,
+            container: self.address.container.as_deref(),
+            blob: self.address.blob.as_deref(),
+            secure: true,
+            peer: None,
+        };
+        blob::is_signed_with(&request, keys)
+    }
+}
+
+fn path_and_query(after_host: &str) -> (&str, &str) {
+    let without_fragment = after_host.split('#').next().unwrap_or_default();
+    without_fragment.split_once('?').unwrap_or((without_fragment, ""))
 }
 
 #[cfg(test)]
@@ -67,9 +120,9 @@ mod tests {
     fn only_an_own_key_or_an_identity_makes_a_url_the_clusters() {
         let mut world = World::new();
         world.rotate_key(b"removed");
-        world.rotate_key(b"present");
-        world.found_cluster("lost", "https://former:2");
-        world.found_cluster("restored", "http://blob:1");
+        for number in 0..20 {
+            world.rotate_key(&[number]);
+        }
 
         let account = world.cluster.account(ACCOUNT).unwrap();
         let name = account.name.as_str();
@@ -101,8 +154,12 @@ mod tests {
                 |base: String| to_cluster_url(&world.cluster, "http://blob:1", &(base + &rest));
             let expected = is_own.then(|| format!("http://blob:1/{name}{rest}"));
             assert_eq!(moved(format!("https://{host_account}.blob.core.windows.net")), expected);
-            assert_eq!(moved(format!("https://FORMER:2/{host_account}")), expected);
-            assert_eq!(moved(format!("https://former:3/{host_account}")), None);
+            assert_eq!(moved(format!("https://any:2/{host_account}")), expected);
         }
+
+        let moved = |url: &str| to_cluster_url(&world.cluster, "http://blob:1", url);
+        let expected = format!("http://blob:1/{name}/data?{own}");
+        assert_eq!(moved(&format!("https://any/data?{own}")), Some(expected));
+        assert_eq!(moved("https://any/data/a#identity=any"), None);
     }
 }

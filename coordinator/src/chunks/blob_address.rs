@@ -111,7 +111,8 @@ fn decode(text: &str) -> Result<String, PathNotUtf8> {
     Ok(percent_decode_str(text).decode_utf8().map_err(|_| PathNotUtf8)?.into_owned())
 }
 
-fn account_from_host(host: &str) -> Option<&str> {
+/// The account in a host name of the form `ACCOUNT.blob.DOMAIN`.
+pub(crate) fn account_from_host(host: &str) -> Option<&str> {
     let (account, rest) = host.split_once('.')?;
     (rest.starts_with("blob.") && !account.is_empty()).then_some(account)
 }

@@ -21,6 +21,7 @@ pub(crate) mod open_embedded_cluster;
 pub mod server;
 pub mod throttle;
 
+use crate::http_server::PortSecurity;
 use authority::Authority;
 use libp2p::multiaddr::Protocol;
 use lote_core::state::ClusterSettings;
@@ -91,10 +92,10 @@ pub struct HttpsConfig {
 }
 
 impl HttpsConfig {
-    /// The fingerprint by which clients recognize the authority, in hexadecimal.
-    pub fn fingerprint(&self) -> Option<String> {
+    /// The fingerprint by which clients recognize the authority.
+    pub fn fingerprint(&self) -> Option<[u8; 32]> {
         let certificate = CertificateDer::from_pem_slice(self.authority.as_bytes()).ok()?;
-        Some(authority::hex(&authority::fingerprint(&certificate)))
+        Some(authority::fingerprint(&certificate))
     }
 }
 
@@ -107,8 +108,11 @@ impl std::fmt::Debug for HttpsConfig {
 /// How clients reach the Batch and Blob interfaces.
 #[derive(Debug, Clone, Default)]
 pub struct PublicEndpoints {
-    /// The HTTPS settings; `None` for plain HTTP.
+    /// The certificate with which the interfaces prove that they are the cluster. Only tests have
+    /// none.
     pub https: Option<HttpsConfig>,
+    /// Whether the interfaces refuse plain HTTP, so that their URLs begin with `https`.
+    pub requires_https: bool,
     /// The domain under which each account has its own host names: `ACCOUNT.blob.DOMAIN` and
     /// `ACCOUNT.batch.DOMAIN`.
     pub domain: Option<String>,
@@ -116,6 +120,19 @@ pub struct PublicEndpoints {
     pub names: Vec<String>,
     /// The origins whose web pages may use the interfaces: `https://host`, or `*` for any.
     pub origins: Vec<String>,
+}
+
+impl PublicEndpoints {
+    pub fn fingerprint(&self) -> Option<[u8; 32]> {
+        self.https.as_ref()?.fingerprint()
+    }
+
+    pub(crate) fn port_security(&self) -> PortSecurity {
+        match &self.https {
+            Some(https) if self.requires_https => PortSecurity::https(&https.tls),
+            https => PortSecurity::http(https.as_ref().map(|https| &*https.tls)),
+        }
+    }
 }
 
 /// Returns the URL of an interface that listens on `bound`.

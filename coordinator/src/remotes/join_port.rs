@@ -6,6 +6,7 @@
 
 use super::credentials::{self, RemoteCredentials};
 use crate::engine::Engine;
+use crate::http_server::PortSecurity;
 use crate::membership::join::authority;
 use crate::membership::join::server;
 use crate::membership::join::server::{CoordinatorProbe, JoinPort};
@@ -151,7 +152,7 @@ impl OpenPort {
             server::service_for_remotes(config, join_port.clone(), settings.clone());
         });
 
-        let server = http_server::serve(listener, Some(tls), &[], routes)?;
+        let server = http_server::serve(listener, PortSecurity::https(&tls), &[], routes)?;
         Ok(OpenPort { ports, credentials, server })
     }
 

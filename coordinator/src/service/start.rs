@@ -27,11 +27,11 @@ use crate::health::health_exchange::OwnHealth;
 use crate::health::own_disks::OwnDisks;
 use crate::leadership::Leadership;
 use crate::membership::discovery::MemberDirectory;
-use crate::membership::join::HttpsConfig;
 use crate::membership::version_upgrade;
 use crate::membership::version_upgrade::VersionTracker;
 use crate::replication::{self, Replica, ReplicationConfig, UploadSpaceCheck};
 use crate::sign_in::{self, PassIssuer};
+use lote_api::access::credentials::pin;
 use lote_core::state::CoordinatorEndpoints;
 use lote_core::state::cluster_version::OLDEST_SERVED;
 use lote_shared::network::{Network, Protocol};
@@ -256,7 +256,7 @@ fn serve_sign_in(context: &StartContext) -> Result<PassIssuer, Error> {
             batch: endpoints.batch.clone(),
             blob: endpoints.blob.clone(),
         },
-        authority: config.front.https.as_ref().and_then(HttpsConfig::fingerprint),
+        authority: config.front.fingerprint().as_ref().map(pin::hex),
         peer: network.peer().to_string(),
     };
 

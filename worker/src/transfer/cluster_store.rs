@@ -1,14 +1,15 @@
 //! [`DownloadSource`] and [`UploadSink`] for the cluster's own storage: chunks over `/lote/data/1`
 //! instead of HTTP.
 //!
-//! Coordinators name the storage endpoints in their `Welcome` messages. A URL below such an
-//! endpoint is resolved, with its signature, at the coordinator that sent the last `Welcome`, or at
-//! any reachable one. The blob's chunks go into the host's shared cache, from which the file is
+//! The leader marks the URLs of the cluster's files ([`own_url`]). An unmarked URL is the cluster's
+//! if it lies below an endpoint that a coordinator has named in its `Welcome` message. Such a URL is
+//! resolved, with its signature, at the coordinator that sent the last `Welcome`, or at any
+//! reachable one. The blob's chunks go into the host's shared cache, from which the file is
 //! written, so later fetches transfer only missing chunks. Outputs stream from their files, and
 //! only chunks that the coordinator lacks are sent before the blob is committed. All other URLs use
-//! HTTP. A known endpoint never falls back to HTTP: an unreachable coordinator or a broken stream
-//! is a transient fault, after which an attempt tries again (`tracking`). Before the worker's first
-//! `Welcome`, when only adopted tasks run, downloads use HTTP and uploads wait.
+//! HTTP. The cluster's URLs never fall back to HTTP: an unreachable coordinator or a broken stream
+//! is a transient fault, after which an attempt tries again (`tracking`). Uploads wait for the
+//! worker's first `Welcome`.
 //!
 //! Small files bypass the cache, and take one round trip on a stream that is kept for the next one
 //! (`small_inputs`, `small_outputs`). Several of them share that round trip.
@@ -66,6 +67,7 @@ use lote_shared::network::{
     IdleTimeoutStream, Network, OpenError, PeerId, PeerStream, Protocol, StreamPool,
 };
 use lote_shared::protocol_io::data::{self, DataStreamError, LIST_MAX};
+use lote_shared::protocol_io::own_url;
 use lote_types::model::Producer;
 use lote_types::protocol::swarm::SWARM_BYTES_MIN;
 use parking_lot::Mutex;
@@ -695,7 +697,11 @@ impl DownloadSource for ClusterStore {
     }
 
     fn blob_url(&self, container: &str, name: &str) -> Result<String, Error> {
-        self.http.blob_url(container, name)
+        let mut url = self.http.blob_url(container, name)?;
+        if own_url::is_marked(container) {
+            own_url::mark(&mut url);
+        }
+        Ok(url)
     }
 }
 

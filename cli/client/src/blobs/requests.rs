@@ -6,6 +6,7 @@
 use super::upload_body::UploadBody;
 use crate::connection::coordinator_failover::ResendPolicy;
 use crate::connection::retry_policy::{Retries, RetryPolicy};
+use crate::connection::tls;
 use crate::identity::selected_account;
 use crate::{
     BLOB_VERSION, Client, StreamingResponse, check_status, error_code, error_status, http_date_now,
@@ -175,11 +176,12 @@ impl Client {
             string_to_sign.push_str(&format!("\n{name}:{value}"));
         }
 
-        let request = self.http.request(method.clone(), url).query(query);
+        let request = self.http.request(method.clone(), &url).query(query);
         let request =
             headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
         let request = request.header("authorization", self.authorization(&string_to_sign));
         let response = request.header("content-length", length).body(body).send().await;
+        let response = response.map_err(tls::explain);
         let response = response.with_context(|| format!("{} does not answer", endpoints.blob))?;
         Ok(StreamingResponse {
             response: check_status(method, path, response).await?,

@@ -6,9 +6,11 @@
 //! gets no answer and another coordinator is ready.
 
 use super::retry_policy::RetryPolicy;
+use super::tls::ClusterHttp;
 use crate::reporting::api_error::ApiError;
 use futures::future::select_ok;
 use lote_shared::sign_in::CoordinatorUrls;
+use reqwest::Method;
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -99,7 +101,7 @@ enum ProbeVerdict {
 /// The coordinators of a cluster. Their Blob endpoints include the account's name.
 #[derive(Debug)]
 pub(crate) struct CoordinatorSelector {
-    http: reqwest::Client,
+    http: ClusterHttp,
     /// The `lote.env` that listed the coordinators. A coordinator that restarts may write new
     /// addresses into it.
     env_file: Option<PathBuf>,
@@ -118,7 +120,7 @@ struct SelectorState {
 impl CoordinatorSelector {
     /// Creates the list of coordinators. `all` must not be empty.
     pub fn new(
-        http: reqwest::Client,
+        http: ClusterHttp,
         all: Vec<CoordinatorUrls>,
         env_file: Option<PathBuf>,
     ) -> CoordinatorSelector {
@@ -301,8 +303,8 @@ impl CoordinatorSelector {
 
     /// Whether a coordinator is ready; `None` if it does not answer.
     async fn probe(&self, coordinator: &CoordinatorUrls, limit: Duration) -> Option<bool> {
-        let answer =
-            timeout(limit, self.http.get(format!("{}/readyz", coordinator.batch)).send()).await;
+        let request = self.http.request(Method::GET, &format!("{}/readyz", coordinator.batch));
+        let answer = timeout(limit, request.send()).await;
         Some(answer.ok()?.ok()?.status().is_success())
     }
 

@@ -1,12 +1,14 @@
 //! `lote.env`: the variables that tell clients where a cluster is, and its key.
 
+use crate::connection::tls;
 use crate::identity::sign_in::is_loopback;
 use crate::local_cluster::data_dir;
-use crate::local_cluster::data_dir::{ACCOUNT_FILE, EmbeddedAccount, SERVICE_DATA_DIR};
+use crate::local_cluster::data_dir::{ACCOUNT_FILE, CA_FILE, EmbeddedAccount, SERVICE_DATA_DIR};
 use crate::local_cluster::personal_queue;
 use crate::text_encoding;
-use anyhow::Context;
+use anyhow::{Context, bail};
 use lote_api::access::credentials::access_token::AccessTokenClaims;
+use lote_api::access::credentials::pin;
 use lote_shared::ca_bundle;
 use lote_shared::sign_in::CoordinatorUrls;
 use lote_shared::voucher::SOCKETS_FOLDER;
@@ -26,6 +28,10 @@ const OPERATOR_ELSEWHERE_ADVICE: &str =
 /// spaces between them.
 pub const OTHER_COORDINATORS_VARIABLE: &str = "LOTE_OTHER_COORDINATORS";
 
+/// The variable of `lote.env` with the fingerprint of the cluster's certificate authority.
+const FINGERPRINT_VARIABLE: &str = "LOTE_CA_FINGERPRINT";
+const CA_FILE_VARIABLE: &str = "LOTE_CA_FILE";
+
 /// The URLs of the Batch and Blob interfaces.
 #[derive(Debug, Clone)]
 pub struct ClientEndpoints {
@@ -34,6 +40,8 @@ pub struct ClientEndpoints {
     pub blob: String,
     /// The CA certificate of the endpoints; `None` for plain HTTP.
     pub ca_file: Option<PathBuf>,
+    /// The fingerprint of the cluster's certificate authority.
+    pub authority: Option<[u8; 32]>,
     /// The other coordinators of the cluster.
     pub others: Vec<CoordinatorUrls>,
 }
@@ -71,6 +79,42 @@ pub fn parse_coordinators(env: &BTreeMap<String, String>) -> anyhow::Result<Vec<
     }
 
     Ok(coordinators)
+}
+
+/// The fingerprint by which a client recognises the cluster. `path` is the file of these variables.
+///
+/// Returns `None` for a coordinator of version 18 that serves only plain HTTP, if it still runs on
+/// the file's folder. It then holds the ports that it has written into the file.
+pub(crate) fn parse_authority(
+    env: &BTreeMap<String, String>,
+    path: Option<&Path>,
+) -> anyhow::Result<Option<[u8; 32]>> {
+    if let Some(fingerprint) = env.get(FINGERPRINT_VARIABLE) {
+        return tls::parse_fingerprint(fingerprint).context(FINGERPRINT_VARIABLE).map(Some);
+    }
+
+    let folder = path.and_then(Path::parent);
+    if let Some(named) = env.get(CA_FILE_VARIABLE).map(PathBuf::from) {
+        // Both files may have been copied from another machine.
+        let ca_file = match folder {
+            Some(folder) if !named.exists() => folder.join(CA_FILE),
+            _ => named,
+        };
+        if ca_file.exists() {
+            return tls::file_fingerprint(&ca_file).map(Some);
+        }
+    } else if folder.is_some_and(data_dir::is_in_use) {
+        return Ok(None);
+    }
+
+    if let Some(message) = folder.and_then(personal_queue::down_message) {
+        bail!(message);
+    }
+    bail!(
+        "{} lacks {FINGERPRINT_VARIABLE}, by which commands recognise the cluster; start the \
+         coordinator with this version of Lote, and copy that line from its lote.env",
+        path.unwrap_or(Path::new("the environment")).display()
+    )
 }
 
 /// Adds the account to the Blob endpoint.
@@ -122,8 +166,12 @@ pub fn client_variables(
         variables.push((OTHER_COORDINATORS_VARIABLE, others.join(" ")));
     }
 
+    if let Some(authority) = &endpoints.authority {
+        variables.push((FINGERPRINT_VARIABLE, pin::hex(authority)));
+    }
+
     if let Some(path) = &endpoints.ca_file {
-        variables.push(("LOTE_CA_FILE", path.display().to_string()));
+        variables.push((CA_FILE_VARIABLE, path.display().to_string()));
         let authority = std::fs::read_to_string(path)
             .with_context(|| format!("could not read {}", path.display()))?;
         let trust_file = folder.join("trust.pem");
@@ -259,6 +307,22 @@ fn lab_machine_message() -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn settings_without_a_fingerprint_serve_only_while_their_coordinator_runs() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join(ENV_FILE);
+        let mut env = BTreeMap::new();
+        let lock = fs::File::create(folder.path().join(data_dir::LOCK_FILE)).unwrap();
+        assert!(parse_authority(&env, Some(&path)).is_err());
+
+        rustix::fs::flock(&lock, rustix::fs::FlockOperation::LockExclusive).unwrap();
+        assert_eq!(parse_authority(&env, Some(&path)).unwrap(), None);
+        assert!(parse_authority(&env, None).is_err());
+
+        env.insert(FINGERPRINT_VARIABLE.to_owned(), pin::hex(&[7; 32]));
+        assert_eq!(parse_authority(&env, Some(&path)).unwrap(), Some([7; 32]));
+    }
 
     #[test]
     fn clients_get_only_the_coordinators_that_they_can_use() {

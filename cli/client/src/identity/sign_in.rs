@@ -182,6 +182,7 @@ fn sign_in_through_worker(socket: &Path) -> anyhow::Result<(RenewingPass, Coordi
     let cached = cache_file(socket).and_then(|file| read::<Pass>(&file).ok().flatten());
     if let Some(pass) =
         cached.filter(|pass| clock::wall().plus_ms(RENEWAL_MARGIN_MS) < pass.expires)
+        && pass.authority.is_some()
         && let Ok(interfaces) = find_reachable_coordinator(&pass)
     {
         return Ok((renewing_pass(pass), interfaces));
@@ -212,33 +213,14 @@ pub fn request_from_worker<T: DeserializeOwned>(
     serde_json::from_slice(&response).with_context(context)
 }
 
-/// The first coordinator that accepts connections and is safe to send a token to.
+/// The first coordinator that accepts connections.
 fn find_reachable_coordinator(pass: &Pass) -> anyhow::Result<CoordinatorUrls> {
-    let safe: Vec<&CoordinatorUrls> = safe_coordinators(pass).collect();
-    ensure!(
-        !safe.is_empty(),
-        "the coordinators serve only plain HTTP, so others could read your token in transit; \
-         signing in needs HTTPS (`lote coordinator` without --insecure-http)"
-    );
-
-    let is_reachable = |endpoints: &&&CoordinatorUrls| accepts_connections(&endpoints.batch);
-    let found = safe.iter().find(is_reachable).with_context(|| {
-        let urls: Vec<&str> = safe.iter().map(|endpoints| endpoints.batch.as_str()).collect();
+    let found = pass.coordinators.iter().find(|endpoints| accepts_connections(&endpoints.batch));
+    found.cloned().with_context(|| {
+        let urls = pass.coordinators.iter().map(|endpoints| endpoints.batch.as_str());
+        let urls: Vec<&str> = urls.collect();
         format!("no coordinator is reachable from this machine at {}", urls.join(", "))
-    })?;
-    Ok((*found).clone())
-}
-
-/// The coordinators that are safe to send a token to.
-pub fn safe_coordinators(pass: &Pass) -> impl Iterator<Item = &CoordinatorUrls> {
-    pass.coordinators.iter().filter(|endpoints| {
-        is_safe_for_tokens(&endpoints.batch) && is_safe_for_tokens(&endpoints.blob)
     })
-}
-
-/// Whether a token may be sent to this URL. Tokens cross the network only over HTTPS.
-fn is_safe_for_tokens(url: &str) -> bool {
-    reqwest::Url::parse(url).is_ok_and(|url| url.scheme() == "https") || is_loopback(url)
 }
 
 pub fn is_loopback(url: &str) -> bool {
@@ -420,26 +402,6 @@ mod tests {
         for wrong in ["", "lote2.lote.1.2.x", &text[..text.len() - 2], LOGIN_TEXT_PREFIX] {
             assert!(from_text(wrong).is_err(), "{wrong}");
         }
-    }
-
-    #[test]
-    fn tokens_travel_by_https_or_not_at_all() {
-        for safe in
-            ["https://c1:11000", "http://127.0.0.1:1", "http://localhost:1", "http://[::1]:1"]
-        {
-            assert!(is_safe_for_tokens(safe), "{safe}");
-        }
-        for unsafe_url in
-            ["http://10.0.0.1:11000", "http://localhost.example:1", "http://c1", "c1:1", ""]
-        {
-            assert!(!is_safe_for_tokens(unsafe_url), "{unsafe_url}");
-        }
-        assert!(
-            find_reachable_coordinator(&pass("http://10.0.0.1:11000"))
-                .unwrap_err()
-                .to_string()
-                .contains("plain HTTP")
-        );
     }
 
     #[test]

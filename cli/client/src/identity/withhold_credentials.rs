@@ -127,6 +127,7 @@ mod tests {
             batch: "https://b".to_owned(),
             blob: "https://s/team1".to_owned(),
             ca_file,
+            authority: Some([0; 32]),
             others: Vec::new(),
         };
         let set = client_variables(folder.path(), &account, &endpoints).unwrap();

@@ -9,6 +9,8 @@ use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::parser::ValueSource;
 use clap::{Arg, Command};
 use lote_terminal::note;
+use rustix::fs::{FlockOperation, flock};
+use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -20,6 +22,8 @@ pub const CLUSTER_FILE: &str = "cluster.json";
 pub const CA_FILE: &str = "ca.pem";
 pub const JOINABLE_FILE: &str = "joinable.json";
 pub const ACCOUNT_FILE: &str = "account.json";
+/// The process that runs on a data folder holds a lock on this file.
+pub const LOCK_FILE: &str = "lock";
 /// Holds the bare process id, by which systemd finds the process of `lote up --detach`.
 pub const PID_FILE: &str = "lote.pid";
 /// Marks the folder of a coordinator that the cluster of its machine's worker does not list.
@@ -213,6 +217,13 @@ pub fn write_gitignore(folder: &Path) -> anyhow::Result<()> {
     } else {
         fs::write(&file, "*\n").with_context(|| format!("could not write {}", file.display()))
     }
+}
+
+/// Whether a process runs on this data folder.
+pub(crate) fn is_in_use(folder: &Path) -> bool {
+    File::open(folder.join(LOCK_FILE)).is_ok_and(|lock| {
+        flock(&lock, FlockOperation::NonBlockingLockShared) == Err(Errno::WOULDBLOCK)
+    })
 }
 
 /// Whether the folder is the data folder of `lote coordinator` or `lote worker`.

@@ -328,6 +328,7 @@ fn write_settings(
         batch: client.batch_endpoint.clone(),
         blob: blob_endpoint_for(&client.blob_endpoint, &client.account, name),
         ca_file,
+        authority: client.authority(),
         others: client.others(),
     };
 

@@ -1,17 +1,16 @@
-//! HTTPS for `lote up`. The data folder has its own certificate authority, which `lote init` later
+//! TLS for `lote up`. The data folder has its own certificate authority, which `lote init` later
 //! takes over.
 
 use crate::embedded::locked_data_dir::LockedDataDir;
 use crate::membership::saved_membership;
 use anyhow::{Context, anyhow};
 use lote_client::identity::private_file::write_private;
-use lote_client::local_cluster::data_dir::CA_FILE;
 use lote_coordinator::membership::join::HttpsConfig;
 use lote_coordinator::membership::join::authority::Authority;
 use lote_shared::clock;
 use std::fs;
 
-const AUTHORITY_FILE: &str = "authority.json";
+pub const AUTHORITY_FILE: &str = "authority.json";
 /// Subdomains of this domain also resolve to loopback.
 pub const DOMAIN: &str = "localhost";
 
@@ -47,7 +46,6 @@ pub fn for_loopback(
     extra_names: &[String],
 ) -> anyhow::Result<HttpsConfig> {
     let authority = load_or_create_authority(data_dir)?;
-    write_private(&data_dir.path().join(CA_FILE), authority.certificate.as_bytes())?;
     let names = saved_membership::certificate_names(None, Some(domain), &[], extra_names);
     Ok(HttpsConfig {
         tls: saved_membership::tls(&authority, data_dir, &names)?,

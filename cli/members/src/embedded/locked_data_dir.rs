@@ -6,6 +6,7 @@
 //!            format-version  what wrote it; newer than this build is refused
 //!            account.json    name and key of the account, made once
 //!            lote.env        endpoints and keys while it runs
+//!            authority.json  the certificate authority, by which commands recognise the cluster
 //!            joinable.json   id, authority and port, once started with --allow-join
 //!            addresses.json  the addresses that the coordinator has chosen for itself
 //!            discovery.json  the machine on which the coordinator may announce itself
@@ -28,7 +29,7 @@ use base64::Engine as _;
 use lote_client::identity::env_file::{ENV_FILE, STOPPED_ENV_FILE, format_env, read_env};
 use lote_client::identity::private_file::{sync_directory, write_private, write_with_mode};
 use lote_client::local_cluster::data_dir::{
-    ACCOUNT_FILE, CA_FILE, EmbeddedAccount, state_home, write_gitignore,
+    ACCOUNT_FILE, CA_FILE, EmbeddedAccount, LOCK_FILE, state_home, write_gitignore,
 };
 use lote_shared::disk_monitor;
 use lote_worker::users::permissions::allow_traversal;
@@ -48,7 +49,7 @@ const RESTORE_MARKER_FILE: &str = "restore-unfinished";
 /// What a folder without data may contain: the files of a start that found no cluster there, the
 /// disk monitor's file, and the folder that a new file system has.
 const DATALESS_ENTRIES: [&str; 6] = [
-    "lock",
+    LOCK_FILE,
     "format-version",
     ".gitignore",
     guessed_address::HISTORY_FILE,
@@ -127,7 +128,7 @@ impl LockedDataDir {
         let path = fs::canonicalize(path)
             .with_context(|| format!("could not resolve {}", path.display()))?;
 
-        let lock_path = path.join("lock");
+        let lock_path = path.join(LOCK_FILE);
         let lock = OpenOptions::new()
             .create(true)
             .truncate(false)

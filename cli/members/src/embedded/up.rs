@@ -144,6 +144,8 @@ pub struct EmbeddedCluster {
     pub blob_endpoint: String,
     /// The CA certificate of the endpoints; `None` for plain HTTP.
     ca_file: Option<PathBuf>,
+    /// The fingerprint of the cluster's certificate authority.
+    authority: Option<[u8; 32]>,
     pub env: BTreeMap<String, String>,
     /// The copy of `lote.env` that `--ready-file` asks for.
     ready_file: Option<PathBuf>,
@@ -176,7 +178,8 @@ impl EmbeddedCluster {
         );
 
         let front = prepare_public_endpoints(settings, &folder, &account).await?;
-        let ca_file = front.https.as_ref().map(|_| folder.path().join(CA_FILE));
+        let ca_file = settings.tls.then(|| folder.path().join(CA_FILE));
+        let authority = front.fingerprint();
         let join_endpoints = match &settings.join {
             Some(join) => Some(JoinEndpoints::prepare(&folder, settings, join)?),
             None => None,
@@ -212,6 +215,7 @@ impl EmbeddedCluster {
             batch_endpoint: base_url(None, settings.tls, coordinator.batch_address()),
             blob_endpoint: blob_endpoint(settings, &account.name, coordinator.blob_address()),
             ca_file,
+            authority,
             env: BTreeMap::new(),
             ready_file: settings.ready_file.clone(),
             coordinator,
@@ -253,6 +257,7 @@ impl EmbeddedCluster {
             batch: self.batch_endpoint.clone(),
             blob: self.blob_endpoint.clone(),
             ca_file: self.ca_file.clone(),
+            authority: self.authority,
             others: Vec::new(),
         };
         self.env = write_when_ready(&self.folder, &self.account, &endpoints, true).await?;
@@ -342,7 +347,7 @@ fn check_not_a_member(folder: &LockedDataDir) -> anyhow::Result<()> {
 }
 
 /// Decides how clients reach the cluster: checks the names under `--domain`, and prepares the
-/// certificate for HTTPS.
+/// certificate.
 async fn prepare_public_endpoints(
     settings: &UpSettings,
     folder: &LockedDataDir,
@@ -355,12 +360,14 @@ async fn prepare_public_endpoints(
         }
     }
 
-    let https = settings
-        .tls
-        .then(|| https::for_loopback(folder, domain, &settings.certificate_names))
-        .transpose()?;
+    let https = https::for_loopback(folder, domain, &settings.certificate_names)?;
+    if settings.tls {
+        write_private(&folder.path().join(CA_FILE), https.authority.as_bytes())?;
+    }
+
     Ok(PublicEndpoints {
-        https,
+        https: Some(https),
+        requires_https: settings.tls,
         domain: Some(domain.to_owned()),
         names: settings.certificate_names.clone(),
         origins: settings.origins.clone(),

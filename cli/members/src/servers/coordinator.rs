@@ -189,10 +189,11 @@ impl CoordinatorSetup {
             discover,
             admit,
             front: PublicEndpoints {
-                https: settings.https.then(|| HttpsConfig {
+                https: Some(HttpsConfig {
                     tls: joinable.tls.clone(),
                     authority: saved.authority.certificate.clone(),
                 }),
+                requires_https: settings.https,
                 domain: settings.domain.clone(),
                 names,
                 origins: settings.origins.clone(),
@@ -229,6 +230,7 @@ impl CoordinatorSetup {
             batch,
             blob,
             ca_file: settings.https.then(|| data_dir.path().join(CA_FILE)),
+            authority: joinable.authority.fingerprint().ok(),
             others: coordinator.others(),
         }
     }

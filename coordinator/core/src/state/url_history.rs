@@ -1,8 +1,10 @@
-//! Remembers removed account keys and former Blob endpoints.
+//! Remembers removed account keys.
 //!
-//! Waiting tasks and start tasks hold URLs that were made with them. The leader must still
+//! Waiting tasks and start tasks hold URLs that were signed with them. The leader must still
 //! recognise those URLs as the cluster's own, or workers would take the files to another host.
 //! Authentication never reads these rows.
+//!
+//! Versions 15 to 18 keep only the last keys, and also the last Blob endpoints.
 
 use super::applying::apply_context::ApplyContext;
 use super::cluster::Cluster;
@@ -11,26 +13,22 @@ use super::records::MemberRecord;
 use crate::state::stored_formats::since;
 use lote_types::model::AccountId;
 
-/// The number of keys that are remembered for each account, and of endpoints for the cluster.
+/// Below version 19, the number of remembered keys of each account, and of endpoints.
 const REMEMBERED_MAX: usize = 16;
 
 impl Cluster {
-    /// The keys that were last removed from the account, newest first. They grant nothing.
+    /// The keys that were removed from the account, newest first. They grant nothing.
     pub fn removed_keys(&self, account: AccountId) -> &[Vec<u8>] {
         self.accounts.get(&account).map_or(&[], |account| &account.removed_keys)
     }
 
-    /// The Blob endpoints that coordinators have last given up, newest first.
-    pub fn former_blob_endpoints(&self) -> &[String] {
-        &self.former_blob_endpoints
-    }
-
     pub(super) fn remember_removed_key(&mut self, context: &mut ApplyContext, key: &[u8]) {
         let id = context.account;
-        if self.version() >= since::URL_HISTORY
+        let version = self.version();
+        if version >= since::URL_HISTORY
             && let Some(account) = self.accounts.get_mut(&id)
         {
-            remember(&mut account.removed_keys, key.to_vec());
+            remember(&mut account.removed_keys, key.to_vec(), version);
             context.put(keys::removed_keys(id), &account.removed_keys);
         }
     }
@@ -43,17 +41,20 @@ impl Cluster {
             .filter_map(|member| member.endpoints.as_ref())
             .any(|present| present.blob == endpoints.blob);
 
-        if self.version() >= since::URL_HISTORY && !is_served {
-            remember(&mut self.former_blob_endpoints, endpoints.blob.clone());
+        let version = self.version();
+        if (since::URL_HISTORY..ClusterVersion::V19).contains(&version) && !is_served {
+            remember(&mut self.former_blob_endpoints, endpoints.blob.clone(), version);
             context.put(keys::former_blob_endpoints(), &self.former_blob_endpoints);
         }
     }
 }
 
-fn remember<T: PartialEq>(history: &mut Vec<T>, newest: T) {
+fn remember<T: PartialEq>(history: &mut Vec<T>, newest: T, version: ClusterVersion) {
     history.retain(|entry| *entry != newest);
     history.insert(0, newest);
-    history.truncate(REMEMBERED_MAX);
+    if version < ClusterVersion::V19 {
+        history.truncate(REMEMBERED_MAX);
+    }
 }
 
 #[cfg(test)]
@@ -63,38 +64,23 @@ mod tests {
     use crate::state::testing::{ACCOUNT, World};
 
     #[test]
-    fn only_the_last_removed_keys_are_remembered() {
-        let mut w = World::new();
-        for number in 0..=20 {
-            w.rotate_key(&[number]);
+    fn each_version_remembers_by_its_own_rules() {
+        for (version, keys, endpoints) in [
+            (ClusterVersion::V14, 0, 0),
+            (ClusterVersion::V18, REMEMBERED_MAX, 1),
+            (ClusterVersion::V19, 20, 0),
+        ] {
+            let mut w = World::unsaid();
+            w.ok(Action::VersionRaise { to: version, witnesses: Vec::new() });
+            for number in 0..20 {
+                w.rotate_key(&[number]);
+            }
+            w.found_cluster("first", "https://a:1");
+            w.found_cluster("restored", "https://b:1");
+
+            let cluster = w.reload();
+            assert_eq!(cluster.removed_keys(ACCOUNT).len(), keys, "{version}");
+            assert_eq!(cluster.former_blob_endpoints.len(), endpoints, "{version}");
         }
-
-        let expected: Vec<Vec<u8>> = (4..20).rev().map(|number| vec![number]).collect();
-        assert_eq!(w.reload().removed_keys(ACCOUNT), expected);
-        assert_eq!(w.cluster.account(ACCOUNT).unwrap().keys, [[20]]);
-    }
-
-    #[test]
-    fn an_endpoint_is_remembered_when_its_coordinator_moves_or_is_replaced() {
-        let mut w = World::new();
-        w.found_cluster("first", "https://a:1");
-        w.found_cluster("first", "https://a:1");
-        assert!(w.cluster.former_blob_endpoints().is_empty());
-
-        w.found_cluster("first", "https://b:1");
-        w.found_cluster("restored", "https://c:1");
-        assert_eq!(w.reload().former_blob_endpoints(), ["https://b:1", "https://a:1"]);
-    }
-
-    #[test]
-    fn an_older_cluster_remembers_nothing() {
-        let mut w = World::unsaid();
-        w.ok(Action::VersionRaise { to: ClusterVersion::V14, witnesses: Vec::new() });
-        w.rotate_key(b"new");
-        w.found_cluster("first", "https://a:1");
-        w.found_cluster("restored", "https://b:1");
-
-        assert!(w.reload().removed_keys(ACCOUNT).is_empty());
-        assert!(w.reload().former_blob_endpoints().is_empty());
     }
 }

@@ -15,7 +15,7 @@ use crate::api::native::cluster::status::StatusSources;
 use crate::api::native::file_storage::chunk_status::CoordinatorStores;
 use crate::api::native::job_status::events::TaskEventBuffer;
 use crate::api::router::{ConfigureRoutes, RouteState};
-use crate::http_server::{bind, serve};
+use crate::http_server::{PortSecurity, bind, serve};
 use crate::membership::join;
 use crate::membership::join::server::{CoordinatorProbe, JoinPort};
 use crate::membership::version_upgrade;
@@ -68,7 +68,7 @@ impl HttpAddresses {
     /// The addresses at which others reach these sockets.
     pub(super) fn advertised(&self, config: &CoordinatorConfig) -> CoordinatorEndpoints {
         let joinable = config.joinable.as_ref();
-        let https = config.front.https.is_some();
+        let https = config.front.requires_https;
         let (batch, blob) = join::batch_and_blob_urls(joinable, https, self.batch, self.blob);
         CoordinatorEndpoints {
             batch,
@@ -121,7 +121,7 @@ impl HttpServers {
         sources: &RouteSources,
     ) -> Result<HttpServers, Error> {
         let config = &context.config;
-        let tls = config.front.https.as_ref().map(|https| https.tls.clone());
+        let security = config.front.port_security();
         let origins = &config.front.origins;
 
         let batch_api = batch_api(context, &sources.files);
@@ -136,15 +136,15 @@ impl HttpServers {
             Arc::new(move |cfg| blob::service(cfg, blob_api.clone()));
 
         let mut handles = vec![
-            serve(listeners.batch, tls.clone(), origins, Arc::clone(&batch_routes))?,
-            serve(listeners.blob, tls, origins, blob_routes)?,
+            serve(listeners.batch, security.clone(), origins, Arc::clone(&batch_routes))?,
+            serve(listeners.blob, security, origins, blob_routes)?,
         ];
         if let Some(listener) = listeners.join
             && let Some(join_port) = join_port
             && let Some(joinable) = &config.joinable
         {
             let routes = join_routes(join_port, batch_routes);
-            handles.push(serve(listener, Some(joinable.tls.clone()), &[], routes)?);
+            handles.push(serve(listener, PortSecurity::https(&joinable.tls), &[], routes)?);
         }
         Ok(HttpServers { handles, remote_join_port, batch_api })
     }

@@ -1,6 +1,7 @@
 //! Recognises the URLs of the cluster's own storage, and knows the coordinators that serve them.
 
 use lote_shared::network::PeerId;
+use lote_shared::protocol_io::own_url;
 use parking_lot::Mutex;
 use percent_encoding::percent_decode_str;
 use reqwest::Url;
@@ -90,17 +91,24 @@ impl StorageEndpoints {
 
     /// Returns `None` unless the URL is one of the cluster's own storage.
     pub(super) fn route(&self, url: &str) -> Option<StorageRoute> {
-        let url = String::from(Url::parse(url).ok()?);
+        let url = Url::parse(url).ok()?;
+        let in_account = if own_url::is_marked(url.as_str()) {
+            url.path().strip_prefix('/')?.split_once('/')?.1
+        } else {
+            self.below_endpoint(url.as_str())?
+        };
 
-        let current = self.routes.lock();
-        let routes = current.as_ref()?;
+        let path = in_account.split(['?', '#']).next().unwrap_or_default();
+        let blob = percent_decode_str(path).decode_utf8_lossy().into_owned();
+        Some(StorageRoute { peers: self.peers(), url: url.into(), blob })
+    }
+
+    /// The part of a normalised URL that follows one of the announced endpoints.
+    fn below_endpoint<'a>(&self, url: &'a str) -> Option<&'a str> {
+        let routes = self.routes.lock();
         let below = |endpoint: &String| url.strip_prefix(endpoint.as_str())?.strip_prefix('/');
         // An endpoint with the account in its path lies below one with the account in its host.
-        let rest = routes.endpoints.iter().filter_map(below).min_by_key(|rest| rest.len())?;
-
-        let path = rest.split(['?', '#']).next().unwrap_or_default();
-        let blob = percent_decode_str(path).decode_utf8_lossy().into_owned();
-        Some(StorageRoute { peers: routes.peers(), url, blob })
+        routes.as_ref()?.endpoints.iter().filter_map(below).min_by_key(|rest| rest.len())
     }
 
     /// Returns the route for a later try, by which time the leader may have changed.
@@ -118,4 +126,19 @@ pub(super) struct StorageRoute {
     pub url: String,
     /// The blob's name, as `container/name`.
     pub blob: String,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_marked_url_is_the_clusters_at_any_address() {
+        let endpoints = StorageEndpoints::default();
+        let mut url = "http://gone:1/lote/out/a%20b?sig=x".to_owned();
+        assert!(endpoints.route(&url).is_none());
+
+        own_url::mark(&mut url);
+        assert_eq!(endpoints.route(&url).unwrap().blob, "out/a b");
+    }
 }
