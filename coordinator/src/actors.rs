@@ -28,7 +28,7 @@ pub mod input_locator;
 pub mod job_retention;
 mod leader_actors;
 pub mod message_builder;
-mod own_urls;
+pub(crate) mod own_urls;
 mod packages;
 pub mod panic_guard;
 mod pool_actor;

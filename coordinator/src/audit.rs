@@ -161,6 +161,8 @@ fn describe_access_change(change: &AccessChange) -> Option<(&'static str, String
         AccessChange::Revoke(name) => {
             (!TokenAudience::is_console_token(name)).then(|| ("revoke token", name.clone()))
         }
+        AccessChange::SuspendAll { .. } => None,
+        AccessChange::Enable(name) => Some(("enable token", name.clone())),
         AccessChange::Allow(name) => Some(("allow user", name.clone())),
         AccessChange::Disallow(name) => Some(("disallow user", name.clone())),
     }

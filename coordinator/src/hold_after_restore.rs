@@ -1,9 +1,11 @@
-//! Holds the jobs of a cluster that was restored from a backup: they may have run since, and would
-//! overwrite their own results.
+//! Holds the jobs and tokens of a cluster that was restored from a backup. The jobs may have run
+//! since, and would overwrite their own results. The tokens may have been revoked.
 //!
 //! `lote restore` leaves the state as it was, so that its hash can be compared, and only marks the
-//! folder. The coordinator holds the jobs at its first start, before any worker can connect, and
-//! then removes the mark.
+//! folder. The coordinator holds both at its first start, before any worker or client can connect,
+//! and then removes the mark.
+
+mod credentials;
 
 use crate::engine::Engine;
 use crate::membership::members::propose_with_retry;
@@ -30,8 +32,8 @@ pub fn is_marked(folder: &Path) -> io::Result<bool> {
     folder.join(MARKER_FILE).try_exists()
 }
 
-/// Holds the open jobs if the folder has the mark.
-pub(crate) async fn hold_jobs(engine: &Engine, folder: &Path) -> Result<(), Error> {
+/// Holds the open jobs and the tokens if the folder has the mark.
+pub(crate) async fn hold_if_marked(engine: &Engine, folder: &Path) -> Result<(), Error> {
     let marker = folder.join(MARKER_FILE);
     let failed = |source| Error::Folder { path: marker.clone(), source };
     if !is_marked(folder).map_err(failed)? {
@@ -43,6 +45,7 @@ pub(crate) async fn hold_jobs(engine: &Engine, folder: &Path) -> Result<(), Erro
     if !jobs.is_empty() {
         hold(engine, &jobs).await?;
     }
+    credentials::suspend(engine).await?;
 
     fs::remove_file(&marker).and_then(|()| File::open(folder)?.sync_all()).map_err(failed)
 }

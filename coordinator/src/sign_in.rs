@@ -3,7 +3,7 @@
 //! it.
 
 use crate::auth::bearer::signed_token;
-use crate::auth::person_token::PersonToken;
+use crate::auth::person_token::{PASS_LIFETIME_MS, PersonToken};
 use crate::engine::{Engine, Unavailable};
 use crate::{audit, clock};
 use lote_api::access::people::EndedLogins;
@@ -21,9 +21,6 @@ use serde_json::json;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// The lifetime of a sign-in token that a program requests automatically. Programs renew the token
-/// before it expires.
-const PASS_LIFETIME_MS: u64 = 8 * 60 * 60 * 1_000;
 /// The maximum lifetime of a login token, which a user copies to other machines.
 const LOGIN_SECONDS_MAX: u64 = 366 * 24 * 60 * 60;
 /// Maximum number of login tokens per person.

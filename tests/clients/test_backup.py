@@ -9,7 +9,9 @@ import pytest
 from blobs import Blobs
 from harness.commands import run, said_as_json
 from harness.one_job import POOL, task
-from harness.promises import NOTHING_IS_LOST, promise
+from harness.promises import NOTHING_IS_LOST, RIGHTS_ARE_KEPT, promise
+from harness.signed_in import Person
+from harness.unix_users import new_user_id
 from lote_cluster import Cluster, binary, wait_for
 from raw import RawBatch
 
@@ -25,6 +27,28 @@ def own(request):
         yield cluster
     finally:
         cluster.remove()
+
+
+def test_a_restored_cluster_refuses_each_token_until_it_is_enabled(own, own_cluster, tmp_path):
+    tokens = {name: own.lote("account", "token", "issue", name).strip() for name in ("leaked", "needed")}
+    tokens["login"] = Person(own, tmp_path, "anna", new_user_id()).token
+    own.lote("backup", str(tmp_path / "backup"))
+
+    restored = own_cluster("restored", workers=1)
+    restored.lote("restore", str(tmp_path / "backup"))
+    batch = RawBatch(restored.start())
+
+    def accepted() -> list[str]:
+        headers = {name: {"Authorization": f"Bearer {token}"} for name, token in tokens.items()}
+        return [name for name in tokens if batch.send("GET", "/jobs", headers=headers[name], sign=False).status == 200]
+
+    with promise(RIGHTS_ARE_KEPT):
+        assert accepted() == []
+    listed = said_as_json("account", "token", "list", "--data-dir", str(restored.data_dir))["tokens"]
+    assert {token["name"]: token["isSuspended"] for token in listed} == {"leaked": True, "needed": True}
+
+    restored.lote("account", "token", "enable", "needed")
+    assert accepted() == ["needed"]
 
 
 def test_backup_under_load_and_restore(own, tmp_path):

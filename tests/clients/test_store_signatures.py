@@ -34,10 +34,12 @@ def test_a_new_key_costs_only_the_running_tasks_and_they_are_named(own, gate):
     (old,) = json.loads(own.lote("account", "key", "list", "--output", "json"))["keys"]
     new = own.lote("account", "key", "add").strip()
     wait_for("the new key", lambda: new in (own.data_dir / "lote.env").read_text())
-    code, said = run("account", "key", "remove", old["id"], "--data-dir", str(own.data_dir))
-    assert code == 0
+    remove = ["account", "key", "remove", old["id"], "--data-dir", str(own.data_dir)]
+    code, said = run(*remove)
+    assert code == 1
     assert "begun" in said
     assert "waiting" not in said
+    assert run(*remove, "--yes")[0] == 0
 
     gate.open()
     with promise(RIGHTS_ARE_KEPT):
@@ -47,6 +49,18 @@ def test_a_new_key_costs_only_the_running_tasks_and_they_are_named(own, gate):
     for job in ("begun", "waiting"):
         own.lote("job", "wait", job)
         assert "out" in own.lote("storage", "ls", f"results/{job}/1/")
+
+
+def test_a_task_that_started_with_the_new_key_does_not_need_the_old_one(own, gate):
+    (old,) = json.loads(own.lote("account", "key", "list", "--output", "json"))["keys"]
+    new = own.lote("account", "key", "add").strip()
+    wait_for("the new key", lambda: new in (own.data_dir / "lote.env").read_text())
+    own.lote("submit", "--id", "later", "--store", "out", "--shell", f"touch out; {gate.wait}")
+    wait_for("the task", gate.waiting)
+
+    own.lote("account", "key", "remove", old["id"])
+    gate.open()
+    own.lote("job", "wait", "later")
 
 
 def test_a_task_whose_container_has_a_new_owner_does_not_run(own, tmp_path):

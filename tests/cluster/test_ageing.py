@@ -33,7 +33,7 @@ class AgeingLab(Lab):
         old = json.loads(self.operate("lote account key list --output json"))["keys"][0]["id"]
         new = self.operate("lote account key add").strip()
         wait_for("the new key", lambda: new in self.operate("cat $LOTE_DATA_DIR/lote.env"))
-        self.operate(f"lote account key remove {old}")
+        self.operate(f"lote account key remove {old} --yes")
 
     def work(self, job: str, text: str) -> None:
         """Sends the text through `--file`, `--store` and a snapshot."""

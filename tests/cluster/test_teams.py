@@ -138,7 +138,9 @@ def test_urls_of_a_removed_key_stay_in_the_cluster(lab, gate):
         (old,) = lab.ask("account key list --data-dir vfx")["keys"]
         new = lab.ask("account key add --data-dir vfx")
         lab.edit_settings("vfx", cli.endpoints(lab.home / "vfx").batch_key, new["key"])
-        assert "these jobs are unfinished: night;" in lab.as_team("vfx", f"lote account key remove {old['id']}").stderr
+        assert lab.ask("account key list --data-dir vfx")["keys"][1]["neededBy"] == ["night"]
+        removed = lab.as_team("vfx", f"lote account key remove {old['id']} --yes")
+        assert "these jobs are unfinished: night;" in removed.stderr
 
         gate.open()
         failures = lab.render("vfx", "wait", "night", code=1).stderr

@@ -31,6 +31,11 @@ pub(super) fn to_cluster_url(cluster: &Cluster, blob_endpoint: &str, url: &str) 
     Some(format!("{blob_endpoint}{}", own.after_host))
 }
 
+pub(crate) fn is_signed_with(cluster: &Cluster, url: &str, key: &[u8]) -> bool {
+    let keys = [key.to_vec()];
+    UrlReading::all(cluster, url).iter().any(|reading| reading.is_signed_with(&keys) == Some(true))
+}
+
 /// Tells the worker which of a task's URLs are the cluster's. Call this when they are complete, and
 /// have been moved below `blob_endpoint`.
 pub(super) fn mark(blob_endpoint: &str, inputs: &mut [ResourceFile], outputs: &mut [OutputFile]) {

@@ -58,8 +58,9 @@ pub fn parse_authorization<'a>(
     ))?;
 
     if scheme.eq_ignore_ascii_case("bearer") {
-        let detail = "The bearer token was not issued by this cluster, has expired or was revoked. \
-                      Create a new token with `lote account token issue`. For a program that uses \
+        let detail = "The bearer token was not issued by this cluster, has expired or was revoked, \
+                      or a restore has suspended it (see `lote account token list`). Create a new \
+                      token with `lote account token issue`. For a program that uses \
                       DefaultAzureCredential, set the environment variables from lote.env.";
         return Err(Error::Failed(detail.into()));
     }

@@ -14,6 +14,8 @@ use lote_core::state::accounts::access_tokens::OsUser;
 use lote_types::model::{AccountId, Timestamp};
 
 const PREFIX: &str = token_prefix::PERSON;
+/// The lifetime of a token. Programs renew the token before it expires.
+pub(crate) const PASS_LIFETIME_MS: u64 = 8 * 60 * 60 * 1_000;
 /// Maximum length of a token in bytes; longer texts are rejected.
 const LENGTH_MAX: usize = 1_024;
 
@@ -73,14 +75,25 @@ impl PersonToken {
         let (token, mac) = PersonToken::parse(text)?;
         let (account, record) = cluster.account_by_name(&token.account)?;
         let is_signed = record.keys.iter().any(|key| is_valid_signature(key, &token.text(), &mac));
-        (is_signed && now.0 / 1000 < token.expires && cluster.admits_user(account, &token.user))
+        let is_current =
+            now.0 / 1000 < token.expires && !token.predates_restore(cluster, account, now);
+        (is_signed && is_current && cluster.admits_user(account, &token.user))
             .then_some((token, account))
+    }
+
+    /// Whether the token is from before a restore, which may have undone the removal of its user.
+    fn predates_restore(&self, cluster: &Cluster, account: AccountId, now: Timestamp) -> bool {
+        let issued = self.expires.saturating_sub(PASS_LIFETIME_MS / 1000);
+        let restored = cluster.credential_history(account).and_then(|history| history.restored);
+        // A clock that was ahead during the restore must not lock all users out.
+        restored.is_some_and(|restored| issued < restored.0 / 1000 && restored <= now)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use lote_core::state::accounts::access_tokens::AccessChange;
     use lote_core::state::testing::{World, worker};
     use lote_core::state::{Action, ClusterSettings};
 
@@ -129,6 +142,12 @@ mod tests {
         w.ok(Action::ClusterInit { settings: Box::new(settings) });
         assert_eq!(check(&w, &text, 1), None);
         w.ok(Action::HostTrust { peer: "w1".to_owned(), is_trusted: true });
-        assert_eq!(check(&w, &text, 1), Some(token));
+        assert_eq!(check(&w, &text, 1), Some(token.clone()));
+
+        let change = AccessChange::SuspendAll { restored: Timestamp(5_000) };
+        w.ok(Action::AccessChange { change });
+        let renewed = PersonToken { expires: 5 + PASS_LIFETIME_MS / 1000, ..token };
+        assert_eq!(check(&w, &text, 6), None);
+        assert_eq!(check(&w, &renewed.sign(b"key"), 6), Some(renewed));
     }
 }

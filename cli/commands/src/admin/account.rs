@@ -11,14 +11,15 @@ use lote_client::identity::private_file::write_private;
 use lote_client::local_cluster::data_dir;
 use lote_client::local_cluster::data_dir::{CA_FILE, write_gitignore};
 use lote_client::{Answer, Client};
-use lote_terminal::note;
 use lote_terminal::output::{OutputFormat, one_line, or_dash, print_result, table};
+use lote_terminal::{confirmation, note};
 use lote_types::format;
 use serde_json::json;
+use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-/// Maximum number of unfinished jobs that a warning names.
+/// Maximum number of jobs that a message names.
 const NAMED_JOBS_MAX: usize = 10;
 
 #[derive(Debug, clap::Subcommand)]
@@ -105,6 +106,9 @@ pub enum AccountKeyCommand {
     Remove {
         /// Id of the key, from `lote account key list`
         id: String,
+        /// Do not ask, even if running tasks need the key
+        #[arg(long)]
+        yes: bool,
         #[command(flatten)]
         common: ClientOptions,
     },
@@ -172,10 +176,14 @@ pub fn main(command: AccountCommand) -> anyhow::Result<ExitCode> {
                 let text = table(&["KEY", ""], &rows.collect::<Vec<_>>());
                 print_result(common.output, &response.json()?, &text)?;
             }
-            AccountKeyCommand::Remove { id, common } => {
-                let response = client(&common)?.ask(routes::REMOVE_KEY.at([&id])).await?;
+            AccountKeyCommand::Remove { id, yes, common } => {
+                let client = client(&common)?;
+                if !yes {
+                    confirm_if_needed(&client, &id).await?;
+                }
+
+                let response = client.ask(routes::REMOVE_KEY.at([&id])).await?;
                 warn_of_unfinished_jobs(&response.unfinished_jobs);
-                warn_of_storing_jobs(&response.storing_jobs);
                 print_result(
                     common.output,
                     &json!(response),
@@ -225,29 +233,43 @@ async fn list(common: &ClientOptions) -> anyhow::Result<()> {
     print_result(common.output, &json!(list), &table(&headings, &rows))
 }
 
-fn warn_of_unfinished_jobs(jobs: &[String]) {
-    if jobs.is_empty() {
-        return;
-    }
+/// Asks before the removal of a key that running tasks need.
+async fn confirm_if_needed(client: &Client, id: &str) -> anyhow::Result<()> {
+    let keys = client.ask(routes::LIST_KEYS).await?.keys;
+    let Some(key) = keys.iter().find(|key| key.id == id && !key.needed_by.is_empty()) else {
+        return Ok(());
+    };
 
+    let problem = format!(
+        "running tasks of these jobs need key {id}, and would fail without it: {}",
+        name_jobs(&key.needed_by)
+    );
+    ensure!(
+        std::io::stdin().is_terminal(),
+        "{problem}. Wait until they have ended, or remove the key now with `lote account key \
+         remove {id} --yes`"
+    );
+
+    let is_confirmed = confirmation::ask(&format!("lote: {problem}. Remove it anyway?"))?;
+    ensure!(is_confirmed, "the key was not removed");
+    Ok(())
+}
+
+fn warn_of_unfinished_jobs(jobs: &[String]) {
+    if !jobs.is_empty() {
+        note!(
+            "warning: these jobs are unfinished: {}; their tasks will fail if they use URLs that a \
+             program has signed with the removed key",
+            name_jobs(jobs)
+        );
+    }
+}
+
+fn name_jobs(jobs: &[String]) -> String {
     let (named, others) = jobs.split_at(jobs.len().min(NAMED_JOBS_MAX));
     let more =
         if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
-    note!(
-        "warning: these jobs are unfinished: {}{more}; their tasks will fail if they use URLs that \
-         a program has signed with the removed key",
-        named.join(", ")
-    );
-}
-
-fn warn_of_storing_jobs(jobs: &[String]) {
-    if !jobs.is_empty() {
-        note!(
-            "warning: these jobs use --store, and their tasks that started with the removed key \
-             will fail to store their results: {}; `lote retry JOB` then runs those tasks again",
-            jobs.join(", ")
-        );
-    }
+    format!("{}{more}", named.join(", "))
 }
 
 /// Creates an account, and the folder with its client settings.

@@ -32,8 +32,15 @@ pub enum AccountTokenCommand {
         #[command(flatten)]
         common: ClientOptions,
     },
-    /// List the valid tokens, without their secrets.
+    /// List the tokens, without their secrets.
     List {
+        #[command(flatten)]
+        common: ClientOptions,
+    },
+    /// Accept a token again that `lote restore` has suspended.
+    Enable {
+        /// Name of the token
+        name: String,
         #[command(flatten)]
         common: ClientOptions,
     },
@@ -76,15 +83,21 @@ pub async fn main(command: AccountTokenCommand) -> anyhow::Result<ExitCode> {
                     (None, Some(person)) => format!("user {person}"),
                     (None, None) => token.rights.to_string(),
                 };
-                vec![one_line(&token.name), one_line(&rights), one_line(&token.expires)]
+                let state = if token.is_suspended { "suspended" } else { "" };
+                [token.name.as_str(), &rights, &token.expires, state].map(one_line).into()
             };
             output::print_list(
                 common.output,
                 "tokens",
                 &tokens,
-                &["TOKEN", "FOR", "EXPIRES"],
+                &["TOKEN", "FOR", "EXPIRES", ""],
                 row,
             )?;
+        }
+        AccountTokenCommand::Enable { name, common } => {
+            client(&common)?.call(routes::ENABLE_ACCESS_TOKEN.at([&name])).await?;
+            let text = format!("token {name} is valid again");
+            output::print_result(common.output, &json!({ "enabled": name }), &text)?;
         }
         AccountTokenCommand::Revoke { name, common } => {
             client(&common)?.call(routes::REVOKE_ACCESS_TOKEN.at([&name])).await?;

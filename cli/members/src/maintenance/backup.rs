@@ -206,8 +206,9 @@ pub fn restore(arguments: RestoreArguments) -> anyhow::Result<ExitCode> {
 /// Prints what the operator has to do after any restore.
 pub(crate) fn print_follow_up(cluster: &Cluster) {
     note!(
-        "users, keys, tokens and machines that you removed after the backup was made are \
-         valid again; remove them once more"
+        "users, keys and machines that you removed after the backup was made are valid again; \
+         remove them once more. Access tokens are refused until you run `lote account token enable \
+         NAME`; logins and join tokens have ended"
     );
     print_held_jobs(cluster);
 }

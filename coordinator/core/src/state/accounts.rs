@@ -8,6 +8,7 @@ pub(super) mod applications;
 pub mod audit;
 pub mod certificates;
 mod core_quota;
+pub mod credential_history;
 
 use super::applying::apply_context::ApplyContext;
 use super::applying::stored_message::StoredMessage;
@@ -108,6 +109,9 @@ impl Cluster {
             if account.core_quota.is_some() {
                 context.delete(keys::core_quota(id));
             }
+            if account.credential_history.is_some() {
+                context.delete(keys::credential_history(id));
+            }
             if !account.removed_keys.is_empty() {
                 context.delete(keys::removed_keys(id));
             }
@@ -146,8 +150,13 @@ impl Cluster {
         }
 
         context.put(keys::account(id), &*record);
-        if let KeyChange::Remove(key) = change {
-            self.remember_removed_key(context, key);
+        match change {
+            KeyChange::Remove(key) => self.remember_removed_key(context, key),
+            KeyChange::Add(_) if self.version() >= super::ClusterVersion::V19 => {
+                let now = context.now;
+                self.change_credential_history(context, |history| history.key_added = Some(now));
+            }
+            KeyChange::Add(_) => {}
         }
         Ok(CommandOutcome::Done)
     }
@@ -183,7 +192,8 @@ mod tests {
             w.act_as(team, Action::AccountKeys { change }).unwrap();
         }
 
-        let rows = [keys::core_quota(team), keys::removed_keys(team)];
+        let rows =
+            [keys::core_quota(team), keys::removed_keys(team), keys::credential_history(team)];
         assert!(rows.iter().all(|row| w.rows.contains_key(&row[..])));
         w.ok(Action::AccountRemove { name: "team".to_owned() });
         assert!(!rows.iter().any(|row| w.rows.contains_key(&row[..])));

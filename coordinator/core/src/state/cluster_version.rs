@@ -324,7 +324,11 @@ impl Action {
             Action::ScheduleChange { change: ScheduleOperation::Patch(patch), .. } => {
                 patch.job.as_ref().map_or(OLDEST, |job| specs::job_since(job))
             }
-            Action::OwnedTokenAdd { .. } | Action::OwnAccountSet { .. } => ClusterVersion::V19,
+            Action::AccessChange {
+                change: AccessChange::SuspendAll { .. } | AccessChange::Enable(_),
+            }
+            | Action::OwnedTokenAdd { .. }
+            | Action::OwnAccountSet { .. } => ClusterVersion::V19,
             #[cfg(debug_assertions)]
             Action::Rehearse { .. } => ClusterVersion::NEXT,
 

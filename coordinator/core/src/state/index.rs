@@ -14,6 +14,7 @@ use self::lazy_box::LazyBox;
 pub(super) use self::task_entries::{OccupancyPhase, TaskIndexEntry, VisibleTaskState};
 use super::accounts::access_tokens::AccessToken;
 use super::accounts::certificates::Certificate;
+use super::accounts::credential_history::CredentialHistory;
 use super::jobs::hosts_and_begin::JobHostsAndStart;
 use super::jobs::retries::SupersededTasks;
 use super::jobs::run_times::TaskTimes;
@@ -75,6 +76,7 @@ pub enum Deadline {
 pub(super) struct IndexedAccount {
     pub record: AccountRecord,
     pub removed_keys: Vec<Vec<u8>>,
+    pub credential_history: Option<CredentialHistory>,
     pub core_quota: Option<u32>,
     pub pools: BTreeMap<PoolId, PoolKey>,
     pub pools_in_order: BTreeSet<PoolKey>,
@@ -114,6 +116,7 @@ impl IndexedAccount {
         IndexedAccount {
             record,
             removed_keys: Vec::new(),
+            credential_history: None,
             core_quota: None,
             pools: BTreeMap::new(),
             pools_in_order: BTreeSet::new(),

@@ -128,7 +128,7 @@ async fn initialise_cluster(
     let is_embedded = config.is_embedded();
     let settings = settings.cloned();
     Ok(Box::pin(async move {
-        hold_after_restore::hold_jobs(&engine, &data_dir).await?;
+        hold_after_restore::hold_if_marked(&engine, &data_dir).await?;
         if is_embedded {
             join::open_embedded_cluster::prepare(&engine, undecided, settings.as_ref()).await?;
         }

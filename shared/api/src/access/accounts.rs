@@ -65,6 +65,9 @@ pub struct AccountKeys {
 pub struct KeySummary {
     pub id: String,
     pub is_newest: bool,
+    /// The jobs whose running tasks would fail without this key.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub needed_by: Vec<String>,
 }
 
 /// The answer of `GET /lote/access`.
@@ -83,6 +86,9 @@ pub struct AccessTokenSummary {
     pub expires: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub person: Option<String>,
+    /// Whether the token is from a backup, and is refused until it is enabled.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_suspended: bool,
 }
 
 /// The body of `POST /lote/access`. Exactly one of `days` and `seconds` gives the lifetime.
@@ -149,8 +155,7 @@ pub struct ConsoleLink {
 #[serde(rename_all = "camelCase")]
 pub struct RemovedKey {
     pub removed: String,
-    /// The jobs with `--store` that have running tasks. A task whose launch was signed with the
-    /// removed key cannot store its results.
+    /// The jobs whose running tasks needed the key ([`KeySummary::needed_by`]).
     #[serde(default)]
     pub storing_jobs: Vec<String>,
     /// The unfinished jobs of Azure programs, newest first. The key may have signed their URLs.

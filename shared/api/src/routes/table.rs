@@ -94,6 +94,7 @@ routes! {
     LIST_ACCESS_TOKENS: Get "/lote/access", () => AccessTokens, Repeatable;
     ISSUE_ACCESS_TOKEN: Post "/lote/access", AccessTokenRequest => NewAccessToken, Once;
     REVOKE_ACCESS_TOKEN: Delete "/lote/access/{name}", () => Value, Once;
+    ENABLE_ACCESS_TOKEN: Post "/lote/access/{name}/enable", () => Value, Once;
     WHOAMI: Get "/lote/whoami", () => CallerIdentity, Repeatable;
     /// The answer is a `Pass` of `lote_shared`.
     CREATE_LOGIN: Post "/lote/logins", LoginRequest => Value, Once;

@@ -76,6 +76,13 @@ pub enum AccessChange {
     /// Allows the operating-system user with this name to use the account.
     Allow(String),
     Disallow(String),
+    /// Suspends all tokens, because the cluster was restored from a backup. The time is that of the
+    /// wall clock, by which users' passes are dated.
+    SuspendAll {
+        restored: Timestamp,
+    },
+    /// Ends the suspension of the token with this name.
+    Enable(String),
 }
 
 pub(in crate::state) fn check_user_name(name: &str) -> Result<(), Refusal> {
@@ -172,6 +179,23 @@ impl Cluster {
             AccessChange::Disallow(name) => {
                 return refuse(StoredMessage::UserNotAllowed { name }.text(context.version));
             }
+            AccessChange::SuspendAll { restored } => {
+                let numbers = tokens.keys().copied().collect();
+                self.change_credential_history(context, |history| {
+                    history.restored = Some(*restored);
+                    history.suspended_tokens = numbers;
+                });
+            }
+            AccessChange::Enable(name) => {
+                let Some(token) = tokens.values().find(|token| token.name == *name) else {
+                    return refuse(format!("There is no token `{name}`."));
+                };
+
+                let number = token.number;
+                self.change_credential_history(context, |history| {
+                    history.suspended_tokens.remove(&number);
+                });
+            }
         }
 
         Ok(CommandOutcome::Done)
@@ -210,21 +234,22 @@ impl Cluster {
         self.pool(pool).map_or(&[], |pool| &pool.spec.metadata)
     }
 
-    /// Returns the token with this number; `None` if it has expired or was revoked.
+    /// Returns the token with this number; `None` if it has expired, was revoked or is suspended.
     pub fn access_token(
         &self,
         account: AccountId,
         number: u64,
         now: Timestamp,
     ) -> Option<&AccessToken> {
-        self.accounts.get(&account)?.tokens.get(&number).filter(|token| now < token.expires)
+        let token = self.accounts.get(&account)?.tokens.get(&number)?;
+        (now < token.expires && !self.is_token_suspended(account, number)).then_some(token)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::testing::World;
+    use crate::state::testing::{ACCOUNT, World};
     use crate::state::{Action, Command, IdempotencyKey};
 
     #[test]
@@ -261,6 +286,32 @@ mod tests {
             w.cluster.access_tokens(account).map(|token| token.number).collect::<Vec<_>>(),
             [9]
         );
+    }
+
+    #[test]
+    fn a_restore_suspends_each_token_until_it_is_enabled() {
+        let mut w = World::new();
+        let change = |change| Action::AccessChange { change };
+        let issue = |number: u64| {
+            let name = format!("t{number}");
+            let expires = Timestamp(u64::MAX);
+            change(AccessChange::Issue(AccessToken { number, name, rights: Rights::All, expires }))
+        };
+        let valid = |w: &World| {
+            let cluster = w.reload();
+            assert_eq!(cluster.digest(), w.cluster.digest());
+            [1, 2, 3].map(|number| cluster.access_token(ACCOUNT, number, Timestamp(1)).is_some())
+        };
+
+        w.ok(issue(1));
+        w.ok(issue(2));
+        w.ok(change(AccessChange::SuspendAll { restored: Timestamp(1) }));
+        w.ok(issue(3));
+        assert_eq!(valid(&w), [false, false, true]);
+
+        w.ok(change(AccessChange::Enable("t2".to_owned())));
+        assert_eq!(valid(&w), [false, true, true]);
+        assert!(w.act(change(AccessChange::Enable("t4".to_owned()))).is_err());
     }
 
     #[test]

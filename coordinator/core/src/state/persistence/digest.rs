@@ -163,6 +163,7 @@ impl DigestWriter {
         let IndexedAccount {
             record,
             removed_keys,
+            credential_history,
             core_quota,
             pools,
             pools_in_order,
@@ -189,6 +190,9 @@ impl DigestWriter {
         self.add((id, record, pools, pools_in_order, jobs, jobs_active, schedules, applications));
         self.add((core_quota, removed_keys, tokens, users, certificates));
         self.add((overdue_starts, samples.all()));
+        if let Some(history) = credential_history {
+            self.add(history);
+        }
 
         for (person, recent) in recent_usage {
             if recent.used() != Default::default() {

@@ -295,6 +295,10 @@ pub(in crate::state) fn core_quota(account: AccountId) -> RowKey {
     key(account, StoreTable::CoreQuota, &[])
 }
 
+pub(in crate::state) fn credential_history(account: AccountId) -> RowKey {
+    key(account, StoreTable::CredentialHistory, &[])
+}
+
 pub(in crate::state) fn removed_keys(account: AccountId) -> RowKey {
     key(account, StoreTable::RemovedKeys, &[])
 }

@@ -219,6 +219,9 @@ impl Cluster {
                     .insert(AccountId(row.number()?), IndexedAccount::new(row.decode()?))
             }
             StoreTable::CoreQuota => row.account(self)?.core_quota = Some(row.decode()?),
+            StoreTable::CredentialHistory => {
+                row.account(self)?.credential_history = Some(row.decode()?);
+            }
             StoreTable::RemovedKeys => row.account(self)?.removed_keys = row.decode()?,
             StoreTable::AccountUser => _ = row.account(self)?.users.insert(row.name()?.to_owned()),
             StoreTable::AccessToken => {

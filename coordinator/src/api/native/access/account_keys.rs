@@ -1,6 +1,7 @@
 //! `/lote/account/keys`: the keys of the caller's account. `/lote/accounts`: all accounts, for
 //! operators. Signed like a Batch request.
 
+use super::key_use;
 use crate::api::batch::{BatchApi, BatchCaller, RouteAccess, SignedJson};
 use crate::api::error::{Code, Error};
 use crate::api::native::TableRoutes;
@@ -49,20 +50,27 @@ fn account_keys(api: &BatchApi, account: AccountId) -> Vec<Vec<u8>> {
         .unwrap_or_default()
 }
 
-fn key_summaries(api: &BatchApi, account: AccountId) -> AccountKeys {
-    let keys = account_keys(api, account);
-    let keys = keys
-        .iter()
-        .enumerate()
-        .map(|(index, key)| KeySummary { id: key_id(key), is_newest: index == 0 });
-    AccountKeys { keys: keys.collect() }
+async fn jobs_that_need(
+    api: &BatchApi,
+    account: AccountId,
+    key: Vec<u8>,
+) -> Result<Vec<String>, Error> {
+    let engine = api.engine.clone();
+    let jobs = web::block(move || key_use::jobs_that_need(&engine, account, &key)).await;
+    jobs.map_err(|_| Code::InternalError.into())
 }
 
 async fn list_keys(
     BatchCaller { account, .. }: BatchCaller,
     api: web::Data<BatchApi>,
 ) -> Result<AccountKeys, Error> {
-    Ok(key_summaries(&api, account))
+    let mut keys = Vec::new();
+    for (index, key) in account_keys(&api, account).into_iter().enumerate() {
+        let id = key_id(&key);
+        let needed_by = jobs_that_need(&api, account, key).await?;
+        keys.push(KeySummary { id, is_newest: index == 0, needed_by });
+    }
+    Ok(AccountKeys { keys })
 }
 
 /// Creates a further key; the existing key stays valid.
@@ -86,20 +94,10 @@ async fn remove_key(
         return Err(Error::property("id", &id, reason));
     };
 
-    let storing_jobs = api.engine.read(|cluster| storing_jobs(cluster, account));
+    let storing_jobs = jobs_that_need(&api, account, key.clone()).await?;
     let unfinished_jobs = api.engine.read(|cluster| unfinished_jobs(cluster, account));
     api.engine.propose(account, Action::AccountKeys { change: KeyChange::Remove(key) }).await??;
     Ok(RemovedKey { removed: id.into_inner(), storing_jobs, unfinished_jobs })
-}
-
-/// See [`RemovedKey::storing_jobs`]. A retry goes by the id of its first run.
-fn storing_jobs(cluster: &Cluster, account: AccountId) -> Vec<String> {
-    cluster
-        .all_jobs()
-        .filter(|job| job.account == account && job.spec.store.is_some())
-        .filter(|job| cluster.task_counts(job).running > 0)
-        .map(|job| cluster.job(job.first_run()).unwrap_or(job).id.to_string())
-        .collect()
 }
 
 /// See [`RemovedKey::unfinished_jobs`]. The URLs of Lote's own jobs are signed at each launch.

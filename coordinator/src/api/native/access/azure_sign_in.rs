@@ -45,6 +45,7 @@ pub fn service(config: &mut web::ServiceConfig) {
         .route("/{tenant:.*}/oauth2/v2.0/token", web::post().to(client_credentials_token))
         .serve(routes::LIST_ACCESS_TOKENS, RouteAccess::KeyHolders, list)
         .serve(routes::ISSUE_ACCESS_TOKEN, RouteAccess::KeyHolders, issue)
+        .serve(routes::ENABLE_ACCESS_TOKEN, RouteAccess::KeyHolders, enable)
         .serve(routes::REVOKE_ACCESS_TOKEN, RouteAccess::KeyHolders, revoke);
 }
 
@@ -276,6 +277,7 @@ async fn list(
             },
             expires: token.expires.to_string(),
             person: token.rights.person().map(str::to_owned),
+            is_suspended: cluster.is_token_suspended(account, token.number),
         };
 
         // Omit console sign-in links: users do not keep these single-use tokens.
@@ -286,6 +288,16 @@ async fn list(
     });
 
     Ok(AccessTokens { tokens })
+}
+
+async fn enable(
+    BatchCaller { account, .. }: BatchCaller,
+    name: web::Path<String>,
+    api: web::Data<BatchApi>,
+) -> Result<Value, Error> {
+    let change = AccessChange::Enable(name.clone());
+    api.engine.propose(account, Action::AccessChange { change }).await??;
+    Ok(json!({ "enabled": *name }))
 }
 
 async fn revoke(

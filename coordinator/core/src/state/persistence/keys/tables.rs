@@ -129,7 +129,9 @@ pub enum StoreTable {
     ForgottenHost = 100,
     /// The most cores that an account's nodes may have.
     CoreQuota = 101,
-    /// The keys that were last removed from an account.
+    /// When an account's keys and tokens have changed, and which tokens are suspended.
+    CredentialHistory = 112,
+    /// The keys that were removed from an account.
     RemovedKeys = 102,
     /// The Blob endpoints that coordinators have last given up.
     FormerBlobEndpoints = 103,
@@ -150,7 +152,7 @@ pub enum StoreTable {
 }
 
 impl StoreTable {
-    pub const ALL: [StoreTable; 82] = [
+    pub const ALL: [StoreTable; 83] = [
         StoreTable::Meta,
         StoreTable::Account,
         StoreTable::Host,
@@ -229,6 +231,7 @@ impl StoreTable {
         StoreTable::TemporaryHost,
         StoreTable::ForgottenHost,
         StoreTable::CoreQuota,
+        StoreTable::CredentialHistory,
         StoreTable::RemovedKeys,
         StoreTable::FormerBlobEndpoints,
         StoreTable::Storing,
