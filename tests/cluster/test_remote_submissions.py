@@ -163,3 +163,11 @@ def test_a_job_that_cannot_run_on_a_remote_is_refused_before_its_snapshot(projec
         refusal = project.failure(line)
         assert reason in refusal and "is copied (" not in refusal, line
     assert project.run("lote job list --output json").count('"id"') == jobs.count('"id"')
+
+
+def test_a_remote_gets_only_the_secrets_that_are_named(project):
+    variables = "export HF_TOKEN=kept DB_PASSWORD=named PLAIN=sent"
+    show = "sh -c 'echo ${HF_TOKEN-none} $DB_PASSWORD $PLAIN'"
+    assert project.run(f"{variables}; lote run --remote gpu1 --env DB_PASSWORD -- {show} 2>said") == "none named sent\n"
+    assert "secrets: HF_TOKEN. " in project.read("said")
+    assert project.run(f"{variables}; lote run -- {show}") == "kept named sent\n"

@@ -2,5 +2,6 @@
 //! variables.
 
 pub mod default_pool;
+mod remote_secrets;
 pub(super) mod script_variables;
 pub mod workdir_and_env;

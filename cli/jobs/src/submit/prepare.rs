@@ -100,6 +100,10 @@ impl SubmitDestination {
             Err(_) => job.place.clone(),
         };
 
+        if remotes.is_some() {
+            place.leave_out_secrets();
+        }
+
         let data_dir = &job.common.data_dir;
         let is_scratch_unexpected =
             job.pool.is_none() && !wants_scratch_folder && !place.is_shared();

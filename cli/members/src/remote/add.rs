@@ -120,7 +120,7 @@ fn choose_options(
 /// Tells the user what leaves this machine.
 fn privacy_note(data_dir: &Path) -> anyhow::Result<String> {
     let variables = if personal_queue::exports_all(data_dir)? {
-        "all variables of your shell, including passwords and tokens"
+        "the variables of your shell, except those whose names mark them as secrets"
     } else {
         "their environment variables"
     };

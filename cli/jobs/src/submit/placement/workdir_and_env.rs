@@ -1,5 +1,6 @@
 //! Where the tasks of a submitted command run, and with which variables.
 
+use super::remote_secrets;
 use crate::local_pool::HERE_METADATA_KEY;
 use crate::submit::options::env_file;
 use anyhow::{Context, ensure};
@@ -62,6 +63,9 @@ pub struct PlaceArguments {
     /// runs.
     #[arg(skip)]
     skips_slurm_job: bool,
+    /// Whether `--export-all` skips the variables that look like secrets.
+    #[arg(skip)]
+    skips_secrets: bool,
 }
 
 impl PlaceArguments {
@@ -175,6 +179,11 @@ impl PlaceArguments {
         self.skips_slurm_job = true;
     }
 
+    /// Keeps the secrets that the user has not named from a job that may run on a remote.
+    pub(in crate::submit) fn leave_out_secrets(&mut self) {
+        self.skips_secrets = true;
+    }
+
     /// Whether a variable has this value only because `--export-all` has copied it.
     pub(in crate::submit) fn is_inherited(&self, name: &str, value: &str) -> bool {
         let is_named =
@@ -238,6 +247,7 @@ impl PlaceArguments {
     /// single variables. `account_key` is the account key, which is withheld.
     pub fn environment(&self, account_key: &str) -> anyhow::Result<BTreeMap<String, String>> {
         let mut environment = BTreeMap::new();
+        let mut left_out = Vec::new();
         if self.export_all {
             let copied = own_variables()
                 .filter(|(name, _)| is_exportable(name) || name.starts_with(FUNCTION));
@@ -246,7 +256,13 @@ impl PlaceArguments {
             let (secret, copied): (Vec<_>, Vec<_>) = copied.partition(|(name, value)| {
                 withhold_credentials::is_credential_variable(name, value, account_key)
             });
-            environment.extend(copied);
+            for (name, value) in copied {
+                if self.skips_secrets && remote_secrets::is_secret(&name) {
+                    left_out.push(name);
+                } else {
+                    environment.insert(name, value);
+                }
+            }
 
             let names = secret.into_iter().map(|(name, _)| name);
             // Lote's own variables are withheld without a note.
@@ -294,6 +310,9 @@ impl PlaceArguments {
             environment.insert(checked_name(name)?, value);
         }
 
+        left_out.retain(|name| !environment.contains_key(name));
+        left_out.sort();
+        remote_secrets::report(&left_out, if self.is_sbatch { "--export=ALL," } else { "--env " });
         Ok(environment)
     }
 
