@@ -2,6 +2,8 @@
 
 import os
 import shutil
+import subprocess
+from collections import Counter
 import time
 
 import pytest
@@ -164,3 +166,67 @@ def test_an_account_says_on_how_many_coordinators_its_files_lie(members):
     assert sorted(len(chunks) for chunks in held()) == [10, 10, 15]
     code, said = members.run("status", "--check", "--data-dir", str(members.data("c3")))
     assert code != 0 and "keeps one copy of each file" in said, said
+
+
+def grow(members, first: str, *names: str) -> None:
+    expected = voters(members, first) | set(names)
+    token = members.token("--role", "coordinator", "--uses", str(len(names)))
+    for name in names:
+        members.coordinator(name, "--join", token)
+    wait_for("the new voters", lambda: voters(members, first) == expected, 120)
+
+
+def wait_until_safe(members) -> str:
+    return members.ok("status", "--wait", "--time-limit", "120s", "--data-dir", str(members.data("c1")))
+
+
+def test_files_have_whole_copies_on_a_majority(members):
+    names = ("c1", "c2", "c3", "c4", "c5")
+    endpoints = members.found(**{name: f"127.0.0.1:{port}" for name, port in free_ports().items()})
+    container = BlobServiceClient.from_connection_string(endpoints.connection_string).create_container("data")
+    container.upload_blob("before", os.urandom(2 * MIB + 20_000))
+    grow(members, *names)
+    container.upload_blob("after", os.urandom(20_000))
+
+    def whole_copies() -> list[int]:
+        files = [chunk for name in names for chunk in chunk_files(members, name).items()]
+        return list(Counter(id for id, path in files if path.read_bytes().endswith(b"LoteChnk")).values())
+
+    for cuts in (False, True):
+        for path in chunk_files(members, "c1").values() if cuts else ():
+            os.truncate(path, path.stat().st_size - 1)
+        wait_until_safe(members)
+        with promise(NOTHING_IS_LOST):
+            assert len(whole_copies()) == 5 and min(whole_copies()) >= 3
+
+
+@pytest.fixture
+def small_third_disk(members):
+    folder = members.data("c3")
+    folder.mkdir()
+    if subprocess.run(["mount", "-t", "tmpfs", "-o", "size=2g,mode=700", "tmpfs", folder], check=False).returncode != 0:
+        pytest.skip("small disks need root")
+    yield folder
+    subprocess.run(["umount", "--lazy", folder], check=True)
+
+
+def test_a_third_copy_waits_for_room_and_the_status_says_so(members, small_third_disk):
+    endpoints = members.found(**{name: f"127.0.0.1:{port}" for name, port in free_ports().items()})
+    container = BlobServiceClient.from_connection_string(endpoints.connection_string).create_container("data")
+    grow(members, "c1", "c2")
+    container.upload_blob("file", os.urandom(20_000))
+    grow(members, "c1", "c3")
+
+    subprocess.run(["mount", "-o", "remount,size=400m", small_third_disk], check=True)
+    filler = small_third_disk / "filler"
+    subprocess.run(["fallocate", "-l", str(shutil.disk_usage(small_third_disk).free - 79 * MIB), filler], check=True)
+    room = lambda: members.operate("storage", "status", at="c3")["coordinators"][0]["storage"]["spareBytes"]  # noqa: E731
+    wait_for("the measurement", lambda: room() < 80 * MIB)
+
+    members.operate("storage", "copies", "3")
+    assert "files survive the loss of only 1 coordinator" in wait_until_safe(members)
+    assert not chunk_files(members, "c3") and members.operate("storage", "status")["copies"] == 2
+
+    filler.unlink()
+    wait_for("the third copy", lambda: "files survive" not in wait_until_safe(members), 120)
+    assert len(chunk_files(members, "c3")) == 1

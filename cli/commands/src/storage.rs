@@ -88,8 +88,9 @@ pub enum StorageCommand {
         #[command(flatten)]
         common: ClientOptions,
     },
-    /// Set how many coordinators store each file. A write completes once that many coordinators
-    /// have stored the data. Missing copies of existing files are created immediately.
+    /// Set how many coordinators store each file, which by default is a majority. A write completes
+    /// once that many coordinators have stored the data. Missing copies of existing files are
+    /// created immediately, but only up to two on disks that are 80 % full.
     Copies {
         #[command(flatten)]
         common: ClientOptions,

@@ -94,6 +94,8 @@ pub struct CountStart {
 pub struct Findings {
     /// Too few copies exist, whatever the silent holders have.
     pub missing: u64,
+    /// Further copies are wanted, but the disks that lack them are nearly full.
+    pub without_room: u64,
     /// Enough copies exist only if silent holders have some.
     pub unconfirmed: u64,
     /// No holder that answered has a copy, but some were silent.

@@ -31,7 +31,7 @@ use lote_shared::chunks::store::AddedChunks;
 use lote_shared::chunks::{ChunkId, ChunkStore};
 use lote_shared::network::Network;
 use lote_types::protocol::storage::{
-    CoordinatorStorageStatus, MaintenanceKind, ScanProgress, StorageRequest, StorageSpace,
+    CoordinatorStorageStatus, CopyRoom, MaintenanceKind, ScanProgress, StorageRequest, StorageSpace,
 };
 use parking_lot::Mutex;
 use std::pin::pin;
@@ -285,6 +285,11 @@ impl ChunkMaintenance {
             spare_bytes: check.last_spare_bytes()?,
             refused_ms: check.last_refusal().map(|at| at.0),
         })
+    }
+
+    /// This coordinator's room for copies, as of the last measurement of its disk.
+    fn copy_room(&self) -> CopyRoom {
+        self.inner.storage.space.as_ref().map_or(CopyRoom::Ample, |check| check.copy_room())
     }
 
     fn is_stopping(&self) -> bool {

@@ -6,9 +6,10 @@
 //! depends on it. [`LeavingCoordinators`] carries that result from [`super::maintenance`] to the
 //! task that updates Raft's membership ([`crate::membership::members::CoordinatorRoster`]).
 
-use lote_core::state::Cluster;
-use lote_core::state::blobs::COPIES_DEFAULT;
+use lote_core::state::blobs::copies::{REDUNDANT_COPIES, default_copies};
+use lote_core::state::{Cluster, ClusterVersion};
 use lote_shared::network::PeerId;
+use lote_types::protocol::storage::{ExpectedChunk, StorageRequest};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,6 +24,8 @@ pub struct PeerCoordinators {
     /// The hash of the set of coordinators that store chunks ([`holders_hash`]), if the cluster
     /// state is known.
     pub keepers: u64,
+    /// `None` if the cluster state is not known.
+    pub version: Option<ClusterVersion>,
 }
 
 /// A hash of the coordinators that keep chunks, and of how many copies each account wants; 0 if
@@ -40,9 +43,12 @@ pub fn holders_hash(cluster: &Cluster) -> u64 {
     let mut hasher = blake3::Hasher::new();
     numbers.iter().for_each(|number| _ = hasher.update(&number.to_be_bytes()));
 
-    let account_copies =
-        cluster.accounts().map(|(account, _)| (account, cluster.blobs().copies(account)));
-    for (account, copies) in account_copies.filter(|(_, copies)| *copies != COPIES_DEFAULT) {
+    let default = cluster.default_copies();
+    if default != REDUNDANT_COPIES {
+        hasher.update(&[default]);
+    }
+    let account_copies = cluster.accounts().map(|(account, _)| (account, cluster.copies(account)));
+    for (account, copies) in account_copies.filter(|(_, copies)| *copies != default) {
         hasher.update(&account.0.to_be_bytes()).update(&[copies]);
     }
 
@@ -55,6 +61,30 @@ pub type PeerCoordinatorsFn = Arc<dyn Fn() -> PeerCoordinators + Send + Sync>;
 impl PeerCoordinators {
     pub fn all(&self) -> Vec<PeerId> {
         self.staying.iter().chain(&self.leaving).copied().collect()
+    }
+
+    /// How many coordinators stay, including this one.
+    pub fn staying_count(&self) -> usize {
+        self.staying.len() + usize::from(!self.own_leaves)
+    }
+
+    /// The copies of an account that has not asked for a number.
+    pub fn default_copies(&self) -> u8 {
+        self.version
+            .map_or(REDUNDANT_COPIES, |version| default_copies(self.staying_count(), version))
+    }
+
+    /// Whether the others understand the storage requests of version 19.
+    pub(super) fn have_version_19(&self) -> bool {
+        self.version >= Some(ClusterVersion::V19)
+    }
+
+    /// The request that asks another coordinator which of these chunks it holds.
+    pub(super) fn holds_request(&self, chunks: &[ExpectedChunk]) -> StorageRequest {
+        if self.have_version_19() {
+            return StorageRequest::HoldsWhole { chunks: chunks.to_vec() };
+        }
+        StorageRequest::Holds { ids: chunks.iter().map(|chunk| chunk.id).collect() }
     }
 
     /// How many of an upload's `copies` belong on other coordinators.

@@ -3,7 +3,8 @@
 
 use crate::chunks::state_backend::Backend;
 use lote_core::state::blobs::{ManifestCursor, ReferencedContent};
-use lote_shared::chunks::{self, ChunkId, ChunkStore, read};
+use lote_shared::chunks::{self, ChunkStore, read};
+use lote_types::protocol::storage::ExpectedChunk;
 use std::sync::Arc;
 
 /// The number of records read each time the state's lock is taken.
@@ -24,22 +25,24 @@ pub enum Error {
     List { account: String, container: Arc<str>, blob: Arc<str>, source: chunks::Error },
 }
 
-/// Calls `visit` once for every reference to a chunk, with the number of copies that the chunk
-/// needs. `on_unreadable` decides whether to continue after a list of chunks that no coordinator
-/// has. Blocks.
+/// Calls `visit` once for every reference to a chunk, with the number of copies that its account
+/// has asked for. `on_unreadable` decides whether to continue after a list of chunks that no
+/// coordinator has. Blocks.
 pub fn for_each(
     backend: &dyn Backend,
     store: &ChunkStore,
     is_stopping: &dyn Fn() -> bool,
     mut on_unreadable: impl FnMut(Error) -> Result<(), Error>,
-    mut visit: impl FnMut(ChunkId, u8),
+    mut visit: impl FnMut(ExpectedChunk, Option<u8>),
 ) -> Result<(), Error> {
     for_each_file(backend, is_stopping, |file| {
         let ReferencedContent { content, account, container, blob, copies } = file;
-        read::references(store, &content, &mut |id| visit(id, copies)).or_else(|source| {
-            let account = backend.account_name(account).unwrap_or_default();
-            on_unreadable(Error::List { account, container, blob, source })
-        })
+        read::expected_chunks(store, &content, &mut |chunk| visit(chunk, copies)).or_else(
+            |source| {
+                let account = backend.account_name(account).unwrap_or_default();
+                on_unreadable(Error::List { account, container, blob, source })
+            },
+        )
     })
 }
 

@@ -5,9 +5,42 @@
 //! referenced chunk, and all apply the same rule: the chunk's hash ranks the reachable coordinators
 //! that lack it, and the first ones copy it. A disagreement only makes a harmless extra copy.
 //! Leaving coordinators are asked too: their copy does not count, but may be the only one.
+//!
+//! A cluster that grows gives all its files a further copy. That must not take the room for
+//! uploads, so a disk that is nearly full copies only the chunks that lack a second copy.
 
-use lote_shared::chunks::{ChunkId, placement};
+use lote_core::state::blobs::copies::REDUNDANT_COPIES;
+use lote_shared::chunks::{CHUNK, ChunkId, placement};
+use lote_types::protocol::storage::CopyRoom;
 use std::collections::BTreeMap;
+
+/// A disk that is this full takes no copy beyond a chunk's second.
+pub const SCARCE_FROM_PERCENT: u64 = 80;
+/// A coordinator with less spare space may have no room for a chunk and its trailer.
+pub(super) const FULL_BELOW_BYTES: u64 = 2 * CHUNK as u64;
+
+/// `spare_bytes` is the part of the disk's `free_bytes` that chunks may take.
+pub fn copy_room(spare_bytes: u64, free_bytes: u64, total_bytes: u64) -> CopyRoom {
+    if spare_bytes < FULL_BELOW_BYTES {
+        CopyRoom::Full
+    } else if free_bytes <= total_bytes / 100 * (100 - SCARCE_FROM_PERCENT) {
+        CopyRoom::Scarce
+    } else {
+        CopyRoom::Ample
+    }
+}
+
+/// How many of a chunk's `copies` there is room for, given each coordinator's answer and room.
+pub(super) fn copies_with_room(copies: u8, answers: &[ChunkPresence], rooms: &[CopyRoom]) -> u8 {
+    let is_place = |(answer, room): &(&ChunkPresence, &CopyRoom)| {
+        **answer != ChunkPresence::Lacks || **room == CopyRoom::Ample
+    };
+    let places = answers.iter().zip(rooms).filter(is_place).count();
+    if places == answers.len() {
+        return copies;
+    }
+    copies.min(u8::try_from(places).unwrap_or(u8::MAX).max(REDUNDANT_COPIES))
+}
 
 /// One coordinator's answer about a chunk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,15 +77,14 @@ pub fn decide(
     decide_with_room(id, copies, peers, answers, leaving, &[])
 }
 
-/// Like [`decide`]. `full` has the indexes of the `peers` without room, which copy a chunk only if
-/// no other can.
+/// Like [`decide`], with the room of each of `peers`. Those with more room copy a chunk first.
 pub(super) fn decide_with_room(
     id: ChunkId,
     copies: u8,
     peers: &[&[u8]],
     answers: &[ChunkPresence],
     leaving: &[ChunkPresence],
-    full: &[usize],
+    rooms: &[CopyRoom],
 ) -> RepairVerdict {
     let count =
         |presence: ChunkPresence| answers.iter().filter(|holding| **holding == presence).count();
@@ -79,7 +111,7 @@ pub(super) fn decide_with_room(
         .collect();
     lacking.sort_by_key(|index| {
         let score = placement::score(&id.0, peers[*index]);
-        (full.contains(index), std::cmp::Reverse((score, *index)))
+        (rooms.get(*index), std::cmp::Reverse((score, *index)))
     });
     lacking.truncate(missing);
     RepairVerdict::Copy(lacking)
@@ -129,6 +161,7 @@ impl<P: Ord + Copy> UnreachableSince<P> {
 mod tests {
     use super::ChunkPresence::{Holds, Lacks, Silent};
     use super::*;
+    use CopyRoom::{Ample, Full, Scarce};
 
     fn id(n: u32) -> ChunkId {
         ChunkId(*blake3::hash(&n.to_le_bytes()).as_bytes())
@@ -217,12 +250,29 @@ mod tests {
     #[test]
     fn a_full_coordinator_copies_only_what_no_other_can() {
         let peers: [&[u8]; 3] = [b"a", b"b", b"c"];
+        let rooms = [Ample, Full, Scarce];
         for n in 0..20 {
-            let with =
-                |copies| decide_with_room(id(n), copies, &peers, &[Holds, Lacks, Lacks], &[], &[1]);
+            let with = |copies| {
+                decide_with_room(id(n), copies, &peers, &[Holds, Lacks, Lacks], &[], &rooms)
+            };
             assert_eq!(with(2), RepairVerdict::Copy(vec![2]));
             assert_eq!(with(3), RepairVerdict::Copy(vec![2, 1]));
         }
+    }
+
+    #[test]
+    fn only_copies_beyond_the_second_need_ample_room() {
+        for (answers, rooms, expected) in [
+            ([Holds, Holds, Lacks, Lacks], [Scarce, Full, Scarce, Ample], 3),
+            ([Holds, Holds, Lacks, Lacks], [Ample, Ample, Scarce, Full], 2),
+            ([Holds, Lacks, Lacks, Lacks], [Scarce; 4], 2),
+            ([Holds, Holds, Silent, Lacks], [Scarce; 4], 3),
+        ] {
+            assert_eq!(copies_with_room(3, &answers, &rooms), expected, "{answers:?} {rooms:?}");
+        }
+
+        let room = |free: u64| copy_room((free - 1) << 30, free << 30, 100 << 30);
+        assert_eq!([21, 20, 1].map(room), [Ample, Scarce, Full]);
     }
 
     #[test]

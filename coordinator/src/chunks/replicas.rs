@@ -3,8 +3,8 @@
 //! (`docs/development/decisions/0005-a-cluster-of-coordinators.md`, 8).
 //!
 //! A write is acknowledged once its chunks are durable on as many coordinators as its account asks
-//! for (2 by default), or on all if there are fewer. With one coordinator, this module does
-//! nothing. If no other coordinator can be reached, the write is refused as busy, because one lost
+//! for (a majority by default), or on all if there are fewer. A sole coordinator has nothing to
+//! do here. If no other coordinator can be reached, the write is refused as busy, because one lost
 //! disk would lose it. No record says which coordinators hold a chunk, so a reader asks them in
 //! turn. A commit that reuses old content sends the others the chunks that they lack. Leaving
 //! coordinators are read from, but get no chunks. The blob's name decides which of the others are
@@ -22,7 +22,7 @@ use lote_shared::chunks::store::RemoteChunkSource;
 use lote_shared::chunks::{ChunkId, ChunkStore, Manifest, placement};
 use lote_shared::network::{IdleTimeoutStream, Network, OpenError, PeerId, Protocol, StreamPool};
 use lote_shared::protocol_io::data::{self, is_small_file};
-use lote_types::protocol::storage::{HOLDS_MAX, StorageRequest, StorageResponse};
+use lote_types::protocol::storage::{ExpectedChunk, HOLDS_MAX, StorageRequest, StorageResponse};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -224,7 +224,7 @@ impl ReplicaClient {
 
     /// Whether the coordinators that stay have enough copies of these chunks. Each chunk comes with
     /// whether this coordinator holds it.
-    pub(super) async fn have_copies(&self, chunks: &[(ChunkId, bool)], copies: u8) -> bool {
+    pub(super) async fn have_copies(&self, chunks: &[(ExpectedChunk, bool)], copies: u8) -> bool {
         let coordinators = (self.peers)();
         let stays = !coordinators.own_leaves;
         let wanted = (coordinators.copies_elsewhere(copies) + usize::from(stays)).max(1);
@@ -232,7 +232,8 @@ impl ReplicaClient {
         for batch in chunks.chunks(HOLDS_MAX) {
             let mut counts: Vec<usize> =
                 batch.iter().map(|(_, is_here)| usize::from(stays && *is_here)).collect();
-            let request = StorageRequest::Holds { ids: batch.iter().map(|(id, _)| *id).collect() };
+            let expected = Vec::from_iter(batch.iter().map(|(chunk, _)| *chunk));
+            let request = coordinators.holds_request(&expected);
             for answer in self.ask_all(&coordinators.staying, &request).await {
                 let Some(StorageResponse::Holds(held)) = answer else { continue };
                 for (count, holds) in counts.iter_mut().zip(held) {

@@ -8,7 +8,7 @@ use super::state_backend::Backend;
 use crate::engine::{Engine, Unavailable};
 use crate::replication::UploadSpaceCheck;
 use lote_core::state::Reply;
-use lote_core::state::blobs::{BlobAction, COPIES_DEFAULT};
+use lote_core::state::blobs::BlobAction;
 use lote_shared::chunks::{self, ChunkId, ChunkStore, Manifest};
 use lote_types::model::{AccountId, Producer, Timestamp};
 use std::sync::Arc;
@@ -121,7 +121,8 @@ impl FileStorage {
     }
 
     fn copies_wanted(&self, account: AccountId) -> u8 {
-        self.backend.read(|blobs| blobs.copies(account)).unwrap_or(COPIES_DEFAULT)
+        let requested = self.backend.read(|blobs| blobs.requested_copies(account)).flatten();
+        requested.unwrap_or_else(|| self.peer_coordinators().unwrap_or_default().default_copies())
     }
 
     async fn replicate(
@@ -180,10 +181,10 @@ impl FileStorage {
     /// Whether every chunk of the content has as many copies now as the account asks for.
     pub(crate) async fn has_all_copies(&self, account: AccountId, content: Manifest) -> bool {
         let list_chunks = move |store: &ChunkStore| {
-            let mut ids = Vec::new();
-            chunks::read::references(store, &content, &mut |id| ids.push(id))?;
-            let held = store.holds_each(&ids).unwrap_or_else(|_| vec![false; ids.len()]);
-            Ok(Vec::from_iter(ids.into_iter().zip(held)))
+            let mut expected = Vec::new();
+            chunks::read::expected_chunks(store, &content, &mut |chunk| expected.push(chunk))?;
+            let held = store.holds_each(&expected).unwrap_or_else(|_| vec![false; expected.len()]);
+            Ok(Vec::from_iter(expected.into_iter().zip(held)))
         };
         let Ok(held) = self.chunks.run_blocking(list_chunks).await else { return false };
 

@@ -377,6 +377,7 @@ pub fn peer_coordinators_fn(
                 leaving: peers(&mut cluster.leaving()),
                 own_leaves: cluster.is_leaving(&own_text),
                 keepers: peer_coordinators::holders_hash(cluster),
+                version: Some(cluster.version()),
             })
         });
         from_state.unwrap_or_else(|| directory.other_coordinators(own).into())

@@ -42,6 +42,11 @@ pub fn trailer_length(length: usize) -> usize {
     }
 }
 
+/// Length of the file of a chunk of this length.
+pub fn file_length(length: usize) -> u64 {
+    (length + trailer_length(length)) as u64
+}
+
 impl Seal {
     /// Computes the id and the trailer of a chunk.
     pub fn of(chunk: &[u8], position: ChunkPosition) -> (ChunkId, Seal) {
@@ -90,7 +95,7 @@ impl Seal {
         if length > CHUNK || !position.is_valid() {
             return Err("the chunk file's footer has an invalid length or offset");
         }
-        if file_length != (length + trailer_length(length)) as u64 {
+        if file_length != self::file_length(length) {
             return Err("the chunk file's length differs from the length recorded in its footer");
         }
 

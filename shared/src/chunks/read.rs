@@ -6,6 +6,7 @@ use bytes::Bytes;
 use futures::Stream;
 use lote_types::content::hash_tree::ChunkId;
 use lote_types::content::manifest::Manifest;
+use lote_types::protocol::storage::ExpectedChunk;
 use std::io::{self, SeekFrom};
 use std::ops::Range;
 
@@ -231,6 +232,18 @@ pub fn references(
     visit: &mut dyn FnMut(ChunkId),
 ) -> Result<(), Error> {
     references_with_lengths(store, manifest, &mut |id, _| visit(id))
+}
+
+/// Like [`references`], with the lengths by which a store tells whether its copies are whole.
+pub fn expected_chunks(
+    store: &ChunkStore,
+    manifest: &Manifest,
+    visit: &mut dyn FnMut(ExpectedChunk),
+) -> Result<(), Error> {
+    references_with_lengths(store, manifest, &mut |id, length| {
+        let length = u32::try_from(length).ok().filter(|length| *length > 0);
+        visit(ExpectedChunk { id, length });
+    })
 }
 
 /// Like [`references`], and also gives `visit` the number of the file's bytes in each chunk, which

@@ -649,7 +649,7 @@ impl ChunkWriteGroup {
         seal: &Seal,
         units: &[impl AsRef<[u8]>],
     ) -> Result<(), Error> {
-        let bytes = (seal.length + file_trailer::trailer_length(seal.length)) as u64;
+        let bytes = file_trailer::file_length(seal.length);
         if self.durable {
             self.store.ask_for_room(bytes)?;
         }
@@ -713,7 +713,7 @@ impl ChunkWriteGroup {
 
         let _guard = self.store.inner.rename_lock.lock();
         let Ok(file) = File::open(self.store.path(id)) else { return false };
-        let expected = (seal.length + file_trailer::trailer_length(seal.length)) as u64;
+        let expected = file_trailer::file_length(seal.length);
         !self.store.is_unreadable(id)
             && file.metadata().is_ok_and(|metadata| metadata.len() == expected)
             && file.set_modified(SystemTime::now()).is_ok()

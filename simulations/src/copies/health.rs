@@ -8,7 +8,6 @@ use crate::world::peer;
 use lote_coordinator::api::native::cluster::health::{CoordinatorHealth, HealthInputs};
 use lote_coordinator::chunks::census::{Evidence, Holder, StoreEpoch, VoterProgress};
 use lote_coordinator::replication::MemberId;
-use lote_core::state::blobs::COPIES_DEFAULT;
 use lote_types::protocol::coordinator_health::{CoordinatorCondition, CopiesHealth};
 
 const POLL_INTERVAL_MS: u64 = 1_000;
@@ -110,7 +109,7 @@ impl Simulation {
         Evidence {
             holders_hash: membership.holders_hash(),
             holders: membership.holders().map(holder).collect(),
-            copies_per_upload: usize::from(COPIES_DEFAULT),
+            copies_per_upload: usize::from(self.known_peers(member).default_copies()),
             count: self.processes[&member].census.last_count().cloned(),
         }
     }

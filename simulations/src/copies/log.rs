@@ -6,6 +6,7 @@ use super::simulation::{Event, Simulation};
 use crate::world::{TraceSource, peer};
 use lote_coordinator::chunks::peer_coordinators::PeerCoordinators;
 use lote_coordinator::replication::MemberId;
+use lote_core::state::cluster_version;
 use std::rc::Rc;
 
 pub const SMALL_ENTRY_BYTES: u64 = 300;
@@ -98,6 +99,7 @@ impl Simulation {
             leaving: membership.leaving.into_iter().filter(is_other).map(peer).collect(),
             own_leaves: membership.leaving == Some(member),
             keepers: membership.holders_hash(),
+            version: Some(cluster_version::NEWEST),
         }
     }
 

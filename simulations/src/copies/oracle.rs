@@ -13,8 +13,8 @@ const WRITE_TIMEOUT_MS: u64 = 10_000;
 const SAFE_TIMEOUT_MS: u64 = 240_000;
 
 impl Simulation {
-    /// After "safe", the loss of any one coordinator loses no acknowledged file, and a write
-    /// commits.
+    /// After "safe", every acknowledged file has its copies, and a write commits without any one
+    /// coordinator.
     pub fn check_safe_is_true(&mut self) {
         let mut acknowledged = self.files.iter().filter(|(_, file)| file.is_acknowledged);
         if let Some((id, _)) = acknowledged.find(|(id, _)| self.is_short(**id)) {
@@ -48,8 +48,11 @@ impl Simulation {
         }
     }
 
+    /// A file needs a majority of the coordinators, but only two if their disks may lack room.
     fn is_short(&self, id: ChunkId) -> bool {
-        self.staying_holders(id).len() < 2
+        let majority = self.settings.coordinators as usize / 2 + 1;
+        let needed = if self.settings.scarce_disks > 0 { 2 } else { majority };
+        self.staying_holders(id).len() < needed
     }
 
     /// Whether a majority of the voters can receive all that they lack, and one more entry.

@@ -12,9 +12,9 @@ use lote_coordinator::chunks::census::{
 };
 use lote_coordinator::chunks::copies_status::updated_report;
 use lote_coordinator::replication::MemberId;
-use lote_core::state::blobs::COPIES_DEFAULT;
 use lote_shared::chunks::ChunkId;
 use lote_shared::network::PeerId;
+use lote_types::protocol::storage::CopyRoom;
 use std::collections::VecDeque;
 use std::ops::Bound;
 use std::time::Duration;
@@ -207,7 +207,8 @@ impl RepairDriver<'_> {
             return PassStep::Complete;
         }
 
-        let batch = Batch::new(ids.into_iter().map(|id| (id, COPIES_DEFAULT)));
+        let copies = pass.tally.coordinators().default_copies();
+        let batch = Batch::new(ids.into_iter().map(|id| (id.into(), copies)));
         let holders = pass.tally.holders().into();
         self.ask_next_holder(pass, batch, holders)
     }
@@ -226,7 +227,7 @@ impl RepairDriver<'_> {
 
         let simulation = &mut *self.simulation;
         let unreachable_since = &mut self.process.schedule.unreachable_since;
-        let ids = batch.ids();
+        let ids = Vec::from_iter(batch.chunks().iter().map(|chunk| chunk.id));
         let other = member_of(holder);
         let is_skipped = pass.tally.is_unresponsive(holder);
 
@@ -241,7 +242,9 @@ impl RepairDriver<'_> {
             (presence, if is_skipped { 0 } else { FAILURE_MAX_MS })
         };
         if let Some(presence) = presence {
-            batch.add_answer(HolderAnswer { peer: holder, presence, is_full: false });
+            let is_scarce = other <= simulation.settings.scarce_disks;
+            let room = if is_scarce { CopyRoom::Scarce } else { CopyRoom::Ample };
+            batch.add_answer(HolderAnswer { peer: holder, presence, room });
         }
 
         pass.stage = Stage::Asking { batch, holders };

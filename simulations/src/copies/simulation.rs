@@ -36,6 +36,8 @@ pub enum Event {
 #[derive(Debug)]
 pub struct Settings {
     pub coordinators: u64,
+    /// The disks of the members up to this number are too full for further copies.
+    pub scarce_disks: u64,
     pub maintenance: MaintenanceSettings,
     /// The longest time that a holder takes to look up a batch of chunks.
     pub lookup_max_ms: u64,
@@ -47,10 +49,11 @@ pub struct Settings {
 }
 
 impl Settings {
-    fn draw(rng: &mut RandomStream) -> Settings {
+    fn draw(rng: &mut RandomStream, disks_rng: &mut RandomStream) -> Settings {
         let silent_max = Duration::from_secs(pick(rng, &[6, 600]));
         Settings {
             coordinators: pick(rng, &[3, 3, 3, 5]),
+            scarce_disks: pick(disks_rng, &[0, 0, 0, 2, 5]),
             maintenance: MaintenanceSettings { silent_max, ..MaintenanceSettings::default() },
             lookup_max_ms: pick(rng, &[10, 80, 400]),
             calm_until_ms: if rng.below(16) == 0 { FAULT_PHASE_END_MS } else { rng.below(10_000) },
@@ -90,7 +93,8 @@ pub struct Simulation {
 impl Simulation {
     pub fn new(seed: u64, options: CopiesOptions) -> Simulation {
         let mut rng = Random::new(seed).short_stream("copies", &[]);
-        let settings = Settings::draw(&mut rng);
+        let mut disks_rng = Random::new(seed).short_stream("copies-disks", &[]);
+        let settings = Settings::draw(&mut rng, &mut disks_rng);
         let members: Vec<MemberId> = (1..=settings.coordinators).collect();
         let membership =
             Membership { staying: members.clone(), leaving: None, voters: members.clone() };

@@ -6,7 +6,6 @@ use super::simulation::{Event, Simulation, pick};
 use crate::world::{TraceSource, peer_number};
 use lote_coordinator::chunks::peer_coordinators::PeerCoordinators;
 use lote_coordinator::replication::MemberId;
-use lote_core::state::blobs::COPIES_DEFAULT;
 use lote_shared::chunks::{ChunkId, placement};
 
 pub const CHUNK_BYTES: u64 = 100_000;
@@ -70,6 +69,11 @@ impl Simulation {
             let second = (first + self.rng.between(1, coordinators - 1)) % coordinators;
             let id = self.write_new_chunk(first + 1);
             self.store_chunk(second + 1, id);
+            for member in 1..=coordinators {
+                if self.staying_holders(id).len() < self.log.newest_membership().majority() {
+                    self.store_chunk(member, id);
+                }
+            }
             self.files.insert(id, File { index: 1, is_acknowledged: true });
         }
     }
@@ -107,7 +111,7 @@ impl Simulation {
     /// Copies a chunk to its places. Returns the time that this takes, or `None` if it has failed.
     fn replicate(&mut self, member: MemberId, id: ChunkId) -> Option<u64> {
         let mut peers = self.known_peers(member);
-        let wanted = peers.copies_elsewhere(COPIES_DEFAULT);
+        let wanted = peers.copies_elsewhere(peers.default_copies());
         placement::sort_for_blob(&mut peers.staying, &file_number(id).to_string());
 
         let places = peers.staying.iter().filter_map(peer_number);

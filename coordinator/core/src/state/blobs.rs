@@ -27,6 +27,7 @@
 
 mod apply;
 mod blob_map;
+pub mod copies;
 pub mod leases;
 mod listing;
 pub mod owners;
@@ -59,8 +60,6 @@ pub const SWEEP_MAX: usize = 900;
 pub const STAGED_MAX_AGE_MS: u64 = 7 * 24 * 3600 * 1000;
 /// Maximum number of staged blocks of one blob.
 pub const STAGED_MAX: usize = 100_000;
-/// Default number of coordinators that store an account's content, if the cluster has that many.
-pub const COPIES_DEFAULT: u8 = 2;
 
 /// The key suffix of the row with the account's number of copies.
 const ACCOUNT_ROW: u8 = 1;
@@ -327,12 +326,9 @@ impl BlobCatalog {
         }
     }
 
-    /// How many coordinators should store an account's content, if the cluster has that many.
-    pub fn copies(&self, account: AccountId) -> u8 {
-        self.accounts
-            .get(&account)
-            .and_then(|account_blobs| account_blobs.copies)
-            .unwrap_or(COPIES_DEFAULT)
+    /// The number of copies that an account has asked for; `None` if it has the default.
+    pub fn requested_copies(&self, account: AccountId) -> Option<u8> {
+        self.accounts.get(&account)?.copies
     }
 
     /// Returns the Blob service properties that the account has set.

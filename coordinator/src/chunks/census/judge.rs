@@ -2,6 +2,7 @@
 //! The commands, the console and the metrics only put its [`Verdict`] into words.
 
 use super::{Count, Findings, StoreEpoch, Ticket, VoterProgress};
+use crate::chunks::repair::SCARCE_FROM_PERCENT;
 use lote_shared::network::PeerId;
 use lote_types::protocol::coordinator_health::CopiesHealth;
 
@@ -70,6 +71,8 @@ pub struct Verdict {
     /// Chunks with too few confirmed copies, including the missing and the unreachable ones.
     pub short: u64,
     pub unreachable: u64,
+    /// If some chunks get no further copies for lack of room, the fewest copies that a chunk has.
+    pub copies_without_room: Option<usize>,
     /// Whether so many holders have fallen silent since the count that they may have all copies of
     /// a chunk.
     pub may_be_unreachable: bool,
@@ -87,6 +90,16 @@ pub struct Verdict {
 impl Verdict {
     pub fn are_whole(&self) -> bool {
         self.doubt.is_none() && self.short == 0 && self.lost == 0
+    }
+
+    /// Says how many losses the files survive, if nearly full disks limit that.
+    pub fn room_warning(&self) -> Option<String> {
+        let losses = self.copies_without_room?.saturating_sub(1);
+        let noun = if losses == 1 { "coordinator" } else { "coordinators" };
+        Some(format!(
+            "files survive the loss of only {losses} {noun}, because no further copies are made \
+             on disks that are {SCARCE_FROM_PERCENT} % full (delete files, or enlarge the disks)"
+        ))
     }
 }
 
@@ -119,6 +132,9 @@ pub fn judge(evidence: &Evidence, voters: &[Voter], ticket: Option<Ticket>) -> V
         missing,
         short: short.max(missing),
         unreachable: unconfirmed.map_or(0, |own| own.unreachable),
+        copies_without_room: own
+            .filter(|own| own.without_room > 0)
+            .and_then(|own| own.fewest_copies),
         may_be_unreachable,
         lost: lost.unwrap_or(0),
         doubt: count.map_or(Some(Doubt::Uncounted), |count| evidence.doubt(count, ticket)),

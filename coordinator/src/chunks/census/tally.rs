@@ -9,10 +9,12 @@ use super::Findings;
 use crate::chunks::copies_status::RepairCounts;
 use crate::chunks::peer_coordinators::PeerCoordinators;
 use crate::chunks::repair::{
-    ChunkPresence, RepairVerdict, UnreachableSince, decide_with_room, is_needed,
+    ChunkPresence, RepairVerdict, UnreachableSince, copies_with_room, decide_with_room, is_needed,
 };
+use lote_core::state::blobs::copies::REDUNDANT_COPIES;
 use lote_shared::chunks::ChunkId;
 use lote_shared::network::PeerId;
+use lote_types::protocol::storage::{CopyRoom, ExpectedChunk};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -46,8 +48,8 @@ pub struct Tally {
 /// Some referenced chunks, and what the holders have said about them.
 #[derive(Debug)]
 pub struct Batch {
-    /// The number of copies that each chunk needs.
-    required_copies: BTreeMap<ChunkId, u8>,
+    /// Each chunk, with the number of copies that it needs.
+    chunks: BTreeMap<ChunkId, (ExpectedChunk, u8)>,
     /// The holders that count as gone are left out, so that the others make the copies.
     answers: Vec<HolderAnswer>,
 }
@@ -55,10 +57,9 @@ pub struct Batch {
 #[derive(Debug)]
 pub struct HolderAnswer {
     pub peer: PeerId,
-    /// In the order of [`Batch::ids`].
+    /// In the order of [`Batch::chunks`].
     pub presence: Vec<ChunkPresence>,
-    /// A full holder copies a chunk only if no other can.
-    pub is_full: bool,
+    pub room: CopyRoom,
 }
 
 /// A chunk of which this coordinator is to make a copy.
@@ -73,19 +74,26 @@ pub struct AssignedCopy {
     leaving_sources: Vec<PeerId>,
 }
 
+impl AssignedCopy {
+    /// Whether the chunk survives a loss already, so that this copy needs ample room.
+    pub fn is_further(&self) -> bool {
+        self.confirmed_copies >= usize::from(REDUNDANT_COPIES)
+    }
+}
+
 impl Batch {
     /// Takes each reference with the number of copies that it needs.
-    pub fn new(references: impl IntoIterator<Item = (ChunkId, u8)>) -> Batch {
-        let mut required_copies: BTreeMap<ChunkId, u8> = BTreeMap::new();
-        for (id, copies) in references {
-            let max_copies = required_copies.entry(id).or_default();
+    pub fn new(references: impl IntoIterator<Item = (ExpectedChunk, u8)>) -> Batch {
+        let mut chunks = BTreeMap::new();
+        for (chunk, copies) in references {
+            let (_, max_copies) = chunks.entry(chunk.id).or_insert((chunk, copies));
             *max_copies = copies.max(*max_copies);
         }
-        Batch { required_copies, answers: Vec::new() }
+        Batch { chunks, answers: Vec::new() }
     }
 
-    pub fn ids(&self) -> Vec<ChunkId> {
-        self.required_copies.keys().copied().collect()
+    pub fn chunks(&self) -> Vec<ExpectedChunk> {
+        self.chunks.values().map(|(chunk, _)| *chunk).collect()
     }
 
     pub fn add_answer(&mut self, answer: HolderAnswer) {
@@ -167,24 +175,27 @@ impl Tally {
         let (leaving, staying): (Vec<&HolderAnswer>, Vec<&HolderAnswer>) =
             batch.answers.iter().partition(|answer| self.is_leaving(answer.peer));
         let is_any_gone = batch.answers.len() < self.holders().len();
-        let staying_count =
-            self.coordinators.staying.len() + usize::from(!self.coordinators.own_leaves);
+        let staying_count = self.coordinators.staying_count();
 
         let own_index = staying.iter().position(|answer| answer.peer == self.own_peer);
-        let full: Vec<usize> = (0..staying.len()).filter(|index| staying[*index].is_full).collect();
+        let rooms: Vec<CopyRoom> = staying.iter().map(|answer| answer.room).collect();
         let peers: Vec<Vec<u8>> = staying.iter().map(|answer| answer.peer.to_bytes()).collect();
         let peers: Vec<&[u8]> = peers.iter().map(Vec::as_slice).collect();
 
         let mut assigned = Vec::new();
-        for (index, (id, copies)) in batch.required_copies.iter().enumerate() {
+        for (index, (id, (_, required_copies))) in batch.chunks.iter().enumerate() {
             let presence = presence_of_chunk(&staying, index);
             let leaving_presence = presence_of_chunk(&leaving, index);
+            let copies = copies_with_room(*required_copies, &presence, &rooms);
             let verdict =
-                decide_with_room(*id, *copies, &peers, &presence, &leaving_presence, &full);
+                decide_with_room(*id, copies, &peers, &presence, &leaving_presence, &rooms);
 
             let confirmed_copies =
                 presence.iter().filter(|presence| **presence == ChunkPresence::Holds).count();
-            let wanted_copies = staying_count.min(usize::from(*copies));
+            let wanted_copies = staying_count.min(usize::from(copies));
+            if wanted_copies < staying_count.min(usize::from(*required_copies)) {
+                self.findings.without_room += 1;
+            }
             let leaving_sources: Vec<PeerId> = leaving
                 .iter()
                 .zip(leaving_presence)
@@ -300,9 +311,13 @@ mod tests {
 
     /// Decides about one chunk. The holders after the last answer count as gone.
     fn decide(tally: &mut Tally, answers: &[ChunkPresence]) -> Vec<AssignedCopy> {
-        let mut batch = Batch::new([(ID, 1), (ID, 2)]);
+        let mut batch = Batch::new([(ID.into(), 1), (ID.into(), 2)]);
         for (peer, presence) in tally.holders().into_iter().zip(answers) {
-            batch.add_answer(HolderAnswer { peer, presence: vec![*presence], is_full: false });
+            batch.add_answer(HolderAnswer {
+                peer,
+                presence: vec![*presence],
+                room: CopyRoom::Ample,
+            });
         }
         tally.decide(&batch)
     }
@@ -318,6 +333,21 @@ mod tests {
             assert_eq!(tally.findings.missing, outstanding);
             assert_eq!(tally.needed.values().sum::<u64>(), outstanding);
         }
+    }
+
+    #[test]
+    fn a_copy_without_room_is_counted_but_not_missing() {
+        let coordinators = PeerCoordinators::from(vec![PeerId::random(), PeerId::random()]);
+        let mut tally = Tally::new(PeerId::random(), coordinators, Duration::from_secs(600));
+        let mut batch = Batch::new([(ID.into(), 3)]);
+        for (peer, presence) in tally.holders().into_iter().zip([Lacks, Holds, Holds]) {
+            let room = CopyRoom::Scarce;
+            batch.add_answer(HolderAnswer { peer, presence: vec![presence], room });
+        }
+
+        assert!(tally.decide(&batch).is_empty());
+        assert_eq!(tally.counts(0), RepairCounts::default());
+        assert_eq!((tally.findings.without_room, tally.findings.fewest_copies), (1, Some(2)));
     }
 
     #[test]

@@ -10,9 +10,8 @@
 
 use super::super::repair::{ChunkPresence, RepairVerdict, decide};
 use super::*;
-use lote_core::state::blobs::{
-    BlobAction, BlobCatalog, BlockListBasis, COPIES_DEFAULT, Headers, ManifestCursor,
-};
+use lote_core::state::blobs::copies::REDUNDANT_COPIES;
+use lote_core::state::blobs::{BlobAction, BlobCatalog, BlockListBasis, Headers, ManifestCursor};
 use lote_core::state::{LogStamp, Precondition, WriteBatch};
 use lote_shared::chunks::{ChunkLayout, Manifest};
 use lote_types::model::{AccountId, Timestamp};
@@ -485,7 +484,7 @@ impl World {
                 }
             })
             .collect();
-        if let RepairVerdict::Copy(who) = decide(id, COPIES_DEFAULT, &peers, &said, &[])
+        if let RepairVerdict::Copy(who) = decide(id, REDUNDANT_COPIES, &peers, &said, &[])
             && who.contains(&at)
         {
             let wall = self.clock(at).wall_ms;

@@ -288,8 +288,10 @@ fn mark_referenced(
     // Fail the pass if a blob's chunk list is unreadable, because that list could refer to any
     // chunk. Fetched lists are kept, so that later passes do not depend on other coordinators.
     let chunks = storage.chunks.with_keeping();
-    referenced_chunks::for_each(&*storage.backend, &chunks, &is_stopping, Err, |id, _| mark(id))
-        .map_err(|error| error.to_string())?;
+    referenced_chunks::for_each(&*storage.backend, &chunks, &is_stopping, Err, |chunk, _| {
+        mark(chunk.id)
+    })
+    .map_err(|error| error.to_string())?;
     Ok(scanned)
 }
 

@@ -6,13 +6,15 @@ use super::super::census::{AssignedCopy, Batch, HolderAnswer, Tally};
 use super::super::lost_files::LossReport;
 use super::super::peer_coordinators::PeerCoordinators;
 use super::super::referenced_chunks;
-use super::super::repair::{ChunkPresence, UnreachableSince};
+use super::super::repair::{ChunkPresence, FULL_BELOW_BYTES, UnreachableSince};
 use super::rpc::{self, PeerConnection};
 use super::{ChunkMaintenance, copy_chunks, verify_pass};
 use crate::clock;
 use lote_shared::chunks::{self, ChunkId};
 use lote_shared::network::{OpenError, PeerId};
-use lote_types::protocol::storage::{HOLDS_MAX, StorageRequest, StorageResponse};
+use lote_types::protocol::storage::{
+    CopyRoom, ExpectedChunk, HOLDS_MAX, StorageRequest, StorageResponse,
+};
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -25,8 +27,6 @@ const COPY_BATCH_MAX: usize = 64;
 const SAMPLE_MAX: usize = 16 * 1024;
 /// Maximum number of unreadable files that the report names.
 const REPORTED_FILES_MAX: usize = 8;
-/// A coordinator with less spare space may have no room for a chunk and its trailer.
-const FULL_BELOW_BYTES: u64 = 2 * chunks::CHUNK as u64;
 
 /// Runs one pass, and adds the time spent on copies to `copy_time`.
 pub(super) async fn pass(
@@ -72,7 +72,7 @@ struct RepairPass<'a> {
     /// Streams to the other coordinators, opened on demand.
     connections: BTreeMap<PeerId, PeerConnection>,
     /// Chunks, each with the number of copies that it needs.
-    batch: Vec<(ChunkId, u8)>,
+    batch: Vec<(ExpectedChunk, u8)>,
     sample: ReferenceSample,
     references: u64,
     error: Option<String>,
@@ -84,7 +84,7 @@ struct UnreadableFiles {
     /// The messages about the first unreadable lists.
     messages: Vec<String>,
     /// The chunk lists that this coordinator lacks.
-    missing_lists: Vec<ChunkId>,
+    missing_lists: Vec<ExpectedChunk>,
     /// The number of lists that are present but unusable.
     unusable: u64,
     /// The number of lists that a later pass may be able to read.
@@ -95,7 +95,7 @@ impl UnreadableFiles {
     fn record(&mut self, error: &referenced_chunks::Error) {
         match error {
             referenced_chunks::Error::List { source, .. } if source.lacking_chunk().is_some() => {
-                self.missing_lists.extend(source.lacking_chunk())
+                self.missing_lists.extend(source.lacking_chunk().map(ExpectedChunk::from))
             }
             referenced_chunks::Error::List { source: chunks::Error::BadList { .. }, .. } => {
                 self.unusable += 1
@@ -206,10 +206,10 @@ impl<'a> RepairPass<'a> {
         Ok(())
     }
 
-    /// Calls `visit` for every referenced chunk.
+    /// Calls `visit` for every referenced chunk, with the number of copies that it needs.
     fn walk(
         &mut self,
-        mut visit: impl FnMut(&mut Self, ChunkId, u8),
+        mut visit: impl FnMut(&mut Self, ExpectedChunk, u8),
     ) -> Result<UnreadableFiles, String> {
         let maintenance = self.maintenance.clone();
         let storage = &maintenance.inner.storage;
@@ -223,7 +223,9 @@ impl<'a> RepairPass<'a> {
             Ok(())
         };
 
-        let visit = |id, copies| visit(self, id, copies);
+        let default_copies = self.tally.coordinators().default_copies();
+        let visit =
+            |chunk, copies: Option<u8>| visit(self, chunk, copies.unwrap_or(default_copies));
         // Do not keep a local copy of a chunk list fetched from another coordinator: only `decide`
         // decides where copies go.
         let chunks = storage.chunks.without_keeping();
@@ -254,16 +256,16 @@ impl<'a> RepairPass<'a> {
         self.runtime.block_on(backend.linearize()).map_err(stale_state_message)?;
 
         let suspects = self.tally.begin_second_check();
-        let mut still_referenced: BTreeMap<ChunkId, u8> = BTreeMap::new();
-        let unreadable = self.walk(|_, id, copies| {
-            if suspects.contains(&id) {
-                let max_copies = still_referenced.entry(id).or_default();
+        let mut still_referenced = BTreeMap::new();
+        let unreadable = self.walk(|_, chunk, copies| {
+            if suspects.contains(&chunk.id) {
+                let (_, max_copies) = still_referenced.entry(chunk.id).or_insert((chunk, copies));
                 *max_copies = copies.max(*max_copies);
             }
         })?;
 
-        for (id, copies) in still_referenced {
-            self.batch.push((id, copies));
+        for reference in still_referenced.into_values() {
+            self.batch.push(reference);
             if self.batch.len() >= HOLDS_MAX {
                 self.process_batch();
             }
@@ -293,23 +295,23 @@ impl<'a> RepairPass<'a> {
 
     /// Whether any of these chunk lists may still exist: a coordinator holds the list, or did not
     /// answer.
-    fn may_exist_anywhere(&mut self, lists: &[ChunkId]) -> bool {
+    fn may_exist_anywhere(&mut self, lists: &[ExpectedChunk]) -> bool {
         let store = self.maintenance.inner.storage.chunks.local();
         let peers = self.tally.coordinators().all();
-        let mut may_have = |peer, ids: &[ChunkId]| {
-            let presence = self.query_presence(peer, ids);
+        let mut may_have = |peer, chunks: &[ExpectedChunk]| {
+            let presence = self.query_presence(peer, chunks);
             presence.is_some_and(|presence| {
                 presence.iter().any(|holding| *holding != ChunkPresence::Lacks)
             })
         };
         store.holds_each(lists).map_or(true, |held| held.contains(&true))
-            || lists.chunks(HOLDS_MAX).any(|ids| peers.iter().any(|peer| may_have(*peer, ids)))
+            || lists.chunks(HOLDS_MAX).any(|part| peers.iter().any(|peer| may_have(*peer, part)))
     }
 
-    fn add_reference(&mut self, id: ChunkId, copies: u8) {
+    fn add_reference(&mut self, chunk: ExpectedChunk, copies: u8) {
         self.references += 1;
-        self.sample.add(id);
-        self.batch.push((id, copies));
+        self.sample.add(chunk.id);
+        self.batch.push((chunk, copies));
         if self.batch.len() >= HOLDS_MAX {
             self.process_batch();
         }
@@ -332,7 +334,14 @@ impl<'a> RepairPass<'a> {
         if self.tally.findings.missing > 0 || !assigned.is_empty() {
             self.publish_counts(assigned.len(), false);
         }
-        self.make_copies(&assigned);
+        let (further, urgent): (Vec<_>, Vec<_>) =
+            assigned.into_iter().partition(AssignedCopy::is_further);
+        self.make_copies(&urgent, CopyRoom::Full);
+        let limits_further_copies = self.tally.coordinators().have_version_19();
+        self.make_copies(
+            &further,
+            if limits_further_copies { CopyRoom::Ample } else { CopyRoom::Full },
+        );
 
         let mut status = self.maintenance.inner.status.lock();
         status.repair.done = self.references;
@@ -341,39 +350,51 @@ impl<'a> RepairPass<'a> {
 
     /// Fails only if this coordinator cannot read its own store.
     fn ask_holders(&mut self, batch: &mut Batch) -> Result<(), chunks::Error> {
-        let ids = batch.ids();
+        let chunks = batch.chunks();
         for peer in self.tally.holders() {
             let presence = if peer == self.maintenance.inner.network.peer() {
-                let held = self.maintenance.inner.storage.chunks.holds_each(&ids)?;
+                let held = self.maintenance.inner.storage.chunks.holds_each(&chunks)?;
                 Some(self.tally.record_answer(peer, &held, self.unreachable_since))
             } else {
-                self.query_presence(peer, &ids)
+                self.query_presence(peer, &chunks)
             };
             let Some(presence) = presence else { continue };
 
             let may_copy = !self.tally.is_leaving(peer) && presence.contains(&ChunkPresence::Lacks);
-            let is_full = may_copy && self.is_full(peer);
-            batch.add_answer(HolderAnswer { peer, presence, is_full });
+            let room = if may_copy { self.query_room(peer) } else { CopyRoom::Ample };
+            batch.add_answer(HolderAnswer { peer, presence, room });
         }
         Ok(())
     }
 
-    /// Makes the copies, and adds their chunks to the findings.
-    fn make_copies(&mut self, assigned: &[AssignedCopy]) {
+    /// Makes the copies while the disk has `least_room`, and adds their chunks to the findings.
+    fn make_copies(&mut self, assigned: &[AssignedCopy], least_room: CopyRoom) {
         for group in assigned.chunks(COPY_BATCH_MAX) {
             if !self.should_continue() {
                 return;
             }
 
             let ids: Vec<ChunkId> = group.iter().map(|copy| copy.id).collect();
-            let succeeded = self.copy(&ids);
+            let succeeded = self.copy(&ids, least_room);
             for copy in group {
                 self.tally.record_copy(copy, succeeded.contains(&copy.id));
             }
         }
     }
 
-    /// A coordinator that does not tell, such as an older build, counts as having room.
+    /// A coordinator that does not tell counts as having room.
+    fn query_room(&self, peer: PeerId) -> CopyRoom {
+        if !self.tally.coordinators().have_version_19() {
+            return if self.is_full(peer) { CopyRoom::Full } else { CopyRoom::Ample };
+        }
+
+        let network = &self.maintenance.inner.network;
+        if peer == network.peer() {
+            return self.maintenance.copy_room();
+        }
+        self.runtime.block_on(rpc::request_copy_room(network, peer)).unwrap_or(CopyRoom::Ample)
+    }
+
     fn is_full(&self, peer: PeerId) -> bool {
         let network = &self.maintenance.inner.network;
         let space = if peer == network.peer() {
@@ -385,11 +406,11 @@ impl<'a> RepairPass<'a> {
     }
 
     /// Fetches these chunks, and returns the ids of the successful copies.
-    fn copy(&mut self, ids: &[ChunkId]) -> BTreeSet<ChunkId> {
+    fn copy(&mut self, ids: &[ChunkId], least_room: CopyRoom) -> BTreeSet<ChunkId> {
         let maintenance = self.maintenance;
         let started_at = clock::monotonic();
         let outcome = copy_chunks::copy(&maintenance.inner.storage.chunks, ids, &|| {
-            !maintenance.is_stopping()
+            !maintenance.is_stopping() && maintenance.copy_room() <= least_room
         });
         *self.copy_time += clock::monotonic().saturating_sub(started_at);
 
@@ -402,17 +423,21 @@ impl<'a> RepairPass<'a> {
 
     /// Asks `peer` which chunks it holds; `None` if it has been silent for so long that it counts
     /// as gone.
-    fn query_presence(&mut self, peer: PeerId, ids: &[ChunkId]) -> Option<Vec<ChunkPresence>> {
+    fn query_presence(
+        &mut self,
+        peer: PeerId,
+        chunks: &[ExpectedChunk],
+    ) -> Option<Vec<ChunkPresence>> {
         if self.tally.is_unresponsive(peer) {
-            return self.record_no_answer(peer, ids, "it did not answer an earlier request");
+            return self.record_no_answer(peer, chunks, "it did not answer an earlier request");
         }
 
-        let request = StorageRequest::Holds { ids: ids.to_vec() };
+        let request = self.tally.coordinators().holds_request(chunks);
         match self.runtime.block_on(self.send_request(peer, &request)) {
-            Ok(held) if held.len() == ids.len() => {
+            Ok(held) if held.len() == chunks.len() => {
                 Some(self.tally.record_answer(peer, &held, self.unreachable_since))
             }
-            Ok(_) => self.record_no_answer(peer, ids, "its response was invalid"),
+            Ok(_) => self.record_no_answer(peer, chunks, "its response was invalid"),
             // The peer is reachable but does not serve repair yet. Treat its chunks as unknown, and
             // do not count the peer as gone.
             Err(rpc::Error::Open(OpenError::NotServed)) if !self.tally.is_leaving(peer) => {
@@ -421,16 +446,16 @@ impl<'a> RepairPass<'a> {
                      starting or needs an upgrade"
                 ));
                 self.tally.findings.silent.insert(peer);
-                Some(vec![ChunkPresence::Silent; ids.len()])
+                Some(vec![ChunkPresence::Silent; chunks.len()])
             }
-            Err(error) => self.record_no_answer(peer, ids, &error.to_string()),
+            Err(error) => self.record_no_answer(peer, chunks, &error.to_string()),
         }
     }
 
     fn record_no_answer(
         &mut self,
         peer: PeerId,
-        ids: &[ChunkId],
+        chunks: &[ExpectedChunk],
         reason: &str,
     ) -> Option<Vec<ChunkPresence>> {
         if !self.tally.is_unresponsive(peer) {
@@ -438,7 +463,7 @@ impl<'a> RepairPass<'a> {
                 Some(format!("coordinator {peer} did not report which chunks it stores: {reason}"));
         }
 
-        self.tally.record_silence(peer, ids.len(), self.unreachable_since, clock::monotonic_ms())
+        self.tally.record_silence(peer, chunks.len(), self.unreachable_since, clock::monotonic_ms())
     }
 
     async fn send_request(
@@ -590,7 +615,7 @@ mod tests {
             &mut unreachable_since,
             &mut copy_time,
         );
-        pass.walk(|_, id, _| met.push(id)).unwrap();
+        pass.walk(|_, chunk, _| met.push(chunk.id)).unwrap();
         assert_eq!(met.len(), 3, "a list and two chunks");
         assert!(!met.iter().any(|id| here.contains(*id)));
     }

@@ -1,8 +1,11 @@
 //! Sends and answers the requests of `/lote/storage/1`.
 
 use super::ChunkMaintenance;
+use lote_shared::chunks::ChunkStore;
 use lote_shared::network::{IncomingStreams, Network, OpenError, PeerId, PeerStream, Protocol};
-use lote_types::protocol::storage::{HOLDS_MAX, StorageRequest, StorageResponse, StorageSpace};
+use lote_types::protocol::storage::{
+    CopyRoom, ExpectedChunk, HOLDS_MAX, StorageRequest, StorageResponse, StorageSpace,
+};
 use std::time::Duration;
 
 /// Idle timeout for both sides of a stream. The limit allows for a busy disk.
@@ -79,6 +82,14 @@ pub(crate) async fn request_space(network: &Network, peer: PeerId) -> Option<Sto
     }
 }
 
+/// Asks a coordinator for its room for copies; `None` if it does not tell.
+pub(super) async fn request_copy_room(network: &Network, peer: PeerId) -> Option<CopyRoom> {
+    match request_once(network, peer, &StorageRequest::CopyRoom).await {
+        Ok(StorageResponse::CopyRoom(room)) => Some(room),
+        _ => None,
+    }
+}
+
 /// Asks a coordinator for the age of its oldest open write in ms; `None` if no write is open.
 pub(super) async fn request_oldest_hold(
     network: &Network,
@@ -118,12 +129,11 @@ async fn serve_stream(mut stream: PeerStream, maintenance: &ChunkMaintenance) ->
         let Some(request) = next.map_err(|error| broken(error.to_string()))? else { break };
 
         let response = match request {
-            StorageRequest::Holds { ids } if ids.len() > HOLDS_MAX => StorageResponse::TooMany,
             StorageRequest::Holds { ids } => {
-                // Bad storage ends the stream, which builds of all versions treat as silence.
-                let held = store.run_blocking(move |store| store.holds_each(&ids)).await;
-                StorageResponse::Holds(held.map_err(|error| broken(error.to_string()))?)
+                answer_holds(store, ids.into_iter().map(ExpectedChunk::from).collect()).await?
             }
+            StorageRequest::HoldsWhole { chunks } => answer_holds(store, chunks).await?,
+            StorageRequest::CopyRoom => StorageResponse::CopyRoom(maintenance.copy_room()),
             StorageRequest::Status => StorageResponse::Status(Box::new(maintenance.status())),
             StorageRequest::Begin(work) => {
                 maintenance.begin(work);
@@ -154,4 +164,17 @@ async fn serve_stream(mut stream: PeerStream, maintenance: &ChunkMaintenance) ->
 
     stream.close().await;
     Ok(())
+}
+
+/// Bad storage ends the stream, which the asking coordinator treats as silence.
+async fn answer_holds(
+    store: &ChunkStore,
+    chunks: Vec<ExpectedChunk>,
+) -> Result<StorageResponse, Error> {
+    if chunks.len() > HOLDS_MAX {
+        return Ok(StorageResponse::TooMany);
+    }
+
+    let held = store.run_blocking(move |store| store.holds_each(&chunks)).await;
+    held.map(StorageResponse::Holds).map_err(|error| Error::Broken(error.to_string()))
 }

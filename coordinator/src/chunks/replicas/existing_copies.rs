@@ -5,9 +5,9 @@ use super::{OPEN_TIMEOUT, ReplicaClient};
 use crate::chunks::maintenance::rpc;
 use crate::clock;
 use futures::future::join_all;
-use lote_shared::chunks::{CHUNK, ChunkId, ChunkStore, Manifest, read};
+use lote_shared::chunks::{CHUNK, ChunkStore, Manifest, read};
 use lote_shared::network::{OpenError, PeerId};
-use lote_types::protocol::storage::{HOLDS_MAX, StorageRequest, StorageResponse};
+use lote_types::protocol::storage::{ExpectedChunk, HOLDS_MAX, StorageRequest, StorageResponse};
 
 /// A further copy of shorter content costs less than a round trip in every upload.
 const CONTENT_BYTES_MIN: u64 = CHUNK as u64;
@@ -24,8 +24,8 @@ impl ReplicaClient {
         if content.length < CONTENT_BYTES_MIN {
             return Vec::new();
         }
-        let Some(ids) = first_chunks(store.clone(), content).await else { return Vec::new() };
-        let request = StorageRequest::Holds { ids };
+        let Some(chunks) = first_chunks(store.clone(), content).await else { return Vec::new() };
+        let request = self.others().holds_request(&chunks);
 
         let _turn = self.asking_turn.lock().await;
         let connected = self.network.connected();
@@ -51,16 +51,16 @@ impl ReplicaClient {
 }
 
 /// The content's root, and as many of its other chunks as fit into one request.
-async fn first_chunks(store: ChunkStore, content: Manifest) -> Option<Vec<ChunkId>> {
+async fn first_chunks(store: ChunkStore, content: Manifest) -> Option<Vec<ExpectedChunk>> {
     let list = move || {
-        let mut ids = Vec::new();
-        let mut visit = |id| {
-            if ids.len() < HOLDS_MAX {
-                ids.push(id);
+        let mut chunks = Vec::new();
+        let mut visit = |chunk| {
+            if chunks.len() < HOLDS_MAX {
+                chunks.push(chunk);
             }
         };
-        read::references(&store, &content, &mut visit).ok()?;
-        Some(ids)
+        read::expected_chunks(&store, &content, &mut visit).ok()?;
+        Some(chunks)
     };
     tokio::task::spawn_blocking(list).await.ok()?
 }

@@ -8,6 +8,7 @@
 //! even if another program has filled the disk.
 
 use super::disk_trait::{self, Disks};
+use crate::chunks::repair;
 use crate::clock;
 use crate::replication::clock_skew::watch::ClusterClocks;
 use crate::replication::openraft_types::RaftTypes;
@@ -16,6 +17,7 @@ use lote_shared::disk_monitor::DiskMonitor;
 use lote_types::model::Timestamp;
 use lote_types::protocol::coordinator_health::FullDisk;
 use lote_types::protocol::disk_health::DiskState;
+use lote_types::protocol::storage::CopyRoom;
 use openraft::Raft;
 use parking_lot::Mutex;
 use std::fs::{self, File};
@@ -330,6 +332,13 @@ impl UploadSpaceCheck {
     /// Like [`UploadSpaceCheck::spare_bytes`], as of the monitor's last measurement.
     pub(crate) fn last_spare_bytes(&self) -> Option<u64> {
         self.last_space().map(|(free, total)| spare_bytes(free, total))
+    }
+
+    /// The room as of the last measurement, which every write of a chunk renews.
+    pub(crate) fn copy_room(&self) -> CopyRoom {
+        self.last_space().map_or(CopyRoom::Ample, |(free, total)| {
+            repair::copy_room(spare_bytes(free, total), free, total)
+        })
     }
 
     fn check(&self, free: u64, total: u64, bytes: u64) -> Result<(), chunks::Error> {

@@ -127,11 +127,11 @@ mod tests {
         let mut group = store.group();
         let id = group.add(b"data", ChunkPosition::Whole).unwrap();
         group.commit().unwrap();
-        assert_eq!(store.holds_each(&[id]).unwrap(), [true]);
+        assert_eq!(store.holds_each(&[id.into()]).unwrap(), [true]);
 
         fs::rename(&root, folder.path().join("unmounted")).unwrap();
 
-        assert!(store.holds_each(&[id]).is_err());
+        assert!(store.holds_each(&[id.into()]).is_err());
         assert_eq!(store.read(id).unwrap_err().lacking_chunk(), None);
         let refusal = group.add(b"more", ChunkPosition::Whole).unwrap_err().to_string();
         assert!(refusal.contains("storage disk has failed"), "{refusal}");

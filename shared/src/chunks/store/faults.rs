@@ -6,6 +6,7 @@
 use super::{ChunkStore, read_at};
 use crate::chunks::file_trailer::{self, Seal};
 use crate::chunks::{CHUNK, ChunkId, Error};
+use lote_types::protocol::storage::ExpectedChunk;
 use rustix::io::Errno;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -14,8 +15,6 @@ use std::sync::atomic::Ordering;
 
 /// Further unreadable chunks are not remembered, and so still count as stored.
 const UNREADABLE_MAX: usize = 1 << 20;
-/// A copy that runs out of space leaves files that are empty, or end at a multiple of this.
-const DISK_BLOCK_BYTES: u64 = 512;
 
 /// The cause inside an [`Error::Io`] that makes a chunk count as lacking.
 #[derive(Debug, thiserror::Error)]
@@ -48,26 +47,34 @@ impl ChunkStore {
         self.inner.unreadable.lock().iter().copied().collect()
     }
 
-    /// Whether each chunk is stored and not known to be unreadable. Unlike
+    /// Whether each chunk has a whole file that is not known to be unreadable. Unlike
     /// [`ChunkStore::contains`], this fails on a bad disk, whose chunks may well return.
-    pub fn holds_each(&self, ids: &[ChunkId]) -> Result<Vec<bool>, Error> {
+    pub fn holds_each(&self, chunks: &[ExpectedChunk]) -> Result<Vec<bool>, Error> {
         self.check_readable()?;
 
-        let holds = |id: &ChunkId| match self.read_locally(*id, || self.has_whole_file(*id)) {
-            Ok(has_file) => Ok(has_file && !self.is_unreadable(*id)),
+        let holds = |chunk: &ExpectedChunk| match self
+            .read_locally(chunk.id, || self.has_whole_file(*chunk))
+        {
+            Ok(has_file) => Ok(has_file && !self.is_unreadable(chunk.id)),
             Err(error) if error.lacking_chunk().is_some() => Ok(false),
             Err(error) => Err(error),
         };
-        ids.iter().map(holds).collect()
+        chunks.iter().map(holds).collect()
     }
 
-    /// Reading every trailer would slow a count down, so only files that may be cut are opened.
-    fn has_whole_file(&self, id: ChunkId) -> Result<bool, Error> {
+    /// Reading a cold trailer takes forty times as long as looking up a length, so a file with the
+    /// expected length is not opened.
+    fn has_whole_file(&self, ExpectedChunk { id, length }: ExpectedChunk) -> Result<bool, Error> {
         let metadata = fs::metadata(self.path(id)).map_err(Error::io("looking for a chunk"))?;
-        if metadata.is_file() && metadata.len().is_multiple_of(DISK_BLOCK_BYTES) {
+        if !metadata.is_file() {
+            return Ok(false);
+        }
+
+        let expected_bytes = length.map(|length| file_trailer::file_length(length as usize));
+        if expected_bytes != Some(metadata.len()) {
             self.read_seal(id, &self.open_chunk(id)?)?;
         }
-        Ok(metadata.is_file())
+        Ok(true)
     }
 
     /// Runs `read`, and blames its I/O error on the chunk only if the disk as a whole works.
@@ -220,22 +227,47 @@ fn read_if_intact(id: ChunkId, path: &Path) -> io::Result<Option<(Vec<u8>, Seal)
 mod tests {
     use super::*;
     use crate::chunks::ChunkPosition;
+    use crate::chunks::store::READ_FAULT;
+
+    /// Stores chunks with these lengths, which must differ.
+    fn store_with(folder: &Path, lengths: &[u32]) -> (ChunkStore, Vec<ExpectedChunk>) {
+        let store = ChunkStore::open(folder).unwrap();
+        let mut group = store.group();
+        let add = |length: &u32| {
+            let id = group.add(&vec![7; *length as usize], ChunkPosition::Whole).unwrap();
+            ExpectedChunk { id, length: Some(*length) }
+        };
+        let chunks = lengths.iter().map(add).collect();
+        group.commit().unwrap();
+        (store, chunks)
+    }
 
     #[test]
-    fn an_empty_or_cut_file_is_no_copy() {
-        let folder = tempfile::tempdir().unwrap();
-        let store = ChunkStore::open(folder.path()).unwrap();
-        // The last of these files ends at a block's end by chance.
-        let mut group = store.group();
-        let ids = [5_000, 5_001, 5_002, 4_096 - file_trailer::FIXED]
-            .map(|length| group.add(&vec![7; length], ChunkPosition::Whole).unwrap());
-        group.commit().unwrap();
+    fn a_file_of_another_length_is_no_copy() {
+        for knows_lengths in [true, false] {
+            let folder = tempfile::tempdir().unwrap();
+            let (store, mut chunks) = store_with(folder.path(), &[5_000, 5_001, 5_002, 5_003, 9]);
+            for (chunk, bytes) in chunks.iter().zip([0, 4_096, 5_025, 5_028]) {
+                let file = File::options().write(true).open(store.path(chunk.id)).unwrap();
+                file.set_len(bytes).unwrap();
+            }
+            if !knows_lengths {
+                chunks.iter_mut().for_each(|chunk| chunk.length = None);
+            }
 
-        for (id, length) in [(ids[0], 0), (ids[1], 4_096)] {
-            File::options().write(true).open(store.path(id)).unwrap().set_len(length).unwrap();
+            assert_eq!(store.holds_each(&chunks).unwrap(), [false, false, false, false, true]);
+            assert_eq!(store.damaged_count(), 4);
         }
+    }
 
-        assert_eq!(store.holds_each(&ids).unwrap(), [false, false, true, true]);
-        assert_eq!(store.damaged_count(), 2);
+    #[test]
+    fn a_file_of_the_expected_length_is_not_read() {
+        let folder = tempfile::tempdir().unwrap();
+        let (store, chunks) = store_with(folder.path(), &[1, CHUNK as u32]);
+
+        READ_FAULT.set(Some(Errno::IO));
+        let held = store.holds_each(&chunks);
+        READ_FAULT.set(None);
+        assert_eq!(held.unwrap(), [true, true]);
     }
 }

@@ -8,8 +8,23 @@
 use crate::content::ChunkId;
 use serde::{Deserialize, Serialize};
 
-/// The maximum number of chunk ids in one [`StorageRequest::Holds`].
+/// The maximum number of chunks in one [`StorageRequest::Holds`] or [`StorageRequest::HoldsWhole`].
 pub const HOLDS_MAX: usize = 4096;
+
+/// A chunk as a file refers to it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExpectedChunk {
+    pub id: ChunkId,
+    /// The length of its data, which spares a holder the reading of the chunk's trailer. A file
+    /// does not record that of its lists.
+    pub length: Option<u32>,
+}
+
+impl From<ChunkId> for ExpectedChunk {
+    fn from(id: ChunkId) -> ExpectedChunk {
+        ExpectedChunk { id, length: None }
+    }
+}
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StorageRequest {
@@ -30,6 +45,10 @@ pub enum StorageRequest {
     /// Asks whether the receiver has room for this many bytes. A refusal counts like that of an
     /// upload.
     HasRoom { bytes: u64 },
+    /// Like [`StorageRequest::Holds`], but far cheaper to answer. Since version 19, as the next.
+    HoldsWhole { chunks: Vec<ExpectedChunk> },
+    /// Asks how much room the receiver has for the copies of existing files.
+    CopyRoom,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,6 +63,17 @@ pub enum StorageResponse {
     OldestHold(Option<u64>),
     Space(StorageSpace),
     HasRoom(bool),
+    CopyRoom(CopyRoom),
+}
+
+/// How much room a coordinator's disk has for the copies of existing files, from most to least.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum CopyRoom {
+    Ample,
+    /// The rest of the disk is kept for uploads, and for chunks that have only one copy.
+    Scarce,
+    /// The disk may not take another chunk.
+    Full,
 }
 
 /// The space on the disk that holds a coordinator's chunks.

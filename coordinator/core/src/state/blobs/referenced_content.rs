@@ -5,7 +5,7 @@
 //! stays in its place. Any other operation that gives old content a new name must first adopt the
 //! chunks, which resets their age so that the garbage collector keeps them.
 
-use super::{AccountBlobs, BlobCatalog, COPIES_DEFAULT};
+use super::{AccountBlobs, BlobCatalog};
 use lote_types::content::Manifest;
 use lote_types::model::AccountId;
 use std::collections::BTreeMap;
@@ -39,15 +39,15 @@ pub struct ReferencedContent {
     pub container: Arc<str>,
     /// The name of the blob that has this content, or for which the block was staged.
     pub blob: Arc<str>,
-    /// How many coordinators should store the content, if the cluster has that many.
-    pub copies: u8,
+    /// See [`BlobCatalog::requested_copies`].
+    pub copies: Option<u8>,
 }
 
 /// The page being filled, with its remaining capacity.
 struct ManifestPageBuilder {
     remaining: usize,
     /// The number of copies that the account requests.
-    copies: u8,
+    copies: Option<u8>,
     items: Vec<ReferencedContent>,
 }
 
@@ -59,8 +59,7 @@ impl BlobCatalog {
         cursor: &ManifestCursor,
         limit: usize,
     ) -> (Vec<ReferencedContent>, Option<ManifestCursor>) {
-        let mut page =
-            ManifestPageBuilder { remaining: limit, copies: COPIES_DEFAULT, items: Vec::new() };
+        let mut page = ManifestPageBuilder { remaining: limit, copies: None, items: Vec::new() };
         let mut cursor = cursor.clone();
         let first = cursor.account.map_or(Bound::Unbounded, Bound::Included);
 
@@ -68,7 +67,7 @@ impl BlobCatalog {
             if cursor.account != Some(*account) {
                 cursor = ManifestCursor { account: Some(*account), ..ManifestCursor::default() };
             }
-            page.copies = account_blobs.copies.unwrap_or(COPIES_DEFAULT);
+            page.copies = account_blobs.copies;
             if let Some(next) = account_blobs.manifests(&cursor, &mut page) {
                 return (page.items, Some(next));
             }

@@ -687,7 +687,7 @@ fn pages_of_manifests_of_any_size_hold_each_of_them_once() {
         loop {
             let (page, next) = rig.blobs.manifests(&place, size);
             assert!(page.len() <= 2 * size);
-            assert!(page.iter().all(|it| it.copies == COPIES_DEFAULT));
+            assert!(page.iter().all(|it| it.copies.is_none()));
             let is_named = |it: &ReferencedContent| {
                 let blobs = if it.content.length < 100 { "b" } else { "s" };
                 ["a", "b", "c"].contains(&&*it.container) && it.blob.starts_with(blobs)

@@ -20,7 +20,6 @@ use crate::membership::peer_monitor::PeerPoll;
 use crate::membership::replaced_coordinators::OldCoordinator;
 use crate::replication::{CLOCK_OFF_MS, ClockStep, MemberId, MemberStatus};
 use lote_api::cluster::status::{ClusterHealth, WaitProgress};
-use lote_core::state::blobs::COPIES_DEFAULT;
 use lote_core::state::{
     BackupFault, BlockedWorker, Cluster, HostRecord, HostState, MemberRecord, PoolRecord,
 };
@@ -421,7 +420,7 @@ fn gather_inputs(sources: &StatusSources, viewer: StatusViewer) -> HealthInputs 
         let blobs = cluster.blobs();
         let accounts = || cluster.accounts().filter(|(id, _)| is_visible(*id));
         let single_copy_accounts =
-            accounts().filter(|(id, _)| blobs.copies(*id) == 1 && blobs.has_containers(*id));
+            accounts().filter(|(id, _)| cluster.copies(*id) == 1 && blobs.has_containers(*id));
 
         HealthInputs {
             coordinators,
@@ -434,9 +433,9 @@ fn gather_inputs(sources: &StatusSources, viewer: StatusViewer) -> HealthInputs 
             copies,
             ticket: None,
             copies_wanted: accounts()
-                .map(|(id, _)| blobs.copies(id))
+                .map(|(id, _)| cluster.copies(id))
                 .max()
-                .unwrap_or(COPIES_DEFAULT),
+                .unwrap_or(cluster.default_copies()),
             single_copy_accounts: single_copy_accounts
                 .map(|(_, account)| account.name.clone())
                 .collect(),

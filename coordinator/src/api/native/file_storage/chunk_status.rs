@@ -187,7 +187,7 @@ fn capacity(
     }
 
     let disks = coordinators.staying.iter().map(|peer| spaces.get(peer).copied());
-    let copies = stores.engine.read(|cluster| cluster.blobs().copies(account));
+    let copies = stores.engine.read(|cluster| cluster.copies(account));
     Some(StorageCapacity::new(disks.collect::<Option<_>>()?, copies))
 }
 
@@ -203,7 +203,7 @@ pub(in crate::api::native) async fn warnings(
 pub async fn storage_status(stores: &CoordinatorStores, account: AccountId) -> StorageStatus {
     let own_peer = stores.network.peer();
     let known = (stores.others)();
-    let staying = known.staying.len() + usize::from(!known.own_leaves);
+    let staying = known.staying_count();
     let peers = known.all();
 
     let responses = join_all(
@@ -223,7 +223,7 @@ pub async fn storage_status(stores: &CoordinatorStores, account: AccountId) -> S
     let verdict = judge(&evidence, &[], None);
     let (files, bytes, copies) = stores.engine.read(|cluster| {
         let (files, bytes) = count_files(cluster.blobs());
-        (files, bytes, cluster.blobs().copies(account))
+        (files, bytes, cluster.copies(account))
     });
 
     let name = |peer: &PeerId| {
@@ -245,11 +245,12 @@ pub async fn storage_status(stores: &CoordinatorStores, account: AccountId) -> S
 
     let spaces = spaces(stores).await;
     let capacity = capacity(stores, &spaces, account);
+    let capacity_warnings = capacity.iter().flat_map(StorageCapacity::warnings);
     let losses = stores.upkeep.losses();
     StorageStatus {
         files: files as u64,
         file_bytes: bytes,
-        copies: staying.min(usize::from(copies)),
+        copies: verdict.copies_without_room.unwrap_or(staying).min(usize::from(copies)),
         copies_wanted: Some(copies),
         chunks: sum(|status| status.chunks),
         bytes: sum(|status| status.bytes),
@@ -264,7 +265,7 @@ pub async fn storage_status(stores: &CoordinatorStores, account: AccountId) -> S
         lost_files: losses.files.clone(),
         lost_file_count: losses.file_count,
         room_bytes: capacity.as_ref().map(StorageCapacity::room_bytes),
-        warnings: capacity.iter().flat_map(StorageCapacity::warnings).collect(),
+        warnings: capacity_warnings.chain(verdict.room_warning()).collect(),
         damaged: sum(|status| status.damaged),
         deduplication_ratio: ratio,
         coordinators: statuses

@@ -5,7 +5,6 @@ use crate::chunks::copies_status::CopiesStatus;
 use crate::chunks::peer_coordinators::holders_hash;
 use crate::engine::Engine;
 use crate::membership::version_upgrade::VersionTracker;
-use lote_core::state::blobs::COPIES_DEFAULT;
 use lote_core::state::{Cluster, MemberRecord};
 
 /// Uses the latest polls of the other coordinators, so refresh those first.
@@ -42,7 +41,8 @@ pub(crate) fn gather(engine: &Engine, versions: &VersionTracker, own: &CopiesSta
 fn copies_per_upload(cluster: &Cluster) -> usize {
     let blobs = cluster.blobs();
     let accounts = cluster.accounts().filter(|(id, _)| blobs.has_containers(*id));
-    let fewest = accounts.map(|(id, _)| blobs.copies(id)).min().unwrap_or(COPIES_DEFAULT);
+    let fewest =
+        accounts.map(|(id, _)| cluster.copies(id)).min().unwrap_or(cluster.default_copies());
     cluster.staying().count().min(usize::from(fewest))
 }
 

@@ -345,6 +345,10 @@ impl Diagnosis<'_> {
             );
             self.report(ProblemKind::MissingCopies, true, text);
         }
+        if let Some(text) = self.verdict.room_warning() {
+            // Waiting would not help, and one coordinator can be spared with two copies.
+            self.report(ProblemKind::MissingCopies, false, text);
+        }
     }
 
     /// Keeps maintenance waiting while no count shows that all copies exist.

@@ -3,7 +3,6 @@
 use super::diagnosis::diagnose;
 use super::{Assessment, CoordinatorHealth, HealthInputs, copy_evidence};
 use crate::chunks::census::{Census, Evidence, Ticket};
-use lote_core::state::blobs::COPIES_DEFAULT;
 
 #[derive(Debug, Clone, Copy)]
 pub struct SafetyRequest {
@@ -21,7 +20,7 @@ impl HealthInputs {
         copies: Evidence,
         is_current: bool,
     ) -> HealthInputs {
-        let copies_wanted = COPIES_DEFAULT;
+        let copies_wanted = u8::try_from(copies.copies_per_upload).unwrap_or(u8::MAX);
         HealthInputs { coordinators, copies, is_current, copies_wanted, ..HealthInputs::default() }
     }
 

@@ -274,6 +274,15 @@ fn a_voter_must_catch_up_on_what_it_missed_during_the_question() {
 }
 
 #[test]
+fn copies_without_room_are_reported_but_delay_no_maintenance() {
+    let mut inputs = cluster("abcde");
+    inputs.copies.findings().without_room = 7;
+
+    assert!(texts(&inputs).starts_with("files survive the loss of only 1 coordinator, because"));
+    assert!(diagnose(&inputs).is_safe());
+}
+
+#[test]
 fn one_copy_of_each_file_is_no_safety() {
     let with = |names: &str| {
         find_problems(&HealthInputs {
