@@ -26,7 +26,8 @@ pub struct NetworkConfig {
     pub ping_timeout: Duration,
     /// The timeout of one attempt to connect, handshakes included.
     pub connect_timeout: Duration,
-    /// The timeout of one [`super::Network::open`] with all its attempts.
+    /// The timeout of one [`super::Network::open`] with all its attempts. A stream for files gets
+    /// twice as long.
     pub open_timeout: Duration,
     /// Whether to use multicast and name look-ups to find peers.
     pub discover: bool,

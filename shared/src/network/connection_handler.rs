@@ -37,6 +37,8 @@ const UNANSWERED_MAX: usize = 64;
 /// How long a first connection stays open without a new stream. This is long, since closing idle
 /// connections between members saves nothing.
 const KEEP_ALIVE: Duration = Duration::from_secs(24 * 60 * 60);
+/// How long the negotiation of a stream may take. On a slow link, it waits behind file data.
+const NEGOTIATION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The channel for the opened stream or the error.
 pub(super) type OpenReply = oneshot::Sender<Result<OpenedStream, OpenError>>;
@@ -147,6 +149,7 @@ impl ConnectionHandler for StreamHandler {
         // failed negotiation does not.
         let grants_bulk = !self.shared.refuses_bulk.load(Ordering::Relaxed);
         SubstreamProtocol::new(Negotiation::All { grants_bulk }, ())
+            .with_timeout(NEGOTIATION_TIMEOUT)
     }
 
     fn connection_keep_alive(&self) -> bool {
@@ -172,7 +175,8 @@ impl ConnectionHandler for StreamHandler {
 
             self.note_stream(name);
             return Poll::Ready(ConnectionHandlerEvent::OutboundSubstreamRequest {
-                protocol: SubstreamProtocol::new(Negotiation::Only(name), reply),
+                protocol: SubstreamProtocol::new(Negotiation::Only(name), reply)
+                    .with_timeout(NEGOTIATION_TIMEOUT),
             });
         }
 

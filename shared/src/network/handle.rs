@@ -26,6 +26,8 @@ use tokio::sync::{broadcast, mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+/// The most bytes that wait in a socket before they are sent.
+const UNSENT_BYTES_MAX: u32 = 128 << 10;
 /// The capacity of the driver's command queue. `open` waits while the queue is full.
 const COMMANDS_MAX: usize = 1_024;
 /// The number of buffered connection events. A receiver that falls further behind gets `Lagged`,
@@ -101,6 +103,7 @@ impl Network {
         let encryption = noise::Config::new(config.identity.keypair())
             .map_err(|error| Error::Transport(error.to_string()))?;
         let transport = tcp::tokio::Transport::new(tcp::Config::default().nodelay(true))
+            .map(|stream, _| limit_unsent_bytes(stream))
             .upgrade(Version::V1Lazy)
             .authenticate(encryption)
             .multiplex_ext(move |peer, _| MuxerConfig {
@@ -266,7 +269,10 @@ impl Network {
         traffic: Traffic,
     ) -> Result<PeerStream, OpenError> {
         let opening = self.open_with_retries(peer, protocol, traffic);
-        tokio::time::timeout(self.open_timeout, opening).await.unwrap_or(Err(OpenError::Timeout))
+        // On a slow link, the request for a bulk stream waits behind the data of the other ones.
+        let timeout =
+            if traffic == Traffic::Bulk { 2 * self.open_timeout } else { self.open_timeout };
+        tokio::time::timeout(timeout, opening).await.unwrap_or(Err(OpenError::Timeout))
     }
 
     /// Subscribes to connection events. Per peer: `Connected` with the first connection,
@@ -378,4 +384,13 @@ fn check_port_free(address: &Multiaddr) -> std::io::Result<()> {
         Some(MultiaddrProtocol::Tcp(port)) if port != 0 => TcpListener::bind((ip, port)).map(drop),
         _ => Ok(()),
     }
+}
+
+/// The kernel keeps the large buffer of a fast link when that slows down. All streams of the
+/// connection would then wait behind many seconds of file data, and no new one would open in time.
+fn limit_unsent_bytes(stream: tcp::tokio::TcpStream) -> tcp::tokio::TcpStream {
+    if let Err(error) = socket2::SockRef::from(&stream.0).set_tcp_notsent_lowat(UNSENT_BYTES_MAX) {
+        tracing::debug!(%error, "could not limit the unsent bytes of a connection");
+    }
+    stream
 }

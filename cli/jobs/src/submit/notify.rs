@@ -11,14 +11,21 @@ pub use lote_types::model::NOTIFY_METADATA as METADATA;
 /// machine can read arguments.
 pub const VARIABLE: &str = "LOTE_NOTIFY";
 /// Posts the result in the JSON format of chat webhooks. The text has only job names and numbers,
-/// so it needs no escaping.
+/// so it needs no escaping. A redirect is a failure: following it could drop the text, or send it to
+/// another server.
 const POST_SCRIPT: &str = r#"text="{\"text\": \"$LOTE_AFTER\"}"
 if command -v curl >/dev/null; then
-    printf 'url = "%s"\n' "$LOTE_NOTIFY" |
-    curl -fsS -m 30 -H 'Content-Type: application/json' --data "$text" --config -
+    answer=$(printf 'url = "%s"\n' "$LOTE_NOTIFY" |
+    curl -gsS -m 30 -w ' %{http_code}' -H 'Content-Type: application/json' --data "$text" --config -) || exit
+    printf '%s\n' "${answer% *}"
+    case ${answer##* } in
+        2??) ;;
+        3??) echo "the webhook redirects (HTTP ${answer##* }); give --notify its new URL" >&2; exit 22 ;;
+        *) echo "the webhook has answered with HTTP ${answer##* }" >&2; exit 22 ;;
+    esac
 else
     printf '%s\n' "$LOTE_NOTIFY" |
-    wget -q -T 30 -O - --header='Content-Type: application/json' --post-data="$text" -i -
+    wget -q -T 30 --max-redirect=0 -O - --header='Content-Type: application/json' --post-data="$text" -i -
 fi"#;
 
 pub fn is_url(notify: &str) -> bool {
@@ -58,4 +65,31 @@ pub fn for_job(notify: &str, job: &str) -> anyhow::Result<Notification> {
         command: ["/bin/sh", "-c", script].map(str::to_owned).into(),
         environment,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpListener;
+
+    #[tokio::test]
+    async fn only_a_successful_answer_counts_as_sent() {
+        for (status, is_sent) in [(200, true), (204, true), (308, false), (500, false)] {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let url = format!("http://{}/hook?to[0]=lab", listener.local_addr().unwrap());
+            tokio::spawn(async move {
+                let (mut client, _) = listener.accept().await.unwrap();
+                while client.read_u8().await.unwrap() != b'}' {}
+                let head =
+                    format!("HTTP/1.1 {status} X\r\nLocation: /\r\nContent-Length: 0\r\n\r\n");
+                client.write_all(head.as_bytes()).await.unwrap();
+            });
+
+            let mut shell = tokio::process::Command::new("/bin/sh");
+            shell.args(["-c", POST_SCRIPT]).env(VARIABLE, url).env("no_proxy", "127.0.0.1");
+            let output = shell.output().await.unwrap();
+            assert_eq!(output.status.success(), is_sent, "{status}: {output:?}");
+        }
+    }
 }

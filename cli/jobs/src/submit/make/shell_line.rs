@@ -148,12 +148,14 @@ fn sets_variable(line: &str, name: &str) -> bool {
     })
 }
 
-/// Returns `None` for a compiled program.
+/// Returns `None` for a compiled program. One that may only be executed is no script, because its
+/// interpreter could not read it.
 fn read_script(path: &Path) -> anyhow::Result<Option<String>> {
     let mut bytes = Vec::new();
-    File::open(path)
-        .and_then(|file| file.take(SCRIPT_BYTES_MAX).read_to_end(&mut bytes))
-        .with_context(|| format!("could not read {}", path.display()))?;
+    match File::open(path).and_then(|file| file.take(SCRIPT_BYTES_MAX).read_to_end(&mut bytes)) {
+        Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => return Ok(None),
+        read => read.with_context(|| format!("could not read {}", path.display()))?,
+    };
     Ok((!bytes.contains(&0)).then(|| String::from_utf8_lossy(&bytes).into_owned()))
 }
 

@@ -65,9 +65,16 @@ impl ListedJob {
 
     /// The first of the last lines that Slurm itself has written. Later ones follow from it.
     pub fn message_from_slurm(&self) -> Option<&str> {
-        let mut from_slurm = self.last_lines.iter().filter(|line| line.contains("slurmstepd"));
-        from_slurm.find_map(|line| Some(line.split_once("error: ")?.1))
+        self.last_lines.iter().find_map(|line| slurm_error(line))
     }
+}
+
+/// The text of an error of Slurm's step daemon. Since Slurm 25.05, only a time precedes it.
+fn slurm_error(line: &str) -> Option<&str> {
+    let (source, text) = line.split_once("error: ")?;
+    let time = source.strip_prefix('[').and_then(|rest| rest.strip_suffix("] "));
+    let is_time = |time: &str| time.starts_with(|first: char| first.is_ascii_digit());
+    (source.contains("slurmstepd") || time.is_some_and(is_time)).then_some(text)
 }
 
 impl JobEnd {
@@ -149,6 +156,18 @@ fn parse_exit_code(text: &str) -> Option<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn errors_of_old_and_new_step_daemons_are_recognised() {
+        for (line, expected) in [
+            ("slurmstepd-n1: error: *** JOB 1", Some("*** JOB 1")),
+            ("[2027-01-04T10:00:00.123] error: *** JOB 1", Some("*** JOB 1")),
+            ("[fit] error: no data", None),
+            ("error: no such file", None),
+        ] {
+            assert_eq!(slurm_error(line), expected, "{line}");
+        }
+    }
 
     fn state_of(line: &str) -> JobState {
         parse(line).unwrap().remove(0).state
