@@ -42,6 +42,8 @@ use std::path::{Path, PathBuf};
 
 /// The exit code of a runtime that could not create the container.
 const RUNTIME_FAILED: i32 = 125;
+/// The runtime's exit code for a command that cannot be started, but also for a missing GPU.
+const START_FAILED: i32 = 126;
 const NO_RUNTIME_MESSAGE: &str = "neither podman nor docker is installed on the node's machine";
 /// The environment variable that names the directory shared by a task's nodes.
 const SHARED_VARIABLE: &str = "AZ_BATCH_TASK_SHARED_DIR";
@@ -616,7 +618,9 @@ fn node_volumes(
 /// Returns the failure if the runtime ended before it created a container. `id_path` is the
 /// container's id file; see [`ContainerPaths`].
 pub fn failure(exit_code: i32, stderr_tail: &str, id_path: &Path) -> Option<FailureInfo> {
-    if exit_code != RUNTIME_FAILED || id_path.exists() {
+    // Podman looks for the GPUs only after it has created the container.
+    let lacks_gpu = exit_code == START_FAILED && stderr_tail.contains("nvidia.com/gpu");
+    if !lacks_gpu && (exit_code != RUNTIME_FAILED || id_path.exists()) {
         return None;
     }
 

@@ -39,7 +39,8 @@ const REMEDIES: [(&str, &str); 6] = [
     (
         "nvidia.com/gpu",
         "To let Podman (4.1 or later) use GPUs, run `nvidia-ctk cdi generate \
-         --output=/etc/cdi/nvidia.yaml` on that machine",
+         --output=/etc/cdi/nvidia.yaml` on that machine. With Podman 4 and NVIDIA's toolkit 1.19 or \
+         later, add `--feature-flag no-additional-gids-for-device-nodes`",
     ),
     ("runtime \"nvidia\"", "Replace `--runtime=nvidia` with `--gpus all`"),
     ("invalid log driver", "Remove `--log-driver`; the task's output is saved without it"),
