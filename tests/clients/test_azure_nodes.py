@@ -118,6 +118,15 @@ def test_an_identity_opens_the_accounts_containers_to_the_accounts_jobs(lab, tmp
     gate.open()
 
 
+def test_an_old_sdks_start_task_is_not_waited_for_by_default(raw, unique):
+    for version, waits in [("2019-06-01.9.0", False), ("2019-08-01.10.0", True)]:
+        name = unique(f"waits-{waits}")
+        pool = POOL | {"id": name, "targetDedicatedNodes": 0, "startTask": {"commandLine": "/bin/false"}}
+        raw.send("POST", "/pools", body=pool, api_version=version).expect(201)
+        assert raw.send("GET", f"/pools/{name}").json["startTask"]["waitForSuccess"] is waits
+        raw.send("DELETE", f"/pools/{name}").expect(202)
+
+
 def test_an_old_sdks_gpu_pool_is_created_and_its_user_is_told_to_ask_for_gpus(cluster, raw, unique, tmp_path):
     name = unique("gpus")
     machine = POOL["virtualMachineConfiguration"] | {"containerConfiguration": {"type": "docker"}}

@@ -12,6 +12,7 @@ from harness.mounts import mounted_by_rclone, node_in_state
 from jobs import Job, ready_nodes
 from lote_cluster import wait_for
 from manual import lines_of
+from raw import RawBatch
 from sdk import Output
 from system_images import debian
 from system_queue import UP, admin_start_task, ann
@@ -135,3 +136,13 @@ def test_a_start_task_that_did_not_get_root_says_so(own_cluster):
     node = node_in_state(sdk, "p", "starttaskfailed")
     described = cluster.lote("inspect", "node", "p", node.id)
     assert "did not run as root" in described and "`--node-image auto`" in described
+
+    pool = RawBatch(cluster.endpoints).send("GET", "/pools/p").expect(200).json
+    machine = pool["virtualMachineConfiguration"] | {"containerConfiguration": {"type": "dockerCompatible"}}
+    body = {name: pool[name] for name in ("vmSize", "targetDedicatedNodes", "startTask")}
+    body |= {"id": "containers", "virtualMachineConfiguration": machine}
+    RawBatch(cluster.endpoints).send("POST", "/pools", body=body).expect(201)
+
+    node = node_in_state(sdk, "containers", "starttaskfailed")
+    described = cluster.lote("inspect", "node", "containers", node.id)
+    assert "get no system of their own" in described and "--node-image" not in described

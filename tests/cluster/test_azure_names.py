@@ -244,6 +244,21 @@ def test_a_request_to_create_what_exists_is_answered_like_a_read(operator):
     assert operator.send_without_tunnel("PUT", f"{group}/providers/Microsoft.Network/virtualNetworks/lab")[0] == 501
 
 
+def test_providers_are_registered_in_one_region_and_refusals_are_printed(operator):
+    providers = "https://management.azure.com/subscriptions/0/providers"
+    for method, path in [("GET", "Microsoft.Compute"), ("POST", "microsoft.storage/register")]:
+        status, body = operator.send_without_tunnel(method, f"{providers}/{path}")
+        assert (status, json.loads(body)["registrationState"]) == (200, "Registered")
+
+    (account,) = json.loads(operator.send_without_tunnel("GET", f"{providers}/Microsoft.Batch/batchAccounts")[1])[
+        "value"
+    ]
+    assert account["properties"]["accountEndpoint"].split(".")[1] == account["location"]
+
+    said = operator.run("azure", PYTHON, PROGRAMS / "without_tunnel.py", "GET", f"{providers}/Microsoft.Compute/skus")
+    assert "has refused" in said.stderr and "Microsoft.Compute/skus" in said.stderr, said.stderr
+
+
 def test_management_resources_answer_head_and_list_the_programs_subscription(operator):
     subscriptions = "https://management.azure.com/subscriptions"
     group = f"{subscriptions}/0/resourceGroups/team"

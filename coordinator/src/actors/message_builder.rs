@@ -282,6 +282,10 @@ impl MessageBuilder {
             if let Some(system) = cluster.node_system(node.key) {
                 let carrier = start_task.get_or_insert_with(pool_mounts::empty_start_task);
                 carrier.system = Some(Box::new(system.clone()));
+            } else if let Some(task) = &mut start_task
+                && task.user_identity.is_admin()
+            {
+                task.system_obstacle = cluster.system_obstacle(node.host, pool).map(Box::new);
             }
             Some((node, pool.id.to_string(), account, cores, start_task))
         })?;

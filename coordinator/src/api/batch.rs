@@ -19,7 +19,7 @@ pub mod identity_reference;
 mod job_tokens;
 pub mod json_writer;
 pub mod lookup;
-mod old_api_versions;
+pub(super) mod old_api_versions;
 pub mod operations;
 pub mod record_copies;
 pub mod request_context;

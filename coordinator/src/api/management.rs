@@ -16,6 +16,7 @@ mod creation;
 mod endpoint_discovery;
 mod pool_json_mapping;
 mod pools;
+mod providers;
 mod storage_accounts;
 
 use super::batch::http_response::{BatchResponse, BatchResponseBody};
@@ -37,6 +38,7 @@ pub fn service(config: &mut web::ServiceConfig) {
         .route("/metadata/endpoints", web::head().to(endpoint_discovery::get))
         .route("/tenants", web::get().to(endpoint_discovery::tenants))
         .route("/tenants", web::head().to(endpoint_discovery::tenants))
+        .route("/v1.0/{rest:.*}", web::to(refuse_directory_request))
         .route("/subscriptions", web::to(handle))
         .route("/subscriptions/{rest:.*}", web::to(handle));
 }
@@ -179,6 +181,13 @@ async fn handle(
     }
 }
 
+/// Endpoint discovery has to name a Microsoft Graph, and names the cluster.
+async fn refuse_directory_request(payload: web::Payload) -> HttpResponse {
+    batch::drain(&mut payload.into_inner()).await;
+    let reason = "Lote has no directory, so it answers no requests for Microsoft Graph.";
+    error_response(&Error::new(Code::NotImplemented).because(reason))
+}
+
 /// Builds an error response in the management interface's format.
 fn error_response(error: &Error) -> HttpResponse {
     // The management interface answers a missing or invalid token with 401.
@@ -195,12 +204,15 @@ async fn dispatch(
 ) -> Result<ManagementResponse, Error> {
     let caller = batch::authenticate_caller(request, api).await?;
     let body = batch::read_body(request, payload).await?;
-    let body = if body.is_empty() {
+    let mut body = if body.is_empty() {
         Value::Null
     } else {
         serde_json::from_slice(&body)
             .map_err(|error| Error::new(Code::InvalidRequestBody).because(error.to_string()))?
     };
+    if let Some(version) = Query::parse(request.query_string()).get("api-version") {
+        batch::old_api_versions::add_defaults(version, &mut body);
+    }
 
     let path = request.uri().path();
     let segments: Vec<String> = path
@@ -255,7 +267,7 @@ async fn dispatch(
             creation::name_availability(&call.body, &call.caller.name).map(ManagementResponse::ok)
         }
         // Accept the registration as a no-op: clients register providers before they use them.
-        ("POST", ["register"]) => Ok(ManagementResponse::ok(accounts::provider(&call.scope))),
+        ("POST", [] | ["register"]) => providers::register(&call, &segments),
         ("GET", ["batchaccounts"]) => {
             Ok(ManagementResponse::ok(json!({ "value": [accounts::render(&call)] })))
         }

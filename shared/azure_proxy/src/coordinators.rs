@@ -6,6 +6,7 @@
 
 use crate::notes::Notes;
 use crate::other_hosts::tcp_connector;
+use crate::refused_management::ManagementRequest;
 use crate::{BoxedError, rejected_tasks, secrets, with_causes};
 use http_body_util::{BodyExt, Either, Full, Limited};
 use hyper::body::{Body, Bytes, Incoming};
@@ -34,8 +35,8 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// power closes no connection, and the kernel would wait for many minutes.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(30);
 const SIGN_IN_FORM_BYTES_MAX: usize = 64 * 1024;
-/// The longest answer that is searched for rejected tasks. A hundred errors need far less.
-const TASK_RESULTS_BYTES_MAX: u64 = 4 * 1024 * 1024;
+/// The longest answer that is searched for errors. A hundred rejected tasks need far less.
+const READ_ANSWER_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// Each item of a blob's metadata is a header, so hyper's default of 100 is too low.
 pub(crate) const HEADERS_MAX: usize = 256;
 
@@ -213,6 +214,10 @@ impl Forwarder {
             }
         }
         let job_with_new_tasks = rejected_tasks::job_of(&head);
+        let management = (host.as_str() == MANAGEMENT_HOST).then(|| ManagementRequest {
+            method: head.method.clone(),
+            path: head.uri.path().to_owned(),
+        });
 
         let mut sender = self.sender.lock().await;
         sender.ready().await.map_err(io::Error::other)?;
@@ -226,32 +231,42 @@ impl Forwarder {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
 
-        match job_with_new_tasks {
-            Some(job) => self.note_rejected_tasks(&job, response).await,
-            None => Ok(response.map(Either::Left)),
+        let status = response.status();
+        if let Some(job) = job_with_new_tasks {
+            return read_and_return(response, |body| {
+                for rejection in rejected_tasks::find(&job, status, body) {
+                    self.notes.show_once(&rejection.cause, &rejection.text);
+                }
+            })
+            .await;
         }
-    }
-
-    /// Reads the answer to an `addtaskcollection` request, and returns it unchanged.
-    async fn note_rejected_tasks(
-        &self,
-        job: &str,
-        response: Response<Incoming>,
-    ) -> io::Result<Response<RelayedBody>> {
-        let length = response.body().size_hint().exact();
-        if length.is_none_or(|length| length > TASK_RESULTS_BYTES_MAX) {
-            return Ok(response.map(Either::Left));
+        if let Some(request) = management.filter(|request| request.is_refused(status)) {
+            return read_and_return(response, |body| {
+                let text = request.describe_refusal(status, body);
+                self.notes.show_once(&text, &text);
+            })
+            .await;
         }
-
-        let (head, body) = response.into_parts();
-        let body = body.collect().await.map_err(io::Error::other)?.to_bytes();
-        for rejection in rejected_tasks::find(job, head.status, &body) {
-            self.notes.show_once(&rejection.cause, &rejection.text);
-        }
-        Ok(Response::from_parts(head, Either::Right(Full::new(body))))
+        Ok(response.map(Either::Left))
     }
 
     fn prefer_next(&self) {
         self.preferred.store(self.index + 1, Ordering::Relaxed);
     }
+}
+
+/// Shows a short answer's body to `read`, and returns the answer unchanged.
+async fn read_and_return(
+    response: Response<Incoming>,
+    read: impl FnOnce(&[u8]),
+) -> io::Result<Response<RelayedBody>> {
+    let length = response.body().size_hint().exact();
+    if length.is_none_or(|length| length > READ_ANSWER_BYTES_MAX) {
+        return Ok(response.map(Either::Left));
+    }
+
+    let (head, body) = response.into_parts();
+    let body = body.collect().await.map_err(io::Error::other)?.to_bytes();
+    read(&body);
+    Ok(Response::from_parts(head, Either::Right(Full::new(body))))
 }

@@ -15,6 +15,7 @@ pub mod client_settings;
 mod coordinators;
 mod notes;
 mod other_hosts;
+mod refused_management;
 mod rejected_tasks;
 mod secrets;
 

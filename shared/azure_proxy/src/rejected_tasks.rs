@@ -6,7 +6,7 @@ use hyper::{Method, StatusCode};
 use lote_types::format::printable;
 use serde_json::Value;
 
-const NOTE_CHARACTERS_MAX: usize = 600;
+pub(crate) const NOTE_CHARACTERS_MAX: usize = 600;
 
 pub(crate) struct Rejection {
     /// Equal for the tasks of a job that have the same mistake.

@@ -2,18 +2,16 @@
 //! the status reported for it.
 
 use crate::attempt::mounts;
+use lote_types::model::pools::node_system::SystemObstacle;
 use lote_types::model::{
     AttemptOutcome, FailureInfo, StartTaskInfo, StartTaskState, TaskResult, Timestamp, may_retry,
 };
+use lote_types::parse::shell;
 use lote_types::protocol::host::NodeGrant;
 use lote_types::spec::StartTask;
 
 const BACK_OFF_FIRST_MS: u64 = 1_000;
 const BACK_OFF_MAX_MS: u64 = 60_000;
-const ROOT_WITHHELD_HINT: &str = "This start task asked for an administrator, but did not run as \
-                                  root. To let it install software on Ubuntu or Debian, restart \
-                                  `lote up` or `lote worker` with `--node-image auto`, and reimage \
-                                  the node (see `lote docs node-systems`)";
 
 /// The decision after a run of the start task has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -163,9 +161,9 @@ impl StartTaskProgress {
     }
 
     fn exit_failure(&self, exit_code: i32) -> FailureInfo {
-        let root_hint = (self.root_access == RootAccess::Withheld).then_some(ROOT_WITHHELD_HINT);
-        let hints: Vec<&str> =
-            self.old_files_hint.as_deref().into_iter().chain(root_hint).collect();
+        let root_hint = (self.root_access == RootAccess::Withheld)
+            .then(|| withheld_root_hint(self.task.system_obstacle.as_deref()));
+        let hints: Vec<String> = self.old_files_hint.clone().into_iter().chain(root_hint).collect();
 
         let failure = FailureInfo::exit_code(exit_code);
         if hints.is_empty() { failure } else { failure.with(FailureInfo::HINT, hints.join(". ")) }
@@ -191,6 +189,39 @@ fn back_off_ms(retries: u32) -> u64 {
     BACK_OFF_FIRST_MS.checked_shl(retries.min(16)).unwrap_or(BACK_OFF_MAX_MS).min(BACK_OFF_MAX_MS)
 }
 
+/// A start task is root only in a node's own system, so the remedy depends on why the node has none.
+fn withheld_root_hint(obstacle: Option<&SystemObstacle>) -> String {
+    const RESTART: &str = "restart `lote up` or `lote worker` with";
+    let remedy = match obstacle {
+        None => format!(
+            "To let it install software on Ubuntu or Debian, {RESTART} `--node-image auto`, and \
+             reimage the node"
+        ),
+        Some(SystemObstacle::NotOffered(system)) => format!(
+            "The worker offers no image for the pool's system; {RESTART} `--node-image {}`, and \
+             reimage the node",
+            shell::quote_on_one_line(&[format!("{system}=IMAGE")])
+        ),
+        Some(SystemObstacle::OlderNode) => {
+            "The node is older than its worker's image for the pool's system; reimage the node"
+                .to_owned()
+        }
+        Some(SystemObstacle::NotRequested) => {
+            "The pool uses its machines' own systems; to install software, create it with `--os`"
+                .to_owned()
+        }
+        Some(SystemObstacle::ContainerPool) => {
+            "The nodes of a pool with a `containerConfiguration` get no system of their own; \
+             install the software in the tasks' image, or remove that configuration"
+                .to_owned()
+        }
+    };
+    format!(
+        "This start task asked for an administrator, but did not run as root. {remedy} (see `lote \
+         docs node-systems`)"
+    )
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -209,6 +240,7 @@ mod tests {
             wait_for_success: false,
             azure_route: None,
             system: None,
+            system_obstacle: None,
         };
         for (code, bars) in [("BlobNotFound", false), (mounts::FAILURE_CODE, true)] {
             let mut start = StartTaskProgress::new(task.clone(), Timestamp(0));

@@ -64,6 +64,7 @@ pub fn start_task(command_line: &str) -> StartTask {
         wait_for_success: true,
         azure_route: None,
         system: None,
+        system_obstacle: None,
     }
 }
 

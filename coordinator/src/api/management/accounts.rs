@@ -1,8 +1,8 @@
 //! Management routes for accounts, their keys, and the capabilities of a location.
 
 use super::{
-    ManagementCall, ManagementResponse, creation, is_behind_azure_proxy, storage_accounts,
-    unsupported,
+    ManagementCall, ManagementResponse, creation, is_behind_azure_proxy, providers,
+    storage_accounts, unsupported,
 };
 use crate::api::batch;
 use crate::api::batch::request_context::Query;
@@ -11,11 +11,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use lote_core::scheduling::Catalogue;
 use lote_core::state::{Cluster, POOLS_MAX};
-use lote_types::model::azure_names::{SUBSCRIPTION_HEADER, batch_host};
+use lote_types::model::azure_names::{REGION, SUBSCRIPTION_HEADER, batch_host};
 use serde_json::{Value, json};
 
-/// A placeholder, because clients require a location.
-pub const LOCATION: &str = "local";
 /// A placeholder id, because Lote treats all subscriptions as the same.
 const PLACEHOLDER_ID: &str = "00000000-0000-0000-0000-000000000000";
 const ACCOUNT_TYPE: &str = "Microsoft.Batch/batchAccounts";
@@ -47,28 +45,25 @@ pub fn subscriptions(
         }
         // `az` looks up a location whose name has a space, and passes on one that is not listed.
         [_, _, locations] if locations.eq_ignore_ascii_case("locations") => {
-            let location = json!({ "name": LOCATION, "displayName": LOCATION });
+            let location = json!({ "name": REGION, "displayName": REGION });
             Ok(ManagementResponse::ok(json!({ "value": [location] })))
         }
         [_, subscription, _, group] if is_resource_group(path) => {
             Ok(ManagementResponse::ok(json!({
                 "id": format!("/subscriptions/{subscription}/resourceGroups/{group}"),
                 "name": group,
-                "location": LOCATION,
+                "location": REGION,
                 "type": "Microsoft.Resources/resourceGroups",
                 "properties": { "provisioningState": "Succeeded" },
             })))
         }
-        [_, subscription, providers, rest @ ..] if providers.eq_ignore_ascii_case("providers") => {
-            let batch_provider =
-                provider(&format!("/subscriptions/{subscription}/providers/Microsoft.Batch"));
-            match rest {
-                [] => Ok(ManagementResponse::ok(json!({ "value": [batch_provider] }))),
-                [name] if name.eq_ignore_ascii_case("microsoft.batch") => {
-                    Ok(ManagementResponse::ok(batch_provider))
-                }
-                _ => Err(unsupported(Code::ResourceNotFound, context.request)),
-            }
+        [_, subscription, kind, rest @ ..] if kind.eq_ignore_ascii_case("providers") => {
+            let found = match rest {
+                [] => Some(providers::list(subscription)),
+                [name] => providers::find(subscription, name),
+                _ => None,
+            };
+            found.ok_or_else(|| unsupported(Code::ResourceNotFound, context.request))
         }
         _ => Err(unsupported(Code::InvalidUri, context.request)),
     }
@@ -120,28 +115,9 @@ fn list_resources(
         "id": format!("{group}/providers/{ACCOUNT_TYPE}/{name}"),
         "name": name,
         "type": ACCOUNT_TYPE,
-        "location": LOCATION,
+        "location": REGION,
     });
     Ok(ManagementResponse::ok(json!({ "value": is_selected.then_some(account).as_slice() })))
-}
-
-/// Describes the Batch resource provider, Lote's only provider. Terraform and `az` check that a
-/// subscription may use it.
-pub fn provider(id: &str) -> Value {
-    let resource_types = ["batchAccounts", "batchAccounts/pools", "batchAccounts/applications"];
-    let resource_types = resource_types.map(|kind| {
-        json!({
-            "resourceType": kind,
-            "locations": [LOCATION],
-            "apiVersions": ["2024-07-01"],
-        })
-    });
-    json!({
-        "id": id,
-        "namespace": "Microsoft.Batch",
-        "registrationState": "Registered",
-        "resourceTypes": resource_types,
-    })
 }
 
 pub fn render(context: &ManagementCall<'_>) -> Value {
@@ -159,7 +135,7 @@ pub fn render(context: &ManagementCall<'_>) -> Value {
         "id": context.account_resource_id(ACCOUNT_TYPE),
         "name": name,
         "type": ACCOUNT_TYPE,
-        "location": LOCATION,
+        "location": REGION,
         "identity": { "type": "None" },
         "tags": {},
         "properties": {

@@ -7,6 +7,7 @@ use crate::api::batch::record_copies::BatchPoolView;
 use crate::api::batch::request_context::Query;
 use crate::api::batch::{lookup, requests};
 use crate::api::error::{Code, Error};
+use lote_types::model::azure_names::REGION;
 use serde_json::{Value, json};
 
 /// Maximum number of Batch pages that are combined into one list.
@@ -203,7 +204,7 @@ fn deletion_accepted(context: &ManagementCall<'_>, name: &str) -> ManagementResp
         "{}/subscriptions/{subscription}/providers/Microsoft.Batch/locations/{}/\
          poolOperationResults/{name}?api-version=2024-07-01",
         batch::base_url(context.request),
-        super::accounts::LOCATION,
+        REGION,
     );
 
     ManagementResponse {

@@ -3,6 +3,7 @@
 
 use super::{ManagementCall, ManagementResponse, accounts, blob_endpoint, creation, unsupported};
 use crate::api::error::{Code, Error};
+use lote_types::model::azure_names::REGION;
 use serde_json::{Value, json};
 
 const RESOURCE_TYPE: &str = "Microsoft.Storage/storageAccounts";
@@ -47,7 +48,7 @@ fn render(context: &ManagementCall<'_>) -> Value {
         "id": context.account_resource_id(RESOURCE_TYPE),
         "name": context.caller.name,
         "type": RESOURCE_TYPE,
-        "location": accounts::LOCATION,
+        "location": REGION,
         "kind": "StorageV2",
         "sku": { "name": "Standard_LRS", "tier": "Standard" },
         "tags": {},

@@ -334,14 +334,11 @@ impl<'a> RepairPass<'a> {
         if self.tally.findings.missing > 0 || !assigned.is_empty() {
             self.publish_counts(assigned.len(), false);
         }
+        let keeps_room = self.tally.coordinators().have_version_19();
         let (further, urgent): (Vec<_>, Vec<_>) =
-            assigned.into_iter().partition(AssignedCopy::is_further);
+            assigned.into_iter().partition(|copy| keeps_room && copy.is_further());
         self.make_copies(&urgent, CopyRoom::Full);
-        let limits_further_copies = self.tally.coordinators().have_version_19();
-        self.make_copies(
-            &further,
-            if limits_further_copies { CopyRoom::Ample } else { CopyRoom::Full },
-        );
+        self.make_copies(&further, CopyRoom::Ample);
 
         let mut status = self.maintenance.inner.status.lock();
         status.repair.done = self.references;

@@ -40,10 +40,13 @@ pub struct AzureRoute {
     pub authority: Option<[u8; 32]>,
 }
 
-/// The host name of a Batch account. Azure has no region `lote`, so a client that ignores the
-/// proxy finds no such host.
+/// The location of every resource, which clients compare with the region in an account's host name.
+/// Azure has no such region, so a client that ignores the proxy finds no such host.
+pub const REGION: &str = "lote";
+
+/// The host name of a Batch account.
 pub fn batch_host(account: &str) -> String {
-    format!("{account}.lote.{BATCH_DOMAIN}")
+    format!("{account}.{REGION}.{BATCH_DOMAIN}")
 }
 
 pub fn blob_host(account: &str) -> String {

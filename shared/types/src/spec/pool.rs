@@ -3,7 +3,7 @@
 use super::is_default;
 use crate::model::azure_names::AzureRoute;
 use crate::model::pools::node_system;
-use crate::model::pools::node_system::{NodeSystem, SystemChoice};
+use crate::model::pools::node_system::{NodeSystem, SystemChoice, SystemObstacle};
 use crate::model::pools::pool::CONTAINERS_METADATA;
 use crate::model::{
     Container, EnvironmentSetting, ExtraProperties, FillType, JobOrder, MetadataItem,
@@ -174,5 +174,8 @@ pub struct StartTask {
     /// Only in messages to workers: see [`crate::protocol::host::NodeGrant::system`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub system: Option<Box<NodeSystem>>,
+    /// Only in messages to workers: why a task that asks for an administrator gets no `system`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub system_obstacle: Option<Box<SystemObstacle>>,
 }
 stored_as_text!(StartTask);

@@ -89,6 +89,7 @@ pub fn full_pool() -> PoolSpec {
         wait_for_success: true,
         azure_route: None,
         system: None,
+        system_obstacle: None,
     };
     PoolSpec {
         display_name: Some("P".into()),

@@ -185,6 +185,7 @@ impl From<StartTask> for spec::StartTask {
             wait_for_success: task.wait_for_success,
             azure_route: None,
             system: None,
+            system_obstacle: None,
         }
     }
 }

@@ -46,6 +46,7 @@ fn start_task(max_retry_count: i32, wait_for_success: bool) -> Option<StartTask>
         wait_for_success,
         azure_route: None,
         system: None,
+        system_obstacle: None,
     })
 }
 

@@ -7,13 +7,28 @@ use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
 use crate::state::persistence::keys;
 use crate::state::records::{HostState, PoolRecord};
-use lote_types::model::pools::node_system::{NodeSystem, SystemChoice};
+use lote_types::model::pools::node_system::{NodeSystem, SystemChoice, SystemObstacle};
 use lote_types::model::{HostKey, NodeKey, PoolKey};
 
 impl Cluster {
     /// The node's own system; `None` if it uses the machine's.
     pub fn node_system(&self, node: NodeKey) -> Option<&NodeSystem> {
         self.nodes.get(node)?.system.as_deref()
+    }
+
+    /// Why a node of this pool has no system of its own on this host; `None` if nothing but an offer
+    /// of images is lacking.
+    pub fn system_obstacle(&self, host: HostKey, pool: &PoolRecord) -> Option<SystemObstacle> {
+        if pool.spec.has_container_configuration() {
+            return Some(SystemObstacle::ContainerPool);
+        }
+        let Some(name) = pool.spec.system_name() else { return Some(SystemObstacle::NotRequested) };
+
+        let capacity = &self.host(host)?.capacity;
+        if capacity.offered_system(&name).is_some() {
+            return Some(SystemObstacle::OlderNode);
+        }
+        capacity.offers_systems().then_some(SystemObstacle::NotOffered(name))
     }
 
     /// Whether a task of this pool may run in a system other than its machine's.

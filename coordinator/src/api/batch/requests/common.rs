@@ -250,6 +250,7 @@ pub fn start_task(object: &mut ValidatedObject) -> Result<Option<StartTask>, Err
         wait_for_success: task.boolean("waitForSuccess").unwrap_or(true),
         azure_route: None,
         system: None,
+        system_obstacle: None,
     }))
 }
 

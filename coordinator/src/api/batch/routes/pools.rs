@@ -227,7 +227,7 @@ const fn with_containers(image: VmImage) -> VmImage {
     VmImage { has_containers: true, ..image }
 }
 
-const IMAGES: [VmImage; 12] = [
+const IMAGES: [VmImage; 13] = [
     image("canonical", "ubuntu-24_04-lts", "server", "batch.node.ubuntu 24.04"),
     image("canonical", "0001-com-ubuntu-server-jammy", "22_04-lts", "batch.node.ubuntu 22.04"),
     image("canonical", "0001-com-ubuntu-server-focal", "20_04-lts", "batch.node.ubuntu 20.04"),
@@ -245,6 +245,12 @@ const IMAGES: [VmImage; 12] = [
         "ubuntu-server-container",
         "20-04-lts",
         "batch.node.ubuntu 20.04",
+    )),
+    with_containers(image(
+        "microsoft-azure-batch",
+        "ubuntu-server-container",
+        "16-04-lts",
+        "batch.node.ubuntu 16.04",
     )),
 ];
 

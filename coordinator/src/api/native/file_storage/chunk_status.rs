@@ -246,6 +246,7 @@ pub async fn storage_status(stores: &CoordinatorStores, account: AccountId) -> S
     let spaces = spaces(stores).await;
     let capacity = capacity(stores, &spaces, account);
     let capacity_warnings = capacity.iter().flat_map(StorageCapacity::warnings);
+    let warnings = capacity_warnings.chain(verdict.room_warning()).collect();
     let losses = stores.upkeep.losses();
     StorageStatus {
         files: files as u64,
@@ -265,7 +266,7 @@ pub async fn storage_status(stores: &CoordinatorStores, account: AccountId) -> S
         lost_files: losses.files.clone(),
         lost_file_count: losses.file_count,
         room_bytes: capacity.as_ref().map(StorageCapacity::room_bytes),
-        warnings: capacity_warnings.chain(verdict.room_warning()).collect(),
+        warnings,
         damaged: sum(|status| status.damaged),
         deduplication_ratio: ratio,
         coordinators: statuses

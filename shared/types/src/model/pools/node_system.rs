@@ -42,6 +42,19 @@ pub struct NodeSystem {
     pub image: String,
 }
 
+/// Why a node has no system of its own, unless that is because its worker offers none.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum SystemObstacle {
+    ContainerPool,
+    /// The pool asks for its machines' own systems.
+    NotRequested,
+    /// The worker offers images, but none for this system.
+    NotOffered(String),
+    /// The worker has offered the system only since the node was created.
+    OlderNode,
+}
+
 impl fmt::Display for NodeSystem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} (image {})", self.name, self.image)
@@ -180,6 +193,10 @@ impl fmt::Display for NodeImage {
 }
 
 impl HostCapacity {
+    pub fn offers_systems(&self) -> bool {
+        self.labels.iter().any(|(label, _)| label.starts_with(IMAGE_LABEL_PREFIX))
+    }
+
     /// The system that this host gives to the nodes of a pool that names `name`.
     pub fn offered_system(&self, name: &str) -> Option<NodeSystem> {
         let offer_for = |system: &str| {
