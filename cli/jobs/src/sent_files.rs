@@ -571,8 +571,8 @@ mod tests {
         write("cluster/deep/account.json", account);
         write("cluster/deep/state.snapshot", "");
         write("customers/account.json", r#"{"name": "Ann"}"#);
-        let files =
-            || FileSet::from_options(&FileOptions { folder: Some(folder.path().to_owned()) });
+        let options = FileOptions { files: Vec::new(), folder: Some(folder.path().to_owned()) };
+        let files = || FileSet::from_options(&options);
         let names = || files().unwrap().by_name.into_keys().collect::<Vec<_>>();
         assert_eq!(names(), ["a.txt", "cluster/", "customers/account.json"]);
         write("lote.env", "");

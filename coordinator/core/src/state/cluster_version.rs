@@ -14,6 +14,7 @@
 
 mod specs;
 
+use super::accounts::access_tokens::AccessChange;
 use super::applying::apply_context::{ApplyContext, ROW_VERSION};
 use super::applying::stored_message::StoredMessage;
 use super::cluster::Cluster;

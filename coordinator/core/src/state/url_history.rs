@@ -8,6 +8,7 @@
 
 use super::applying::apply_context::ApplyContext;
 use super::cluster::Cluster;
+use super::cluster_version::ClusterVersion;
 use super::persistence::keys;
 use super::records::MemberRecord;
 use crate::state::stored_formats::since;
@@ -59,6 +60,7 @@ fn remember<T: PartialEq>(history: &mut Vec<T>, newest: T, version: ClusterVersi
 
 #[cfg(test)]
 mod tests {
+    use super::REMEMBERED_MAX;
     use crate::state::Action;
     use crate::state::cluster_version::ClusterVersion;
     use crate::state::testing::{ACCOUNT, World};

@@ -39,7 +39,8 @@ use lote_api::routes;
 use lote_core::state::command::{FirstTasks, JobWithTasks, TaskAdd, TaskArray};
 use lote_core::state::query::WaitReason;
 use lote_core::state::{
-    Action, Cluster, Command, CommandOutcome, IdempotencyKey, JobRecord, Precondition,
+    Action, Cluster, ClusterVersion, Command, CommandOutcome, IdempotencyKey, JobRecord,
+    Precondition,
 };
 use lote_types::model::{AccountId, AllTasksAction, JobId, JobKey, Person};
 use lote_types::spec::process::TREE_FILE;
@@ -202,7 +203,7 @@ async fn complete_specs<'a>(
     specs.job.is_interactive = submission.terminal.is_some();
     specs.task.retention = template::retention(submission, api.is_personal_queue);
 
-    let version = api.engine.read(|cluster| cluster.version());
+    let version = api.engine.version();
     specs.describes_files = version >= ClusterVersion::V19;
     specs.task.spec.has_whole_inputs = input_and_store::has_whole_inputs(submission, version);
     if version < ClusterVersion::V19

@@ -17,8 +17,8 @@ use lote_core::state::{Cluster, ROW_VERSION, TaskPlace, TaskRecord};
 use lote_types::format::duration;
 use lote_types::model::{
     AccountId, Attempt, AttemptRef, ExtraProperties, GPU_PERCENT_PROPERTY, GpuProblem, HostKey,
-    JobKey, NOTABLE_RUN_MS, NodeKey, TaskKey, TaskState, TransferTimes,
-    Usage, WAITED_FOR_STORAGE_PROPERTY,
+    JobKey, NOTABLE_RUN_MS, NodeKey, TaskKey, TaskState, TransferTimes, Usage,
+    WAITED_FOR_STORAGE_PROPERTY,
 };
 use lote_types::protocol::{codec, files};
 use serde::de::DeserializeOwned;

@@ -53,7 +53,8 @@ pub async fn submit(
     job.faults.tries_other_hosts = true;
     if let Some(task) = &mut job.manager {
         task.retention = template::retention(&request.job, api.is_personal_queue);
-        task.spec.has_whole_inputs = input_and_store::has_whole_inputs(&request.job, version);
+        task.spec.has_whole_inputs =
+            input_and_store::has_whole_inputs(&request.job, api.engine.version());
     }
 
     if let Some(notify) = &request.job.notification {
