@@ -78,7 +78,9 @@ def test_another_cluster_on_the_port_is_refused(own, own_cluster, tmp_path):
 
 
 def test_a_result_follows_the_cluster_to_its_new_port(own, gate):
-    own.lote("submit", "--id", "work", "--store", "result", "--store-in", "out", "--shell", f"{gate.wait}; touch result")
+    own.lote(
+        "submit", "--id", "work", "--store", "result", "--store-in", "out", "--shell", f"{gate.wait}; touch result"
+    )
     wait_for("the task", gate.waiting)
     own.kill()
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import lzma
+import shutil
 import subprocess
 
 import pytest
@@ -30,9 +31,11 @@ def test_the_folder_of_a_release_opens_whole(own_cluster, release):
     archive = lzma.decompress((RECORDS / release / ARCHIVE).read_bytes())
     subprocess.run(["tar", "--no-same-owner", "-xpf", "-"], input=archive, cwd=cluster.home, check=True)
 
-    # The second start reads what this build has made of the folder.
-    for _ in range(2):
+    # The second start reads what this build has made of the folder, and the third one has only the log.
+    for has_state in (True, True, False):
         cluster.stop()
+        if not has_state:
+            shutil.rmtree(cluster.data_dir / "coordinator/state")
         cluster.start()
         user = User(cluster)
         found = read_contents(user, release)

@@ -17,7 +17,7 @@ import pytest
 import runtimes
 from fault_lab import PATIENCE, FaultLab, send
 from harness.promises import INVARIANTS_HOLD, promise
-from harness.releases import unpack_release
+from harness.releases import LAST_RELEASE, unpack_release
 from lote_cluster import binary, wait_for
 from rig import cli, names
 from rig.figures import tell
@@ -276,7 +276,7 @@ def podman(tmp_path):
 
 @pytest.fixture
 def lab(podman, gate, network, folder, fault):
-    release = unpack_release("7732dae", folder) if fault is upgraded else None
+    release = unpack_release(LAST_RELEASE, folder) if fault is upgraded else None
     lab = FaultLab(network, folder, gate, podman, release)
     yield lab
     print(lab.anna("squeue; sacct -XP -o JobName,State,NodeList,Restarts,SystemComment; tail *.out *.log || true"))

@@ -161,7 +161,6 @@ def test_slurms_commands_name_a_conflict_and_a_failure_shows_no_file_of_the_work
         assert "of the worker" not in said
 
 
-@pytest.mark.parametrize("released", ["7732dae"], indirect=True)
 def test_snapshots_and_results_of_the_release_run_and_arrive(network, folder, released, gate):  # noqa: F811
     lab = ResultsLab(network, folder, program=released)
     lab.anna("echo sent >input; submit ended --hold -- cp input ended; submit held --hold -- cp input held")

@@ -65,11 +65,7 @@ def test_a_task_resumes_with_the_rows_and_commits_of_its_open_files(network, fol
         assert lab.read("rows").split() == list("123456") and trials == [1, 2, 3, 4, 5, 6]
 
 
-# Release 5a9d32bd sent an open file only for watching.
-@pytest.mark.parametrize(
-    ("released", "found"), [("5a9d32bd", "model\n"), ("da4d1c04", "events\nmodel\n")], indirect=["released"]
-)
-def test_a_round_of_the_release_arrives_and_is_resumed_from(network, folder, released, found, gate):  # noqa: F811
+def test_a_round_of_the_release_arrives_and_is_resumed_from(network, folder, released, gate):  # noqa: F811
     lab = start_lab(network, folder, program=released)
     first_run = f"echo saved >model; exec 3>events; echo 1 >&3; {gate.wait}"
     script = f"if [ -e model ]; then ls model events >found; else {first_run}; fi"
@@ -83,7 +79,7 @@ def test_a_round_of_the_release_arrives_and_is_resumed_from(network, folder, rel
     lab.anna(f"await ended {job}")
 
     with promise(NOTHING_IS_LOST):
-        assert [lab.read(name) for name in ("model", "events", "found")] == ["saved\n", "1\n", found]
+        assert [lab.read(name) for name in ("model", "events", "found")] == ["saved\n", "1\n", "events\nmodel\n"]
 
 
 def test_the_upload_of_a_sparse_result_ends_with_its_job(network, folder):

@@ -33,23 +33,8 @@ def check_new_tasks(lab: FaultLab) -> None:
     assert said.split() == ["0", "1"]
 
 
-@pytest.mark.parametrize(
-    "name",
-    [
-        "07d097f",
-        "430dd06",
-        "8974e15",
-        "7732dae",
-        "5a9d32bd",
-        "da4d1c04",
-        "a6ab4321",
-        "d3852c45",
-        "2086a74e",
-        "a077ad85",
-    ],
-)
-def test_the_keeper_of_a_release_serves_this_worker(lab, folder, name):
-    release = unpack_release(name, folder)
+def test_the_keeper_of_the_last_release_serves_this_worker(lab, folder):
+    release = unpack_release(LAST_RELEASE, folder)
 
     # The worker starts its next keepers from the installed program.
     lab.install(release)

@@ -111,14 +111,7 @@ impl HostContext {
 
     /// The host label that says whether this machine can run tasks in a folder snapshot.
     pub fn mounts_label(&self) -> (String, String) {
-        let old_keeper = (!self.keeper_features.has_confinement()).then_some(
-            "its task supervisor (keeper) is from an earlier release, and will be replaced once \
-             the machine is idle",
-        );
-        (
-            MOUNTS_LABEL.to_owned(),
-            self.folders.obstacle.as_deref().or(old_keeper).unwrap_or_default().to_owned(),
-        )
+        (MOUNTS_LABEL.to_owned(), self.folders.obstacle.clone().unwrap_or_default())
     }
 
     pub fn node_directory(&self, node_id: &str) -> PathBuf {

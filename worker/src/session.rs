@@ -298,7 +298,7 @@ impl SessionTask {
             HelloResponse::Welcome(_) | HelloResponse::Retired => return Err(Error::LeaderTooOld),
             HelloResponse::Refused(reason) => return Err(Error::Refused(reason)),
         };
-        outgoing.set_leader_protocol(welcome.protocol);
+        outgoing.set_welcomed();
 
         self.coordinators.update_without_waiting(peer, &std::mem::take(&mut welcome.members));
         self.home.set(peer, std::mem::take(&mut welcome.storage_endpoints));

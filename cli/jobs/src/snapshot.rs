@@ -509,11 +509,6 @@ async fn upload_snapshot(
     probe: &FolderProbeResults,
     submission: &mut Submission,
 ) -> anyhow::Result<()> {
-    ensure!(
-        sync_patterns.is_empty() || probe.knows_sync,
-        "--sync needs newer coordinators; upgrade them"
-    );
-
     let is_sent = |name: &Path| listing.has(&listing.folder().join(name));
     ignored_inputs::check(submission, &listing.scans[0], is_sent)?;
 

@@ -15,8 +15,6 @@ from ._command import Command, LoteError
 Value = str | int | os.PathLike[str] | timedelta
 Option = Value | Sequence[Value] | Mapping[str, Value] | None
 
-_PREFER_EXPORT_ALL = "--prefer-export-all"
-_NO_EXPORT_ALL = "--no-export-all"
 _HASH_SEED = "PYTHONHASHSEED"
 
 _REFUSED = {
@@ -43,34 +41,20 @@ class JobOptions:
                     raise TypeError(f"lote.Executor does not accept `{keyword}`: {reason}")
             self._words += _words("--" + keyword.rstrip("_").replace("_", "-"), value)
 
-        # An older `lote` lacks the option. The probe then fails like one with a wrong keyword.
-        usage = None
         if _prefers_export_all(keywords):
-            with suppress(LoteError):
-                usage = command.submit([*self._words, _PREFER_EXPORT_ALL, "--help"])
-                self._words.append(_PREFER_EXPORT_ALL)
-        if usage is None:
-            usage = self._checked_usage(command)
-            if _prefers_export_all(keywords):
-                command.warn(
-                    "the `lote` program is older than this module, so calls receive your environment variables "
-                    "only in a personal queue. Upgrade the program, or pass `export_all=True` or `export_all=False`"
-                )
-
-        # A personal queue exports by default. Releases that lack the option have no such queue.
-        if keywords.get("export_all") is False and not keywords.get("no_export_all") and _NO_EXPORT_ALL in usage:
-            self._words.append(_NO_EXPORT_ALL)
-        # Version 11 lacks the option, and shows the name only as a part of the job's id.
-        self._takes_name = "--name " in usage
+            self._words.append("--prefer-export-all")
+        # A personal queue exports by default.
+        if keywords.get("export_all") is False and not keywords.get("no_export_all"):
+            self._words.append("--no-export-all")
+        self._check(command)
 
     def words(self, job: str, name: str) -> list[str]:
-        naming = [f"--name={name}"] if self._takes_name else []
-        return [f"--id={job}", *naming, *self._words]
+        return [f"--id={job}", f"--name={name}", *self._words]
 
-    def _checked_usage(self, command: Command) -> str:
-        """Lets the command parse the options, and returns its help."""
+    def _check(self, command: Command) -> None:
+        """Lets the command parse the options."""
         try:
-            return command.submit([*self._words, "--help"])
+            command.submit([*self._words, "--help"])
         except LoteError as error:
             complaint = str(error).removeprefix("error: ").splitlines()[0]
             raise ValueError(f"lote.Executor accepts only valid options of `lote submit`: {complaint}") from None

@@ -3,7 +3,7 @@
 //!
 //! [`crate::spec`] holds users' requests; the coordinator's replicated state holds the records of
 //! their progress. Older releases store and send these types with bincode, so their fields must not
-//! change: copy a type to [`crate::versions`] before you change it.
+//! change: copy a type to [`crate::stored_formats`] before you change it.
 
 pub mod azure_names;
 pub mod duration;

@@ -4,7 +4,7 @@
 //! The same spec type is used in the request, on disk and on the host. Inside bincode a spec is
 //! JSON text, so fields can be added: a new field with
 //! `#[serde(default, skip_serializing_if = "is_default")]` does not change the bytes of specs that
-//! do not use it. The fixed formats of older releases are in [`crate::versions`].
+//! do not use it. The fixed formats of older releases are in [`crate::stored_formats`].
 
 /// Implements `Serialize` and `Deserialize` for a type that derives them with
 /// `#[serde(remote = "Self")]`. The type becomes an object in JSON, and a JSON string in bincode,

@@ -77,7 +77,7 @@ const SHARE_CORES_PAUSE: Duration = Duration::from_millis(50);
 pub async fn share_cores(host: Arc<HostContext>) {
     let mut cores = host.machine.shared_cores();
     cores.mark_changed();
-    while host.keeper_features.has_confinement() && cores.changed().await.is_ok() {
+    while cores.changed().await.is_ok() {
         host.send_to_keeper(KeeperRequest::ShareCores(cores.borrow_and_update().clone()));
         tokio::time::sleep(SHARE_CORES_PAUSE).await;
     }

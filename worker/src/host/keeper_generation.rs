@@ -69,13 +69,6 @@ impl Supervisor {
                 Ok(connected) => connected,
                 Err(end) => return end,
             };
-        if self.task_users() != TaskUsers::Worker && !keeper.features.credentials {
-            return GenerationEnd::Failed(
-                "the task supervisor (keeper) is from a build older than the first release, and \
-                 would run tasks as root; stop the keeper's process"
-                    .to_owned(),
-            );
-        }
         let boot = BootId(keeper.boot);
         orphans::remove(self.config.data_dir.clone(), boot).await;
 

@@ -36,6 +36,9 @@ impl KeeperUpgrade {
         config: &KeeperConfig,
     ) -> Result<(KeeperConnection, Option<OldKeeper>), Error> {
         let mut keeper = links.connect_to_keeper(config, None).await?;
+        if !keeper.features.starts_processes() {
+            return replace_unusable(links, config, keeper).await.map(|keeper| (keeper, None));
+        }
         if self.has_tried || !keeper.features.is_old() {
             return Ok((keeper, None));
         }
@@ -55,6 +58,21 @@ impl KeeperUpgrade {
         stop_keeper(&keeper.link, &mut keeper.events, Duration::ZERO).await;
         Ok((links.connect_to_keeper(config, Some(keeper.boot)).await?, None))
     }
+}
+
+/// Replaces a keeper that can start no process for this worker, unless that would kill a task. The
+/// new keeper has a new boot id, because the services of start tasks end with the old one.
+async fn replace_unusable(
+    links: &LinkThread,
+    config: &KeeperConfig,
+    mut keeper: KeeperConnection,
+) -> Result<KeeperConnection, Error> {
+    if !keeper.running.is_empty() {
+        return Err(Error::TooOld { process: keeper.process });
+    }
+
+    stop_keeper(&keeper.link, &mut keeper.events, Duration::ZERO).await;
+    links.connect_to_keeper(config, None).await
 }
 
 impl OldKeeper {

@@ -35,8 +35,8 @@ struct OutboxState {
     overflow: VecDeque<HostMessage>,
     /// Final reports by the number of their message.
     final_reports: BTreeMap<u64, (NodeKey, Vec<AttemptRef>)>,
-    /// The protocol of the session's leader; `None` until its `Welcome` has arrived.
-    leader_protocol: Option<u32>,
+    /// Whether a leader's `Welcome` has arrived in this session.
+    is_welcomed: bool,
     /// The number of the last message sent on the current stream.
     last_sent: u64,
 }
@@ -56,7 +56,7 @@ impl HostOutbox {
             session,
             overflow: VecDeque::new(),
             final_reports: BTreeMap::new(),
-            leader_protocol: None,
+            is_welcomed: false,
             last_sent: 0,
         };
         HostOutbox { state: Arc::new(Mutex::new(state)), wake: Arc::default(), ends: None }
@@ -73,7 +73,7 @@ impl HostOutbox {
 
     /// Whether a leader has accepted this session.
     pub fn has_current_leader(&self) -> bool {
-        self.state.lock().leader_protocol.is_some()
+        self.state.lock().is_welcomed
     }
 
     /// Queues a message for the leader until it is acknowledged, even across reconnects.
@@ -89,14 +89,9 @@ impl HostOutbox {
         self.wake.notify_one();
     }
 
-    /// Records the leader's protocol, which applies until a new session begins.
-    pub fn set_leader_protocol(&self, protocol: u32) {
-        self.state.lock().leader_protocol = Some(protocol);
-    }
-
-    /// Whether the last leader has this version of the protocol, or a later one.
-    pub(crate) fn leader_speaks(&self, version: u32) -> bool {
-        self.state.lock().leader_protocol >= Some(version)
+    /// Records that a leader has accepted this session.
+    pub fn set_welcomed(&self) {
+        self.state.lock().is_welcomed = true;
     }
 
     /// Whether the leader has durably recorded every message of this session.
@@ -130,7 +125,7 @@ impl HostOutbox {
             }
             ResumeOutcome::Restarted { unacknowledged } => {
                 state.final_reports.clear();
-                state.leader_protocol = None;
+                state.is_welcomed = false;
                 state.last_sent = 0;
 
                 let waiting = unacknowledged.into_iter().chain(std::mem::take(&mut state.overflow));

@@ -67,7 +67,7 @@ pub async fn main(command: AccountTokenCommand) -> anyhow::Result<ExitCode> {
                 (None, true) => RightsKind::Read,
                 (None, false) => RightsKind::All,
             };
-            // Older coordinators accept only whole days.
+            // The refusal of a lifetime uses the unit of the request.
             let days = (expires.0 % SECONDS_PER_DAY == 0).then_some(expires.0 / SECONDS_PER_DAY);
             let seconds = days.is_none().then_some(expires.0);
             let request = AccessTokenRequest { name, rights: rights.into(), job, days, seconds };

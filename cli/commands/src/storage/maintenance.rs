@@ -57,7 +57,7 @@ impl StorageOperation {
     fn is_finished(self, coordinator: &CoordinatorStorage, before: &StorageStatus) -> bool {
         let Some(pass) = self.progress_at(coordinator) else { return true };
         let earlier = before.coordinators.iter().find(|earlier| earlier.peer == coordinator.peer);
-        // An older coordinator does not know this operation, and never starts it.
+        // A coordinator that did not get the request never starts the operation.
         if earlier.is_some_and(|earlier| earlier.begun == Some(false)) {
             return true;
         }

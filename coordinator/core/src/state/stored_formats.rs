@@ -3,7 +3,7 @@
 //! The commands and rows of versions 8 and 9 are recognised by their version byte, and converted
 //! when they are read. Below version 10 this build also writes them, byte for byte, because the
 //! running hash of the state covers its writes. The old formats of the specs are in
-//! [`lote_types::versions`].
+//! [`lote_types::stored_formats`].
 
 mod action;
 pub(super) mod command;

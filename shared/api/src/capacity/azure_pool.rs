@@ -30,7 +30,7 @@ pub fn vm_configuration_for(system: &str) -> Value {
 }
 
 /// Returns a placeholder VM configuration. The Azure Batch API requires an image, even if the nodes
-/// use the machine's own system. Coordinators recognise the commands of earlier releases by it.
+/// use the machine's own system.
 pub fn vm_configuration() -> Value {
     json!({
         "imageReference": {

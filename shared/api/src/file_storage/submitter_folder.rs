@@ -69,7 +69,7 @@ pub struct FolderProbeResults {
     pub container: Option<String>,
     /// The cluster's time, for [`Snapshot::taken`].
     pub now: Timestamp,
-    /// False for a coordinator of version 11, which would ignore [`Snapshot::sync`].
+    /// Always true. The last release's commands refuse [`Snapshot::sync`] without it.
     pub knows_sync: bool,
     /// The worker that will copy the results into the submitter's folder, for
     /// [`Snapshot::courier`].

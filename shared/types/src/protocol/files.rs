@@ -15,8 +15,6 @@ use std::fmt;
 /// Name of the host label that is set if users may log in to the host
 /// ([`NodeFileOperation::Login`]). Its value is the SSH server's port.
 pub const LOGINS_LABEL: &str = "lote.logins";
-/// The first version of the hosts' protocol that has [`Error::Removed`].
-pub const REMOVED_FILES_PROTOCOL: u32 = 15;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeFileRequest {

@@ -44,6 +44,11 @@ pub enum Error {
     Wire(#[from] wire::Error),
     #[error("the task supervisor (keeper) has exited or is overloaded")]
     Gone,
+    #[error(
+        "the task supervisor (keeper) is too old for this worker, and still runs \
+         tasks; the worker starts once they have ended, and `kill {process}` stops them"
+    )]
+    TooOld { process: u32 },
 }
 
 /// Where the keeper is and how to start one.

@@ -1,25 +1,16 @@
 //! Lets a keeper and a worker of different builds work together.
 //!
 //! A keeper outlives an upgrade of its worker until its host is idle, and a worker may be
-//! downgraded. So a worker sends a released keeper the requests of that release, and a keeper reads
-//! the requests of all releases.
-//!
-//! | release | added the request | for |
-//! |---|---|---|
-//! | 07d097f | `Spawn`, `SpawnWith` | the command, its user, a clean-up command |
-//! | 430dd06 | `SpawnOn` | a memory limit, cores, supplementary groups |
-//! | 8974e15 | `SpawnBound`, `SpawnInTerminal` | `no_new_privs`, a terminal |
-//! | 7732dae | `Start`, at level 1 | setup, mounts, shared cores, guests |
+//! downgraded. So a worker asks for the keeper's [`LEVEL`], and sends only the settings that it
+//! supports.
 
-mod convert_requests;
 pub(crate) mod greeting;
-pub mod released_requests;
 
 use crate::process::LEVEL;
 use crate::protocol::wire;
 use crate::protocol::wire::{CgroupSupport, KeeperEvent, KeeperRequest, REQUEST_VERSION};
 use lote_types::protocol::codec;
-use std::io::{self, Read};
+use std::io::Read;
 
 /// The first level whose keepers read frames of [`REQUEST_VERSION`].
 const PROCESS_SPEC_LEVEL: u32 = 2;
@@ -35,11 +26,7 @@ const RESULT_PATTERNS_LEVEL: u32 = 7;
 /// The settings of a process that a keeper supports.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct KeeperFeatures {
-    pub credentials: bool,
-    limits: bool,
-    no_new_privs: bool,
-    pub terminals: bool,
-    /// The keeper's [`LEVEL`]; 0 before release 7732dae.
+    /// The keeper's [`LEVEL`]; 0 if it is too old to name one.
     level: u32,
     pub groups: CgroupSupport,
 }
@@ -50,13 +37,10 @@ impl KeeperFeatures {
         self.level < LEVEL
     }
 
-    pub fn has_user_setup(self) -> bool {
-        self.level > 0
-    }
-
-    /// Whether the keeper supports shared cores, a private `/tmp` and the mounts of snapshots.
-    pub fn has_confinement(self) -> bool {
-        self.level > 0
+    /// Whether the keeper reads a process's description. Otherwise it can only be listed and
+    /// stopped.
+    pub fn starts_processes(self) -> bool {
+        self.level >= PROCESS_SPEC_LEVEL
     }
 
     pub fn enters_systems(self) -> bool {
@@ -78,10 +62,6 @@ impl KeeperFeatures {
     /// Notes the feature that an event announces, if any.
     pub(crate) fn record_feature(&mut self, event: &KeeperEvent) {
         match *event {
-            KeeperEvent::KnowsMore => self.credentials = true,
-            KeeperEvent::KnowsTerms => self.limits = true,
-            KeeperEvent::KnowsBounds => self.no_new_privs = true,
-            KeeperEvent::KnowsTerminals => self.terminals = true,
             KeeperEvent::KnowsStart(level) => self.level = level,
             KeeperEvent::KnowsGroups(groups) => self.groups = groups,
             _ => {}
@@ -102,27 +82,19 @@ impl KeeperFeatures {
     }
 
     fn encode_frame(self, batch: &[KeeperRequest]) -> Result<Vec<u8>, wire::Error> {
-        if self.level >= PROCESS_SPEC_LEVEL {
-            return wire::encode_as(REQUEST_VERSION, batch);
-        }
-
-        let released =
-            batch.iter().map(|request| convert_requests::to_released(request.clone(), self));
-        wire::encode(&released.collect::<io::Result<Vec<_>>>()?)
+        let version = if self.starts_processes() { REQUEST_VERSION } else { wire::VERSION };
+        wire::encode_as(version, batch)
     }
 }
 
-/// Reads one frame from a worker of any build; `None` at the end of the stream. Blocking.
+/// Reads one frame from a worker; `None` at the end of the stream. Blocking.
 pub(crate) fn read_requests(
     stream: &mut impl Read,
 ) -> Result<Option<Vec<KeeperRequest>>, wire::Error> {
     let Some(body) = wire::read_body(stream)? else { return Ok(None) };
-    if codec::schema_version(&body) == Some(REQUEST_VERSION) {
-        return wire::decode_as(REQUEST_VERSION, &body).map(Some);
-    }
-
-    let requests = wire::decode(&body)?.into_iter().map(convert_requests::from_released);
-    Ok(Some(requests.collect::<io::Result<_>>()?))
+    let is_greeting = codec::schema_version(&body) == Some(wire::VERSION);
+    let version = if is_greeting { wire::VERSION } else { REQUEST_VERSION };
+    wire::decode_as(version, &body).map(Some)
 }
 
 #[cfg(test)]

@@ -18,10 +18,10 @@ use std::io::{self, Read, Write};
 
 pub use crate::launch::users::UnixCredentials;
 
-/// The version of all frames but those with a [`KeeperRequest`].
+/// The version of the frames of events, and of a worker's greeting.
 pub const VERSION: u8 = 1;
-/// The version of frames with a [`KeeperRequest`]. The requests of version 1 are in
-/// [`super::versions`].
+/// The version of the other frames with a [`KeeperRequest`]. In version 1, a process was described
+/// in another way.
 pub const REQUEST_VERSION: u8 = 2;
 
 /// The maximum size of a frame, far more than one spawn request with its context needs.
@@ -39,7 +39,7 @@ pub enum KeeperRequest {
     /// Start the main process of an attempt.
     Start(#[serde(with = "process::encoding")] Box<ProcessSpec>),
     /// Send one signal to every process of an attempt. A negated number targets only the main
-    /// process; older keepers ignore it.
+    /// process.
     Signal { key: String, signal: i32 },
     /// End an attempt's processes: SIGTERM, `grace_ms`, SIGKILL until none is left.
     End { key: String, grace_ms: u64 },
@@ -54,18 +54,13 @@ pub enum KeeperRequest {
     Acknowledge { key: String },
     /// End all attempts with this grace period, then exit.
     Shutdown { grace_ms: u64 },
-    /// Sets the cores for attempts without reserved cores; empty = all. Only for keepers that have
-    /// said [`KeeperEvent::KnowsStart`].
+    /// Sets the cores for attempts without reserved cores; empty = all.
     ShareCores(Vec<u32>),
 }
 
 /// A feature probe: a worker acknowledges this key after its `Hello` request to ask for
 /// [`KeeperEvent::KnowsMore`]. Older keepers ignore it.
 pub const CREDENTIALS_PROBE: &str = "more";
-/// The feature probe for [`KeeperEvent::KnowsTerms`].
-pub const LIMITS_PROBE: &str = "terms";
-/// The feature probe for [`KeeperEvent::KnowsBounds`].
-pub const NO_NEW_PRIVS_PROBE: &str = "bounds";
 /// The feature probe for [`KeeperEvent::KnowsTerminals`].
 pub const TERMINALS_PROBE: &str = "terminals";
 /// The feature probe for [`KeeperEvent::KnowsStart`].
@@ -148,7 +143,7 @@ pub enum KeeperEvent {
     },
     /// This keeper supports credentials and a clean-up command.
     KnowsMore,
-    /// This keeper supports a memory limit, cores and supplementary groups.
+    /// Never sent; it keeps the positions of the later variants.
     KnowsTerms,
     /// Replaces [`KeeperEvent::Used`], and adds the peak memory of the largest process (0: too
     /// small to measure). Only for workers that acknowledge [`PEAKS_PROBE`] after their `Hello`
@@ -158,7 +153,7 @@ pub enum KeeperEvent {
         usage: ProcessUsage,
         peak_mib: u32,
     },
-    /// This keeper supports `no_new_privs`.
+    /// Never sent; it keeps the positions of the later variants.
     KnowsBounds,
     /// This keeper supports terminals.
     KnowsTerminals,

@@ -10,7 +10,6 @@ use crate::transfer::cluster_store::{ClusterStore, TransferTracker};
 use actix::{Context, Recipient};
 use futures::future::BoxFuture;
 use lote_types::model::{AttemptOutcome, AttemptRef};
-use lote_types::protocol::files::REMOVED_FILES_PROTOCOL;
 use lote_types::protocol::host::AttemptRole;
 use parking_lot::Mutex;
 use std::io;
@@ -120,9 +119,7 @@ impl AttemptActor {
             AttemptSubject::Task(work) if !work.is_chore() && work.launch.part == AttemptRole::Whole
         );
         let may_still_run = survivors > 0 || matches!(outcome, AttemptOutcome::Lost { .. });
-        // An older coordinator could not serve a removed file.
-        let is_served = self.host.outgoing.leader_speaks(REMOVED_FILES_PROTOCOL);
-        if !is_ordinary || may_still_run || !is_served {
+        if !is_ordinary || may_still_run {
             return None;
         }
 

@@ -3,7 +3,7 @@
 use super::{AttemptActor, AttemptInput, AttemptSubject};
 use crate::attempt::container::{self, ContainerTrust};
 use crate::attempt::state_machine::{AttemptEvent, ProcessEnd};
-use crate::attempt::stored_formats::{SavedAttempt, task_for_keeper};
+use crate::attempt::stored_formats::SavedAttempt;
 use crate::attempt::{
     coordination_command, process_setup, redirect_output, sent_files, slurm_commands,
 };
@@ -15,7 +15,7 @@ use lote_keeper::process::ProcessSpec;
 use lote_keeper::protocol::wire::{KeeperRequest, SpawnError};
 use lote_shared::machine_id::is_nosuid;
 use lote_types::model::{
-    Assignment, Container, EnvironmentSetting, FailureInfo, Terminal, TerminalSize, UserIdentity,
+    Assignment, Container, EnvironmentSetting, FailureInfo, Terminal, UserIdentity,
 };
 use lote_types::parse::shell;
 use lote_types::protocol::host::AttemptRole;
@@ -57,7 +57,7 @@ impl AttemptActor {
             directory: path_text(self.plan.directories.working())?,
             stdout: path_text(stdout)?,
             stderr: path_text(stderr)?,
-            terminal: self.terminal_size()?,
+            terminal: self.terminal().map(|terminal| terminal.size),
             credentials: self.plan.credentials(),
             supplementary_groups: self.supplementary_groups(),
             no_new_privs: self.needs_no_new_privs(),
@@ -76,10 +76,7 @@ impl AttemptActor {
         }
 
         match &self.plan.subject {
-            AttemptSubject::Task(work) => {
-                let task = task_for_keeper(&work.launch.spec, self.host.keeper_features);
-                self.set_task_command(&task, &mut spec)?;
-            }
+            AttemptSubject::Task(work) => self.set_task_command(&work.launch.spec, &mut spec)?,
             AttemptSubject::Start { task, .. } => {
                 spec.arguments = split_command(&task.command_line)?;
                 spec.environment = self.environment().into_iter().collect();
@@ -262,15 +259,6 @@ impl AttemptActor {
             spec.wrapped_program = Some(program);
         }
         Ok(())
-    }
-
-    fn terminal_size(&self) -> Result<Option<TerminalSize>, &'static str> {
-        let terminal = self.terminal();
-        if terminal.is_some() && !self.host.keeper_features.terminals {
-            return Err("the task supervisor (keeper) on this machine is too old to support \
-                        terminals; it will be replaced once no task is running on the machine");
-        }
-        Ok(terminal.map(|terminal| terminal.size))
     }
 
     /// Fails if the attempt's container is forbidden or unsupported here. Also called before the

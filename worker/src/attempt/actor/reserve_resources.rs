@@ -17,8 +17,7 @@ impl AttemptActor {
     /// Holds the process to the attempt's cores, memory and GPUs.
     pub(super) fn set_limits(&self, spec: &mut ProcessSpec) {
         if self.host.pins_cores {
-            // An older keeper would not add cores as they become free.
-            spec.shares_cores = self.shares_cores() && self.host.keeper_features.has_confinement();
+            spec.shares_cores = self.shares_cores();
             spec.cores = if spec.shares_cores {
                 self.host.machine.shared_cores().borrow().clone()
             } else {
@@ -217,14 +216,10 @@ impl AttemptActor {
         let wants_tmp = self.plan.subject.assignment().is_some_and(|task| task.private_tmp)
             && !self.plan.is_in_container();
 
-        if wants_tmp
-            && (!self.host.keeper_features.has_confinement()
-                || !rustix::process::geteuid().is_root())
-        {
+        if wants_tmp && !rustix::process::geteuid().is_root() {
             return Err(format!(
-                "the pool gives each task its own /tmp, but the task supervisor (keeper) on {} is \
-                 too old for that or does not run as root; to turn the setting off, run `lote pool \
-                 set {} --private-tmp=false`",
+                "the pool gives each task its own /tmp, but the worker on {} does not run as root; \
+                 to turn the setting off, run `lote pool set {} --private-tmp=false`",
                 self.host.name, self.plan.node.grant.pool_id
             ));
         }

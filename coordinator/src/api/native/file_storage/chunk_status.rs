@@ -127,8 +127,7 @@ async fn start_maintenance(
     Ok(CustomAnswer::with_status(StatusCode::ACCEPTED, before))
 }
 
-/// Starts the maintenance on all coordinators, and returns the ones that started. An older build
-/// may not support this `kind`.
+/// Starts the maintenance on all coordinators, and returns the ones that started.
 pub async fn start_on_all_coordinators(
     stores: &CoordinatorStores,
     kind: MaintenanceKind,

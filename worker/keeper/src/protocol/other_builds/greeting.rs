@@ -1,32 +1,29 @@
 //! How a worker and a keeper learn each other's features.
 //!
-//! The worker does not know the keeper's build yet, so it greets with the requests of the first
-//! release. It acknowledges keys that no attempt has. A keeper answers the keys that it knows, and
+//! The worker does not know the keeper's build yet, so it greets in a frame that every keeper
+//! reads. It acknowledges keys that no attempt has. A keeper answers the keys that it knows, and
 //! the others have no effect.
 
-use super::released_requests::ReleasedRequest;
 use crate::attempt_table::AttemptTable;
 use crate::process::LEVEL;
 use crate::protocol::wire;
-use crate::protocol::wire::{CgroupSupport, KeeperEvent};
+use crate::protocol::wire::{CgroupSupport, KeeperEvent, KeeperRequest};
 
-pub const PROBES: [&str; 9] = [
+pub const PROBES: [&str; 7] = [
     wire::USAGE_PROBE,
     wire::PEAKS_PROBE,
     wire::RESULTS_PROBE,
     wire::SHUTDOWNS_PROBE,
     wire::CREDENTIALS_PROBE,
-    wire::LIMITS_PROBE,
-    wire::NO_NEW_PRIVS_PROBE,
     wire::TERMINALS_PROBE,
     wire::START_PROBE,
 ];
 
 /// The worker's first frame. The keeper's answer ends with its listing.
 pub fn first_frame() -> Result<Vec<u8>, wire::Error> {
-    let mut requests = vec![ReleasedRequest::Hello];
-    requests.extend(PROBES.map(|key| ReleasedRequest::Acknowledge { key: key.to_owned() }));
-    requests.push(ReleasedRequest::List);
+    let mut requests = vec![KeeperRequest::Hello];
+    requests.extend(PROBES.map(|key| KeeperRequest::Acknowledge { key: key.to_owned() }));
+    requests.push(KeeperRequest::List);
     wire::encode(&requests)
 }
 
@@ -45,8 +42,6 @@ pub fn answer_probe(probe: &str, cgroup_support: Option<CgroupSupport>, table: &
         wire::RESULTS_PROBE => table.reports_results = true,
         wire::SHUTDOWNS_PROBE => table.reports_shutdowns = true,
         wire::CREDENTIALS_PROBE => table.outbox.push_back(KeeperEvent::KnowsMore),
-        wire::LIMITS_PROBE => table.outbox.push_back(KeeperEvent::KnowsTerms),
-        wire::NO_NEW_PRIVS_PROBE => table.outbox.push_back(KeeperEvent::KnowsBounds),
         wire::TERMINALS_PROBE => table.outbox.push_back(KeeperEvent::KnowsTerminals),
         wire::START_PROBE => {
             table.outbox.push_back(KeeperEvent::KnowsStart(LEVEL));
@@ -61,8 +56,6 @@ pub fn is_reply(event: &KeeperEvent) -> bool {
         event,
         KeeperEvent::Hello { .. }
             | KeeperEvent::KnowsMore
-            | KeeperEvent::KnowsTerms
-            | KeeperEvent::KnowsBounds
             | KeeperEvent::KnowsTerminals
             | KeeperEvent::KnowsStart(_)
             | KeeperEvent::KnowsGroups(_)
