@@ -123,7 +123,7 @@ def test_an_old_sdks_start_task_is_not_waited_for_by_default(raw, unique):
         name = unique(f"waits-{waits}")
         pool = POOL | {"id": name, "targetDedicatedNodes": 0, "startTask": {"commandLine": "/bin/false"}}
         raw.send("POST", "/pools", body=pool, api_version=version).expect(201)
-        assert raw.send("GET", f"/pools/{name}").json["startTask"]["waitForSuccess"] is waits
+        assert raw.send("GET", f"/pools/{name}").json()["startTask"]["waitForSuccess"] is waits
         raw.send("DELETE", f"/pools/{name}").expect(202)
 
 

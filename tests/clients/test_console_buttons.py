@@ -37,7 +37,7 @@ def twins(farm, name: str, *options: str, script: str = "true") -> tuple[str, st
 
 def state(farm, job: str) -> dict:
     """What a user can learn about a job, without its name."""
-    shown = json.loads(farm.lote("inspect", "job", job, "--output", "json").replace(job, "JOB"))
+    shown = json.loads(farm.lote("show", job, "--output", "json").replace(job, "JOB"))
     return {key: shown[key] for key in FACTS}
 
 

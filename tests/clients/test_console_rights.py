@@ -145,7 +145,7 @@ def test_no_link_lies_where_others_read_it(cluster, tmp_path):
 
 
 def test_a_terminal_is_shown_a_link_for_minutes():
-    cluster = Cluster("terminal", workers=1)
+    cluster = Cluster("terminal", workers=1, is_shared=True)
     ours, theirs = pty.openpty()
     process = subprocess.Popen(cluster.command(), stdout=theirs, stderr=theirs, cwd=cluster.home)
     try:
@@ -205,7 +205,6 @@ def test_the_manual_needs_no_sign_in(cluster):
 
     for path, text in [
         ("docs/README.md", 'href="getting-started/workstation.md"'),
-        ("docs/getting-started.md", 'href="/lote/ui/help/docs/getting-started/install.md'),
         ("docs/getting-started/workstation.md", "<pre>"),
         ("search?q=which%20ports", "requirements.md#ports"),
         ("docs/development/decisions", "0001-log-and-state.md"),

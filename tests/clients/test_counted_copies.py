@@ -38,6 +38,10 @@ class StockedCluster:
             members.coordinator(name, "--join", token, *options)
         wait_for("all to vote", lambda: voters(members, "c1") == set(self.names), 60)
 
+        # With three copies on five coordinators, no loss of a minority would make a file unreachable.
+        if size == 5:
+            members.operate("storage", "copies", "2")
+
         files = self.container("c2")
         files.create_container()
         for number in range(FILE_COUNT):

@@ -32,7 +32,7 @@ def test_what_waits_for_ever(sdk, cluster, make_pool, make_job):
     inspect = lambda *what: json.loads(cluster.lote("inspect", *what, "--output", "json"))
     seen = inspect("task", job.id, large)
     assert "needs 3 slots, and nodes of pool" in seen["waitsForEver"]
-    (waiting,) = inspect("job", job.id)["waiting"]
+    (waiting,) = json.loads(cluster.lote("show", job.id, "--output", "json"))["waiting"]
     assert (waiting["tasks"], waiting["example"], waiting["forEver"]) == (1, large, seen["waitsForEver"])
     assert f"{large} can never start: it needs 3 slots" in cluster.lote("show", job.id)
 

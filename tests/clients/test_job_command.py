@@ -229,8 +229,9 @@ def test_what_failed_runs_again(own, gate):
     code, text = said("retry", "odd", "--wait")
     assert (code, "job odd-retry-1: 3 succeeded, 0 failed" in text) == (0, True), text
     assert [task["id"] for task in batch.send("GET", "/jobs/odd-retry-1/tasks").json()["value"]] == ["10", "6", "8"]
-    assert said("retry", "odd-retry-1") == (0, "no task of odd-retry-1 failed\n")
-    assert said("retry", "odd") == (0, "no task of odd failed\n")
+    hint = "lote: to run successful tasks again, name them with --tasks\n"
+    assert said("retry", "odd-retry-1") == (0, "no task of odd-retry-1 failed\n" + hint)
+    assert said("retry", "odd") == (0, "no task of odd failed\n" + hint)
     code, text = said("retry", "odd", "--tasks", "1,3-4", "--wait")
     assert (code, "job odd-retry-2: 3 succeeded, 0 failed" in text) == (0, True), text
     assert "job odd-retry-3: 1 succeeded, 0 failed" in said("retry", "odd", "--tasks", "3,3", "--wait")[1]

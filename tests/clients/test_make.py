@@ -630,7 +630,9 @@ def test_delivered_results_survive_a_power_cut(user, own_disk, tasks):
     folder = os.open(own_disk, os.O_RDONLY)
     fcntl.ioctl(folder, 0x8004587D, struct.pack("I", 2))
     os.close(folder)
-    subprocess.run("umount disk && mount -o loop image disk", shell=True, cwd=own_disk.parent, check=True)
+    # Mount a copy, because other tests' mount namespaces may keep the dead file system alive.
+    remount = "cp image copy && umount --lazy disk && mount -o loop copy disk"
+    subprocess.run(remount, shell=True, cwd=own_disk.parent, check=True)
 
     with promise(NOTHING_IS_LOST):
         found = {path.parent.name: path.read_text() for path in own_disk.glob("out/*/n")}

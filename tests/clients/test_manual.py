@@ -25,7 +25,9 @@ def help_of(command: str) -> str:
 
 
 def test_every_command_with_its_options():
-    lines = {"".join(found) for page in PAGES for found in COMMAND.findall(page.read_text())}
+    # The upgrade steps name commands that are gone.
+    pages = [page for page in PAGES if page.name != "upgrade-steps.md"]
+    lines = {"".join(found) for page in pages for found in COMMAND.findall(page.read_text())}
     helps: dict[str, str] = {}
     for line in sorted(lines):
         own = re.split(r" -- | #| <<|[|;&>]", line)[0]

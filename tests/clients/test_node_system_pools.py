@@ -137,7 +137,7 @@ def test_a_start_task_that_did_not_get_root_says_so(own_cluster):
     described = cluster.lote("inspect", "node", "p", node.id)
     assert "did not run as root" in described and "`--node-image auto`" in described
 
-    pool = RawBatch(cluster.endpoints).send("GET", "/pools/p").expect(200).json
+    pool = RawBatch(cluster.endpoints).send("GET", "/pools/p").expect(200).json()
     machine = pool["virtualMachineConfiguration"] | {"containerConfiguration": {"type": "dockerCompatible"}}
     body = {name: pool[name] for name in ("vmSize", "targetDedicatedNodes", "startTask")}
     body |= {"id": "containers", "virtualMachineConfiguration": machine}

@@ -114,7 +114,7 @@ def test_more_time_keeps_the_rules_by_every_way_in(lab, people, gate):
     anna.ok(f"job set {job} --task-time-limit 1h")
     assert anna.show(job)["overview"]["timeLeftMs"] > 50 * 60_000
     assert "has not started" in anna.refused(f"job set {job} --gpus 2")
-    for option in ("--time-limit", "--task-time-limit"):
+    for option in ("--deadline", "--task-time-limit"):
         assert "has already passed" in anna.refused(f"job set {job} {option} 1s")
     _, printed, note = anna("job", "set", job, "--deadline", "9h")
     assert printed == "job timed has been updated\n" and "after its creation" in note

@@ -213,9 +213,11 @@ def small_third_disk(members):
 def test_a_third_copy_waits_for_room_and_the_status_says_so(members, small_third_disk):
     endpoints = members.found(**{name: f"127.0.0.1:{port}" for name, port in free_ports().items()})
     container = BlobServiceClient.from_connection_string(endpoints.connection_string).create_container("data")
-    grow(members, "c1", "c2")
+    members.coordinator("c2", "--join", members.token("--role", "coordinator"))
     container.upload_blob("file", os.urandom(20_000))
-    grow(members, "c1", "c3")
+    wait_for("the second copy", lambda: chunk_files(members, "c2"), 60)
+    members.coordinator("c3", "--join", members.token("--role", "coordinator"))
+    wait_for("three voters", lambda: len(voters(members, "c1")) == 3, 60)
 
     subprocess.run(["mount", "-o", "remount,size=400m", small_third_disk], check=True)
     filler = small_third_disk / "filler"

@@ -18,7 +18,7 @@ pytestmark = pytest.mark.once
 def waits_because(lote, job: str, reason: str) -> None:
     assert lote("submit", "--id", job, "--", "true")[0] == 0
     with promise(RIGHTS_ARE_KEPT):
-        wait_for(f"the reason of {job}", lambda: reason in lote("inspect", "job", job)[1])
+        wait_for(f"the reason of {job}", lambda: reason in lote("show", job)[1])
 
 
 def test_a_users_job_waits_for_a_worker_whose_token_names_the_user(tmp_path):

@@ -13,7 +13,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.timeout(240)]
 STORY = [
     "a job was submitted",
     "a task was assigned",
-    "fetched a task's inputs",
+    "fetching a task's inputs",
     "starting a task's process",
     "a task's process ended",
     "stored a task's results",

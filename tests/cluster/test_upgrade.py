@@ -201,7 +201,8 @@ def test_an_older_cluster_is_upgraded_while_it_is_stopped(lote_cluster, released
 
     def lote(line: str) -> subprocess.CompletedProcess:
         command = [cli.binary(), *line.split(), "--data-dir", first.data_dir]
-        return first.host.run(*map(str, command), check=False)
+        with first.host.entered():
+            return subprocess.run(command, capture_output=True, text=True, check=False)
 
     assert lote("pool create kept --machines").returncode == 0
     cli.upgrade(first.host, first.data_dir, "hold")

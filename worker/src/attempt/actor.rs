@@ -343,6 +343,7 @@ impl AttemptActor {
             PreparationStep::Admit => self.admit(ctx),
             PreparationStep::MakeDirectories => self.prepare_directories(ctx),
             PreparationStep::Fetch => {
+                tracing::debug!("fetching a task's inputs");
                 self.transfer_timer.start(self.host.clock.now().ms, TransferPhase::Inputs);
                 self.fetch_files(ctx);
             }

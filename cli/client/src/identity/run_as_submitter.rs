@@ -56,11 +56,14 @@ impl VouchedSubmitter {
     /// vouch.
     pub async fn find(client: &Client) -> anyhow::Result<Option<VouchedSubmitter>> {
         let hosts = visible_hosts(client).await?;
-        VouchedSubmitter::find_among(
-            &hosts,
-            rustix::process::geteuid().as_raw(),
-            Path::new(SOCKETS_FOLDER),
-        )
+        let own_uid = rustix::process::geteuid().as_raw();
+        let found = VouchedSubmitter::find_among(&hosts, own_uid, Path::new(SOCKETS_FOLDER))?;
+
+        // Root cannot sign in, so a voucher for root would contradict the login that it uses.
+        if own_uid == 0 && client.holder().is_some() {
+            return Ok(None);
+        }
+        Ok(found)
     }
 
     /// Returns the Unix user that tasks run as by default; `None` if that is the current user.

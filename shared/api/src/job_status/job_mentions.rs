@@ -7,7 +7,7 @@
 use lote_types::model::JobLabel;
 
 /// The commands that have a short form.
-const SHORT_FORMS: [(&str, &str); 8] = [
+const SHORT_FORMS: [(&str, &str); 7] = [
     ("lote job cancel", "lote cancel"),
     ("lote job cat", "lote logs"),
     ("lote job list", "lote queue"),
@@ -15,7 +15,6 @@ const SHORT_FORMS: [(&str, &str); 8] = [
     ("lote job show", "lote show"),
     ("lote job submit", "lote submit"),
     ("lote job wait", "lote wait"),
-    ("lote inspect job", "lote show"),
 ];
 
 /// Replaces the ids in a message with the labels that `find_label` knows for them.
@@ -93,9 +92,7 @@ fn job_position(command: &str) -> Option<usize> {
     let words: Vec<&str> = command.split(' ').take(3).collect();
     match words.as_slice() {
         ["lote", "job", "submit" | "list" | "retention"] => None,
-        ["lote", "job", _]
-        | ["lote", "inspect", "job" | "task"]
-        | ["lote", "shell", "--attach"] => Some(3),
+        ["lote", "job", _] | ["lote", "inspect", "task"] | ["lote", "shell", "--attach"] => Some(3),
         ["lote", "cancel" | "logs" | "retry" | "show" | "wait", _] => Some(2),
         _ => None,
     }
