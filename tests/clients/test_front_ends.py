@@ -7,7 +7,7 @@ import re
 
 import pytest
 import stored_job_user
-from harness.releases import release
+from harness.releases import LAST_RELEASE, release
 from lote_cluster import binary, free_ports, wait_for
 from stored_job_user import User
 
@@ -133,9 +133,9 @@ def test_the_console_shows_the_warnings_of_the_command(user):
         assert any("sales.csv` differ" in text for text in warnings_on(user.open_page(f"/jobs/job@@{view}")))
 
 
-def test_an_unchanged_resume_runs_nothing_after_the_upgrade_from_version_16(own_cluster, tmp_path, monkeypatch):
+def test_an_unchanged_resume_runs_nothing_after_the_upgrade(own_cluster, tmp_path, monkeypatch):
     this_build = str(binary())
-    monkeypatch.setenv("LOTE_BIN", release("d3852c45", tmp_path))
+    monkeypatch.setenv("LOTE_BIN", release(LAST_RELEASE, tmp_path))
     cluster = own_cluster("front-ends", workers=1, ports=free_ports(), is_shared=True)
     cluster.start()
     cluster.lote("pool", "create", "p", "--nodes", "1", "--slots", "4", "--wait")
@@ -165,7 +165,7 @@ def test_an_unchanged_resume_runs_nothing_after_the_upgrade_from_version_16(own_
     monkeypatch.setenv("LOTE_BIN", this_build)
     cluster.stop()
     cluster.start()
-    wait_for("version 17", lambda: json.loads(cluster.lote("status", "--output=json"))["version"]["cluster"] >= 17)
+    wait_for("version 19", lambda: json.loads(cluster.lote("status", "--output=json"))["version"]["cluster"] >= 19)
 
     for command in commands:
         said = user(command)

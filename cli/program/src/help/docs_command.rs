@@ -62,7 +62,7 @@ mod tests {
         let manual = Manual::new(files.map(|(path, text)| (path.to_owned(), text.as_bytes())));
         let answer = |query| look_up(&manual, query);
         assert!(answer("").unwrap().contains("reference/errors "));
-        assert!(answer("limits").unwrap().starts_with("# Limits"));
+        assert!(answer("known-limitations").unwrap().starts_with("# Limits"));
         assert!(answer("errors").unwrap().starts_with("# Errors"));
         assert_eq!(
             answer("lost output").unwrap(),

@@ -21,6 +21,7 @@ use super::cluster::Cluster;
 use super::command::{Action, ScheduleOperation};
 use super::persistence::keys;
 use super::reply::{CommandOutcome, MembershipCode as Code, Refusal, RefusalCode, Reply};
+use super::stored_formats::first_versions::first_version;
 use super::stored_formats::since;
 use lote_types::build_name;
 use lote_types::model::Timestamp;
@@ -310,8 +311,7 @@ impl Action {
     /// The first version at which this action may be proposed. A build that supports only older
     /// versions cannot decode the action and would stop at its log entry.
     ///
-    /// It is [`OLDEST`] for all that the served versions share, because older logs contain only
-    /// commands that their own build allowed.
+    /// It is [`OLDEST`] for all that the served versions share.
     pub fn since(&self) -> ClusterVersion {
         match self {
             Action::By { action, .. } => action.since(),
@@ -543,8 +543,12 @@ impl Cluster {
     /// Refuses an action that needs a newer cluster version. This is only a safeguard: the engine
     /// never proposes such an action.
     pub(super) fn check_action_version(&self, action: &Action) -> Result<(), Refusal> {
-        let since = action.since();
         let version = self.version();
+        let since = if version < OLDEST_SERVED {
+            action.since().max(first_version(action))
+        } else {
+            action.since()
+        };
         if since <= version {
             return Ok(());
         }

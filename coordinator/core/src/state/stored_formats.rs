@@ -7,6 +7,7 @@
 
 mod action;
 pub(super) mod command;
+pub(super) mod first_versions;
 pub(super) mod load;
 pub(super) mod messages;
 pub(super) mod protocols;

@@ -10,6 +10,7 @@ use crate::engine::{Engine, direct};
 use crate::sled_store::MemoryStore;
 use actix_web::{App, HttpServer};
 use lote_api::access::credentials::join_token::{Error as TokenError, JoinToken, hash};
+use lote_core::state::cluster_version::NEWEST;
 use lote_core::state::persistence::keys;
 use lote_core::state::{Action, Cluster, ClusterSettings, ClusterVersion};
 use lote_shared::network::PeerIdentity;
@@ -118,6 +119,8 @@ impl Port {
         };
         let init = Action::ClusterInit { settings: Box::new(settings) };
         engine.propose(keys::CLUSTER, init).await.unwrap().unwrap();
+        let raise = Action::VersionRaise { to: NEWEST, witnesses: Vec::new() };
+        engine.propose(keys::CLUSTER, raise).await.unwrap().unwrap();
         let add = Action::TokenAdd {
             token: TokenId(0xfeed),
             secret_hash: hash(&[3; 32]),

@@ -13,6 +13,7 @@ use crate::replication::{
     TimeReading, TimeSource, open_member, open_member_with_clock,
 };
 use lote_core::state::cluster_version::NEWEST;
+use lote_core::state::cluster_version::OLDEST_SERVED;
 use lote_core::state::persistence::keys;
 use lote_core::state::testing::{ACCOUNT, job_id, job_spec, pool_id, pool_spec, task_add, task_id};
 use lote_core::state::{Action, Command, CommandOutcome, IdempotencyKey};
@@ -490,7 +491,9 @@ async fn a_leader_that_is_to_go_hands_over() {
     let expected: BTreeSet<MemberId> = rest.iter().map(|node| node.id).collect();
     // Writes continue throughout.
     for n in 0.. {
-        rest[n % 3].add(&format!("t{n}")).await.unwrap();
+        // The newcomer accepts writes once it has caught up with the cluster's version.
+        let is_serving = rest[n % 3].engine.version() >= OLDEST_SERVED;
+        rest[if is_serving { n % 3 } else { 0 }].add(&format!("t{n}")).await.unwrap();
         let has_left =
             |node: &&Node| voters(node) == expected && !node.replica.members().contains_key(&first);
         if rest.iter().all(has_left) {

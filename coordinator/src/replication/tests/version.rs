@@ -5,7 +5,7 @@ use crate::engine::{Engine, Unavailable};
 use crate::replication::data_dir::record_version;
 use crate::replication::{Error, Replica, ReplicationConfig, open};
 use crate::sled_store::{RowStore, SledStore};
-use lote_core::state::cluster_version::{NEWEST, Unsupported};
+use lote_core::state::cluster_version::{NEWEST, OLDEST_SERVED, Unsupported};
 use lote_core::state::persistence::keys;
 use lote_core::state::{Action, ClusterVersion, CommandOutcome};
 use lote_types::model::Timestamp;
@@ -32,14 +32,14 @@ async fn start(folder: &Path) -> Result<(Engine, Replica), Error> {
 async fn what_the_version_does_not_allow_is_not_proposed() {
     let folder = tempfile::tempdir().unwrap();
     let (engine, replica) = start(folder.path()).await.unwrap();
-    let not_yet = Unavailable::NotYet { needs: ClusterVersion::V9, has: ClusterVersion::V8 };
+    let not_yet = Unavailable::NotYet { needs: OLDEST_SERVED, has: ClusterVersion::V8 };
     let limit = || Action::LimitSet { name: "x".to_owned(), most: Some(1) };
     let applied = replica.status().applied;
     assert_eq!(engine.propose(keys::CLUSTER, limit()).await, Err(not_yet.clone()));
     assert_eq!(engine.submit_action(keys::CLUSTER, limit()).err(), Some(not_yet));
     assert_eq!(replica.status().applied, applied, "an older build would have stopped at it");
     assert_eq!(
-        engine.propose(keys::CLUSTER, raise(ClusterVersion::V9)).await,
+        engine.propose(keys::CLUSTER, raise(OLDEST_SERVED)).await,
         Ok(Ok(CommandOutcome::Done))
     );
     assert_eq!(engine.propose(keys::CLUSTER, limit()).await, Ok(Ok(CommandOutcome::Done)));

@@ -14,7 +14,6 @@ use crate::state::pools::per_machine_pools::SLOTS_MAX;
 use crate::state::testing::*;
 use lote_types::content::ChunkId;
 use lote_types::model::*;
-use lote_types::protocol::host::{PROTOCOL, PROTOCOL_LABEL};
 use lote_types::spec::stored_job::StoredJob;
 use lote_types::spec::{JobSpec, PoolSpec};
 use std::collections::BTreeMap;
@@ -125,18 +124,6 @@ impl Rig {
             hints: vec![Vec::new(); machines.len()],
             hinted_files: BTreeMap::new(),
         }
-    }
-
-    fn upgrade(&mut self, machine: usize) {
-        let peer = peer(machine);
-        let mut capacity = self.w.cluster.host_by_peer(&peer).unwrap().capacity.clone();
-        capacity.labels.push((PROTOCOL_LABEL.to_owned(), PROTOCOL.to_string()));
-        self.w.ok(host_joined(&peer, &format!("m{machine}"), 1, capacity));
-    }
-
-    fn upgraded(mut self) -> Rig {
-        (0..self.nodes.len()).for_each(|machine| self.upgrade(machine));
-        self
     }
 
     /// Adds a job with a task for each of `holders`, which is the machine that has the task's file.

@@ -308,7 +308,7 @@ fn to_released(action: Action) -> Option<released::Action> {
 
 /// Converts attempt details to the list of one old-format command; `None` if they mix kinds or
 /// include a kind that the old format lacks.
-fn single_fact_list(
+pub(super) fn single_fact_list(
     attempts: &[(AttemptRef, ReportedAttemptDetails)],
 ) -> Option<AttemptDetailList> {
     if attempts.iter().any(|(_, facts)| facts.others.is_some()) {

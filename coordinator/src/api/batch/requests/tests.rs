@@ -263,7 +263,7 @@ fn a_protection_that_the_pool_would_lack_is_refused_by_name() {
         json!({"networkConfiguration": {"endpointConfiguration": {"inboundNATPools": [port]}}})
     };
     let share = |options: &str| {
-        let nfs = json!({"source": "nas:/a", "relativeMountPath": "a", "MountOptions": options});
+        let nfs = json!({"source": "nas:/a", "relativeMountPath": "a", "mountOptions": options});
         json!({"mountConfiguration": [{"nfsMountConfiguration": nfs}]})
     };
     let container = |sas: &str| {

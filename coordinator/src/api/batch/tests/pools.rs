@@ -289,7 +289,7 @@ async fn images_that_programs_look_for() {
     let server = Server::new();
     let filter = "$filter=verificationType%20eq%20'verified'%20and%20osType%20eq%20'linux'";
     let (images, pages) = server.walk(&format!("/supportedimages?{filter}&maxresults=3")).await;
-    assert_eq!(pages, 4);
+    assert_eq!(pages, 5);
     for image in &images {
         conforms("BatchSupportedImage", image);
     }

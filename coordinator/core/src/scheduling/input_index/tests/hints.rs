@@ -5,7 +5,7 @@ use super::*;
 #[test]
 fn a_node_has_one_hint_for_each_running_task_and_then_runs_that_task() {
     for kind in POOL_KINDS {
-        let mut rig = Rig::new(kind, &[machine(2, 0); 2]).upgraded();
+        let mut rig = Rig::new(kind, &[machine(2, 0); 2]);
         rig.submit(each_job("j"), &[None; 20]);
         rig.settle();
 
@@ -21,7 +21,7 @@ fn a_node_has_one_hint_for_each_running_task_and_then_runs_that_task() {
 
 #[test]
 fn a_node_is_hinted_what_another_holds_only_if_that_one_has_its_hints() {
-    let mut rig = Rig::new(PoolKind::Machines, &[machine(1, 0); 2]).upgraded();
+    let mut rig = Rig::new(PoolKind::Machines, &[machine(1, 0); 2]);
     let tasks = rig.submit(each_job("j"), &[0, 1, 1, 1].map(Some));
     rig.settle();
     assert_eq!(rig.hints, [[tasks[3]], [tasks[2]]]);
@@ -30,7 +30,7 @@ fn a_node_is_hinted_what_another_holds_only_if_that_one_has_its_hints() {
 #[test]
 fn no_core_waits_for_the_node_that_has_the_hint() {
     for kind in POOL_KINDS {
-        let mut rig = Rig::new(kind, &[machine(1, 0); 2]).upgraded();
+        let mut rig = Rig::new(kind, &[machine(1, 0); 2]);
         let tasks = rig.submit(each_job("j"), &[0, 1, 0].map(Some));
         rig.settle();
         assert_eq!(rig.hints[0], [tasks[2]]);
@@ -42,7 +42,7 @@ fn no_core_waits_for_the_node_that_has_the_hint() {
 
 #[test]
 fn a_file_that_all_tasks_read_is_not_hinted() {
-    let mut rig = Rig::new(PoolKind::Machines, &[machine(1, 0); 2]).upgraded();
+    let mut rig = Rig::new(PoolKind::Machines, &[machine(1, 0); 2]);
     rig.submit(each_job("j"), &[None; 4]);
     rig.inputs.values_mut().for_each(|files| files.push(file(u64::MAX)));
     rig.settle();
@@ -55,7 +55,7 @@ fn a_file_that_all_tasks_read_is_not_hinted() {
 
 #[test]
 fn cancelling_a_job_withdraws_its_hints() {
-    let mut rig = Rig::new(PoolKind::Machines, &[machine(1, 0); 2]).upgraded();
+    let mut rig = Rig::new(PoolKind::Machines, &[machine(1, 0); 2]);
     rig.submit(each_job("j"), &[None; 6]);
     rig.settle();
     assert_eq!(rig.hints.concat().len(), 2);
@@ -66,23 +66,22 @@ fn cancelling_a_job_withdraws_its_hints() {
 }
 
 #[test]
-fn older_slow_and_draining_workers_get_no_hints() {
+fn slow_and_draining_workers_get_no_hints() {
     let mut rig = Rig::new(PoolKind::Machines, &[machine(1, 0); 4]);
-    (1..4).for_each(|machine| rig.upgrade(machine));
     rig.holdings.slow_peers.push(peer(1));
     rig.submit(each_job("j"), &[None; 20]);
     rig.settle();
-    assert_eq!(rig.hints.iter().map(Vec::len).collect::<Vec<_>>(), [0, 0, 1, 1]);
+    assert_eq!(rig.hints.iter().map(Vec::len).collect::<Vec<_>>(), [1, 0, 1, 1]);
 
     rig.w.ok(Action::HostDrain { peer: peer(2), forced: false });
     rig.w.pass_ms(1_000);
     rig.settle();
-    assert_eq!(rig.hints.iter().map(Vec::len).collect::<Vec<_>>(), [0, 0, 0, 1]);
+    assert_eq!(rig.hints.iter().map(Vec::len).collect::<Vec<_>>(), [1, 0, 0, 1]);
 }
 
 #[test]
 fn a_job_that_keeps_its_order_gets_no_hints() {
-    let mut rig = Rig::new(PoolKind::Machines, &[machine(1, 0); 2]).upgraded();
+    let mut rig = Rig::new(PoolKind::Machines, &[machine(1, 0); 2]);
     let table = JobSpec { stored: Some(Box::default()), ..job_spec("j", "p") };
     rig.submit(table, &[None; 6]);
     rig.settle();
@@ -93,7 +92,7 @@ fn a_job_that_keeps_its_order_gets_no_hints() {
 fn the_only_machine_is_hinted_the_next_tasks_unless_it_has_a_coordinator() {
     let table = JobSpec { stored: Some(Box::default()), ..job_spec("j", "p") };
     for has_coordinator in [false, true] {
-        let mut rig = Rig::new(PoolKind::Machines, &[machine(1, 0)]).upgraded();
+        let mut rig = Rig::new(PoolKind::Machines, &[machine(1, 0)]);
         if has_coordinator {
             rig.w.found_cluster("coordinator", "http://blob");
         }

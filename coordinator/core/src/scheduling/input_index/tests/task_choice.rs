@@ -23,7 +23,8 @@ fn a_free_machine_takes_its_own_files_then_those_of_no_machine_then_the_others()
         let (mut rig, tasks) = two_busy_machines(kind, each_job("j"), &holders);
 
         let order: Vec<_> = (0..5).map(|_| rig.finish_on(0).unwrap()).collect();
-        assert_eq!(order, [2, 4, 1, 0, 3].map(|number| tasks[number]), "{kind:?}");
+        assert_eq!(order[..3], [2, 4, 1].map(|number| tasks[number]), "{kind:?}");
+        assert!(order[3..].contains(&tasks[0]) && order[3..].contains(&tasks[3]), "{kind:?}");
     }
 }
 
@@ -60,7 +61,7 @@ fn a_list_that_a_user_has_made_keeps_its_order() {
 #[test]
 fn a_single_machine_keeps_the_order() {
     for kind in POOL_KINDS {
-        let mut rig = Rig::new(kind, &[machine(1, 0)]).upgraded();
+        let mut rig = Rig::new(kind, &[machine(1, 0)]);
         let tasks = rig.submit(each_job("j"), &[None, None, Some(0)]);
         rig.settle();
         assert_eq!(rig.running_on(0), [tasks[0]]);

@@ -89,15 +89,3 @@ fn all_parts_count_against_the_owner_s_limit() {
     lab.pass(10);
     assert_eq!(lab.starts("mpi"), [0, 10]);
 }
-
-#[test]
-fn a_worker_of_a_release_gets_no_part() {
-    let mut lab = Lab::new(&[size(2, 0), size(4, 0)]).upgraded(1);
-    lab.submit("wide", mpi(5));
-    lab.submit("whole", mpi(4));
-    assert_eq!(
-        lab.why("wide"),
-        "needs room for 5 ranks, but the machines of its pool can run at most 2"
-    );
-    assert_eq!(parts(&lab, "whole"), [0, 4]);
-}

@@ -164,15 +164,3 @@ fn tasks_that_a_node_holds_back_return_although_they_fit_its_slots() {
     lab.end_all_and_hold_back(5);
     assert_eq!((lab.successors(), lab.running("anna"), lab.running("ben")), (0, 2, 2));
 }
-
-#[test]
-fn an_older_worker_gets_successors_of_one_user_only() {
-    for (second_owner, successors) in [("anna", 6), ("ben", 0)] {
-        let mut lab = Lab::new(&[size(4, 0)]);
-        lab.ask_ahead(6);
-        lab.add("first", Ask::of("anna", size(1, 0)).tasks(200));
-        lab.submit("second", Ask::of(second_owner, size(1, 0)).tasks(200));
-        lab.end_all_after(5);
-        assert_eq!(lab.successors(), successors, "{second_owner}");
-    }
-}

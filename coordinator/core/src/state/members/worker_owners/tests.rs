@@ -3,7 +3,7 @@ use crate::scheduling::explain_no_capacity;
 use crate::state::query::WaitReason;
 use crate::state::testing::*;
 use crate::state::{Action, ReplacementMode, TokenClaim};
-use lote_types::model::{Resources, TaskKey, USERS_LABEL};
+use lote_types::model::{Machine, Resources, TaskKey, USERS_LABEL};
 use lote_types::spec::PoolSpec;
 
 const SECRET_HASH: [u8; 32] = [7; 32];
@@ -11,7 +11,9 @@ const SECRET_HASH: [u8; 32] = [7; 32];
 /// Connects the worker `w`, which has these `--task-users`.
 fn connect(w: &mut World, task_users: &str) -> HostKey {
     let host = w.host("w", 4);
+    let has = Resources { cores: 4, memory_mib: 8_192, gpus: 0 };
     let mut capacity = capacity(4);
+    capacity.labels.push(Machine { id: "w".to_owned(), has }.label());
     capacity.labels.push((USERS_LABEL.to_owned(), task_users.to_owned()));
     w.ok(host_joined("peer-w", "w", 1, capacity));
     host
