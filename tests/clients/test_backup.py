@@ -44,8 +44,8 @@ def test_a_restored_cluster_refuses_each_token_until_it_is_enabled(own, own_clus
 
     with promise(RIGHTS_ARE_KEPT):
         assert accepted() == []
-    listed = said_as_json("account", "token", "list", "--data-dir", str(restored.data_dir))["tokens"]
-    assert {token["name"]: token["isSuspended"] for token in listed} == {"leaked": True, "needed": True}
+    listed = said_as_json("account", "token", "list", "--data-dir", str(restored.data_dir))
+    assert sorted(listed["suspended"]) == ["leaked", "needed"]
 
     restored.lote("account", "token", "enable", "needed")
     assert accepted() == ["needed"]

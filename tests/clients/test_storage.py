@@ -210,6 +210,11 @@ def small_third_disk(members):
     subprocess.run(["umount", "--lazy", folder], check=True)
 
 
+def counted_status(members) -> str:
+    wait_until_safe(members)
+    return members.ok("status", "--data-dir", str(members.data("c1")))
+
+
 def test_a_third_copy_waits_for_room_and_the_status_says_so(members, small_third_disk):
     endpoints = members.found(**{name: f"127.0.0.1:{port}" for name, port in free_ports().items()})
     container = BlobServiceClient.from_connection_string(endpoints.connection_string).create_container("data")
@@ -226,9 +231,9 @@ def test_a_third_copy_waits_for_room_and_the_status_says_so(members, small_third
     wait_for("the measurement", lambda: room() < 80 * MIB)
 
     members.operate("storage", "copies", "3")
-    assert "files survive the loss of only 1 coordinator" in wait_until_safe(members)
+    assert "files survive the loss of only 1 coordinator" in counted_status(members)
     assert not chunk_files(members, "c3") and members.operate("storage", "status")["copies"] == 2
 
     filler.unlink()
-    wait_for("the third copy", lambda: "files survive" not in wait_until_safe(members), 120)
+    wait_for("the third copy", lambda: "files survive" not in counted_status(members), 120)
     assert len(chunk_files(members, "c3")) == 1

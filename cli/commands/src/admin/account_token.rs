@@ -76,23 +76,24 @@ pub async fn main(command: AccountTokenCommand) -> anyhow::Result<ExitCode> {
             output::print_result(common.output, &json!(issued), &issued.token)?;
         }
         AccountTokenCommand::List { common } => {
-            let AccessTokens { tokens } = client(&common)?.ask(routes::LIST_ACCESS_TOKENS).await?;
+            let listing: AccessTokens = client(&common)?.ask(routes::LIST_ACCESS_TOKENS).await?;
             let row = |token: &AccessTokenSummary| {
                 let rights = match (&token.job, &token.person) {
                     (Some(job), _) => format!("job {job}"),
                     (None, Some(person)) => format!("user {person}"),
                     (None, None) => token.rights.to_string(),
                 };
-                let state = if token.is_suspended { "suspended" } else { "" };
+                let state = if listing.suspended.contains(&token.name) { "suspended" } else { "" };
                 [token.name.as_str(), &rights, &token.expires, state].map(one_line).into()
             };
-            output::print_list(
-                common.output,
-                "tokens",
-                &tokens,
-                &["TOKEN", "FOR", "EXPIRES", ""],
-                row,
-            )?;
+
+            let rows: Vec<Vec<String>> = listing.tokens.iter().map(row).collect();
+            let text = if rows.is_empty() {
+                "no tokens".to_owned()
+            } else {
+                output::table(&["TOKEN", "FOR", "EXPIRES", ""], &rows)
+            };
+            output::print_result(common.output, &json!(listing), &text)?;
         }
         AccountTokenCommand::Enable { name, common } => {
             client(&common)?.call(routes::ENABLE_ACCESS_TOKEN.at([&name])).await?;

@@ -75,6 +75,9 @@ pub struct KeySummary {
 #[serde(rename_all = "camelCase", default)]
 pub struct AccessTokens {
     pub tokens: Vec<AccessTokenSummary>,
+    /// The names of the tokens that are from a backup, and are refused until they are enabled.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub suspended: Vec<String>,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -86,9 +89,6 @@ pub struct AccessTokenSummary {
     pub expires: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub person: Option<String>,
-    /// Whether the token is from a backup, and is refused until it is enabled.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub is_suspended: bool,
 }
 
 /// The body of `POST /lote/access`. Exactly one of `days` and `seconds` gives the lifetime.

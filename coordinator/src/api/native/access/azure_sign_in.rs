@@ -267,7 +267,7 @@ async fn list(
     api: web::Data<BatchApi>,
 ) -> Result<AccessTokens, Error> {
     let now = (api.clock)();
-    let tokens = api.engine.read(|cluster| {
+    Ok(api.engine.read(|cluster| {
         let summarize = |token: &AccessToken| AccessTokenSummary {
             name: token.name.clone(),
             rights: rights_kind(&token.rights).into(),
@@ -277,17 +277,20 @@ async fn list(
             },
             expires: token.expires.to_string(),
             person: token.rights.person().map(str::to_owned),
-            is_suspended: cluster.is_token_suspended(account, token.number),
         };
 
         // Omit console sign-in links: users do not keep these single-use tokens.
         let is_listed = |token: &&AccessToken| {
             now < token.expires && TokenAudience::from_token(token) != TokenAudience::Link
         };
-        cluster.access_tokens(account).filter(is_listed).map(summarize).collect()
-    });
+        let listed = || cluster.access_tokens(account).filter(is_listed);
+        let suspended = listed().filter(|token| cluster.is_token_suspended(account, token.number));
 
-    Ok(AccessTokens { tokens })
+        AccessTokens {
+            tokens: listed().map(summarize).collect(),
+            suspended: suspended.map(|token| token.name.clone()).collect(),
+        }
+    }))
 }
 
 async fn enable(
