@@ -5,14 +5,16 @@ rule of its own from there on, and a command that the present one cannot decode.
 """
 
 import json
+import os
 import random
+import shlex
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
-from harness.promises import INVARIANTS_HOLD, NOTHING_RUNS_TWICE, promise
+from harness.promises import INVARIANTS_HOLD, NOTHING_IS_LOST, NOTHING_RUNS_TWICE, promise
 from harness.releases import released
 from lote_cluster import wait_for
 from rig import cli
@@ -192,32 +194,50 @@ def test_upgrade_from_the_last_release_under_load(lote_cluster, folder, released
 
 
 @pytest.mark.parametrize("released", ["2086a74e"], indirect=True)
-def test_an_older_cluster_is_upgraded_while_it_is_stopped(lote_cluster, released, monkeypatch):
-    """It is served only once its version has risen, and a worker that stays behind is named."""
+def test_an_older_cluster_is_upgraded_while_it_is_stopped(lote_cluster, folder, released, gate, monkeypatch):
+    """It is served only once its version has risen. A worker that stays behind is named, and later adopts its task."""
     with monkeypatch.context() as before:
         before.setenv("LOTE_BIN", str(released))
         cluster = lote_cluster(coordinators=3, workers=1, lease=LEASE)
-    first = cluster.coordinators["c1"]
+    wait_for("three voters", lambda: len(cluster.voters()) == 3, 60)
+    first, second, third = cluster.coordinators.values()
 
-    def lote(line: str) -> subprocess.CompletedProcess:
-        command = [cli.binary(), *line.split(), "--data-dir", first.data_dir]
+    def lote(line: str, program: Path | None = None) -> subprocess.CompletedProcess:
+        variables = os.environ | {"LOTE_DATA_DIR": str(first.data_dir)}
         with first.host.entered():
-            return subprocess.run(command, capture_output=True, text=True, check=False)
+            command = [program or cli.binary(), *shlex.split(line)]
+            return subprocess.run(command, capture_output=True, text=True, env=variables, check=False)
 
-    assert lote("pool create kept --machines").returncode == 0
-    cli.upgrade(first.host, first.data_dir, "hold")
-    for coordinator in cluster.coordinators.values():
-        coordinator.stop()
-    for coordinator in cluster.coordinators.values():
+    starts = folder / "starts"
+    script = f"echo started >>{starts}; {gate.wait}; echo result >out"
+    lote("pool create kept --machines", released).check_returncode()
+    lote(f"submit --id survivor --store out --store-in lote:saved --shell '{script}'", released).check_returncode()
+    wait_for("the task", gate.waiting, 60)
+
+    # The third coordinator's log lacks the last two commands.
+    third.kill()
+    lote("pool create missed --nodes 0", released).check_returncode()
+    lote("upgrade hold", released).check_returncode()
+    first.kill()
+    second.kill()
+    for coordinator in (third, first, second):
         coordinator.start()
 
     wait_for("the reason", lambda: "upgraded from version 17" in lote("status").stdout, 60)
-    assert lote("pool create early --machines").returncode == 1
+    assert lote("pool create early --nodes 0").returncode == 1
 
     cli.upgrade(first.host, first.data_dir, "release")
-    wait_for("a write", lambda: lote("pool create late --machines").returncode == 0, 60)
-    assert [pool["id"] for pool in json.loads(lote("pool list --output json").stdout)["pools"]] == ["kept", "late"]
+    wait_for("a write", lambda: lote("pool create late --nodes 0").returncode == 0, 60)
     assert "until you upgrade them: w1" in lote("status").stdout
 
+    gate.open()
     cluster.workers["w1"].change_build(None)
-    wait_for_sessions(cluster)
+    lote("wait survivor").check_returncode()
+    with promise(NOTHING_IS_LOST):
+        pools = json.loads(lote("pool list --output json").stdout)["pools"]
+        assert [pool["id"] for pool in pools] == ["kept", "missed", "late"]
+        lote(f"storage cp lote:saved/out {folder}/out").check_returncode()
+        assert (folder / "out").read_text() == "result\n"
+    with promise(NOTHING_RUNS_TWICE):
+        assert starts.read_text() == "started\n"
+    wait_for_same_state(first, third)
