@@ -84,21 +84,35 @@ def advised_command(cluster, pattern: str) -> str:
     return found[1]
 
 
-def test_a_runaway_log_costs_only_its_task(small_disk, gate):
+def test_a_runaway_log_fails_its_task_and_leaves_the_worker_open(small_disk):
     small_disk.start()
     job = with_a_job(small_disk)
-    job.add(shell(f"head -c 350M /dev/zero; {gate.wait}"), id="quiet")
+
+    job.run(shell("echo first; echo second >/dev/stdout; cat /dev/zero"), id="loud", timeout=90)
+    wait_for("the reason", lambda: "log has reached its limit" in small_disk.lote("job", "failures", "j"))
+    (log,) = small_disk.data_dir.glob("**/loud/stdout.txt")
+    with promise(NOTHING_IS_LOST):
+        assert 200 << 20 < log.stat().st_size < 290 << 20
+        assert log.read_bytes().rstrip(b"\0") == b"first\nsecond\n"
+
+    assert job.succeeded(job.run("/bin/echo next")) == "next\n"
+
+
+def test_a_runaway_file_costs_only_its_task(small_disk, gate):
+    small_disk.start()
+    job = with_a_job(small_disk)
+    job.add(shell(f"head -c 350M /dev/zero >log; {gate.wait}"), id="quiet")
     wait_for("the quiet task", gate.waiting)
 
-    job.run(shell(f"echo first; echo 42 >result; {RUNAWAY}"), id="loud", timeout=90)
+    job.run(shell(f"exec >log; echo first; echo 42 >result; {RUNAWAY}"), id="loud", timeout=90)
     wait_for("the reason", lambda: "has filled the node's disk" in small_disk.lote("job", "failures", "j"))
-    (quiet_log,) = small_disk.data_dir.glob("**/quiet/stdout.txt")
-    (loud_log,) = small_disk.data_dir.glob("**/loud/stdout.txt")
+    (quiet_log,) = small_disk.data_dir.glob("**/quiet/wd/log")
+    (loud_log,) = small_disk.data_dir.glob("**/loud/wd/log")
     with promise(NOTHING_IS_LOST):
         assert quiet_log.stat().st_size == 350 << 20
         assert loud_log.stat().st_size > 100 << 20
         assert loud_log.read_bytes().rstrip(b"\0") == b"first\n"
-        assert (loud_log.parent / "wd/result").read_text() == "42\n"
+        assert (loud_log.parent / "result").read_text() == "42\n"
 
     _, *arguments = shlex.split(advised_command(small_disk, "lote disk remove"))
     assert arguments[-1] == str(quiet_log)

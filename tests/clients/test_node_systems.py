@@ -144,14 +144,16 @@ def test_root_inside_reads_no_file_of_the_machine(systems, job, container):
 
 
 def test_root_inside_leaves_no_rights_on_the_machine(systems, job):
-    script = "ls /proc/$$/fd; cp /bin/busybox id; chmod 6777 id; cp -p id $AZ_BATCH_NODE_SHARED_DIR; "
+    script = "ls -l /proc/$$/fd; cp /bin/busybox id; chmod 6777 id; cp -p id $AZ_BATCH_NODE_SHARED_DIR; "
     script += "chmod 777 . .. $AZ_BATCH_NODE_SHARED_DIR $AZ_BATCH_NODE_ROOT_DIR; ! mknod null c 1 3"
     descriptors = output_of(job, script, user_identity=systems.admin)
     program = systems.node_root("one") / "shared/id"
     stranger = new_user_id()
 
     with promise(RIGHTS_ARE_KEPT):
-        assert descriptors.split() == ["0", "1", "2"]
+        files = {int(words[-3]): words[-1] for words in map(str.split, descriptors.splitlines()) if "->" in words}
+        others = [file for number, file in files.items() if number > 2]
+        assert sorted(others) == sorted([files[1], files[2]]), "only the read ends of its logs"
         assert min(program.stat().st_uid, program.stat().st_gid) > 65_535
         with pytest.raises(PermissionError):
             subprocess.run([program], user=stranger, group=stranger, extra_groups=[], check=False)

@@ -5,9 +5,9 @@
 //! ```
 //!
 //! An entry passes through these phases ([`EntryPhase`]), and is removed when no process of the
-//! attempt is left. Its exit then goes to the record file and to the worker, and stays in
-//! [`AttemptTable::exited`] until the worker acknowledges it. If background processes may stay, the
-//! exit is stored while they run, and the entry remains as `Lingering`.
+//! attempt is left. Once its logs are complete, its exit goes to the record file and to the worker,
+//! and stays in [`AttemptTable::exited`] until the worker acknowledges it. If background processes
+//! may stay, the exit is stored while they run, and the entry remains as `Lingering`.
 //!
 //! Ending an attempt ([`AttemptEnding`]) is no phase, because it can begin in any of them. In
 //! `MainExited`, a [`LeftoverWait`] may come first.
@@ -18,6 +18,7 @@ use super::protocol::wire::{
     AttemptExit, ExitCause, KeeperEvent, ListedAttempt, ProcessUsage, SpawnError,
 };
 use super::shutdown::{self, ShutdownReason};
+use super::task_logs::LogsId;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -78,6 +79,7 @@ pub struct AttemptEntry {
     phase: EntryPhase,
     pub started_ms: u64,
     pub ending: Option<AttemptEnding>,
+    pub logs: Option<LogsId>,
     /// The clean-up command to run after the attempt was killed.
     pub clean_up: Option<Box<ProcessSpec>>,
     /// Whether background processes may keep running after the main process exits.
@@ -151,12 +153,21 @@ impl AttemptEntry {
     }
 }
 
-/// An exit that is held back, because a shutdown may turn out to be its cause; see [`shutdown`].
+/// An exit that is not reported yet.
 #[derive(Debug)]
 struct HeldExit {
-    until_ms: u64,
+    /// The logs that are still being copied.
+    incomplete_logs: Option<LogsId>,
+    /// Until then, a shutdown may turn out to be the exit's cause; see [`shutdown`].
+    until_ms: Option<u64>,
     exit: AttemptExit,
     context: Vec<u8>,
+}
+
+impl HeldExit {
+    fn release_ms(&self) -> Option<u64> {
+        self.until_ms.filter(|_| self.incomplete_logs.is_none())
+    }
 }
 
 /// How a child of the keeper ended.
@@ -339,6 +350,19 @@ impl AttemptTable {
         }
     }
 
+    /// Kills the attempt whose log cannot grow. Returns false if only its services are left.
+    pub fn end_for_logs(&mut self, key: &str, logs: LogsId) -> bool {
+        let Some(entry) = self.entries.get(key).filter(|entry| entry.logs == Some(logs)) else {
+            return true;
+        };
+        if entry.is_lingering() {
+            return false;
+        }
+
+        self.end(key, ExitCause::Itself, 0);
+        true
+    }
+
     /// Ends the wait for an attempt's leftovers, and notes what they were still doing.
     pub fn end_leftovers(&mut self, key: &str, now_ms: u64) {
         let wait = self.entries.get_mut(key).and_then(|entry| entry.leftover_wait.take());
@@ -424,12 +448,38 @@ impl AttemptTable {
         }
 
         let handles_sigterm = self.main_exits.get(key).is_some_and(|end| end.handles_sigterm);
-        if let Some(until_ms) = shutdown::hold_until_ms(&exit, handles_sigterm) {
-            self.held_exits
-                .insert(key.to_owned(), HeldExit { until_ms, exit, context: entry.context });
+        self.publish_or_hold(HeldExit {
+            // A process that is stuck in the kernel may hold the lock of its pipe.
+            incomplete_logs: entry.logs.filter(|_| survivors == 0),
+            until_ms: shutdown::hold_until_ms(&exit, handles_sigterm),
+            exit,
+            context: entry.context,
+        })
+    }
+
+    /// Stores and returns the exit that has waited for these logs, unless it is held back further.
+    /// An attempt whose logs are not whole has failed.
+    pub fn on_logs_complete(
+        &mut self,
+        key: &str,
+        logs: LogsId,
+        are_whole: bool,
+    ) -> Option<AttemptExit> {
+        self.held_exits.get_mut(key)?.incomplete_logs.take_if(|awaited| *awaited == logs)?;
+
+        let mut held = self.held_exits.remove(key)?;
+        if !are_whole && held.exit.exit_code == 0 {
+            held.exit.exit_code = SIGKILL_EXIT_CODE;
+        }
+        self.publish_or_hold(held)
+    }
+
+    fn publish_or_hold(&mut self, held: HeldExit) -> Option<AttemptExit> {
+        if held.incomplete_logs.is_some() || held.until_ms.is_some() {
+            self.held_exits.insert(held.exit.key.clone(), held);
             return None;
         }
-        Some(self.publish(exit, entry.context))
+        Some(self.publish(held.exit, held.context))
     }
 
     fn publish(&mut self, exit: AttemptExit, context: Vec<u8>) -> AttemptExit {
@@ -443,11 +493,12 @@ impl AttemptTable {
     pub fn release_held_exits(&mut self, now_ms: u64) -> Vec<AttemptExit> {
         let mut resolved = Vec::new();
         for (key, mut held) in std::mem::take(&mut self.held_exits) {
-            if self.shutdown.is_none() && now_ms < held.until_ms {
+            let is_due = |until_ms: &u64| self.shutdown.is_some() || now_ms >= *until_ms;
+            let Some(until_ms) = held.release_ms().filter(is_due) else {
                 self.held_exits.insert(key, held);
                 continue;
-            }
-            if self.terminated_ms.is_some_and(|at_ms| at_ms <= held.until_ms) {
+            };
+            if self.terminated_ms.is_some_and(|at_ms| at_ms <= until_ms) {
                 held.exit.cause = ExitCause::Asked;
             }
             resolved.push(self.publish(held.exit, held.context));
@@ -457,7 +508,12 @@ impl AttemptTable {
 
     /// When [`AttemptTable::release_held_exits`] is due next.
     pub fn next_release_ms(&self) -> Option<u64> {
-        self.held_exits.values().map(|held| held.until_ms).min()
+        self.held_exits.values().filter_map(HeldExit::release_ms).min()
+    }
+
+    /// Whether no process is left, and no exit is held back.
+    pub fn has_reported_all(&self) -> bool {
+        self.entries.is_empty() && self.held_exits.is_empty()
     }
 
     pub fn report_shutdown(&mut self) {
@@ -469,11 +525,12 @@ impl AttemptTable {
     /// Returns the exit of an attempt whose background processes may stay, and keeps tracking those
     /// processes.
     pub fn linger(&mut self, key: &str, now_ms: u64) -> Option<AttemptExit> {
-        let started_ms = self.entries.get(key)?.started_ms;
+        let AttemptEntry { started_ms, logs, .. } = *self.entries.get(key)?;
         let exit = self.finish(key, 0, now_ms);
         let entry = AttemptEntry {
             phase: EntryPhase::Lingering,
             started_ms,
+            logs,
             leave_children: true,
             ..AttemptEntry::default()
         };
@@ -682,6 +739,27 @@ mod tests {
             table.terminated_ms = terminated_ms;
             table.release_held_exits(11_000);
             assert_eq!(table.exited["a"].0.cause, cause, "{exit_code} {terminated_ms:?}");
+        }
+    }
+
+    #[test]
+    fn an_exit_waits_for_its_logs_and_fails_without_them() {
+        for (exit_code, are_whole, expected) in [(0, true, 0), (0, false, 137), (3, false, 3)] {
+            let mut table = table();
+            table.reserve("a", vec![], false, 5);
+            table.entries.get_mut("a").unwrap().logs = Some(LogsId(2));
+            table.record_spawn("a", 70, 6);
+            table.record_reaped(70, ended(exit_code), 7);
+            assert_eq!(table.finish("a", 0, 8), None);
+
+            table.request_end("a", 0, 9);
+            table.shutdown = Some(ShutdownReason::Machine);
+            assert_eq!(table.release_held_exits(10), []);
+            assert_eq!(table.on_logs_complete("a", LogsId(1), true), None);
+            assert!(!table.has_reported_all());
+
+            let exit = table.on_logs_complete("a", LogsId(2), are_whole).unwrap();
+            assert_eq!((exit.exit_code, exit.cause), (expected, ExitCause::Itself));
         }
     }
 

@@ -67,7 +67,7 @@ pub(super) fn run(keeper: &Arc<Keeper>) {
         if dying.is_empty() {
             empty_searches.clear();
             pause_ms = 1;
-            if state.table.shutdown.is_some() && state.table.entries.is_empty() {
+            if state.table.shutdown.is_some() && state.table.has_reported_all() {
                 return exit_keeper(keeper, state);
             }
 

@@ -4,6 +4,7 @@ use super::attempt_table::{AttemptEnding, ChildExit, Reaped};
 use super::launch::spawn::ProcessHandles;
 use super::monitoring::process_tree;
 use super::protocol::wire::{AttemptExit, ExitCause};
+use super::task_logs::{Completion, LogsId};
 use super::{Keeper, KeeperState, sys};
 use rustix::io::Errno;
 use rustix::process::{WaitId, WaitIdOptions, waitid};
@@ -77,6 +78,7 @@ impl Keeper {
             state.table.entries.get(key).is_some_and(|e| !e.leave_children || e.ending.is_some());
 
         if has_orphans && !ends_all {
+            self.complete_logs_of(state, key, Completion::KeepOpen);
             if let Some(exit) = state.table.linger(key, now_ms) {
                 self.record_exit(state, &exit);
             }
@@ -108,10 +110,32 @@ impl Keeper {
 
         self.check_kernel_oom(state, key);
         self.release(state, key, survivors == 0);
-        match state.table.finish(key, survivors, now_ms) {
-            Some(exit) => self.record_exit(state, &exit),
-            // The warden records an exit that is held back.
-            None => _ = self.wake_warden.notify_one(),
+        self.complete_logs_of(state, key, Completion::Close);
+        if let Some(exit) = state.table.finish(key, survivors, now_ms) {
+            self.record_exit(state, &exit);
+        }
+        self.wake_warden_for_exits(state);
+    }
+
+    pub(super) fn complete_logs_of(&self, state: &KeeperState, key: &str, completion: Completion) {
+        if let Some(logs) = state.table.entries.get(key).and_then(|entry| entry.logs) {
+            self.logs.complete(logs, completion);
+        }
+    }
+
+    /// Reports the exit that has waited for these logs. Call this without the lock.
+    pub(super) fn on_logs_complete(&self, key: &str, logs: LogsId, are_whole: bool) {
+        let mut state = self.lock();
+        if let Some(exit) = state.table.on_logs_complete(key, logs, are_whole) {
+            self.record_exit(&mut state, &exit);
+        }
+        self.wake_warden_for_exits(&state);
+    }
+
+    /// The warden records an exit that is held back, and ends the keeper after its last exit.
+    fn wake_warden_for_exits(&self, state: &KeeperState) {
+        if state.table.next_release_ms().is_some() || state.table.shutdown.is_some() {
+            self.wake_warden.notify_one();
         }
     }
 

@@ -1,5 +1,6 @@
 //! Starts the processes of attempts, as their users and with their streams.
 
+pub(super) mod descriptor_limit;
 pub mod exec_in_task;
 pub mod spawn;
 pub(super) mod spawner_threads;

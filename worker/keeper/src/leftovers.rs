@@ -86,10 +86,13 @@ fn next_waiting(keeper: &Keeper) -> Vec<(String, Arc<LeftoverView>)> {
 
 impl Keeper {
     fn judge_leftovers(&self, state: &mut KeeperState, key: &str, leftovers: &[wait::Leftover]) {
-        let entry = state.table.entries.get_mut(key);
-        let Some(wait) = entry.and_then(|entry| entry.leftover_wait.as_mut()) else { return };
+        let Some(entry) = state.table.entries.get_mut(key) else { return };
+        let Some(wait) = &mut entry.leftover_wait else { return };
 
         let now_ms = sys::boottime_ms();
+        if entry.logs.is_some_and(|logs| self.logs.has_full_pipe(logs)) {
+            wait.note_work(now_ms);
+        }
         if !wait.keeps_waiting(now_ms, leftovers) {
             state.table.end_leftovers(key, now_ms);
             self.wake_warden.notify_one();

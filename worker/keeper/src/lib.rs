@@ -6,6 +6,7 @@
 //!  (may die, be paused,   reader │ writer     ├─ State ─┤
 //!   be upgraded)                              │ 1 lock  ├─ reaper = main thread:
 //!                                             │         │    wait(), exits, orphans
+//!                                             │         ├─ copiers: the tasks' logs
 //!                                             │         ├─ recorder: the files on disk
 //!                                             └─────────┴─ warden: deadline, endings, idle exit
 //! ```
@@ -24,11 +25,11 @@
 //! * **Ends** when told, when its directory is gone, when the machine shuts down (`shutdown`), or
 //!   when it has nothing to keep and no worker has been connected for the length of a lease.
 //!
-//! Cost per short task: one request and one event (both batched), two opens, one `posix_spawn`, two
-//! waits and one write. The second wait cheaply rules out leftover processes. Re-parented processes
-//! become children of the *main thread*, while main processes are children of the spawner threads,
-//! so one `waitid(__WNOTHREAD)` on the main thread detects leftovers. Only then is `/proc`
-//! searched, and leftovers get time to finish their output ([`leftovers`]).
+//! Cost per short task: one request and one event (both batched), two files with their pipes, one
+//! `posix_spawn`, two waits and one write. The second wait cheaply rules out leftover processes.
+//! Re-parented processes become children of the *main thread*, while main processes are children of
+//! the spawner threads, so one `waitid(__WNOTHREAD)` on the main thread detects leftovers. Only
+//! then is `/proc` searched, and leftovers get time to finish their output ([`leftovers`]).
 
 mod attempt_table;
 mod deadlines;
@@ -47,6 +48,7 @@ pub mod remove_tree;
 mod shutdown;
 mod startup;
 pub mod sys;
+mod task_logs;
 
 use self::isolation::cgroups;
 use self::launch::spawner_threads;
@@ -72,6 +74,7 @@ use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
+use task_logs::TaskLogs;
 
 /// Everything the threads share.
 struct KeeperState {
@@ -100,6 +103,7 @@ struct Keeper {
     id: String,
     dev_null: File,
     cgroups: Option<Cgroups>,
+    logs: TaskLogs,
     state: Mutex<KeeperState>,
     /// Locked before `state`, and held during the write, so that changes reach the file in order.
     pid_file: Mutex<PidFile>,

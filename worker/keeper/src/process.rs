@@ -11,6 +11,7 @@ use lote_types::model::{OutputTo, TerminalSize};
 use lote_types::spec::process::ProcessLimit;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 use std::path::PathBuf;
 
 /// The version of this keeper, which says what it supports of [`ProcessSpec`]. A worker replaces
@@ -42,9 +43,14 @@ pub struct ProcessSpec {
     #[serde(skip)]
     pub environment: Vec<(String, String)>,
     pub directory: String,
-    /// The path of the stdout file, which is created anew before the process starts.
+    /// The path of the stdout file, which is created anew before the process starts. The process
+    /// gets a pipe, which the keeper copies to the file.
     pub stdout: String,
     pub stderr: String,
+    /// The free space that the disk of these files should keep. The attempt fails if one of them
+    /// takes more than half of the room above it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reserved_disk_bytes: Option<NonZeroU64>,
     /// The size of the terminal that replaces the standard streams, if the process has one.
     pub terminal: Option<TerminalSize>,
     /// If set, the new process also looks up its program itself, and the keeper does not wait for

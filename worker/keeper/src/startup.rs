@@ -11,6 +11,7 @@ use super::pid_records::{self, PidFile, PidRecords};
 use super::protocol::sockets::listen;
 use super::protocol::wire::AttemptExit;
 use super::recorder::{PendingRecords, Recorder};
+use super::task_logs::TaskLogs;
 use super::{
     BOOT_VARIABLE, ENDS_WITH_VARIABLE, Keeper, KeeperState, SOCKET, deadlines, log, shutdown, sys,
 };
@@ -167,6 +168,7 @@ fn open_keeper(directory: &Path, lock_file: File) -> Result<(Keeper, Recorder), 
             .open("/dev/null")
             .map_err(context("could not open /dev/null"))?,
         cgroups,
+        logs: TaskLogs::new().map_err(context("could not watch the tasks' logs"))?,
         state: Mutex::new(state),
         pid_file: Mutex::new(pid_file),
         wake_setup_watcher: Condvar::new(),
@@ -195,6 +197,7 @@ fn start_threads(keeper: &Arc<Keeper>, recorder: Recorder) -> Result<(), Error> 
 
     log::start_thread().map_err(context("could not start a thread"))?;
     start_thread(keeper, "recorder", move |keeper| recorder.run(keeper))?;
+    keeper.add_copier().map_err(context("could not start a thread"))?;
 
     let spawners = thread::available_parallelism().map_or(1, usize::from).min(4);
     keeper

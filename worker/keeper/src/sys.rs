@@ -12,6 +12,7 @@
 #![allow(unsafe_code)]
 
 use super::isolation::mounts::Namespaces;
+use super::launch::descriptor_limit;
 use super::launch::user_setup::PreparedSetup;
 use super::launch::users::UnixCredentials;
 use super::monitoring::process_tree;
@@ -21,7 +22,7 @@ use rustix::process::{getegid, geteuid};
 use std::ffi::{CStr, CString};
 use std::io::{self, Read};
 use std::mem::MaybeUninit;
-use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd, RawFd};
 use std::ptr;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicI64, AtomicU32, Ordering};
@@ -191,6 +192,8 @@ pub struct ExecCall<'a> {
     pub stdin: BorrowedFd<'a>,
     pub stdout: BorrowedFd<'a>,
     pub stderr: BorrowedFd<'a>,
+    /// The further descriptors that stay open, in ascending order.
+    pub inherited: &'a [RawFd],
     /// The setup steps, which also look up the program. The process is forked, and the keeper does
     /// not wait for the steps.
     pub setup: Option<&'a PreparedSetup>,
@@ -247,7 +250,8 @@ pub fn spawn(call: &ExecCall<'_>) -> io::Result<u32> {
         && call.spec.terminal.is_none()
         && call.setup.is_none()
         && call.namespaces.is_none()
-        && call.control_group.is_none();
+        && call.control_group.is_none()
+        && !descriptor_limit::is_raised();
 
     match find_addchdir() {
         Some(add_chdir) if fits_posix_spawn => by_posix_spawn(call, add_chdir),
@@ -303,6 +307,10 @@ fn by_posix_spawn(call: &ExecCall<'_>, add_chdir: AddChdirFn) -> io::Result<u32>
         for (from, to) in [(call.stdin, 0), (call.stdout, 1), (call.stderr, 2)] {
             let from = from.as_raw_fd();
             check_errno(libc::posix_spawn_file_actions_adddup2(&raw mut actions.0, from, to))?;
+        }
+        // Since glibc 2.29, which `add_chdir` needs too, this clears the flag close-on-exec.
+        for &kept in call.inherited {
+            check_errno(libc::posix_spawn_file_actions_adddup2(&raw mut actions.0, kept, kept))?;
         }
         check_errno(add_chdir(&raw mut actions.0, call.directory.as_ptr()))?;
 
@@ -570,12 +578,15 @@ unsafe fn exec_in_child(context: &ChildContext<'_>) -> io::Error {
         libc::sigprocmask(libc::SIG_SETMASK, no_signals.as_ptr(), ptr::null_mut());
 
         let streams = [(call.stdin, 0), (call.stdout, 1), (call.stderr, 2)];
-        let has_streams =
-            streams.iter().all(|(from, to)| succeeded(libc::dup2(from.as_raw_fd(), *to)))
-                && (call.spec.terminal.is_none() || succeeded(libc::ioctl(0, libc::TIOCSCTTY, 0)));
+        let has_streams = streams
+            .iter()
+            .all(|(from, to)| succeeded(libc::dup2(from.as_raw_fd(), *to)))
+            && call.inherited.iter().all(|kept| succeeded(libc::fcntl(*kept, libc::F_SETFD, 0)))
+            && (call.spec.terminal.is_none() || succeeded(libc::ioctl(0, libc::TIOCSCTTY, 0)));
         if !has_streams {
             return io::Error::last_os_error();
         }
+        descriptor_limit::restore();
 
         let is_confined = match call.spec.system.map(|system| system.enter(call.namespaces)) {
             Some(Ok(())) => true,
@@ -591,7 +602,7 @@ unsafe fn exec_in_child(context: &ChildContext<'_>) -> io::Error {
                 if let Some(pid_slot) = call.pid_slot {
                     pid_slot.store(libc::syscall(libc::SYS_getpid) as u32, Ordering::Release);
                 }
-                setup.run();
+                setup.run(call.inherited);
             }
             libc::execve(
                 call.program.as_ptr(),
@@ -662,6 +673,7 @@ mod tests {
                 stdout: output.as_fd(),
                 stderr: output.as_fd(),
                 spec: &ProcessSpec::default(),
+                inherited: &[],
                 setup: None,
                 pid_slot: None,
                 namespaces: None,

@@ -1,8 +1,8 @@
 //! Stops the task that is filling the disk (`files-and-storage.md` §11). [`blame`] decides.
 //!
 //! A coordinator on the same disk pauses when the disk is full, and then cannot even cancel that
-//! task. The task's logs may be the only copy of its results, so nothing is shortened afterwards.
-//! The task is killed in time instead: the fuller the disk is, the more often it is measured.
+//! task. The keeper limits only the logs that it copies, and not the files that a task writes
+//! itself. The fuller the disk is, the more often it is measured.
 
 mod blame;
 

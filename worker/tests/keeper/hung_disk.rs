@@ -10,13 +10,13 @@ const FREEZER: &str =
     r#"fsfreeze --freeze "$1" || exit; echo frozen; read -r _; fsfreeze --unfreeze "$1""#;
 
 /// ext4 on a loop device, mounted until this is dropped.
-struct FreezableDisk {
+pub(super) struct FreezableDisk {
     directory: tempfile::TempDir,
     freezer: Option<Child>,
 }
 
 impl FreezableDisk {
-    fn mount() -> FreezableDisk {
+    pub fn mount() -> FreezableDisk {
         let directory = tempfile::tempdir().unwrap();
         let script = "mkfs.ext4 -q image 16M && mkdir disk && mount -o loop image disk";
         let mounted = Command::new("sh").args(["-c", script]).current_dir(&directory).output();
@@ -24,11 +24,11 @@ impl FreezableDisk {
         FreezableDisk { directory, freezer: None }
     }
 
-    fn path(&self) -> PathBuf {
+    pub fn path(&self) -> PathBuf {
         self.directory.path().join("disk")
     }
 
-    fn freeze(&mut self) {
+    pub fn freeze(&mut self) {
         let mut command = Command::new("sh");
         command.args(["-c", FREEZER, "-"]).arg(self.path());
         let freezer = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
@@ -39,7 +39,7 @@ impl FreezableDisk {
         assert_eq!(answer, "frozen\n");
     }
 
-    fn thaw(&mut self) {
+    pub fn thaw(&mut self) {
         if let Some(mut freezer) = self.freezer.take() {
             // Waiting closes its standard input.
             let _ = freezer.wait();

@@ -3,6 +3,7 @@
 #![expect(clippy::disallowed_methods, reason = "a test gives up by the real clock")]
 
 mod hung_disk;
+mod logs;
 mod other_users;
 #[path = "../../keeper/src/small_disk.rs"]
 mod small_disk;

@@ -13,8 +13,8 @@ async fn a_process_of_somebody_else_has_nothing_of_ours_and_says_why_it_cannot_s
         std::fs::set_permissions(path, PermissionsExt::from_mode(0o755)).unwrap();
     }
     let credentials = Some(UnixCredentials { user: 1_000_001, group: 1_000_002, also: 1_000_003 });
-    let looks =
-        "id -u; id -G; grep SigBlk /proc/self/status; ls /proc/self/fd | wc -l; kill -PIPE $$";
+    let looks = "id -u; id -G >/dev/stdout; grep SigBlk /proc/self/status; \
+                 ls /proc/self/fd | wc -l; kill -PIPE $$";
     // Failing spawns alternate with successful ones, and all share the keeper's memory.
     for number in 0..50 {
         for (key, arguments) in [
@@ -29,7 +29,8 @@ async fn a_process_of_somebody_else_has_nothing_of_ours_and_says_why_it_cannot_s
         let key = format!("runs{number}");
         let none = "0000000000000000";
         assert_eq!(bench.exit(&key).await.exit_code, 128 + 13, "what we ignore it need not");
-        let expected = format!("1000001\n1000002 1000003\nSigBlk:\t{none}\n4\n");
+        // The descriptors are the streams, the read ends of the logs, and that of `ls`.
+        let expected = format!("1000001\n1000002 1000003\nSigBlk:\t{none}\n6\n");
         assert_eq!(bench.read(&format!("{key}.out")), expected);
         let failure = bench.failure(&format!("fails{number}")).await;
         assert!(failure.1.contains("interpreter does not exist"), "{failure:?}");

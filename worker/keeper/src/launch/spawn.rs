@@ -1,5 +1,5 @@
-//! Starts the process for a [`ProcessSpec`]: finds the program, opens the streams, builds the
-//! environment and classifies failures.
+//! Starts the process for a [`ProcessSpec`]: finds the program, builds the environment and
+//! classifies failures.
 
 use super::user_setup::PreparedSetup;
 use super::users::acting_with_groups;
@@ -12,9 +12,9 @@ use rustix::fs::{Access, AtFlags, CWD, accessat};
 use std::ffi::{CString, NulError};
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read};
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{OpenOptionsExt, fchown};
+use std::os::unix::fs::fchown;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
@@ -30,6 +30,11 @@ pub type SpawnFailure = (SpawnError, String);
 pub struct ProcessHandles {
     /// The slave end of its terminal.
     pub terminal: Option<OwnedFd>,
+    /// The pipe of its log. Without one or a terminal, the output is discarded.
+    pub stdout: Option<Arc<File>>,
+    pub stderr: Option<Arc<File>>,
+    /// The descriptors that stay open in the process, under their present numbers.
+    pub inherited: Vec<Arc<File>>,
     pub namespaces: Option<Arc<Namespaces>>,
     pub control_group: Option<Arc<File>>,
     /// See [`sys::ExecCall::pid_slot`].
@@ -46,8 +51,8 @@ pub fn spawn(
     spawn_after(|| Ok(()), spec, handles, marker, input)
 }
 
-/// Like [`spawn`], but lets `last_check` prevent the start. It runs after the files have been
-/// opened, which may take long.
+/// Like [`spawn`], but lets `last_check` prevent the start. It runs after the program has been
+/// looked up, which may take long.
 pub(crate) fn spawn_after(
     last_check: impl FnOnce() -> Result<(), SpawnFailure>,
     spec: &ProcessSpec,
@@ -55,11 +60,6 @@ pub(crate) fn spawn_after(
     marker: &str,
     input: &File,
 ) -> Result<u32, SpawnFailure> {
-    let stdout = create_output(spec, &spec.stdout)
-        .map_err(launch_failure("stdout.txt cannot be created"))?;
-    let stderr = create_output(spec, &spec.stderr)
-        .map_err(launch_failure("stderr.txt cannot be created"))?;
-
     let terminal = handles.terminal.as_ref().map(AsFd::as_fd);
     if let (Some(terminal), Some(owner)) = (terminal, spec.credentials) {
         // Give the terminal to the task's user, or programs like `tmux` could not open it by its
@@ -68,13 +68,18 @@ pub(crate) fn spawn_after(
             .map_err(launch_failure("could not make the task's user the owner of the terminal"))?;
     }
 
-    // Look up the program after that, so that the output files exist even if it is missing.
+    let stdout = output_stream(handles.stdout.as_ref())?;
+    let stderr = output_stream(handles.stderr.as_ref())?;
+
     let program = program_path(spec)?;
     let arguments = spec.arguments.iter().map(c_string).collect::<Result<Vec<_>, _>>()?;
     let environment = marked_environment(spec, marker)?;
     let setup =
         spec.setup.as_ref().map(|setup| PreparedSetup::new(setup, spec, &arguments, &environment));
     let setup = setup.transpose().map_err(nul_failure)?;
+
+    let mut inherited: Vec<RawFd> = handles.inherited.iter().map(AsRawFd::as_raw_fd).collect();
+    inherited.sort_unstable();
 
     let call = sys::ExecCall {
         spec,
@@ -85,6 +90,7 @@ pub(crate) fn spawn_after(
         stdin: terminal.unwrap_or(input.as_fd()),
         stdout: terminal.unwrap_or(stdout.as_fd()),
         stderr: terminal.unwrap_or(stderr.as_fd()),
+        inherited: &inherited,
         setup: setup.as_ref(),
         pid_slot: handles.pid_slot.as_deref(),
         namespaces: handles.namespaces.as_deref(),
@@ -93,6 +99,11 @@ pub(crate) fn spawn_after(
     last_check()?;
     with_affinity(&spec.cores, || sys::spawn(&call))
         .map_err(|error| exec_failure(spec, &program, &error))
+}
+
+fn output_stream(pipe: Option<&Arc<File>>) -> Result<Arc<File>, SpawnFailure> {
+    let discard = || OpenOptions::new().write(true).open(DEV_NULL).map(Arc::new);
+    pipe.cloned().map_or_else(discard, Ok).map_err(launch_failure("could not open /dev/null"))
 }
 
 pub(crate) fn launch_failure(what: &'static str) -> impl Fn(io::Error) -> SpawnFailure {
@@ -170,32 +181,6 @@ fn has_windows_line_end(script: &Path) -> bool {
         .split(|byte| *byte == b'\n')
         .next()
         .is_some_and(|line| line.starts_with(b"#!") && line.ends_with(b"\r"))
-}
-
-/// Creates a new output file, so that nothing is written through a symlink or pipe at that path.
-fn create_output(spec: &ProcessSpec, path: &str) -> io::Result<File> {
-    let mut options = OpenOptions::new();
-    options.write(true);
-    if path == DEV_NULL {
-        return options.open(path);
-    }
-
-    // Append, so that writes do not overwrite each other if the task reopens the file as
-    // `/dev/stdout`.
-    options.create_new(true).mode(0o644).custom_flags(libc::O_APPEND);
-    let file = match options.open(path) {
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-            std::fs::remove_file(path)?;
-            options.open(path)?
-        }
-        opened => opened?,
-    };
-
-    // Give the file to the task's user, or the process could not open `/dev/stdout`.
-    if let Some(owner) = spec.credentials {
-        fchown(&file, Some(owner.user), Some(owner.group))?;
-    }
-    Ok(file)
 }
 
 /// The program's path by the rules of `task-execution.md` §5: absolute, relative to the working

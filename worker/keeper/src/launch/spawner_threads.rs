@@ -13,6 +13,7 @@ use crate::launch::{spawn, vfork_choice};
 use crate::pid_records::MainProcessId;
 use crate::process::ProcessSpec;
 use crate::protocol::wire::{ExitCause, LEASE_OVER, SpawnError};
+use crate::task_logs::Completion;
 use crate::{Keeper, KeeperState, log_line, sys};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -182,10 +183,14 @@ impl Keeper {
     fn start_process(&self, mut spec: ProcessSpec, mut handles: ProcessHandles) {
         let key = spec.key.clone();
         let from_ms = sys::boottime_ms();
-        if let Err(failure) = self.confine(&mut spec, &mut handles) {
-            drop(handles);
-            return self.record_failed_start(&mut self.lock(), &key, failure);
-        }
+        let confined = self.confine(&mut spec, &mut handles);
+        let logs = match confined.and_then(|()| self.logs.open(&spec, &mut handles)) {
+            Ok(logs) => logs,
+            Err(failure) => {
+                drop(handles);
+                return self.record_failed_start(&mut self.lock(), &key, failure);
+            }
+        };
 
         let spec = Arc::new(spec);
         let pid_slot = Arc::new(AtomicU32::new(0));
@@ -199,6 +204,10 @@ impl Keeper {
         };
 
         let mut state = self.lock();
+        if let Some(entry) = state.table.entries.get_mut(&spec.key) {
+            // A clean-up command has no logs of its own.
+            entry.logs = entry.logs.or(logs);
+        }
         state.spawners.pending_starts.push(start);
         if shares_memory && state.spawners.count - state.spawners.idle < BUSY_MAX {
             handles.pid_slot = Some(Arc::clone(&pid_slot));
@@ -287,6 +296,7 @@ impl Keeper {
         }
 
         self.release(state, key, true);
+        self.complete_logs_of(state, key, Completion::Close);
         state.terminals.remove(key);
         state.table.record_spawn_failure(key, error, message);
         self.wake_writer.notify_all();

@@ -258,19 +258,18 @@ impl PreparedSetup {
         })
     }
 
-    /// Runs the steps and executes the program, or exits.
+    /// Runs the steps and executes the program, or exits. The descriptors in `kept`, which are in
+    /// ascending order, stay open.
     ///
     /// # Safety
     /// Only in a new process, while no thread of the keeper uses these steps.
-    pub(crate) unsafe fn run(&self) -> ! {
+    pub(crate) unsafe fn run(&self, kept: &[i32]) -> ! {
         // SAFETY: plain system calls on strings, buffers and lists that were prepared before the
         // fork.
         unsafe {
             // Close inherited descriptors: this ends the keeper's wait, and a hanging process
             // cannot hold the keeper's lock and sockets.
-            if libc::syscall(libc::SYS_close_range, 3_u32, u32::MAX, 0_u32) == -1 {
-                (3..DESCRIPTORS_MAX).for_each(|descriptor| _ = libc::close(descriptor));
-            }
+            close_all_but(kept);
 
             if let Some((file, text)) = &self.file {
                 let flags = libc::O_WRONLY | libc::O_CREAT | libc::O_TRUNC;
@@ -414,6 +413,20 @@ impl PreparedSetup {
             }
             libc::_exit(exit_code)
         }
+    }
+}
+
+/// Closes all descriptors but the standard streams and `kept`.
+unsafe fn close_all_but(kept: &[i32]) {
+    let mut first = 3;
+    for &end in kept.iter().chain(&[i32::MAX]) {
+        // SAFETY: plain system calls on numbers, in a process that no longer uses these files.
+        unsafe {
+            if first < end && libc::syscall(libc::SYS_close_range, first, end - 1, 0_u32) == -1 {
+                (first..end.min(DESCRIPTORS_MAX)).for_each(|number| _ = libc::close(number));
+            }
+        }
+        first = end.saturating_add(1);
     }
 }
 

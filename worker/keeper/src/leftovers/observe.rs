@@ -23,7 +23,7 @@ type FileIdentity = (u64, u64);
 #[derive(Debug)]
 pub struct LeftoverView {
     credentials: Option<UnixCredentials>,
-    /// The task's logs, which all its processes inherit.
+    /// The files to which the task's output is redirected. All its processes inherit them.
     streams: Vec<PathBuf>,
     /// Where relative patterns begin.
     folder: PathBuf,
@@ -36,10 +36,8 @@ impl LeftoverView {
         let folder =
             PathBuf::from(setup.and_then(|it| it.folder.as_ref()).unwrap_or(&spec.directory));
 
-        let mut streams = vec![PathBuf::from(&spec.stdout), PathBuf::from(&spec.stderr)];
-        if let Some(output) = setup.and_then(|setup| setup.output.as_ref()) {
-            streams.extend(output.paths().map(|path| folder.join(path)));
-        }
+        let outputs = setup.into_iter().flat_map(|setup| &setup.output);
+        let streams = outputs.flat_map(|it| it.paths()).map(|path| folder.join(path)).collect();
 
         let result_patterns = spec.result_patterns.clone();
         LeftoverView { credentials: spec.credentials, streams, folder, result_patterns }

@@ -96,9 +96,13 @@ impl LeftoverWait {
         self.is_hurried && self.looks == 0
     }
 
+    pub fn note_work(&mut self, now_ms: u64) {
+        self.worked_ms = now_ms;
+    }
+
     pub fn keeps_waiting(&mut self, now_ms: u64, leftovers: &[Leftover]) -> bool {
         if leftovers.iter().any(|leftover| self.has_worked(leftover)) {
-            self.worked_ms = now_ms;
+            self.note_work(now_ms);
         }
         self.record_look(leftovers);
 

@@ -22,6 +22,8 @@ const LAYER_OWNER_LEVEL: u32 = 4;
 const LEFTOVERS_LEVEL: u32 = 6;
 /// The first level whose keepers know the results that such processes may write.
 const RESULT_PATTERNS_LEVEL: u32 = 7;
+/// The first level whose keepers copy the logs of tasks from pipes, and limit their size.
+const LOG_LIMIT_LEVEL: u32 = 7;
 
 /// The settings of a process that a keeper supports.
 #[derive(Debug, Clone, Copy, Default)]
@@ -57,6 +59,10 @@ impl KeeperFeatures {
 
     pub fn knows_result_patterns(self) -> bool {
         self.level >= RESULT_PATTERNS_LEVEL
+    }
+
+    pub fn limits_logs(self) -> bool {
+        self.level >= LOG_LIMIT_LEVEL
     }
 
     /// Notes the feature that an event announces, if any.

@@ -22,6 +22,7 @@ use lote_types::protocol::host::AttemptRole;
 use lote_types::spec::{TaskSpec, slurm};
 use std::fs::File;
 use std::mem::take;
+use std::num::NonZeroU64;
 use std::path::PathBuf;
 
 impl AttemptActor {
@@ -70,6 +71,9 @@ impl AttemptActor {
             ..ProcessSpec::default()
         };
         self.set_limits(&mut spec);
+        if self.host.keeper_features.limits_logs() {
+            spec.reserved_disk_bytes = NonZeroU64::new(self.host.reserved_disk_bytes);
+        }
 
         if let Some(Err(reason)) = &self.sent_files_verdict {
             return Ok(ProcessSpec { arguments: sent_files::failing_command(reason), ..spec });

@@ -18,8 +18,6 @@ fn begin(root: &Path, task: &TaskSpec) -> Option<Pid> {
     let mut spec = ProcessSpec {
         arguments: shell::split(&task.command_line).unwrap(),
         directory: text("wd"),
-        stdout: text("stdout"),
-        stderr: text("stderr"),
         ..ProcessSpec::default()
     };
 
@@ -46,7 +44,10 @@ fn begin(root: &Path, task: &TaskSpec) -> Option<Pid> {
     spec.environment.extend(variables.into_iter().map(|one| (one.name, one.value)));
 
     let null = File::open("/dev/null").unwrap();
-    let started = spawn(&spec, &ProcessHandles::default(), "test", &null);
+    let log = |name| Some(File::create(root.join(name)).unwrap().into());
+    let handles =
+        ProcessHandles { stdout: log("stdout"), stderr: log("stderr"), ..Default::default() };
+    let started = spawn(&spec, &handles, "test", &null);
     Pid::from_raw(started.unwrap().cast_signed())
 }
 
