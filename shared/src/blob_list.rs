@@ -1,6 +1,6 @@
 //! Parses Blob Storage listings for clients: a page of containers, or of a container's blobs.
 
-use lote_types::model::files::result_stamp::STAMP_METADATA;
+use lote_types::model::files::result_stamp::{MODE_METADATA, STAMP_METADATA};
 use percent_encoding::percent_decode_str;
 use quick_xml::Reader;
 use quick_xml::escape::resolve_predefined_entity;
@@ -35,6 +35,8 @@ pub struct BlobDetails {
     /// Whether a stored job has made the blob. A copy has the stamp too, but is no result. Only a
     /// listing that includes metadata and copies shows this.
     pub is_result: bool,
+    /// The permission bits of a task's result, if they are unusual, and the listing has metadata.
+    pub mode: Option<u32>,
 }
 
 #[derive(Debug, Default)]
@@ -120,6 +122,9 @@ pub fn read_with_details(xml: &str) -> Result<DetailedPage, Error> {
                         details.modified.clone_from(&text)
                     }
                     ["Blobs", "Blob", "Metadata", STAMP_METADATA] => details.is_result = true,
+                    ["Blobs", "Blob", "Metadata", MODE_METADATA] => {
+                        details.mode = u32::from_str_radix(text.trim(), 8).ok()
+                    }
                     ["Blobs", "Blob", "Properties", "CopyId"] => is_copy = true,
                     ["Blobs", "Blob"] | ["Containers", "Container"] => {
                         if entry.name.is_empty() {

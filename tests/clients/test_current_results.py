@@ -95,15 +95,15 @@ def test_a_dry_run_prints_commands_for_any_shell_before_their_inputs_exist(user)
     assert subprocess.check_output(["sh", "-c", user("submit -n --dry-run printf 'a\x01'")]) == b"a\x01"
 
 
-@pytest.mark.parametrize(("new_folder", "code"), [("new@@", 0), ("out@@/v2", 1)])
-def test_results_in_a_former_folder_are_not_called_current(user, new_folder, code):
+@pytest.mark.parametrize("new_folder", ["new@@", "out@@/v2"])
+def test_results_in_a_former_folder_are_not_called_current(user, new_folder):
     user.upload("in@@", {"a": "a"})
     user(COPY_ALL)
     user(COPY_ALL.replace("out@@", new_folder))
 
     assert user.show("lote:out@@/a.out")["state"] == "unknown"
-    said = user(f"{MERGE} --after copy@@ --wait", code)
-    assert "warning: in an earlier stage" in said and "another --store-in" in said, said
+    said = user(f"{MERGE} --after copy@@ --wait", 1)
+    assert "nothing was submitted" in said and "another --store-in" in said, said
     assert "lote storage rm " not in said
 
 

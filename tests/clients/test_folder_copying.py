@@ -49,9 +49,9 @@ def test_a_resume_names_only_the_files_that_it_brings_back(project):
     assert "brought back 2 files" in project(f"{sweep} a b")
 
     said = project(f"rm a.out b.out; {sweep} a b")
-    assert "brought back" not in said and "only the commands were compared" in said, said
+    assert "brought back" not in said, said
     said = project(f"{sweep} a b c")
-    assert "brought back c.out\n" in said and "compared" not in said, said
+    assert "brought back c.out\n" in said, said
 
 
 def test_a_resume_warns_if_it_keeps_tasks_that_may_be_stale(project):
@@ -70,7 +70,12 @@ def test_a_resume_warns_if_it_keeps_tasks_that_may_be_stale(project):
     assert submit("fit", f"{fit} b") == []
     assert submit("merge", merge) == ["that ran before the latest tasks of job `fit`"]
     assert submit("fit", fit, "cp -r . ../copy; cd ../copy") == [f"that ran in another folder, `{project.path}`"]
-    assert submit("fit", fit, "echo : >>fit.sh") == ["that were submitted before `fit.sh` was changed"]
+    assert "before `fit.sh` was changed" in project(f"echo : >>fit.sh; lote submit -n --id fit --resume {fit}", 1)
+    assert submit("fit", f"--as-is fit {fit}") == []
+
+    script = "echo 'echo %s' | lote submit --id piped --resume --wait"
+    project(f"{script % 1} && {script % 1}")
+    assert "another script" in project(script % 2, 1)
 
     assert submit("fit2", fit, "echo newer >version") + submit("fit2", fit) == []
     assert project("cat a.out") == "newer\n"
@@ -124,12 +129,11 @@ def test_a_home_folder_gets_no_advice_that_would_be_refused(project):
     assert "--bring" not in said
 
 
-def test_a_retry_says_how_to_collect_its_files(project):
+def test_a_retry_collects_its_files(project):
     command = "sh -ec 'grep mended version; cp version a.out'"
     project(f"lote job submit --id job --file version --collect '*.out' --wait -- {command}", 1)
 
-    (advice,) = re.findall("`(lote job collect .*?)`", project("echo mended >version; lote job retry job --wait"))
-    project(f"cd ..; {advice}")
+    project("echo mended >version; cd ..; lote job retry job --wait")
     assert (project.path / "a.out").read_text() == "mended\n"
 
 

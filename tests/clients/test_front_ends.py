@@ -117,20 +117,24 @@ def test_the_console_shows_the_warnings_of_the_command(user):
     user.upload("north@@", {"sales.csv": "1"})
     user.upload("south@@", {"sales.csv": "2"})
     user.upload("out@@", {"notes": "mine"})
-    inputs = "lote:north@@/, lote:south@@/, lote:in@@/{}.mask"
-    form = JOB | EACH_FILE | {"from": "lote:in@@/*.txt", "inputs": inputs}
+    assert "sees only one" in user.post_job(JOB | EACH_FILE | {"inputs": "lote:north@@/, lote:south@@/"})
+    form = JOB | EACH_FILE | {"from": "lote:in@@/*.txt", "inputs": "lote:north@@/, lote:in@@/{}.mask"}
 
     expected = warnings_in(user(command_of(user, form).replace("submit", "submit --dry-run", 1)))
     page = user.post_job(form)
-    assert len(expected) == 4 and warnings_on(page) == expected
+    assert len(expected) == 3 and warnings_on(page) == expected
     user("show job@@", 1)
 
     accepted = re.search(r'name="accepted" value="(.*?)"', page)[1]
     assert "Create anyway" in user.post_job(form | {"accepted": "other warnings"})
     assert "<h1>New job" not in user.post_job(form | {"accepted": accepted})
     user("wait job@@", 1)
+
+    user.upload("in@@", {"a.txt.mask": ""})
+    user("retry job@@ --wait")
+    user.upload("north@@", {"a.txt": "another"})
     for view in ["", "?view=results"]:
-        assert any("sales.csv` differ" in text for text in warnings_on(user.open_page(f"/jobs/job@@{view}")))
+        assert any("a.txt` differ" in text for text in warnings_on(user.open_page(f"/jobs/job@@{view}")))
 
 
 def test_an_unchanged_resume_runs_nothing_after_the_upgrade(own_cluster, tmp_path, monkeypatch):

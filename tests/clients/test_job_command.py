@@ -306,7 +306,7 @@ def test_what_goes_wrong_names_the_next_step(own):
         (["job", "wait", "nobody"], "`lote job list` shows the jobs"),
         (["pool", "delete", "nobody"], "`lote pool list` shows the pools"),
         (["node", "reboot", "odd", "nobody"], "`lote node list odd` shows its nodes"),
-        (["job", "cat", "tries", "--file", "x"], "is in wd/"),
+        (["job", "cat", "tries", "1", "--file", "x"], "is in wd/"),
     ]:
         code, text = said(*arguments)
         assert code != 0 and advice in text, text

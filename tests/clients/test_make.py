@@ -81,6 +81,7 @@ def test_switching_between_make_and_submit_runs_nothing(user):
         "current": True,
         "folder": "lote:book@@/",
         "unchecked": [],
+        "skipped": [],
         "problems": [],
     }
     assert user.files("book@@") == {"book": "A\nB\nC\n"}
@@ -143,10 +144,12 @@ def test_the_remedies_keep_what_a_user_has_written(user):
     assert make_book(user) == "A\nB\n"
 
 
-def test_a_stage_inside_another_gets_a_warning(user):
+def test_a_stage_inside_another_is_refused(user):
     user("make outer@@ --store o 'touch o'")
-    assert "inside the folder of job `outer@@`" in user("make inner@@ --store-in lote:outer@@/in --store o 'touch o'")
-    assert set(user.files("outer@@")) == {"o", "in/o"}
+    assert "inside the folder of job `outer@@`" in user(
+        "make inner@@ --store-in lote:outer@@/in --store o 'touch o'", 1
+    )
+    assert set(user.files("outer@@")) == {"o"}
 
 
 def test_a_quick_test_with_fewer_seeds_destroys_no_result(user):
@@ -157,7 +160,7 @@ def test_a_quick_test_with_fewer_seeds_destroys_no_result(user):
 
     assert "would set aside 1 file" in user(with_options(seeds % 3, "--dry-run"))
     assert len(user.files("seeds@@")) == 4
-    assert "3 succeeded" in user(seeds % 3) and "3 succeeded" in user(copies)
+    assert "3 done" in user(seeds % 3) and "3 done" in user(copies)
     assert set(user.files("seeds@@")) == {"1.txt", "2.txt", "3.txt"}
     assert len(user.files("copies@@")) == 3
 
@@ -353,7 +356,7 @@ def test_a_local_folder_of_results_keeps_the_users_files(user):
     found = user.read("out")
     assert json.loads(found.pop(".lote-stage"))["files"].keys() == {"a", "d", "e"}
     with promise(NOTHING_IS_LOST):
-        kept = {"c": "edited", "mine": "mine", "e.edited-1": "in the way", ".lote-removed/1/a/b.removed": "new\n"}
+        kept = {"c": "edited", "mine": "mine", "e.edited-1": "in the way"}
         assert found == kept | dict.fromkeys("ade", "new\n")
     assert "stage `notes@@`" in user("make other@@ --store o --store-in ./out 'touch o'", 1)
 
@@ -394,7 +397,7 @@ def test_two_folders_that_begin_one_name_at_once_never_get_each_others_results(u
 def test_a_stage_keeps_its_locale_and_notices_its_programs(ann):
     ann("lote up --detach")
     stage = "lote make numbers --array 1-%d --store-in ./out --store {} 'echo $LANG >{}'"
-    assert "--env HOME" in ann(f"LANG=C {stage % 1}")
+    ann(f"LANG=C {stage % 1}")
     assert "locale of its earlier tasks" in ann(f"LANG=POSIX {stage % 2}")
     assert ann("cat out/1 out/2").split() == ["C", "C"]
 
@@ -516,7 +519,7 @@ def test_mistakes_in_the_line_are_explained(user):
     script = user.folder / "shard.sh"
     script.write_text('#!/bin/sh\n#SBATCH --array=1-2\necho "$SLURM_ARRAY_TASK_ID" >"$SLURM_ARRAY_TASK_ID.part"\n')
     script.chmod(0o755)
-    assert "reads SLURM_ARRAY_TASK_ID" in user("make shards@@ --store *.part './shard.sh -v'", 1)
+    assert "would be ignored" in user("make shards@@ --store *.part './shard.sh -v'", 1)
     user("make shards@@ --store *.part ./shard.sh")
     assert user.files("shards@@") == {"1.part": "1\n", "2.part": "2\n"}
 

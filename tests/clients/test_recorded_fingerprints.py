@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import shutil
+
 import pytest
 from harness.releases import release
+from harness.signed_in import Person
 from lote_cluster import binary, free_ports
 from stored_job_user import User
 
@@ -45,5 +48,8 @@ def test_no_stage_of_the_last_release_runs_again(own_cluster, tmp_path, monkeypa
     monkeypatch.setenv("LOTE_BIN", this_build)
     cluster.stop()
     cluster.start()
+    # A sign-in of that release cannot verify the cluster.
+    shutil.rmtree(user.folder / "config")
+    user.person = Person(cluster, tmp_path, user.folder.name, user.id)
     for stage in STAGES:
         assert " 0 to run" in user(stage.replace(" --store ", " --dry-run --store ", 1)), stage

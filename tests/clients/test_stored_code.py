@@ -45,7 +45,7 @@ def test_a_retry_with_a_changed_program_is_not_current(lab, user, program):
 
     program.write_text('#!/bin/sh\necho new >"$1.out"\n')
     assert f"warning: `{program}` has changed" in user("retry work@@ --wait")
-    assert "in an earlier stage" in user(MERGE)
+    assert "--as-is" in user(MERGE, 1)
 
     assert "warning" not in user(job) + user(MERGE)
     assert user.files("all@@") == {"all": "new\nnew\n"}
@@ -101,7 +101,7 @@ def test_a_wider_array_warns_about_the_old_shards(user):
     for options in ["--dry-run", "", ""]:
         said = user(f"{job} {options} --array 0-3 ./shard.sh")
         assert "different for 2 of its tasks" in said, said
-    assert "in an earlier stage" in user(MERGE)
+    assert "--as-is" in user(MERGE, 1)
     assert [user.show(f"lote:out@@/{shard}.part")["state"] for shard in (0, 3)] == ["outdated", "current"]
 
     advice = re.search("`(--env LOTE_DIVISION=.*?)`", said)[1]

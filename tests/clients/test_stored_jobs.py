@@ -115,16 +115,16 @@ def test_no_user_gains_access_to_a_container(user, lab, tmp_path):
 
 def test_an_ordinary_job_accounts_for_its_results(user):
     make = "--shell 'mkdir -p t/u; touch t/.meta t/u/a; test {} = 2 || touch {}.out'"
-    user(f"submit --id plain@@ --wait --array 1-2 --store t --store '{{}}.out' --store-in out@@ {make}")
+    user(f"submit --id plain@@ --wait --array 1-2 --store t --store '{{}}.out' --store-in out@@ {make}", 1)
     assert sorted(user.files("out@@/plain@@")) == ["1/1.out", "1/t/.meta", "1/t/u/a", "2/t/.meta", "2/t/u/a"]
 
     user.delete_job("plain@@")
-    said = user(f"submit --id plain@@ --wait --store '{{.}}.out' --store-in out@@ {make} ::: 3 2")
+    said = user(f"submit --id plain@@ --wait --store '{{.}}.out' --store-in out@@ {make} ::: 3 2", 1)
     assert "lote:out@@/plain@@/ already has files" in said, said
-    assert "only 1 of 2 tasks has stored 1 file (0 B) in lote:out@@/plain@@/; 5 other files there are older" in said
+    assert "1 of 2 tasks has stored 1 file (0 B) in lote:out@@/plain@@/; 5 other files there are older" in said
 
 
-def test_inputs_of_one_name_warn_unless_they_are_placed_in_folders(user):
+def test_inputs_of_one_name_are_refused_unless_they_are_placed_in_folders(user):
     user.upload("jan@@", {"north": "1", "same": "2"})
     user.upload("feb@@", {"north": "3", "same": "2"})
     merge = "--wait --store all --shell 'cat */north >all'"
@@ -202,5 +202,6 @@ def test_store_reports_what_it_skips_and_sees_an_edit_that_keeps_its_time(user):
     assert user.files("out@@") == {"trip/a": "new"}
 
     make = "--shell 'mkdir -p out/deep work; touch out/a out/deep/b work/c; ln -s ../work out/link'"
-    assert "for example 1 in" in user(f"submit --wait --store out/ --store-in lote:out@@/1 {make}")
-    assert "for example 2 in" in user(f"submit --wait --store 'out/*' --store-in lote:out@@/2 {make}")
+    assert "`out/link`" in user(f"submit --wait --store out/ --store-in lote:out@@/1 {make}", 1)
+    both = "--store 'out/*' --store out/link/"
+    assert "for example 1 in" in user(f"submit --wait {both} --store-in lote:out@@/2 {make}")

@@ -97,9 +97,9 @@ class Pipeline:
             f"--store-in lote:{job}-book@@ --wait --shell '{merge}'"
         )
 
-    def assert_warning(self, text: str) -> None:
-        said = self.user(self.bind("pages"))
-        assert "warning: in an earlier stage" in said and text in said, said
+    def assert_refusal(self, text: str) -> None:
+        said = self.user(self.bind("pages"), 1)
+        assert "nothing was submitted" in said and text in said, said
 
     # Each change returns the texts whose tasks have to run.
 
@@ -155,14 +155,14 @@ class Pipeline:
     def resume_one_file(self) -> set[str]:
         [name] = self.change_input()
         assert "storage rm " not in self.user(f"{self.split('pages', name)} --wait --prune")
-        self.assert_warning("although their inputs exist")
+        self.assert_refusal("although their inputs exist")
         return {name}
 
     def edit_result(self) -> set[str]:
         name = self.any_name()
         page = self.first_page(name)
         self.user.edit(page, "corrected")
-        self.assert_warning("changed or renamed")
+        self.assert_refusal("changed or renamed")
 
         self.put(name, self.new_text(self.texts[name].count("\n")))
         self.user(f"{self.split('pages')} --wait --prune", 1)
@@ -190,7 +190,7 @@ class Pipeline:
         self.mirror("--yes")
 
         said = self.user(f"{self.split('pages')} --wait")
-        self.assert_warning("no longer has")
+        self.assert_refusal("no longer has")
         self.user.follow_advice(said)
         return self.add_input()
 
@@ -198,7 +198,7 @@ class Pipeline:
         name = self.any_name()
         self.user.blob("DELETE", self.first_page(name)).expect(202)
         with promise(NOTHING_IS_LOST):
-            assert "--prune keeps" in self.user(f"{self.join('pages')} --prune")
+            assert "--prune keeps" in self.user(f"{self.join('pages')} --as-is pages@@ --prune")
         return {name}
 
     def change_command(self) -> set[str]:
@@ -263,7 +263,7 @@ class Pipeline:
         self.put(name, "bad\n")
         self.user(f"{self.split('pages')} --wait", 1)
         self.user(f"{self.join('pages')} --after pages@@", 1)
-        self.assert_warning("lacks current results")
+        self.assert_refusal("has failed tasks")
         return self.put(name, text)
 
     def fail_and_delete(self) -> set[str]:
@@ -288,7 +288,7 @@ class Pipeline:
 
     def resume_and_check(self, expected: set[str]) -> None:
         # The last stage alone must notice a change, unless only the user's own machine knows of it.
-        is_silent = self.book and "warning" not in self.user(self.bind("pages"))
+        is_silent = self.book and "warning" not in self.user(f"{self.bind('pages')} --dry-run")
         is_same_command = self.accepted == (self.word, self.script.read_text())
         self.accepted = (self.word, self.script.read_text())
 

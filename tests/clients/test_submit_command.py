@@ -85,8 +85,9 @@ def test_a_script_by_standard_input(lote):
     assert lote("run", input="#!/usr/bin/env python3\nprint(6 * 7)\n")[1] == "42\n"
     assert lote("run", input="\ufeff#!/bin/sh\r\necho saved elsewhere\r\n")[1] == "saved elsewhere\n"
     assert lote("run", "--stdin", "--", "sort", "-r", input="a\nb\n")[1] == "b\na\n"
-    code, _, complained = lote("job", "submit", "--wait", "--", "bash", input="echo lost")
-    assert code == 0 and "--stdin sends it" in complained
+    assert lote("job", "submit", "--id", "piped", "--wait", "--", "cat", input="sent")[0] == 0
+    assert lote("logs", "piped")[1] == "sent"
+    assert "add --stdin" in lote("job", "submit", "cat", ":::", "a", input="lost")[2]
     assert "nothing to run" in lote("job", "submit", input="")[2]
 
 
@@ -234,7 +235,7 @@ def test_what_is_brought_replaces_nothing_that_was_changed_here(lote, tmp_path, 
     threading.Thread(target=edit).start()
     files = ["--file", "sent.txt", "--file", "both.txt", "--collect", "*", "--collect", "out", "--collect", "none"]
     code, _, complained = lote("run", "--id", "brings", *files, "--", "sh", "-c", task)
-    assert code == 0 and "did not overwrite 1 local file" in complained and "no file matches `none`" in complained
+    assert code == 1 and "did not overwrite 1 local file" in complained and "no file matches `none`" in complained
     read = lambda: {path.name: path.read_text() for path in tmp_path.rglob("*") if path.is_file()}
     expected = {"sent.txt": "hours of work", "both.txt": "hours of work", "result.txt": "new\n", "a": "42\n"}
     assert read() == expected

@@ -50,8 +50,7 @@ def test_all_output_is_printed_in_order(lote):
     assert lote("job", "submit", "--id", "cat", "--wait", "--", "printf", r"%s\nend", ":::", *inputs)[0] == 0
     assert lote("job", "cat", "cat", "--all") == (0, "".join(f"{one}\nend" for one in inputs), "")
     assert lote("logs", "cat", "--all", "--tag")[1] == "".join(f"{one}\t{one}\n{one}\tend\n" for one in inputs)
-    code, printed, note = lote("job", "cat", "cat")
-    assert (code, printed) == (0, "in 0\nend") and "has 12 tasks" in note and "--all" in note
+    assert lote("job", "cat", "cat") == lote("job", "cat", "cat", "--all")
     assert lote("job", "logs", "cat", "1") == (0, "in 0\nend", "")
     code, _, complaint = lote("logs", "cat", "--all", "--file", "wd/none")
     assert code == 1 and "12 of 12 tasks is missing" in complaint
@@ -81,7 +80,8 @@ def test_resume_runs_the_failed_and_the_new(own, lote, tmp_path, who):
         lote = Person(own, tmp_path, "anna", new_user_id())
 
     def run(number, bad, inputs):
-        return resume(lote, who, "--wait", f"--env=ROUND={number}", f"--env=BAD={bad}", "--", *STEP, ":::", *inputs)
+        options = ["--wait", "--as-is", who, f"--env=ROUND={number}", f"--env=BAD={bad}"]
+        return resume(lote, who, *options, "--", *STEP, ":::", *inputs)
 
     assert run(1, "b", "abc")[0] == 1
     code, _, note = run(2, "d", "dcbaa")

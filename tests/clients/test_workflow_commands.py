@@ -77,8 +77,8 @@ def test_a_large_pool_gets_one_node_and_its_program_learns_what_is_wrong(ann):
 
 def test_files_that_match_nothing_are_reported(ann):
     ann("lote up --detach; mkdir in; touch in/01.txt in/02.txt; lote storage cp in texts")
-    said = ann("lote submit --array 01-03 --input 'texts/{}.txt' --store '*.out' --wait true")
-    assert "`texts/03.txt`" in said and "02.txt" not in said and "no file matched --store" in said, said
+    said = ann("lote submit --array 01-03 --input 'texts/{}.txt' --store '*.out' --wait true", 1)
+    assert "`texts/03.txt`" in said and "02.txt" not in said and "2 succeeded, 1 failed" in said, said
     assert "warning" not in ann("lote submit --input 'texts/{}' --store '*.out' --wait cp {} a.out ::: 01.txt")
 
     said = ann("lote submit --input text --wait true", 1)

@@ -211,7 +211,7 @@ SCENARIOS = {
     ),
     "ignored-file-of-user": Scenario("echo a | tee .loteignore >a; run 'echo task >a'", "a", ASIDE, "grep -qx a a"),
     "failed-later-run": Scenario(
-        "echo a >.loteignore; run 'echo good >a'; ! run 'echo bad >a; false'", "a", ASIDE, "grep -q good a"
+        "echo a >.loteignore; run 'echo good >a'; run 'echo bad >a; false' || :", "a", ASIDE, "grep -q good a"
     ),
     "earlier-job-ends-later": Scenario(held("echo early >a", "run 'echo late >a'"), "a", ASIDE, "grep -q late a"),
     "user-edits": Scenario("echo 1 >a; " + held("echo task >a", "echo user >a"), "a", ASIDE, "grep -q user a"),
@@ -297,12 +297,18 @@ def play(lab: ResultsLab, name: str, machine: str) -> tuple[Path, str]:
     pipe = lab.marks / f"{machine}-{name}"
     lab.operate(f"install -d -o anna -g lab -m 2775 {project.parent} {project}; mkfifo -m 666 {pipe}")
 
+    scenario = SCENARIOS[name]
+    prelude = "umask 022; "
+    if machine != "n1" and scenario.says and not scenario.is_note:
+        # A waiting command exits with 1 after a conflict.
+        prelude += 'lote() { command lote "$@" || [ $? = 1 ]; }; '
+
     transcript = ""
-    for line in SCENARIOS[name].lines.split("\n"):
+    for line in scenario.lines.split("\n"):
         user = "ben" if line.startswith("ben:") else "anna"
         variables = {"ON": machine, "PREFIX": f"{machine}-{name}-{user}-", "PIPE": str(pipe)}
         variables["LOTE_BRING"] = "never" if machine == "n1" else "always"
-        code, said = lab.attempt(user, "umask 022; " + line.removeprefix("ben:"), project, **variables)
+        code, said = lab.attempt(user, prelude + line.removeprefix("ben:"), project, **variables)
         assert code == 0, f"on {machine}: {said}"
         transcript += said
     return project, transcript

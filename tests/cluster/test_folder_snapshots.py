@@ -51,7 +51,7 @@ def test_commands_give_the_same_files_as_on_a_shared_folder(anna):
     assert "brought back 3 files in out/" in said, said
 
     anna("submit --id waits --hold -- sh -c 'cp log seen; echo task >log; rm gone; echo x >~/note'")
-    said = anna("echo user | tee log >gone; lote job release waits; lote job wait waits")
+    said = anna("echo user | tee log >gone; lote job release waits; lote job wait waits", 1)
     assert (anna.read("seen"), anna.read("log"), anna.read("gone")) == ("log\nmore\n", "user\n", "user\n")
     assert anna.read("lote-conflicts/waits/1/log") == "task\n" and "see lote-conflicts/waits/1/log" in said, said
     assert anna.read("lote-conflicts/waits/1/home/note") == "x\n"

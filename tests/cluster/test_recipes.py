@@ -25,7 +25,7 @@ def test_a_recipe_outlives_the_coordinator_that_saved_it(lote_cluster, folder):
     lote(leader, "storage", "rm", "lote:texts/c")
     leader.kill()
     for follower in followers:
-        assert "from inputs that have been deleted since" in lote(follower, *merge)
+        assert "--as-is copy" in lote(follower, *merge, succeeds=False)
 
     assert "deleted the obsolete result lote:results/copy/c.out" in lote(followers[0], *copy)
     assert "warning" not in lote(followers[1], *merge)

@@ -93,13 +93,17 @@ pub struct SubmitArguments {
     id: Option<String>,
     /// Continue the job with this --id, and run only the tasks that are new, have changed or have
     /// failed. With `lote:` paths, Lote compares inputs, programs and results; otherwise it
-    /// compares only the commands
+    /// compares the commands, and refuses to keep tasks that had another script
     #[arg(long, requires = "id")]
     resume: bool,
     /// When the job has succeeded, delete its obsolete results: those whose inputs are gone, and
     /// those that a task no longer makes. Needs `lote:` paths, --store, --resume and --wait
     #[arg(long, requires_all = ["resume", "wait", "patterns"])]
     prune: bool,
+    /// Accept the results of this earlier stage although it has failed or is outdated; can be
+    /// repeated. With --resume, the job's own id keeps tasks that had another script or variable
+    #[arg(long, value_name = "STAGE")]
+    as_is: Vec<String>,
     /// Run one task for each number: `1-100`, `0-1000:10`, `20-25,3,7`, `0001-0100`. The number
     /// replaces `{}` in the command, and is also in LOTE_ARRAY_INDEX
     #[arg(long)]
@@ -187,7 +191,8 @@ pub struct SubmitArguments {
     store: store_option::StoreArguments,
     #[command(flatten)]
     output: output::OutputArguments,
-    /// Send standard input to the command. `lote run` sends piped input even without this option
+    /// Send standard input to the command. A job of one task gets the data of a shell's pipeline
+    /// even without this option
     #[arg(long)]
     stdin: bool,
     /// Do not read standard input, e.g. inside a shell loop that reads from it
@@ -210,13 +215,13 @@ pub struct SubmitArguments {
     command: Vec<String>,
 }
 
-pub async fn submit(arguments: SubmitArguments) -> anyhow::Result<ExitCode> {
+pub async fn submit(mut arguments: SubmitArguments) -> anyhow::Result<ExitCode> {
     ensure!(
         arguments.wait || arguments.collect.is_empty(),
         "--collect needs --wait; to download the files later, use `lote job collect JOB PATTERN`"
     );
 
-    arguments.check_unread_input()?;
+    arguments.take_piped_input()?;
     let mut job = arguments.into_description()?;
     job.read_sources(DirectiveUse::Follow)?;
     if job.settings.dry_run {

@@ -76,6 +76,7 @@ const OPTION_GROUPS: [(&str, &[&str]); 10] = [
             "max_parallel",
             "resume",
             "prune",
+            "as_is",
         ],
     ),
     (

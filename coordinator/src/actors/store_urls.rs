@@ -18,8 +18,9 @@ pub(super) fn renew(
 ) {
     let Some(job) = cluster.job(job) else { return };
     let Some(store) = &job.spec.store else { return };
-    if job.spec.stored.is_none() {
-        spec.assignment.get_or_insert_default().store_rules = StoreRules::WithFolders;
+    let rules = &mut spec.assignment.get_or_insert_default().store_rules;
+    if *rules == StoreRules::Batch {
+        *rules = StoreRules::WithFolders;
     }
 
     let signed = signed_url(cluster, job.account, store, blob_endpoint, now);

@@ -7,6 +7,7 @@ use crate::stored_jobs::fingerprint::{Fingerprinter, input_path};
 use lote_core::state::Cluster;
 use lote_types::model::files::result_stamp::TaskStamp;
 use lote_types::model::{NodeKey, ResourceSource, StoreRules};
+use lote_types::parse::shell;
 use lote_types::spec::TaskSpec;
 use lote_types::spec::stored_job::{InputPath, is_folder};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -20,16 +21,17 @@ pub(super) fn prepare(
     url: impl Fn(&str, &str) -> String,
 ) {
     // Only a fingerprint shows that the job's owner may read all inputs.
-    let fingerprint = match fingerprinter.fingerprint(spec) {
-        Ok(fingerprint) => fingerprint,
-        Err(reason) => {
-            spec.assignment.get_or_insert_default().store_rules = StoreRules::WithoutInputs(reason);
-            spec.resource_files.clear();
-            return;
-        }
-    };
+    let fingerprint = fingerprinter.fingerprint(spec);
+    let fingerprint =
+        match fingerprint.and_then(|it| fingerprinter.check_earlier_stages().and(Ok(it))) {
+            Ok(fingerprint) => fingerprint,
+            Err(reason) => return refuse_inputs(spec, reason),
+        };
+    if fingerprinter.job().has_pipefail {
+        add_pipefail(spec);
+    }
 
-    let job = fingerprinter.job().to_owned();
+    let job = fingerprinter.job().id.clone();
     let hash = if has_old_start { fingerprint.hash.with_old_start() } else { fingerprint.hash };
     let stamp = TaskStamp { job, value: spec.stored_value(), fingerprint: hash };
     let assignment = spec.assignment.get_or_insert_default();
@@ -44,8 +46,28 @@ pub(super) fn prepare(
     }
 }
 
+/// Lets the task fail before it runs.
+fn refuse_inputs(spec: &mut TaskSpec, reason: String) {
+    spec.assignment.get_or_insert_default().store_rules = StoreRules::WithoutInputs(reason);
+    spec.resource_files.clear();
+}
+
+/// Changes a command of the form `SHELL -c LINE …`. A `sh` may end at an option that it does not
+/// know.
+fn add_pipefail(spec: &mut TaskSpec) {
+    let mut words = shell::split(&spec.command_line).unwrap_or_default();
+    if let [program, option, line, ..] = &mut words[..]
+        && option == "-c"
+    {
+        let test = if program == "bash" { "" } else { "(set -o pipefail) 2>/dev/null && " };
+        *line = format!("{test}set -o pipefail; {line}");
+        spec.command_line = shell::join(&words);
+    }
+}
+
 /// Makes the inputs of an ordinary job match whole parts of a path, because a worker knows only
-/// prefixes. An input that the job's owner may not read stays, and is refused later.
+/// prefixes. The task fails if one matches nothing. An input that the job's owner may not read
+/// stays, and is refused later.
 pub(super) fn narrow_inputs(
     storage: &StorageReader<'_>,
     spec: &mut TaskSpec,
@@ -56,16 +78,27 @@ pub(super) fn narrow_inputs(
         let found = storage.engine.read(|cluster| {
             let container = storage.container(cluster, input.container)?;
             let has_longer_names = container.blobs_from(input.name.to_owned(), "").nth(1).is_some();
-            Some((prefix_of_input(container, input.name), has_longer_names))
+            let prefix = prefix_of_input(container, input.name);
+            let is_empty =
+                |prefix: &String| container.blobs_from(prefix.clone(), "").next().is_none();
+            Some((prefix.as_ref().is_some_and(is_empty), prefix, has_longer_names))
         });
 
         match found {
-            Some((Some(prefix), _)) => {
+            Some((true, ..)) => {
+                let InputPath { container, name, .. } = input;
+                let reason = format!(
+                    "--input `{container}/{name}` matches no file; `lote storage ls {container}` \
+                     lists the files"
+                );
+                return refuse_inputs(spec, reason);
+            }
+            Some((_, Some(prefix), _)) => {
                 let container = input.container.to_owned();
                 file.source = ResourceSource::AutoStorage { container, prefix };
             }
-            Some((None, true)) => (file.source, file.file_path) = single_file(input, &url),
-            Some((None, false)) | None => {}
+            Some((_, None, true)) => (file.source, file.file_path) = single_file(input, &url),
+            Some((_, None, false)) | None => {}
         }
     }
 }

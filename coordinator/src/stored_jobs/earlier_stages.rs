@@ -1,5 +1,6 @@
 //! Judges all stages that a job builds on. They are found through `--after`, through the stamps of
-//! the inputs, and for `lote make` also through the folders of their results. Blocks.
+//! the inputs, and for a check also through the folders of their results. The search ends at a
+//! stage that `--as-is` names. Blocks.
 
 use super::fingerprint::InputSource;
 use super::health::StageHealth;
@@ -7,11 +8,13 @@ use super::problem::{Cause, StageProblem};
 use super::recipes;
 use super::stage::{Stage, StageReader, Unchecked};
 use crate::api::retries;
-use lote_api::stored_jobs::problems::{Problem, StageCheck};
+use lote_api::stored_jobs::problems::{Problem, ProblemKind, StageCheck};
 use lote_api::stored_jobs::recipe::StageId;
 use lote_shared::file_selection::FileSelection;
 use lote_types::spec::stored_job::{InputPath, StoredFolder, is_folder};
+use lote_types::spec::{DependencyEvent, JobDependency, StartConditions};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::rc::Rc;
 
 const STAGES_MAX: usize = 1_000;
 /// A check lists the problems of the earliest stages, up to this number.
@@ -31,6 +34,43 @@ pub(crate) struct EarlierStages {
     pub check: StageCheck,
 }
 
+/// What a job still has to wait for. Its earlier stages need not have finished if there is any.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum AwaitedJobs {
+    Nothing,
+    Whole,
+    /// Its tasks may start while other tasks of those jobs run, or after they have failed.
+    SingleTasks,
+}
+
+impl AwaitedJobs {
+    pub fn of(start: &StartConditions) -> AwaitedJobs {
+        let is_partial = |dependency: &JobDependency| {
+            dependency.task.is_some()
+                || matches!(dependency.until, DependencyEvent::Each | DependencyEvent::Started)
+        };
+        if start.after.is_empty() {
+            AwaitedJobs::Nothing
+        } else if start.after.iter().any(is_partial) {
+            AwaitedJobs::SingleTasks
+        } else {
+            AwaitedJobs::Whole
+        }
+    }
+
+    /// The problems of an earlier stage that matter to such a job.
+    fn select(self, health: &StageHealth) -> Vec<Problem> {
+        let mut problems = match self {
+            AwaitedJobs::Whole if health.progress.is_open => health.lasting_problems(),
+            _ => health.problems(),
+        };
+        if self == AwaitedJobs::SingleTasks {
+            problems.retain(|problem| problem.kind == ProblemKind::Outdated);
+        }
+        problems
+    }
+}
+
 /// What makes a stage an earlier one, besides `--after`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Evidence {
@@ -47,6 +87,8 @@ struct StageLink {
     is_awaited: bool,
     /// An input in the earlier stage's folder that no job has made.
     foreign_input: Option<String>,
+    /// The stages that the jobs on the way to this one accept as they are.
+    as_is: Rc<[String]>,
 }
 
 /// What the search has found out about one stage.
@@ -60,15 +102,20 @@ struct VisitedStage {
 }
 
 impl EarlierStages {
-    /// Judges the stages for the warnings of `lote submit`. `has_ended` is about the job of `last`.
+    /// Judges the stages for the warnings about a job. `has_ended` is about the job of `last`.
     /// Until then, the jobs that it awaits may still run.
     pub fn judge(reader: &StageReader<'_>, last: &Stage, has_ended: bool) -> EarlierStages {
-        EarlierStages::search(reader, last, has_ended, Evidence::Stamps)
+        let awaited = if has_ended { AwaitedJobs::Nothing } else { AwaitedJobs::Whole };
+        EarlierStages::search(reader, last, awaited, Evidence::Stamps)
     }
 
-    /// Judges the stages for `lote make`, which must not miss any.
-    pub fn judge_strictly(reader: &StageReader<'_>, last: &Stage) -> EarlierStages {
-        EarlierStages::search(reader, last, true, Evidence::StampsAndFolders)
+    /// Judges the stages for a check, which must not miss any.
+    pub fn judge_strictly(
+        reader: &StageReader<'_>,
+        last: &Stage,
+        awaited: AwaitedJobs,
+    ) -> EarlierStages {
+        EarlierStages::search(reader, last, awaited, Evidence::StampsAndFolders)
     }
 
     pub fn warnings(&self) -> Vec<String> {
@@ -80,7 +127,7 @@ impl EarlierStages {
     fn search(
         reader: &StageReader<'_>,
         last: &Stage,
-        has_ended: bool,
+        awaited: AwaitedJobs,
         evidence: Evidence,
     ) -> EarlierStages {
         let name_of = |stage: &StageId| recipes::blob_name(reader.storage.account, stage);
@@ -89,13 +136,17 @@ impl EarlierStages {
         let mut found = EarlierStages::default();
 
         let last_name = name_of(&StageId::of(&last.recipe.job));
-        let first_links = links_of(reader, last, evidence);
+        let first_links = links_of(reader, last, evidence, &[]);
         let start = VisitedStage { earlier: names_of(&first_links), ..VisitedStage::default() };
 
         // Stages can form cycles.
         let mut visited = BTreeMap::from([(last_name.clone(), start)]);
         let mut links = VecDeque::from(first_links);
         while let Some(link) = links.pop_front() {
+            if link.as_is.contains(&link.stage.job) {
+                found.is_incomplete = true;
+                continue;
+            }
             if visited.len() > STAGES_MAX {
                 let cause = Cause::TooManyStages { limit: STAGES_MAX };
                 found.limit = Some(StageProblem::new(&last.recipe.job.id, cause));
@@ -105,11 +156,10 @@ impl EarlierStages {
 
             let visit = || match reader.load(&link.stage) {
                 Ok(stage) => {
-                    let own_links = links_of(reader, &stage, evidence);
+                    let own_links = links_of(reader, &stage, evidence, &link.as_is);
                     let earlier = names_of(&own_links);
                     links.extend(own_links);
-                    let may_run = link.is_awaited && !has_ended;
-                    VisitedStage { earlier, ..found.add_stage(reader, &stage, may_run) }
+                    VisitedStage { earlier, ..found.add_stage(reader, &stage, &link, awaited) }
                 }
                 Err(reason) => found.add_unchecked(reader, &link, reason),
             };
@@ -135,12 +185,15 @@ impl EarlierStages {
         &mut self,
         reader: &StageReader<'_>,
         stage: &Stage,
-        may_run: bool,
+        link: &StageLink,
+        awaited: AwaitedJobs,
     ) -> VisitedStage {
         let health = StageHealth::judge(reader, stage, &stage.verdict());
         self.is_incomplete |= health.is_incomplete;
+        self.check.skipped.extend(health.skipped.clone());
 
-        let problems = health.problems();
+        let problems = awaited.select(&health);
+        let may_run = link.is_awaited && awaited != AwaitedJobs::Nothing;
         let is_expected = health.progress.is_open && may_run;
         let warnings = if is_expected { Vec::new() } else { health.into_warnings() };
         VisitedStage { warnings, problems, ..VisitedStage::default() }
@@ -221,12 +274,18 @@ fn is_of_other_user(reader: &StageReader<'_>, stage: &StageId) -> bool {
 
 /// The stages that a stage builds on directly.
 pub(crate) fn direct_stages(reader: &StageReader<'_>, stage: &Stage) -> Vec<StageId> {
-    let links = links_of(reader, stage, Evidence::StampsAndFolders);
+    let links = links_of(reader, stage, Evidence::StampsAndFolders, &[]);
     links.into_iter().map(|link| link.stage).collect()
 }
 
-fn links_of(reader: &StageReader<'_>, stage: &Stage, evidence: Evidence) -> Vec<StageLink> {
-    let mut stages = stage.recipe.after.clone();
+fn links_of(
+    reader: &StageReader<'_>,
+    stage: &Stage,
+    evidence: Evidence,
+    as_is: &[String],
+) -> Vec<StageLink> {
+    let as_is: Rc<[String]> = [as_is, &stage.recipe.job.as_is].concat().into();
+    let mut stages = [&stage.recipe.after[..], &stage.recipe.delivered].concat();
     let mut unchecked_jobs = Vec::new();
     for (InputSource { container, job, .. }, name) in &stage.sources {
         let Some(job) = job else { continue };
@@ -253,6 +312,7 @@ fn links_of(reader: &StageReader<'_>, stage: &Stage, evidence: Evidence) -> Vec<
         is_awaited: stage.recipe.after.contains(&earlier),
         foreign_input: find_foreign_input(stage, &earlier),
         stage: earlier,
+        as_is: as_is.clone(),
     });
     // Without a recipe, the folder is unknown, and other files may belong in the container.
     let without_recipe = unchecked_jobs.into_iter().map(|(job, container)| StageId {
@@ -260,7 +320,12 @@ fn links_of(reader: &StageReader<'_>, stage: &Stage, evidence: Evidence) -> Vec<
         folder: Some(StoredFolder::parse(container)),
     });
     let others = without_recipe.chain(by_folder);
-    let others = others.map(|stage| StageLink { stage, is_awaited: false, foreign_input: None });
+    let others = others.map(|stage| StageLink {
+        stage,
+        is_awaited: false,
+        foreign_input: None,
+        as_is: as_is.clone(),
+    });
     with_recipe.chain(others).collect()
 }
 

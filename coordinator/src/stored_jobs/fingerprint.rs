@@ -4,7 +4,7 @@
 //! The order and the form of the hashed parts are a stored format: after a change, every task of
 //! every stored job would run again.
 
-use super::{StorageReader, is_edited, result_file, secret, stamp_of};
+use super::{StorageReader, is_edited, recipes, result_file, secret, stamp_of};
 use crate::api::native::job_control::submission::specs::ENTRY_VARIABLE;
 use crate::engine::Engine;
 use lote_api::stored_jobs::results::ResultIndex;
@@ -18,7 +18,7 @@ use lote_types::model::{
 use lote_types::parse::shell;
 use lote_types::spec::stored_job::{InputPath, StoredFolder, StoredJob, is_folder};
 use lote_types::spec::{JobSpec, TaskSpec};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A hash of files, and when the newest of them was written.
 #[derive(Debug, Clone, Copy)]
@@ -71,14 +71,45 @@ impl<'a> Fingerprinter<'a> {
     ) -> Option<Fingerprinter<'a>> {
         let mut fingerprinter = Fingerprinter::new(engine, cluster, job.account, &job.spec)?;
         if let Some(inputs) = &mut fingerprinter.inputs {
+            let stored = &fingerprinter.stored;
             inputs.earlier_stages = job.past_dependencies().map(str::to_ascii_lowercase).collect();
+            inputs.earlier_stages.retain(|stage| !stored.as_is.contains(stage));
+            inputs.sources = stored.checks_at_launch.then(InputSources::new);
         }
         Some(fingerprinter)
     }
 
-    /// The job's id in its stamps.
-    pub fn job(&self) -> &str {
-        &self.stored.id
+    pub fn job(&self) -> &StoredJob {
+        &self.stored
+    }
+
+    /// For a job that has waited for others, checks that the stages which made the inputs hashed so
+    /// far have succeeded. Whatever needs their recipes was checked at the submission.
+    pub fn check_earlier_stages(&self) -> Result<(), String> {
+        let Some(InputHasher { sources: Some(sources), storage, .. }) = &self.inputs else {
+            return Ok(());
+        };
+        let stages = sources.keys().filter_map(|source| Some((source.job.as_ref()?, source)));
+        let stages: BTreeSet<_> = stages.map(|(job, source)| (job, &source.container)).collect();
+
+        let is_incomplete = |cluster: &Cluster, id: &str, container: &str| {
+            let Some(job) = recipes::find_job(cluster, storage.account, id) else { return false };
+            let folder = job.spec.stored.as_ref().and_then(|stored| stored.results.as_ref());
+            let counts = cluster.latest_counts(job);
+            folder.is_some_and(|folder| folder.container == container)
+                && counts.active + counts.running + counts.failed > 0
+        };
+        for (job, container) in
+            stages.into_iter().filter(|(job, _)| !self.stored.as_is.contains(job))
+        {
+            if storage.engine.read(|cluster| is_incomplete(cluster, job, container)) {
+                return Err(format!(
+                    "the task reads results of job `{job}`, which has failed or unfinished tasks; \
+                     complete that job, or submit this one with `--as-is {job}`"
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// The error says why the task cannot run.
@@ -123,6 +154,10 @@ impl<'a> Fingerprinter<'a> {
             values: _,
             dropped: _,
             is_narrowed: _,
+            as_is: _,
+            checks_at_launch: _,
+            // This decides only whether a task fails.
+            has_pipefail: _,
         } = &self.stored;
         let TaskSpec {
             command_line,

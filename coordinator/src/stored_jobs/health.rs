@@ -6,7 +6,7 @@ use super::problem::{Cause, SAVED_FILES_MAX, StageProblem, UserFile};
 use super::report::StageReport;
 use super::stage::{Stage, StageReader};
 use super::{collisions, division, recipes, stamp_of};
-use lote_api::stored_jobs::problems::Problem;
+use lote_api::stored_jobs::problems::{Problem, ProblemKind, SkippedInputs};
 use lote_api::stored_jobs::recipe::StageId;
 use lote_api::stored_jobs::state::Verdict;
 use lote_types::model::JobState;
@@ -21,6 +21,7 @@ pub(crate) struct StageHealth {
     pub is_incomplete: bool,
     /// Whether the stage comes from a `lote make` that sets leftovers aside.
     sets_aside: bool,
+    pub skipped: Option<SkippedInputs>,
 }
 
 /// All members are zero for a job that has been deleted.
@@ -30,6 +31,7 @@ pub(crate) struct JobProgress {
     pub is_open: bool,
     /// The tasks that run, or will run.
     open_tasks: u64,
+    /// The skipped tasks do not count.
     failed_tasks: u64,
 }
 
@@ -40,7 +42,8 @@ impl StageHealth {
             let is_open = cluster.current_run(job).state != JobState::Completed;
             let counts = cluster.latest_counts(job);
             let open_tasks = if is_open { counts.active + counts.running } else { 0 };
-            Some(JobProgress { is_open, open_tasks, failed_tasks: counts.failed })
+            let failed_tasks = counts.failed.saturating_sub(verdict.skipped.len() as u64);
+            Some(JobProgress { is_open, open_tasks, failed_tasks })
         });
         let progress = progress.unwrap_or_default();
 
@@ -56,7 +59,18 @@ impl StageHealth {
         file_problems.extend(other_division);
         file_problems.extend(report.leftover_problems());
         let sets_aside = stage.recipe.aside.is_some();
-        StageHealth { job: job.id.clone(), progress, file_problems, is_incomplete, sets_aside }
+        let skipped = report.skipped_inputs();
+        let job = job.id.clone();
+        StageHealth { job, progress, file_problems, is_incomplete, sets_aside, skipped }
+    }
+
+    /// The problems that will remain when the stage's open tasks have succeeded.
+    pub fn lasting_problems(&self) -> Vec<Problem> {
+        // A running task has files of two runs for a moment.
+        let is_lasting = |problem: &&StageProblem| {
+            problem.cause.is_leftover() && !matches!(problem.cause, Cause::Outdated(_))
+        };
+        self.file_problems.iter().filter(is_lasting).map(StageProblem::to_value).collect()
     }
 
     /// The problem to fix first comes last.
@@ -120,9 +134,9 @@ fn foreign_files(reader: &StageReader<'_>, stage: &Stage) -> Option<StageProblem
     Some(StageProblem::new(&job.id, Cause::ForeignFiles { count, path, strays }))
 }
 
-/// Warns of a stage of `lote make` whose folder contains that of a new stage. It counts the new
-/// results as foreign files from then on. Blocks.
-pub(crate) fn warn_about_outer_stage(reader: &StageReader<'_>, stage: &Stage) -> Option<String> {
+/// Finds a stage of `lote make` whose folder contains that of a new stage. It would count the new
+/// results as foreign files. Blocks.
+pub(crate) fn find_outer_stage(reader: &StageReader<'_>, stage: &Stage) -> Option<Problem> {
     let job = &stage.recipe.job;
     let folder =
         job.results.as_ref().filter(|folder| reader.storage.can_read(&folder.container))?;
@@ -141,9 +155,12 @@ pub(crate) fn warn_about_outer_stage(reader: &StageReader<'_>, stage: &Stage) ->
     let mut stages = recipes::list_in_container(&reader.storage, &folder.container).into_iter();
     let outer = stages
         .find(|other| is_around(other) && stores_there_today(reader, other) && is_made(other))?;
-    Some(format!(
-        "{folder} is inside the folder of job `{}`, whose next `lote make` will refuse these \
-         results as files from elsewhere; to avoid that, choose another --store-in",
-        outer.job
-    ))
+    Some(Problem {
+        kind: ProblemKind::Foreign,
+        job: job.id.clone(),
+        count: 1,
+        example: None,
+        message: format!("{folder} is inside the folder of job `{}`", outer.job),
+        remedy: "choose another --store-in".to_owned(),
+    })
 }

@@ -297,11 +297,9 @@ impl StageProblem {
                 "`lote logs {job} --failed` shows their output. Fix the cause, and {repeat}"
             ),
             Cause::OpenTasks { .. } => format!("wait for it with `lote wait {job}`"),
-            Cause::TooManyStages { .. } => "use `lote submit --resume` for this stage".to_owned(),
+            Cause::TooManyStages { .. } => "name an earlier stage with --as-is".to_owned(),
             Cause::Unchecked(Unchecked::NoRecipe | Unchecked::Unreadable(_)) => repeat,
-            Cause::Unchecked(Unchecked::Container(_)) => {
-                "restore it, or use `lote submit --resume` for the later stages".to_owned()
-            }
+            Cause::Unchecked(Unchecked::Container(_)) => "restore it".to_owned(),
             Cause::Unchecked(Unchecked::Forbidden) => "ask its owner to add --share".to_owned(),
             Cause::Unchecked(Unchecked::Moved) => {
                 "read its new folder, or give each folder a job of its own".to_owned()

@@ -2,6 +2,7 @@
 
 use super::problem::{Cause, Leftovers, StageProblem, UserFile};
 use lote_api::file_storage::job_files::{StoredResults, count_files};
+use lote_api::stored_jobs::problems::SkippedInputs;
 use lote_api::stored_jobs::pruning::is_prunable;
 use lote_api::stored_jobs::state::{Finding, JudgedFile, OldStartNode, ResultState, Verdict};
 use lote_types::model::files::result_stamp::Digest;
@@ -75,8 +76,7 @@ impl StageReport<'_> {
 
     /// All other reasons why the results may differ from those of a fresh run.
     pub fn problems(&self) -> Vec<StageProblem> {
-        let Verdict { due, left_out, new_inputs, old_starts, old_start_node, files: _ } =
-            self.verdict;
+        let Verdict { due, left_out, new_inputs, old_starts, old_start_node, .. } = self.verdict;
         let mut causes = Vec::new();
 
         let due = due.iter().filter(|(task, _)| !self.unfinished.contains(&task.value));
@@ -110,15 +110,24 @@ impl StageReport<'_> {
         causes.into_iter().map(|cause| StageProblem::new(&self.job.id, cause)).collect()
     }
 
+    pub fn skipped_inputs(&self) -> Option<SkippedInputs> {
+        let tasks = &self.verdict.skipped;
+        let named = tasks.iter().take(SkippedInputs::NAMED_MAX);
+        (!tasks.is_empty()).then(|| SkippedInputs {
+            job: self.job.id.clone(),
+            count: tasks.len() as u64,
+            inputs: named.map(|task| task.name.clone()).collect(),
+        })
+    }
+
     /// A fresh run would skip the same files, so later stages do not repeat this.
     pub fn skipped_warning(&self) -> Option<String> {
         let mut current = self.verdict.files.iter().filter(|file| file.finding == Finding::Current);
         let judged = current.find(|judged| judged.extras.skipped > 0)?;
         Some(format!(
-            "--store has skipped links, folders or hidden files, for example {} in the task for \
-             `{}`. It does not follow links to folders, `*` matches only files, and `**` no hidden \
-             ones; copy what is linked, and write a folder as `FOLDER/`. An empty folder is stored \
-             only if you put a file into it",
+            "--store has skipped folders or hidden files, for example {} in the task for `{}`. `*` \
+             matches only files, and `**` no hidden ones; write a folder as `FOLDER/`. An empty \
+             folder is stored only if you put a file into it",
             judged.extras.skipped, judged.task?.name
         ))
     }

@@ -72,6 +72,11 @@ impl UploadContext {
         writable.into_iter().find(|root| is_within(path, root))
     }
 
+    /// The folder in which relative patterns begin.
+    fn pattern_root(&self) -> PathBuf {
+        self.folder.clone().unwrap_or_else(|| self.directories.working())
+    }
+
     /// Runs `work` with the task's file permissions.
     fn as_task<T>(&self, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         match self.reader {
@@ -171,6 +176,8 @@ pub(crate) async fn upload_by_rules(
             let result = match opened {
                 Err(error) => Err(Error::Read(error)),
                 Ok(opened) => {
+                    let mode = store_rules::mode_header(rules, &opened);
+                    let headers = &[headers, mode.as_slice()].concat();
                     let opened = Arc::new(opened);
                     retrying(retries, || {
                         let opened = Arc::clone(&opened);
@@ -257,7 +264,11 @@ fn find_all(
     };
 
     let find = |file| store_rules::find(file, context, rules, &inputs);
-    context.as_task(|| Ok(files.iter().map(find).collect()))
+    context.as_task(|| {
+        let mut matches: Vec<OutputMatches> = files.iter().map(find).collect();
+        store_rules::refuse_skipped_links(&mut matches, &context.pattern_root());
+        Ok(matches)
+    })
 }
 
 /// A search that fails is an obstacle of the pattern.
@@ -319,8 +330,8 @@ struct OutputMatches {
     items: Vec<PlannedUpload>,
     /// Paths that match, or may match, but cannot be uploaded.
     obstacles: Vec<SearchProblem>,
-    /// In a stored job, the links, folders and hidden files that the pattern seems to name, but
-    /// that are not among the items.
+    /// The links, and in a stored job the folders and hidden files, that a pattern of `--store`
+    /// seems to name, but that are not among the items.
     skipped: Vec<PathBuf>,
 }
 
@@ -383,8 +394,7 @@ impl SearchScope {
 
 fn find_in(file: &OutputFile, context: &UploadContext, scope: SearchScope) -> OutputMatches {
     let text = expand(&file.pattern, |name| context.environment.get(name).map(String::as_str));
-    let pattern = scope
-        .parse(&text, &context.folder.clone().unwrap_or_else(|| context.directories.working()));
+    let pattern = scope.parse(&text, &context.pattern_root());
 
     // Any file that the task could read may match, even through symlinks. A container sees a
     // different file system from the worker's, so a container's matches are confined to the

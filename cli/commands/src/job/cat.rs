@@ -28,7 +28,8 @@ pub struct CatArguments {
     /// The job: @NUMBER, @last, its id or its name. In a terminal, you can omit this argument
     #[arg(default_value = "@last")]
     job: String,
-    /// Id of the task; in an array, this is its number [default: 1]
+    /// Id of the task; in an array, this is its number [default: 1 in a terminal, and otherwise
+    /// all tasks]
     task: Option<String>,
     /// Print the output of all tasks, in the order of their numbers. Exits with 1 if some output is
     /// missing
@@ -76,11 +77,19 @@ pub async fn main(arguments: &CatArguments) -> anyhow::Result<()> {
         job: reference::resolve_any(&client, &arguments.job).await?,
         ..arguments.clone()
     };
-    if arguments.all || arguments.failed || arguments.tag {
+    let job = &arguments.job;
+    let is_whole_job = arguments.all || arguments.failed || arguments.tag;
+    let runs = match &arguments.task {
+        None if !is_whole_job => latest_runs::fetch(&client, job).await?,
+        _ => Default::default(),
+    };
+    let count = runs.active + runs.running + runs.succeeded + runs.failed;
+
+    // A file or a program would take the output of one task for that of the job.
+    if is_whole_job || (count > 1 && !stdout_is_terminal()) {
         return all_tasks::print(&client, arguments).await;
     }
 
-    let job = &arguments.job;
     let task = &match &arguments.task {
         Some(task) => task.clone(),
         None => default_task(&client, job).await?,
@@ -99,21 +108,13 @@ pub async fn main(arguments: &CatArguments) -> anyhow::Result<()> {
         report_earlier_attempts(&client, arguments, task).await;
     }
 
-    if arguments.task.is_none()
-        && let Ok(runs) = latest_runs::fetch(&client, job).await
-    {
-        let count = runs.active + runs.running + runs.succeeded + runs.failed;
-        if count > 1 {
+    if count > 1 {
+        note!("the job has {count} tasks; `lote job cat {job} --all` prints the output of each");
+        if runs.failed > 0 {
             note!(
-                "the job has {count} tasks; `lote job cat {job} --all` prints the output of each"
+                "`lote logs {job} --failed` prints the output of the failed tasks ({} of {count})",
+                runs.failed
             );
-            if runs.failed > 0 {
-                note!(
-                    "`lote logs {job} --failed` prints the output of the failed tasks ({} of \
-                     {count})",
-                    runs.failed
-                );
-            }
         }
     }
 

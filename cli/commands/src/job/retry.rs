@@ -11,6 +11,7 @@ use lote_client::jobs::retry::{plan, run};
 use lote_client::jobs::{labels, python_calls, reference};
 use lote_client::reporting::hints;
 use lote_client::{Client, encode_segment};
+use lote_jobs::follow::progress::INTERRUPTED_EXIT_CODE;
 use lote_jobs::sent_files::origin_record::{CollectRecord, FileChanges};
 use lote_jobs::submit::expansion::table_rows;
 use lote_jobs::submit::warn_about_newer_script;
@@ -48,7 +49,7 @@ pub struct RetryArguments {
     /// Run the tasks as your own user, even if another user submitted them with --here
     #[arg(long)]
     as_me: bool,
-    /// Wait for the job to finish, and show its progress.
+    /// Wait for the job to finish, show its progress, and repeat its --collect
     #[arg(long)]
     wait: bool,
     #[command(flatten)]
@@ -120,16 +121,20 @@ pub async fn main(arguments: &RetryArguments) -> anyhow::Result<ExitCode> {
         labels::remember_retry(&job, name);
     }
 
-    if let Some(collected) = CollectRecord::load(&client, name) {
-        let command = collected.command(arguments.id.as_ref().unwrap_or(name));
-        note!(
-            "a retry does not repeat --collect; when the retry has finished, run `{command}` to \
-             download its files"
-        );
-    }
-
+    let collected = CollectRecord::load(&client, name);
+    let whole_job = arguments.id.as_ref().unwrap_or(name);
     if arguments.wait {
-        return follow::progress::wait(&client, &job, output).await;
+        let exit_code = follow::progress::wait(&client, &job, output).await?;
+        if let Some(collected) = collected.filter(|_| exit_code != INTERRUPTED_EXIT_CODE.into()) {
+            collected.collect(&client, whole_job).await?;
+        }
+        return Ok(exit_code);
+    }
+    if let Some(collected) = collected {
+        note!(
+            "a retry repeats --collect only with --wait; when it has finished, run `{}`",
+            collected.command(whole_job)
+        );
     }
 
     labels::look_up(&client, &job).await;

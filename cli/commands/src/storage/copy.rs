@@ -12,14 +12,13 @@ use super::partial_file::PartialFile;
 use anyhow::{Context, bail, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use indicatif::{ProgressBar, ProgressStyle};
-use lote_client::{BlobFingerprint, Client, FileChanged, FileTransfers, error_status};
+use lote_client::{BlobFingerprint, Client, FileChanged, FileTransfers, ListedBlob, error_status};
 use lote_jobs::sent_files::{fingerprint_file, keep_attributes};
 use lote_terminal::note;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Component, Path, PathBuf};
 use tokio::task::spawn_blocking;
 
@@ -30,6 +29,7 @@ const CONCURRENT_REMOTE_COPIES_MAX: usize = 4;
 
 /// The length and any known checksum of stored files, by relative name.
 type RemoteFiles = BTreeMap<String, (u64, Option<BlobFingerprint>)>;
+type RemoteSources = BTreeMap<String, ListedBlob>;
 
 pub(super) async fn copy(
     client: &Client,
@@ -78,9 +78,10 @@ pub fn select_at<T>(location: &RemotePath, mut blobs: BTreeMap<String, T>) -> BT
     blobs.into_iter().filter_map(relative_entry).collect()
 }
 
-/// Like [`list_remote`], with a warning if a file hides the folder of the same name.
-async fn list_remote_sources(client: &Client, from: &RemotePath) -> anyhow::Result<RemoteFiles> {
-    let blobs = list_remote(client, from).await?;
+/// Like [`list_remote`], with details, and a warning if a file hides a folder of its name.
+async fn list_remote_sources(client: &Client, from: &RemotePath) -> anyhow::Result<RemoteSources> {
+    let name = from.name.trim_end_matches('/');
+    let blobs = select_at(from, client.detailed_blobs_from(&from.container, name).await?);
     let folder = format!("{}/", from.name);
     if blobs.contains_key("") && client.has_blobs(&from.container, &folder).await? {
         note!(
@@ -290,7 +291,7 @@ async fn upload_files(
 }
 
 /// Refuses files that cannot all be written into one local folder.
-fn check_local_names(blobs: &RemoteFiles, from: &RemotePath) -> anyhow::Result<()> {
+fn check_local_names(blobs: &RemoteSources, from: &RemotePath) -> anyhow::Result<()> {
     let local_names: Vec<String> = blobs.keys().map(|name| local_name(name)).collect();
     let mut distinct = BTreeSet::new();
     let mut repeated = None;
@@ -321,7 +322,7 @@ async fn download(
 ) -> anyhow::Result<CopyReport> {
     let mut blobs = list_remote_sources(client, from).await?;
     ensure!(!blobs.is_empty(), "there is no `{from}` on the cluster{}", wildcard_hint(&from.name));
-    blobs.retain(|name, (length, _)| !is_folder_marker(name, *length));
+    blobs.retain(|name, blob| !is_folder_marker(name, blob.length));
     check_local_names(&blobs, from)?;
     if to.as_os_str() == "-" {
         note!("warning: `-` is not standard output here; the copy is saved as ./-");
@@ -332,7 +333,7 @@ async fn download(
     let is_into_folder = to.is_dir() || to.as_os_str().as_encoded_bytes().ends_with(b"/");
 
     let mut files = Vec::new();
-    for (name, (length, fingerprint)) in blobs {
+    for (name, blob) in blobs {
         let target = if !is_file {
             to.join(local_name(&name))
         } else if is_into_folder {
@@ -346,7 +347,7 @@ async fn download(
         let target = if is_file { fs::canonicalize(&target).unwrap_or(target) } else { target };
         let slash =
             if is_file || from.name.is_empty() || from.name.ends_with('/') { "" } else { "/" };
-        files.push((format!("{}{slash}{name}", from.name), target, length, fingerprint));
+        files.push((format!("{}{slash}{name}", from.name), target, blob));
     }
 
     if !is_file {
@@ -359,16 +360,16 @@ async fn download(
     let total = files.len();
     let missing = spawn_blocking(move || {
         let mut missing = Vec::new();
-        for (name, target, length, fingerprint) in files {
-            if !is_unchanged(&target, fingerprint)? {
-                missing.push((name, target, length, fingerprint));
+        for (name, target, blob) in files {
+            if !is_unchanged(&target, blob.fingerprint)? {
+                missing.push((name, target, blob));
             }
         }
         anyhow::Ok(missing)
     })
     .await??;
 
-    let copies = missing.iter().map(|(_, path, length, _)| (path.display().to_string(), *length));
+    let copies = missing.iter().map(|(_, path, blob)| (path.display().to_string(), blob.length));
     let report = CopyReport::new(total, copies);
     if options.dry_run {
         return Ok(report);
@@ -377,8 +378,8 @@ async fn download(
     let bar = progress_bar(report.bytes)?;
     let container = &from.container;
     let transfers = &FileTransfers::new(client, container, &bar);
-    let downloads = stream::iter(missing).map(|(name, target, length, fingerprint)| async move {
-        download_file(transfers, &name, &target, length, fingerprint)
+    let downloads = stream::iter(missing).map(|(name, target, blob)| async move {
+        download_file(transfers, &name, &target, blob)
             .await
             .with_context(|| format!("could not copy {container}/{name} to {}", target.display()))
     });
@@ -394,8 +395,7 @@ async fn download_file(
     transfers: &FileTransfers<'_>,
     name: &str,
     target: &Path,
-    length: u64,
-    fingerprint: Option<BlobFingerprint>,
+    ListedBlob { length, fingerprint, details }: ListedBlob,
 ) -> anyhow::Result<()> {
     let existing = fs::metadata(target).ok();
     ensure!(
@@ -414,11 +414,7 @@ async fn download_file(
     }
 
     let file = &partial.file;
-    if let Some(existing) = &existing {
-        // Copy the old file's mode, so that a private file stays private. Keep it writable, so that
-        // the download can resume.
-        file.set_permissions(fs::Permissions::from_mode(existing.mode() & 0o777 | 0o600))?;
-    }
+    keep_attributes::protect_partial(file, details.mode, existing.as_ref())?;
     if fingerprint.is_none() || file.metadata()?.len() > length {
         file.set_len(0)?;
     }
@@ -429,9 +425,7 @@ async fn download_file(
         bail!("the file changed on the cluster, or was damaged on its way; copy it again");
     }
 
-    if let Some(existing) = existing {
-        keep_attributes::inherit(file, &existing)?;
-    }
+    keep_attributes::apply(file, details.mode, existing.as_ref())?;
     Ok(partial.replace(target)?)
 }
 
@@ -463,10 +457,10 @@ async fn copy_remote(
 
     let mut missing = Vec::new();
     let mut copies = Vec::new();
-    for (name, &(length, _)) in &blobs {
+    for (name, blob) in &blobs {
         if !unchanged.contains(name) && source != destination {
             missing.push(name.as_str());
-            copies.push((destination.join(name).with_prefix(), length));
+            copies.push((destination.join(name).with_prefix(), blob.length));
         }
     }
     let report = CopyReport::new(blobs.len(), copies.into_iter());
@@ -489,7 +483,7 @@ async fn copy_remote(
 async fn unchanged_results(
     client: &Client,
     source: &RemotePath,
-    sources: &RemoteFiles,
+    sources: &RemoteSources,
     destination: &RemotePath,
     intact_targets: &RemoteFiles,
 ) -> anyhow::Result<BTreeSet<String>> {
@@ -499,9 +493,10 @@ async fn unchanged_results(
 
     let targets = client.detailed_blobs_from(&destination.container, &destination.name).await?;
     let candidates = sources.keys().filter(|name| {
+        let source = &sources[*name];
         let target = destination.join(name).name;
         targets.get(&target).is_some_and(|blob| blob.details.is_result)
-            && intact_targets.get(&target) == sources.get(*name)
+            && intact_targets.get(&target) == Some(&(source.length, source.fingerprint))
     });
 
     let comparisons = stream::iter(candidates).map(|name| async move {

@@ -1,6 +1,7 @@
 //! Shows why tasks failed, with their last output. The cluster groups equal failures.
 
-use super::last_output;
+use super::task::CLOSED_PIPE_EXIT_CODE;
+use super::{last_output, stored_files};
 use lote_api::job_status::jobs::{FailureGroupList, FailureSummary};
 use lote_api::routes;
 use lote_client::batch_types::BatchTask;
@@ -29,6 +30,9 @@ const FIRST_RUN_GROUP_MAX: u32 = 1_000;
 /// Poll interval for a task's last output, which arrives shortly after the task's end.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const POLLS_MAX: u32 = 20;
+
+pub(crate) const CLOSED_PIPE_HINT: &str = "exit code 141 means that a command such as `head` \
+    closed a pipe early; if that is intended, begin the line with `set +o pipefail;`";
 
 /// The rows of a job's table of failures, which add up to its failed tasks: the groups, largest
 /// first, and then the tasks that are in none. `is_patient` gives those a moment to join theirs.
@@ -194,6 +198,13 @@ pub async fn print_explanations(client: &Client, job: &str, rows: &[FailureSumma
 
     for text in explain(job, rows) {
         note!("{text}");
+    }
+
+    // Only the line of a stored job has `pipefail` unasked.
+    if rows.iter().any(|row| row.exit_code == Some(CLOSED_PIPE_EXIT_CODE.into()))
+        && stored_files::fetch(client, job).await.is_ok_and(|files| files.is_stored_job)
+    {
+        note!("{CLOSED_PIPE_HINT}");
     }
 }
 

@@ -126,12 +126,14 @@ async fn wait_and_report(
     if let Some(pruning) = resume.and_then(|resume| resume.pruning.as_ref()) {
         pruning.run(client).await?;
     }
-    let has_outdated_results = stored_files::report(client, job, !ended.has_succeeded()).await;
+    let lacks_results = stored_files::report(client, job, !ended.has_succeeded()).await;
     if ended.has_reached_max_failures {
         let message = wording::failure_limit_reached(job);
         return Err(command_error(CommandCode::MaxFailuresReached, message));
     }
-    Ok(if ended.counts.failed > 0 || has_outdated_results {
+    // A JSON answer has been printed, so an error would add a second one.
+    let conflict = pull::ensure_complete(job, ended.conflict).inspect_err(|error| note!("{error}"));
+    Ok(if ended.counts.failed > 0 || lacks_results || conflict.is_err() {
         WaitOutcome::Failed
     } else {
         WaitOutcome::Succeeded
@@ -144,6 +146,8 @@ pub(crate) struct EndedJob {
     /// See [`of_last_submission`].
     own_tasks: Option<u64>,
     has_reached_max_failures: bool,
+    /// Set if files of a successful task became conflict copies.
+    conflict: Option<String>,
     /// The rows of the table of failures.
     pub failures: Vec<FailureSummary>,
 }
@@ -172,12 +176,13 @@ impl EndedJob {
             ProgressStyle::with_template("{prefix} {bar:20} {pos}/{len} completed{wide_msg}")?;
         let bar = ProgressBar::new(0).with_style(style).with_prefix(labels::label(job));
 
+        let mut conflict = None;
         let completion = async {
             let ended = poll_until_complete(client, job, own_tasks, &bar).await;
             // Pull the results even if the job was cancelled; skip them only after a transient
             // error.
             if !ended.as_ref().is_err_and(lote_client::is_transient) {
-                pull::pull_and_report_new(client, job, false, earlier_runs).await?;
+                conflict = pull::pull_and_report_new(client, job, false, earlier_runs).await?;
             }
             ended
         };
@@ -199,11 +204,26 @@ impl EndedJob {
         } else {
             Vec::new()
         };
-        Ok(Some(EndedJob { counts, own_tasks, has_reached_max_failures, failures }))
+        Ok(Some(EndedJob { counts, own_tasks, has_reached_max_failures, conflict, failures }))
     }
 
     pub fn has_succeeded(&self) -> bool {
         self.counts.failed + self.counts.active == 0
+    }
+
+    /// A task whose results were current already counts too.
+    pub fn has_successful_task(&self) -> bool {
+        of_last_submission(self.counts, self.own_tasks).succeeded > 0
+    }
+
+    /// Whether some task has succeeded, and all others have run and failed. `is_skippable` has to
+    /// accept each row of `failures`.
+    pub fn has_only_failures(&self, is_skippable: impl Fn(&FailureSummary) -> bool) -> bool {
+        let ReportedTaskCounts { active, running, failed, .. } = self.counts;
+        self.has_successful_task()
+            && failed > 0
+            && active + running == 0
+            && self.failures.iter().all(is_skippable)
     }
 
     /// Whether name conflicts explain the job's failure. A cancellation or another failure rules

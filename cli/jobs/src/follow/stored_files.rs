@@ -40,19 +40,19 @@ async fn fetch_from(
     }
 }
 
-/// Prints the account of a job that has ended. Returns whether outdated results remain.
+/// Prints the account of a job that has ended. Returns whether results are outdated or missing.
 pub(crate) async fn report(client: &Client, job: &str, has_failures: bool) -> bool {
     let files = match fetch_with_stages(client, job).await {
         Ok(files) => files,
         Err(error) => {
-            note!("warning: could not check which results the job has stored: {error:#}");
-            return false;
+            note!("could not check which results the job has stored: {error:#}");
+            return true;
         }
     };
 
-    let has_outdated = files.results.is_some_and(|own| report_results(&own, job, has_failures));
+    let is_incomplete = files.results.is_some_and(|own| report_results(&own, job, has_failures));
     print_remarks(&files.warnings, &files.notes);
-    has_outdated
+    is_incomplete
 }
 
 pub fn print_remarks(warnings: &[String], notes: &[String]) {
@@ -65,20 +65,17 @@ pub fn print_remarks(warnings: &[String], notes: &[String]) {
 }
 
 fn report_results(results: &StoredResults, job: &str, has_failures: bool) -> bool {
-    // In an ordinary job, a task succeeds even if its patterns match nothing.
-    if has_failures || results.tasks_with_results >= results.tasks {
-        note!("{}", summarize(results));
-    } else if results.files + results.older_files == 0 {
-        let patterns = results.patterns.join("` or `");
-        note!("warning: no file matched --store `{patterns}`, so the job has stored no results");
-    } else {
-        note!("warning: only {}", summarize(results));
+    note!("{}", summarize(results));
+    let unmatched = if has_failures { &[][..] } else { &results.unmatched };
+    for pattern in unmatched {
+        note!("no task made a file that matches --store `{pattern}`");
     }
 
     if let Some(message) = results.orphaned_message(job) {
         note!("warning: {message}");
     }
-    results.outdated_message(job).inspect(|message| note!("{message}")).is_some()
+    let outdated = results.outdated_message(job).inspect(|message| note!("{message}"));
+    outdated.is_some() || !unmatched.is_empty()
 }
 
 /// Warns of results whose inputs the job no longer has.

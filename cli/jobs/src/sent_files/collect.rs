@@ -1,9 +1,12 @@
 //! Downloads files of a job's tasks. Local files that changed after the job was submitted are kept.
+//! It is an error if a file that was asked for does not arrive.
 
 use crate::sent_files::{self, keep_attributes};
-use anyhow::{Context, ensure};
+use anyhow::{Context, anyhow, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
-use lote_client::batch_types::{BatchFile, BatchJob, WithJson};
+use lote_api::job_control::submission::NextRun;
+use lote_api::routes;
+use lote_client::batch_types::{BatchFile, BatchJob, BatchTask, WithJson};
 use lote_client::jobs::latest_runs::LatestRuns;
 use lote_client::reporting::api_error::format_error;
 use lote_client::{Client, encode_path, encode_segment, error_status};
@@ -36,6 +39,8 @@ struct FileCollector<'a> {
     sent: BTreeMap<String, sent_files::SentFile>,
     /// Local files that changed after this time are not overwritten.
     since: Timestamp,
+    /// The time that all downloaded files get.
+    modified: SystemTime,
 }
 
 /// The result of downloading one task's files.
@@ -86,16 +91,17 @@ pub async fn collect_files(
     let since = since
         .or_else(created)
         .context("the cluster's response does not include the job's creation time")?;
+    let modified = marked_mtime(clock::wall());
     let collector_for_run =
-        |(job, sent)| (job, FileCollector { client, job, patterns, sent, since });
+        |(job, sent)| (job, FileCollector { client, job, patterns, sent, since, modified });
     let runs: &BTreeMap<&str, FileCollector> = &sent.into_iter().map(collector_for_run).collect();
     let latest = &latest;
 
-    let tasks = latest.fetch_tasks(client, "?$select=id", usize::MAX).await?;
-    let tasks: Vec<&str> = tasks.iter().map(|task| task.id.as_str()).collect();
+    let tasks = latest.fetch_tasks(client, "?$select=id,executionInfo", usize::MAX).await?;
     let is_single_task = tasks.len() == 1;
 
     let downloads = stream::iter(&tasks).map(|task| async move {
+        let task = task.id.as_str();
         let destination =
             if is_single_task { destination.to_owned() } else { destination.join(task) };
         let downloads = runs[latest.run(task)].collect_task(task, &destination).await;
@@ -110,19 +116,29 @@ pub async fn collect_files(
         }
     });
     let downloads: Vec<TaskDownloads> =
-        downloads.buffer_unordered(CONCURRENT_DOWNLOADS_MAX).try_collect().await?;
+        downloads.buffered(CONCURRENT_DOWNLOADS_MAX).try_collect().await?;
 
     let count: usize = downloads.iter().map(|downloads| downloads.downloaded).sum();
     let noun = if count == 1 { "file" } else { "files" };
     note!("{count} {noun} downloaded to {}", destination.display());
-    for pattern in patterns
-        .iter()
-        .filter(|pattern| !downloads.iter().any(|task| task.matched.contains(*pattern)))
-    {
-        note!(
-            "no file matches `{pattern}`; `lote job files {job} TASK` lists a task's files, with \
-             the prefix wd/ for its working folder"
-        );
+
+    let has_succeeded = |task: &BatchTask| task.execution_info.result.as_deref() == Some("success");
+    let outcomes = tasks.iter().zip(&downloads).map(|(task, downloads)| TaskMatches {
+        task: &task.id,
+        has_succeeded: has_succeeded(task),
+        matched: &downloads.matched,
+    });
+    let outcomes: Vec<TaskMatches<'_>> = outcomes.collect();
+    let mut errors = Vec::new();
+    for pattern in patterns {
+        if let Some(task) = find_lacking_task(pattern, &outcomes)
+            && !is_in_own_folder(client, job, pattern).await
+        {
+            errors.push(anyhow!(
+                "no file matches `{pattern}` in task {task}; `lote job files {job} {task}` lists \
+                 its files, with the prefix wd/ for its working folder"
+            ));
+        }
     }
 
     let kept: Vec<String> = downloads
@@ -132,15 +148,47 @@ pub async fn collect_files(
         .collect();
     if !kept.is_empty() {
         let more = if kept.len() > NAMES_SHOWN_MAX { ", …" } else { "" };
-        note!(
+        errors.push(anyhow!(
             "did not overwrite {} local {} that changed after the job was submitted: {}{more}; \
              `lote job collect {job} PATTERN --to FOLDER` downloads the task's versions",
             kept.len(),
             if kept.len() == 1 { "file" } else { "files" },
             kept[..kept.len().min(NAMES_SHOWN_MAX)].join(", ")
-        );
+        ));
     }
-    report_missing(downloads.into_iter().flat_map(|task| task.missing).collect())
+    errors.extend(downloads.into_iter().flat_map(|task| task.missing));
+    report_missing(errors)
+}
+
+struct TaskMatches<'a> {
+    task: &'a str,
+    has_succeeded: bool,
+    matched: &'a BTreeSet<String>,
+}
+
+/// Each successful task must have a literal name, but only some task a match of a wildcard.
+fn find_lacking_task<'a>(pattern: &str, tasks: &[TaskMatches<'a>]) -> Option<&'a str> {
+    let has_wildcard = FilePattern::parse(pattern, Path::new("/")).has_wildcard();
+    if has_wildcard && tasks.iter().any(|task| task.matched.contains(pattern)) {
+        return None;
+    }
+    tasks
+        .iter()
+        .find(|task| task.has_succeeded && !task.matched.contains(pattern))
+        .map(|it| it.task)
+}
+
+/// Whether the tasks ran in a folder of this machine that has such a file.
+async fn is_in_own_folder(client: &Client, job: &str, pattern: &str) -> bool {
+    // The cluster describes only the runs of the caller's own jobs.
+    let Ok(NextRun { successes, .. }) = client.ask(routes::NEXT_RUN.at([job])).await else {
+        return false;
+    };
+    successes.iter().filter_map(|run| run.folder.as_deref()).any(|folder| {
+        let pattern = FilePattern::parse(pattern, Path::new(folder));
+        let is_folder = !pattern.has_wildcard() && pattern.base.is_dir();
+        is_folder || !pattern.find(&|_| false).matches.is_empty()
+    })
 }
 
 /// Whether a file is gone, or its task has no files because it never ran or has lost its node.
@@ -238,12 +286,13 @@ impl FileCollector<'_> {
                     DownloadOutcome::KeptLocal
                 });
             }
-            keep_attributes::inherit(temporary.as_file(), &existing).with_context(context)?;
+            keep_attributes::apply(temporary.as_file(), None, Some(&existing))
+                .with_context(context)?;
         }
 
         temporary
             .as_file()
-            .set_times(FileTimes::new().set_modified(marked_mtime(clock::wall())))
+            .set_times(FileTimes::new().set_modified(self.modified))
             .with_context(context)?;
         temporary.persist(target).with_context(context)?;
         Ok(DownloadOutcome::Downloaded)
@@ -338,6 +387,7 @@ mod tests {
             patterns: &["*".to_owned()],
             sent: BTreeMap::new(),
             since: clock::wall(),
+            modified: UNIX_EPOCH,
         };
 
         let server = tokio::spawn(async move {
@@ -373,6 +423,7 @@ mod tests {
             patterns: &[],
             sent: BTreeMap::new(),
             since,
+            modified: UNIX_EPOCH,
         };
         // The listener closes with the connection, so that the client's next try fails at once.
         let serve = async move {

@@ -4,6 +4,7 @@
 //! The record stays on this machine. If it were in the job, other users of the account could edit
 //! it and make a retry upload any local file.
 
+use crate::sent_files::collect::collect_files;
 use crate::sent_files::{
     FileSet, FileSource, FingerprintedFiles, SentFile, fingerprint_files, list_sent_files,
 };
@@ -96,8 +97,8 @@ impl CollectRecord {
     /// Stands for the container in the record's name. No container has such a name.
     const KEY: &str = "--collect";
 
-    /// Records that these files of a job go to the current folder. A failure only loses a hint, so
-    /// it is ignored.
+    /// Records that these files of a job go to the current folder. A failure only loses the
+    /// record, so it is ignored.
     pub fn remember(client: &Client, job: &str, patterns: &[String]) {
         if !patterns.is_empty()
             && let Some(folder) = records_folder()
@@ -113,6 +114,11 @@ impl CollectRecord {
 
     pub fn load(client: &Client, job: &str) -> Option<CollectRecord> {
         read_record(&records_folder()?, &record_name(client, job, Self::KEY))
+    }
+
+    /// Collects the same files of `job`, which has ended.
+    pub async fn collect(&self, client: &Client, job: &str) -> anyhow::Result<()> {
+        collect_files(client, job, &self.patterns, &self.into, None).await
     }
 
     /// The command that collects the same files of `job`.

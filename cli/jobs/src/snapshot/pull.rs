@@ -19,12 +19,13 @@ use lote_shared::snapshots::write_back::{LedgerCache, WriteBack};
 use lote_shared::sparse::SparseWriter;
 use lote_terminal::note;
 use lote_terminal::output::{self, one_line};
-use lote_types::model::JobId;
-use lote_types::protocol::results_delivery::{Delivery, FileTally};
-use lote_types::protocol::snapshot_results::DeliveryTarget;
+use lote_types::model::{JobId, TaskId};
+use lote_types::protocol::results_delivery::{Delivery, FileTally, Remark};
+use lote_types::protocol::snapshot_results::{DeliveryTarget, ResultKind};
 use lote_types::spec::folder_snapshot::Snapshot;
 use lote_types::stored_formats::delivery::unknown_origin;
 use serde_json::json;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -104,6 +105,23 @@ impl EndedRuns {
     }
 }
 
+#[derive(Default)]
+struct PulledResults {
+    totals: Delivery,
+    /// For each task, whether files of its latest success became conflict copies.
+    has_conflict: BTreeMap<TaskId, bool>,
+}
+
+impl PulledResults {
+    fn add(&mut self, result: &FolderTaskResult, delivery: &Delivery) {
+        self.totals.add(delivery);
+        if result.origin.as_ref().is_some_and(|origin| origin.facts.kind == ResultKind::Succeeded) {
+            let is_blocked = delivery.remarks.0.contains_key(&Remark::Blocked);
+            self.has_conflict.insert(result.task.clone(), is_blocked || delivery.conflicts.0 > 0);
+        }
+    }
+}
+
 pub async fn main(
     PullArguments { job, to, restore, discard, common }: &PullArguments,
 ) -> anyhow::Result<()> {
@@ -133,7 +151,9 @@ pub async fn main(
     }
 
     let (totals, missing) = if restore.is_empty() {
-        pull_all_runs(&client, run, to.as_deref(), &EndedRuns::default()).await?
+        let (pulled, missing) =
+            pull_all_runs(&client, run, to.as_deref(), &EndedRuns::default()).await?;
+        (pulled.totals, missing)
     } else {
         let snapshot = run
             .listing
@@ -159,26 +179,32 @@ pub async fn main(
 }
 
 /// Copies the results of an ended job into the submitter's folder, if the job ran in a snapshot.
+/// `is_quiet` is for Slurm's commands, which neither list the files nor fail at a conflict.
 pub async fn pull_and_report(client: &Client, job: &str, is_quiet: bool) -> anyhow::Result<()> {
-    pull_and_report_new(client, job, is_quiet, &EndedRuns::default()).await
+    let conflict = pull_and_report_new(client, job, is_quiet, &EndedRuns::default()).await?;
+    ensure_complete(job, conflict.filter(|_| !is_quiet))
 }
 
-/// Like [`pull_and_report`], for a resumed job.
+/// Like [`pull_and_report`], for a resumed job. If a successful task's final files became conflict
+/// copies, it returns the reason for [`ensure_complete`].
 pub(crate) async fn pull_and_report_new(
     client: &Client,
     job: &str,
     is_quiet: bool,
     earlier_runs: &EndedRuns,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<Option<String>> {
     let run = RunResults::list_if_visible(client, job).await?;
-    let (totals, missing) = pull_all_runs(client, run, None, earlier_runs).await?;
+    let (PulledResults { totals, has_conflict }, missing) =
+        pull_all_runs(client, run, None, earlier_runs).await?;
 
     let summary = if is_quiet { Vec::new() } else { totals.summary() };
     for line in summary.into_iter().chain(totals.differences()) {
         note!("{}", one_line(&line));
     }
 
-    ensure_complete(job, missing)
+    ensure_complete(job, missing)?;
+    let conflict = has_conflict.into_iter().find(|(_, has_conflict)| *has_conflict);
+    Ok(conflict.map(|(task, _)| format!("files of task {task} were saved only as conflict copies")))
 }
 
 /// The note for a submitter whose folder no worker writes to.
@@ -190,7 +216,7 @@ pub fn note_pull_needed(job: &str) -> CodedMessage<'static> {
     CodedMessage::new(CommandCode::ResultsNeedPull, message)
 }
 
-fn ensure_complete(job: &str, missing: Option<String>) -> anyhow::Result<()> {
+pub(crate) fn ensure_complete(job: &str, missing: Option<String>) -> anyhow::Result<()> {
     match missing {
         Some(reason) => {
             let message = format!("results of job `{job}` are missing: {}", one_line(&reason));
@@ -212,27 +238,28 @@ async fn pull_all_runs(
     mut run: RunResults,
     to: Option<&Path>,
     earlier_runs: &EndedRuns,
-) -> anyhow::Result<(Delivery, Option<String>)> {
+) -> anyhow::Result<(PulledResults, Option<String>)> {
     if let Some(delay) = &run.listing.delay {
         note!("{}", one_line(&delay.sentence(&run.id)));
     }
 
+    let mut pulled = PulledResults::default();
     let run_ids = run.listing.runs.clone();
     if run_ids.len() <= 1 {
         run.forget_files_of(earlier_runs);
-        return Ok((run.pull(client, to, true).await?, run.listing.unsaved));
+        run.pull(client, to, true, &mut pulled).await?;
+        return Ok((pulled, run.listing.unsaved));
     }
 
-    let mut totals = Delivery::default();
     for id in &run_ids {
         let is_requested = [&run_ids[0], id].iter().any(|id| id.eq_ignore_ascii_case(&run.id));
         let mut results = RunResults::list_if_visible(client, id).await?;
         results.forget_files_of(earlier_runs);
-        totals.add(&results.pull(client, to, is_requested).await?);
+        results.pull(client, to, is_requested, &mut pulled).await?;
     }
 
     // Only now have the machines of every retry stored their files, or failed to.
-    Ok((totals, fetch_page(client, run.routes, &run.id, "").await?.unsaved))
+    Ok((pulled, fetch_page(client, run.routes, &run.id, "").await?.unsaved))
 }
 
 async fn fetch_page(
@@ -318,14 +345,18 @@ impl RunResults {
     }
 
     /// Keeps only the conflicts and remarks of an earlier run's deliveries, because the user may
-    /// not have seen those yet.
+    /// not have seen those yet. They no longer fail a command, because they may have been resolved.
     fn forget_files_of(&mut self, earlier_runs: &EndedRuns) {
         if !earlier_runs.contains(&self.id) {
             return;
         }
-        for delivery in self.listing.results.iter_mut().flat_map(|result| &mut result.delivery) {
+        for result in &mut self.listing.results {
+            let Some(delivery) = &mut result.delivery else { continue };
             delivery.written = FileTally::default();
             delivery.removed = FileTally::default();
+            if let Some(origin) = &mut result.origin {
+                origin.facts.kind = ResultKind::default();
+            }
         }
     }
 
@@ -381,31 +412,30 @@ impl RunResults {
         client: &Client,
         to: Option<&Path>,
         counts_earlier: bool,
-    ) -> anyhow::Result<Delivery> {
-        let mut totals = Delivery::default();
+        pulled: &mut PulledResults,
+    ) -> anyhow::Result<()> {
         let mut pending = Vec::new();
         for result in &self.listing.results {
             match (to, &result.delivery) {
-                (None, Some(delivery)) if counts_earlier => totals.add(delivery),
+                (None, Some(delivery)) if counts_earlier => pulled.add(result, delivery),
                 (None, Some(_)) => {}
                 _ => pending.push(result),
             }
         }
 
         if pending.is_empty() {
-            return Ok(totals);
+            return Ok(());
         }
 
         let (folder, target) = self.destination(to)?;
-        let written = self.write(client, &pending, folder, &target).await;
-        totals.add(&written.with_context(|| {
+        let written = self.write(client, &pending, folder, &target, pulled).await;
+        written.with_context(|| {
             format!(
                 "could not copy the results back (they are still stored, and `lote job pull {} \
                  --to FOLDER` fetches them)",
                 self.id
             )
-        })?);
-        Ok(totals)
+        })
     }
 
     /// Downloads results into `folder`. An operator's copy is not recorded as the delivery, so the
@@ -416,7 +446,8 @@ impl RunResults {
         results: &[&FolderTaskResult],
         folder: &Path,
         target: &DeliveryTarget,
-    ) -> anyhow::Result<Delivery> {
+        pulled: &mut PulledResults,
+    ) -> anyhow::Result<()> {
         let snapshot = match &self.listing.snapshot {
             Some(snapshot) if self.listing.is_callers => {
                 stored_snapshot::fetch_index(client, snapshot).await?
@@ -427,7 +458,6 @@ impl RunResults {
         let mut ledger = LedgerCache::default();
         let mut destination = WriteBack::open(folder, target, snapshot.as_ref(), &mut ledger)?;
 
-        let mut totals = Delivery::default();
         for result in results {
             let path = self.routes.download.at([&self.id]).query("name", &result.name).path();
             // Put the temporary file in the target folder, because `/tmp` may be too small.
@@ -443,9 +473,9 @@ impl RunResults {
                 client.call(record.body(&delivery)?).await?;
             }
 
-            totals.add(&delivery);
+            pulled.add(result, &delivery);
         }
-        Ok(totals)
+        Ok(())
     }
 }
 

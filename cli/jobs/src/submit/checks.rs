@@ -3,4 +3,5 @@
 pub(super) mod common_inputs;
 pub(super) mod dry_run;
 pub(super) mod file_warnings;
+pub(super) mod ignored_array;
 pub(super) mod sweep_checks;

@@ -5,7 +5,7 @@ mod inputs;
 pub(super) use inputs::{JobInputs, is_local_path};
 
 use super::SubmitArguments;
-use super::checks::file_warnings;
+use super::checks::{file_warnings, ignored_array};
 use super::expansion::command_source::CommandSource;
 use super::expansion::lists;
 use super::make::StageSettings;
@@ -52,6 +52,8 @@ pub struct JobDescription {
     pub(super) resumes: bool,
     pub(super) waits: bool,
     pub(super) prunes: bool,
+    /// The jobs whose results are accepted unchecked, in lower case.
+    pub(super) as_is: Vec<String>,
     /// Set by `lote make`.
     pub(super) stage: Option<StageSettings>,
     /// Set by `sbatch`, `srun` and `salloc`.
@@ -161,6 +163,7 @@ impl SubmitArguments {
             resumes: self.resume,
             waits: self.wait,
             prunes: self.prune,
+            as_is: self.as_is.iter().map(|stage| stage.to_ascii_lowercase()).collect(),
             stage: None,
             slurm: None,
             pool: self.pool,
@@ -189,7 +192,7 @@ impl JobDescription {
 
         self.tasks.input = self.tasks.read_input()?;
         self.script = directives.read_script(self)?;
-        Ok(())
+        ignored_array::check(self)
     }
 
     /// Refuses the first option that only a stored job, or only another job, can have.
@@ -280,6 +283,10 @@ impl JobDescription {
     pub(super) async fn resolve_references(&mut self, client: &Client) -> anyhow::Result<()> {
         for after in &mut self.after {
             after.id = with_retries(|| reference::resolve_dependency(client, &after.id)).await?;
+        }
+
+        for stage in self.as_is.iter_mut().filter(|stage| stage.starts_with('@')) {
+            *stage = reference::resolve_exact(client, stage).await?.to_ascii_lowercase();
         }
 
         if let Some(id) = self.resumed_id() {

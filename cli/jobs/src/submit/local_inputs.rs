@@ -88,7 +88,10 @@ fn keep_results_of_removed_inputs(job: &mut JobDescription) {
     if job.prunes
         && let Some(removed) = result_folder::find_removed_results(&job.inputs.local_files)
     {
-        note!("--prune deletes nothing while {} has inputs that may come back", removed.display());
+        note!(
+            "--prune deletes nothing while former results may come back to {}",
+            removed.display()
+        );
         job.prunes = false;
     }
 }

@@ -4,9 +4,9 @@
 //! ```text
 //!   options ─► mirror the local inputs ─► plan ─► any problem? ─► refuse
 //!                                                      ▼
-//!   set results aside ─► submit ─► wait ─► free space ─► any problem? ─► exit code 1
-//!                                                             ▼
-//!                                                  deliver to a local folder ─► exit code 0
+//!   set results aside ─► submit ─► wait ─► skip failed tasks ─► free space
+//!                                                                   ▼
+//!    exit code ◄─ deliver the current results to a local folder ◄─ check
 //! ```
 //!
 //! The coordinator finds the problems ([`lote_api::stored_jobs::problems`]). Whatever keeps this
@@ -28,7 +28,7 @@ use super::prepare::SubmitDestination;
 use super::stored_job::{PendingJob, StoredSubmission};
 use super::{JobDescription, TasksToSubmit};
 use crate::follow::progress::INTERRUPTED_EXIT_CODE;
-use anyhow::{bail, ensure};
+use anyhow::ensure;
 use deliver::LocalFolder;
 use finish::SubmittedStage;
 use lote_api::stored_jobs::local_facts::{Locale, StageOrigin};
@@ -49,6 +49,7 @@ pub(super) struct StageSettings {
     pub locale: Option<Locale>,
     /// Whether outdated results are set aside before their tasks have run.
     pub frees_names: bool,
+    pub skips_failed: bool,
 }
 
 pub async fn main(arguments: MakeArguments) -> anyhow::Result<ExitCode> {
@@ -67,7 +68,7 @@ pub async fn main(arguments: MakeArguments) -> anyhow::Result<ExitCode> {
         return stage.preview(&job, stored, task_set, name_conflict).await;
     }
     if let Some(problem) = name_conflict {
-        let check = StageCheck { problems: vec![problem], unchecked: Vec::new() };
+        let check = StageCheck { problems: vec![problem], ..StageCheck::default() };
         return stage.refuse(&job, check).await;
     }
 
@@ -112,19 +113,13 @@ impl Stage<'_> {
         shell_line::check_scripts(job, &planned.selected.environment)?;
         ensure!(
             planned.has_recipe(),
-            "`lote make` cannot check this job's results, so it has submitted nothing. It needs \
-             cluster version 17 (see `lote upgrade status`), and a job with at most \
-             {RECIPE_TASKS_MAX} tasks and {} MiB of commands; split a larger job, or use `lote \
-             submit`",
+            "`lote make` cannot check this job's results, so it has submitted nothing. It needs a \
+             job with at most {RECIPE_TASKS_MAX} tasks and {} MiB of commands; split a larger \
+             job, or use `lote submit`",
             REQUEST_BYTES_MAX >> 20
         );
-        let Some(mut check) = planned.plan.check.take() else {
-            bail!(
-                "`lote make` needs cluster version 17 (see `lote upgrade status`); until then, use \
-                 `lote submit --id NAME --resume --wait`"
-            );
-        };
 
+        let mut check = planned.plan.check.clone();
         if let Some(claim) = planned.plan.name_claim.take() {
             if is_gone(&claim.origin) {
                 planned.adopt_name();
@@ -188,11 +183,8 @@ impl Stage<'_> {
 
         if let Some(problem) = name_conflict.or(self.check_plan(job, &mut planned)?.problems.pop())
         {
-            note!(
-                "warning: the job would be refused now, because {}; {}",
-                problem.message,
-                problem.remedy
-            );
+            let reason = problem.explain_refusal(&self.mirror.job);
+            note!("warning: the job would be refused now, because {reason}");
         }
         dry_run::print_planned(job, task_set, planned)
     }

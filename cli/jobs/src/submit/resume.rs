@@ -59,6 +59,9 @@ impl ResumedJob {
             .retain_pending(task_set)
             .with_context(|| format!("could not resume the job `{id}`"))?;
 
+        let warnings =
+            kept_results::check(client, job, &task_set.templates, &run, &matcher.done).await?;
+
         let done = matcher.done.len() as u64;
         let remaining = task_set.tasks.count();
         note!(
@@ -71,14 +74,8 @@ impl ResumedJob {
             note!("{}", one_line(&note));
         }
 
-        for warning in kept_results::warnings(client, job, &run, &matcher.done).await {
+        for warning in warnings {
             note!("warning: {}", one_line(&warning));
-        }
-        if done > 0 && remaining == 0 {
-            note!(
-                "only the commands were compared, and not the files that they read; `lote make` \
-                 compares programs and stored inputs too"
-            );
         }
 
         let entries = list_entries(&task_set.tasks);

@@ -7,6 +7,7 @@ use super::{DirectiveUse, JobDescription, SubmitArguments, create, generate_id};
 use crate::follow;
 use crate::follow::task::{CLOSED_PIPE_EXIT_CODE, cancel_job, task_exit_code};
 use crate::sent_files::collect;
+use crate::sent_files::origin_record::CollectRecord;
 use anyhow::{bail, ensure};
 use lote_api::job_status::job_filter::{QueueFilter, TaskDetail};
 use lote_client::Client;
@@ -64,17 +65,24 @@ pub async fn main(mut arguments: SubmitArguments) -> anyhow::Result<ExitCode> {
     };
 
     let id = job.id.as_deref().unwrap_or_default();
+    CollectRecord::remember(&client, id, &job.collect);
     collect::collect_files(&client, id, &job.collect, Path::new("."), Some(started_at)).await?;
     let exit_code = task_exit_code(&task);
     if job.settings.retries != 0 && has_reached_time_limit(&task)? {
         note!("the task reached its time limit; {}", follow::failures::time_limit_advice(id));
     }
     let has_failed = !exit_code.as_ref().is_ok_and(|code| *code == ExitCode::SUCCESS);
-    let has_outdated_results =
+    if job.is_stored
+        && batch_types::read::<BatchTask>(&task)?.execution_info.exit_code
+            == Some(CLOSED_PIPE_EXIT_CODE.into())
+    {
+        note!("{}", follow::failures::CLOSED_PIPE_HINT);
+    }
+    let lacks_results =
         !job.store.is_empty() && follow::stored_files::report(&client, id, has_failed).await;
     follow::usage_summary::print(&client, id).await;
     follow::full_disk::explain(&client, id, &task).await;
-    if has_outdated_results && !has_failed { Ok(ExitCode::FAILURE) } else { exit_code }
+    if lacks_results && !has_failed { Ok(ExitCode::FAILURE) } else { exit_code }
 }
 
 fn has_reached_time_limit(task: &Value) -> anyhow::Result<bool> {
@@ -105,9 +113,8 @@ pub async fn run_attached(
             output.await?
         };
 
-        crate::snapshot::pull::pull_and_report(client, &id, job.slurm.is_some())
-            .await
-            .map(|()| task)
+        let pulled = crate::snapshot::pull::pull_and_report(client, &id, job.slurm.is_some());
+        pulled.await.map(|()| task)
     });
     tokio::select! {
         task = &mut printing => {

@@ -1,6 +1,7 @@
 //! Submits a stored job: a job with `lote:` paths or local inputs. This module
 //! gathers the job and shows its plan, and [`lote_api::stored_jobs::submitting`] has the steps.
 
+mod delivered_inputs;
 pub(super) mod local_digest;
 mod locale;
 mod named_paths;
@@ -29,7 +30,7 @@ use lote_api::stored_jobs::plan::{PlanRequest, SubmissionPlan};
 use lote_api::stored_jobs::pruning::PruneRequest;
 use lote_api::stored_jobs::recipe::StageId;
 use lote_api::stored_jobs::resume::{ResumePlan, RunReason};
-use lote_api::stored_jobs::submitting::{PlannedJob, check_size};
+use lote_api::stored_jobs::submitting::{PlanRefusal, PlannedJob, SubmissionTarget, check_size};
 use lote_client::Client;
 use lote_client::connection::outage_retry::with_retries;
 use lote_client::jobs::labels;
@@ -82,6 +83,9 @@ pub(super) fn from_options(job: &JobDescription, templates: &SweepTemplates) -> 
         patterns: files.patterns.clone(),
         // The project is sent only after the checks.
         project: job.snapshot.has_project().then(Box::default),
+        as_is: job.as_is.clone(),
+        // The line of `lote make` sets the option itself.
+        has_pipefail: job.tasks.shell_line.is_some() && job.stage.is_none(),
         ..StoredJob::default()
     }
 }
@@ -168,6 +172,14 @@ impl PendingJob {
     }
 }
 
+/// Saves a recipe again, for a job that has ended. Returns `None` if it has been submitted again.
+pub(super) async fn save_recipe(
+    client: &Client,
+    request: &PlanRequest,
+) -> anyhow::Result<Option<u64>> {
+    RemoteCluster { client, after: &[] }.save_recipe(request).await
+}
+
 /// What the cluster has said about a stored job before it is planned.
 pub(super) struct StoredSubmission {
     /// Set if the job exists and is resumed.
@@ -192,7 +204,8 @@ impl StoredSubmission {
             await_earlier_stages(client, job).await?;
         }
         let mut orphan_warnings = Vec::new();
-        for stage in &job.after {
+        for stage in job.after.iter().filter(|on| !job.as_is.contains(&on.id.to_ascii_lowercase()))
+        {
             orphan_warnings.extend(check_results_of(client, &stage.id).await?);
         }
 
@@ -236,6 +249,8 @@ impl StoredSubmission {
         let PreparedJob { submission, origin, local_files, .. } =
             PreparedJob::build(client, job, task_set, destination).await?;
         let id = submission.id.clone();
+        let files = job.inputs.local_files.iter().chain(local_files.sent.keys());
+        let delivered_stages = delivered_inputs::find_stages(client, job, files).await?;
         let request = PlanRequest {
             submission,
             resumes: job.resumes,
@@ -249,12 +264,26 @@ impl StoredSubmission {
                 origin: job.stage.as_ref().map(|stage| stage.origin.clone()),
                 sets_aside: job.stage.is_some(),
                 frees_names: job.stage.as_ref().is_some_and(|stage| stage.frees_names),
+                delivered_stages,
                 ..local_files.facts
             },
         };
         let planned = self.fetch_plan(client, job, request, local_files.locale.as_ref()).await?;
 
         let plan = &planned.plan;
+        if job.stage.is_none() {
+            // `lote make` has these in its own report.
+            for skipped in &plan.check.skipped {
+                note!("{}", one_line(&skipped.sentence()));
+            }
+            match planned.refusal() {
+                Some(reason) if job.settings.dry_run => {
+                    note!("warning: the job would be refused now, because {reason}");
+                }
+                Some(reason) => bail!(PlanRefusal::Problem(reason)),
+                None => {}
+            }
+        }
         if let Some(resume) = &plan.resume
             && (planned.is_resumed() || resume.to_run() < resume.reasons.len() as u64)
         {

@@ -16,7 +16,7 @@ use crate::invocation::{self, EarlyExit, SlurmCommand, SlurmInvocation};
 use lote_api::errors::Code;
 use lote_client::known_code;
 use lote_jobs::submit;
-use lote_jobs::submit::options::slurm::{OPTIONS, find_foreign_directive};
+use lote_jobs::submit::options::slurm::{OPTIONS, find_foreign_array, find_foreign_directive};
 use lote_jobs::submit::run::NotStartedInTime;
 use lote_jobs::submit::send::UnconfirmedSubmission;
 use lote_terminal::{errln, outln};
@@ -76,6 +76,16 @@ async fn run(invocation: SlurmInvocation) -> Result<u8, EarlyExit> {
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
     let options = merge_options(&invocation, &text, variables)?;
 
+    if !options.has("ignore-pbs")
+        && !options.has("array")
+        && let Some((line, text)) = find_foreign_array(&text)
+    {
+        let error = anyhow::anyhow!(
+            "line {line} of the script (`{text}`) would be ignored, so only one part would run; \
+             use `#SBATCH --array` and $SLURM_ARRAY_TASK_ID, or add --ignore-pbs"
+        );
+        return Err(error.into());
+    }
     if !options.has("ignore-pbs")
         && let Some((line, text)) = find_foreign_directive(&text)
     {

@@ -296,6 +296,10 @@ fn stored_files(
         values: _,
         dropped: _,
         is_narrowed: _,
+        has_pipefail: _,
+        checks_at_launch: _,
+        // A copy is checked again.
+        as_is: _,
     } = stored;
     if project.is_some() {
         return Err(NotCopyable::Unsupported("folders from your machine (--with)"));

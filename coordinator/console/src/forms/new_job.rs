@@ -240,6 +240,8 @@ impl JobFormData {
             patterns: self.stores.0.clone(),
             results,
             digest: form_digest(variables, sent),
+            // The leader changes only a line of shell.
+            has_pipefail: self.words.first().is_some_and(|program| program == "/bin/sh"),
             ..StoredJob::default()
         }
     }

@@ -49,6 +49,9 @@ pub struct JobFiles {
     /// Set for a stored job, if its earlier stages were asked for.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub check: Option<StageCheck>,
+    /// For `lote make`, the names of the job's results that are not current.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub stale: BTreeSet<String>,
 }
 
 /// The contents of the folder in which a job stores its results.
@@ -58,6 +61,10 @@ pub struct StoredResults {
     /// As users type it, such as `lote:thumbs/`.
     pub folder: String,
     pub patterns: Vec<String>,
+    /// The patterns of an ordinary job that have wildcards, and for which no task has stored a
+    /// file.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unmatched: Vec<String>,
     pub tasks: u64,
     /// The number of tasks whose latest run has stored its results.
     pub tasks_with_results: u64,

@@ -3,6 +3,7 @@
 pub mod warnings;
 
 use crate::routes;
+use lote_types::model::files::result_stamp::Digest;
 use lote_types::model::{
     EnvironmentSetting, HostChoice, IfCutOff, NOTIFY_SUFFIX, PackageReference, RemoteChoice,
     TaskResources, Terminal, Timestamp, WarnBefore,
@@ -14,6 +15,7 @@ use lote_types::spec::folder_snapshot::Snapshot;
 use lote_types::spec::process::ProcessSettings;
 use lote_types::spec::stored_job::{Project, StoredJob};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 
 pub const PATH: &str = routes::SUBMIT.declaration.path;
@@ -156,6 +158,13 @@ pub struct SuccessfulRun {
     pub created: Timestamp,
     /// When one of the successful tasks started. The jobs that the run waited for had ended then.
     pub started: Timestamp,
+    /// The digest of each variable's value.
+    #[serde(default)]
+    pub variables: BTreeMap<String, Digest>,
+    /// The digest of the script from standard input, if the tasks have its text.
+    pub script: Option<Digest>,
+    /// The container of the files that were sent with the run.
+    pub sent: Option<String>,
 }
 
 /// The tasks of a job.

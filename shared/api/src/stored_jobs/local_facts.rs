@@ -3,9 +3,8 @@
 
 use lote_types::model::files::result_stamp::Digest;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-/// A coordinator of version 16 refuses a request that has any of these.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct LocalFacts {
@@ -32,6 +31,11 @@ pub struct LocalFacts {
     pub system_programs: LocalPrograms,
     /// Set if the tasks inherit a locale.
     pub locale: Option<Locale>,
+    /// The stages whose delivered folders have some of the job's local files.
+    pub delivered_stages: BTreeSet<String>,
+    /// The values of the tasks that `lote make --skip-failed` skips. It saves the recipe a second
+    /// time for these, when the job has ended.
+    pub skipped: BTreeSet<Digest>,
 }
 
 /// The values of `LANG`, `LANGUAGE` and the variables that begin with `LC_`.

@@ -75,9 +75,8 @@ pub struct SubmissionPlan {
     pub foreign_files: u64,
     /// Set if the submission changes nothing, so that the saved recipe stays.
     pub recipe_serial: Option<u64>,
-    /// For `lote make`, the problems that forbid the submission. `warnings` does not repeat them.
-    /// It is `None` below cluster version 17.
-    pub check: Option<StageCheck>,
+    /// The problems that forbid the submission. `warnings` does not repeat them.
+    pub check: StageCheck,
     pub name_claim: Option<NameClaim>,
     pub warnings: Vec<String>,
     pub notes: Vec<String>,

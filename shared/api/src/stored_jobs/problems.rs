@@ -13,6 +13,27 @@ pub struct StageCheck {
     pub problems: Vec<Problem>,
     /// The jobs of other users whose results cannot be checked. Those count as source data.
     pub unchecked: Vec<String>,
+    pub skipped: Vec<SkippedInputs>,
+}
+
+/// The failed tasks without which a stage has gone on, because of `lote make --skip-failed`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SkippedInputs {
+    pub job: String,
+    pub count: u64,
+    /// The files, rows or numbers of the first of those tasks.
+    pub inputs: Vec<String>,
+}
+
+impl SkippedInputs {
+    pub const NAMED_MAX: usize = 20;
+
+    pub fn sentence(&self) -> String {
+        let SkippedInputs { job, count, inputs } = self;
+        let noun = if *count == 1 { "input" } else { "inputs" };
+        let more = if *count > inputs.len() as u64 { ", …" } else { "" };
+        format!("job `{job}` has skipped {count} failed {noun}: `{}`{more}", inputs.join("`, `"))
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,6 +52,15 @@ pub struct Problem {
 }
 
 impl Problem {
+    /// Says why the job `refused` is not submitted, and what to do.
+    pub fn explain_refusal(&self, refused: &str) -> String {
+        let Problem { job, message, remedy, .. } = self;
+        if job.eq_ignore_ascii_case(refused) {
+            return format!("{message}; {remedy}");
+        }
+        format!("{message}. `--as-is {job}` accepts its results as they are; otherwise, {remedy}")
+    }
+
     /// `difference` says how this command differs from the one that was run at `origin`.
     pub fn name_in_use(job: &str, origin: &StageOrigin, difference: &str) -> Problem {
         let StageOrigin { machine, folder } = origin;

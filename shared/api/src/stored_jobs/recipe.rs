@@ -24,6 +24,9 @@ pub struct Recipe {
     pub versions: BTreeMap<Digest, Vec<String>>,
     /// The stored jobs of `--after`.
     pub after: Vec<StageId>,
+    /// The stages whose delivered folders the job reads as local files.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub delivered: Vec<StageId>,
     pub sent_files: SentFiles,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub programs: LocalPrograms,
@@ -80,6 +83,9 @@ pub struct RecipeTask {
     /// Whether only an earlier submission had the task.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_unselected: bool,
+    /// Whether the task has failed, and `lote make --skip-failed` has gone on without it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_skipped: bool,
 }
 
 impl RecipeTask {

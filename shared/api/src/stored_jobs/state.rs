@@ -228,6 +228,8 @@ pub struct Verdict<'a> {
     pub files: Vec<JudgedFile<'a>>,
     /// The selected tasks without current results.
     pub due: Vec<(&'a RecipeTask, RunReason)>,
+    /// The tasks that would be due, but have failed with today's inputs, and were skipped.
+    pub skipped: Vec<&'a RecipeTask>,
     /// The tasks that are not selected, although their inputs from `--each` exist.
     pub left_out: Vec<&'a RecipeTask>,
     /// The inputs that `--each` selects today, but did not select at the submission.
@@ -240,8 +242,8 @@ pub struct Verdict<'a> {
 
 impl Verdict<'_> {
     pub fn lacks_results(&self) -> bool {
-        let Verdict { due, left_out, new_inputs, old_starts, files: _, old_start_node: _ } = self;
-        !(due.is_empty() && left_out.is_empty() && new_inputs.is_empty() && old_starts.is_empty())
+        let Verdict { due, skipped, left_out, new_inputs, old_starts, .. } = self;
+        due.len() + skipped.len() + left_out.len() + new_inputs.len() + old_starts.len() > 0
     }
 }
 
@@ -286,7 +288,11 @@ pub fn judge<'a>(
             finding = Finding::OldStart;
         }
 
+        let has_same_inputs = task.submitted_inputs == inputs.today.map(|today| today.inputs);
         match finding {
+            Finding::Outdated(_) if task.is_skipped && has_same_inputs && run.is_none() => {
+                verdict.skipped.push(task);
+            }
             Finding::OldStart => _ = verdict.old_starts.insert(task.value),
             Finding::Outdated(reason) => verdict.due.push((task, reason)),
             Finding::LeftOut => verdict.left_out.push(task),

@@ -20,7 +20,7 @@ const OPTIONS_THAT_NEED_A_RECIPE: &str =
 
 /// How a front end reaches the cluster.
 #[allow(async_fn_in_trait, reason = "no caller moves these futures to another thread")]
-pub trait SubmissionTarget: StoredJobCluster<Error: From<RecipeRefusal>> {
+pub trait SubmissionTarget: StoredJobCluster<Error: From<PlanRefusal>> {
     /// Returns `None` if the job gets no recipe.
     async fn plan(&self, request: &PlanRequest) -> Result<Option<SubmissionPlan>, Self::Error>;
 
@@ -41,10 +41,10 @@ pub trait SubmissionTarget: StoredJobCluster<Error: From<RecipeRefusal>> {
     async fn save_recipe(&self, request: &PlanRequest) -> Result<Option<u64>, Self::Error>;
 }
 
-/// Why a job that needs a recipe cannot get one.
+/// Why a job that needs a recipe cannot get one, or why its plan forbids the submission.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum RecipeRefusal {
+pub enum PlanRefusal {
     #[error(
         "the job has {0} tasks, but {OPTIONS_THAT_NEED_A_RECIPE} work with at most \
          {RECIPE_TASKS_MAX}; split it into several jobs"
@@ -57,6 +57,8 @@ pub enum RecipeRefusal {
     TooLarge { mib: u64, mib_max: u64 },
     #[error("the job is too large for {OPTIONS_THAT_NEED_A_RECIPE}; split it into several jobs")]
     NoRecipe,
+    #[error("nothing was submitted, because {0}")]
+    Problem(String),
 }
 
 fn needs_recipe(job: &StoredJob, prunes: bool) -> bool {
@@ -70,14 +72,14 @@ pub fn check_size(
     prunes: bool,
     tasks: u64,
     bytes: u64,
-) -> Result<(), RecipeRefusal> {
+) -> Result<(), PlanRefusal> {
     let bytes_max = REQUEST_BYTES_MAX as u64;
     if !needs_recipe(job, prunes) {
         Ok(())
     } else if tasks > RECIPE_TASKS_MAX {
-        Err(RecipeRefusal::TooManyTasks(tasks))
+        Err(PlanRefusal::TooManyTasks(tasks))
     } else if bytes > bytes_max {
-        Err(RecipeRefusal::TooLarge { mib: bytes.div_ceil(1 << 20), mib_max: bytes_max >> 20 })
+        Err(PlanRefusal::TooLarge { mib: bytes.div_ceil(1 << 20), mib_max: bytes_max >> 20 })
     } else {
         Ok(())
     }
@@ -126,7 +128,7 @@ impl PlannedJob {
         if let Some(job) = whole.stored.as_ref().filter(|job| needs_recipe(job, request.prunes)) {
             let bytes = serde_json::to_vec(&request).map_or(0, |body| body.len() as u64);
             check_size(job, request.prunes, whole.tasks.count(), bytes)?;
-            return Err(RecipeRefusal::NoRecipe.into());
+            return Err(PlanRefusal::NoRecipe.into());
         }
 
         // As a dry run, the selection deletes nothing.
@@ -156,6 +158,20 @@ impl PlannedJob {
         self.has_recipe
     }
 
+    /// The request that saves the job's recipe.
+    pub fn request(&self) -> &PlanRequest {
+        &self.request
+    }
+
+    /// Why the job may not be submitted, and what to do about it.
+    pub fn refusal(&self) -> Option<String> {
+        Some(self.plan.check.problems.last()?.explain_refusal(&self.request.submission.id))
+    }
+
+    fn ensure_allowed(&self) -> Result<(), PlanRefusal> {
+        self.refusal().map_or(Ok(()), |reason| Err(PlanRefusal::Problem(reason)))
+    }
+
     /// Lets the job's name belong to the place from which it is submitted now.
     pub fn adopt_name(&mut self) {
         self.request.local.adopts_name = true;
@@ -181,6 +197,7 @@ impl PlannedJob {
         &self,
         target: &T,
     ) -> Result<SubmissionReceipt, T::Error> {
+        self.ensure_allowed()?;
         let trial = Submission { dry_run: true, ..self.selected.clone() };
         match trial.into_requests().next() {
             Some(first) => target.check(&first).await,
@@ -194,6 +211,8 @@ impl PlannedJob {
         self,
         target: &T,
     ) -> Result<SubmittedJob<T::Error>, T::Error> {
+        self.ensure_allowed()?;
+
         // The coordinator has checked every plan that deletes something. Without a plan, it is
         // unknown whether the job has abandoned tasks.
         let may_abandon_tasks = !self.has_recipe && self.is_resumed();
@@ -230,12 +249,12 @@ mod tests {
         let ordinary = StoredJob::default();
         let with_parameters = StoredJob { has_parameters: true, ..StoredJob::default() };
         let bytes_max = REQUEST_BYTES_MAX as u64;
-        let too_large = RecipeRefusal::TooLarge { mib: 129, mib_max: 128 };
+        let too_large = PlanRefusal::TooLarge { mib: 129, mib_max: 128 };
 
         for (job, prunes, tasks, bytes, expected) in [
             (&ordinary, false, 1_000_000, 2 * bytes_max, None),
             (&with_parameters, false, RECIPE_TASKS_MAX, bytes_max, None),
-            (&with_parameters, false, 250_001, 0, Some(RecipeRefusal::TooManyTasks(250_001))),
+            (&with_parameters, false, 250_001, 0, Some(PlanRefusal::TooManyTasks(250_001))),
             (&ordinary, true, 1, bytes_max + 1, Some(too_large)),
         ] {
             assert_eq!(check_size(job, prunes, tasks, bytes).err(), expected);

@@ -55,6 +55,18 @@ pub struct StoredJob {
     /// The folders of `--with`. Since version 16.
     #[serde(skip_serializing_if = "is_default")]
     pub project: Option<Box<Project>>,
+    /// The earlier stages whose results the job accepts unchecked, in lower case. This and the
+    /// following members exist since version 19.
+    #[serde(skip_serializing_if = "is_default")]
+    pub as_is: Vec<String>,
+    /// Whether the command is a line of shell that runs with `pipefail`. The leader adds that at
+    /// each launch, so that no fingerprint covers it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub has_pipefail: bool,
+    /// Whether the leader checks the earlier stages at each launch, because the job was submitted
+    /// to wait for whole jobs. The coordinator sets it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub checks_at_launch: bool,
 }
 
 /// The local folders that a stored job's tasks see at their own paths. Nothing is copied back.
@@ -79,10 +91,11 @@ impl StoredJob {
             || self.inputs.iter().any(is_placed)
     }
 
-    /// The form in which submissions are compared: a project counts only by its digest.
+    /// The form in which submissions are compared: a project counts only by its digest, and the
+    /// rules of a launch do not count.
     #[must_use]
     pub fn without_trees(&self) -> StoredJob {
-        let mut job = self.clone();
+        let mut job = StoredJob { has_pipefail: false, checks_at_launch: false, ..self.clone() };
         if let Some(project) = &mut job.project {
             project.snapshot = Snapshot::default();
         }

@@ -6,14 +6,15 @@ use super::{OutputMatches, PlannedUpload, SearchScope, UploadContext, find_in, s
 use crate::attempt::environment::expand;
 use crate::transfer::Error;
 use lote_shared::file_names::as_text;
-use lote_shared::file_pattern::SearchProblem;
-use lote_shared::file_pattern::matches_path;
+use lote_shared::file_pattern::{SearchProblem, is_within, matches_path};
 use lote_types::model::files::result_stamp::{
-    Digest, ResultStamp, STAMP_METADATA, StampExtras, TaskStamp,
+    Digest, MODE_METADATA, ResultStamp, STAMP_METADATA, StampExtras, TaskStamp, USUAL_MODE,
 };
 use lote_types::model::{FailureInfo, OutputFile, StoreRules};
 use lote_types::parse::file_templates::literal_path;
 use std::collections::BTreeSet;
+use std::fs::File;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 /// Whether the rules have to know which files the task got as inputs.
@@ -51,15 +52,35 @@ pub(super) fn find(
     inputs: &InputRecord,
 ) -> OutputMatches {
     let mut matches = find_in(file, context, SearchScope::Files);
+    if *rules == StoreRules::Batch {
+        return matches;
+    }
+
     let may_be_folder = may_name_folder(&file.pattern);
     // A file's name is no folder, and most patterns name a file.
     let is_one_file = matches.items.len() == 1 && !file.pattern.ends_with('/');
-    if *rules != StoreRules::Batch && may_be_folder && !is_one_file {
+    if may_be_folder && !is_one_file {
         let in_folders = find_in(file, context, SearchScope::Folders);
         matches.items.extend(in_folders.items);
         matches.obstacles.extend(in_folders.obstacles);
     }
+    if !(may_be_folder && is_one_file) {
+        let scope = if may_be_folder { SearchScope::Folders } else { SearchScope::Files };
+        matches.skipped = find_skipped(file, context, scope, inputs);
+    }
+
     if !matches!(rules, StoreRules::Stamped(_)) {
+        // A wildcard may match in other tasks only, and a folder that exists may be empty.
+        let path = literal_path(file.pattern.trim_end_matches('/'));
+        let root = context.pattern_root();
+        if matches == OutputMatches::default()
+            && let Some(path) = path.map(|path| root.join(path))
+            && !(is_within(&path, &root) && path.is_dir())
+        {
+            let why = "the command made no such file".to_owned();
+            matches.obstacles.push(SearchProblem { path: file.pattern.clone().into(), why });
+        }
+        matches.skipped.retain(|path| path.is_symlink());
         return matches;
     }
 
@@ -77,12 +98,40 @@ pub(super) fn find(
         }
     }
 
-    if !(may_be_folder && is_one_file) {
-        let scope = if may_be_folder { SearchScope::Folders } else { SearchScope::Files };
-        matches.skipped = find_skipped(file, context, scope, inputs);
-        matches.skipped.extend(find_hidden(file, context, inputs));
-    }
+    matches.skipped.extend(find_hidden(file, context, inputs));
     matches
+}
+
+/// Makes an obstacle of each link that a pattern has skipped, unless another pattern stores what is
+/// behind it. Blocks.
+pub(super) fn refuse_skipped_links(matches: &mut [OutputMatches], root: &Path) {
+    let covered = covered_paths(matches);
+    let lost_link = |found: &OutputMatches| {
+        found.skipped.iter().find(|path| !covered.contains(&***path) && path.is_symlink()).cloned()
+    };
+    let links: Vec<Option<PathBuf>> = matches.iter().map(lost_link).collect();
+
+    for (found, link) in matches.iter_mut().zip(links) {
+        let why = "only a link to a file can be stored; remove the link, or replace it by a copy";
+        let link = link.map(|path| path.strip_prefix(root).unwrap_or(&path).to_owned());
+        found.obstacles.extend(link.map(|path| SearchProblem { path, why: why.to_owned() }));
+    }
+}
+
+/// The files that are stored, and the folders above them.
+fn covered_paths(matches: &[OutputMatches]) -> BTreeSet<&Path> {
+    let stored = matches.iter().flat_map(|found| &found.items);
+    stored.flat_map(|item| item.file.ancestors()).collect()
+}
+
+/// The header that keeps the permission bits of a result of `--store`, if they are unusual.
+pub(super) fn mode_header(rules: &StoreRules, file: &File) -> Option<(String, String)> {
+    if *rules == StoreRules::Batch {
+        return None;
+    }
+
+    let mode = file.metadata().ok()?.permissions().mode() & 0o777;
+    (mode != USUAL_MODE).then(|| (format!("x-ms-meta-{MODE_METADATA}"), format!("{mode:o}")))
 }
 
 fn is_unchanged_input(inputs: &InputRecord, working_dir: &Path, path: &Path) -> bool {
@@ -122,7 +171,7 @@ fn find_skipped(
     scope: SearchScope,
     inputs: &InputRecord,
 ) -> Vec<PathBuf> {
-    let working_dir = context.directories.working();
+    let working_dir = context.pattern_root();
     let text = expand(&file.pattern, |name| context.environment.get(name).map(String::as_str));
     let enters_folders = matches!(scope, SearchScope::Folders) || text.contains("**");
 
@@ -173,8 +222,7 @@ pub(super) fn stamp(
     }
 
     // Another pattern may store what one has skipped.
-    let stored = matches.iter().flat_map(|found| &found.items);
-    let covered: BTreeSet<&Path> = stored.flat_map(|item| item.file.ancestors()).collect();
+    let covered = covered_paths(matches);
     let skipped = matches.iter().flat_map(|found| &found.skipped).map(PathBuf::as_path);
     let skipped = BTreeSet::from_iter(skipped).difference(&covered).count() as u64;
     let extras = StampExtras { input_paths, skipped, seal: None };

@@ -124,6 +124,14 @@ fn check_wildcards(inputs: &[String]) -> Option<String> {
     ))
 }
 
+/// Whether a variable that `code` reads gets its value neither from a node nor from that code.
+pub(in crate::submit) fn is_from_submitter(name: &str, code: &str) -> bool {
+    let is_from_node = NODE_VARIABLES.contains(&name)
+        || ["AZ_BATCH_", "LOTE_", "SLURM_"].iter().any(|prefix| name.starts_with(prefix));
+    let is_assigned = code.contains(&format!("{name}=")) || code.contains(&format!("{name} in"));
+    !is_from_node && !is_assigned
+}
+
 /// A stored job does not inherit the submitter's variables.
 fn check_variables(
     submission: &Submission,
@@ -131,12 +139,8 @@ fn check_variables(
     is_set_here: impl Fn(&str) -> bool,
 ) -> Option<String> {
     let is_lacking = |name: &&str| {
-        let is_from_node = NODE_VARIABLES.contains(name)
-            || ["AZ_BATCH_", "LOTE_"].iter().any(|prefix| name.starts_with(prefix));
         let is_passed = submission.environment.iter().any(|setting| setting.name == *name);
-        let is_assigned =
-            code.contains(&format!("{name}=")) || code.contains(&format!("{name} in"));
-        is_set_here(name) && !is_from_node && !is_passed && !is_assigned
+        is_set_here(name) && is_from_submitter(name, code) && !is_passed
     };
 
     let name = find_variables(code).into_iter().find(is_lacking)?;

@@ -3,7 +3,6 @@
 use crate::submit::expansion::{lists, stdin};
 use crate::submit::{SubmitArguments, TaskTemplate};
 use anyhow::{bail, ensure};
-use lote_terminal::note;
 use std::io::IsTerminal;
 
 /// What the tasks of a job run.
@@ -51,8 +50,18 @@ impl SubmitArguments {
         }
     }
 
-    /// Tells the user of input that `lote job submit` would leave unread.
-    pub(in crate::submit) fn check_unread_input(&self) -> anyhow::Result<()> {
+    /// Refuses the data of a shell's pipeline, which `lote make` does not send.
+    pub(in crate::submit) fn refuse_piped_input(&self) -> anyhow::Result<()> {
+        ensure!(
+            self.no_stdin || self.reads_list_from_stdin() || !stdin::has_own_data()?,
+            "`lote make` does not send standard input; save the data in a file, and name that with \
+             --input ./FILE, or add --no-stdin to ignore it"
+        );
+        Ok(())
+    }
+
+    /// Gives the data of a shell's pipeline to the job's only task, or refuses the job.
+    pub(in crate::submit) fn take_piped_input(&mut self) -> anyhow::Result<()> {
         if self.stdin || self.no_stdin || self.reads_list_from_stdin() {
             return Ok(());
         }
@@ -65,15 +74,23 @@ impl SubmitArguments {
              add -n to ignore standard input and run each value as a shell command"
         );
 
-        if let Some(program) = self.program()
-            && stdin::is_unsent(program, self.command.len())
-        {
-            note!(
-                "standard input is not sent to `{program}`; --stdin sends it. You can also add \
-                 `:::: -` after the command to run a task for each line, or omit the command to \
-                 run the input as a script"
+        let Some(program) = self.program() else { return Ok(()) };
+        if !stdin::has_own_data()? {
+            ensure!(
+                !stdin::is_offered_script(&self.command),
+                "`{program}` would get no script; add --stdin to send standard input to it"
             );
+            return Ok(());
         }
+
+        let has_list = self.lists.file(&self.command).is_some() || lists::has_lists(&self.command);
+        ensure!(
+            self.array.is_none() && !has_list && self.lists.each_folder.is_none(),
+            "there is data on standard input, but the job has several tasks; add --stdin to give \
+             each task all of it, or -n to ignore it. `:::: -` after the command runs a task for \
+             each line"
+        );
+        self.stdin = true;
         Ok(())
     }
 }

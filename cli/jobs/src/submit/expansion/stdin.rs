@@ -10,6 +10,7 @@
 use anyhow::{Context, ensure};
 use lote_api::job_control::size_limits::INPUT_BYTES_MAX;
 use lote_terminal::note;
+use lote_types::parse::script::program_name;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::Pid;
 use std::fs;
@@ -166,15 +167,35 @@ pub fn should_forward(program: &str) -> bool {
     }
 }
 
-/// Whether `lote` has input that the submitted command will not get. A shell without arguments
-/// expects a script there.
-pub fn is_unsent(program: &str, word_count: usize) -> bool {
-    let name = Path::new(program).file_name().and_then(|name| name.to_str()).unwrap_or_default();
+/// Whether standard input has data that is meant for this command. It waits for the first byte of a
+/// shell's pipeline, but not for that of a pipe which another program offers.
+pub fn has_own_data() -> anyhow::Result<bool> {
+    let input = std::io::stdin();
+    let has_bytes = || rustix::io::ioctl_fionread(&input) != Ok(0);
+    let wait_for = |flags, timeout| {
+        let mut ready = [PollFd::from_borrowed_fd(input.as_fd(), flags)];
+        let polled = rustix::io::retry_on_intr(|| poll(&mut ready, timeout));
+        polled.context("could not read standard input")
+    };
+
     match detect() {
-        StdinOwnership::Own => true,
-        StdinOwnership::Offered => word_count == 1 && SHELLS.contains(&name),
-        StdinOwnership::None | StdinOwnership::OfScript => false,
+        StdinOwnership::Own => wait_for(PollFlags::IN, None).map(|_| has_bytes()),
+        StdinOwnership::Offered if has_bytes() => {
+            ensure!(
+                wait_for(PollFlags::RDHUP, Some(&FIRST_BYTE_TIMEOUT))? > 0,
+                "there is data on standard input, but it has no end yet; add --stdin to wait for \
+                 it and send it, or --no-stdin to ignore it"
+            );
+            Ok(true)
+        }
+        _ => Ok(false),
     }
+}
+
+/// Whether the command is a shell without arguments, for which another program offers a script.
+pub fn is_offered_script(command: &[String]) -> bool {
+    let is_shell = matches!(command, [program] if SHELLS.contains(&program_name(program)));
+    is_shell && detect() == StdinOwnership::Offered
 }
 
 /// Whether `lote` has been given input, which may still be on its way.

@@ -61,7 +61,7 @@ impl TasksToSubmit {
 
             sweep.check_values(job)?;
             print_warnings(&sweep_checks::check_list(job, &sweep)?);
-            print_pipefail_hint(&job.tasks, Some(&sweep));
+            print_pipefail_hint(job, Some(&sweep));
 
             let mut entries = sweep.entries(job)?;
             sweep.move_rows_into(&mut entries, job)?;
@@ -78,7 +78,7 @@ impl TasksToSubmit {
             let is_input_piped = stdin::detect() != stdin::StdinOwnership::None;
             print_warnings(&sweep_checks::check_without_list(job, &templates, is_input_piped)?);
         }
-        print_pipefail_hint(&job.tasks, None);
+        print_pipefail_hint(job, None);
 
         let tasks = match &job.tasks.array {
             Some(numbers) => SubmissionTasks::Numbers {
@@ -138,9 +138,11 @@ fn print_warnings(warnings: &[String]) {
 }
 
 /// The line does what a shell does, so the hint is left out of the logs of scripts.
-fn print_pipefail_hint(tasks: &TaskTemplate, sweep: Option<&Sweep>) {
+fn print_pipefail_hint(job: &JobDescription, sweep: Option<&Sweep>) {
+    let has_pipefail = job.is_stored && job.tasks.source == CommandSource::ShellLine;
     if Output::Stderr.is_terminal()
-        && let Some(hint) = sweep_checks::pipefail_hint(tasks, sweep)
+        && !has_pipefail
+        && let Some(hint) = sweep_checks::pipefail_hint(&job.tasks, sweep)
     {
         note!("hint: {hint}");
     }

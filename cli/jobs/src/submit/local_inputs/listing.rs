@@ -5,8 +5,6 @@ use crate::snapshot::ignore_rules::stays_below_named_path;
 use anyhow::{Context, bail, ensure};
 use lote_client::identity::withhold_credentials;
 use lote_shared::file_selection::FileSelection;
-use lote_terminal::note;
-use lote_terminal::output::one_line;
 use lote_types::spec::stored_job::{STORAGE_PREFIX, is_folder};
 use std::path::Path;
 use walkdir::{DirEntry, WalkDir};
@@ -85,19 +83,6 @@ fn as_path(folder: &str) -> &Path {
     Path::new(if folder.is_empty() { "." } else { folder })
 }
 
-/// Tells the user if a folder has the results of a stage, which a shell's `*` would not skip.
-fn skips_results(folder: &Path) -> bool {
-    let is_marked = result_folder::is_marked(folder);
-    if is_marked {
-        note!(
-            "the inputs skip {}, because `lote make` puts results there; to read those, name that \
-             folder itself",
-            one_line(&folder.to_string_lossy())
-        );
-    }
-    is_marked
-}
-
 #[derive(Default)]
 struct LocalListing {
     /// These are in order.
@@ -126,7 +111,7 @@ fn list_folder(
     let is_wanted = |entry: &DirEntry| {
         let path = entry.path();
         let is_directory = entry.file_type().is_dir();
-        if is_directory && (is_skipped(path) || skips_results(path)) {
+        if is_directory && (is_skipped(path) || result_folder::is_marked(path)) {
             return false;
         }
 

@@ -1,36 +1,39 @@
 //! `--store-in ./out`: makes a local folder follow a stage's results.
 //!
-//! **Lote replaces or moves only a file that has bytes which it has delivered there, and deletes no
-//! file.** The [`DeliveryRecord`] says which bytes those are. It lists a new version before that is
-//! renamed into place, and forgets the old one only afterwards, so the next command can complete a
-//! delivery that was killed at any moment. A power cut is no different, because each of these steps
-//! is synced before the next.
+//! **Lote replaces or moves only a file that has bytes which it has delivered there, and deletes it
+//! only if the cluster holds them too.** The [`DeliveryRecord`] says which bytes those are. It
+//! lists a new version before that is renamed into place, and forgets the old one only afterwards,
+//! so the next command can complete a delivery that was killed at any moment. A power cut is no
+//! different, because each of these steps is synced before the next.
 
-use super::durable;
-use crate::result_folder::{self, PARTIAL_FOLDER, RECORD_FILE, REMOVED_FOLDER};
+use super::{durable, moves};
+use crate::result_folder::{
+    self, DeliveryRecord, PARTIAL_FOLDER, RECORD_FILE, REMOVED_FOLDER, checksum_text,
+};
 use crate::sent_files::keep_attributes;
 use crate::snapshot::hash_cache::file_stamp;
 use crate::submit::checksums::{CONCURRENT_TRANSFERS_MAX, Checksums, progress_bar};
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use lote_api::file_storage::job_files::{COMMAND_LINE_START, count_files};
 use lote_api::stored_jobs::problems::{Problem, ProblemKind};
+use lote_api::stored_jobs::pruning::PruneRequest;
 use lote_client::connection::outage_retry::with_retries;
 use lote_client::{BlobFingerprint, Client, FileTransfers};
+use lote_shared::clock;
 use lote_terminal::note;
 use lote_terminal::output::one_line;
+use lote_types::model::files::result_stamp::USUAL_MODE;
 use lote_types::parse::shell;
 use lote_types::spec::stored_job::StoredFolder;
-use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, Metadata, TryLockError};
-use std::io::{self, ErrorKind, Read, Write};
-use std::os::unix::fs::PermissionsExt;
+use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
-use walkdir::{DirEntry, WalkDir};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-const RECORD_BYTES_MAX: u64 = 1 << 30;
+/// The files with which Git keeps or ignores a folder that is otherwise empty.
+const PLACEHOLDERS: [&str; 2] = [".gitkeep", ".gitignore"];
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The most files that one remedy renames.
 const RENAMED_FILES_MAX: usize = 20;
@@ -38,24 +41,6 @@ const RENAMED_FILES_MAX: usize = 20;
 /// interrupted delivery downloads its last group again.
 const GROUP_FILES_MAX: usize = 4_096;
 const GROUP_BYTES_MAX: u64 = 64 << 20;
-
-/// The content of [`RECORD_FILE`]. It is a stored format.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct DeliveryRecord {
-    stage: String,
-    /// The MD5 of each version that Lote may have put under a name.
-    files: BTreeMap<String, BTreeSet<String>>,
-}
-
-impl DeliveryRecord {
-    fn has(&self, name: &str, content: BlobFingerprint) -> bool {
-        self.files.get(name).is_some_and(|versions| versions.contains(&checksum_text(content)))
-    }
-}
-
-fn checksum_text(content: BlobFingerprint) -> String {
-    format!("{:032x}", u128::from_be_bytes(content.md5))
-}
 
 /// What a folder has under a name.
 enum LocalEntry {
@@ -69,6 +54,8 @@ enum LocalEntry {
 struct Download<'a> {
     name: &'a str,
     content: BlobFingerprint,
+    /// The mode that it had in its task.
+    mode: u32,
     /// The delivered file that it replaces.
     replaces: Option<Metadata>,
 }
@@ -120,24 +107,20 @@ impl LocalFolder {
         };
         if !result_folder::is_marked(&self.path) {
             for entry in entries {
+                let name = entry?.file_name().to_string_lossy().into_owned();
                 ensure!(
-                    entry?.file_name() == PARTIAL_FOLDER,
-                    "{folder} has files that `lote make {}` did not put there; give --store-in a \
-                     new or empty folder",
-                    self.job
+                    name == PARTIAL_FOLDER || PLACEHOLDERS.contains(&name.as_str()),
+                    "{folder} has files that `lote make {}` did not put there, such as `{}`; give \
+                     --store-in a new or empty folder",
+                    self.job,
+                    one_line(&name)
                 );
             }
             return Ok(None);
         }
 
-        let path = self.path.join(RECORD_FILE);
-        let read = || {
-            let text = io::BufReader::new(File::open(&path)?.take(RECORD_BYTES_MAX));
-            anyhow::Ok(serde_json::from_reader::<_, DeliveryRecord>(text)?)
-        };
-        let record = read().with_context(|| {
-            format!("could not read {}; give --store-in a new folder", path.display())
-        })?;
+        let record = DeliveryRecord::read(&self.path)
+            .map_err(|error| anyhow!("{error:#}; give --store-in a new folder"))?;
         ensure!(
             record.stage == self.job,
             "{folder} has the results of the stage `{}`; give each stage a folder of its own",
@@ -162,18 +145,21 @@ impl LocalFolder {
             tokio::time::sleep(LOCK_POLL_INTERVAL).await;
         }
 
-        let listing = with_retries(|| client.blobs_from(&results.container, "")).await;
+        let container = &results.container;
+        let listing = with_retries(|| client.detailed_blobs_from(container, "")).await;
         let mut files = BTreeMap::new();
-        for (name, (_, content)) in
-            listing.context("could not list the results")?.unwrap_or_default()
-        {
-            let content = match content {
+        let mut modes = BTreeMap::new();
+        for (name, blob) in listing.context("could not list the results")? {
+            let content = match blob.fingerprint {
                 Some(content) => content,
-                None => client.hash_blob(&results.container, &name).await?,
+                None => client.hash_blob(container, &name).await?,
             };
+            modes.extend(blob.details.mode.map(|mode| (name.clone(), mode)));
             files.insert(name, content);
         }
-        Ok(Delivery { folder: self, client, container: &results.container, files, _lock: lock })
+
+        let modified = UNIX_EPOCH + Duration::from_millis(clock::wall().0);
+        Ok(Delivery { folder: self, client, container, files, modes, modified, _lock: lock })
     }
 
     fn save_record(&self, record: &DeliveryRecord) -> anyhow::Result<()> {
@@ -227,9 +213,7 @@ impl LocalFolder {
         }
 
         let partial = self.partial_path(download);
-        if let Some(old) = &download.replaces {
-            keep_attributes::inherit(&File::open(&partial)?, old)?;
-        }
+        keep_attributes::apply(&File::open(&partial)?, Some(download.mode), now.as_ref())?;
         fs::rename(partial, target)?;
         Ok(true)
     }
@@ -282,12 +266,21 @@ pub(super) struct Delivery<'a> {
     container: &'a str,
     /// The results.
     files: BTreeMap<String, BlobFingerprint>,
+    /// The unusual modes that they had in their tasks.
+    modes: BTreeMap<String, u32>,
+    /// The time that all downloaded files get, so that an index is not older than its data.
+    modified: SystemTime,
     _lock: File,
 }
 
 impl Delivery<'_> {
-    /// Updates the folder. Returns a problem if the user's own files have the names of results.
-    pub async fn finish(self) -> anyhow::Result<Option<Problem>> {
+    /// Updates the folder, but leaves the names of `stale` results as they are. Returns a problem
+    /// if the user's own files have the names of results.
+    pub async fn finish(
+        mut self,
+        stage: &PruneRequest,
+        stale: &BTreeSet<String>,
+    ) -> anyhow::Result<Option<Problem>> {
         let folder = self.folder;
         let saved = folder.read_record()?;
         let mut record = saved.clone().unwrap_or_else(|| DeliveryRecord {
@@ -297,17 +290,26 @@ impl Delivery<'_> {
         self.files.keys().chain(record.files.keys()).try_for_each(|name| check_name(name))?;
 
         let mut checksums = Checksums::open(&folder.job, "results")?;
-        self.remove_former_results(&mut record, &mut checksums)?;
+        self.remove_former_results(stage, &mut record, &mut checksums).await?;
+        self.files.retain(|name, _| !stale.contains(name));
 
         let mut downloads = Vec::new();
         let mut occupied = BTreeSet::new();
         for (name, &content) in &self.files {
+            let mode = self.modes.get(name).copied().unwrap_or(USUAL_MODE);
             match folder.inspect(name, &mut checksums)? {
-                LocalEntry::File(local, _) if local == content => {}
-                LocalEntry::File(local, metadata) if record.has(name, local) => {
-                    downloads.push(Download { name, content, replaces: Some(metadata) });
+                LocalEntry::File(local, metadata) if local == content => {
+                    if record.modes.get(name) != self.modes.get(name) {
+                        let file = File::open(folder.path.join(name))?;
+                        keep_attributes::apply(&file, Some(mode), Some(&metadata))?;
+                    }
                 }
-                LocalEntry::Absent => downloads.push(Download { name, content, replaces: None }),
+                LocalEntry::File(local, metadata) if record.has(name, local) => {
+                    downloads.push(Download { name, content, mode, replaces: Some(metadata) });
+                }
+                LocalEntry::Absent => {
+                    downloads.push(Download { name, content, mode, replaces: None })
+                }
                 LocalEntry::File(..) | LocalEntry::Other => _ = occupied.insert(name.as_str()),
             }
         }
@@ -325,6 +327,8 @@ impl Delivery<'_> {
             self.files.iter().filter(|(name, _)| !occupied.contains(name.as_str()))
         {
             record.files.insert(name.clone(), [checksum_text(*content)].into());
+            record.modes.remove(name);
+            record.modes.extend(self.modes.get(name).map(|mode| (name.clone(), *mode)));
         }
         if !downloads.is_empty() || saved.as_ref() != Some(&record) {
             // A delivery that was killed may have renamed files without syncing their folders.
@@ -334,35 +338,46 @@ impl Delivery<'_> {
         }
 
         match fs::remove_dir_all(folder.path.join(PARTIAL_FOLDER)) {
-            Err(error) if error.kind() != ErrorKind::NotFound => return Err(error.into()),
-            _ => self.note_other_files(),
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(error.into()),
+            _ => Ok(self.describe_occupied(&occupied)),
         }
-        Ok(self.describe_occupied(&occupied))
     }
 
     /// A former result that the user has edited stays, as a file of the user's.
-    fn remove_former_results(
+    async fn remove_former_results(
         &self,
+        stage: &PruneRequest,
         record: &mut DeliveryRecord,
         checksums: &mut Checksums,
     ) -> anyhow::Result<()> {
         let folder = self.folder;
         let former =
             Vec::from_iter(record.files.keys().filter(|name| !self.files.contains_key(*name)));
-        let mut unedited = Vec::new();
+        if former.is_empty() && !record.has_results_aside {
+            return Ok(());
+        }
+
+        let mut stored = moves::list_aside(self.client, stage).await?;
+        record.has_results_aside = !stored.is_empty();
+        stored.extend(self.files.values());
+
+        let mut only_copies = Vec::new();
         for name in &former {
-            if let LocalEntry::File(local, _) = folder.inspect(name, checksums)?
-                && record.has(name, local)
-            {
-                unedited.push(*name);
+            let LocalEntry::File(local, _) = folder.inspect(name, checksums)? else { continue };
+            if record.has(name, local) && stored.contains(&local) {
+                let path = folder.path.join(name);
+                fs::remove_file(&path)
+                    .with_context(|| format!("could not remove {}", path.display()))?;
+            } else if record.has(name, local) {
+                only_copies.push(*name);
             }
         }
 
-        if !unedited.is_empty() {
-            let removed = folder.move_to_removed(&unedited).with_context(|| {
+        if !only_copies.is_empty() {
+            let removed = folder.move_to_removed(&only_copies).with_context(|| {
                 format!("could not move the former results in {}", folder.path.display())
             })?;
-            let files = count_files(unedited.len() as u64);
+            let files = count_files(only_copies.len() as u64);
             note!("moved {files} that the stage no longer makes to {}/", removed.display());
         }
 
@@ -370,6 +385,7 @@ impl Delivery<'_> {
             folder.remove_empty_folders(name);
         }
         record.files.retain(|name, _| self.files.contains_key(name));
+        record.modes.retain(|name, _| self.files.contains_key(name));
         Ok(())
     }
 
@@ -412,47 +428,20 @@ impl Delivery<'_> {
         transfers: &FileTransfers<'_>,
         download: &Download<'_>,
     ) -> anyhow::Result<()> {
-        let Download { name, content, replaces } = download;
+        let Download { name, content, mode, replaces } = download;
         let partial = self.folder.partial_path(download);
         let file =
             File::options().create(true).read(true).write(true).truncate(false).open(&partial)?;
         if file.metadata()?.len() >= content.length {
             file.set_len(0)?;
         }
-        if let Some(old) = replaces {
-            keep_private(&file, old)?;
-        }
+        keep_attributes::protect_partial(&file, Some(*mode), replaces.as_ref())?;
 
-        if transfers.download(name, file, content.length).await? != *content {
+        if transfers.download(name, file.try_clone()?, content.length).await? != *content {
             fs::remove_file(&partial)?;
             bail!("the result has changed, or was damaged on its way; repeat this command");
         }
-        Ok(())
-    }
-
-    fn note_other_files(&self) {
-        let root = &self.folder.path;
-        let is_searched = |entry: &DirEntry| {
-            let is_other_stage =
-                entry.file_type().is_dir() && result_folder::is_marked(entry.path());
-            !is_other_stage && !result_folder::is_reserved(&entry.file_name().to_string_lossy())
-        };
-        let is_result = |entry: &DirEntry| {
-            let name = entry.path().strip_prefix(root).ok().and_then(Path::to_str);
-            name.is_some_and(|name| self.files.contains_key(name))
-        };
-
-        let entries =
-            WalkDir::new(root).min_depth(1).into_iter().filter_entry(is_searched).flatten();
-        let mut others = entries.filter(|entry| !entry.file_type().is_dir() && !is_result(entry));
-        if let Some(first) = others.next() {
-            note!(
-                "besides the results, {} has {} of your own, such as `{}`",
-                root.display(),
-                count_files(1 + others.count() as u64),
-                one_line(&first.path().to_string_lossy())
-            );
-        }
+        Ok(file.set_modified(self.modified)?)
     }
 
     fn describe_occupied(&self, occupied: &BTreeSet<&str>) -> Option<Problem> {
@@ -491,11 +480,6 @@ impl Delivery<'_> {
             ),
         })
     }
-}
-
-/// Lets only those read a partial file who may read the file that it replaces.
-fn keep_private(partial: &File, old: &Metadata) -> io::Result<()> {
-    partial.set_permissions(fs::Permissions::from_mode(old.permissions().mode() & 0o777 | 0o600))
 }
 
 fn check_name(name: &str) -> anyhow::Result<()> {

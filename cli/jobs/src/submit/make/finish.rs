@@ -8,15 +8,19 @@ use crate::follow::pruning::{PruneOutcome, Pruning};
 use crate::follow::stored_files;
 use crate::local_programs;
 use crate::submit::local_inputs::MirrorContents;
-use crate::submit::stored_job::PendingJob;
+use crate::submit::stored_job::{PendingJob, save_recipe};
 use crate::submit::{CreatedJob, JobDescription};
 use anyhow::Context;
 use lote_api::file_storage::job_files::JobFiles;
+use lote_api::job_status::jobs::FailureSummary;
 use lote_api::stored_jobs::aside::{MoveKind, MovePlan};
+use lote_api::stored_jobs::plan::PlanRequest;
 use lote_api::stored_jobs::problems::{Problem, ProblemKind, StageCheck};
 use lote_api::stored_jobs::pruning::PruneRequest;
 use lote_api::stored_jobs::recipe::StageId;
 use lote_api::stored_jobs::task_values;
+use lote_api::task_details::task_table::TaskStatus;
+use lote_client::jobs::latest_runs;
 use lote_client::{Client, interrupts};
 use lote_terminal::note;
 use lote_terminal::output::OutputFormat;
@@ -43,6 +47,10 @@ pub(super) struct SubmittedStage {
     awaited: Option<BTreeSet<Digest>>,
     /// Whether a failure should point out that the tasks lack the user's variables.
     explains_variables: bool,
+    /// With `--skip-failed`, the request that has saved the recipe.
+    skipping: Option<PlanRequest>,
+    /// Whether an earlier stage has skipped inputs, which tasks of this one may then lack.
+    follows_skips: bool,
     /// The local inputs, if another folder's command could have replaced their copies.
     unclaimed_mirror: Option<MirrorContents>,
 }
@@ -70,11 +78,9 @@ impl SubmittedStage {
                 stage.job
             );
         }
-        let lacks_variables = !job.place.exports_all();
-        let is_first_run = !planned.is_resumed();
-        if lacks_variables && is_first_run {
-            note!("{VARIABLES_NOTE}");
-        }
+        let skips_failed = job.stage.as_ref().is_some_and(|stage| stage.skips_failed);
+        let skipping = skips_failed.then(|| planned.request().clone());
+        let follows_skips = !planned.plan.check.skipped.is_empty();
 
         let tasks = planned.selected.stored.as_ref().map_or(0, |stored| stored.values);
         let awaited =
@@ -90,7 +96,9 @@ impl SubmittedStage {
             moves,
             tasks,
             awaited,
-            explains_variables: lacks_variables && !is_first_run,
+            explains_variables: !job.place.exports_all(),
+            skipping,
+            follows_skips,
             unclaimed_mirror,
         })
     }
@@ -114,9 +122,9 @@ impl SubmittedStage {
         local_folder: Option<&LocalFolder>,
         output: OutputFormat,
     ) -> anyhow::Result<ExitCode> {
-        if output == OutputFormat::Text {
+        if output == OutputFormat::Text && !(self.is_unchanged() && ended.has_succeeded()) {
             ended.print(client, &self.job).await;
-            for hint in shell_line::explain_failures(&ended.failures) {
+            if let Some(hint) = shell_line::explain_missing_results(&ended.failures) {
                 note!("{hint}");
             }
             if self.explains_variables && !ended.has_succeeded() {
@@ -136,48 +144,102 @@ impl SubmittedStage {
         }
     }
 
+    /// Whether no task has to run. The plan's line is then all that needs saying.
+    fn is_unchanged(&self) -> bool {
+        self.awaited.as_ref().is_some_and(BTreeSet::is_empty)
+    }
+
     async fn conclude(
-        self,
+        mut self,
         client: &Client,
         ended: EndedJob,
         local_folder: Option<&LocalFolder>,
     ) -> anyhow::Result<MakeOutcome> {
-        if let Some(plan) = self.moves.as_ref().filter(|_| !ended.has_succeeded()) {
+        let has_skipped = self.skip_failed_tasks(client, &ended).await?;
+        if let Some(plan) = self.moves.as_ref().filter(|_| !ended.has_succeeded() && !has_skipped) {
             moves::undo_for_failed_tasks(client, &self.request, plan).await?;
         }
         let pruned = self.clear_leftovers(client).await?;
 
         // The check comes after the listing, so that it covers the listed files.
         let results = self.request.stage.folder.clone().unwrap_or_default();
-        let delivery = match local_folder.filter(|_| ended.has_succeeded()) {
+        let delivery = match local_folder.filter(|_| ended.has_successful_task()) {
             Some(folder) => Some(folder.begin_delivery(client, &results).await?),
             None => None,
         };
-        let mut check = self.check(client).await?;
+        let (mut check, stale) = self.check(client).await?;
         if self.moves.is_some() && pruned == Some(PruneOutcome::Unconfirmed) {
             self.advise_on_unconfirmed_pruning(&mut check);
         }
         if let Some(mirror) = &self.unclaimed_mirror
-            && ended.has_succeeded()
-            && check.problems.is_empty()
+            && ended.has_successful_task()
+            && self.trusts_current_files(&check)
         {
             check.problems.extend(mirror.find_change(client, &self.job).await?);
         }
 
+        let delivery = delivery.filter(|_| self.trusts_current_files(&check));
         let mut outcome = MakeOutcome::ended(self.job, results.to_string(), ended, check);
         if let Some((delivery, folder)) = delivery.zip(local_folder)
-            && outcome.is_current()
-            && let Some(problem) = delivery.finish().await?
+            && let Some(problem) = delivery.finish(&self.request, &stale).await?
         {
             outcome.add_local_problem(&folder.path, problem);
         }
         Ok(outcome)
     }
 
+    /// Whether the problems concern only some tasks or files, so that the other files are current.
+    fn trusts_current_files(&self, check: &StageCheck) -> bool {
+        use ProblemKind::{Edited, Failed, Obsolete, Unselected};
+        check.problems.iter().all(|problem| {
+            problem.job == self.request.stage.job
+                && matches!(problem.kind, Failed | Edited | Obsolete | Unselected)
+        })
+    }
+
+    /// With `--skip-failed`, sets the results of the failed tasks aside, and records those tasks in
+    /// the recipe. Returns false if a failure may lie with the cluster, or with the whole stage.
+    async fn skip_failed_tasks(
+        &mut self,
+        client: &Client,
+        ended: &EndedJob,
+    ) -> anyhow::Result<bool> {
+        let Some(mut request) = self.skipping.take() else { return Ok(false) };
+        let is_skippable = |row: &FailureSummary| {
+            row.code == "FailureExitCode" || (self.follows_skips && row.code == "BlobNotFound")
+        };
+        if !ended.has_only_failures(is_skippable) {
+            if !ended.has_succeeded() {
+                note!(
+                    "--skip-failed skips nothing, unless some task succeeds and all others fail in \
+                     their own command"
+                );
+            }
+            return Ok(false);
+        }
+
+        let rows = latest_runs::fetch_task_rows(client, &self.job).await?;
+        let failed = rows.iter().filter(|row| row.status == TaskStatus::Failed);
+        request.local.skipped = failed.filter_map(|row| row.value).collect();
+
+        // The check reports a job that another command has submitted in the meantime.
+        let Some(serial) = save_recipe(client, &request).await? else { return Ok(false) };
+        self.request.recipe_serial = serial;
+        if let Some(pruning) = &mut self.pruning {
+            pruning.request.recipe_serial = serial;
+        }
+
+        let is_skipped = |value| request.local.skipped.contains(&value);
+        moves::move_results_of(client, &self.request.stage, MoveKind::SetAside, is_skipped).await?;
+        Ok(true)
+    }
+
     /// Prunes the stage's folder, sets aside what else the command does not make, and frees space.
     /// Returns the outcome of the first step, if it was needed.
     async fn clear_leftovers(&self, client: &Client) -> anyhow::Result<Option<PruneOutcome>> {
-        let may_have_leftovers = self.moves.as_ref().is_none_or(|plan| plan.postpones_moves);
+        // No plan foresees the files of an attempt that is interrupted.
+        let may_have_leftovers =
+            !self.is_unchanged() || self.moves.as_ref().is_none_or(|plan| plan.postpones_moves);
         let pruned = match &self.pruning {
             Some(pruning) if may_have_leftovers => Some(pruning.run(client).await?),
             _ => None,
@@ -212,13 +274,14 @@ impl SubmittedStage {
         }
     }
 
-    async fn check(&self, client: &Client) -> anyhow::Result<StageCheck> {
+    /// Also returns the names of the results that are not current.
+    async fn check(&self, client: &Client) -> anyhow::Result<(StageCheck, BTreeSet<String>)> {
         let job = &self.job;
-        let JobFiles { results, warnings, notes, check, local_programs, .. } =
+        let JobFiles { results, warnings, notes, check, local_programs, stale, .. } =
             stored_files::fetch_for_make(client, job, self.request.recipe_serial)
                 .await
                 .context("could not check the job's results")?;
-        if let Some(results) = &results {
+        if let Some(results) = results.as_ref().filter(|_| !self.is_unchanged()) {
             note!("{}", stored_files::summarize(results));
         }
         stored_files::print_remarks(&warnings, &notes);
@@ -229,17 +292,20 @@ impl SubmittedStage {
                  been deleted; repeat this command"
             )
         })?;
-        let Some(problem) = find_changed_program(job, local_programs) else { return Ok(check) };
+        let Some(problem) = find_changed_program(job, local_programs) else {
+            return Ok((check, stale));
+        };
 
         // Otherwise these results would count as current once the change is undone.
         let is_own = check.problems.iter().all(|other| other.kind != ProblemKind::Resubmitted);
         if is_own && self.moves.is_some() {
             let has_run =
                 |value| self.awaited.as_ref().is_none_or(|values| values.contains(&value));
-            moves::withdraw(client, &self.request.stage, has_run).await?;
+            moves::move_results_of(client, &self.request.stage, MoveKind::Withdraw, has_run)
+                .await?;
         }
         check.problems.insert(0, problem);
-        Ok(check)
+        Ok((check, stale))
     }
 }
 

@@ -12,8 +12,8 @@ use lote_api::stored_jobs::aside::{
 };
 use lote_api::stored_jobs::pruning::{PrunePlan, PruneRequest};
 use lote_api::stored_jobs::recipe::StageId;
-use lote_client::Client;
 use lote_client::connection::outage_retry::with_retries;
+use lote_client::{BlobFingerprint, Client};
 use lote_terminal::note;
 use lote_terminal::output::one_line;
 use lote_types::model::files::result_stamp::Digest;
@@ -54,11 +54,12 @@ pub(super) fn print(moves: &[ResultMove], is_dry_run: bool) {
     }
 }
 
-/// Sets aside, without their stamps, the results of the tasks whose values `has_run` accepts.
-pub(super) async fn withdraw(
+/// Moves all results of the tasks whose values `is_moved` accepts.
+pub(super) async fn move_results_of(
     client: &Client,
     stage: &StageId,
-    has_run: impl Fn(Digest) -> bool,
+    kind: MoveKind,
+    is_moved: impl Fn(Digest) -> bool,
 ) -> anyhow::Result<()> {
     let next_run = fetch_next_run(client, &stage.job).await?.map(|run| run.id);
 
@@ -68,11 +69,27 @@ pub(super) async fn withdraw(
         let request = StampsRequest { job: stage.job.clone(), folder, from };
         let request = routes::STAMPS.body(&request)?;
         let page = with_retries(|| client.ask(request.clone())).await?;
-        let files = page.results.iter().filter(|file| has_run(file.stamp.task.value));
-        moves.extend(files.map(|file| ResultMove::new(MoveKind::Withdraw, file)));
+        let files = page.results.iter().filter(|file| is_moved(file.stamp.task.value));
+        moves.extend(files.map(|file| ResultMove::new(kind, file)));
         next = page.next;
     }
-    perform(client, stage, next_run.as_deref(), &moves).await
+    perform(client, stage, next_run.as_deref(), &moves).await?;
+    print(&moves, false);
+    Ok(())
+}
+
+/// The contents of the results that the stage has set aside.
+pub(super) async fn list_aside(
+    client: &Client,
+    request: &PruneRequest,
+) -> anyhow::Result<BTreeSet<BlobFingerprint>> {
+    let report = fetch_report(client, request).await?.filter(|report| report.files > 0);
+    let Some(AsideReport { folder, .. }) = report else { return Ok(BTreeSet::new()) };
+
+    let listing =
+        with_retries(|| client.intact_blobs_from(&folder.container, &folder.prefix)).await;
+    let files = listing.context("could not list the results that are set aside")?;
+    Ok(files.into_iter().flatten().filter_map(|(_, (_, content))| content).collect())
 }
 
 async fn fetch_report(

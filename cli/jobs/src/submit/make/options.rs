@@ -22,6 +22,10 @@ pub struct MakeArguments {
     stage: String,
     #[command(flatten)]
     submit: SubmitArguments,
+    /// Go on without the tasks whose command fails: set their old results aside, and exit with 0 if
+    /// some task has succeeded. Later stages name the skipped inputs
+    #[arg(long)]
+    skip_failed: bool,
     // Lote's other commands read this as --no-stdin, but make and Snakemake as a dry run.
     #[arg(short = 'n', hide = true)]
     has_short_no_stdin: bool,
@@ -44,6 +48,10 @@ fn adapt_option(option: Arg) -> Arg {
             "Also download the results into this local folder, or store them in another container \
              [default: lote:NAME]",
         ),
+        "as_is" => option.help(
+            "Accept the results of this earlier stage although it has failed or is outdated; can \
+             be repeated",
+        ),
         "no_stdin" => option.short(None),
         "prune" => option.requires(Resettable::<clap::Id>::Reset).help(
             "When all tasks have succeeded, delete the results whose inputs are gone, instead of \
@@ -57,13 +65,14 @@ fn adapt_option(option: Arg) -> Arg {
 impl MakeArguments {
     /// Returns the stage's job, and the folder to which its results are delivered.
     pub(super) fn into_stage(self) -> anyhow::Result<(JobDescription, Option<LocalFolder>)> {
-        let MakeArguments { stage: name, has_short_no_stdin, mut submit } = self;
+        let MakeArguments { stage: name, skip_failed, has_short_no_stdin, mut submit } = self;
         ensure!(
             !has_short_no_stdin,
             "`lote make` has no -n; write --dry-run to see what would run, or remove -n to run the \
              stage"
         );
         SubmittingCommand::Make.check(&submit.typed)?;
+        submit.refuse_piped_input()?;
 
         let line = take_line(&mut submit.command)?;
         submit.shell = Some(shell_line::with_error_checks(&line, submit.image.is_some())?);
@@ -91,6 +100,7 @@ impl MakeArguments {
                 origin: current_origin()?,
                 locale: None,
                 frees_names: false,
+                skips_failed: skip_failed,
             }),
             ..submit.into_description()?
         };

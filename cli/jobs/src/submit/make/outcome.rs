@@ -40,7 +40,9 @@ impl MakeOutcome {
     pub fn is_current(&self) -> bool {
         // Another command may have retried the failed tasks before the results were checked.
         let has_succeeded = self.ended.as_ref().is_some_and(EndedJob::has_succeeded);
-        has_succeeded && self.check.problems.is_empty()
+        let has_skipped =
+            self.check.skipped.iter().any(|skipped| skipped.job.eq_ignore_ascii_case(&self.job));
+        (has_succeeded || has_skipped) && self.check.problems.is_empty()
     }
 
     pub async fn report(&self, client: &Client, output: OutputFormat) -> anyhow::Result<ExitCode> {
@@ -57,6 +59,7 @@ impl MakeOutcome {
             report["current"] = json!(is_current);
             report["folder"] = json!(self.folder);
             report["unchecked"] = json!(self.check.unchecked);
+            report["skipped"] = json!(self.check.skipped);
             report["problems"] = json!(self.check.problems);
             print_json_value(&report)?;
         }
@@ -70,12 +73,16 @@ impl MakeOutcome {
         for job in &self.check.unchecked {
             note!("the results of job `{job}` count as source data, because you cannot check them");
         }
+        for skipped in &self.check.skipped {
+            note!("{}", one_line(&skipped.sentence()));
+        }
 
         let Some((earliest, others)) = self.check.problems.split_last() else { return };
         for problem in others {
             note!("{}", one_line(&problem.message));
         }
 
-        note!("{}, because {}; {}", self.verdict, one_line(&earliest.message), earliest.remedy);
+        let earliest = Problem { message: one_line(&earliest.message), ..earliest.clone() };
+        note!("{}, because {}", self.verdict, earliest.explain_refusal(&self.job));
     }
 }

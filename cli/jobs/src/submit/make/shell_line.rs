@@ -27,8 +27,6 @@ use std::path::Path;
 /// A container runs `/bin/sh`, which may end at an option that it does not know.
 const IMAGE_PREFIX: &str = "set -e; (set -o pipefail) 2>/dev/null && set -o pipefail; ";
 const SHELL_EXTENSIONS: [&str; 4] = ["bash", "sbatch", "sh", "slurm"];
-/// The exit code of a command that wrote to a pipe without a reader.
-const CLOSED_PIPE_EXIT_CODE: i32 = 141;
 
 /// Returns the value of `--shell` for a stage's line.
 pub(super) fn with_error_checks(line: &str, has_image: bool) -> anyhow::Result<String> {
@@ -159,22 +157,12 @@ fn read_script(path: &Path) -> anyhow::Result<Option<String>> {
     Ok((!bytes.contains(&0)).then(|| String::from_utf8_lossy(&bytes).into_owned()))
 }
 
-/// Hints for the failures that the same line would not have in a terminal.
-pub(super) fn explain_failures(failures: &[FailureSummary]) -> Vec<&'static str> {
-    let mut hints = Vec::new();
-    if failures.iter().any(|failure| failure.exit_code == Some(CLOSED_PIPE_EXIT_CODE)) {
-        hints.push(
-            "exit code 141 means that a command such as `head` closed a pipe early; if that is \
-             intended, begin the line with `set +o pipefail;`",
-        );
-    }
-    if failures.iter().any(lacks_only_results) {
-        hints.push(
-            "only a stored file shows that a task has run; if a task may have no output, let it \
-             create an empty one with `touch`",
-        );
-    }
-    hints
+/// The hint for tasks that have succeeded without making a result.
+pub(super) fn explain_missing_results(failures: &[FailureSummary]) -> Option<&'static str> {
+    failures.iter().any(lacks_only_results).then_some(
+        "only a stored file shows that a task has run; if a task may have no output, let it create \
+         an empty one with `touch`",
+    )
 }
 
 #[cfg(test)]

@@ -18,7 +18,9 @@ pub mod rare_options;
 mod request;
 pub mod timestamps;
 
-pub use directives::{Directive, Directives, find_foreign_directive, parse_directives};
+pub use directives::{
+    Directive, Directives, find_foreign_array, find_foreign_directive, parse_directives,
+};
 pub use job_resources::{JobSize, SizeRequest, parse_gpus, parse_node_range};
 pub use options::OPTIONS;
 pub use request::{ArrayRequest, JobRequest, RequestDefaults};

@@ -60,7 +60,8 @@ impl StoreArguments {
             }
             _ => request_grant(client, named.as_ref()).await?,
         };
-        if named.is_none() && client.person().is_some() {
+        // A command that waits names the folder at its end.
+        if named.is_none() && !job.waits && client.person().is_some() {
             note!("the results are stored in lote:{}", grant.container);
         }
 

@@ -140,6 +140,11 @@ impl PlaceArguments {
         typed
     }
 
+    /// Whether `--env` names this variable.
+    pub(in crate::submit) fn passes(&self, name: &str) -> bool {
+        self.variables.iter().any(|variable| variable.split('=').next() == Some(name))
+    }
+
     pub(in crate::submit) fn exports_all(&self) -> bool {
         self.export_all
     }

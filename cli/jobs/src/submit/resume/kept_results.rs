@@ -1,24 +1,32 @@
-//! Warns if the successful tasks that a resume keeps may be stale. Without `lote:` paths only the
-//! commands are compared, so these warnings rest on folders and times.
+//! Finds out whether the successful tasks that a resume keeps are stale. Without `lote:` paths
+//! there are no fingerprints, so this rests on folders, variables and times.
 
 use super::{command_words, fetch_next_run};
 use crate::snapshot::python_environments::normalize;
 use crate::submit::JobDescription;
+use crate::submit::checks::file_warnings::is_from_submitter;
+use crate::submit::expansion::command_source::CommandSource;
 use crate::submit::options::start_conditions::AfterSpec;
+use crate::submit::prepare::SubmitDestination;
 use crate::submit::stored_job::local_digest::find_programs;
-use anyhow::Context;
+use anyhow::{Context, bail};
+use lote_api::job_control::submission::warnings::find_variables;
 use lote_api::job_control::submission::{NextRun, SuccessfulRun};
 use lote_api::routes;
 use lote_api::task_details::task_table::{TaskRow, TaskStatus};
 use lote_client::batch_types::{BatchJob, JobTaskCounts};
 use lote_client::jobs::latest_runs;
 use lote_client::reporting::api_error::format_error;
-use lote_client::{Client, encode_segment, error_status};
+use lote_client::{BlobFingerprint, Client, encode_segment, error_status, text_encoding};
 use lote_terminal::note;
 use lote_terminal::output::one_line;
+use lote_types::content::Md5Hasher;
 use lote_types::model::Timestamp;
+use lote_types::model::files::result_stamp::Digest;
+use lote_types::parse::sweep_templates::SweepTemplates;
 use lote_types::spec::DependencyEvent;
 use lote_types::spec::folder_snapshot::is_sendable_folder;
+use lote_types::spec::process::SCRIPT_FILE;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
@@ -29,16 +37,24 @@ const ADVICE: &str = "to run all tasks again, choose another --id. `lote make` c
 /// same ones.
 const SEARCHED_TASKS_MAX: usize = 200;
 
-pub(super) async fn warnings(
+/// Refuses to keep tasks that had another script, or another value of a variable that the command
+/// names. Returns warnings about lesser doubts. `templates` are those of the job.
+pub(super) async fn check(
     client: &Client,
     job: &JobDescription,
+    templates: &SweepTemplates,
     next_run: &NextRun,
     kept: &[&TaskRow],
-) -> Vec<String> {
+) -> anyhow::Result<Vec<String>> {
+    let id = job.resumed_id().unwrap_or_default();
+    if job.as_is.contains(&id.to_ascii_lowercase()) {
+        return Ok(Vec::new());
+    }
+
     let kept_runs: BTreeSet<&str> = kept.iter().map(|task| task.run.as_str()).collect();
     let runs: Vec<&SuccessfulRun> =
         next_run.successes.iter().filter(|run| kept_runs.contains(run.id.as_str())).collect();
-    let Some(started) = runs.iter().map(|run| run.started).min() else { return Vec::new() };
+    let Some(started) = runs.iter().map(|run| run.started).min() else { return Ok(Vec::new()) };
 
     let mut findings = Vec::new();
     let folder = normalize(job.place.cwd.as_deref().unwrap_or(Path::new(".")));
@@ -50,10 +66,24 @@ pub(super) async fn warnings(
             folder == normalize(".".as_ref())
         }
     };
-    if let Some(other) = find_other_folder(&runs, &folder) {
-        findings.push(format!("that ran in another folder, `{other}`"));
-    } else if let Some(program) = find_newer_program(&runs, kept, is_tasks_own) {
-        findings.push(format!("that were submitted before `{}` was changed", program.display()));
+    let other_folder = find_other_folder(&runs, &folder);
+    findings.extend(other_folder.map(|other| format!("that ran in another folder, `{other}`")));
+
+    // The times in a copy of the folder say nothing about the original.
+    let is_comparable = |program: &Path| other_folder.is_none() && is_tasks_own(program);
+    let change = if let Some(program) = find_newer_program(&runs, kept, is_comparable) {
+        Some(format!("that were submitted before `{}` was changed", program.display()))
+    } else if has_other_script(client, job, &runs).await {
+        Some("that ran another script".to_owned())
+    } else {
+        let variable = find_changed_variable(client, job, templates, &runs).await?;
+        variable.map(|name| format!("that had another value of ${name}"))
+    };
+    if let Some(change) = change {
+        bail!(
+            "--resume would keep tasks {change}; add `--as-is {id}` to keep them, or choose \
+             another --id to run all tasks again"
+        );
     }
 
     // With `JOB:each`, a new task of that job concerns only one task of this one.
@@ -71,7 +101,63 @@ pub(super) async fn warnings(
         }
     }
 
-    findings.iter().map(|finding| format!("--resume keeps tasks {finding}; {ADVICE}")).collect()
+    Ok(findings.iter().map(|finding| format!("--resume keeps tasks {finding}; {ADVICE}")).collect())
+}
+
+/// The script that comes from standard input.
+fn script_text(job: &JobDescription) -> Option<Vec<u8>> {
+    let input = job.tasks.input.clone().filter(|_| job.tasks.source == CommandSource::Script);
+    input.map(text_encoding::normalize_script)
+}
+
+async fn has_other_script(client: &Client, job: &JobDescription, runs: &[&SuccessfulRun]) -> bool {
+    let Some(text) = script_text(job) else { return false };
+    let mut hasher = Md5Hasher::default();
+    hasher.update(&text);
+    let content = BlobFingerprint { length: text.len() as u64, md5: hasher.finish() };
+
+    for run in runs {
+        let is_same = match (run.script, &run.sent) {
+            (Some(digest), _) => digest == Digest::of([&text]),
+            (None, Some(container)) => {
+                let listing = client.blobs_from(container, SCRIPT_FILE).await.ok().flatten();
+                listing.and_then(|files| files.get(SCRIPT_FILE)?.1) == Some(content)
+            }
+            (None, None) => false,
+        };
+        if !is_same {
+            return true;
+        }
+    }
+    false
+}
+
+async fn find_changed_variable(
+    client: &Client,
+    job: &JobDescription,
+    templates: &SweepTemplates,
+    runs: &[&SuccessfulRun],
+) -> anyhow::Result<Option<String>> {
+    let script = script_text(job).map(|text| String::from_utf8_lossy(&text).into_owned());
+    let code = Vec::from_iter(templates.command.iter().cloned().chain(script)).join("\n");
+
+    // The job's template of such a variable is not what a task gets.
+    let is_per_task = |name: &str| {
+        templates.variables.iter().any(|own| own.name == name && own.value.contains(['{', '$']))
+    };
+    let mut names = find_variables(&code);
+    names.retain(|name| is_from_submitter(name, &code) && !is_per_task(name));
+    if names.is_empty() {
+        return Ok(None);
+    }
+
+    let place = SubmitDestination::find(client, job, job.remote.choice(None)).await?.place;
+    let today = place.environment(&client.secret())?;
+    let has_changed = |name: &&str| {
+        let value = today.get(*name).map(|value| Digest::of([value]));
+        runs.iter().any(|run| run.variables.get(*name) != value.as_ref())
+    };
+    Ok(names.into_iter().find(has_changed).map(str::to_owned))
 }
 
 /// Warns before a retry if tasks of a plain job have succeeded in the current folder with an older

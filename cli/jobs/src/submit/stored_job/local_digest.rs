@@ -189,7 +189,7 @@ pub(in crate::submit) fn prepare(
             facts.system_programs.insert(path.to_owned(), Digest::of([checksum]));
         }
     }
-    if job.stage.is_some() {
+    if job.stage.is_some() && job.settings.dry_run {
         note_programs(job, &programs, search_path.is_some());
     }
 
@@ -209,7 +209,7 @@ pub(in crate::submit) fn prepare(
     Ok(LocalDigest { digest: hasher.finish(), files, project })
 }
 
-/// Names the programs that a stage compares, or else those that a user may expect it to compare.
+/// Names the programs that a stage compares, and those that a user may wrongly expect it to.
 fn note_programs(job: &JobDescription, programs: &LocalPrograms, has_search_path: bool) {
     let list = |paths: Vec<&PathBuf>| {
         one_line(&Vec::from_iter(paths.iter().map(|path| path.to_string_lossy())).join(", "))
@@ -217,11 +217,10 @@ fn note_programs(job: &JobDescription, programs: &LocalPrograms, has_search_path
     // A container has the programs of its image.
     let has_image = job.tasks.has_image;
 
-    if job.settings.dry_run {
-        let absolute = programs.absolute.iter().filter(|_| !has_image);
-        let compared = list(programs.relative.iter().chain(absolute).collect());
-        note!("compared programs: {}", if compared.is_empty() { "none" } else { &compared });
-    }
+    let absolute = programs.absolute.iter().filter(|_| !has_image);
+    let compared = list(programs.relative.iter().chain(absolute).collect());
+    note!("compared programs: {}", if compared.is_empty() { "none" } else { &compared });
+
     if !has_search_path && !has_image {
         let own_path = std::env::var("PATH").ok();
         let named =

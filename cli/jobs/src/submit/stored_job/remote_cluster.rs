@@ -9,7 +9,6 @@ use lote_api::errors::Code;
 use lote_api::job_control::retry::JobRuns;
 use lote_api::job_control::submission::{Submission, SubmissionReceipt};
 use lote_api::routes::{self, Route, RouteRequest};
-use lote_api::stored_jobs::local_facts::LocalFacts;
 use lote_api::stored_jobs::plan::{PlanRequest, REQUEST_BYTES_MAX, SubmissionPlan};
 use lote_api::stored_jobs::pruning::ObsoleteFile;
 use lote_api::stored_jobs::selection::StoredJobCluster;
@@ -41,25 +40,13 @@ impl RemoteCluster<'_> {
         route: Route<PlanRequest, Option<T>, 0>,
         request: &PlanRequest,
     ) -> anyhow::Result<Option<T>> {
-        let post = async |request: &PlanRequest| -> anyhow::Result<Option<T>> {
-            let body = serde_json::to_vec(request)?;
-            if body.len() > REQUEST_BYTES_MAX {
-                return Ok(None);
-            }
-
-            let post = route.request().creating(&request.submission.id).encoded_body(body);
-            with_retries(|| self.client.call(post.clone())).await?.read()
-        };
-
-        match post(request).await {
-            // A coordinator of version 16 does not know the local facts, and works without them.
-            Err(error)
-                if has_code(&error, Code::InvalidRequestBody) && !request.local.is_empty() =>
-            {
-                post(&PlanRequest { local: LocalFacts::default(), ..request.clone() }).await
-            }
-            answer => answer,
+        let body = serde_json::to_vec(request)?;
+        if body.len() > REQUEST_BYTES_MAX {
+            return Ok(None);
         }
+
+        let post = route.request().creating(&request.submission.id).encoded_body(body);
+        with_retries(|| self.client.call(post.clone())).await?.read()
     }
 }
 

@@ -77,7 +77,13 @@ fn stored_job_since(stored: &StoredJob) -> ClusterVersion {
         digest: _,
         values: _,
         dropped: _,
+        as_is,
+        has_pipefail,
+        checks_at_launch,
     } = stored;
+    if !as_is.is_empty() || *has_pipefail || *checks_at_launch {
+        return ClusterVersion::V19;
+    }
     OLDEST
 }
 

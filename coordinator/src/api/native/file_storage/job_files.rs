@@ -8,7 +8,7 @@ use crate::api::native::job_control::submission::input_and_store::input_location
 use crate::api::retries;
 use crate::auth::rights::Right;
 use crate::chunks::storage::FileStorage;
-use crate::stored_jobs::earlier_stages::EarlierStages;
+use crate::stored_jobs::earlier_stages::{AwaitedJobs, EarlierStages};
 use crate::stored_jobs::health::{StageHealth, setup_problems};
 use crate::stored_jobs::problem::{Cause, StageProblem};
 use crate::stored_jobs::report::StageReport;
@@ -19,11 +19,14 @@ use lote_api::file_storage::job_files::{JobFiles, StoredResults};
 use lote_api::routes;
 use lote_api::stored_jobs::problems::StageCheck;
 use lote_api::stored_jobs::recipe::{RecipeTask, StageId};
-use lote_api::stored_jobs::state::{StageInputs, TaskInputs, Verdict, judge};
+use lote_api::stored_jobs::state::{Finding, StageInputs, TaskInputs, Verdict, judge};
 use lote_core::state::{Cluster, TaskPlace};
+use lote_shared::file_pattern::matches_path;
 use lote_types::model::files::file::FILES_PREFIX;
 use lote_types::model::files::result_stamp::Digest;
 use lote_types::model::{JobKey, JobState, PackageReference, TaskId, TaskKey, TaskResult};
+use lote_types::parse::file_templates::literal_path;
+use lote_types::parse::parallel_placeholders::placeholders;
 use lote_types::spec::stored_job::{InputPath, StoredFolder, StoredJob};
 use lote_types::spec::{JobSpec, TaskSpec};
 use serde::Deserialize;
@@ -190,6 +193,12 @@ fn results_by_task(
         tasks: job.tasks,
         ..StoredResults::default()
     };
+    let templates = task.file_templates.as_ref().map_or(&results.patterns, |own| &own.patterns);
+    let mut unmatched: Vec<(String, String)> = templates
+        .iter()
+        .filter_map(|pattern| Some((pattern.clone(), name_pattern(pattern)?)))
+        .collect();
+
     let mut last_counted = None;
     let mut from = Some(String::new());
     while let Some(start) = from {
@@ -197,11 +206,12 @@ fn results_by_task(
         from = storage.visit_batch(&folder, &start, &mut |name, blob| {
             let task = name[folder.prefix.len()..].split_once('/').map(|(task, _)| task);
             let task = task.and_then(|task| TaskId::new(task).ok());
-            batch.push((task, blob.version.modified, blob.content.length));
+            let file_name = name.rsplit('/').next().unwrap_or(name).to_owned();
+            batch.push((task, file_name, blob.version.modified, blob.content.length));
         });
 
         storage.engine.read(|cluster| {
-            for (task, modified, bytes) in batch {
+            for (task, file_name, modified, bytes) in batch {
                 let Some(task) = task else {
                     results.foreign_files += 1;
                     continue;
@@ -211,6 +221,8 @@ fn results_by_task(
                     continue;
                 }
 
+                unmatched
+                    .retain(|(_, pattern)| !matches_path(pattern, &file_name) && pattern != "*");
                 results.files += 1;
                 results.bytes += bytes;
                 // The files of one task are neighbours in a listing.
@@ -221,7 +233,25 @@ fn results_by_task(
             }
         });
     }
+    results.unmatched = unmatched.into_iter().map(|(typed, _)| typed).collect();
     Some(results)
+}
+
+/// A pattern for the last part of the names that a pattern with wildcards stores in any task. The
+/// blobs lack the folders before the first wildcard. Returns `None` if there is no wildcard.
+fn name_pattern(pattern: &str) -> Option<String> {
+    if literal_path(pattern.trim_end_matches('/')).is_some() || !pattern.contains(['*', '?', '[']) {
+        return None;
+    }
+
+    let mut pattern = pattern.to_owned();
+    for (placeholder, _) in placeholders(&pattern.clone()) {
+        pattern = pattern.replace(placeholder, "*");
+    }
+    let name = pattern.rsplit('/').next().unwrap_or_default();
+    // Without `*` and `?`, the pattern may name a folder.
+    let is_unknown = name.contains(['$', '{']) || name.contains("**") || !name.contains(['*', '?']);
+    Some(if is_unknown { "*" } else { name }.to_owned())
 }
 
 /// Adds the account of a stored job's results to `files`.
@@ -256,7 +286,7 @@ fn judge_results(
             let problem = StageProblem::new(&stored.id, Cause::Unchecked(reason));
             if query.stages {
                 let problems = vec![problem.to_value()];
-                files.check = Some(StageCheck { problems, unchecked: Vec::new() });
+                files.check = Some(StageCheck { problems, ..StageCheck::default() });
             }
             if job.has_ended && query.recipe.is_none() {
                 files.warnings.push(problem.into());
@@ -280,13 +310,16 @@ fn judge_results(
     }
 
     if query.recipe.is_some() {
-        let earlier = EarlierStages::judge_strictly(reader, &stage);
+        let earlier = EarlierStages::judge_strictly(reader, &stage, AwaitedJobs::Nothing);
+        let stale = verdict.files.iter().filter(|judged| judged.finding != Finding::Current);
+        files.stale = stale.map(|judged| judged.file.name.clone()).collect();
         files.check = Some(check(reader, &stage, verdict, query, earlier.check));
         files.warnings.extend(report.skipped_warning());
         return Ok(());
     }
 
     files.notes.extend(report.pruning_note());
+    files.notes.extend(report.skipped_inputs().map(|skipped| skipped.sentence()));
     if job.has_ended {
         files.warnings.extend(report.problems().into_iter().map(String::from));
         files.warnings.extend(stage.replaced_package_problem(verdict).map(String::from));
@@ -312,14 +345,16 @@ fn check(
     earlier: StageCheck,
 ) -> StageCheck {
     let mut problems = setup_problems(reader, stage);
-    problems.extend(StageHealth::judge(reader, stage, verdict).problems());
+    let health = StageHealth::judge(reader, stage, verdict);
+    problems.extend(health.problems());
     problems.extend(stage.replaced_package_problem(verdict).map(|problem| problem.to_value()));
     if query.recipe.is_some_and(|serial| serial != stage.serial) {
         problems.push(StageProblem::new(&stage.recipe.job.id, Cause::Resubmitted).to_value());
     }
 
     problems.extend(earlier.problems);
-    StageCheck { problems, unchecked: earlier.unchecked }
+    let skipped = earlier.skipped.into_iter().chain(health.skipped).collect();
+    StageCheck { problems, unchecked: earlier.unchecked, skipped }
 }
 
 /// Without a recipe, the inputs are unknown, and a task is selected unless the job has dropped it.

@@ -32,6 +32,7 @@ use crate::api::retries;
 use crate::audit;
 use crate::auth::rights::{Principal, Right};
 use crate::auth::store_grant;
+use crate::stored_jobs::earlier_stages::AwaitedJobs;
 use actix_web::web;
 use futures::{StreamExt, TryStreamExt, stream};
 use lote_api::job_control::submission::{Submission, SubmissionReceipt};
@@ -210,6 +211,11 @@ async fn complete_specs<'a>(
         && let Some(process) = &mut specs.task.spec.process
     {
         process.collected.clear();
+    }
+    if let Some(stored) = &mut specs.job.stored {
+        let awaits_whole_jobs = AwaitedJobs::of(&submission.start) == AwaitedJobs::Whole;
+        stored.checks_at_launch = version >= ClusterVersion::V19 && awaits_whole_jobs;
+        stored.has_pipefail &= version >= ClusterVersion::V19;
     }
     specs.task.spec.implied_variables = submission.process.implied_variables;
     specs.job.store = granted_store(api, caller, submission).map(Box::new);

@@ -14,7 +14,7 @@ pub fn unmatched_inputs(unmatched: &[UnmatchedInput], is_stored_job: bool) -> Ve
              storage ls {container}` lists the files"
         ),
         Some(prefix) => format!(
-            "--input `{container}/{prefix}` matches no file, but the job runs anyway; `lote \
+            "--input `{container}/{prefix}` matches no file, so its task will fail; `lote \
              storage ls {container}` lists the files"
         ),
         None => format!(

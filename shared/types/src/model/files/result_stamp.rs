@@ -9,6 +9,11 @@ use std::str::FromStr;
 
 /// The name of the metadata item that holds a blob's [`ResultStamp`].
 pub const STAMP_METADATA: &str = "lote_result";
+/// The name of the metadata item that holds the permission bits of a result, in octal. A result
+/// with the [`USUAL_MODE`] lacks it.
+pub const MODE_METADATA: &str = "lote_mode";
+/// The mode of a task's file, unless the task has chosen another.
+pub const USUAL_MODE: u32 = 0o644;
 
 const DIGEST_DIGITS: usize = 16;
 /// The number of fields that a stamp has before its [`StampExtras`].

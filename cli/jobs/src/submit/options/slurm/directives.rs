@@ -134,6 +134,18 @@ pub fn find_foreign_directive(script: &str) -> Option<(usize, &str)> {
     header_lines(script).find(|(_, text)| is_foreign(text))
 }
 
+/// Finds the line with which a script for PBS, Grid Engine or LSF asks for an array.
+pub fn find_foreign_array(script: &str) -> Option<(usize, &str)> {
+    header_lines(script).find(|(_, text)| {
+        let words: Vec<&str> = text.split_whitespace().collect();
+        words.windows(2).any(|pair| match (words[0], pair[0]) {
+            ("#PBS", "-J" | "-t") | ("#$", "-t") => true,
+            ("#BSUB", "-J") => pair[1].contains('['),
+            _ => false,
+        })
+    })
+}
+
 /// The lines before the first command.
 fn header_lines(script: &str) -> impl Iterator<Item = (usize, &str)> {
     let lines = (1..).zip(script.lines());

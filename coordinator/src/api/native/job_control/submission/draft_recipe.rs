@@ -18,7 +18,7 @@ use lote_types::model::AccountId;
 use lote_types::model::files::result_stamp::Digest;
 use lote_types::parse::file_templates::value_in_container;
 use lote_types::spec::stored_job::{StoredFolder, StoredJob};
-use lote_types::spec::{DependencyTarget, JobDependency, TaskSpec};
+use lote_types::spec::{DependencyEvent, DependencyTarget, JobDependency, TaskSpec};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) struct DraftRecipe {
@@ -71,6 +71,9 @@ pub(super) fn build(reader: &StageReader<'_>, request: &PlanRequest) -> Result<D
     for (task, division) in recipe.tasks.iter_mut().zip(&request.local.task_divisions) {
         task.division = Some(*division);
     }
+    for task in &mut recipe.tasks {
+        task.is_skipped = request.local.skipped.contains(&task.value);
+    }
     list_unknown_results(reader, &mut recipe, &results);
 
     let mut stage = reader.observe(recipe, results).ok_or(Code::InternalError)?;
@@ -120,6 +123,7 @@ fn from_submission(
             task_packages: specs.task.spec.packages.clone(),
             versions: Default::default(),
             after: engine.read(|cluster| awaited_stages(cluster, account, &page.start.after)),
+            delivered: delivered_stages(reader, request),
             sent_files: request.sent_files.clone(),
             programs: request.local.programs.clone(),
             division: request.local.division,
@@ -151,6 +155,7 @@ fn recipe_task(job: &StoredJob, spec: &TaskSpec, command: Digest) -> RecipeTask 
         submitted_inputs: None,
         division: None,
         is_unselected: false,
+        is_skipped: false,
     }
 }
 
@@ -183,7 +188,26 @@ fn awaited_stages(cluster: &Cluster, account: AccountId, after: &[JobDependency]
         let latest = retries::parts(cluster, job.first_run()).next_back()?;
         latest.spec.stored.as_deref().map(StageId::of)
     };
-    after.iter().filter_map(to_stage).collect()
+
+    // With any other dependency, a job counts as an earlier stage only if its results are read.
+    let needs_success = |dependency: &&JobDependency| {
+        matches!(dependency.until, DependencyEvent::Succeeded | DependencyEvent::Each)
+    };
+    after.iter().filter(needs_success).filter_map(to_stage).collect()
+}
+
+/// A folder whose stage the cluster does not have, or that belongs to another user, is source data.
+fn delivered_stages(reader: &StageReader<'_>, request: &PlanRequest) -> Vec<StageId> {
+    let storage = &reader.storage;
+    let to_stage =
+        |job: &String| StageId { job: job.clone(), folder: Some(StoredFolder::parse(job)) };
+    let is_own = |stage: &StageId| match recipes::load(storage, reader.chunks, stage) {
+        Ok(saved) => saved.is_some_and(|saved| saved.recipe.owner == storage.person),
+        Err(_) => true,
+    };
+
+    let stages = request.local.delivered_stages.iter().filter(|job| storage.can_read(job));
+    stages.map(to_stage).filter(is_own).collect()
 }
 
 /// A name stays with the place from which it was first made, until its job is deleted.

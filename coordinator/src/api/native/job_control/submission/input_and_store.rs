@@ -33,10 +33,9 @@ fn to_file(location: &str) -> ResourceFile {
 
 /// Whether the tasks need [`TaskSpec::has_whole_inputs`]. A stored job has its own rules.
 pub(super) fn has_whole_inputs(submission: &Submission, version: ClusterVersion) -> bool {
-    let may_name_file = |input: &String| !is_folder(InputPath::parse(input).name);
     version >= ClusterVersion::V19
         && submission.stored.is_none()
-        && submission.inputs.iter().any(may_name_file)
+        && submission.inputs.iter().any(|input| Some(input) != submission.sent.as_ref())
 }
 
 /// The prefix of the files that an input with a whole path names: a folder, or what precedes a

@@ -9,8 +9,8 @@ use crate::api::native::file_storage::results_container;
 use crate::api::native::task_details::task_table;
 use crate::api::retries;
 use crate::chunks::storage::FileStorage;
-use crate::stored_jobs::earlier_stages::EarlierStages;
-use crate::stored_jobs::health::{setup_problems, warn_about_outer_stage};
+use crate::stored_jobs::earlier_stages::{AwaitedJobs, EarlierStages};
+use crate::stored_jobs::health::{find_outer_stage, setup_problems};
 use crate::stored_jobs::problem::{StageProblem, old_start_advice};
 use crate::stored_jobs::recipes::{self, SavedRecipe};
 use crate::stored_jobs::report::StageReport;
@@ -23,7 +23,7 @@ use lote_api::stored_jobs::pairing;
 use lote_api::stored_jobs::plan::{
     PlanRequest, RECIPE_TASKS_MAX, REQUEST_BYTES_MAX, SubmissionPlan,
 };
-use lote_api::stored_jobs::problems::StageCheck;
+use lote_api::stored_jobs::problems::Problem;
 use lote_api::stored_jobs::pruning::{PruneObstacle, is_prunable};
 use lote_api::stored_jobs::recipe::Recipe;
 use lote_api::stored_jobs::resume::{JobEvidence, ResumePlan, RunReason, abandoned_tasks};
@@ -103,7 +103,7 @@ pub async fn plan(
         read_stages(&api.engine, files, caller, move |reader| decide(reader, request)).await?;
 
     // Nothing may be deleted for a submission that is then refused.
-    let is_refused = plan.check.as_ref().is_some_and(|check| !check.problems.is_empty());
+    let is_refused = !plan.check.problems.is_empty();
     let deletes = plan.abandoned_tasks > 0 || !plan.in_the_way.is_empty() || has_moves(&plan);
     if !is_refused && (submission.dry_run || deletes) {
         let set_aside = plan.moves.iter().flat_map(|moves| moves.names(MoveKind::SetAside));
@@ -163,11 +163,10 @@ fn decide(
     }
 
     if let Some(origin) = &request.local.origin {
-        plan.check = Some(StageCheck::default());
         match name_claim::find(reader, &draft, verdict, origin) {
             Ok(claim) => plan.name_claim = claim,
             Err(problem) => {
-                plan.check = Some(StageCheck { problems: vec![problem], unchecked: Vec::new() });
+                plan.check.problems.push(problem);
                 let submission = plan.apply(request);
                 return Ok((plan, submission));
             }
@@ -182,17 +181,20 @@ fn decide(
     plan.warnings.extend(name_skipped_jobs(reader, &stage.recipe));
     plan.notes.extend(name_awaited_plain_job(reader, &submission));
 
-    // The job's report has the same problems, but `lote make` must know them before any change.
+    // The check at the end of `lote make` finds the same problems.
     let changes_nothing = plan.recipe_serial.is_some() && plan.abandoned_tasks == 0 && !prunes;
-    if reports_later && submission.tasks.count() == 0 && (changes_nothing || !is_make) {
+    if is_make && reports_later && submission.tasks.count() == 0 && changes_nothing {
         return Ok((plan, submission));
     }
 
-    let is_earlier_stage_incomplete = if is_make {
-        check_for_make(reader, &draft, &mut plan)
-    } else {
-        warn_about_inputs(reader, stage, &mut plan)
-    };
+    let awaited = AwaitedJobs::of(&submission.start);
+    let earlier = EarlierStages::judge_strictly(reader, stage, awaited);
+    let is_earlier_stage_incomplete = earlier.is_incomplete;
+    if !is_make && earlier.check.problems.is_empty() {
+        plan.notes.extend(earlier.note);
+    }
+    plan.check = earlier.check;
+    plan.check.problems.splice(..0, own_problems(reader, &draft, is_make));
     if submission.tasks.count() > 0 {
         plan.notes.extend(verdict.old_start_node.map(old_start_advice));
     }
@@ -223,31 +225,20 @@ fn decide(
     Ok((plan, submission))
 }
 
-/// Adds the problems that forbid the submission. Returns whether an earlier stage is incomplete.
-fn check_for_make(
-    reader: &StageReader<'_>,
-    draft: &DraftRecipe,
-    plan: &mut SubmissionPlan,
-) -> bool {
+/// The problems of the job itself that forbid its submission. Only `lote make` needs a folder that
+/// it shares with no other job.
+fn own_problems(reader: &StageReader<'_>, draft: &DraftRecipe, is_make: bool) -> Vec<Problem> {
     let stage = &draft.stage;
-    let problems = setup_problems(reader, stage);
-    if matches!(draft.earlier, Ok(None)) {
-        plan.warnings.extend(warn_about_outer_stage(reader, stage));
+    if !is_make {
+        let collision = collisions::problem(&reader.storage, &stage.recipe);
+        return Vec::from_iter(collision.map(|problem| problem.to_value()));
     }
 
-    let mut earlier = EarlierStages::judge_strictly(reader, stage);
-    earlier.check.problems.splice(..0, problems);
-    plan.check = Some(earlier.check);
-    earlier.is_incomplete
-}
-
-/// Returns whether an earlier stage is incomplete.
-fn warn_about_inputs(reader: &StageReader<'_>, stage: &Stage, plan: &mut SubmissionPlan) -> bool {
-    let earlier = EarlierStages::judge(reader, stage, false);
-    plan.warnings.extend(collisions::problem(&reader.storage, &stage.recipe).map(String::from));
-    plan.warnings.extend(earlier.warnings());
-    plan.notes.extend(earlier.note);
-    earlier.is_incomplete
+    let mut problems = setup_problems(reader, stage);
+    if matches!(draft.earlier, Ok(None)) {
+        problems.extend(find_outer_stage(reader, stage));
+    }
+    problems
 }
 
 /// A plain job has no recipe, so the check of earlier stages ends before it.

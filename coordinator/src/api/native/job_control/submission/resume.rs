@@ -13,9 +13,10 @@ use actix_web::web;
 use lote_api::job_control::submission::{NextRun, SuccessfulRun};
 use lote_api::task_details::task_table::TaskStatus;
 use lote_core::state::{Cluster, JobRecord, RETRIES_MAX};
-use lote_types::model::{JobState, TaskKey};
-use lote_types::spec::JobSpec;
+use lote_types::model::files::result_stamp::Digest;
+use lote_types::model::{EnvironmentSetting, FILES_METADATA, JobState, TaskKey};
 use lote_types::spec::stored_job::StoredJob;
+use lote_types::spec::{JobSpec, TaskSpec};
 
 /// The properties that later runs inherit from the job's first run.
 const INHERITED_PROPERTIES: [&str; 2] = ["share", "keep"];
@@ -97,15 +98,24 @@ pub async fn find_next_run(
         Ok((next, Vec::from_iter(plain_runs.filter_map(|run| find_success(cluster, run)))))
     })?;
 
-    for (run, task) in successes {
+    for (mut run, task) in successes {
         let spec = api.engine.task_spec(caller.account, task)?;
-        let folder = spec.and_then(|spec| spec.process?.folder);
-        next.successes.push(SuccessfulRun { folder, ..run });
+        let Some(TaskSpec { process, environment, .. }) = spec else { continue };
+        let process = process.unwrap_or_default();
+
+        run.variables.extend(environment.iter().map(hash_variable));
+        let script = process.text.filter(|_| process.start.is_script());
+        let script = script.map(|text| Digest::of([text]));
+        next.successes.push(SuccessfulRun { folder: process.folder, script, ..run });
     }
     Ok(next)
 }
 
-/// Describes a run without its folder, which is in the spec of the returned task.
+fn hash_variable(setting: &EnvironmentSetting) -> (String, Digest) {
+    (setting.name.clone(), Digest::of([&setting.value]))
+}
+
+/// Describes a run without what is in the spec of the returned task.
 fn find_success(cluster: &Cluster, run: &JobRecord) -> Option<(SuccessfulRun, TaskKey)> {
     if run.counts.succeeded == 0 {
         return None;
@@ -113,11 +123,15 @@ fn find_success(cluster: &Cluster, run: &JobRecord) -> Option<(SuccessfulRun, Ta
 
     let mut tasks = cluster.tasks_of(run.key, None);
     let task = tasks.find(|task| task_status(cluster, task) == TaskStatus::Done)?;
+    let sent = run.spec.metadata.iter().find(|item| item.name == FILES_METADATA);
     let success = SuccessfulRun {
         id: run.id.to_string(),
         folder: None,
         created: run.created,
         started: task.started.unwrap_or(run.created),
+        variables: run.spec.environment.iter().map(hash_variable).collect(),
+        script: None,
+        sent: sent.map(|item| item.value.clone()),
     };
     Some((success, task.key))
 }

@@ -14,7 +14,7 @@ use lote_api::job_control::submission::{SINGLE_TASKS_MAX, Submission};
 use lote_api::stored_jobs::recipe::RecipeTask;
 use lote_api::stored_jobs::resume::ResumeRefusal;
 use lote_api::stored_jobs::state::{StageInputs, StageResults, TaskInputs, judge};
-use lote_api::stored_jobs::submitting::RecipeRefusal;
+use lote_api::stored_jobs::submitting::PlanRefusal;
 use lote_api::stored_jobs::{StampsPage, StampsRequest, checks};
 use lote_core::state::blobs::BlobRecord;
 use lote_shared::file_pattern::matches_path;
@@ -43,8 +43,8 @@ impl From<ResumeRefusal> for Error {
     }
 }
 
-impl From<RecipeRefusal> for Error {
-    fn from(refusal: RecipeRefusal) -> Error {
+impl From<PlanRefusal> for Error {
+    fn from(refusal: PlanRefusal) -> Error {
         Error::new(Code::OperationInvalidForCurrentState).because(refusal.to_string())
     }
 }

@@ -1,0 +1,59 @@
+//! Refuses a job of one task whose script asks for an array, because only one part would run.
+
+use crate::find_script::find_batch_script;
+use crate::submit::JobDescription;
+use crate::submit::options::script_options::SCRIPT_BYTES_MAX;
+use crate::submit::options::slurm::{find_foreign_array, parse_directives};
+use anyhow::bail;
+use lote_types::parse::shell;
+use std::fs::File;
+use std::io::Read;
+
+/// The variables that tell a script which part it runs, in Slurm, PBS, Grid Engine and LSF.
+const INDEX_VARIABLES: [&str; 5] =
+    ["SLURM_ARRAY_TASK_ID", "PBS_ARRAY_INDEX", "PBS_ARRAYID", "SGE_TASK_ID", "LSB_JOBINDEX"];
+
+/// Call this after the script's directives have been applied.
+pub(in crate::submit) fn check(job: &JobDescription) -> anyhow::Result<()> {
+    let line = job.tasks.shell_line.as_deref().unwrap_or_default();
+    let is_given = |name: &&str| line.contains(&format!("{name}=")) || job.place.passes(name);
+    if job.tasks.is_sweep() || job.inputs.has_selection() || INDEX_VARIABLES.iter().any(is_given) {
+        return Ok(());
+    }
+
+    let own_script = job.script.iter().map(|script| script.text.clone());
+    for text in own_script.chain(read_scripts_of(line)) {
+        let directives = parse_directives(&text);
+        if let Some(array) = directives.iter().find(|directive| directive.option == "array") {
+            bail!(
+                "{} would be ignored, so only one part would run; give `lote submit` or `lote \
+                 make` only the script's name, or `--array {} --env 'SLURM_ARRAY_TASK_ID={{}}'`. \
+                 To run one part, add `--env SLURM_ARRAY_TASK_ID=NUMBER`",
+                array.location(),
+                array.value.split('%').next().unwrap_or_default()
+            );
+        }
+        if let Some((number, directive)) = find_foreign_array(&text) {
+            bail!(
+                "`{directive}` on line {number} of the script would be ignored, so only one part \
+                 would run; add --array RANGE, and pass each task's number in the script's \
+                 variable, as in --env 'PBS_ARRAY_INDEX={{}}'"
+            );
+        }
+    }
+    Ok(())
+}
+
+/// The beginnings of the scripts that the commands of a line of shell run.
+fn read_scripts_of(line: &str) -> impl Iterator<Item = String> {
+    line.split([';', '|', '&', '(', ')', '\n']).filter_map(|command| {
+        let mut words = shell::split(command)?;
+        let is_prefix = |word: &&String| word.contains('=') || ["exec", "time"].contains(&&***word);
+        words.drain(..words.iter().take_while(is_prefix).count());
+
+        let path = find_batch_script(&words).filter(|path| path.is_file())?;
+        let mut bytes = Vec::new();
+        File::open(path).ok()?.take(SCRIPT_BYTES_MAX).read_to_end(&mut bytes).ok()?;
+        Some(String::from_utf8_lossy(&bytes).into_owned())
+    })
+}
