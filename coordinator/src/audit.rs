@@ -129,6 +129,7 @@ fn describe_action(action: &Action) -> Option<(&'static str, String)> {
         Action::TaskReactivate { job, .. } | Action::TaskRequeue { job, .. } => {
             ("retry tasks", job.to_string())
         }
+        Action::GiveUp { attempts } => ("declare tasks dead", attempts.len().to_string()),
         Action::TaskDelete { job, .. } => ("delete tasks", job.to_string()),
         Action::ScheduleAdd { spec } => ("create schedule", spec.id.to_string()),
         Action::ScheduleChange { schedule, change, .. } => {

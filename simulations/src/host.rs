@@ -539,7 +539,8 @@ impl WorkerEnvironment<'_> {
                         .whole_gangs
                         .add_subtask(AttemptRef { task, ..attempt }, attempt);
                 }
-                self.world.oracle.gangs.record_subtask(AttemptRef { task, ..attempt }, attempt);
+                let gang = AttemptRef { task, ..attempt };
+                self.world.oracle.gangs.record_subtask(gang, attempt, job.outlives_lease);
                 self.world.oracle.gangs.record_cores(attempt, work.launch.grant.resources.cores);
                 lifetime = lifetime.without_end();
             }
@@ -551,15 +552,28 @@ impl WorkerEnvironment<'_> {
             }
         }
 
+        if job.in_real_folder {
+            self.world.oracle.writers.record_launch(attempt, work.launch.part);
+        }
+        // A multi-node task starts again if any of its machines fails.
+        if work.launch.part != AttemptRole::Whole {
+            self.world.oracle.restarts.allow_restart(attempt.task);
+        }
+
         let node = context.node;
         self.world.oracle.outputs.record_launch(&work.launch);
 
         let rules = job.fault_rules();
         let outlives_lease = work.launch.spec.outlives_lease();
+        let bounds = work.launch.spec.assignment.as_ref().and_then(|task| task.cut_off_bounds);
+        let spared_until_ms = bounds
+            .zip(work.launch.wall_clock_ms)
+            .map(|(bounds, limit_ms)| clock_ms + limit_ms + bounds.overtime_ms);
+
         let Some(keeper) = self.host.keeper.as_mut() else { return };
-        let effects = keeper.spawn(clock_ms, attempt, ProcessContext::Task(context), lifetime);
+        let mut effects = keeper.spawn(clock_ms, attempt, ProcessContext::Task(context), lifetime);
         if outlives_lease {
-            keeper.spare(attempt);
+            effects.extend(keeper.spare(attempt, spared_until_ms));
         }
 
         if matches!(effects.first(), Some(keeper::KeeperEffect::Born(..))) {

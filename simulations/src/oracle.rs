@@ -21,6 +21,7 @@ mod outputs_are_the_last_attempts;
 mod overdue_jobs_start;
 mod people_get_the_same;
 mod reads_are_linearizable;
+mod real_folders_have_one_writer;
 mod replicas_identical_at_same_index;
 mod restarts_are_allowed;
 mod results_are_true;
@@ -50,6 +51,7 @@ use outputs_are_the_last_attempts::OutputChecker;
 use overdue_jobs_start::OverdueJobChecker;
 use people_get_the_same::FairShareChecker;
 use reads_are_linearizable::ReadChecker;
+use real_folders_have_one_writer::WriterChecker;
 use replicas_identical_at_same_index::ReplicaChecker;
 use restarts_are_allowed::RestartChecker;
 use results_are_true::ResultChecker;
@@ -84,6 +86,7 @@ pub struct Oracle {
     pub gangs: GangStartChecker,
     pub whole_gangs: GangChecker,
     pub restarts: RestartChecker,
+    pub(crate) writers: WriterChecker,
     shares: FairShareChecker,
     overdue_jobs: OverdueJobChecker,
     borrowers: BorrowerChecker,
@@ -146,6 +149,9 @@ impl Oracle {
         );
         self.record_result(at_ms, "one_live_attempt_per_task", result);
 
+        let result = self.writers.check_start(attempt, |other| self.live.is_running(other));
+        self.record_result(at_ms, "real_folders_have_one_writer", result);
+
         let result = self.dependencies.check_start(attempt.task);
         self.record_result(at_ms, "dependencies_run_in_order", result);
 
@@ -182,6 +188,11 @@ impl Oracle {
     pub fn thawed(&mut self, at_ms: u64, attempt: AttemptRef) {
         let result = self.live.record_thaw(attempt);
         self.record_result(at_ms, "one_live_attempt_per_task", result);
+
+        if self.live.is_running(attempt) {
+            let result = self.writers.check_thaw(attempt);
+            self.record_result(at_ms, "real_folders_have_one_writer", result);
+        }
     }
 
     /// Records that a host's final report of this attempt was acknowledged as durable.

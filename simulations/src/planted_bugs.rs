@@ -98,6 +98,8 @@ bugs! { Sabotage:
     /// The leader does not wait for an unreachable host whose tasks are allowed to keep running
     /// after its lease expires.
     WaitForNoHost in "outages",
+    /// A task in a real folder starts again after the pool's waiting time.
+    RestartOnTimer in "real-folders",
     /// The setting that forbids a job to run twice is ignored.
     RunTwice in "outages",
     /// The exit code of a multi-node task is accepted without checking the task's other nodes.
@@ -176,6 +178,7 @@ pub fn alter_command(bug: Option<Sabotage>, command: &Command) -> Command {
         (Some(Sabotage::WaitForNoHost), Action::LeaseExpired { host }) => {
             command.action = Action::HostLost { host: *host };
         }
+        (Some(Sabotage::RestartOnTimer), Action::JobAdd { spec }) => spec.faults.may_overlap = true,
         (Some(Sabotage::RunTwice), Action::JobAdd { spec }) => spec.faults.runs_once = false,
         (Some(Sabotage::SkipConfirmation), Action::JobAdd { spec }) => {
             spec.faults.tries_other_hosts = false

@@ -231,6 +231,9 @@ pub struct JobScenario {
     /// Whether the job's tasks keep running after their host's lease expires.
     #[serde(default)]
     pub outlives_lease: bool,
+    /// Whether such tasks write in a real folder, so that two copies must never run at once.
+    #[serde(default)]
+    pub in_real_folder: bool,
     /// Whether a task that may have started fails instead of starting again.
     #[serde(default)]
     pub runs_once: bool,
@@ -243,6 +246,7 @@ impl JobScenario {
     pub fn fault_rules(&self) -> FaultRules {
         FaultRules {
             outlives_lease: self.outlives_lease,
+            may_overlap: self.outlives_lease && !self.in_real_folder,
             runs_once: self.runs_once,
             tries_other_hosts: self.native,
         }

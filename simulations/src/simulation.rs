@@ -333,7 +333,11 @@ impl Simulation {
         };
         let calm_from_ms = self.world.scenario.faults.until_ms.max(last_add_ms);
 
-        let is_quiet = self.finished_at_ms.is_some_and(|at_ms| now_ms > at_ms + quiet_ms);
+        // A process that outlives the lease learns of its task's end only when its host returns.
+        let healed_ms = calm_from_ms + self.world.scenario.faults.outage_ms.max;
+        let has_last_process = self.world.oracle.live() > 0 && now_ms <= healed_ms + quiet_ms;
+        let is_quiet =
+            !has_last_process && self.finished_at_ms.is_some_and(|at_ms| now_ms > at_ms + quiet_ms);
         let has_leader =
             || self.coordinators.iter().any(|coordinator| coordinator.leader_term().is_some());
         is_quiet && has_leader() || now_ms > calm_from_ms + self.world.scenario.checks.settle_ms

@@ -63,10 +63,13 @@ def test_a_job_on_a_silent_machine_names_it(gate):
         wait_for("the task", gate.waiting)
         ann("kill -9 $(cat ~/pid)")
 
-        sentence = re.compile(r"spare has not responded for .* will restart in about \d")
+        sentence = re.compile(r"spare has not responded for .* `lote retry @\d+ --lost spare`")
         wait_for("the note", lambda: sentence.search(ann("cat waited")), 60)
         assert sentence.search(ann("lote show far")) and sentence.search(in_terminal(ann, "lote show far"))
         assert "spare not responding" in in_terminal(ann, "lote queue")
+
+        assert "restarting 1 of its tasks" in ann("lote retry far --lost spare")
+        assert "no task of job" in ann("lote retry far --lost spare 2>&1 || true")
 
 
 def test_an_input_that_is_an_executable_file_is_run(ann):

@@ -213,6 +213,8 @@ def cut_off_for_long(lab: FaultLab, _: Table) -> None:
     lab.operate("lote pool set main --wait-for-machine 15s")
     first_runs = lab.task_processes()
     lab.network.cut(lab.victim)
+    eventually(lambda: "n2 is lost" in lab.anna("lote status"), True)
+    lab.anna("for job in $(squeue -h -o %F | sort -u); do lote retry @$job --lost n2 || true; done")
     need_n2 = {*WIDE_KINDS, "unequal-parts"}
     eventually(lambda: lab.anna("squeue -h -w n2 -t R -o %j"), "")
     eventually(lambda: set(lab.anna("squeue -h -t PD -o %j").split()) - need_n2, set())

@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import json
 import os
+import signal
 import subprocess
 import time
 from pathlib import Path
@@ -19,6 +20,7 @@ LEASE = 2.0
 WAIT = 20
 #: Writes its process id and the time five times a second, until the file `end` exists.
 COUNT = 'echo "run $SLURM_RESTART_COUNT"; until [ -e end ]; do echo $$ $(date +%s.%N) >> ticks; sleep 0.2; done'
+RESTARTED = "COMPLETED|1|restarted because its machine stopped answering"
 
 
 class Lab:
@@ -63,6 +65,15 @@ class Lab:
 
     def has_stopped(self, run: int) -> bool:
         return time.time() - self.runs()[run][-1] > 3
+
+    def silent_machine(self) -> dict | None:
+        return json.loads(self.lote("show", f"@{self.job}", "--output", "json"))["overview"].get("silentMachine")
+
+    def outlast_loss(self) -> None:
+        """Waits until a worker is lost, and its job has had time to start elsewhere."""
+        wait_for("the loss", lambda: "lost" in self.lote("host", "list"), 60)
+        lost = time.time()
+        wait_for("further ticks", lambda: self.runs()[0][-1] > lost + 3)
 
     def finish(self, what: str) -> tuple[int, str]:
         """Lets the job end. Returns how often it started, and what `sacct` says."""
@@ -116,22 +127,59 @@ def test_a_worker_is_cut_off_for_less_than_the_wait(lab):
 
 def test_a_worker_is_cut_off_for_more_than_the_wait(lab):
     lab = lab()
+    lab.lote("pool", "set", "main", "--wait-for-machine", "3s")
+    host = lab.submit().host
+    lab.cluster.network.cut(host)
+    lab.outlast_loss()
+    assert len(lab.runs()) == 1
+
+    assert f"`lote host remove --force {host.name}`" in lab.lote("status")
+    awaited = lab.silent_machine()["awaited"]
+    assert "restarting 1 of its tasks" in lab.lote("retry", f"@{awaited['job']}", "--lost", host.name)
+    wait_for("the second run", lambda: len(lab.runs()) == 2)
+    lab.cluster.network.heal()
+    wait_for("the end of the first run", lambda: lab.has_stopped(0), 60)
+    assert lab.finish("worker cut off for long") == (2, RESTARTED)
+    assert [(lab.folder / name).read_text() for name in ("out.run1", "out")] == ["run \n", "run 1\n"]
+
+
+def test_a_job_continues_when_its_lost_worker_returns(lab):
+    lab = lab()
+    lab.lote("pool", "set", "main", "--wait-for-machine", "3s")
+    lab.cluster.network.cut(lab.submit().host)
+    lab.outlast_loss()
+    lab.cluster.network.heal()
+    assert lab.finish("worker lost, and back") == (1, "COMPLETED|0|")
+
+
+def test_the_time_limit_ends_the_wait_even_if_the_worker_hangs(lab):
+    lab = lab()
+    lab.lote("pool", "set", "main", "--wait-for-machine", "3s")
+    worker = lab.submit("-t", "0:10")
+    os.kill(worker.process.pid, signal.SIGSTOP)
+    try:
+        wait_for("the second run", lambda: len(lab.runs()) == 2, 90)
+        assert lab.finish("worker hangs beyond the time limit") == (2, RESTARTED)
+    finally:
+        os.kill(worker.process.pid, signal.SIGCONT)
+    first, second = lab.runs()
+    assert first[-1] < second[0]
+
+
+def test_a_pool_that_is_set_to_run_restarts_after_the_wait(lab):
+    lab = lab()
+    lab.lote("pool", "set", "main", "--if-cut-off", "run")
     lab.cluster.network.cut(lab.submit().host)
     cut = time.time()
-    show = ("show", f"@{lab.job}", "--output", "json")
-    silent = wait_for("the silence", lambda: json.loads(lab.lote(*show))["overview"].get("silentMachine"))
+    silent = wait_for("the silence", lab.silent_machine)
     assert silent["name"] in lab.cluster.workers and silent["restartsTasks"] and 0 < silent["lostInMs"] <= WAIT * 1000
     wait_for("the second run", lambda: len(lab.runs()) == 2, WAIT + 30)
     assert lab.runs()[1][0] - cut > WAIT - LEASE
-    lab.cluster.network.heal()
-    wait_for("the end of the first run", lambda: lab.has_stopped(0), 60)
-    said = "COMPLETED|1|restarted because its machine stopped answering"
-    assert lab.finish("worker cut off for long") == (2, said)
-    assert [(lab.folder / name).read_text() for name in ("out.run1", "out")] == ["run \n", "run 1\n"]
 
 
 def test_the_old_run_is_resumed_if_no_other_machine_took_the_job(lab):
     lab = lab()
+    lab.lote("pool", "set", "main", "--if-cut-off", "run")
     lab.lote("host", "drain", "w2")
     lab.cluster.network.cut(lab.submit().host)
     wait_for("the job to be given up", lambda: lab.sacct("State") == "PENDING", WAIT + 30)

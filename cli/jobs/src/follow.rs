@@ -1,6 +1,6 @@
 //! Follows a job after its submission.
 
-mod delays;
+pub mod delays;
 mod failure_origin;
 pub mod failures;
 pub(crate) mod full_disk;

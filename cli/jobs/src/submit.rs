@@ -155,7 +155,8 @@ pub struct SubmitArguments {
     #[arg(value_parser = clap::value_parser!(i16).range(-1000..=1000))]
     priority: i16,
     /// Whether tasks keep running (`run`) or are stopped and requeued (`stop`) when their worker
-    /// loses contact with the coordinators [default: the pool's setting]
+    /// loses contact with the coordinators. `run` also lets a second copy start in a real folder
+    /// [default: the pool's setting]
     #[arg(long, value_name = "run|stop")]
     if_cut_off: Option<lote_types::model::IfCutOff>,
     /// Never start a task twice. If a task is preempted or its machine is lost, the task fails

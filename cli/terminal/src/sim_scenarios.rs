@@ -10,7 +10,7 @@ macro_rules! scenarios {
 }
 
 /// The name and the TOML text of each scenario.
-pub const BUILT_IN: [(&str, &str); 27] = scenarios![
+pub const BUILT_IN: [(&str, &str); 28] = scenarios![
     "quiet",
     "first-light",
     "machines",
@@ -18,6 +18,7 @@ pub const BUILT_IN: [(&str, &str); 27] = scenarios![
     "successors",
     "storm",
     "outages",
+    "real-folders",
     "mixed-faults",
     "quorum",
     "dependencies",

@@ -228,7 +228,8 @@ impl HostRegistry {
             {
                 tracing::warn!(
                     worker,
-                    "lost contact with a worker; its tasks will be restarted on other machines"
+                    "lost contact with a worker; its tasks will be restarted on other machines, \
+                     except those that may still be writing in a real folder"
                 );
             }
             HostsProposal::LeaseExpired { host, is_again: false }
@@ -269,6 +270,7 @@ impl HostRegistry {
                                     "all hosts have the new lease duration"
                                 }
                                 HostsProposal::RebootDue { .. } => "a machine is ready to reboot",
+                                HostsProposal::GiveUp(_) => "tasks on a lost host have ended",
                                 HostsProposal::Allocate(_) => {
                                     "the nodes of pools are assigned to hosts"
                                 }

@@ -62,7 +62,8 @@ struct KeeperProcess<C> {
     lifetime: ProcessBehaviour,
     context: C,
     ending: Option<ExitCause>,
-    outlives_lease: bool,
+    /// Until when the process survives an expired lease.
+    spared_until_ms: u64,
 }
 
 /// The simulated keeper. `C` is opaque data that a worker stores with each attempt, so that a
@@ -147,25 +148,23 @@ impl<C: Clone> SimulatedKeeper<C> {
             effects.push(KeeperEffect::At(now_ms + run_ms, ends));
         }
 
-        self.running.insert(
-            attempt,
-            KeeperProcess { lifetime, context, ending: None, outlives_lease: false },
-        );
+        self.running
+            .insert(attempt, KeeperProcess { lifetime, context, ending: None, spared_until_ms: 0 });
         effects
     }
 
-    /// Lets a process that has just started keep running after the lease expires.
-    pub fn spare(&mut self, attempt: AttemptRef) {
-        if let Some(process) = self.running.get_mut(&attempt) {
-            process.outlives_lease = true;
-        }
+    /// Lets a process that has just started keep running after the lease expires, for ever or
+    /// until `until_ms`.
+    pub fn spare(&mut self, attempt: AttemptRef, until_ms: Option<u64>) -> Option<KeeperEffect> {
+        self.running.get_mut(&attempt)?.spared_until_ms = until_ms.unwrap_or(u64::MAX);
+        until_ms.map(|at_ms| KeeperEffect::At(at_ms, KeeperTimer::Deadline))
     }
 
     /// Returns the attempts whose processes are killed when the lease expires.
-    fn lease_bound_attempts(&self) -> Vec<AttemptRef> {
+    fn lease_bound_attempts(&self, now_ms: u64) -> Vec<AttemptRef> {
         self.running
             .iter()
-            .filter(|(_, process)| !process.outlives_lease)
+            .filter(|(_, process)| process.spared_until_ms <= now_ms)
             .map(|(attempt, _)| *attempt)
             .collect()
     }
@@ -191,7 +190,7 @@ impl<C: Clone> SimulatedKeeper<C> {
         }
 
         let mut effects = KeeperEffects::new();
-        for attempt in self.lease_bound_attempts() {
+        for attempt in self.lease_bound_attempts(now_ms) {
             if let Some(process) = self.running.get_mut(&attempt) {
                 process.ending = Some(ExitCause::Deadline);
             }
@@ -205,7 +204,7 @@ impl<C: Clone> SimulatedKeeper<C> {
             return KeeperEffects::new(); // The deadline was extended after this timer was set.
         }
 
-        let attempts = self.lease_bound_attempts();
+        let attempts = self.lease_bound_attempts(now_ms);
         let end = |attempt| self.terminate(now_ms, attempt, ExitCause::Deadline, grace_ms);
         attempts.into_iter().flat_map(end).collect()
     }

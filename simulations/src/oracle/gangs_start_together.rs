@@ -1,6 +1,8 @@
 //! Checks that a multi-node task's main command starts only after the coordination command has
 //! returned on every node, and that processes of two attempts never run at the same time
 //! (`task-execution.md` §13). The parts of a divided task must add up to its cores.
+//!
+//! Subtasks that outlive the lease may overlap, as far as `real_folders_have_one_writer` allows.
 
 use lote_types::model::{AttemptRef, TaskKey};
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,6 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct GangStartChecker {
     /// Maps each subtask's attempt to the attempt of its multi-node task.
     parts: BTreeMap<AttemptRef, AttemptRef>,
+    /// The subtasks that keep running without a lease.
+    outliving: BTreeSet<AttemptRef>,
     /// For each attempt of a multi-node task, the subtasks whose coordination command has returned.
     returned: BTreeMap<AttemptRef, BTreeSet<TaskKey>>,
     /// The number of nodes needed by each attempt whose main command may start.
@@ -21,8 +25,11 @@ pub struct GangStartChecker {
 
 impl GangStartChecker {
     /// Records that `part` is a subtask of the multi-node attempt `gang`.
-    pub fn record_subtask(&mut self, gang: AttemptRef, part: AttemptRef) {
+    pub fn record_subtask(&mut self, gang: AttemptRef, part: AttemptRef, outlives_lease: bool) {
         self.parts.insert(part, gang);
+        if outlives_lease {
+            self.outliving.insert(part);
+        }
     }
 
     pub fn record_coordinated(&mut self, part: AttemptRef) {
@@ -83,7 +90,8 @@ impl GangStartChecker {
 
         let is_earlier =
             |other: &AttemptRef| other.task == gang.task && other.attempt < gang.attempt;
-        match self.parts.iter().find(|(part, primary)| is_earlier(primary) && is_running(**part)) {
+        let overlaps = |part: &AttemptRef| is_running(*part) && !self.outliving.contains(part);
+        match self.parts.iter().find(|(part, primary)| is_earlier(primary) && overlaps(part)) {
             Some((part, _)) => Err(format!(
                 "{attempt} started while {part}, which belongs to an earlier attempt, was still \
                  running"

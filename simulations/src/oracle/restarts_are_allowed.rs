@@ -55,8 +55,8 @@ impl RestartChecker {
         }
     }
 
-    /// Allows a task to start again, because a user has asked for that.
-    pub(super) fn allow_restart(&mut self, task: TaskKey) {
+    /// Allows a task to start again, whatever has become of its previous process.
+    pub(crate) fn allow_restart(&mut self, task: TaskKey) {
         if let Some(latest) = self.latest.get_mut(&task) {
             latest.has_ended = true;
         }

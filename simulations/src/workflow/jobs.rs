@@ -11,10 +11,11 @@ use lote_coordinator::api::batch::errors::Error;
 use lote_coordinator::api::native::job_control::submission::specs::SubmissionSpecs;
 use lote_coordinator::api::retries::retry_id;
 use lote_coordinator::auth::rights::Principal;
+use lote_core::state::cluster_version::NEWEST;
 use lote_core::state::command::{FirstTasks, JobWithTasks};
 use lote_core::state::{Action, Cluster, JobRecord, Precondition, TaskRecord};
 use lote_types::model::files::result_stamp::Digest;
-use lote_types::model::{AllTasksAction, IfCutOff, JobId, Owner};
+use lote_types::model::{AllTasksAction, IfCutOff, JobId, Owner, PoolRules};
 use lote_types::parse::array_ranges::NumberRange;
 use lote_types::parse::file_templates::EntryFiles;
 use lote_types::parse::parallel_placeholders::SweepEntry;
@@ -185,7 +186,7 @@ fn specs<'a>(
         owner => Principal::Person(Owner::named(owner)),
     };
     let mut specs = SubmissionSpecs::new(submission, &principal, None)?;
-    specs.set_fault_rules(None);
+    specs.set_fault_rules(&PoolRules::default(), NEWEST);
     Ok(specs)
 }
 

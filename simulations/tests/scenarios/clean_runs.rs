@@ -38,6 +38,7 @@ clean! {
     outages: "outages" in 1..=4, 5..=20;
     priorities: "priorities" in 1..=2, 3..=10;
     sawtooth: "sawtooth" in 1..=1, 2..=2;
+    real_folders: "real-folders" in 1..=4, 5..=20;
     shutdowns: "shutdowns" in 1..=2, 3..=10;
     slow_log: "slow-log" in 1..=6, 7..=30;
     storm: "storm" in 1..=8, 9..=40;

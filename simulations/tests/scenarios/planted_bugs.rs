@@ -98,6 +98,7 @@ found! {
     a_borrower_that_keeps_its_gpu: MakeNoRoom in 1..=10 by "borrowers_give_way";
     a_busy_task_that_is_ended_as_idle: StayIdle in 1..=10 by "busy_tasks_stay";
     a_host_that_is_not_waited_for: WaitForNoHost in 1..=10 by "outlives_lease";
+    a_second_copy_in_a_real_folder: RestartOnTimer in 1..=10 by "real_folders_have_one_writer";
     a_job_that_runs_twice: RunTwice in 1..=10 by "runs_once";
     an_exit_that_no_other_node_confirms: SkipConfirmation in 1..=10 by "gangs_succeed_whole";
     an_output_of_an_outdated_attempt: StoreAnyOutput in 1..=300 by "outputs_are_the_last_attempts";

@@ -19,6 +19,7 @@ use super::protocol::wire::{
 };
 use super::shutdown::{self, ShutdownReason};
 use super::task_logs::LogsId;
+use lote_types::model::CutOffBounds;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -91,6 +92,7 @@ pub struct AttemptEntry {
     pub memory_mib: Option<u64>,
     /// See [`ProcessSpec::spared_until_ms`].
     pub spared_until_ms: Option<u64>,
+    pub cut_off_bounds: Option<CutOffBounds>,
     /// The cores on which an attempt without cores of its own runs now.
     pub shared_cores: Option<Vec<u32>>,
     pub has_private_tmp: bool,
@@ -108,6 +110,17 @@ pub struct AttemptEntry {
 }
 
 impl AttemptEntry {
+    /// Whether the attempt still survives a lease that expired at `deadline_ms`.
+    pub fn is_spared(&self, now_ms: u64, deadline_ms: u64, has_worker: bool) -> bool {
+        let Some(limit_ms) = self.spared_until_ms else { return false };
+        let is_within_bounds = self.cut_off_bounds.is_none_or(|bounds| {
+            now_ms < limit_ms.saturating_add(bounds.overtime_ms)
+                && bounds.without_lease_ms.is_none_or(|ms| now_ms < deadline_ms.saturating_add(ms))
+        });
+
+        is_within_bounds && (has_worker || now_ms < limit_ms)
+    }
+
     /// The id of the main process; `None` while the process is being started.
     pub fn main_pid(&self) -> Option<u32> {
         match self.phase {
@@ -774,6 +787,21 @@ mod tests {
         assert!(!table.may_hold_exit(70, 1_004));
         assert!(table.may_hold_exit(70, 1_005));
         assert!(!table.may_hold_exit(71, 1_005), "an orphan ends no attempt");
+    }
+
+    #[test]
+    fn bounds_end_a_spared_attempt_although_its_worker_is_connected() {
+        let first_unspared_ms = |cut_off_bounds, has_worker| {
+            let entry =
+                AttemptEntry { spared_until_ms: Some(100), cut_off_bounds, ..Default::default() };
+            (10..1_000).find(|now_ms| !entry.is_spared(*now_ms, 10, has_worker))
+        };
+        let bounds = |without_lease_ms| Some(CutOffBounds { overtime_ms: 5, without_lease_ms });
+
+        assert_eq!(first_unspared_ms(None, true), None);
+        assert_eq!(first_unspared_ms(bounds(None), false), Some(100));
+        assert_eq!(first_unspared_ms(bounds(None), true), Some(105));
+        assert_eq!(first_unspared_ms(bounds(Some(50)), true), Some(60));
     }
 
     #[test]

@@ -138,13 +138,10 @@ fn has_lost_directory(keeper: &Keeper) -> bool {
 /// Starts ending the attempts whose deadline has passed, or all if the keeper shuts down.
 fn begin_endings(state: &mut KeeperState, now_ms: u64) {
     let table = &mut state.table;
-    if table.deadline_ms.is_some_and(|deadline| deadline <= now_ms) {
+    if let Some(deadline_ms) = table.deadline_ms.filter(|deadline| *deadline <= now_ms) {
         // The lease's deadline ends only attempts, not the background processes of a start task.
         let is_spared = |entry: &AttemptEntry| {
-            entry.is_lingering()
-                || entry
-                    .spared_until_ms
-                    .is_some_and(|until_ms| table.is_connected || now_ms < until_ms)
+            entry.is_lingering() || entry.is_spared(now_ms, deadline_ms, table.is_connected)
         };
         let fenced = table.entries.iter().filter(|(_, entry)| !is_spared(entry));
         for key in fenced.map(|(key, _)| key.clone()).collect::<Vec<_>>() {

@@ -7,7 +7,7 @@
 use super::isolation::mounts::NamespacePlan;
 use super::isolation::system::SystemEntry;
 use super::launch::users::UnixCredentials;
-use lote_types::model::{OutputTo, TerminalSize};
+use lote_types::model::{CutOffBounds, OutputTo, TerminalSize};
 use lote_types::spec::process::ProcessLimit;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -103,6 +103,9 @@ pub struct ProcessSpec {
     /// If set, the attempt survives an expired lease until this time (its time limit, on the boot
     /// clock). After that it survives only while a worker is connected.
     pub spared_until_ms: Option<u64>,
+    /// Limits that survival, whether or not a worker is connected.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cut_off_bounds: Option<CutOffBounds>,
     /// The time between SIGTERM and SIGKILL when the machine shuts down.
     pub shutdown_grace_ms: Option<u64>,
     /// A command that the keeper runs as its own user after killing the attempt, for example to

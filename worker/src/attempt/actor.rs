@@ -277,9 +277,13 @@ impl AttemptActor {
         }
 
         logging::event(&event);
+        let changes_limit = matches!(event, AttemptEvent::WallClock { .. });
         let stepped = catch_panic(|| {
             for effect in self.machine.on(self.host.clock.now().ms, event) {
                 self.carry_out(effect, ctx);
+            }
+            if changes_limit {
+                self.send_time_limit();
             }
             self.schedule_tick(ctx);
         });

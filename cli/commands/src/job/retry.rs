@@ -6,6 +6,7 @@ use super::set::NewResourceOptions;
 use anyhow::{bail, ensure};
 use lote_api::actions::outcomes;
 use lote_api::job_control::retry::{RetryRequest, RetryResponse, RetrySelection};
+use lote_api::routes;
 use lote_client::common_options::{ClientOptions, client, print_json_value};
 use lote_client::jobs::retry::{plan, run};
 use lote_client::jobs::{labels, python_calls, reference};
@@ -41,6 +42,12 @@ pub struct RetryArguments {
     /// Run these tasks again, even if they succeeded: numbers such as `10-20,25`, or ids
     #[arg(long, value_name = "TASKS", conflicts_with = "group")]
     tasks: Option<String>,
+    /// Restart the tasks that wait for this machine, which has stopped responding. Make sure that
+    /// it is off, or two copies of a task may write the same files
+    #[arg(long, value_name = "MACHINE")]
+    #[arg(conflicts_with_all = ["id", "group", "tasks", "time_limit", "as_me"])]
+    #[arg(conflicts_with = "NewResourceOptions")]
+    lost: Option<String>,
     /// New time limit of each task, e.g. 10m, 1h, 2d
     #[arg(long, value_name = "TIME")]
     time_limit: Option<Seconds>,
@@ -61,6 +68,10 @@ pub async fn main(arguments: &RetryArguments) -> anyhow::Result<ExitCode> {
     let name = &reference::resolve_exact_or_name(&client, &arguments.job).await?;
     let label = labels::label(name);
     let output = arguments.common.output;
+
+    if let Some(machine) = &arguments.lost {
+        return retry_lost(&client, name, machine, arguments).await;
+    }
 
     let which = match (&arguments.tasks, arguments.group) {
         (Some(selection), _) => RetrySelection::Tasks(parse_task_ids(selection)?),
@@ -150,6 +161,30 @@ pub async fn main(arguments: &RetryArguments) -> anyhow::Result<ExitCode> {
             say!("job {}: retrying {tasks} of its tasks; {hint}", labels::label(&job))
         }
     }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn retry_lost(
+    client: &Client,
+    job: &str,
+    machine: &String,
+    arguments: &RetryArguments,
+) -> anyhow::Result<ExitCode> {
+    let label = labels::label(job);
+    let output = arguments.common.output;
+
+    let tasks = client.ask(routes::RETRY_LOST.at([job]).body(machine)?).await?;
+    ensure!(
+        tasks > 0,
+        "no task of job {label} waits for a machine named `{machine}`; `lote show {job}` says what \
+         the job is doing"
+    );
+
+    if arguments.wait {
+        return follow::progress::wait(client, job, output).await;
+    }
+    let text = format!("job {label}: restarting {tasks} of its tasks, which ran on {machine}");
+    output::print_result(output, &json!({ "job": job, "tasks": tasks }), &text)?;
     Ok(ExitCode::SUCCESS)
 }
 

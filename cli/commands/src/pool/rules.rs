@@ -98,12 +98,13 @@ pub struct PoolSetArguments {
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     overdue: Option<RuleValue<u32>>,
     /// Whether the tasks of new jobs keep running (`run`) or are stopped (`stop`) when their worker
-    /// loses contact with the coordinators. With `none`, jobs from signed-in users and from Slurm's
-    /// commands keep running, and all others are stopped
+    /// loses contact with the coordinators. `run` also lets a second copy start in a real folder.
+    /// With `none`, jobs from signed-in users and from Slurm's commands keep running, and all
+    /// others are stopped
     #[arg(long, value_name = "run|stop|none", value_parser = parse_if_cut_off)]
     if_cut_off: Option<RuleValue<IfCutOff>>,
-    /// How long to wait for an unreachable machine before its tasks with `--if-cut-off run` restart
-    /// elsewhere; `none` means five minutes
+    /// How long to wait for an unreachable machine before its tasks restart elsewhere, unless they
+    /// write in a real folder (see `lote docs outages`); `none` means five minutes
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     wait_for_machine: Option<RuleValue<u32>>,
     /// Give each task its own /tmp and /dev/shm, which are removed when the task ends. This
@@ -174,7 +175,8 @@ fn render_rules(PoolRulesView { pool, is_default, rules }: &PoolRulesView) -> St
     let kept_cores =
         rules.keep_cores_per_gpu.map_or_else(|| "none".to_owned(), |cores| cores.to_string());
     let cut_off = match rules.if_cut_off {
-        Some(IfCutOff::Run) => "run",
+        Some(IfCutOff::Run) if rules.may_overlap => "run",
+        Some(IfCutOff::Run) => "run (only one copy at a time in a real folder)",
         Some(IfCutOff::Stop) => "stop",
         None => "run (jobs from signed-in users and Slurm commands), stop (all other jobs)",
     };

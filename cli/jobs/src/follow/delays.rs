@@ -11,17 +11,19 @@ use tokio::time::Instant;
 /// How often to ask. A shorter silence, as when a worker restarts, is not reported.
 const INTERVAL_MS: u64 = 10_000;
 
-pub(super) struct DelayWatch {
+pub struct DelayWatch {
     asked_at: Instant,
     was_silent: bool,
     waited_for_storage: bool,
 }
 
-impl DelayWatch {
-    pub fn new() -> DelayWatch {
+impl Default for DelayWatch {
+    fn default() -> DelayWatch {
         DelayWatch { asked_at: Instant::now(), was_silent: false, waited_for_storage: false }
     }
+}
 
+impl DelayWatch {
     /// Describes each delay once. The caller's own requests report any failure of the cluster.
     pub async fn poll(&mut self, client: &Client, job: &str) -> Vec<String> {
         if self.asked_at.elapsed() < Duration::from_millis(INTERVAL_MS) {

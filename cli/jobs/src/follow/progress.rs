@@ -337,7 +337,7 @@ async fn poll_until_complete(
     let mut idle_polls = 0;
     let mut pause = FIRST_POLL_INTERVAL / 2;
     let mut last_reason = String::new();
-    let mut delay_watch = DelayWatch::new();
+    let mut delay_watch = DelayWatch::default();
     let mut countdown = Countdown::default();
     let mut events = TaskEventPoller::new(client, job);
     loop {

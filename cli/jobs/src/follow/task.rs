@@ -262,7 +262,7 @@ impl Default for WaitReporter {
         WaitReporter {
             since: Instant::now(),
             last_reason: String::new(),
-            delay_watch: DelayWatch::new(),
+            delay_watch: DelayWatch::default(),
         }
     }
 }

@@ -59,6 +59,11 @@ impl CopiedSettings {
             settings.read_task(task)?;
         }
 
+        // In a real folder, an explicit `run` also accepts two copies of a task.
+        if job.faults.outlives_lease && settings.kept.process.has_user_paths() {
+            settings.kept.if_cut_off = job.faults.may_overlap.then_some(IfCutOff::Run);
+        }
+
         if retention != specs::retention(&settings.kept, context.is_personal_queue) {
             settings.kept.output_time_s = retention.as_limit_ms().map(|ms| ms.div_ceil(1_000));
             settings.leave_out(&[(retention.is_unlimited(), "--keep-output")]);
@@ -139,7 +144,8 @@ impl CopiedSettings {
             (metadata.iter().any(|item| item.name != FILES_METADATA), "metadata"),
         ]);
 
-        let FaultRules { outlives_lease, runs_once, tries_other_hosts: _ } = *faults;
+        let FaultRules { outlives_lease, runs_once, may_overlap: _, tries_other_hosts: _ } =
+            *faults;
         // The user may choose another pool for the copy, which lacks this pool's rule.
         let defaults = [context.pool_rule, None].map(|rule| specs::outlives_lease(job, rule));
         if defaults != [outlives_lease; 2] {

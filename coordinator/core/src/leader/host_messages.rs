@@ -13,7 +13,7 @@ use lote_types::spec::slurm::steps;
 
 /// Maximum number of attempts in one command. A command touches at most 1 000 records, and a report
 /// touches a few per attempt.
-pub(super) const ATTEMPTS_PER_COMMAND: usize = 300;
+pub const ATTEMPTS_PER_COMMAND: usize = 300;
 
 /// Size limit in bytes for an attempt's raw JSON details (`others`), so that the details of all
 /// attempts fit into one command.

@@ -6,6 +6,7 @@
 //! attempts that it holds), which shows the leader which messages were missed.
 
 use super::LeaderTime;
+use super::host_messages::ATTEMPTS_PER_COMMAND;
 use super::reconcile::missed_messages;
 use crate::scheduling::{Allocator, AllocatorDecision, any_pool_awaits_first_node};
 use crate::state::members::reboots::PendingReboot;
@@ -20,8 +21,8 @@ use std::collections::{BTreeMap, BTreeSet};
 const GONE_CHECK_INTERVAL_MS: u64 = 60_000;
 /// Interval between checks for idle nodes while some pool has no nodes.
 const IDLE_CHECK_INTERVAL_MS: u64 = 1_000;
-/// Interval between checks for machines that can reboot now.
-const REBOOT_CHECK_INTERVAL_MS: u64 = 1_000;
+/// Interval between checks for machines that can reboot now, and for dead runs on lost hosts.
+const STATE_CHECK_INTERVAL_MS: u64 = 1_000;
 /// Maximum time that one tick counts towards the wait for a silent host, in case the leader itself
 /// was frozen.
 const TICK_MAX_MS: u64 = 4 * super::TICK_MS;
@@ -92,6 +93,8 @@ pub enum HostsProposal {
     RebootDue {
         host: HostKey,
     },
+    /// Runs on lost hosts that are not awaited any longer.
+    GiveUp(Vec<AttemptRef>),
     Allocate(Vec<AllocatorDecision>),
 }
 
@@ -107,6 +110,7 @@ impl HostsProposal {
             }
             HostsProposal::HostUnknown { host } => vec![Action::HostUnknown { host: *host }],
             HostsProposal::RebootDue { host } => vec![Action::HostRebootDue { host: *host }],
+            HostsProposal::GiveUp(attempts) => vec![Action::GiveUp { attempts: attempts.clone() }],
             HostsProposal::Allocate(allocations) => {
                 allocations.iter().map(AllocatorDecision::action).collect()
             }
@@ -158,7 +162,7 @@ pub struct Hosts {
     /// Whether proposed allocations still await their answer.
     is_allocating: bool,
     allocator_checked_ms: Option<u64>,
-    reboots_checked_ms: u64,
+    state_checked_ms: u64,
     sessions: BTreeMap<HostKey, OpenHostSession>,
     /// Number of the newest session on which each host sent its `Hello`.
     newest_hellos: BTreeMap<HostKey, u64>,
@@ -192,7 +196,7 @@ impl Hosts {
             allocator: Allocator::default(),
             is_allocating: false,
             allocator_checked_ms: None,
-            reboots_checked_ms: now.ms,
+            state_checked_ms: now.ms,
             sessions: BTreeMap::new(),
             newest_hellos: BTreeMap::new(),
             slot_requests: BTreeMap::new(),
@@ -431,13 +435,19 @@ impl Hosts {
             effects.extend(self.allocate(now, cluster));
         }
 
-        if now.ms >= self.reboots_checked_ms + REBOOT_CHECK_INTERVAL_MS {
-            self.reboots_checked_ms = now.ms;
+        if now.ms >= self.state_checked_ms + STATE_CHECK_INTERVAL_MS {
+            self.state_checked_ms = now.ms;
             effects.extend(
                 cluster
                     .pending_reboots()
                     .filter_map(|(host, reboot)| self.advance_reboot(now, cluster, host, reboot)),
             );
+
+            let dead: Vec<_> =
+                cluster.runs_to_give_up(now.time).take(ATTEMPTS_PER_COMMAND).collect();
+            if !dead.is_empty() {
+                effects.push(HostsEffect::Propose(HostsProposal::GiveUp(dead)));
+            }
         }
 
         effects
@@ -487,7 +497,7 @@ impl Hosts {
             // than necessary.
             HostsProposal::LeaseSettled { .. } => Vec::new(),
             // A later tick proposes it again if necessary.
-            HostsProposal::RebootDue { .. } => Vec::new(),
+            HostsProposal::RebootDue { .. } | HostsProposal::GiveUp(_) => Vec::new(),
             HostsProposal::HostLost { host, .. } => {
                 self.pending_losses.remove(host);
                 // Remove the lease only if it is still expired: the host may have reconnected by

@@ -346,7 +346,7 @@ impl Allocator {
             let Some(pool) = pool.filter(is_steady).filter(|_| node.leaving.is_none()) else {
                 continue;
             };
-            if !self.quota_room.allows_replacement(pool.account) {
+            if cluster.keeps_runs(node.key) || !self.quota_room.allows_replacement(pool.account) {
                 continue;
             }
 

@@ -173,6 +173,7 @@ fn add_prepared_members(assignment: &mut Assignment, prepared: Assignment) {
         job: _,
         owner: _,
         outlives_lease: _,
+        cut_off_bounds: _,
         restarts: _,
         cause: _,
         gpus: _,
@@ -297,6 +298,7 @@ fn assignment(
 ) -> Option<Box<Assignment>> {
     Some(Box::new(Assignment {
         outlives_lease: cluster.outlives_lease(task.key, node),
+        cut_off_bounds: cluster.cut_off_bounds(task, node),
         restarts,
         cause: cluster.restart_cause(task.key),
         logs_to_store: cluster.logs_to_store(task.job, node),

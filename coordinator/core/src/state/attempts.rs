@@ -8,7 +8,7 @@
 //! attempt's node ([`Cluster::run_on`]); all other messages are outdated and are dropped silently.
 //! A record gets its next attempt only when the previous one is known to have ended: the node
 //! reported its end or returned it unstarted, or the host's lease expired. The one exception is in
-//! `disconnected`.
+//! `cut_off_workers`.
 //!
 //! | module | decides |
 //! | --- | --- |
@@ -17,7 +17,8 @@
 //! | `attempt_ends`, `exit_conditions` | retries, and what a final end does to job and dependents |
 //! | `recall`, `preemption` | how the state takes attempts back |
 //! | `node_loss` | what happens to the runs of a node that leaves, fails or is lost |
-//! | `disconnected` | what happens to the runs that outlive their host's lease |
+//! | `cut_off_workers` | what happens to the runs that outlive their host's lease |
+//! | `awaited_copies` | when such a run in a real folder is known to be dead |
 //! | `restarts` | why a task starts again, and whether it may |
 //! | `quick_failures` | which machine a retry avoids |
 //! | `prepare_release` | the rules that only preparations and releases have |
@@ -33,6 +34,7 @@
 pub(super) mod assign;
 mod attempt_details;
 pub(super) mod attempt_ends;
+mod awaited_copies;
 pub(super) mod containers;
 mod cut_off_workers;
 mod earlier_attempts;

@@ -513,6 +513,7 @@ impl Cluster {
             Action::HostDrainAt { peer, at, reason } => self.plan_drain(context, peer, *at, reason),
             Action::HostDrainDue { host } => self.begin_planned_drain(context, *host),
             Action::LeaseExpired { host } => self.lease_expired(context, *host),
+            Action::GiveUp { attempts } => self.give_up_runs(context, attempts),
             Action::Resume { node, boot, attempts } => self.resume(context, *node, *boot, attempts),
             Action::ClockSet { to } => self.set_clock(context, *to),
             Action::ClockStep { to } => self.step_clock(context, *to),

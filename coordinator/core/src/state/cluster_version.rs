@@ -328,6 +328,7 @@ impl Action {
             Action::AccessChange {
                 change: AccessChange::SuspendAll { .. } | AccessChange::Enable(_),
             }
+            | Action::GiveUp { .. }
             | Action::OwnedTokenAdd { .. }
             | Action::OwnAccountSet { .. } => ClusterVersion::V19,
             #[cfg(debug_assertions)]

@@ -748,6 +748,10 @@ pub enum Action {
     OwnAccountSet {
         is_own: bool,
     },
+    /// These attempts count as dead, although their silent hosts have not confirmed that.
+    GiveUp {
+        attempts: Vec<AttemptRef>,
+    },
     /// A dummy command of the future release that upgrade tests simulate
     /// (`cluster_version::play_next_build`). Must stay the last variant.
     #[cfg(debug_assertions)]

@@ -5,6 +5,7 @@ mod applications;
 mod arrays;
 mod attempts;
 mod autoscale;
+mod awaited_copies;
 mod corner_cases;
 mod dependencies;
 mod draining;

@@ -69,21 +69,42 @@ pub struct SilentMachine {
     pub lost_in_ms: u64,
     /// Whether the tasks then start again. Otherwise they fail.
     pub restarts_tasks: bool,
+    /// Set if the tasks write in a real folder, and so wait until they are known to be dead.
+    /// `lost_in_ms` is then 0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub awaited: Option<AwaitedMachine>,
+}
+
+/// The arguments of the commands that end the wait for a machine.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct AwaitedMachine {
+    /// The job's number.
+    pub job: u32,
+    /// The worker's name for `lote host remove`.
+    pub worker: String,
 }
 
 impl fmt::Display for SilentMachine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let name = &self.name;
+        write!(f, "{name} has not responded for {}; ", age(self.silent_ms))?;
+
+        if let Some(AwaitedMachine { job, worker }) = &self.awaited {
+            return write!(
+                f,
+                "its tasks wait for it, because they may still be writing in their folder. If the \
+                 machine is off, restart them with `lote retry @{job} --lost {name}`, or as \
+                 operator with `lote host remove --force {worker}`"
+            );
+        }
+
         let outcome = if self.restarts_tasks { "restart" } else { "fail" };
         let when = match self.lost_in_ms {
             0 => "shortly".to_owned(),
             ms => format!("in about {}", age(ms)),
         };
-        write!(
-            f,
-            "{} has not responded for {}; unless it returns, its tasks will {outcome} {when}",
-            self.name,
-            age(self.silent_ms)
-        )
+        write!(f, "unless it returns, its tasks will {outcome} {when}")
     }
 }
 

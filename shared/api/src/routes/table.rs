@@ -195,6 +195,8 @@ routes! {
     JUDGE_ASIDE: Post "/lote/submissions/aside", PruneRequest => Option<AsideReport>, Repeatable;
     NEXT_RUN: Get "/lote/jobs/{job}/resume", () => NextRun, Repeatable;
     RETRY_JOB: Post "/lote/jobs/{job}/retry", Vouchable<RetryRequest> => RetryResponse, Once;
+    /// Declares the job's tasks on the named machine dead. The answer is their number.
+    RETRY_LOST: Post "/lote/jobs/{job}/lost-machine", String => usize, Once;
     CHANGE_START: Post "/lote/jobs/{job}/start", StartChange => StartConditions, Once;
     CHANGE_NEEDS: Post "/lote/jobs/{job}/needs", NeedsChange => ChangedNeeds, Repeatable;
     SET_MAY_IDLE: Post "/lote/jobs/{job}/may-idle", bool => (), Once;

@@ -172,6 +172,11 @@ pub struct ImpliedVariables {
 }
 
 impl ProcessSettings {
+    /// Whether the task runs in a folder of the user, or writes its output to the user's files.
+    pub fn has_user_paths(&self) -> bool {
+        self.folder.is_some() || self.output.is_some()
+    }
+
     /// Maximum length of [`ProcessSettings::text`] in bytes. It has to fit into one variable for
     /// workers of older releases.
     pub const TEXT_MAX: usize = 100_000;

@@ -24,6 +24,8 @@ const LEFTOVERS_LEVEL: u32 = 6;
 const RESULT_PATTERNS_LEVEL: u32 = 7;
 /// The first level whose keepers copy the logs of tasks from pipes, and limit their size.
 const LOG_LIMIT_LEVEL: u32 = 7;
+/// The first level whose keepers bound the life of a task without a lease.
+const CUT_OFF_BOUNDS_LEVEL: u32 = 7;
 
 /// The settings of a process that a keeper supports.
 #[derive(Debug, Clone, Copy, Default)]
@@ -63,6 +65,10 @@ impl KeeperFeatures {
 
     pub fn limits_logs(self) -> bool {
         self.level >= LOG_LIMIT_LEVEL
+    }
+
+    pub fn knows_cut_off_bounds(self) -> bool {
+        self.level >= CUT_OFF_BOUNDS_LEVEL
     }
 
     /// Notes the feature that an event announces, if any.

@@ -45,6 +45,11 @@ impl Keeper {
                 }
             }
             KeeperRequest::ShareCores(cores) => self.share_cores(state, &cores),
+            KeeperRequest::Spare { key, until_ms } => {
+                if let Some(entry) = state.table.entries.get_mut(&key) {
+                    entry.spared_until_ms = Some(until_ms);
+                }
+            }
             KeeperRequest::End { key, grace_ms } => {
                 state.table.request_end(&key, grace_ms, sys::boottime_ms());
                 self.wake_warden.notify_one();
@@ -120,6 +125,7 @@ impl Keeper {
             entry.memory_mark.clone_from(&spec.memory_mark);
             entry.leftover_view = spec.waits_for_leftovers.then(|| LeftoverView::of(spec).into());
             entry.spared_until_ms = spec.spared_until_ms;
+            entry.cut_off_bounds = spec.cut_off_bounds;
             entry.shutdown_grace_ms = spec.shutdown_grace_ms;
             entry.shared_cores = spec.shares_cores.then(|| spec.cores.clone());
             entry.has_private_tmp = spec.private_tmp.is_some();

@@ -56,6 +56,9 @@ pub enum KeeperRequest {
     Shutdown { grace_ms: u64 },
     /// Sets the cores for attempts without reserved cores; empty = all.
     ShareCores(Vec<u32>),
+    /// Replaces [`ProcessSpec::spared_until_ms`]. Only for keepers that know
+    /// [`ProcessSpec::cut_off_bounds`].
+    Spare { key: String, until_ms: u64 },
 }
 
 /// A feature probe: a worker acknowledges this key after its `Hello` request to ask for

@@ -15,7 +15,7 @@ use lote_keeper::process::ProcessSpec;
 use lote_keeper::protocol::wire::{KeeperRequest, SpawnError};
 use lote_shared::machine_id::is_nosuid;
 use lote_types::model::{
-    Assignment, Container, EnvironmentSetting, FailureInfo, Terminal, UserIdentity,
+    Assignment, Container, CutOffBounds, EnvironmentSetting, FailureInfo, Terminal, UserIdentity,
 };
 use lote_types::parse::shell;
 use lote_types::protocol::host::AttemptRole;
@@ -67,6 +67,7 @@ impl AttemptActor {
             leave_children: matches!(self.plan.subject, AttemptSubject::Start { .. }),
             waits_for_leftovers: self.waits_for_leftovers(),
             spared_until_ms: self.spared_until_ms(),
+            cut_off_bounds: self.cut_off_bounds(),
             shutdown_grace_ms: Some(self.machine.settings().grace_ms),
             ..ProcessSpec::default()
         };
@@ -316,9 +317,22 @@ impl AttemptActor {
     /// The time limit of an attempt that keeps running after the host's lease expires; see
     /// [`ProcessSpec::spared_until_ms`].
     fn spared_until_ms(&self) -> Option<u64> {
-        let AttemptSubject::Task(work) = &self.plan.subject else { return None };
-        let limit_ms = work.launch.wall_clock_ms.unwrap_or(u64::MAX);
+        let limit_ms = self.machine.settings().wall_clock_ms.unwrap_or(u64::MAX);
         self.plan.outlives_lease().then(|| self.started.ms.saturating_add(limit_ms))
+    }
+
+    fn cut_off_bounds(&self) -> Option<CutOffBounds> {
+        let bounds = self.plan.subject.assignment()?.cut_off_bounds;
+        bounds.filter(|_| self.host.keeper_features.knows_cut_off_bounds())
+    }
+
+    /// Tells the keeper the attempt's new time limit, which it enforces while there is no lease.
+    pub(super) fn send_time_limit(&self) {
+        if let Some(until_ms) = self.spared_until_ms()
+            && self.host.keeper_features.knows_cut_off_bounds()
+        {
+            self.host.send_to_keeper(KeeperRequest::Spare { key: self.plan.key(), until_ms });
+        }
     }
 
     /// Creates empty stdout and stderr files first, so that users can fetch them even though the

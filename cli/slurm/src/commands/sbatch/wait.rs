@@ -6,6 +6,8 @@ use crate::formats::job_states::SlurmState;
 use crate::invocation::EarlyExit;
 use lote_api::job_status::job_filter::{JobQuery, TaskDetail};
 use lote_client::Client;
+use lote_jobs::follow::delays::DelayWatch;
+use lote_terminal::errln;
 use std::time::Duration;
 
 const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -16,10 +18,11 @@ const PAUSE_MIN: Duration = Duration::from_millis(20);
 /// Waits for all tasks. Returns the highest exit code, or 1 for any other failure.
 pub async fn wait_for_job(client: &Client, number: u64) -> u8 {
     let mut schedule = PollSchedule::new();
+    let mut delay_watch = DelayWatch::default();
     let mut pause = FIRST_POLL_INTERVAL;
     loop {
         tokio::time::sleep(pause).await;
-        pause = match poll(client, number).await {
+        pause = match poll(client, number, &mut delay_watch).await {
             Ok(PollAnswer::Ended { exit_code }) => return exit_code,
             Ok(PollAnswer::Open(progress)) => schedule.next_pause(Some(progress)),
             // Keep polling after an error, because the cluster may be back soon.
@@ -41,11 +44,22 @@ struct Progress {
 }
 
 /// Fetches the ended tasks only when no other task is left, because an array may have millions.
-async fn poll(client: &Client, number: u64) -> Result<PollAnswer, EarlyExit> {
+async fn poll(
+    client: &Client,
+    number: u64,
+    delay_watch: &mut DelayWatch,
+) -> Result<PollAnswer, EarlyExit> {
     let all_tasks = JobQuery::numbers([number]);
     let open_tasks = JobQuery { tasks: TaskDetail::Open, ..all_tasks.clone() };
 
-    match read_answer(fetch_jobs(client, open_tasks).await?) {
+    let fetched = fetch_jobs(client, open_tasks).await?;
+    if let Some(job) = fetched.jobs.first() {
+        for delay in delay_watch.poll(client, &job.id).await {
+            errln!("sbatch: {delay}");
+        }
+    }
+
+    match read_answer(fetched) {
         PollAnswer::Ended { .. } => Ok(read_answer(fetch_jobs(client, all_tasks).await?)),
         open => Ok(open),
     }

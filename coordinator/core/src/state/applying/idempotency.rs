@@ -40,6 +40,7 @@ impl Action {
                 | Action::LeaseExpired { .. }
                 | Action::LeaseSettled { .. }
                 | Action::Resume { .. }
+                | Action::GiveUp { .. }
                 | Action::NodeGone { .. }
                 | Action::NodeRebooted { .. }
                 | Action::NodeReport { .. }

@@ -4,7 +4,7 @@
 //! When a host's lease expires, the coordinator abandons only the tasks that need the lease. The
 //! other tasks are abandoned after the pool's waiting time, although they may still run. If the
 //! host returns before such a task is reassigned, the old attempt continues; otherwise the host
-//! ends the attempt.
+//! ends the attempt. Tasks in real folders wait longer (`awaited_copies`).
 
 use crate::state::applying::apply_context::ApplyContext;
 use crate::state::applying::long_operations::AttemptEndCause;

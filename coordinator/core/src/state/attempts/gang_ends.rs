@@ -163,11 +163,20 @@ impl Cluster {
             context.gangs.insert(task);
         }
 
-        if loss.is_some()
-            && self.must_confirm(subtask)
-            && self.tasks.get(task).is_some_and(super::gangs::has_nodes)
-        {
-            self.change_gang_end(context, task, |end| end.loss = end.loss.or(loss));
+        if let Some(cause) = loss.filter(|_| self.must_confirm(subtask)) {
+            self.record_gang_loss(context, task, cause);
+        }
+    }
+
+    /// Makes the exit of a task that still holds its nodes count as an interruption.
+    pub(super) fn record_gang_loss(
+        &mut self,
+        context: &mut ApplyContext,
+        task: TaskKey,
+        cause: RestartCause,
+    ) {
+        if self.tasks.get(task).is_some_and(super::gangs::has_nodes) {
+            self.change_gang_end(context, task, |end| end.loss = end.loss.or(Some(cause)));
         }
     }
 

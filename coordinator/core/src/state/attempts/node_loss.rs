@@ -22,6 +22,12 @@ enum RunDisposition {
 }
 
 impl RunDisposition {
+    const LOST: RunDisposition = RunDisposition::Dead {
+        by_user: false,
+        accepts_late_result: true,
+        cause: RestartCause::HostLost,
+    };
+
     /// Decides what happens to a node's runs. `leaving` is the deallocation option, if the node was
     /// asked to leave.
     fn for_work(work: AttemptEndCause, leaving: Option<DeallocationOption>) -> RunDisposition {
@@ -31,11 +37,7 @@ impl RunDisposition {
             }
             AttemptEndCause::Unscheduled(option) => RunDisposition::ByOption(option),
             AttemptEndCause::Unusable => RunDisposition::Recover,
-            AttemptEndCause::Lost | AttemptEndCause::Expired => RunDisposition::Dead {
-                by_user: false,
-                accepts_late_result: true,
-                cause: RestartCause::HostLost,
-            },
+            AttemptEndCause::Lost | AttemptEndCause::Expired => RunDisposition::LOST,
             AttemptEndCause::Rebooted => RunDisposition::Dead {
                 by_user: false,
                 accepts_late_result: false,
@@ -90,6 +92,9 @@ impl Cluster {
 
             match disposition {
                 _ if work == AttemptEndCause::Expired && self.outlives_lease(task, key) => {}
+                _ if work == AttemptEndCause::Lost && self.awaits_copy(task, key) => {
+                    self.free_other_machines(context, task)
+                }
                 RunDisposition::Unchanged => return true,
                 RunDisposition::ByOption(option) => self.end_by_option(context, task, option),
                 RunDisposition::Recover => self.request_requeue(context, task, AwaitedEnd::Recover),
@@ -147,33 +152,57 @@ impl Cluster {
     ) {
         let Some(subtasks) = self.nodes.get(node).map(|node| node.subtasks.clone()) else { return };
         for key in subtasks {
-            let Some(subtask) = self.subtasks.get(&key) else { continue };
-            let task = subtask.task;
-            let is_primary = subtask.number == 0;
-            if work == AttemptEndCause::Expired && self.outlives_lease(task, node) {
-                continue;
-            }
-
-            let is_live = !matches!(subtask.place, SubtaskPlace::Ending | SubtaskPlace::Ended);
-            if let RunDisposition::Dead { cause, .. } = disposition {
-                self.record_subtask_end(context, key, Some(cause));
-                self.close_subtask(context, key, SubtaskPlace::Ended, None);
-            }
-
-            if !is_live || is_primary {
-                continue;
-            }
-            match disposition {
-                RunDisposition::Unchanged => {}
-                RunDisposition::ByOption(option) => self.end_by_option(context, task, option),
-                RunDisposition::Dead { by_user: true, .. } => {
-                    self.request_requeue(context, task, AwaitedEnd::Requeue)
-                }
-                RunDisposition::Dead { by_user: false, .. } | RunDisposition::Recover => {
-                    self.request_requeue(context, task, AwaitedEnd::Recover)
-                }
+            if work == AttemptEndCause::Lost && self.awaits_copy(key, node) {
+                self.free_other_machines(context, key);
+            } else if work != AttemptEndCause::Expired || !self.outlives_lease(key, node) {
+                self.dispose_of_subtask(context, key, disposition);
             }
         }
+    }
+
+    fn dispose_of_subtask(
+        &mut self,
+        context: &mut ApplyContext,
+        key: TaskKey,
+        disposition: RunDisposition,
+    ) {
+        let Some(subtask) = self.subtasks.get(&key) else { return };
+        let task = subtask.task;
+        let is_primary = subtask.number == 0;
+
+        let is_live = !matches!(subtask.place, SubtaskPlace::Ending | SubtaskPlace::Ended);
+        if let RunDisposition::Dead { cause, .. } = disposition {
+            self.record_subtask_end(context, key, Some(cause));
+            self.close_subtask(context, key, SubtaskPlace::Ended, None);
+        }
+
+        if !is_live || is_primary {
+            return;
+        }
+        match disposition {
+            RunDisposition::Unchanged => {}
+            RunDisposition::ByOption(option) => self.end_by_option(context, task, option),
+            RunDisposition::Dead { by_user: true, .. } => {
+                self.request_requeue(context, task, AwaitedEnd::Requeue)
+            }
+            RunDisposition::Dead { by_user: false, .. } | RunDisposition::Recover => {
+                self.request_requeue(context, task, AwaitedEnd::Recover)
+            }
+        }
+    }
+
+    /// Ends the run of one task or subtask as the loss of its host would.
+    pub(super) fn end_lost_run(&mut self, context: &mut ApplyContext, key: TaskKey) {
+        if self.subtasks.contains_key(&key) {
+            return self.dispose_of_subtask(context, key, RunDisposition::LOST);
+        }
+
+        // Subtask 0 is on the same node, which could not confirm its end either.
+        let on_same_node = self.subtasks_of(key).next().filter(|subtask| subtask.is_open());
+        if let Some(subtask) = on_same_node.map(|subtask| subtask.key) {
+            self.dispose_of_subtask(context, subtask, RunDisposition::LOST);
+        }
+        self.handle_dead_attempt(context, key, false, true, RestartCause::HostLost);
     }
 
     /// Handles an attempt that has certainly stopped: requeues the task or, if it was terminated,

@@ -5,6 +5,7 @@
 
 use super::{ClusterVersion, OLDEST};
 use crate::state::command::{JobWithTasks, TaskAdd};
+use crate::state::stored_formats::since::AWAITED_COPIES;
 use lote_types::spec::stored_job::StoredJob;
 use lote_types::spec::{JobPatch, JobSpec, PoolSpec, TaskSpec};
 
@@ -33,7 +34,7 @@ pub(super) fn job_since(job: &JobSpec) -> ClusterVersion {
         failure_limit: _,
         store: _,
         remotes: _,
-        faults: _,
+        faults,
         id: _,
         display_name: _,
         pool: _,
@@ -53,6 +54,7 @@ pub(super) fn job_since(job: &JobSpec) -> ClusterVersion {
     } = job;
 
     let parts = [
+        faults.may_overlap.then_some(AWAITED_COPIES),
         auto_pool.as_ref().map(|auto_pool| pool_since(&auto_pool.pool)),
         stored.as_deref().map(stored_job_since),
         manager.as_ref().map(|task| task_since(&task.spec)),
@@ -93,7 +95,7 @@ pub(super) fn job_patch_since(patch: &JobPatch) -> ClusterVersion {
         display_name: _,
         request: _,
         may_idle: _,
-        faults: _,
+        faults,
         priority: _,
         max_parallel_tasks: _,
         allow_task_preemption: _,
@@ -104,7 +106,7 @@ pub(super) fn job_patch_since(patch: &JobPatch) -> ClusterVersion {
         metadata: _,
         others: _,
     } = patch;
-    OLDEST
+    if faults.is_some_and(|faults| faults.may_overlap) { AWAITED_COPIES } else { OLDEST }
 }
 
 pub(super) fn tasks_since(tasks: &[TaskAdd]) -> ClusterVersion {
@@ -160,7 +162,7 @@ pub(super) fn pool_since(pool: &PoolSpec) -> ClusterVersion {
         fill_type: _,
         job_order: _,
         inter_node_communication: _,
-        rules: _,
+        rules,
         image_servable: _,
         start_task: _,
         packages: _,
@@ -169,5 +171,5 @@ pub(super) fn pool_since(pool: &PoolSpec) -> ClusterVersion {
         metadata: _,
         others: _,
     } = pool;
-    OLDEST
+    if rules.may_overlap { AWAITED_COPIES } else { OLDEST }
 }

@@ -40,6 +40,10 @@ pub(super) fn check(_: &PreviousState, cluster: &Cluster) -> Result<(), String> 
             TaskPlace::Running { .. } if cluster.is_exit_unconfirmed(key) => {
                 all_in(&[Coordinated, Ending, Ended])
             }
+            // A task whose primary node is lost frees its other nodes.
+            TaskPlace::Coordinating { .. } | TaskPlace::Running { .. } if task.ending.is_some() => {
+                all_in(&[Coordinated, Ending, Ended])
+            }
             TaskPlace::Coordinating { .. } | TaskPlace::Running { .. } => {
                 all_in(&[Coordinated, Ended])
             }

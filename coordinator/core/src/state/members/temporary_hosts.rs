@@ -21,7 +21,7 @@ use lote_types::model::{AllocationId, HostCapacity, HostKey, RemoteName, Timesta
 use serde::{Deserialize, Serialize};
 
 /// How long a lost temporary worker without a remote may still return.
-const LOST_WORKER_KEPT_MS: u64 = 3_600_000;
+pub(in crate::state) const LOST_WORKER_KEPT_MS: u64 = 3_600_000;
 /// The same for a remote's worker. It keeps working while its connection is down, and a new
 /// connection may need the user.
 const LOST_REMOTE_WORKER_KEPT_MS: u64 = 7 * 86_400_000;

@@ -130,8 +130,8 @@ impl Cluster {
         Ok(CommandOutcome::Done)
     }
 
-    /// Handles a host's expired lease: its tasks run elsewhere, and its nodes are unusable until it
-    /// returns.
+    /// Handles a host's expired lease: its tasks run elsewhere, unless their copies are awaited,
+    /// and its nodes are unusable until it returns.
     pub(in crate::state) fn mark_host_lost(
         &mut self,
         context: &mut ApplyContext,

@@ -419,7 +419,11 @@ impl Cluster {
         let Some(node) = self.nodes.get(key) else { return };
         let state = derive_state(node, host);
         let has_cursor = self.cursors.contains_key(&CursorKey::Node(key));
-        if wants_revoke(&node.record, node.load) && host == HostState::Lost && !has_cursor {
+        if wants_revoke(&node.record, node.load)
+            && host == HostState::Lost
+            && !has_cursor
+            && !self.keeps_runs(key)
+        {
             // Treat the node as wiped, because a lost host cannot confirm the wipe. The host learns
             // of the removal when it returns.
             self.end_node_attempts(context, key, AttemptEndCause::Gone);

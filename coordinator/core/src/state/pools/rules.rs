@@ -11,9 +11,10 @@ use crate::state::jobs::auto_pools::is_auto_pool;
 use crate::state::persistence::spec_rows::PoolRowChange;
 use crate::state::records::PoolRecord;
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
+use crate::state::stored_formats::since;
 use lote_types::format::duration;
 use lote_types::model::{
-    AccountId, JobKey, PoolId, PoolKey, PoolRules, PoolState, Span, TaskConstraints,
+    AccountId, IfCutOff, JobKey, PoolId, PoolKey, PoolRules, PoolState, Span, TaskConstraints,
 };
 use lote_types::spec::{JobSpec, PoolRulesPatch};
 use std::sync::{Arc, LazyLock};
@@ -69,7 +70,11 @@ impl Cluster {
     ) -> Reply {
         let record = &self.pool_to_change(context, id, &Precondition::default())?.record;
         let key = record.key;
-        let rules = record.spec.rules.patched(patch);
+        let mut rules = record.spec.rules.patched(patch);
+        if let Some(chosen) = patch.if_cut_off {
+            rules.may_overlap =
+                chosen == Some(IfCutOff::Run) && context.version >= since::AWAITED_COPIES;
+        }
         check_rules(&rules, context.version)?;
 
         let previous_default = self

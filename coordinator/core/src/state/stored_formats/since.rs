@@ -112,3 +112,6 @@ pub const STORING_WITHOUT_SLOTS: ClusterVersion = ClusterVersion::V17;
 
 /// A pool without a formula stores a sample only when its counts have changed.
 pub const SPARSE_SAMPLES: ClusterVersion = ClusterVersion::V18;
+
+/// A task that writes in a real folder starts again only when its first copy is known to be dead.
+pub const AWAITED_COPIES: ClusterVersion = ClusterVersion::V19;

@@ -24,7 +24,7 @@ pub(super) fn lab(hosts: usize) -> (World, Vec<NodeKey>) {
     (w, nodes)
 }
 
-fn rejoin(w: &mut World, host: HostKey, boot: u64) {
+pub(super) fn rejoin(w: &mut World, host: HostKey, boot: u64) {
     let name = w.cluster.host(host).unwrap().name.clone();
     let mut capacity = capacity(4);
     capacity.labels.push((PROTOCOL_LABEL.to_owned(), FAULTS_PROTOCOL.to_string()));
@@ -46,12 +46,15 @@ fn cannot_enter(lack: InaccessibleResource) -> AttemptOutcome {
     AttemptOutcome::SetupFailed(Box::new(failure))
 }
 
-const OUTLIVES: FaultRules =
-    FaultRules { outlives_lease: true, runs_once: false, tries_other_hosts: false };
-const ONCE: FaultRules =
-    FaultRules { outlives_lease: false, runs_once: true, tries_other_hosts: false };
-pub(super) const TRIES: FaultRules =
-    FaultRules { outlives_lease: false, runs_once: false, tries_other_hosts: true };
+const PLAIN: FaultRules = FaultRules {
+    outlives_lease: false,
+    may_overlap: false,
+    runs_once: false,
+    tries_other_hosts: false,
+};
+const OUTLIVES: FaultRules = FaultRules { outlives_lease: true, may_overlap: true, ..PLAIN };
+const ONCE: FaultRules = FaultRules { runs_once: true, ..PLAIN };
+pub(super) const TRIES: FaultRules = FaultRules { tries_other_hosts: true, ..PLAIN };
 
 #[test]
 fn a_task_outlives_the_lease_and_is_resumed_after_the_wait() {

@@ -22,14 +22,14 @@ fn world(nodes: u32) -> (World, Vec<NodeKey>) {
     (w, nodes)
 }
 
-fn assign(w: &mut World, task: TaskKey, nodes: &[NodeKey]) -> Option<AttemptRef> {
+pub(super) fn assign(w: &mut World, task: TaskKey, nodes: &[NodeKey]) -> Option<AttemptRef> {
     match w.ok(Action::AssignGang { task, nodes: nodes.to_vec() }) {
         CommandOutcome::Assigned(given) => given.first().copied(),
         other => panic!("{other:?}"),
     }
 }
 
-fn subtasks(w: &World, task: TaskKey) -> Vec<SubtaskRecord> {
+pub(super) fn subtasks(w: &World, task: TaskKey) -> Vec<SubtaskRecord> {
     w.cluster.subtasks_of(task).cloned().collect()
 }
 
@@ -43,7 +43,7 @@ fn coordinated(w: &mut World, subtask: &SubtaskRecord) {
 }
 
 /// Reports that the coordination command succeeded on every node and that the main command started.
-fn run(w: &mut World, task: TaskKey) -> AttemptRef {
+pub(super) fn run(w: &mut World, task: TaskKey) -> AttemptRef {
     for subtask in subtasks(w, task) {
         coordinated(w, &subtask);
     }

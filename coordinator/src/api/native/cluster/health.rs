@@ -239,6 +239,8 @@ pub struct HealthInputs {
     worker_disk_faults: Vec<(String, DiskFault)>,
     /// Names of the workers that do not answer, and are not lost yet.
     unresponsive_workers: Vec<String>,
+    /// The workers that tasks in real folders wait for, as a CLI command identifies them.
+    awaited_workers: BTreeSet<String>,
     /// Names of the workers that have not returned from a reboot in time.
     overdue_reboots: Vec<String>,
     /// Names of the workers that were drained because they failed, with the reasons.
@@ -457,6 +459,7 @@ fn gather_inputs(sources: &StatusSources, viewer: StatusViewer) -> HealthInputs 
                 .collect(),
             old_versions: old_versions::describe(cluster),
             unresponsive_workers: unresponsive_workers(cluster, now),
+            awaited_workers: awaited_workers(cluster, now),
             full_disk_workers: full_disk_workers(cluster),
             worker_disk_faults: worker_disk_faults(cluster, sources),
             overdue_reboots: overdue_reboots(cluster, now),
@@ -496,6 +499,15 @@ fn unresponsive_workers(cluster: &Cluster, now: Timestamp) -> Vec<String> {
             && !may_be_absent(cluster, host)
     };
     member_hosts(cluster).filter(is_awaited).map(|host| host.name.clone()).collect()
+}
+
+fn awaited_workers(cluster: &Cluster, now: Timestamp) -> BTreeSet<String> {
+    let is_overdue = |host: &&HostRecord| {
+        host.state == HostState::Lost || now.since_ms(host.changed) >= SILENT_AFTER_MS
+    };
+    let hosts = cluster.awaited_copies().map(|(host, _)| host).filter(is_overdue);
+    let peers: BTreeSet<&str> = hosts.map(|host| host.peer.as_str()).collect();
+    peers.into_iter().map(|peer| cluster.unique_member_name(peer)).collect()
 }
 
 fn full_disk_workers(cluster: &Cluster) -> Vec<(String, Option<FullWorkerDisk>)> {

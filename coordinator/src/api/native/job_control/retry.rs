@@ -1,16 +1,20 @@
 //! `/lote/jobs/{job}/retry` runs tasks of a job again, and `/lote/jobs/{job}/runs` shows a job with
-//! its retries.
+//! its retries. `/lote/jobs/{job}/lost-machine` restarts the tasks that wait for a silent machine.
 
 use super::vouched_tasks::VouchedRequest;
 use crate::api::batch::{BatchApi, BatchCaller, RouteAccess, SignedJson, lookup};
 use crate::api::error::{Code, Error};
 use crate::api::native::TableRoutes;
+use crate::api::native::job_status::job_overview::awaited_copies_of;
 use crate::api::retries;
 use crate::audit;
 use crate::auth::rights::Right;
 use actix_web::web;
 use lote_api::job_control::retry::{JobRuns, RetryRequest, RetryResponse};
 use lote_api::routes;
+use lote_core::leader::host_messages::ATTEMPTS_PER_COMMAND;
+use lote_core::state::Action;
+use lote_types::model::AttemptRef;
 use serde_json::Value;
 use tracing::Instrument;
 
@@ -19,6 +23,7 @@ pub fn service(config: &mut web::ServiceConfig) {
     // `Read` is enough: a caller who may not change the job gets the retry as a separate job.
     config.serve(routes::RETRY_JOB, RouteAccess::May(Right::Read), post);
     config.serve(routes::JOB_RUNS, RouteAccess::May(Right::See), get_runs);
+    config.serve(routes::RETRY_LOST, RouteAccess::May(Right::Change), retry_lost);
 }
 
 async fn post(
@@ -51,6 +56,25 @@ async fn retry(
     }
 
     retries::retry(api, caller, &request, person.as_ref()).await
+}
+
+async fn retry_lost(
+    caller: BatchCaller,
+    job: web::Path<String>,
+    api: web::Data<BatchApi>,
+    SignedJson(machine): SignedJson<String>,
+) -> Result<usize, Error> {
+    api.engine.linearize().await?;
+    let attempts: Vec<AttemptRef> = api.engine.read(|cluster| {
+        let key = lookup::job_key(cluster, caller.account, &job)?;
+        let copies = awaited_copies_of(cluster, key).filter(|(host, _)| host.name == machine);
+        Ok::<_, Error>(copies.map(|(_, run)| run.attempt).collect())
+    })?;
+
+    for batch in attempts.chunks(ATTEMPTS_PER_COMMAND) {
+        api.engine.propose(caller.account, Action::GiveUp { attempts: batch.to_vec() }).await??;
+    }
+    Ok(attempts.len())
 }
 
 pub async fn get_runs(

@@ -167,10 +167,10 @@ async fn submit_over(
     if submission.continues {
         writer.add(specs.arrays(), specs.singles().peekable(), !submission.has_more).await?;
     } else {
-        let pool_rule = |cluster: &Cluster| {
-            cluster.pool_by_id(caller.account, &specs.job.pool)?.spec.rules.if_cut_off
-        };
-        specs.set_fault_rules(api.engine.read(pool_rule));
+        let pool_rules = api.engine.read(|cluster| {
+            cluster.pool_by_id(caller.account, &specs.job.pool).map(|pool| pool.spec.rules.clone())
+        });
+        specs.set_fault_rules(&pool_rules.unwrap_or_default(), api.engine.version());
         writer.create(&specs).await?;
     }
     if submission.dry_run {

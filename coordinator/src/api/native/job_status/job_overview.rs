@@ -11,9 +11,9 @@ use crate::auth::rights::Right;
 use crate::clock;
 use crate::engine::Engine;
 use actix_web::web;
-use lote_api::job_status::job_overview::{JobOverview, SilentMachine};
+use lote_api::job_status::job_overview::{AwaitedMachine, JobOverview, SilentMachine};
 use lote_api::{routes, wording};
-use lote_core::state::{Cluster, HostState, JobRecord, TaskRecord};
+use lote_core::state::{Cluster, HostRecord, HostState, JobRecord, LatestRun, TaskRecord};
 use lote_types::model::{
     EndCause, FailureInfo, JobKey, TaskKey, TaskState, Timestamp, WAITED_FOR_STORAGE_PROPERTY,
 };
@@ -236,6 +236,15 @@ fn machine_names(cluster: &Cluster, run: &JobRecord) -> Vec<String> {
     names.collect::<BTreeSet<_>>().into_iter().collect()
 }
 
+/// The copies on silent machines that the job or its retries wait for.
+pub(in crate::api::native) fn awaited_copies_of(
+    cluster: &Cluster,
+    job: JobKey,
+) -> impl Iterator<Item = (&HostRecord, LatestRun)> {
+    let runs: Vec<JobKey> = cluster.runs(job).map(|run| run.key).collect();
+    cluster.awaited_copies().filter(move |(_, copy)| runs.contains(&copy.job))
+}
+
 /// Only the leader knows when it last heard from a machine. Every coordinator answers this, so the
 /// times count from when the silence was recorded, which is up to half a lease later.
 fn silent_machine(
@@ -244,6 +253,19 @@ fn silent_machine(
     configured_lease_ms: u64,
     now: Timestamp,
 ) -> Option<SilentMachine> {
+    if let Some((host, _)) = awaited_copies_of(cluster, job).min_by_key(|(host, _)| host.changed) {
+        let before_loss_ms =
+            cluster.wait_for_host_ms(host.key).filter(|_| host.state == HostState::Lost);
+        let worker = cluster.unique_member_name(&host.peer);
+        return Some(SilentMachine {
+            name: host.name.clone(),
+            silent_ms: now.since_ms(host.changed).saturating_add(before_loss_ms.unwrap_or(0)),
+            restarts_tasks: true,
+            awaited: Some(AwaitedMachine { job: job.0, worker }),
+            ..SilentMachine::default()
+        });
+    }
+
     let run = cluster.current_run(cluster.job(job)?);
     // A task whose start has not been reported waits for its machine too.
     let tasks = cluster.tasks_on_nodes(run.key, TaskKey::default()).take(EXAMINED_MAX);
@@ -267,6 +289,7 @@ fn silent_machine(
         silent_ms,
         lost_in_ms: wait_ms.saturating_sub(silent_ms),
         restarts_tasks: !run.spec.faults.runs_once,
+        awaited: None,
     })
 }
 

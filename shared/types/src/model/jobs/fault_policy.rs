@@ -44,6 +44,10 @@ pub struct FaultRules {
     /// Whether tasks keep running when their worker's lease expires ([`IfCutOff::Run`]).
     #[serde(skip_serializing_if = "is_default")]
     pub outlives_lease: bool,
+    /// Whether such a task may start again while its first copy may still run: it writes in no real
+    /// folder, or `--if-cut-off run` was given. Since cluster version 19.
+    #[serde(skip_serializing_if = "is_default")]
+    pub may_overlap: bool,
     /// Whether a task that may have started fails instead of starting again.
     #[serde(skip_serializing_if = "is_default")]
     pub runs_once: bool,
@@ -58,6 +62,17 @@ impl FaultRules {
     pub fn is_native(self) -> bool {
         self.tries_other_hosts
     }
+}
+
+/// When a keeper without a lease ends a task that outlives the lease, even if its worker hangs. The
+/// cluster starts the task again after these times.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct CutOffBounds {
+    /// The time after the task's time limit.
+    pub overtime_ms: u64,
+    /// The time after the end of the lease; `None`: unlimited.
+    pub without_lease_ms: Option<u64>,
 }
 
 /// Why a task was restarted. Variants are encoded by position, so add new variants only at the end.
@@ -156,6 +171,8 @@ pub struct Assignment {
     pub owner: Option<Owner>,
     #[serde(skip_serializing_if = "is_default")]
     pub outlives_lease: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    pub cut_off_bounds: Option<CutOffBounds>,
     /// How often the task has started before.
     #[serde(skip_serializing_if = "is_default")]
     pub restarts: u32,

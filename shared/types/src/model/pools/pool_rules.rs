@@ -32,6 +32,10 @@ pub struct PoolRules {
     /// How the tasks of new jobs react to an expired lease, unless the job has its own option.
     #[serde(skip_serializing_if = "is_default")]
     pub if_cut_off: Option<IfCutOff>,
+    /// Whether an operator has chosen [`IfCutOff::Run`], and so accepts two copies of a task. Since
+    /// cluster version 19.
+    #[serde(skip_serializing_if = "is_default")]
+    pub may_overlap: bool,
     /// How long the leader waits for a silent machine whose tasks outlive the lease, in seconds.
     #[serde(skip_serializing_if = "is_default")]
     pub wait_s: Option<u32>,

@@ -156,7 +156,9 @@ fn a_worker_that_reconnects_is_not_forgotten() {
 fn a_pod_is_lost_like_any_machine_and_forgotten_an_hour_later() {
     let mut queue = Queue::new();
     let host = queue.start_pod("pod", None);
-    let task = queue.submit(Job::new("j", "", cores(3)));
+    let mut job = Job::new("j", "", cores(3));
+    job.spec.faults.may_overlap = true;
+    let task = queue.submit(job);
     queue.dispatch();
 
     lead_for(&mut queue, 6 * MINUTE_MS);

@@ -454,6 +454,14 @@ impl Diagnosis<'_> {
             );
         }
 
+        for name in &inputs.awaited_workers {
+            let text = format!(
+                "tasks wait for worker {name}, because they may still be writing in their folders; \
+                 if its machine is off, restart them with `lote host remove --force {name}`"
+            );
+            self.report(ProblemKind::LostWorker, false, text);
+        }
+
         for name in &inputs.overdue_reboots {
             let text = format!(
                 "worker {name} has not finished its reboot in time (see `lote host show {name}`)"

@@ -20,7 +20,7 @@ use lote_api::job_control::schedule::{
 };
 use lote_api::job_control::submission::{Notification, Submission};
 use lote_core::state::command::ScheduleOperation;
-use lote_core::state::{Action, Cluster, Precondition, ScheduleRecord};
+use lote_core::state::{Action, Cluster, ClusterVersion, Precondition, ScheduleRecord};
 use lote_types::model::{AccountId, IfCutOff, Person, Recurrence, ScheduleId, Timestamp};
 use lote_types::spec::{JobSpec, ManagerTask, SchedulePatch, ScheduleSpec};
 use serde_json::Value;
@@ -51,6 +51,8 @@ pub async fn submit(
     let principal = api.engine.read(|cluster| caller.who(cluster));
     let mut job = job_spec(&request.job, &principal, person)?;
     job.faults.tries_other_hosts = true;
+    job.faults.may_overlap =
+        job.faults.outlives_lease && api.engine.version() >= ClusterVersion::V19;
     if let Some(task) = &mut job.manager {
         task.retention = template::retention(&request.job, api.is_personal_queue);
         task.spec.has_whole_inputs =

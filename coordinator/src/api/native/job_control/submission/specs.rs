@@ -9,11 +9,11 @@ use crate::auth::rights::Principal;
 use lote_api::job_control::submission::{
     Notification, SINGLE_TASKS_MAX, Submission, SubmissionTasks,
 };
-use lote_core::state::Cluster;
 use lote_core::state::command::{FirstTasks, JobWithTasks, SteppedRange, TaskAdd, TaskArray};
+use lote_core::state::{Cluster, ClusterVersion};
 use lote_types::model::{
     AccountId, AllTasksAction, EnvironmentSetting, FaultRules, IfCutOff, JobEnd, JobId,
-    MetadataItem, NOTIFY_METADATA, Person, ResourceSource, TaskId,
+    MetadataItem, NOTIFY_METADATA, Person, PoolRules, ResourceSource, TaskId,
 };
 use lote_types::parse::array_ranges::NumberRange;
 use lote_types::parse::file_templates::FileTemplates;
@@ -121,12 +121,19 @@ impl<'a> SubmissionSpecs<'a> {
         Ok(())
     }
 
-    /// Sets how the job reacts when a machine fails. `rule` is the pool's default for tasks whose
-    /// worker loses its lease.
-    pub fn set_fault_rules(&mut self, rule: Option<IfCutOff>) {
-        let chosen = self.submission.if_cut_off.or(rule);
+    /// Sets how the job reacts when a machine fails. `pool` has the default for tasks whose worker
+    /// loses its lease.
+    pub fn set_fault_rules(&mut self, pool: &PoolRules, version: ClusterVersion) {
+        let own_choice = self.submission.if_cut_off;
+        let outlives_lease = outlives_lease(&self.job, own_choice.or(pool.if_cut_off));
+        let is_harmless = self.job.snapshot.is_some() || !self.submission.process.has_user_paths();
+        let is_accepted = own_choice.is_some() || pool.may_overlap;
+
         self.job.faults = FaultRules {
-            outlives_lease: outlives_lease(&self.job, chosen),
+            outlives_lease,
+            may_overlap: outlives_lease
+                && (is_harmless || is_accepted)
+                && version >= ClusterVersion::V19,
             runs_once: self.submission.no_requeue,
             tries_other_hosts: true,
         };

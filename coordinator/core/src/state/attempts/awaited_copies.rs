@@ -1,0 +1,206 @@
+//! A task that writes in a real folder never runs twice at once (`task-execution.md` §15.2). Since
+//! cluster version 19.
+//!
+//! The cluster can refuse the results of an outdated attempt, but not its writes to a shared file
+//! system. So a lost host keeps such a run, and its node stays. The run is an *awaited copy* until
+//! one of these shows that it is dead:
+//!
+//! | event | handled by |
+//! | --- | --- |
+//! | the host returns | its inventory or its new boot id, as for any host |
+//! | the time limit has passed | the leader, with [`Cluster::runs_to_give_up`] |
+//! | an operator removes the host, or the task will not run again anyway | the same |
+//! | the owner says so | [`Cluster::give_up_runs`] |
+//! | the cluster forgets a temporary host | its keeper, which has ended the copy by then |
+
+use super::{LatestRun, RunRecordKind};
+use crate::state::applying::apply_context::ApplyContext;
+use crate::state::cluster::Cluster;
+use crate::state::members::temporary_hosts::LOST_WORKER_KEPT_MS;
+use crate::state::records::{AwaitedEnd, HostRecord, HostState, JobRecord, TaskPlace, TaskRecord};
+use crate::state::reply::{CommandOutcome, Reply};
+use crate::state::stored_formats::since;
+use lote_types::model::{
+    AttemptRef, CutOffBounds, HostKey, JobState, NodeKey, RestartCause, TASK_HOOK_TIMEOUT_MS,
+    TaskKey, Timestamp,
+};
+use lote_types::protocol::session::lost_after_ms;
+use lote_types::spec::slurm;
+
+/// How long a cut-off task may take to exit after its time limit: the default grace period.
+const OVERTIME_MS: u64 = 5_000;
+/// How long a temporary worker keeps such tasks without a lease. The rest of the time until the
+/// cluster forgets it allows for clocks of different speeds.
+const TEMPORARY_WITHOUT_LEASE_MS: u64 = LOST_WORKER_KEPT_MS / 6 * 5;
+
+fn overtime_ms(job: &JobRecord) -> u64 {
+    if job.spec.slurm.is_some() { slurm::GRACE_MS } else { OVERTIME_MS }
+}
+
+impl Cluster {
+    /// Whether a task of this job starts again only when its first copy is known to be dead.
+    fn has_one_copy(&self, job: &JobRecord) -> bool {
+        let spec = &job.spec;
+        // Jobs from before version 19 lack `may_overlap`, so their other members have to tell.
+        let has_no_real_folder =
+            spec.snapshot.is_some() || spec.stored.is_some() || spec.remotes.is_some();
+
+        self.version() >= since::AWAITED_COPIES
+            && spec.faults.outlives_lease
+            && !spec.faults.may_overlap
+            && !spec.faults.runs_once
+            && !has_no_real_folder
+    }
+
+    /// When the keeper on `node` must end the task if it has no lease; `None` if the cluster does
+    /// not rely on that.
+    pub(crate) fn cut_off_bounds(&self, task: &TaskRecord, node: NodeKey) -> Option<CutOffBounds> {
+        let job = self.job(task.job).filter(|job| self.has_one_copy(job))?;
+        let is_temporary = self.temporary_host(self.node(node)?.host).is_some();
+
+        Some(CutOffBounds {
+            overtime_ms: overtime_ms(job),
+            without_lease_ms: is_temporary.then_some(TEMPORARY_WITHOUT_LEASE_MS),
+        })
+    }
+
+    /// The task itself, or the task of a subtask.
+    fn task_of_run(&self, key: TaskKey) -> Option<&TaskRecord> {
+        self.tasks.get(self.subtasks.get(&key).map_or(key, |subtask| subtask.task))
+    }
+
+    /// Whether `node` keeps the run of this task or subtask when its host is lost.
+    pub(in crate::state) fn awaits_copy(&self, key: TaskKey, node: NodeKey) -> bool {
+        let Some(task) = self.task_of_run(key) else { return false };
+        let Some(job) = self.job(task.job).filter(|job| self.has_one_copy(job)) else {
+            return false;
+        };
+
+        let may_run_again = !matches!(task.place, TaskPlace::Completed { .. })
+            && matches!(job.state, JobState::Active | JobState::Disabling | JobState::Disabled);
+        // Only a task's own command starts the user's programs. On the primary node they are its
+        // children, and not those of subtask 0.
+        let may_be_writing = self.latest_run(key).is_some_and(|run| run.is_held)
+            && !matches!(task.place, TaskPlace::Coordinating { launched: false, .. })
+            && self.subtasks.get(&key).is_none_or(|subtask| subtask.number > 0);
+
+        may_run_again
+            && may_be_writing
+            && self.outlives_lease(key, node)
+            && self.node(node).is_some_and(|node| self.stays_member(node.host))
+    }
+
+    /// Whether a node of a lost host still has runs, and so must not be removed.
+    pub(crate) fn keeps_runs(&self, node: NodeKey) -> bool {
+        self.version() >= since::AWAITED_COPIES && self.attempts_on(node).next().is_some()
+    }
+
+    fn stays_member(&self, host: HostKey) -> bool {
+        let is_member = self.host(host).is_some_and(|host| self.member(&host.peer).is_some());
+        is_member && (!self.is_draining(host) || self.is_in_maintenance(host))
+    }
+
+    fn runs_on_host(&self, host: HostKey) -> impl Iterator<Item = LatestRun> {
+        self.nodes_on_host(host).flat_map(|node| self.attempts_on(node.key))
+    }
+
+    fn is_awaited(&self, run: &LatestRun) -> bool {
+        run.node.is_some_and(|node| self.awaits_copy(run.attempt.task, node))
+    }
+
+    /// The runs on silent and lost hosts that keep their tasks from starting again.
+    pub fn awaited_copies(&self) -> impl Iterator<Item = (&HostRecord, LatestRun)> {
+        let silent = self.hosts().filter(|host| host.state != HostState::Joined);
+        silent.flat_map(|host| {
+            let awaited = self.runs_on_host(host.key).filter(|run| self.is_awaited(run));
+            awaited.map(move |run| (host, run))
+        })
+    }
+
+    /// The runs that lost hosts have kept, and that need not be awaited any longer.
+    pub(crate) fn runs_to_give_up(&self, now: Timestamp) -> impl Iterator<Item = AttemptRef> {
+        // A wrong step of the clock must not pass for the end of a time limit.
+        let now = Timestamp(now.0.saturating_sub(self.unconfirmed_steps_ms()));
+        let has_rule = self.version() >= since::AWAITED_COPIES;
+
+        let lost = self.hosts().filter(move |host| has_rule && host.state == HostState::Lost);
+        lost.flat_map(move |host| {
+            let is_over = move |run: &LatestRun| {
+                !self.is_awaited(run) || self.dead_by(run, host).is_some_and(|at| at <= now)
+            };
+            self.runs_on_host(host.key).filter(is_over).map(|run| run.attempt)
+        })
+    }
+
+    /// When the keeper of a lost host has certainly ended the run at its time limit.
+    fn dead_by(&self, run: &LatestRun, host: &HostRecord) -> Option<Timestamp> {
+        let task = self.task_of_run(run.attempt.task)?;
+        let first_part = self.subtasks_of(task.key).next();
+        let subtask = self.subtasks.get(&run.attempt.task);
+
+        // A keeper starts nothing without a lease, so a start that was not reported came before the
+        // host was lost.
+        let (sent, started_by) = match (subtask.or(first_part), task.place) {
+            (Some(part), _) => (part.given, host.changed),
+            (None, TaskPlace::Running { .. }) => (task.state_changed, task.state_changed),
+            (None, TaskPlace::Assigned { at, .. } | TaskPlace::Preparing { at, .. }) => {
+                (at, host.changed)
+            }
+            (None, _) => return None,
+        };
+
+        // The host may have missed a later change of the limit.
+        if task.version.modified > sent {
+            return None;
+        }
+
+        let prolog_ms = if subtask.is_some() { TASK_HOOK_TIMEOUT_MS } else { 0 };
+        let overtime_ms = overtime_ms(self.job(task.job)?);
+        let lifetime_ms = task.time_limit_ms()?.saturating_add(prolog_ms + overtime_ms);
+        // The keeper's clock gets the same margin as for a lease.
+        Some(started_by.plus_ms(lost_after_ms(lifetime_ms)))
+    }
+
+    /// Treats runs as dead although their hosts have not confirmed that. Skips a run whose host has
+    /// returned.
+    pub(in crate::state) fn give_up_runs(
+        &mut self,
+        context: &mut ApplyContext,
+        attempts: &[AttemptRef],
+    ) -> Reply {
+        context.spend_all(attempts.len())?;
+
+        for attempt in attempts {
+            let Some(run) = self.run(*attempt).filter(|run| run.is_held) else { continue };
+            let host = run.node.and_then(|node| self.host(self.node(node)?.host));
+            if run.kind != RunRecordKind::Chore
+                && host.is_some_and(|host| host.state != HostState::Joined)
+            {
+                self.end_lost_run(context, attempt.task);
+            }
+        }
+
+        Ok(CommandOutcome::Done)
+    }
+
+    /// Ends the attempt of a multi-node task on its other machines, so that they are free while it
+    /// waits for the copy `key` on a lost one. No-op for other tasks.
+    pub(super) fn free_other_machines(&mut self, context: &mut ApplyContext, key: TaskKey) {
+        let Some(task) = self.task_of_run(key).map(|task| task.key) else { return };
+        if !self.gangs.contains_key(&task) {
+            return;
+        }
+
+        self.record_gang_loss(context, task, RestartCause::HostLost);
+        self.request_requeue(context, task, AwaitedEnd::Recover);
+        context.gangs.insert(task);
+
+        // The subtasks usually end once the primary node has confirmed the task's end.
+        if key == task {
+            let subtasks: Vec<TaskKey> = self.subtasks_of(task).map(|part| part.key).collect();
+            for subtask in subtasks {
+                self.end_subtask(context, subtask);
+            }
+        }
+    }
+}
