@@ -3,8 +3,9 @@
 //! snapshots and results.
 
 mod delivery;
-mod expiry;
+pub(crate) mod expiry;
 pub(crate) mod free_quota;
+mod old_output;
 
 use crate::engine::{Engine, Unavailable};
 use crate::leadership::Leadership;
@@ -31,6 +32,7 @@ pub async fn run(
         tokio::select! {
             () = delivery::run(&engine, &hosts) => {}
             () = expiry::run(&engine) => {}
+            () = old_output::run(&engine, hosts.chunks.as_ref()) => {}
             is_over = async {
                 leadership.wait_for(|state| !state.is_ours).await.is_err()
             } => if is_over { return },

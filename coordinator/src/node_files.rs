@@ -8,10 +8,12 @@
 //! A request for a disconnected host fails at once: the cluster state records that the host is
 //! disconnected, and opening a stream has its own timeout.
 
+mod archived_files;
 pub mod host_requests;
 mod open_tunnels;
 mod stored_log;
 
+pub use archived_files::ArchivedFiles;
 pub use open_tunnels::OpenTunnels;
 pub use stored_log::StoredLog;
 
@@ -35,6 +37,7 @@ use lote_types::protocol::files::{
     NodeFileProperties, NodeFileRequest, NodeFileResponse, RemovedFile,
 };
 use lote_types::protocol::folder;
+use lote_types::protocol::output_archives::StoringProgress;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -66,8 +69,9 @@ pub struct HostFiles {
     network: Network,
     leadership: watch::Receiver<Leadership>,
     builder: MessageBuilder,
-    /// Holds the logs that temporary workers have stored, and the files that nodes have removed.
-    chunks: Option<ChunkStore>,
+    /// Holds the output that nodes have stored, and the files that they have removed.
+    pub(crate) chunks: Option<ChunkStore>,
+    recent_indexes: Arc<archived_files::RecentIndexes>,
     /// See [`NodeFileAccess::for_owner`].
     is_for_owner: bool,
     pub tunnels: Arc<OpenTunnels>,
@@ -86,6 +90,7 @@ impl HostFiles {
             leadership,
             builder,
             chunks: None,
+            recent_indexes: Arc::default(),
             is_for_owner: false,
             tunnels: Arc::default(),
         }
@@ -278,6 +283,20 @@ impl HostFiles {
         }
     }
 
+    /// Runs a [`NodeFileOperation::StoreOutput`].
+    pub async fn store_output(
+        &self,
+        node: NodeKey,
+        request: u64,
+        is_forced: bool,
+    ) -> Result<StoringProgress, Error> {
+        let operation = NodeFileOperation::StoreOutput { request, is_forced };
+        match self.send_request(node, operation).await?.0 {
+            NodeFileResponse::Storing(progress) => Ok(progress),
+            _ => Err(unexpected_response()),
+        }
+    }
+
     pub fn peer_of(&self, node: NodeKey) -> Option<PeerId> {
         self.host_peer(self.engine.read(|cluster| Some(cluster.node(node)?.host))?)
     }
@@ -408,6 +427,14 @@ impl NodeFileAccess for HostFiles {
 
     fn for_owner(&self) -> Option<Arc<dyn NodeFileAccess>> {
         Some(Arc::new(HostFiles { is_for_owner: true, ..self.clone() }))
+    }
+
+    async fn archived_files(
+        &self,
+        node: NodeKey,
+        attempt: AttemptRef,
+    ) -> Result<ArchivedFiles, Error> {
+        ArchivedFiles::of_directory(self, node, attempt).await
     }
 
     async fn stored_log(

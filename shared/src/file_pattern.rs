@@ -28,6 +28,18 @@ pub struct FilePattern {
     rest: Vec<PatternComponent>,
 }
 
+/// Whether the pattern matches this file or a folder that contains it.
+pub fn matches_pattern(pattern: &str, name: &str) -> bool {
+    let working = Path::new("/wd");
+    let folder = FilePattern::parse(pattern, working);
+    let is_in_folder = || {
+        !pattern.is_empty()
+            && !folder.has_wildcard()
+            && working.join(name).starts_with(&folder.base)
+    };
+    matches_path(pattern, name) || is_in_folder()
+}
+
 /// A file that matches.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FileMatch {

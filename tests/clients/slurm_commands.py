@@ -80,4 +80,4 @@ def slurm_on(cluster, tmp_path_factory, kind: str):
     home = tmp_path_factory.mktemp(pool)
     home.chmod(0o755)
     yield Slurm(cluster, home, pool)
-    cluster.lote("pool", "delete", pool)
+    cluster.lote("pool", "delete", pool, "--force")

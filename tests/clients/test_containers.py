@@ -79,7 +79,7 @@ def test_a_command_runs_in_an_image(job, tmp_path):
     assert lote("schedule", "create", "looks", *run[1:], input="ls /etc/of-the-image\n")[0] == 0
     lote("job", "wait", "looks:job-1")
     assert lote("job", "cat", "looks:job-1")[1] == printed
-    lote("pool", "delete", "images")
+    lote("pool", "delete", "images", "--force")
 
 
 def test_a_task_runs_in_its_container(job):

@@ -192,7 +192,7 @@ def test_a_removed_host_never_runs_what_runs_elsewhere(how):
         assert code == 0 and "has been removed" in said, said
         if how == "drained":
             assert time.time() - before < 45, "it did not wait for the lease"
-            assert "1 nodes to give up" in said, said
+            assert "(1 left)" in said, said
         if how == "forced":
             assert "when the worker's lease expires" in said, said
         assert "w1" not in members.members()

@@ -182,7 +182,7 @@ def test_a_pool_has_rules_and_one_pool_is_the_default(lote, slurm):
         assert "above the longest" in lote("pool", "set", "other", "--max-time", "5m")[2]
         assert re.search("maximum time limit: +none", lote("pool", "set", "other", "--max-time", "none")[1])
     finally:
-        lote("pool", "delete", "other")
+        lote("pool", "delete", "other", "--force")
 
 
 def test_before_a_drain_only_tasks_start_that_end_in_time(lote):

@@ -180,7 +180,7 @@ def test_a_personal_queue_keeps_logs_and_shows_the_results_in_its_folder(queue, 
     sign_in = lambda *more: visit(json.loads(lote("console", "--print", "--output", "json", *more))["link"])
     page, wall = sign_in(), sign_in("--read-only")
     read = lambda page, path: page.request.get(page.base + path).text()
-    assert "P36500D" in read(page, "/jobs/kept/1") and "PT1H" in read(page, "/jobs/brief/1")
+    assert "P18250D" in read(page, "/jobs/kept/1") and "PT1H" in read(page, "/jobs/brief/1")
     assert "everyone" not in read(page, "")
 
     expect(settled(page, "/jobs/kept?view=results").locator("ul.files a")).to_have_text(["plots/score.txt"])

@@ -105,21 +105,12 @@ def test_a_formula_wakes_for_a_job_whose_logs_outlive_the_nodes(ann):
     ann(f"lote up --detach --cores 1; lote pool create auto --autoscale '{formula}' --wait")
     # The formula's next regular run is five minutes away, which is longer than a command may take here.
     ann("lote submit --pool auto --id early --array 1-2 --wait --shell 'seq 50000; echo end of {} >&2; test {} = 1'", 1)
-    ann("lote pool set auto --autoscale none")
-    ann("lote submit --pool auto --id fixed --array 1-2 --wait --shell 'echo task {}; test {} = 1'", 1)
     whole = ann("lote logs early 1")
-    ann("lote pool resize auto --nodes 0 --wait")
-
-    note, end = ann("lote logs early 1").split("\n", 1)
-    assert "were not kept" in note and end == whole[-64 * 1024 :]
-    assert ann("lote logs early 1 --stderr") == "end of 1\n"
-    assert ann("lote logs early 2") == whole
-    assert ann("lote logs fixed 2") == "task 2\n"
-    assert "TaskFilesUnavailable" in ann("lote logs fixed 1", 1)
-
-    ann("lote pool delete auto")
+    ann("lote pool set auto --autoscale none; lote pool resize auto --nodes 0 --wait; lote pool delete auto")
     wait_for("the end of the pool", lambda: "auto" not in ann("lote pool list"))
-    assert "TaskFilesUnavailable" in ann("lote logs early 2", 1)
+
+    assert ann("lote logs early 1") == ann("lote logs early 2") == whole
+    assert ann("lote logs early 1 --stderr --tail 1") == "end of 1\n"
 
 
 def test_a_formula_is_corrected_and_turned_off(ann):

@@ -97,7 +97,8 @@ def test_a_node_that_is_removed_first_stores_a_finished_result(one_slot):
     rig.lote("pool resize main --nodes 0 --wait")
     assert rig.state("j", 1) == "completed"
     rig.lote("pool resize main --nodes 1")
-    rig.finish()
+    rig.gate.open()
+    rig.check_results()
     assert sorted(rig.started()) == [1, 2, 2, 3]
 
 

@@ -200,7 +200,7 @@ def test_logs_outlive_an_idle_worker(queue: Queue):
     assert "idle for 10" in worker.log.read_text()
 
     lines = queue.run("lote logs long").splitlines()
-    assert (lines[0], lines[-1]) == ("[lote: the first 1.6 MiB were not kept]", "400000")
+    assert (lines[0], lines[-1]) == ("1", "400000")
     assert queue.run("lote logs long --tail 2") == "399999\n400000\n"
     assert queue.run("lote logs long --stderr --follow") == "ValueError: no data\n"
     assert queue.run("lote logs silent") == ""

@@ -37,7 +37,7 @@ use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -54,6 +54,8 @@ pub struct HostContext {
     pub keeper: KeeperLink,
     pub outgoing: HostOutbox,
     pub(crate) has_session: AtomicBool,
+    /// The protocol of the latest leader; 0 before the first session.
+    pub(crate) leader_protocol: AtomicU32,
     /// Is cancelled when a stopping worker has no time left for uploads.
     pub(crate) stop_deadline: CancellationToken,
     /// What the keeper has reported ahead of each exit, until the attempt takes it.

@@ -473,6 +473,7 @@ impl HostLoop {
             }
             SessionEvent::Welcome { welcome, restarted } => {
                 self.context.has_session.store(true, Ordering::Relaxed);
+                self.context.leader_protocol.store(welcome.protocol, Ordering::Relaxed);
                 self.on_welcome(*welcome, restarted);
             }
             SessionEvent::Message(LeaderMessage::RebootMachine(order)) => {

@@ -276,13 +276,16 @@ impl Worker {
             coordinators.clone(),
         ));
 
+        let roots = ServedNodes::default();
+        background.spawn(node::old_output::delete_while_short_of_room(roots.clone(), disk.clone()));
+
         // The supervisor holds these parts for the actors, and shares them with two servers.
         let (control, receiver) = mpsc::channel(1);
         let temporary = config.temporary.clone();
         let supervisor = Supervisor {
             network: network.clone(),
             coordinators,
-            roots: ServedNodes::default(),
+            roots,
             terminals: Terminals::new(config.data_dir.join("keeper")),
             folders: Arc::clone(&snapshots),
             store,

@@ -9,6 +9,8 @@
 pub mod actor;
 pub mod free_disk_space;
 pub mod journal;
+pub(crate) mod old_output;
+mod output_upload;
 pub mod prefetch;
 pub mod retention;
 mod root_runs;

@@ -15,6 +15,8 @@ pub mod kept_logs;
 mod listing;
 pub mod log_uploads;
 pub mod node_log;
+pub(crate) mod output_archive;
+pub(crate) mod output_requests;
 mod pack_format;
 mod packing;
 mod packs;
@@ -66,6 +68,8 @@ pub struct ServedNode {
     pub packs: Arc<Packs>,
     pub log: NodeLog,
     pub keeper: lote_keeper::protocol::client::KeeperLink,
+    /// `None` if no actor runs the node.
+    pub(crate) output: Option<output_requests::NodeOutput>,
 }
 
 /// The root directories of the nodes whose files are served. The host loop fills this map, and the
@@ -96,6 +100,10 @@ impl ServedNodes {
 
     pub(crate) fn get(&self, node: NodeKey) -> Result<ServedNode, Error> {
         self.nodes.read().get(&node).cloned().ok_or(Error::NodeUnavailable)
+    }
+
+    pub(crate) fn outputs(&self) -> Vec<output_requests::NodeOutput> {
+        self.nodes.read().values().filter_map(|node| node.output.clone()).collect()
     }
 
     pub(crate) fn forget_old_listings(&self) {
@@ -169,6 +177,7 @@ fn execute_in(
         | NodeFileOperation::Login(_)
         | NodeFileOperation::Folder(..)
         | NodeFileOperation::Measure { .. }
+        | NodeFileOperation::StoreOutput { .. }
         | NodeFileOperation::Signal { .. } => {
             Err(Error::Io("internal error: the request is not a file operation".to_owned()))
         }

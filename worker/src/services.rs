@@ -10,13 +10,15 @@ pub mod tunnel;
 use crate::attempt::actor::{AttemptName, key};
 use crate::machine::MachineResources;
 use crate::node_files::log_uploads::LogUploads;
+use crate::node_files::output_requests::StoreOutput;
 use crate::node_files::{ServedNodes, task_signals};
 use crate::snapshots::requests::FolderRequests;
 use lote_keeper::monitoring::measure_usage;
 use lote_keeper::monitoring::measure_usage::MeasuredUsage;
 use lote_shared::network::{IncomingStreams, PeerStream};
-use lote_types::model::LiveUsage;
+use lote_types::model::{LiveUsage, NodeKey};
 use lote_types::protocol::files::{Error, NodeFileOperation, NodeFileRequest, NodeFileResponse};
+use lote_types::protocol::output_archives::StoringProgress;
 use ssh_logins::Logins;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -87,12 +89,28 @@ async fn serve_stream(mut stream: PeerStream, services: Services) {
 }
 
 impl Services {
+    async fn store_output(
+        &self,
+        node: NodeKey,
+        request: u64,
+        is_forced: bool,
+    ) -> Result<StoringProgress, Error> {
+        let output = self.roots.get(node)?.output.ok_or(Error::NodeUnavailable)?;
+        let asking = output.store.send(StoreOutput { request, is_forced });
+        asking.await.map_err(|_| Error::NodeUnavailable)
+    }
+
     async fn handle(
         &self,
         request: NodeFileRequest,
     ) -> Result<(NodeFileResponse, Option<File>), Error> {
         if let NodeFileOperation::Folder(_, request) = request.operation {
             return Ok((NodeFileResponse::Folder(self.folders.answer(request).await), None));
+        }
+
+        if let NodeFileOperation::StoreOutput { request: number, is_forced } = request.operation {
+            let progress = self.store_output(request.node, number, is_forced).await?;
+            return Ok((NodeFileResponse::Storing(progress), None));
         }
 
         let node = self.roots.get(request.node)?;

@@ -43,7 +43,8 @@ pub struct WorkerActivity {
     pub interruption: Option<Interruption>,
     /// The grace period of the tasks, once they are to stop.
     pub stop_grace: Option<Duration>,
-    /// Whether the tasks have stopped, and the leader has recorded all their ends.
+    /// Whether the tasks have stopped, the leader has recorded all their ends, and the nodes have
+    /// stored what they could of their output.
     pub has_reported_all: bool,
 }
 

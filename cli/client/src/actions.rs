@@ -2,10 +2,12 @@
 
 use crate::jobs::latest_runs;
 use crate::{Client, encode_segment, known_code};
-use lote_api::actions::{ActionTarget, ChangeRequest};
+use lote_api::actions::{ActionTarget, ChangeRequest, NodesOf};
+use lote_api::capacity::pools::{RemovalPreparation, RemovalReadiness};
 use lote_api::errors::Code;
 use lote_api::job_control::retry::JobRuns;
 use lote_api::routes;
+use lote_terminal::note;
 use serde_json::json;
 use std::time::Duration;
 
@@ -50,6 +52,22 @@ impl ActionTarget for Client {
 
     async fn job_runs(&self, job: &str) -> anyhow::Result<JobRuns> {
         latest_runs::fetch(self, job).await
+    }
+
+    async fn prepare_removal(
+        &self,
+        nodes: NodesOf<'_>,
+        preparation: RemovalPreparation,
+    ) -> anyhow::Result<RemovalReadiness> {
+        let request = match nodes {
+            NodesOf::Host { peer } => routes::PREPARE_HOST_REMOVAL.at([peer]),
+            NodesOf::Pool { pool } => routes::PREPARE_POOL_REMOVAL.at([pool]),
+        };
+        self.ask(request.body(&preparation)?).await
+    }
+
+    fn report_wait(&self, reason: &str) {
+        note!("{reason} ...");
     }
 
     async fn pause(&self) {

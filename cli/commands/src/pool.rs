@@ -58,14 +58,20 @@ pub enum PoolCommand {
         /// Wait until the pool has the new number of nodes.
         #[arg(long)]
         wait: bool,
+        /// Remove nodes even if their output cannot be stored.
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         common: ClientOptions,
     },
-    /// Delete a pool, its nodes and their task files. The pool's jobs are kept, and wait until a
-    /// new pool with the same name is created.
+    /// Delete a pool, after storing the output on its nodes. The pool's jobs are kept, and wait
+    /// until a new pool with the same name is created.
     Delete {
         /// Id of the pool
         pool: String,
+        /// Delete the pool even if tasks are running, or if their output cannot be stored.
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         common: ClientOptions,
     },
@@ -196,7 +202,7 @@ pub fn main(command: PoolCommand) -> anyhow::Result<ExitCode> {
             PoolCommand::Create(arguments) => self::create(&arguments).await?,
             PoolCommand::Set(arguments) => rules::main(arguments).await?,
             PoolCommand::List { common } => list(&common).await?,
-            PoolCommand::Resize { pool, nodes, tasks, wait, common } => {
+            PoolCommand::Resize { pool, nodes, tasks, wait, force, common } => {
                 ensure!(
                     !nodes.is_empty(),
                     "specify the new size of the pool with --nodes or --low-priority"
@@ -211,7 +217,7 @@ pub fn main(command: PoolCommand) -> anyhow::Result<ExitCode> {
                         .map_err(anyhow::Error::msg)?;
                 }
 
-                let mut resized = actions::resize_pool(&client, &pool, &body).await;
+                let mut resized = actions::resize_pool(&client, &pool, &body, force).await;
                 if current.enable_auto_scale {
                     resized = resized
                         .context(format!("run `lote pool set {pool} --autoscale none` first"));
@@ -219,8 +225,8 @@ pub fn main(command: PoolCommand) -> anyhow::Result<ExitCode> {
                 ensure!(resized?, outcomes::pool_still_resizing(&pool));
                 report_or_wait(&client, &pool, wait, &common).await?;
             }
-            PoolCommand::Delete { pool, common } => {
-                actions::delete_pool(&client(&common)?, &pool).await?;
+            PoolCommand::Delete { pool, force, common } => {
+                actions::delete_pool(&client(&common)?, &pool, force).await?;
                 print_result(
                     common.output,
                     &json!({ "deleting": pool }),

@@ -165,12 +165,12 @@ pub struct SubmitArguments {
     /// Let other users see the job's command, output and files
     #[arg(long)]
     share: bool,
-    /// Keep the job forever, regardless of `lote job retention`. The job's output is kept for as
-    /// long as the machines have disk space
+    /// Keep the job forever, regardless of `lote job retention`. Its files outlive their machine,
+    /// and its output is the last to be deleted when a disk is short of room
     #[arg(long)]
     keep: bool,
-    /// How long to keep a finished task's output and files on its machine, e.g. 30d [default: 7d;
-    /// in a personal queue, as long as there is disk space]
+    /// How long to keep a finished task's output and files, e.g. 30d [default: as long as there is
+    /// room]
     #[arg(long, value_name = "TIME")]
     keep_output: Option<Seconds>,
     #[command(flatten)]

@@ -40,7 +40,7 @@ pub use allocator::idle_capacity::{GIVES_WAY_METADATA, any_pool_awaits_first_nod
 pub use allocator::machine_pools::cores_of;
 pub use allocator::{
     Allocator, AllocatorDecision, can_resize_again, explain_no_capacity, free_capacity_by_host,
-    node_name, resize_deadline,
+    node_name, removal_order, resize_deadline,
 };
 pub use dispatcher::{ASSIGN_BATCH_MAX, DispatchDecision, Dispatcher, IN_FLIGHT_MAX};
 pub use gang_member::GangMember;

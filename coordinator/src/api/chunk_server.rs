@@ -192,6 +192,10 @@ impl<'a> ChunkServer<'a> {
             }
             DataRequest::HasRoom { url, bytes } => self.has_room(&url, bytes).await,
             DataRequest::IsStored { url, manifest } => self.is_stored(&url, manifest).await,
+            DataRequest::MissingOutput(query) => self.missing_output(query).await,
+            DataRequest::OutputArchive { node, part, manifest, tasks } => {
+                self.store_archive(node, part, manifest, &tasks).await
+            }
         };
 
         Ok((response.unwrap_or_else(DataResponse::Error), None))

@@ -51,6 +51,7 @@ impl RouteState {
         azure_sign_in::service(config);
         applications::service(config);
         nodes::service(config);
+        native::capacity::node_removal::service(config);
         jobs::service(config);
         queue::service(config);
         partitions::service(config);

@@ -1,6 +1,6 @@
 //! Deletes folder snapshots (trees) a week after their last job, and task results a week after
-//! their delivery. Undelivered results are deleted a week after their job. The logs that workers
-//! have stored are deleted after their task's retention time, or after their pool.
+//! their delivery. Undelivered results are deleted a week after their job. The output that nodes
+//! have stored is deleted with its tasks, or after their retention time.
 
 use crate::engine::{Engine, Unavailable};
 use lote_core::state::blobs::BlobAction;
@@ -21,15 +21,19 @@ pub async fn run(engine: &Engine) {
     loop {
         tokio::time::sleep(SWEEP_INTERVAL).await;
 
-        let before = Timestamp(engine.age_time().0.saturating_sub(RETENTION_MS));
         let accounts: Vec<AccountId> =
             engine.read(|cluster| cluster.accounts().map(|(id, _)| id).collect());
         for account in accounts {
-            if let Err(error) = sweep(engine, account, before).await {
+            if let Err(error) = sweep_now(engine, account).await {
                 tracing::debug!(%error, "could not delete old snapshots; will retry later");
             }
         }
     }
+}
+
+pub(crate) async fn sweep_now(engine: &Engine, account: AccountId) -> Result<(), Unavailable> {
+    let before = Timestamp(engine.age_time().0.saturating_sub(RETENTION_MS));
+    sweep(engine, account, before).await
 }
 
 /// Returns the folder snapshots (trees) of the jobs that had not ended by `before`. Also returns

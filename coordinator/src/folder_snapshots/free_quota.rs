@@ -38,6 +38,16 @@ pub async fn delete_unused(engine: &Engine, account: AccountId, person: &str) {
                 let orphans = StoredResult::all_in(container, "")
                     .filter(|result| result.is_delivered() && cluster.job(result.job).is_none());
                 removals.extend(orphans.take(REMOVALS_MAX).map(|result| result.removal()));
+
+                let blobs = container.blobs_from(String::new(), "");
+                let expired = blobs.filter(|(name, blob)| cluster.is_expired_output(name, blob));
+                removals.extend(expired.take(REMOVALS_MAX).map(|(name, _)| {
+                    vec![BlobAction::Delete {
+                        container: container.name.to_string(),
+                        blob: name.to_owned(),
+                        condition: Precondition::default(),
+                    }]
+                }));
             }
         }
     });

@@ -1,7 +1,7 @@
 //! Requests to hosts: for the files of nodes, for logs and for logins. They go through a trait, so
 //! that the routes can be tested without a network.
 
-use super::StoredLog;
+use super::{ArchivedFiles, StoredLog};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
@@ -57,6 +57,15 @@ pub trait NodeFileAccess: Send + Sync + 'static {
     /// The access for a caller who could read a job even if it were not shared, if that differs.
     fn for_owner(&self) -> Option<Arc<dyn NodeFileAccess>> {
         None
+    }
+
+    /// What the node has stored in the cluster of the directory of a task's latest attempt.
+    async fn archived_files(
+        &self,
+        _node: NodeKey,
+        _attempt: AttemptRef,
+    ) -> Result<ArchivedFiles, Error> {
+        Err(Error::NodeUnavailable)
     }
 
     /// Reads the end of a log that a temporary worker has stored in the cluster.

@@ -3,10 +3,11 @@
 
 pub mod outcomes;
 
-use crate::capacity::pools::NodeChangeRequest;
+use crate::capacity::pools::{NodeChangeRequest, PoolSizes, RemovalPreparation, RemovalReadiness};
 use crate::errors::Code;
 use crate::job_control::retry::JobRuns;
 use lote_types::model::pools::size_catalogue::parse_cores;
+use serde::Deserialize;
 use serde_json::Value;
 
 /// The size of nodes if the user names none.
@@ -26,6 +27,13 @@ pub enum ChangeRequest<'a> {
     ChangeNode { pool: &'a str, node: &'a str, change: &'a NodeChangeRequest },
 }
 
+/// The host or pool that is about to lose nodes.
+#[derive(Debug, Clone, Copy)]
+pub enum NodesOf<'a> {
+    Host { peer: &'a str },
+    Pool { pool: &'a str },
+}
+
 /// How a front end reaches the cluster.
 #[allow(async_fn_in_trait, reason = "no caller moves these futures to another thread")]
 pub trait ActionTarget {
@@ -37,6 +45,15 @@ pub trait ActionTarget {
     async fn request_change(&self, request: ChangeRequest<'_>) -> Result<(), Self::Error>;
 
     async fn job_runs(&self, job: &str) -> Result<JobRuns, Self::Error>;
+
+    async fn prepare_removal(
+        &self,
+        nodes: NodesOf<'_>,
+        preparation: RemovalPreparation,
+    ) -> Result<RemovalReadiness, Self::Error>;
+
+    /// Tells the user what the action waits for, if the front end can do that before its end.
+    fn report_wait(&self, _reason: &str) {}
 
     /// Waits a moment before a request is repeated.
     async fn pause(&self);
@@ -116,12 +133,46 @@ impl<'a> JobDeletion<'a> {
     }
 }
 
+/// Returns once the nodes can leave without losing anything.
+async fn wait_until_removable<T: ActionTarget>(
+    target: &T,
+    nodes: NodesOf<'_>,
+    mut preparation: RemovalPreparation,
+) -> Result<(), T::Error> {
+    let mut reported = None;
+    loop {
+        let readiness = target.prepare_removal(nodes, preparation).await?;
+        if readiness.is_ready() {
+            return Ok(());
+        }
+
+        // A short wait needs no explanation.
+        let reason = outcomes::removal_waits(readiness);
+        if preparation.request.is_some() && reported.replace(reason) != Some(reason) {
+            target.report_wait(reason);
+        }
+        preparation.request = Some(readiness.request);
+        target.pause().await;
+    }
+}
+
+/// The step before a host's removal, unless that is forced.
+pub async fn store_host_output<T: ActionTarget>(target: &T, peer: &str) -> Result<(), T::Error> {
+    wait_until_removable(target, NodesOf::Host { peer }, RemovalPreparation::default()).await
+}
+
 /// Resizes a pool, and stops any resize that is under way. Returns false if that one does not stop.
 pub async fn resize_pool<T: ActionTarget>(
     target: &T,
     pool: &str,
     sizes: &Value,
+    is_forced: bool,
 ) -> Result<bool, T::Error> {
+    // The resize itself refuses sizes that cannot be read.
+    let new_sizes = Some(PoolSizes::deserialize(sizes).unwrap_or_default());
+    let preparation = RemovalPreparation { sizes: new_sizes, is_forced, request: None };
+    wait_until_removable(target, NodesOf::Pool { pool }, preparation).await?;
+
     for _ in 0..RESIZE_TRIES_MAX {
         let resize = ChangeRequest::ResizePool { pool, sizes };
         if try_change(target, resize, &[Code::PoolBeingResized]).await? {
@@ -135,7 +186,14 @@ pub async fn resize_pool<T: ActionTarget>(
     Ok(false)
 }
 
-pub async fn delete_pool<T: ActionTarget>(target: &T, pool: &str) -> Result<(), T::Error> {
+pub async fn delete_pool<T: ActionTarget>(
+    target: &T,
+    pool: &str,
+    is_forced: bool,
+) -> Result<(), T::Error> {
+    let preparation = RemovalPreparation { is_forced, ..RemovalPreparation::default() };
+    wait_until_removable(target, NodesOf::Pool { pool }, preparation).await?;
+
     let request = ChangeRequest::DeletePool { pool };
     try_change(target, request, &[Code::PoolBeingDeleted]).await.map(drop)
 }

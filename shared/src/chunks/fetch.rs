@@ -18,6 +18,7 @@ use lote_types::content::hash_tree::{CHUNK, ChunkId, UNIT};
 use lote_types::content::manifest::Manifest;
 use lote_types::model::Producer;
 use lote_types::protocol::codec;
+use lote_types::protocol::output_archives::{MissingOutput, OutputQuery};
 use std::collections::VecDeque;
 use std::ops::Range;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -207,6 +208,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> DataClient<S> {
     ) -> Result<String, Error> {
         match self.call(&commit_request(url, *manifest, headers, metadata, producer)).await? {
             DataResponse::Committed { etag } => Ok(etag),
+            _ => Err(Error::Protocol),
+        }
+    }
+
+    pub async fn missing_output(
+        &mut self,
+        query: OutputQuery,
+    ) -> Result<Vec<MissingOutput>, Error> {
+        match self.call(&DataRequest::MissingOutput(query)).await? {
+            DataResponse::MissingOutput(missing) => Ok(missing),
             _ => Err(Error::Protocol),
         }
     }

@@ -38,7 +38,7 @@ pub use hosts::temporary_worker::{
 };
 pub use ids::*;
 pub use jobs::fault_policy::{
-    Assignment, CutOffBounds, FaultRules, HookReport, IfCutOff, InaccessibleResource, LogsToStore,
+    Assignment, CutOffBounds, FaultRules, HookReport, IfCutOff, InaccessibleResource,
     RestartCause, SetupFailure, StoreRules, TASK_HOOK_TIMEOUT_MS, VisibleGpus,
 };
 pub use jobs::host_choice::HostChoice;
@@ -73,7 +73,7 @@ pub use tasks::output_redirection::OutputTo;
 pub use tasks::signals::{ENDING_SIGNAL_PROPERTY, SignalTarget, WarnBefore, signal_number};
 pub use tasks::task::{
     AttemptOutcome, EndCause, EnvironmentSetting, FailureCategory, FailureInfo, MetadataItem,
-    TaskConstraints, TaskResult, TaskState, may_retry, task_directory,
+    OldOutput, TaskConstraints, TaskResult, TaskState, may_retry, task_directory,
 };
 pub use tasks::terminal::{Terminal, TerminalSize};
 pub use tasks::usage::{

@@ -15,6 +15,7 @@
 //! * [`storage`]: which chunks a coordinator keeps, and how its upkeep of them is doing.
 //! * [`files`]: reading a node's files through a substream.
 //! * [`log_ends`]: the ends of logs that a worker stores in the cluster.
+//! * [`output_archives`]: the output that a node stores before it leaves.
 //! * [`tunnel`]: bytes to and from a running task: its terminal, or a port of its machine.
 
 pub mod build_report;
@@ -29,6 +30,7 @@ pub mod input_hints;
 pub mod local_sign_in;
 pub mod log_ends;
 pub mod members;
+pub mod output_archives;
 pub mod results_delivery;
 pub mod session;
 pub mod snapshot_results;

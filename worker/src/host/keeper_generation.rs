@@ -172,6 +172,7 @@ impl Supervisor {
             keeper,
             outgoing,
             has_session: false.into(),
+            leader_protocol: Default::default(),
             stop_deadline: tokio_util::sync::CancellationToken::new(),
             stopped_work: parking_lot::Mutex::default(),
             ends,

@@ -7,7 +7,7 @@
 use super::input_channels::HostInput;
 use super::stopping::{milliseconds, stop_keeper};
 use super::{Control, GenerationEnd, HostLoop};
-use crate::node::actor::ToNode;
+use crate::node::actor::{HasStoredOutput, ToNode};
 use crate::session::SessionEvent;
 use crate::temporary::handover::Handover;
 use crate::temporary::{Interruption, TemporaryHandle};
@@ -84,10 +84,11 @@ impl HostLoop {
         let is_stopping = self.stop_nodes_if_ordered(handle);
         let is_quiet = self.is_quiet().await;
         let is_busy = !is_quiet || self.context.folders.has_results_to_send();
+        let may_leave = is_stopping && is_quiet && self.have_nodes_stored_output(handle).await;
 
         let now_ms = boottime_ms();
         handle.update(|activity| {
-            activity.has_reported_all = is_stopping && is_quiet;
+            activity.has_reported_all = may_leave;
             if is_busy {
                 activity.last_busy_ms = now_ms;
             }
@@ -98,6 +99,16 @@ impl HostLoop {
                 activity.last_connected_ms = Some(now_ms);
             }
         });
+    }
+
+    /// Has the nodes store their output, unless there is no connection to begin with.
+    async fn have_nodes_stored_output(&self, handle: &TemporaryHandle) -> bool {
+        let may_begin = handle.activity().is_connected;
+        let mut have_all_stored = true;
+        for node in self.nodes.values() {
+            have_all_stored &= node.actor.send(HasStoredOutput { may_begin }).await.unwrap_or(true);
+        }
+        have_all_stored
     }
 
     /// Stops the keeper, and leaves the cluster. A worker with something to hand over stays a

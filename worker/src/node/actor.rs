@@ -7,10 +7,12 @@
 mod admin_start_task;
 mod disk_fault;
 mod full_disk;
+mod output;
 mod preparing;
 mod unstored_results;
 
 pub(crate) use self::disk_fault::DiskChanged;
+pub(crate) use self::output::HasStoredOutput;
 
 use super::journal::NodeJournal;
 use super::retention::DirectoryName;
@@ -51,6 +53,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
 use tokio_util::task::TaskTracker;
 
 /// The maximum number of tries to remove a node's directory; a process may still be writing to it.
@@ -130,6 +133,7 @@ pub struct NodeActor {
     attempts: BTreeMap<AttemptRef, Addr<AttemptActor>>,
     packages: PackagesInUse,
     disk: full_disk::DiskChecks,
+    output: output::OutputState,
     /// The writes that wait for the end of a disk fault. No task starts until then, so they are
     /// bounded by the node's directories.
     postponed_writes: Vec<NodeEffect>,
@@ -187,6 +191,7 @@ impl NodeActor {
             attempts: BTreeMap::new(),
             packages: PackagesInUse::default(),
             disk: full_disk::DiskChecks::default(),
+            output: output::OutputState::default(),
             postponed_writes: Vec::new(),
             start_task_actor: None,
             root_run: None,
@@ -285,7 +290,7 @@ impl NodeActor {
                 }
                 NodeEffect::MakeDirectories => self.prepare(ctx),
                 NodeEffect::RemoveDirectories(directory_names) => {
-                    self.remove_directories(directory_names)
+                    self.output.last_removal = Some(self.remove_directories(directory_names))
                 }
                 NodeEffect::Pack { jobs, of_slurm } => {
                     for job in &jobs {
@@ -293,7 +298,7 @@ impl NodeActor {
                     }
                     self.pack(jobs, of_slurm);
                 }
-                NodeEffect::Wipe => self.wipe(ctx),
+                NodeEffect::Wipe => self.store_output_and_wipe(ctx),
                 NodeEffect::Gone => {
                     let _ = self.signals.send(NodeExit::Gone(self.node()));
                     ctx.stop();
@@ -415,7 +420,7 @@ impl NodeActor {
     /// Removes task directories in the background. They are moved aside first, because a task of
     /// the same name may start at once. Anything that cannot be removed stays until the node is
     /// wiped.
-    fn remove_directories(&self, directory_names: Vec<DirectoryName>) {
+    fn remove_directories(&self, directory_names: Vec<DirectoryName>) -> JoinHandle<()> {
         let root = &self.context.layout.root;
         let aside = removed_directory(root);
         let tasks =
@@ -471,7 +476,7 @@ impl NodeActor {
                     );
                 }
             }
-        }));
+        }))
     }
 
     fn pack(&self, jobs: Vec<SmolStr>, of_slurm: Vec<SmolStr>) {
@@ -658,6 +663,7 @@ impl Handler<ToNode> for NodeActor {
             ToNode::Leader(message) => {
                 match &message {
                     LeaderMessage::Run(_) => self.check_storage(ctx),
+                    LeaderMessage::Revoke(_) => _ = self.output.deadline(),
                     LeaderMessage::Grant(grant) => self.on_grant(NodeGrant::clone(grant)),
                     _ => {}
                 }

@@ -2,13 +2,15 @@
 //! `files-and-storage.md` §6). Pure; its state survives a restart of the worker through
 //! `node::journal`.
 
-use lote_types::model::{TaskConstraints, TaskKey, Timestamp, packed_prefix};
+use lote_types::model::{OldOutput, TaskConstraints, TaskKey, Timestamp, packed_prefix};
 use serde::{Deserialize, Serialize};
 use smol_str::SmolStr;
 use std::cmp::Ordering;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
+
+const AGE_MAX_MS: u64 = 3_650 * 86_400_000;
 
 /// Names a directory: job id and task id.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -107,22 +109,20 @@ impl DirectoryRetention {
         expired
     }
 
-    /// Removes and returns at most `limit` directories with extended retention that have outlived
-    /// the default retention, oldest first.
-    pub fn evict_extended(&mut self, now: Timestamp, limit: usize) -> Vec<DirectoryName> {
-        let [extended_ms, default_ms] =
-            [TaskConstraints::KEPT_RETENTION, TaskConstraints::DEFAULT_RETENTION]
-                .map(|span| span.as_limit_ms().unwrap_or(0));
-        let expiry_range = now.plus_ms(extended_ms / 2)..=now.plus_ms(extended_ms - default_ms);
+    /// The directory that goes first when the disk is short of room.
+    pub fn oldest_spare(&self, now: Timestamp) -> Option<(OldOutput, &DirectoryName)> {
+        TaskConstraints::WHILE_THERE_IS_ROOM.into_iter().find_map(|retention| {
+            // Only the expiry is recorded. No directory is so old that it could be taken for one
+            // with another retention time.
+            let retention_ms = retention.as_limit_ms()?;
+            let lowest_name = DirectoryName { job_id: "".into(), task_id: "".into() };
+            let lowest = (now.plus_ms(retention_ms - AGE_MAX_MS), lowest_name);
+            let (expires, directory) = self.expiring.range(lowest..).next()?;
 
-        let first =
-            (*expiry_range.start(), DirectoryName { job_id: "".into(), task_id: "".into() });
-        let candidates =
-            self.expiring.range(first..).take_while(|(expires, _)| expiry_range.contains(expires));
-        let evicted: Vec<DirectoryName> =
-            candidates.take(limit).map(|(_, directory)| directory.clone()).collect();
-        evicted.iter().for_each(|directory| _ = self.forget(directory));
-        evicted
+            let ended = Timestamp(expires.0.saturating_sub(retention_ms));
+            let is_kept = retention == TaskConstraints::KEPT_RETENTION;
+            Some((OldOutput::if_old(is_kept, ended, now)?, directory))
+        })
     }
 
     pub fn is_empty(&self) -> bool {

@@ -190,6 +190,7 @@ mod tests {
             packs,
             log: Default::default(),
             keeper: lote_keeper::protocol::client::KeeperLink::closed(),
+            output: None,
         };
         let names = |time| {
             find_logs(&node, time).iter().map(|name| name.display().to_string()).collect::<Vec<_>>()

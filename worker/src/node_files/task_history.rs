@@ -181,7 +181,7 @@ impl TaskHistory {
         Ok(files)
     }
 
-    fn attempts(&self) -> io::Result<BTreeSet<Attempt>> {
+    pub(super) fn attempts(&self) -> io::Result<BTreeSet<Attempt>> {
         Ok(self.files()?.into_iter().map(|(attempt, _)| attempt).collect())
     }
 

@@ -122,7 +122,8 @@ impl ParcelSender {
         client.send_acknowledged(&request).await.map_err(convert_error)?;
 
         let write = move |tree: &mut dyn Write| result.write_tree(&index, tree);
-        let commit = move |manifest| DataRequest::ResultWithFacts { ticket, manifest, facts };
+        let commit =
+            move |manifest, _: &_| DataRequest::ResultWithFacts { ticket, manifest, facts };
         send_content(&mut client, write, commit).await?;
         client.end().await;
         Ok(())
@@ -137,7 +138,7 @@ impl ParcelSender {
         let write = move |content: &mut dyn Write| {
             io::copy(&mut File::open(file)?.take(2 * LOG_END_BYTES_MAX), content)
         };
-        let commit = move |manifest| DataRequest::LogEnds { producer, manifest, ends };
+        let commit = move |manifest, _: &_| DataRequest::LogEnds { producer, manifest, ends };
 
         let mut client = self.connect().await?;
         send_content(&mut client, write, commit).await?;

@@ -192,7 +192,7 @@ impl SnapshotStore {
 
         let ticket = record.ticket.clone();
         let producer = record.producer;
-        let commit = move |manifest| match ticket {
+        let commit = move |manifest, _: &_| match ticket {
             Some(ticket) => DataRequest::ResultWithFacts { ticket, manifest, facts },
             None => DataRequest::Result { producer, manifest, is_log: kind.is_interim() },
         };

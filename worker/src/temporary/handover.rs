@@ -8,7 +8,7 @@ use crate::snapshots::rescue::UnsentResult;
 use crate::snapshots::staging_folder::Stage;
 use lote_types::model::{AttemptRef, Producer, Timestamp};
 use lote_types::protocol::host::SavedEnds;
-use lote_types::protocol::log_ends::{LogEnd, LogEnds};
+use lote_types::protocol::log_ends::{LOG_END_BYTES_MAX, LogEnd, LogEnds};
 use lote_types::protocol::snapshot_results::ResultKind;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -41,8 +41,6 @@ pub(crate) struct EndedAttempt {
 pub(crate) struct AttemptLogs {
     pub node_root: PathBuf,
     pub directories: TaskLayout,
-    /// How much of the end of each log is stored.
-    pub bytes_max: u64,
 }
 
 impl Handover {
@@ -105,7 +103,7 @@ impl AttemptLogs {
     pub fn read_ends(&self) -> io::Result<(LogEnds, Vec<u8>)> {
         let mut content = Vec::new();
         let mut copy = |path: PathBuf| match open_below(&self.node_root, &path) {
-            Ok(log) => copy_log_end(log, self.bytes_max, &mut content),
+            Ok(log) => copy_log_end(log, LOG_END_BYTES_MAX, &mut content),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(LogEnd::default()),
             Err(error) => Err(error),
         };

@@ -9,6 +9,7 @@
 use lote_shared::network::{
     IncomingStreams, Network, NetworkConfig, PeerId, PeerIdentity, PeerRole, PeerStream, Protocol,
 };
+use lote_shared::protocol_io::data::{self, DataRequest, DataResponse};
 use lote_shared::protocol_io::members::{Member, member};
 use lote_types::model::{
     AccountId, Attempt, AttemptOutcome, AttemptRef, HostCapacity, HostKey, NodeKey, TaskId,
@@ -148,6 +149,16 @@ fn now() -> Timestamp {
     Timestamp(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as u64)
 }
 
+/// Answers the query that a node sends before it is wiped.
+async fn want_no_output(mut incoming: IncomingStreams) {
+    while let Some((_, mut stream)) = incoming.next().await {
+        if let Ok(Some(DataRequest::MissingOutput(_))) = data::receive(&mut stream).await {
+            data::send(&mut stream, &DataResponse::MissingOutput(Vec::new())).await.unwrap();
+            stream.close().await;
+        }
+    }
+}
+
 impl Leader {
     pub async fn new(worker: PeerId) -> Leader {
         let config = NetworkConfig::new(
@@ -157,6 +168,7 @@ impl Leader {
         let network = Network::start(config).await.unwrap();
         network.set_allowed([(worker, PeerRole::Worker)].into());
         let incoming = network.accept(Protocol::Session).unwrap();
+        tokio::spawn(want_no_output(network.accept(Protocol::Data).unwrap()));
         Leader {
             network,
             incoming,

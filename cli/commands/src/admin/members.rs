@@ -1,7 +1,7 @@
 //! `lote token` and `lote host`: join tokens, and listing, draining and removing members.
 
 use crate::times;
-use lote_api::actions::outcomes;
+use lote_api::actions::{self, outcomes};
 use lote_api::cluster::members::{
     ANY_SIZE, ClusterTimeStatus, JoinTokenList, JoinTokenRequest, LeaseStatus, LoadSummary,
     MachineSummary, MaintenanceRequest, MaintenanceResponse, MemberDetails, MemberListing,
@@ -158,13 +158,14 @@ pub enum HostCommand {
         #[command(flatten)]
         common: ClientOptions,
     },
-    /// Remove a host from the cluster; its tasks are requeued on other workers first.
+    /// Remove a host from the cluster. A worker first stores its tasks' output, and its running
+    /// tasks are requeued on other workers.
     Remove {
         /// Name or peer id of the host; use `worker/NAME` or `coordinator/NAME` if the machine runs
         /// both a worker and a coordinator.
         host: String,
-        /// Disconnect a worker immediately. Its tasks are restarted on other workers once its lease
-        /// has expired.
+        /// Disconnect a worker immediately, without storing its output. Its tasks are restarted on
+        /// other workers once its lease has expired.
         #[arg(long)]
         force: bool,
         #[command(flatten)]
@@ -323,6 +324,10 @@ async fn remove(common: &ClientOptions, host: &str, force: bool) -> anyhow::Resu
         && let Err(error) = warn_if_files_cannot_fit(&client, &member_list, &peer).await
     {
         note!("warning: could not check whether the other coordinators have room: {error:#}");
+    }
+
+    if !force {
+        actions::store_host_output(&client, &peer).await?;
     }
 
     let request = routes::REMOVE_MEMBER.at([&peer]).optional_query("force", force.then_some(true));

@@ -282,8 +282,8 @@ impl TaskOutputSource<'_> {
 
         match written {
             Err(error) if has_code(&error, Code::TaskFilesCleanedup) => Err(error.context(
-                "the task's output has expired (use `lote submit --keep-output` to keep output for \
-                 longer)",
+                "the task's output has expired, or was deleted to make room (`lote submit \
+                 --keep-output TIME` keeps output for that time)",
             )),
             Err(error) if has_code(&error, Code::FileNotFound) && arguments.file.is_none() => {
                 let execution = client.fetch::<BatchTask>(&self.task_path()).await?.execution_info;

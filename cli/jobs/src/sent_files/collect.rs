@@ -11,7 +11,7 @@ use lote_client::jobs::latest_runs::LatestRuns;
 use lote_client::reporting::api_error::format_error;
 use lote_client::{Client, encode_path, encode_segment, error_status};
 use lote_shared::clock;
-use lote_shared::file_pattern::{FilePattern, matches_path};
+use lote_shared::file_pattern::matches_pattern;
 use lote_terminal::note;
 use lote_types::model::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
@@ -305,18 +305,6 @@ enum DownloadOutcome {
     /// The task's file equals the file that was sent, or the local file.
     Unchanged,
     KeptLocal,
-}
-
-/// Whether the pattern matches this file or a folder that contains it.
-pub fn matches_pattern(pattern: &str, name: &str) -> bool {
-    let working = Path::new("/wd");
-    let folder = FilePattern::parse(pattern, working);
-    let is_in_folder = || {
-        !pattern.is_empty()
-            && !folder.has_wildcard()
-            && working.join(name).starts_with(&folder.base)
-    };
-    matches_path(pattern, name) || is_in_folder()
 }
 
 /// The modification time for a downloaded file: the previous second, with the nanoseconds that mark

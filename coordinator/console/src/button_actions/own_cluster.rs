@@ -2,13 +2,15 @@
 
 use crate::PageRequest;
 use actix_web::web;
-use lote_api::actions::{ActionTarget, ChangeRequest};
+use lote_api::actions::{ActionTarget, ChangeRequest, NodesOf};
+use lote_api::capacity::pools::{RemovalPreparation, RemovalReadiness};
 use lote_api::job_control::retry::JobRuns;
 use lote_coordinator::api::batch::SignedJson;
 use lote_coordinator::api::batch::operations::Operation;
 use lote_coordinator::api::error::{Code, Error};
-use lote_coordinator::api::native::capacity::nodes;
+use lote_coordinator::api::native::capacity::{node_removal, nodes};
 use lote_coordinator::api::native::job_control::retry;
+use lote_coordinator::node_files::HostFiles;
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -56,6 +58,25 @@ impl ActionTarget for PageRequest {
     async fn job_runs(&self, job: &str) -> Result<JobRuns, Error> {
         let api = web::Data::new(self.console.api.clone());
         retry::get_runs(self.visitor.caller.clone(), job.to_owned().into(), api).await
+    }
+
+    async fn prepare_removal(
+        &self,
+        nodes: NodesOf<'_>,
+        preparation: RemovalPreparation,
+    ) -> Result<RemovalReadiness, Error> {
+        let caller = &self.visitor.caller;
+        let engine = &self.console.api.engine;
+        let is_allowed = match nodes {
+            NodesOf::Host { .. } => self.is_operator(),
+            NodesOf::Pool { .. } => self.may_add() && caller.person.is_none(),
+        };
+        if !is_allowed {
+            return Err(Code::InsufficientAccountPermissions.into());
+        }
+
+        let hosts = self.app_data::<HostFiles>().ok_or(Code::InternalError)?;
+        node_removal::prepare(engine, &hosts, caller.account, nodes, preparation).await
     }
 
     async fn pause(&self) {

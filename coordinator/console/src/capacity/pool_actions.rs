@@ -49,7 +49,7 @@ pub async fn resize(
     let current = request.perform(Operation::PoolGet, &[pool], &Value::Null).await?;
     check_cores(request, current["vmSize"].as_str().unwrap_or_default(), total)?;
 
-    if !actions::resize_pool(request, pool, &sizes).await? {
+    if !actions::resize_pool(request, pool, &sizes, false).await? {
         let reason = outcomes::pool_still_resizing(pool);
         return Err(Error::new(Code::OperationInvalidForCurrentState).because(reason));
     }
@@ -90,7 +90,7 @@ pub async fn set_start_task(
 }
 
 pub async fn delete(request: &PageRequest, pool: &str) -> Result<ActionOutcome, Error> {
-    actions::delete_pool(request, pool).await?;
+    actions::delete_pool(request, pool, false).await?;
     ActionOutcome::redirect(&format!("Pool {pool} is being deleted."), link(&["pools"]))
 }
 

@@ -114,15 +114,8 @@ pub async fn detail_page(request: &PageRequest, id: &str) -> Option<HtmlPage> {
         .map(|node| node.node.as_str())
         .collect();
 
-    let running: u64 = engine.read(|cluster| {
-        let loads = cluster.nodes_of(key, None).map(|node| cluster.node_load(node.key));
-        loads.map(|load| u64::from(load.running)).sum()
-    });
-    let mut delete_question = "Delete the pool, with its nodes and their task files?".to_owned();
-    if running > 0 {
-        delete_question += &format!(" This stops {}.", counted(running, "running task"));
-    }
-    delete_question += " Its jobs will wait for a new pool with the same name.";
+    let delete_question = "Delete the pool? Its nodes first store their logs and the files that \
+                           are kept. Its jobs will wait for a new pool with the same name.";
 
     let head = html! {
         div.head {
@@ -139,7 +132,7 @@ pub async fn detail_page(request: &PageRequest, id: &str) -> Option<HtmlPage> {
                 (button(request, "Delete …", &FormAction {
                     kind: "pool-delete",
                     targets: &[("pool", id)],
-                    confirmation: Some(&delete_question)
+                    confirmation: Some(delete_question)
                 }))
             }
         }

@@ -4,7 +4,7 @@
 use crate::PageRequest;
 use crate::button_actions::{ActionOutcome, SubmittedForm, with_notes};
 use actix_web::web;
-use lote_api::actions::outcomes;
+use lote_api::actions::{self, outcomes};
 use lote_api::cluster::members::{JoinTokenRequest, MaintenanceRequest};
 use lote_api::file_storage::storage_room::excess_bytes_without;
 use lote_coordinator::api::batch::SignedJson;
@@ -135,6 +135,7 @@ async fn remove_member(
     let host = member_name(request, peer);
     let mut notes = Vec::from_iter(warning_about_room(request, stores, peer).await);
 
+    actions::store_host_output(request, peer).await?;
     let removal = members::remove(admin, peer.to_owned(), false).await?;
     notes.extend(removal.revoked_token.as_deref().map(outcomes::join_token_revoked));
     let outcome = if removal.draining.is_some() {

@@ -10,8 +10,8 @@ use lote_coordinator::api::native::job_control::submission::specs;
 use lote_core::state::jobs::retention::KEEP;
 use lote_core::state::people::SHARE_PROPERTY;
 use lote_types::model::{
-    AFTER_VARIABLE, FILES_METADATA, FaultRules, IfCutOff, JobId, Span, TaskFailureAction,
-    TaskResources, Terminal, WarnBefore,
+    AFTER_VARIABLE, FILES_METADATA, FaultRules, IfCutOff, JobId, Span, TaskConstraints,
+    TaskFailureAction, TaskResources, Terminal, WarnBefore,
 };
 use lote_types::parse::duration::Seconds;
 use lote_types::spec::{
@@ -32,7 +32,6 @@ pub struct CopiedSettings {
 #[derive(Debug, Default)]
 pub struct CopyContext {
     pub is_own_job: bool,
-    pub is_personal_queue: bool,
     pub has_notification: bool,
     pub pool_rule: Option<IfCutOff>,
     /// The job's start conditions, also if an older release has stored them outside the spec.
@@ -64,7 +63,7 @@ impl CopiedSettings {
             settings.kept.if_cut_off = job.faults.may_overlap.then_some(IfCutOff::Run);
         }
 
-        if retention != specs::retention(&settings.kept, context.is_personal_queue) {
+        if !TaskConstraints::is_default_retention(retention) {
             settings.kept.output_time_s = retention.as_limit_ms().map(|ms| ms.div_ceil(1_000));
             settings.leave_out(&[(retention.is_unlimited(), "--keep-output")]);
         }

@@ -237,7 +237,6 @@ fn copy_context(request: &PageRequest, cluster: &Cluster, job: &JobRecord) -> Co
 
     CopyContext {
         is_own_job: request.visitor.caller.person == job.spec.owner(),
-        is_personal_queue: request.console.api.is_personal_queue,
         has_notification: notifier.is_some_and(|notifier| notifier.key > job.key),
         pool_rule: pool.and_then(|pool| pool.spec.rules.if_cut_off),
         start: start.unwrap_or_else(|| cluster.start_conditions(job).into_owned()),

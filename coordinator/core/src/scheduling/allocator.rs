@@ -285,6 +285,25 @@ fn removal_key(cluster: &Cluster, node: &NodeRecord) -> RemovalKey {
     (rank, cluster.has_manager(node.key), slots, Reverse(node.allocated), Reverse(node.key))
 }
 
+/// The pool's nodes of one kind that are not leaving yet, in the order in which a shrinking pool
+/// removes them.
+pub fn removal_order<'a>(
+    cluster: &'a Cluster,
+    pool: &PoolRecord,
+    dedicated: bool,
+) -> Vec<&'a NodeRecord> {
+    let stays = |node: &&NodeRecord| node.leaving.is_none() || cluster.has_transition(node.key);
+    let of_kind = cluster.nodes_of(pool.key, None).filter(|node| node.dedicated == dedicated);
+    let mut nodes: Vec<_> = of_kind.filter(stays).collect();
+
+    // Remove duplicate nodes of a machine first. They arise while only one of a machine's two
+    // workers has reported a new machine id.
+    let needed =
+        if pool.spec.follows_machines { cluster.hosts_for(pool.key) } else { BTreeSet::new() };
+    nodes.sort_by_cached_key(|node| (needed.contains(&node.host), removal_key(cluster, node)));
+    nodes
+}
+
 impl Allocator {
     pub fn new(catalogue: Catalogue) -> Allocator {
         Allocator { catalogue, ..Allocator::default() }
@@ -549,25 +568,14 @@ impl Allocator {
         allocations: &mut Vec<AllocatorDecision>,
     ) {
         let (staying, _) = self.count_nodes(cluster, pool.key, dedicated);
-        let stays = |node: &&NodeRecord| node.leaving.is_none() || cluster.has_transition(node.key);
-        let staying_nodes = cluster
-            .nodes_of(pool.key, None)
-            .filter(|node| node.dedicated == dedicated)
-            .filter(stays);
         let mut excess = staying.saturating_sub(target(pool, dedicated)) as usize;
         if excess == 0 {
             return;
         }
 
-        let mut nodes: Vec<_> = staying_nodes.collect();
+        let mut nodes = removal_order(cluster, pool, dedicated);
         excess -= excess.min(nodes.iter().filter(|node| self.revoking.contains(&node.key)).count());
         nodes.retain(|node| !self.revoking.contains(&node.key));
-
-        // Remove duplicate nodes of a machine first. They arise while only one of a machine's two
-        // workers has reported a new machine id.
-        let needed =
-            if pool.spec.follows_machines { cluster.hosts_for(pool.key) } else { BTreeSet::new() };
-        nodes.sort_by_cached_key(|node| (needed.contains(&node.host), removal_key(cluster, node)));
 
         for node in
             nodes.into_iter().take(excess.min(DECISIONS_MAX.saturating_sub(allocations.len())))

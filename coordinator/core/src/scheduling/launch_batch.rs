@@ -185,7 +185,6 @@ fn add_prepared_members(assignment: &mut Assignment, prepared: Assignment) {
         is_read_by_job: _,
         reclaim_idle_s: _,
         owner_slots: _,
-        logs_to_store: _,
         may_free_slots: _,
         is_native: _,
     } = prepared;
@@ -301,7 +300,6 @@ fn assignment(
         cut_off_bounds: cluster.cut_off_bounds(task, node),
         restarts,
         cause: cluster.restart_cause(task.key),
-        logs_to_store: cluster.logs_to_store(task.job, node),
         may_free_slots: cluster.may_free_slots(task, node),
         ..job_assignment(cluster, task.job, node)?
     }))

@@ -1,14 +1,17 @@
 //! Answers a host's requests about the results of tasks that run in a snapshot, and stores the logs
-//! of temporary workers.
+//! and files that are to outlive a node.
 
 use super::{ChunkServer, refusal_error};
 use lote_core::state::blobs::BlobAction;
-use lote_core::state::jobs::results::ResultSlot;
+use lote_core::state::jobs::results::{ResultSlot, UnstoredTasks};
 use lote_core::state::{Cluster, RefusalCode};
 use lote_shared::chunks::Manifest;
 use lote_shared::protocol_io::data::{DataResponse, Error};
-use lote_types::model::{AccountId, Producer};
+use lote_types::model::{AccountId, NodeKey, Producer};
 use lote_types::protocol::log_ends::LogEnds;
+use lote_types::protocol::output_archives::{
+    ArchivedTask, MissingOutput, OutputPart, OutputQuery, TASKS_MAX,
+};
 use lote_types::protocol::snapshot_results::{ResultKind, ResultMetadata, ResultTicket};
 
 impl ChunkServer<'_> {
@@ -77,6 +80,56 @@ impl ChunkServer<'_> {
         self.propose_in_order(account, actions).await
     }
 
+    pub(super) async fn missing_output(&self, query: OutputQuery) -> Result<DataResponse, Error> {
+        check_task_count(query.tasks.len())?;
+        // Nothing is missing of a node that the cluster has forgotten.
+        let find = |cluster: &Cluster, peer: &str| {
+            Some(cluster.unstored_output(&query, peer).unwrap_or_default())
+        };
+        let jobs = self.read_for_host(find).await?;
+
+        let engine = self.api.storage.backend.engine().ok_or(Error::Fenced)?.clone();
+        let add_patterns = move || {
+            let mut missing = Vec::new();
+            for UnstoredTasks { account, part, tasks } in jobs {
+                let mut patterns = Vec::new();
+                if let (OutputPart::CollectedFiles, Some(first)) = (part, tasks.first()) {
+                    let spec = engine.task_spec(account, first.attempt.task);
+                    let spec = spec.map_err(|error| Error::Busy(error.to_string()))?;
+                    patterns.extend(
+                        spec.and_then(|it| it.process).into_iter().flat_map(|it| it.collected),
+                    );
+                }
+                if part != OutputPart::CollectedFiles || !patterns.is_empty() {
+                    missing.push(MissingOutput { part, patterns, tasks });
+                }
+            }
+            Ok(DataResponse::MissingOutput(missing))
+        };
+        let reading = tokio::task::spawn_blocking(add_patterns);
+        reading.await.map_err(|error| Error::Failed(error.to_string()))?
+    }
+
+    pub(super) async fn store_archive(
+        &mut self,
+        node: NodeKey,
+        part: OutputPart,
+        manifest: Manifest,
+        tasks: &[ArchivedTask],
+    ) -> Result<DataResponse, Error> {
+        check_task_count(tasks.len())?;
+        self.make_durable(manifest).await?;
+
+        let storing = |cluster: &Cluster, peer: &str| {
+            Some(cluster.store_archive(node, peer, part, manifest, tasks))
+        };
+        match self.read_for_host(storing).await? {
+            Some((account, actions)) => self.propose_in_order(account, actions).await,
+            // The output of deleted tasks is not needed any more.
+            None => Ok(DataResponse::Kept),
+        }
+    }
+
     async fn read_slot<T>(
         &self,
         producer: Producer,
@@ -121,4 +174,11 @@ impl ChunkServer<'_> {
         }
         Ok(DataResponse::Kept)
     }
+}
+
+fn check_task_count(count: usize) -> Result<(), Error> {
+    if count > TASKS_MAX {
+        return Err(Error::Invalid(format!("a request can list at most {TASKS_MAX} tasks")));
+    }
+    Ok(())
 }

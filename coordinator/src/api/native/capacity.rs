@@ -3,6 +3,7 @@
 pub(super) mod core_quota;
 pub mod limits;
 pub(super) mod node_failures;
+pub mod node_removal;
 pub mod nodes;
 pub mod partitions;
 pub mod pool_rules;

@@ -6,5 +6,6 @@ pub mod download_links;
 pub mod folder_probe;
 pub mod folder_snapshots;
 pub mod job_files;
+mod lost_output;
 pub mod provenance;
 pub mod results_container;

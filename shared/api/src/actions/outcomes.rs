@@ -1,6 +1,7 @@
 //! What a command and the console's button for it both say. A text about a job follows the job's
 //! label, unless it takes the label as a parameter.
 
+use crate::capacity::pools::RemovalReadiness;
 use crate::cluster::members::MemberRemoval;
 use lote_types::format::size;
 use lote_types::spec::{DependencyTarget, StartConditions};
@@ -70,6 +71,13 @@ pub fn pool_still_resizing(pool: &str) -> String {
         "the pool `{pool}` is still being resized; `lote inspect pool {pool}` shows what it is \
          waiting for"
     )
+}
+
+pub fn removal_waits(readiness: RemovalReadiness) -> &'static str {
+    if readiness.ending_tasks > 0 {
+        return "waiting for cancelled tasks to end";
+    }
+    "storing the output of finished tasks in the cluster before their nodes are removed"
 }
 
 /// Describes a worker whose drain has begun.

@@ -72,3 +72,39 @@ impl From<NodeTaskHandling> for DeallocationOption {
 pub struct AllowReimageRequest {
     pub is_allowed: bool,
 }
+
+/// Has the nodes that are about to be removed store their output. The request is repeated until
+/// its answer [is ready](RemovalReadiness::is_ready), and is refused if output would be lost.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct RemovalPreparation {
+    /// The new sizes of a pool that is resized rather than deleted.
+    pub sizes: Option<PoolSizes>,
+    /// Whether the removal goes ahead even if tasks run, or output cannot be stored.
+    pub is_forced: bool,
+    /// The number from the previous answer, if there was one.
+    pub request: Option<u64>,
+}
+
+/// A size that is `None` stays as it is.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct PoolSizes {
+    pub target_dedicated_nodes: Option<u32>,
+    pub target_low_priority_nodes: Option<u32>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct RemovalReadiness {
+    pub request: u64,
+    /// The cancelled tasks that have not ended yet.
+    pub ending_tasks: usize,
+    pub storing_nodes: usize,
+}
+
+impl RemovalReadiness {
+    pub fn is_ready(self) -> bool {
+        self.ending_tasks == 0 && self.storing_nodes == 0
+    }
+}

@@ -13,7 +13,9 @@ use crate::access::accounts::{
 use crate::access::people::{PersonRemoval, PersonView};
 use crate::capacity::inspect_pool_and_node::{NodeDetails, PoolDetails};
 use crate::capacity::partitions::Partitions;
-use crate::capacity::pools::{AllowReimageRequest, NodeChangeRequest, PoolRulesView};
+use crate::capacity::pools::{
+    AllowReimageRequest, NodeChangeRequest, PoolRulesView, RemovalPreparation, RemovalReadiness,
+};
 use crate::capacity::usage::{FairShare, FairShareChange, LimitChange, LimitList, UsageReport};
 use crate::cluster::backups::BackupScheduleReport;
 use crate::cluster::hosts::{HostDetails, RebootRequest};
@@ -111,6 +113,8 @@ routes! {
     REVOKE_JOIN_TOKEN: Delete "/lote/tokens/{token}", () => Value, Once;
     LIST_MEMBERS: Get "/lote/members", () => MemberListing, Repeatable;
     REMOVE_MEMBER: Delete "/lote/members/{peer}", () => MemberRemoval, Once;
+    PREPARE_HOST_REMOVAL: Post "/lote/members/{peer}/removal",
+        RemovalPreparation => RemovalReadiness, Repeatable;
     SET_MAINTENANCE: Post "/lote/members/{peer}/maintenance",
         MaintenanceRequest => MaintenanceResponse, Once;
     SET_TRUST: Post "/lote/members/{peer}/trust", TrustRequest => Value, Once;
@@ -135,6 +139,8 @@ routes! {
     // Pools, nodes, usage and limits.
     LIST_POOL_RULES: Get "/lote/pools", () => Vec<PoolRulesView>, Repeatable;
     SET_POOL_RULES: Post "/lote/pools/{pool}/rules", PoolRulesPatch => PoolRulesView, Once;
+    PREPARE_POOL_REMOVAL: Post "/lote/pools/{pool}/removal",
+        RemovalPreparation => RemovalReadiness, Repeatable;
     INSPECT_POOL: Get "/lote/inspect/pools/{pool}", () => PoolDetails, Repeatable;
     INSPECT_NODE: Get "/lote/inspect/nodes/{pool}/{node}", () => NodeDetails, Repeatable;
     ALLOW_REIMAGE: Post "/lote/nodes/reimage", AllowReimageRequest => Value, Once;

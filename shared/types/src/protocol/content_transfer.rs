@@ -18,9 +18,10 @@
 //! conversation.
 
 use super::log_ends::LogEnds;
+use super::output_archives::{ArchivedTask, MissingOutput, OutputPart, OutputQuery};
 use super::snapshot_results::{ResultKind, ResultMetadata, ResultTicket};
 use crate::content::{ChunkId, ChunkLayout, Manifest};
-use crate::model::Producer;
+use crate::model::{NodeKey, Producer};
 use serde::{Deserialize, Serialize};
 
 /// Version of the messages.
@@ -98,6 +99,10 @@ pub enum DataRequest {
     /// [`Error::Busy`] while copies are missing. It needs no signature, because the caller knows
     /// the content already.
     IsStored { url: String, manifest: Manifest },
+    /// Answered by `MissingOutput`. Since protocol 19, as the next.
+    MissingOutput(OutputQuery),
+    /// Records an archive of output in the cluster; answered by `Kept`.
+    OutputArchive { node: NodeKey, part: OutputPart, manifest: Manifest, tasks: Vec<ArchivedTask> },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -127,6 +132,7 @@ pub enum DataResponse {
         root: ChunkId,
         length: u32,
     },
+    MissingOutput(Vec<MissingOutput>),
 }
 
 /// The properties of a blob that a node needs.

@@ -7,6 +7,7 @@
 //! opened, links that leave it are not followed.
 
 use super::folder;
+use super::output_archives::StoringProgress;
 use crate::content::Manifest;
 use crate::model::{AttemptRef, HostKey, LiveUsage, NodeKey, SignalTarget, TaskKey, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -85,6 +86,13 @@ pub enum NodeFileOperation {
     /// A query of a caller who could read the job even if it were not shared. Unlike the plain
     /// operation, it also finds the files that equal those of the job's project. Since protocol 18.
     ForOwner(FileQuery),
+    /// Has the node store its tasks' output in the cluster. Repeating a `request` asks for its
+    /// progress. With `is_forced`, the node only notes that its removal must not wait for storage
+    /// that fails. Since protocol 19.
+    StoreOutput {
+        request: u64,
+        is_forced: bool,
+    },
 }
 
 /// The operations whose answer depends on who asks; see those of [`NodeFileOperation`].
@@ -108,7 +116,7 @@ impl From<FileQuery> for NodeFileOperation {
 }
 
 /// Something that a node keeps of an attempt, even after the task has started again.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum AttemptRecord {
     /// The end of the attempt's standard output.
     Stdout,
@@ -195,6 +203,7 @@ pub enum NodeFileResponse {
     /// Whether the signal was sent. False if it targeted `srun` steps and no such step is running.
     Signalled(bool),
     Folder(folder::FolderResponse),
+    Storing(StoringProgress),
 }
 
 /// Why a file operation was refused. Each variant maps to an API error response.

@@ -1,31 +1,13 @@
-//! The ends of an attempt's logs. A worker stores them in the cluster if its files may disappear
-//! soon, because it is temporary or because the pool may shrink.
+//! The ends of an attempt's logs. A temporary worker stores them in the cluster, because it may
+//! vanish without notice.
 
 use super::files::AttemptRecord;
 use crate::format::size;
-use crate::model::{AttemptOutcome, LogsToStore};
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 
 /// How much of the end of each log is kept.
 pub const LOG_END_BYTES_MAX: u64 = 1 << 20;
-/// How much of each log of a successful attempt outlives a pool's node. Successes are many, and
-/// their logs are seldom read.
-const SUCCESS_BYTES_MAX: u64 = 64 << 10;
-
-impl LogsToStore {
-    /// How much of each log is stored after this outcome; `None` if the logs are not stored.
-    pub fn bytes_max(self, outcome: &AttemptOutcome) -> Option<u64> {
-        let has_succeeded =
-            matches!(outcome, AttemptOutcome::Exited { exit_code: 0, upload: None });
-        match self {
-            LogsToStore::Nothing => None,
-            LogsToStore::Failures if has_succeeded || outcome.is_cut_short() => None,
-            LogsToStore::All if has_succeeded => Some(SUCCESS_BYTES_MAX),
-            LogsToStore::Failures | LogsToStore::All => Some(LOG_END_BYTES_MAX),
-        }
-    }
-}
 
 /// The part of one log that is kept.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,6 +47,10 @@ impl LogEnds {
             && self.stdout.kept_bytes + self.stderr.kept_bytes == content_bytes
     }
 
+    pub fn are_whole(self) -> bool {
+        self.stdout.skipped_bytes == 0 && self.stderr.skipped_bytes == 0
+    }
+
     /// One log's end, and its place in the content; `None` if the record is no log.
     pub fn locate(self, record: AttemptRecord) -> Option<(LogEnd, Range<u64>)> {
         let (end, start) = match record {
@@ -73,27 +59,5 @@ impl LogEnds {
             AttemptRecord::Usage => return None,
         };
         Some((end, start..start.saturating_add(end.kept_bytes)))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn more_is_stored_of_a_failure_than_of_a_success() {
-        let outcomes = [
-            AttemptOutcome::Exited { exit_code: 0, upload: None },
-            AttemptOutcome::Exited { exit_code: 1, upload: None },
-            AttemptOutcome::WallClock { exit_code: None },
-            AttemptOutcome::Killed { exit_code: None },
-        ];
-        let stored_kib = |logs: LogsToStore| {
-            outcomes.each_ref().map(|outcome| logs.bytes_max(outcome).map(|bytes| bytes >> 10))
-        };
-
-        assert_eq!(stored_kib(LogsToStore::Nothing), [None; 4]);
-        assert_eq!(stored_kib(LogsToStore::Failures), [None, Some(1024), Some(1024), None]);
-        assert_eq!(stored_kib(LogsToStore::All), [Some(64), Some(1024), Some(1024), Some(1024)]);
     }
 }

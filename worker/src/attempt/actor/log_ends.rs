@@ -1,5 +1,4 @@
-//! Stores the ends of an attempt's logs in the cluster, if the worker is temporary or the leader
-//! asks for it.
+//! Stores the ends of an attempt's logs in the cluster, if the worker is temporary.
 
 use super::AttemptActor;
 use crate::snapshots::blocking;
@@ -9,12 +8,7 @@ use crate::transfer::{Error, Retries, retrying};
 use lote_shared::protocol_io::data::DataRequest;
 use lote_types::model::{AttemptOutcome, Producer};
 use lote_types::protocol::host::KillReason;
-use lote_types::protocol::log_ends::LOG_END_BYTES_MAX;
 use std::sync::Arc;
-use std::time::Duration;
-
-/// How long a worker that keeps the logs on its disk delays a task's end to store them.
-const COPY_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl AttemptActor {
     /// `None` if the attempt has no logs that the cluster should keep.
@@ -23,16 +17,12 @@ impl AttemptActor {
             self.machine.has_launched() || matches!(outcome, AttemptOutcome::SetupFailed(_));
         let is_outdated = self.machine.kill_reason() == Some(KillReason::Fenced);
         let is_own_command = self.plan.history_number().is_some();
-        if !has_logs || is_outdated || !is_own_command {
+        if self.host.temporary.is_none() || !has_logs || is_outdated || !is_own_command {
             return None;
         }
 
-        let bytes_max = match self.host.temporary {
-            Some(_) => LOG_END_BYTES_MAX,
-            None => self.plan.subject.assignment()?.logs_to_store.bytes_max(outcome)?,
-        };
         let node_root = self.plan.node.layout.root.clone();
-        Some(AttemptLogs { node_root, directories: self.plan.directories.clone(), bytes_max })
+        Some(AttemptLogs { node_root, directories: self.plan.directories.clone() })
     }
 
     /// Returns the work that stores the logs. It comes before the report of the attempt's end, so
@@ -44,24 +34,14 @@ impl AttemptActor {
         let logs = self.logs_to_store(outcome)?;
         let producer = self.plan.producer()?;
         let store = self.host.folders.store.clone();
-
-        // Only a temporary worker waits through an outage or a full disk of the cluster's storage.
-        let (retries, timeout) = match self.host.temporary {
-            Some(_) => (self.upload_retries(), Duration::MAX),
-            None => (Retries { patience: Duration::ZERO, ..self.host.retries }, COPY_TIMEOUT),
-        };
+        let retries = self.upload_retries();
 
         Some(async move {
-            let uploading = tokio::time::timeout(timeout, upload(&store, producer, logs, retries));
-            let error = match uploading.await {
-                Ok(Ok(())) => return,
-                Ok(Err(error)) => error.to_string(),
-                Err(elapsed) => elapsed.to_string(),
-            };
+            let Err(error) = upload(&store, producer, logs, retries).await else { return };
             tracing::warn!(
                 attempt = %producer.attempt,
                 %error,
-                "could not store the logs of a task; they will be lost with its node"
+                "could not store the logs of a task; they are lost if this worker is killed"
             );
         })
     }
@@ -80,7 +60,7 @@ async fn upload(
         let content = Arc::clone(&content);
         store.stream_result(
             move |writer| writer.write_all(&content),
-            move |manifest| DataRequest::LogEnds { producer, manifest, ends },
+            move |manifest, ()| DataRequest::LogEnds { producer, manifest, ends },
         )
     };
     retrying(retries, send).await.map(drop)

@@ -8,6 +8,7 @@ use crate::disk::layout::{NODE_DIRECTORIES, removed_directory};
 use crate::machine::podman;
 use crate::node::system;
 use crate::node_files::ServedNode;
+use crate::node_files::output_requests::NodeOutput;
 use crate::system::SystemContainer;
 use crate::users::{TaskUsers, permissions, pool_group_id};
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
@@ -72,6 +73,7 @@ impl NodeActor {
                 packs: Arc::clone(&self.packs),
                 log: self.log.clone(),
                 keeper: self.host.keeper.clone(),
+                output: Some(NodeOutput::of(&ctx.address())),
             };
             self.roots.insert(self.node(), served);
         });

@@ -1,8 +1,8 @@
 //! Handles a nearly full disk on a node.
 
-use super::{JournalRecord, NodeEffect, NodeMachine, RemovalState, SWEEP_INTERVAL_MS, SWEEP_MAX};
+use super::{JournalRecord, NodeEffect, NodeMachine, RemovalState};
 use crate::machine::clock::HostTime;
-use lote_types::model::{AttemptOutcome, FullWorkerDisk, NodeError};
+use lote_types::model::{AttemptOutcome, FullWorkerDisk, NodeError, OldOutput, TaskKey};
 use lote_types::protocol::host::NodePhase;
 
 impl NodeMachine {
@@ -43,26 +43,35 @@ impl NodeMachine {
                     self.phase = NodePhase::Ready;
                 }
             }
-            // Delete old directories only while no task runs, because a running task may be the
-            // cause of the full disk.
-            Some(_) if self.running.is_empty() && now.ms >= self.swept_ms + SWEEP_INTERVAL_MS => {
-                self.swept_ms = now.ms;
-                let mut removable = self.retention.expired(now.age_time, SWEEP_MAX);
-                if removable.is_empty() {
-                    removable = self.retention.evict_extended(now.age_time, SWEEP_MAX);
-                }
-
-                self.notes.extend(removable.iter().cloned().map(JournalRecord::Removed));
-                let effects = Vec::from_iter(
-                    (!removable.is_empty()).then_some(NodeEffect::RemoveDirectories(removable)),
-                );
-                return self.finish_step(now, effects);
-            }
             _ => return Vec::new(),
         }
 
         let phase_report = self.phase_report();
         self.finish_step(now, vec![phase_report])
+    }
+
+    /// The rank of the output that [`NodeMachine::delete_oldest_output`] would delete.
+    pub fn oldest_output(&self, now: HostTime) -> Option<OldOutput> {
+        let (rank, _) = self.retention.oldest_spare(now.age_time)?;
+        (self.removal == RemovalState::No && !self.has_disk_fault()).then_some(rank)
+    }
+
+    pub fn delete_oldest_output(&mut self, now: HostTime) -> Vec<NodeEffect> {
+        let Some((_, directory)) = self.retention.oldest_spare(now.age_time) else {
+            return Vec::new();
+        };
+        let directory = directory.clone();
+
+        self.retention.forget(&directory);
+        self.notes.push(JournalRecord::Removed(directory.clone()));
+        self.finish_step(now, vec![NodeEffect::RemoveDirectories(vec![directory])])
+    }
+
+    /// The tasks that have left a directory here, in the order of their keys.
+    pub fn tasks_with_output(&self) -> Vec<TaskKey> {
+        let mut tasks: Vec<TaskKey> = self.retention.after(None).map(|(_, task)| task).collect();
+        tasks.sort_unstable();
+        tasks
     }
 
     /// Tells the leader what fills the disk, unless the disk has room again.

@@ -1,4 +1,4 @@
-//! Streams the results of tasks that run in a snapshot to a coordinator. No copy of a result
+//! Streams results of snapshots, and archives of output, to a coordinator. No copy of them
 //! touches this machine's disk.
 
 use super::chunk_stream::ChunkStream;
@@ -8,6 +8,7 @@ use lote_shared::chunks::Manifest;
 use lote_shared::clock::monotonic_ms;
 use lote_shared::network::PeerStream;
 use lote_shared::protocol_io::data::DataRequest;
+use lote_types::protocol::output_archives::{MissingOutput, OutputQuery};
 use lote_types::protocol::snapshot_results::ResultTicket;
 use std::io;
 use std::time::Duration;
@@ -20,7 +21,7 @@ impl ClusterStore {
     pub async fn stream_result<T: Send + 'static>(
         &self,
         pack: impl FnOnce(&mut dyn io::Write) -> io::Result<T> + Send + 'static,
-        commit: impl FnOnce(Manifest) -> DataRequest,
+        commit: impl FnOnce(Manifest, &T) -> DataRequest,
     ) -> Result<(Manifest, T), Error> {
         let send = async move |client: &mut StorageClient| send_content(client, pack, commit).await;
 
@@ -55,6 +56,16 @@ impl ClusterStore {
         }
     }
 
+    pub(crate) async fn missing_output(
+        &self,
+        query: OutputQuery,
+    ) -> Result<Vec<MissingOutput>, Error> {
+        let ask = async move |client: &mut StorageClient| {
+            client.missing_output(query).await.map_err(convert_error)
+        };
+        self.with_client(&self.endpoints.peers(), ask).await
+    }
+
     /// Sends a request about a result that needs no content.
     pub async fn tell_about_result(&self, request: DataRequest) -> Result<(), Error> {
         let send = async move |client: &mut StorageClient| {
@@ -68,10 +79,10 @@ impl ClusterStore {
 pub(crate) async fn send_content<T: Send + 'static>(
     client: &mut StorageClient,
     pack: impl FnOnce(&mut dyn io::Write) -> io::Result<T> + Send + 'static,
-    commit: impl FnOnce(Manifest) -> DataRequest,
+    commit: impl FnOnce(Manifest, &T) -> DataRequest,
 ) -> Result<(Manifest, T), Error> {
     let (content, packed) =
         ChunkStream::start(pack, None).send(client, Duration::MAX, drop).await?;
-    client.send_acknowledged(&commit(content)).await.map_err(convert_error)?;
+    client.send_acknowledged(&commit(content, &packed)).await.map_err(convert_error)?;
     Ok((content, packed))
 }

@@ -3,12 +3,12 @@
 use super::command_source::CommandSource;
 use crate::find_script::find_script;
 use crate::sent_files::FileSet;
-use crate::sent_files::collect::matches_pattern;
 use crate::snapshot::missing_program::is_executable;
 use crate::submit::JobDescription;
 use crate::submit::placement::workdir_and_env::PlaceArguments;
 use anyhow::Context;
 use lote_client::text_encoding;
+use lote_shared::file_pattern::matches_pattern;
 use lote_terminal::note;
 use lote_types::parse::shell;
 use lote_types::spec::process::{

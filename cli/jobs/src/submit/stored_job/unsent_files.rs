@@ -2,10 +2,10 @@
 //! compares. Blocking.
 
 use super::{named_paths, python_code};
-use crate::sent_files::collect::matches_pattern;
 use crate::snapshot::project::ProjectListing;
 use crate::snapshot::python_environments::normalize;
 use crate::submit::JobDescription;
+use lote_shared::file_pattern::matches_pattern;
 use lote_types::spec::folder_snapshot::is_sendable_folder;
 use lote_types::spec::stored_job::InputPath;
 use std::collections::{BTreeMap, BTreeSet};

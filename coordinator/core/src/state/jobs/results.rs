@@ -8,6 +8,8 @@
 mod container_layout;
 mod expiry;
 mod initial_contents;
+mod output_archives;
+mod output_expiry;
 mod report;
 mod store_rule;
 mod stored_logs;
@@ -15,6 +17,7 @@ mod unseen_jobs;
 
 pub use container_layout::{CONTAINER_PREFIX, DeliveryOutcome, StoredResult};
 pub use expiry::JobResults;
+pub use output_archives::{ArchivedOutput, UnstoredTasks};
 pub use store_rule::{REASON_MAX, ResultSlot};
 pub use stored_logs::StoredLogs;
 pub use unseen_jobs::PendingJob;
@@ -26,7 +29,9 @@ use container_layout::{
     RESULT_PREFIX, TREE_SUFFIX, WAITING_PREFIX, attempt_stem, blob_prefix, container_name,
     find_blob, job_from_blob_name,
 };
-use lote_types::model::{AccountId, HostKey, JobKey, JobState, TaskId, TaskState, Timestamp};
+use lote_types::model::{
+    AccountId, HostKey, JobKey, JobState, Owner, TaskId, TaskState, Timestamp,
+};
 use lote_types::protocol::results_delivery::Remark;
 use lote_types::protocol::snapshot_results::{
     ResultAuthor, ResultKind, ResultMetadata, ResultOrigin,
@@ -48,16 +53,24 @@ impl Cluster {
             .ok()
     }
 
+    /// The containers that may hold the job's stored output: the account's, and the owner's.
+    fn output_containers(&self, job: &JobRecord) -> impl Iterator<Item = &BlobContainer> + use<'_> {
+        let accounts = self.blobs().container(job.account, &container_name(None)).ok();
+        let owners = self.exact_owner(job.key).and_then(|_| self.owners_results_container(job));
+        accounts.into_iter().chain(owners)
+    }
+
     /// The action that creates the container of the job's owner, if it is missing.
     fn results_container_creation(&self, job: &JobRecord) -> Option<BlobAction> {
-        if self.owners_results_container(job).is_some() {
+        self.container_creation(job.account, self.exact_owner(job.key).as_ref())
+    }
+
+    fn container_creation(&self, account: AccountId, owner: Option<&Owner>) -> Option<BlobAction> {
+        let name = container_name(owner);
+        if self.blobs().container(account, &name).is_ok() {
             return None;
         }
-
-        let owner = self.exact_owner(job.key);
-        let name = container_name(owner.as_ref());
-        let metadata = owners::with_owner(Vec::new(), owner.as_ref());
-        Some(BlobAction::ContainerCreate { name, metadata })
+        Some(BlobAction::ContainerCreate { name, metadata: owners::with_owner(Vec::new(), owner) })
     }
 
     /// Lists the results of a job (without its retries) or of one of its tasks, starting after the

@@ -93,8 +93,6 @@ pub const IDENTITIES_OPEN_CONTAINERS: ClusterVersion = ClusterVersion::V14;
 
 /// Deleting a task deletes the row of an attempt that completed it after being given up.
 pub const LATE_RESULT_CLEANUP: ClusterVersion = ClusterVersion::V15;
-/// The ends of a job's logs outlive their nodes.
-pub const STORED_LOGS: ClusterVersion = ClusterVersion::V15;
 /// A job wakes an empty autoscaled pool.
 pub const WAKING_POOLS: ClusterVersion = ClusterVersion::V15;
 /// Removed keys and former Blob endpoints are remembered.

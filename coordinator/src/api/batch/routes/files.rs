@@ -1,6 +1,6 @@
 //! Files of tasks and nodes (`files-and-storage.md` §7). Both are files below a directory of some
-//! node; only the directory differs. The logs of a task outlive its node if the worker has stored
-//! their ends in the cluster.
+//! node; only the directory differs. If a task's node does not answer, the output that it has
+//! stored in the cluster is read instead.
 
 use super::{field, list_response};
 use crate::api::batch::errors::{Code, Error};
@@ -11,12 +11,14 @@ use crate::api::batch::requests::common::stays_inside;
 use crate::api::batch::responses::file as answers;
 use crate::api::odata::{FilterField, FilterFieldKind, FilterOperators};
 use crate::auth::rights::{Right, is_allowed};
-use crate::node_files::StoredLog;
 use crate::node_files::host_requests::NodeFileListRequest;
 use crate::node_files::host_requests::{NodeFileAccess, NodeFileContent};
+use crate::node_files::{ArchivedFiles, StoredLog};
 use futures::StreamExt;
 use lote_core::state::{Cluster, TaskPlace};
-use lote_types::model::{AttemptRef, NodeKey, TaskState, task_directory};
+use lote_types::model::{
+    AttemptRef, NodeKey, OldOutput, TaskConstraints, TaskState, task_directory,
+};
 use lote_types::protocol::files::{
     AttemptRecord, Error as FileError, NodeFileEntry, NodeFileProperties,
 };
@@ -44,6 +46,8 @@ pub struct FileLocation {
     url: String,
     /// Whether the retention time of the task has passed.
     is_retention_over: bool,
+    /// Whether the task's directory may have been deleted to make room.
+    is_old: bool,
     /// The file path that the client requested; empty for list requests.
     path: String,
 }
@@ -71,9 +75,12 @@ pub async fn locate_for_task(call: &BatchCall<'_>) -> Result<FileLocation, Error
     let has_expired = |ended: lote_types::model::Timestamp| {
         retention_ms.is_some_and(|ms| ended.plus_ms(ms) < call.now)
     };
+    let is_old = TaskConstraints::WHILE_THERE_IS_ROOM.contains(&task.record.constraints.retention)
+        && ended.is_some_and(|ended| OldOutput::if_old(false, ended, call.now).is_some());
 
     Ok(FileLocation {
         node,
+        is_old,
         attempt: Some(task.record.attempt_ref()),
         directory: task_directory(&task.job, &task.record.id),
         url: format!("{}/jobs/{}/tasks/{}/files", call.base, task.job, task.record.id),
@@ -112,6 +119,7 @@ pub async fn locate_for_node(call: &BatchCall<'_>) -> Result<FileLocation, Error
         directory: String::new(),
         url,
         is_retention_over: false,
+        is_old: false,
         path,
     })
 }
@@ -171,7 +179,8 @@ impl FileLocation {
 
     async fn stat(&self, call: &BatchCall<'_>) -> Result<NodeFileProperties, Error> {
         let files = files_for_caller(call);
-        match self.ask(async |path| files.stat(self.node, &path).await).await {
+        let on_node = self.ask(async |path| files.stat(self.node, &path).await).await;
+        match self.or_archived(call, on_node, |archived| archived.stat(&self.path)).await {
             Err(error) => Ok(self.stored_log(call, &self.path, error).await?.properties()),
             properties => properties,
         }
@@ -184,13 +193,32 @@ impl FileLocation {
         end: Option<u64>,
     ) -> Result<NodeFileContent, Error> {
         let files = files_for_caller(call);
-        match self.ask(async |path| files.read(self.node, &path, start, end).await).await {
+        let on_node = self.ask(async |path| files.read(self.node, &path, start, end).await).await;
+        let read_archived = |archived: ArchivedFiles| archived.read(&self.path, start, end);
+        match self.or_archived(call, on_node, read_archived).await {
             Err(error) => {
                 let log = self.stored_log(call, &self.path, error).await?;
                 log.read(start, end).map_err(|error| self.to_api_error(error))
             }
             content => content,
         }
+    }
+
+    /// Returns the node's answer, or else that of its archives if the node is gone or silent.
+    async fn or_archived<T>(
+        &self,
+        call: &BatchCall<'_>,
+        on_node: Result<T, Error>,
+        answer: impl FnOnce(ArchivedFiles) -> Result<T, FileError>,
+    ) -> Result<T, Error> {
+        let is_unavailable = matches!(&on_node, Err(e) if e.code == Code::TaskFilesUnavailable);
+        let Some(attempt) = self.attempt.filter(|_| is_unavailable && !self.is_retention_over)
+        else {
+            return on_node;
+        };
+
+        let archived = files_for_caller(call).archived_files(self.node, attempt).await;
+        archived.and_then(answer).map_err(|error| self.to_api_error(error))
     }
 
     /// The stored log `name`, for a request that the node has failed with `node_error`. Returns
@@ -229,6 +257,11 @@ impl FileLocation {
     fn to_api_error(&self, error: FileError) -> Error {
         match error {
             FileError::NotFound if self.is_retention_over => Code::TaskFilesCleanedup.into(),
+            FileError::NotFound
+                if self.is_old && AttemptRecord::from_log_name(&self.path).is_some() =>
+            {
+                Code::TaskFilesCleanedup.into()
+            }
             FileError::NotFound => Code::FileNotFound.into(),
             FileError::NodeUnavailable if self.directory.is_empty() => {
                 Error::new(Code::OperationNotValidOnNode).because("The node is not responding.")
@@ -414,14 +447,18 @@ pub async fn list(call: &BatchCall<'_>, location: &FileLocation) -> Result<Batch
         max: u32::try_from(limit).unwrap_or(u32::MAX),
     };
 
-    let (entries, has_more) = match files_for_caller(call).list(location.node, listing).await {
-        Ok(page) => page,
+    let on_node = match files_for_caller(call).list(location.node, listing.clone()).await {
         // Return an empty list if the prefix names a missing directory.
-        Err(FileError::NotFound) if !subdirectory.is_empty() => (Vec::new(), false),
+        Err(FileError::NotFound) if !subdirectory.is_empty() => Ok((Vec::new(), false)),
+        page => page.map_err(|error| location.to_api_error(error)),
+    };
+    let list_archived = |archived: ArchivedFiles| archived.list(&subdirectory, &listing);
+    let (entries, has_more) = match location.or_archived(call, on_node, list_archived).await {
+        Ok(page) => page,
         // Without its node, only a log's whole name has a complete answer.
         Err(error) => {
             let name = format!("{subdirectory}{prefix}");
-            let log = location.stored_log(call, &name, location.to_api_error(error)).await?;
+            let log = location.stored_log(call, &name, error).await?;
             (vec![NodeFileEntry { name: prefix, properties: log.properties() }], false)
         }
     };

@@ -220,7 +220,9 @@ async fn set_account(
 }
 
 async fn remove_account(name: web::Path<String>, api: web::Data<BatchApi>) -> Result<Value, Error> {
-    find_account(&api, &name)?;
+    let account = find_account(&api, &name)?;
+    // The stored output of jobs that were just deleted would keep the account.
+    crate::folder_snapshots::expiry::sweep_now(&api.engine, account).await?;
     api.engine.propose(keys::CLUSTER, Action::AccountRemove { name: name.clone() }).await??;
     Ok(json!({ "removed": *name }))
 }

@@ -1,6 +1,7 @@
 //! `/lote/jobs/{job}/files`: a job's applications and inputs, and an account of the folder in which
 //! it stores its results.
 
+use super::lost_output;
 use crate::api::batch::{BatchApi, BatchCaller, RouteAccess, lookup};
 use crate::api::error::{Code, Error};
 use crate::api::native::TableRoutes;
@@ -169,6 +170,9 @@ fn describe(reader: &StageReader<'_>, id: &str, query: &FilesQuery) -> Result<Jo
         files.inputs = inputs.filter(|input| !input.starts_with(FILES_PREFIX)).collect();
         files.inputs_of_task = (job.tasks > 1).then(|| task.id.to_string());
         files.results = results_by_task(storage, &job, task);
+    }
+    if let Some(task) = task.as_ref().filter(|_| query.stages && query.recipe.is_none()) {
+        files.notes.extend(lost_output::describe(engine, job.job, task));
     }
     Ok(files)
 }

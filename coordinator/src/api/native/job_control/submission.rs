@@ -202,7 +202,6 @@ async fn complete_specs<'a>(
 ) -> Result<SubmissionSpecs<'a>, Error> {
     let mut specs = SubmissionSpecs::new(submission, principal, person)?;
     specs.job.is_interactive = submission.terminal.is_some();
-    specs.task.retention = template::retention(submission, api.is_personal_queue);
 
     let version = api.engine.version();
     specs.describes_files = version >= ClusterVersion::V19;

@@ -11,8 +11,8 @@ use crate::api::native::job_status::inspect;
 use crate::auth::rights::{ResourceRef, Right};
 use crate::clock;
 use crate::engine::Engine;
-use crate::node_files::HostFiles;
 use crate::node_files::host_requests::NodeFileAccess;
+use crate::node_files::{ArchivedFiles, HostFiles};
 use actix_web::{HttpResponse, web};
 use futures::future::join_all;
 use lote_api::job_status::inspect_job_and_task::AttemptDetails;
@@ -54,6 +54,8 @@ struct RecordSource {
     attempt: AttemptRef,
     /// `None` if the node has been removed.
     node: Option<NodeKey>,
+    /// The latest node of that name that has left. It may have stored the records.
+    departed_node: Option<NodeKey>,
     directory: String,
 }
 
@@ -114,7 +116,7 @@ pub fn list(
             let Some(task) = cluster.task_by_id(run.key, &id) else { continue };
             check_right(cluster, caller, Right::Read, run)?;
 
-            let pool = cluster.pool_by_id(run.account, &run.spec.pool).map(|pool| pool.key);
+            let pool = run.spec.pool.clone();
             runs.push((run.id.clone(), pool, task.clone(), inspect::latest_attempt(cluster, task)));
         }
         Ok::<_, Error>(runs)
@@ -136,10 +138,15 @@ pub fn list(
             .collect();
         for details in listed {
             let is_latest = Some(details.attempt) == latest_number;
-            let node = engine.read(|cluster| Some(cluster.node_by_id(pool?, &details.node)?.key));
+            let (node, departed_node) = engine.read(|cluster| {
+                let current = cluster.pool_by_id(task.account, &pool);
+                let node = current.and_then(|pool| cluster.node_by_id(pool.key, &details.node));
+                (node.map(|node| node.key), cluster.departed_node_key(&pool, &details.node))
+            });
             let source = RecordSource {
                 attempt: AttemptRef { task: task.key, attempt: Attempt(details.attempt) },
                 node: if is_latest { task.last_node } else { node },
+                departed_node,
                 directory: task_directory(&run, &task.id),
             };
 
@@ -251,6 +258,27 @@ impl RecordSource {
         hosts: &HostFiles,
         record: AttemptRecord,
     ) -> Result<Option<Vec<u8>>, String> {
+        let on_node = self.read_on_node(engine, hosts, record).await;
+        if matches!(on_node, Ok(Some(_))) {
+            return on_node;
+        }
+
+        for node in self.node.into_iter().chain(self.departed_node) {
+            match ArchivedFiles::read_record(hosts, node, self.attempt, record).await {
+                Ok(content) => return Ok(Some(content)),
+                Err(files::Error::NodeUnavailable) => {}
+                Err(error) => return Err(error.to_string()),
+            }
+        }
+        on_node
+    }
+
+    async fn read_on_node(
+        &self,
+        engine: &Engine,
+        hosts: &HostFiles,
+        record: AttemptRecord,
+    ) -> Result<Option<Vec<u8>>, String> {
         let node = engine.read(|cluster| Some(cluster.node(self.node?)?.key));
         let node = node.ok_or("the node that ran the attempt has been removed")?;
 
@@ -356,7 +384,12 @@ fn longest_attempts(cluster: &Cluster, mut tasks: Vec<&TaskRecord>) -> Vec<Recor
 
     let source = |task: &TaskRecord| {
         let directory = task_directory(&cluster.job(task.job)?.id, &task.id);
-        Some(RecordSource { attempt: task.attempt_ref(), node: task.last_node, directory })
+        Some(RecordSource {
+            attempt: task.attempt_ref(),
+            node: task.last_node,
+            departed_node: None,
+            directory,
+        })
     };
     tasks.into_iter().take(MEASURED_TASKS_MAX).filter_map(source).collect()
 }

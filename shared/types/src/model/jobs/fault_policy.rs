@@ -216,8 +216,6 @@ pub struct Assignment {
     /// wait on the node. The number in an owner's latest assignment applies to all of them.
     #[serde(skip_serializing_if = "is_default")]
     pub owner_slots: Option<u16>,
-    #[serde(skip_serializing_if = "is_default")]
-    pub logs_to_store: LogsToStore,
     /// Set if the task reaches the cluster by Azure's host names.
     #[serde(skip_serializing_if = "is_default")]
     pub azure_route: Option<Box<AzureRoute>>,
@@ -252,16 +250,6 @@ pub enum StoreRules {
     /// The task of a stored job cannot have the inputs that it asks for, for this reason. It fails
     /// before it runs.
     WithoutInputs(String),
-}
-
-/// The attempts whose logs are to outlive their node. A temporary worker stores all logs anyway.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub enum LogsToStore {
-    #[default]
-    Nothing,
-    Failures,
-    All,
 }
 
 /// The GPUs that are visible to a task that has requested no GPUs.

@@ -5,6 +5,7 @@ use crate::model::duration::Span;
 use crate::model::ids::{JobId, TaskId};
 use crate::model::jobs::fault_policy::{RestartCause, SetupFailure};
 use crate::model::resources::Mib;
+use crate::model::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 /// Directory of a task below its node's root (`files-and-storage.md` §1). A schedule's jobs are
@@ -43,15 +44,38 @@ pub struct TaskConstraints {
 }
 
 impl TaskConstraints {
-    /// How long a task directory is kept by default: seven days (`files-and-storage.md` §6).
+    /// How long Azure's interface keeps a task directory by default (`files-and-storage.md` §6).
     pub const DEFAULT_RETENTION: Span = Span::from_secs(7 * 86_400);
-    /// The retention time of a job that the user wants kept: a hundred years, so in effect until
-    /// the node's disk is full.
+    /// The retention time of Lote's own jobs: fifty years, so in effect while there is room.
+    pub const LASTING_RETENTION: Span = Span::from_secs(18_250 * 86_400);
+    /// The same for a job with `--keep`. A node tells the two apart by these times.
     pub const KEPT_RETENTION: Span = Span::from_secs(36_500 * 86_400);
+    /// The retention times of output that is deleted when it is [old](OldOutput) and room is short.
+    pub const WHILE_THERE_IS_ROOM: [Span; 2] = [Self::LASTING_RETENTION, Self::KEPT_RETENTION];
+
+    /// Whether this is a retention time that tasks get without asking for one.
+    pub fn is_default_retention(retention: Span) -> bool {
+        retention == Self::DEFAULT_RETENTION || Self::WHILE_THERE_IS_ROOM.contains(&retention)
+    }
 
     /// Whether no retry is left after `retry_count` retries; the negation of [`may_retry`].
     pub fn is_last_try(&self, retry_count: u32) -> bool {
         !may_retry(self.max_retry_count, retry_count)
+    }
+}
+
+/// Output that may be deleted while its disk is short of room. The lowest value goes first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct OldOutput {
+    is_kept: bool,
+    ended: Timestamp,
+}
+
+impl OldOutput {
+    const AGE_MIN_MS: u64 = 7 * 86_400_000;
+
+    pub fn if_old(is_kept: bool, ended: Timestamp, now: Timestamp) -> Option<OldOutput> {
+        (now.since_ms(ended) >= Self::AGE_MIN_MS).then_some(OldOutput { is_kept, ended })
     }
 }
 

@@ -128,22 +128,32 @@ fn directories_of_tasks_that_nobody_knows_any_more_go() {
 }
 
 #[test]
-fn a_full_disk_gives_up_only_kept_output_that_is_older_than_the_default_retention() {
+fn old_output_goes_oldest_first_and_that_of_kept_jobs_last() {
     const DAY_MS: u64 = 86_400_000;
-    let kept_ms = lote_types::model::TaskConstraints::KEPT_RETENTION.as_limit_ms().unwrap();
+    let [lasting_ms, kept_ms] = lote_types::model::TaskConstraints::WHILE_THERE_IS_ROOM
+        .map(|retention| retention.as_limit_ms().unwrap());
+    let remaining_ms = [
+        Some(kept_ms - 30 * DAY_MS),
+        Some(lasting_ms - 8 * DAY_MS),
+        Some(lasting_ms - 9 * DAY_MS),
+        Some(lasting_ms - 6 * DAY_MS),
+        Some(kept_ms - DAY_MS),
+        Some(DAY_MS),
+        None,
+    ];
+
     let mut retention = DirectoryRetention::default();
-    let now = Timestamp(EPOCH);
-    // Four directories: two of kept jobs (30 days and 1 day old), one with an ordinary expiry, and
-    // one that never expires.
-    let ends = [Some(kept_ms - 30 * DAY_MS), Some(kept_ms - DAY_MS), Some(DAY_MS), None];
-    for (n, ms) in (1..).zip(ends) {
-        retention.keep(
-            place(n),
-            RetainedDirectory { task: TaskKey(n), expires: ms.map(|ms| now.plus_ms(ms)) },
-        );
+    let now = Timestamp(EPOCH + 100 * DAY_MS);
+    for (n, ms) in (1..).zip(remaining_ms) {
+        let expires = ms.map(|ms| now.plus_ms(ms));
+        retention.keep(place(n), RetainedDirectory { task: TaskKey(n), expires });
     }
-    assert_eq!(retention.evict_extended(now, 10), [place(1)]);
-    assert_eq!(retention.evict_extended(now, 10), []);
+
+    for n in [3, 2, 1] {
+        assert_eq!(retention.oldest_spare(now).unwrap().1, &place(n));
+        retention.forget(&place(n));
+    }
+    assert_eq!(retention.oldest_spare(now), None);
 }
 
 #[test]

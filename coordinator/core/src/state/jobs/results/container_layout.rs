@@ -9,6 +9,7 @@
 //! | `unsent/JOB/TASK/ATTEMPT-PART-` | why a worker still has the attempt's files |
 //! | `deleted/JOB/` | nothing; its age is the time since the job was found deleted |
 //! | `logs/JOB/TASKKEY/ATTEMPT` | the ends of the logs of an attempt, which outlive its node |
+//! | `output/JOB/NODE/FIRST-LAST-HASH` | the output of tasks whose keys are in that range |
 //!
 //! The typed values are JSON in the blobs' metadata, because the format of a blob's row is frozen.
 
@@ -29,6 +30,7 @@ pub(super) const NOTED_PREFIX: &str = "noted/";
 pub(super) const UNSENT_PREFIX: &str = "unsent/";
 pub(super) const DELETED_PREFIX: &str = "deleted/";
 pub(super) const LOG_ENDS_PREFIX: &str = "logs/";
+pub(super) const ARCHIVE_PREFIX: &str = "output/";
 
 pub(super) const LOG_SUFFIX: &str = "log";
 pub(super) const ROUND_SUFFIX: &str = "round";

@@ -2,8 +2,8 @@
 //! their job.
 
 use super::container_layout::{
-    DELETED_PREFIX, LOG_ENDS_PREFIX, RESULT_PREFIX, StoredResult, UNSENT_PREFIX, WAITING_PREFIX,
-    blob_prefix, container_name, delete_action, find_blob, job_from_blob_name, put_action,
+    DELETED_PREFIX, RESULT_PREFIX, StoredResult, UNSENT_PREFIX, WAITING_PREFIX, blob_prefix,
+    container_name, delete_action, find_blob, job_from_blob_name, put_action,
 };
 use super::jobs_with_waiting_markers;
 use crate::state::Cluster;
@@ -82,7 +82,7 @@ impl Cluster {
                     has_no_result(format!("{RESULT_PREFIX}{result}"))
                         && (is_deleted || blob.version.modified < changed_before)
                 }
-                None if name.starts_with(LOG_ENDS_PREFIX) => self.have_logs_expired(name, blob),
+                None if self.is_expired_output(name, blob) => true,
                 None => is_deleted && has_no_result(blob_prefix(RESULT_PREFIX, job, None)),
             };
             return if is_orphaned {

@@ -108,7 +108,7 @@ fn is_unresolved(cluster: &Cluster, run: &JobRecord, task: &TaskRecord) -> bool 
 /// Whether the task's `--keep-output` has not passed. The default times are no request.
 fn keeps_output(task: &TaskRecord, now: Timestamp) -> bool {
     let retention = task.constraints.retention;
-    let defaults = [TaskConstraints::DEFAULT_RETENTION, TaskConstraints::KEPT_RETENTION];
     let age_ms = now.since_ms(task.state_changed);
-    !defaults.contains(&retention) && retention.as_limit_ms().is_none_or(|limit| age_ms < limit)
+    !TaskConstraints::is_default_retention(retention)
+        && retention.as_limit_ms().is_none_or(|limit| age_ms < limit)
 }

@@ -54,7 +54,7 @@ pub async fn submit(
     job.faults.may_overlap =
         job.faults.outlives_lease && api.engine.version() >= ClusterVersion::V19;
     if let Some(task) = &mut job.manager {
-        task.retention = template::retention(&request.job, api.is_personal_queue);
+        task.retention = template::retention(&request.job);
         task.spec.has_whole_inputs =
             input_and_store::has_whole_inputs(&request.job, api.engine.version());
     }

@@ -1,6 +1,5 @@
 //! Turns a [`Submission`] into the specs of its job and its tasks. Pure.
 
-pub use super::template::retention;
 use super::{input_and_store, template};
 use crate::api::batch::access;
 use crate::api::batch::requests::checks;

@@ -161,11 +161,11 @@ fn original_id(submission: &Submission) -> &str {
 }
 
 /// How long the output of the submission's tasks stays on their machines.
-pub fn retention(submission: &Submission, is_personal_queue: bool) -> Span {
+pub fn retention(submission: &Submission) -> Span {
     match submission.output_time_s {
         Some(seconds) => span_from_secs(seconds),
-        None if submission.keep || is_personal_queue => TaskConstraints::KEPT_RETENTION,
-        None => TaskConstraints::DEFAULT_RETENTION,
+        None if submission.keep => TaskConstraints::KEPT_RETENTION,
+        None => TaskConstraints::LASTING_RETENTION,
     }
 }
 
@@ -176,7 +176,7 @@ fn task_template(submission: &Submission) -> Result<TaskAdd, Error> {
             "constraints",
             submission.time_limit_s.map(span_from_secs),
         )?,
-        retention: retention(submission, false),
+        retention: retention(submission),
         max_retry_count: Some(checks::retry_count("constraints", submission.retries.into())?),
         slots: checks::slots("", submission.slots.map(i64::from), submission.nodes() > 1)?,
         ties: TaskDependencyRules::default(),
