@@ -25,7 +25,7 @@ pub async fn on_behalf_of<T>(agent: AuditActor, work: impl Future<Output = T>) -
 }
 
 /// Wraps `action` with the current caller if the action is audited; otherwise returns it unchanged.
-pub fn with_caller(action: Action, version: impl FnOnce() -> ClusterVersion) -> Action {
+pub(crate) fn with_caller(action: Action, version: impl FnOnce() -> ClusterVersion) -> Action {
     let Ok(agent) = AGENT.try_with(AuditActor::clone) else { return action };
     let Some((name, object)) = describe_action(&action) else { return action };
 

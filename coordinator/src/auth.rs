@@ -20,7 +20,7 @@ use lote_types::model::Timestamp;
 pub use lote_api::access::credentials::{is_valid_signature, sign};
 
 /// Maximum difference between a request's date and the server's clock (`batch-wire.md` §3.1).
-pub const CLOCK_SKEW_MAX_MS: u64 = 15 * 60 * 1000;
+pub(crate) const CLOCK_SKEW_MAX_MS: u64 = 15 * 60 * 1000;
 
 /// Encodes a signature in base64, as used in headers and queries.
 pub fn encode_signature(signature: &[u8; 32]) -> String {
@@ -28,7 +28,7 @@ pub fn encode_signature(signature: &[u8; 32]) -> String {
 }
 
 /// Decodes a base64 signature. Returns `None` unless it has the 32 bytes of an HMAC-SHA256.
-pub fn decode_signature(text: &str) -> Option<[u8; 32]> {
+pub(crate) fn decode_signature(text: &str) -> Option<[u8; 32]> {
     STANDARD.decode(text.trim()).ok()?.try_into().ok()
 }
 
@@ -47,7 +47,7 @@ pub enum DateError {
 
 /// Checks a request's signed date. There is no replay cache, because a legitimate retry carries the
 /// same date.
-pub fn check_date(text: Option<&str>, now: Timestamp) -> Result<(), DateError> {
+pub(crate) fn check_date(text: Option<&str>, now: Timestamp) -> Result<(), DateError> {
     let text = text.ok_or(DateError::Missing)?;
     let date = Timestamp::parse(text)
         .ok_or_else(|| DateError::Malformed(text.chars().take(64).collect()))?;

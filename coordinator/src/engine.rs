@@ -37,7 +37,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, broadcast, mpsc, oneshot, wat
 /// retry.
 pub const QUEUE_MAX: usize = 8_192;
 /// Maximum total size, in bytes, of the encoded commands queued for the driver.
-pub const QUEUE_BYTES_MAX: usize = 64 * 1024 * 1024;
+pub(crate) const QUEUE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Maximum number of event batches buffered for a slow subscriber. A subscriber that lags further
 /// must reread the state.
 const EVENTS_MAX: usize = 16_384;
@@ -129,7 +129,7 @@ pub(crate) struct StateChanges(watch::Receiver<()>);
 
 impl StateChanges {
     /// Waits until the state has changed since the last wait, but at least for `pause`.
-    pub async fn wait_after(&mut self, pause: Duration) {
+    pub(crate) async fn wait_after(&mut self, pause: Duration) {
         let earliest = tokio::time::Instant::now() + pause;
         // Without an engine, the state never changes again.
         if self.0.changed().await.is_err() {
@@ -350,7 +350,7 @@ impl Engine {
 
     /// Queues the action immediately, so that consecutive calls are proposed in order. Returns a
     /// future for the reply.
-    pub fn submit_action(
+    pub(crate) fn submit_action(
         &self,
         account: AccountId,
         action: Action,
@@ -475,7 +475,7 @@ impl Engine {
 
     /// For the driver only: returns a handle that cannot propose, so that the queue closes when all
     /// other handles are dropped.
-    pub fn for_driver(&self) -> Engine {
+    pub(crate) fn for_driver(&self) -> Engine {
         Engine {
             shared: self.shared.clone(),
             requests: mpsc::channel(1).0,

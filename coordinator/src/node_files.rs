@@ -97,7 +97,7 @@ impl HostFiles {
     }
 
     #[must_use]
-    pub fn with_stored_logs(self, chunks: ChunkStore) -> HostFiles {
+    pub(crate) fn with_stored_logs(self, chunks: ChunkStore) -> HostFiles {
         HostFiles { chunks: Some(chunks), ..self }
     }
 
@@ -119,7 +119,7 @@ impl HostFiles {
         self.open_to(peer, protocol, timeout).await
     }
 
-    pub async fn open_to(
+    pub(crate) async fn open_to(
         &self,
         peer: PeerId,
         protocol: Protocol,
@@ -216,7 +216,7 @@ impl HostFiles {
         Ok(NodeFileContent { properties, start, length: end - start, bytes: bytes.boxed() })
     }
 
-    pub async fn ask_about_folder(
+    pub(crate) async fn ask_about_folder(
         &self,
         host: HostKey,
         request: folder::FolderRequest,
@@ -297,7 +297,7 @@ impl HostFiles {
         }
     }
 
-    pub fn peer_of(&self, node: NodeKey) -> Option<PeerId> {
+    pub(crate) fn peer_of(&self, node: NodeKey) -> Option<PeerId> {
         self.host_peer(self.engine.read(|cluster| Some(cluster.node(node)?.host))?)
     }
 

@@ -19,7 +19,7 @@ use lote_shared::protocol_io::members::{Member, PeerRole};
 use lote_types::model::RemoteName;
 
 /// Checks that the cluster can have remotes. The error is a message for the user.
-pub fn check_cluster(cluster: &Cluster) -> Result<(), String> {
+pub(crate) fn check_cluster(cluster: &Cluster) -> Result<(), String> {
     check_single_user(cluster)?;
 
     if cluster.coordinators().count() > 1 {
@@ -32,7 +32,7 @@ pub fn check_cluster(cluster: &Cluster) -> Result<(), String> {
 
 /// Checks that only the user who runs this coordinator uses the cluster. The error is a message
 /// for the user.
-pub fn check_single_user(cluster: &Cluster) -> Result<(), String> {
+pub(crate) fn check_single_user(cluster: &Cluster) -> Result<(), String> {
     let own_id = rustix::process::geteuid().as_raw();
     let Some(evidence) = sign_of_other_users(cluster, own_id) else { return Ok(()) };
 

@@ -242,7 +242,7 @@ pub async fn open(config: ReplicationConfig) -> Result<(Engine, Replica), Error>
 /// Opens or creates a member's data folder, and returns once the member runs. A sole voter also
 /// leads by then and has applied its whole log. The caller maintains the network's allow-list; the
 /// members' addresses are added automatically from Raft's membership.
-pub async fn open_member(
+pub(crate) async fn open_member(
     config: ReplicationConfig,
     start: StartMode,
     network: Option<Network>,
@@ -251,7 +251,7 @@ pub async fn open_member(
 }
 
 /// Like [`open_member`], with the given clocks instead of the machine's.
-pub async fn open_member_with_clock(
+pub(crate) async fn open_member_with_clock(
     config: ReplicationConfig,
     start: StartMode,
     network: Option<Network>,

@@ -264,7 +264,7 @@ impl PassIssuer {
 }
 
 /// Records the id of a user whose name is new to the cluster.
-pub async fn record_new_user(engine: &Engine, user: &OsUser) -> Result<(), String> {
+pub(crate) async fn record_new_user(engine: &Engine, user: &OsUser) -> Result<(), String> {
     record_if_new(engine, user).await.map_err(|error| error.to_string())
 }
 

@@ -52,7 +52,7 @@ impl StorageReader<'_> {
             .then_some(container)
     }
 
-    pub fn can_read(&self, container: &str) -> bool {
+    pub(crate) fn can_read(&self, container: &str) -> bool {
         self.engine.read(|cluster| self.container(cluster, container).is_some())
     }
 
@@ -98,7 +98,7 @@ impl StorageReader<'_> {
 
     /// Visits one batch of a folder's blobs, starting at the name `from`. Returns the name at which
     /// the next batch starts.
-    pub fn visit_batch(
+    pub(crate) fn visit_batch(
         &self,
         folder: &StoredFolder,
         from: &str,
@@ -115,7 +115,11 @@ impl StorageReader<'_> {
     }
 
     /// Visits all blobs of a folder, in the order of their names.
-    pub fn visit_folder(&self, folder: &StoredFolder, visit: &mut dyn FnMut(&str, &BlobRecord)) {
+    pub(crate) fn visit_folder(
+        &self,
+        folder: &StoredFolder,
+        visit: &mut dyn FnMut(&str, &BlobRecord),
+    ) {
         let mut from = String::new();
         while let Some(next) = self.visit_batch(folder, &from, visit) {
             from = next;

@@ -27,7 +27,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 /// The subfolder for the versions that are kept aside.
-pub const CONFLICTS_FOLDER: &str = "lote-conflicts";
+pub(crate) const CONFLICTS_FOLDER: &str = "lote-conflicts";
 /// Names that are not part of a snapshot.
 pub const PRIVATE_NAMES: [&str; 6] = [".aws", ".git", ".gnupg", ".lote", ".netrc", ".ssh"];
 /// The folder in [`index::TreeIndex::home`] below which the changes in folders of `--with` lie, by

@@ -20,7 +20,7 @@ pub fn root_socket_name(peer: &str) -> String {
 }
 
 /// How long a voucher is valid.
-pub const VALID_MS: u64 = 5 * 60 * 1_000;
+pub(crate) const VALID_MS: u64 = 5 * 60 * 1_000;
 /// The tolerated clock skew between machines.
 const CLOCK_SKEW_MS: u64 = 60 * 1_000;
 

@@ -55,7 +55,7 @@ impl TaskProxies {
     }
 
     /// `cluster_bundle` has the authorities that tasks trust without a proxy.
-    pub fn find_or_start(
+    pub(crate) fn find_or_start(
         &self,
         route: AzureRoute,
         cluster_bundle: Option<&Path>,

@@ -87,7 +87,7 @@ use users::TaskUsers;
 
 /// The cap, in bytes, on the default disk reserve. The default is a tenth of the disk, which would
 /// be too much on a large shared disk.
-pub const RESERVED_DISK_MAX: u64 = 4 << 30;
+pub(crate) const RESERVED_DISK_MAX: u64 = 4 << 30;
 /// The grace period of the processes that still run when a temporary worker leaves.
 const LEAVE_GRACE: Duration = Duration::from_secs(1);
 /// How long a leaving worker waits for its actors before it rescues the results anyway.

@@ -33,7 +33,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// The system's part of the search path, for when the user sets none.
-pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+pub(crate) const DEFAULT_PATH: &str =
+    "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// The variable with a task's slot number, which starts at 1 and is unique among the machine's
 /// running tasks.
@@ -220,7 +221,7 @@ impl MachineResources {
         reservations.shared.insert((node, task), Arc::downgrade(reservation));
     }
 
-    pub fn shared_reservation(
+    pub(crate) fn shared_reservation(
         &self,
         node: NodeKey,
         task: TaskKey,
@@ -229,7 +230,7 @@ impl MachineResources {
     }
 
     /// Restores the reservation of an adopted task from its environment variables.
-    pub fn restore_reservation(
+    pub(crate) fn restore_reservation(
         &self,
         holder: ReservationHolder,
         environment: &[EnvironmentSetting],

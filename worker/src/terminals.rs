@@ -95,7 +95,7 @@ impl Terminals {
     }
 
     /// How long ago somebody typed in an attempt's terminal; `None` if nobody has.
-    pub fn since_typing_ms(&self, key: &str) -> Option<u64> {
+    pub(crate) fn since_typing_ms(&self, key: &str) -> Option<u64> {
         let last_input = self.by_key.lock().get(key)?.state.lock().last_input?;
         last_input.elapsed().as_millis().try_into().ok()
     }
@@ -133,7 +133,7 @@ impl Terminals {
 
     /// Opens a view of an attempt's terminal from byte offset `after`; `None` shows the current
     /// screen.
-    pub async fn open_view(
+    pub(crate) async fn open_view(
         &self,
         key: &str,
         size: TerminalSize,

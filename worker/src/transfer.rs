@@ -89,7 +89,7 @@ impl Error {
         }
     }
 
-    pub fn http_status(&self) -> Option<u16> {
+    pub(crate) fn http_status(&self) -> Option<u16> {
         match self {
             Error::NotFound => Some(404),
             Error::Denied(status, _) | Error::Conflict(status) | Error::Status(status) => {
@@ -287,7 +287,7 @@ impl Backoff {
 }
 
 /// Makes a URL safe to display by removing its query (signatures) and user information.
-pub fn redact_url(url: &str) -> String {
+pub(crate) fn redact_url(url: &str) -> String {
     let bare = url.split(['?', '#']).next().unwrap_or_default();
     match bare.split_once("://") {
         Some((scheme, rest)) => {

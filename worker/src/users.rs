@@ -83,7 +83,7 @@ impl TaskUsers {
 
     /// Returns the group that gives a job's tasks, but no other person's, access to the job's
     /// container, preparation and package folders.
-    pub fn group_of_job(self, owner: Option<&Owner>, node: &NodeGrant) -> u32 {
+    pub(crate) fn group_of_job(self, owner: Option<&Owner>, node: &NodeGrant) -> u32 {
         match owner {
             Some(owner) => person_id(owner),
             None if self == TaskUsers::People => id_for(&["unowned", &pool_name(node)]),
@@ -92,7 +92,7 @@ impl TaskUsers {
     }
 
     /// As [`TaskUsers::resolve`], for a task in a job of `owner`.
-    pub fn in_job(
+    pub(crate) fn in_job(
         self,
         serves_root: bool,
         (identity, owner): (&UserIdentity, Option<&Owner>),
@@ -268,13 +268,13 @@ impl TaskUser {
     }
 
     /// Whether the user exists only for a pool, and so has no files outside the node.
-    pub fn is_of_pool(&self) -> bool {
+    pub(crate) fn is_of_pool(&self) -> bool {
         !self.is_person && is_pool_id(self.credentials.user)
     }
 }
 
 /// The group that all users of a node have.
-pub fn pool_group_id(node: &NodeGrant) -> u32 {
+pub(crate) fn pool_group_id(node: &NodeGrant) -> u32 {
     id_for(&["group", &pool_name(node)])
 }
 

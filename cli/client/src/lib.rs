@@ -437,37 +437,8 @@ impl Client {
 
     /// Like [`Client::post`], for a request that creates the resource `id`. Errors name that id.
     pub async fn create(&self, path: &str, body: &Value, id: &str) -> anyhow::Result<Vec<u8>> {
-        self.create_with(path, serde_json::to_vec(body)?, id, ResendPolicy::Never).await
-    }
-
-    /// Like [`Client::create`], for a request with an idempotency key.
-    pub async fn create_repeatable(
-        &self,
-        path: &str,
-        body: &Value,
-        id: &str,
-    ) -> anyhow::Result<Vec<u8>> {
-        self.post_encoded(path, serde_json::to_vec(body)?, id).await
-    }
-
-    /// Like [`Client::create_repeatable`], for JSON that is too large to be held as a [`Value`].
-    pub async fn post_encoded(
-        &self,
-        path: &str,
-        body: Vec<u8>,
-        id: &str,
-    ) -> anyhow::Result<Vec<u8>> {
-        self.create_with(path, body, id, ResendPolicy::Safe).await
-    }
-
-    async fn create_with(
-        &self,
-        path: &str,
-        body: Vec<u8>,
-        id: &str,
-        resend: ResendPolicy,
-    ) -> anyhow::Result<Vec<u8>> {
-        let response = self.batch_request(Method::POST, path, Some(body), resend).await;
+        let body = Some(serde_json::to_vec(body)?);
+        let response = self.batch_request(Method::POST, path, body, ResendPolicy::Never).await;
         response.map_err(|error| name_new_resource(error, id))
     }
 
@@ -493,18 +464,6 @@ impl Client {
         self.batch_request(Method::PUT, path, Some(serde_json::to_vec(body)?), ResendPolicy::Never)
             .await
             .map(drop)
-    }
-
-    /// Makes an idempotent `PUT` to one of Lote's own routes, and returns its typed answer.
-    pub async fn put_and_fetch<T: DeserializeOwned>(
-        &self,
-        path: &str,
-        body: &Value,
-    ) -> anyhow::Result<T> {
-        let body = serde_json::to_vec(body)?;
-        let answer = self.batch_request(Method::PUT, path, Some(body), ResendPolicy::Safe).await?;
-        serde_json::from_slice(&answer)
-            .with_context(|| format!("could not read the response from {path}"))
     }
 
     pub async fn delete(&self, path: &str) -> anyhow::Result<Vec<u8>> {
@@ -749,11 +708,6 @@ async fn check_status(method: Method, path: &str, response: Response) -> anyhow:
         new_resource_id: String::new(),
         request_id,
     });
-}
-
-/// Returns the message of a Batch error, with the values that the error names.
-pub fn batch_error_message(error: &Value) -> String {
-    ErrorBody::deserialize(error).unwrap_or_default().describe()
 }
 
 pub fn error_status(error: &anyhow::Error) -> Option<u16> {

@@ -13,7 +13,7 @@ pub fn read(file: &Path) -> anyhow::Result<String> {
 }
 
 /// Like [`read`], with another limit. The limit also stops endless input, such as `/dev/zero`.
-pub fn read_up_to(file: &Path, bytes_max: u64) -> anyhow::Result<String> {
+pub(crate) fn read_up_to(file: &Path, bytes_max: u64) -> anyhow::Result<String> {
     decode(&read_bytes(file, bytes_max)?)
         .with_context(|| format!("could not read {}", file.display()))
 }

@@ -31,6 +31,6 @@ pub fn pool_definition(name: &str) -> Value {
 }
 
 /// Makes the pool's jobs run in the folder from which they are submitted.
-pub fn mark_as_here(pool: &mut Value) {
+pub(crate) fn mark_as_here(pool: &mut Value) {
     pool["metadata"] = json!([{ "name": HERE_METADATA_KEY, "value": "true" }]);
 }

@@ -24,7 +24,7 @@ use lote_types::content::Md5Hasher;
 use lote_types::model::JobState;
 use lote_types::model::files::file::FILES_PREFIX as PREFIX;
 use lote_types::spec::process::{FileSums, SUMS_FILE, TREE_FILE};
-use serde_json::{Value, json};
+use serde_json::Value;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -91,7 +91,7 @@ fn can_be_listed(name: &str) -> bool {
 }
 
 impl FileSet {
-    pub fn from_options(options: &FileOptions) -> anyhow::Result<FileSet> {
+    pub(crate) fn from_options(options: &FileOptions) -> anyhow::Result<FileSet> {
         let mut files = FileSet::default();
         if let Some(folder) = &options.folder {
             ensure!(folder.is_dir(), "--folder {} is not a folder", folder.display());
@@ -112,7 +112,7 @@ impl FileSet {
     }
 
     /// Refuses a job that names a file which `.loteignore` leaves out of `--folder`. Blocking.
-    pub fn check_ignored_inputs(&self, submission: &Submission) -> anyhow::Result<()> {
+    pub(crate) fn check_ignored_inputs(&self, submission: &Submission) -> anyhow::Result<()> {
         let Some(scan) = &self.folder else { return Ok(()) };
         ignored_inputs::check(submission, scan, |name| self.has(&name.to_string_lossy()))
     }
@@ -201,7 +201,7 @@ impl FileSet {
 
     /// Adds a checksum file for all other files. Returns its hash and the number of files that it
     /// lists. Blocking.
-    pub fn add_sums(&mut self) -> anyhow::Result<FileSums> {
+    pub(crate) fn add_sums(&mut self) -> anyhow::Result<FileSums> {
         let (sums, count) = self.sums()?;
         let hash = Sha256::digest(&sums).iter().map(|byte| format!("{byte:02x}")).collect();
         self.add_text(SUMS_FILE, sums.into_bytes());
@@ -214,7 +214,7 @@ impl FileSet {
         Ok(files.into_iter().map(|(name, (_, content))| (name, content.md5)).collect())
     }
 
-    pub fn can_be_summed(&self) -> bool {
+    pub(crate) fn can_be_summed(&self) -> bool {
         self.by_name.keys().all(|name| can_be_listed(name))
     }
 
@@ -249,7 +249,7 @@ impl FileSet {
 
     /// Uploads only the files of `--folder`, as a tree (packed folder) in the container `trees`.
     /// Returns the tree's container and name.
-    pub async fn send_tree(
+    pub(crate) async fn send_tree(
         &mut self,
         client: &Client,
         trees: &str,
@@ -434,7 +434,7 @@ impl SentFile {
 
 /// Lists the files that tasks get from a container, including the files in the container's tree
 /// (packed folder).
-pub async fn list_sent_files(
+pub(crate) async fn list_sent_files(
     client: &Client,
     container: &str,
 ) -> anyhow::Result<BTreeMap<String, SentFile>> {
@@ -481,10 +481,6 @@ async fn find_reusable_blobs(
         }
     }
     Ok(known)
-}
-
-pub fn container_metadata(container: &str) -> Value {
-    json!([{ "name": METADATA, "value": container }])
 }
 
 /// The container that holds a job's files, according to the job's metadata.

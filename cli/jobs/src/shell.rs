@@ -33,7 +33,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep};
 
 /// A shell is the only task of its job.
-pub const SHELL_TASK_ID: &str = "1";
+pub(crate) const SHELL_TASK_ID: &str = "1";
 /// The interval between attempts to reconnect.
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
 /// How long to try to reconnect: as long as a task's terminal survives without a viewer.
@@ -68,7 +68,7 @@ struct TerminalInput {
 
 /// Attaches to a job's shell until it ends or the user detaches. With `is_new`, the output is shown
 /// from its beginning.
-pub async fn attach_terminal(
+pub(crate) async fn attach_terminal(
     client: &Client,
     job: &str,
     is_new: bool,

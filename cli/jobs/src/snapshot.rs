@@ -65,7 +65,7 @@ pub struct SnapshotArguments {
 }
 
 impl SnapshotArguments {
-    pub fn is_any_given(&self) -> bool {
+    pub(crate) fn is_any_given(&self) -> bool {
         self.bring.is_some() || !self.with.is_empty() || !self.sync.is_empty()
     }
 
@@ -161,7 +161,10 @@ fn host_names(hosts: &[HostProbeResult], is_selected: fn(&HostProbeResult) -> bo
 }
 
 /// The caller's container for trees (packed folders).
-pub async fn find_tree_container(client: &Client, pool: &str) -> anyhow::Result<Option<String>> {
+pub(crate) async fn find_tree_container(
+    client: &Client,
+    pool: &str,
+) -> anyhow::Result<Option<String>> {
     let probe = probe_hosts::query_coordinator(client, pool).await?;
     Ok(probe.container)
 }
@@ -194,7 +197,7 @@ fn first_program(submission: &Submission) -> Option<&str> {
 
 /// Completes the submission of a job that runs in the submitter's folder. With `person`, a local
 /// worker confirms who sends the request.
-pub async fn choose_placement(
+pub(crate) async fn choose_placement(
     client: &Client,
     options: &SnapshotArguments,
     person: Option<&VouchedSubmitter>,
@@ -343,7 +346,7 @@ async fn send_for_remotes(
 
 /// Keeps the jobs of a schedule on the machines that have its folder. They take no snapshot, and
 /// other machines may join later.
-pub async fn keep_schedule_in_place(
+pub(crate) async fn keep_schedule_in_place(
     client: &Client,
     person: Option<&VouchedSubmitter>,
     job: &mut Submission,

@@ -46,7 +46,7 @@ async fn search(query: web::Query<ManualSearchQuery>) -> HttpResponse {
                     }
                     " · " (hits.title)
                 }
-                dd.note { (plain_text(&hits.line)) }
+                dd.note { (plain_text(hits.line)) }
             }
         }
     };

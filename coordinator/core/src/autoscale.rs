@@ -26,7 +26,7 @@ use std::fmt;
 /// Maximum number of characters in a formula.
 pub const LENGTH_MAX: usize = 8_192;
 /// Maximum number of statements in a formula.
-pub const STATEMENTS_MAX: usize = 100;
+pub(crate) const STATEMENTS_MAX: usize = 100;
 /// Milliseconds from one sample of a pool to the next.
 pub const SAMPLE_INTERVAL_MS: u64 = 30_000;
 

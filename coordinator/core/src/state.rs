@@ -58,6 +58,7 @@ pub use command::{
     Action, AdmissionRequest, Command, IdempotencyKey, Precondition, ReplacementMode, TokenClaim,
 };
 pub use index::{Deadline, NodeCounts, NodeLoad, NodeRequirements};
+pub use jobs::JOBS_ACTIVE_MAX;
 pub use jobs::failures::FailureGroup;
 pub use jobs::retries::RETRIES_MAX;
 pub use jobs::run_times::TaskTimes;
@@ -65,7 +66,6 @@ pub use jobs::search_index::{JobFilter, NOT_ENDED};
 pub use jobs::start_conditions::StartObstacle;
 pub use jobs::task_dependencies::Dependency;
 pub use jobs::unfit_hosts::StartFailure;
-pub use jobs::{EMPTY_GRACE_MS, JOBS_ACTIVE_MAX};
 pub use members::hook_faults::PrologFailure;
 pub use members::lease_length::{LEASE_RANGE_MS, LeaseTerms};
 pub use members::planned_drain::PlannedDrain;

@@ -39,7 +39,7 @@ impl InputLocator {
 
     /// Returns the large input files of each of `tasks`. Reads the store, so it runs on a blocking
     /// thread.
-    pub fn find_inputs(&self, tasks: &[TaskKey]) -> TaskInputs {
+    pub(crate) fn find_inputs(&self, tasks: &[TaskKey]) -> TaskInputs {
         let endpoints = self.builder.storage_endpoints(&self.engine);
         let inputs = |task: TaskKey| {
             let (job, mut spec) = self.load_task(task)?;

@@ -165,7 +165,7 @@ async fn containers_in_use(engine: &Engine, account: AccountId) -> BTreeSet<Stri
 
 /// Returns up to `limit` of an account's jobs that have expired under a retention period of
 /// `keep_ms`.
-pub async fn find_expired(
+pub(crate) async fn find_expired(
     engine: &Engine,
     account: AccountId,
     keep_ms: u64,

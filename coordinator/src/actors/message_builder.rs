@@ -438,7 +438,7 @@ impl MessageBuilder {
 
     /// Returns the SAS query string with which a host accesses a container of the account's own
     /// storage.
-    pub fn container_query(
+    pub(crate) fn container_query(
         &self,
         engine: &Engine,
         account: AccountId,

@@ -49,7 +49,7 @@ impl TaskIdentity<'_> {
         })
     }
 
-    pub fn sign_url(
+    pub(crate) fn sign_url(
         self,
         builder: &MessageBuilder,
         engine: &Engine,

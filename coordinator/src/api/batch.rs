@@ -58,7 +58,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Largest request body, in bytes (`batch-wire.md` §13).
-pub const BODY_MAX: usize = 1024 * 1024;
+pub(crate) const BODY_MAX: usize = 1024 * 1024;
 /// Maximum bytes of a refused request's body that are still read, so that the client gets the
 /// response and not a broken connection.
 const DRAIN_MAX: usize = 16 * 1024 * 1024;

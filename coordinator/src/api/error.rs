@@ -42,7 +42,7 @@ impl Error {
     }
 
     /// Like [`Error::property`], but with the given error code.
-    pub fn property_with_code(
+    pub(crate) fn property_with_code(
         code: Code,
         name: &str,
         value: &str,
@@ -61,7 +61,7 @@ impl Error {
 
     /// The error for an unimplemented property that would change how tasks run. Such a property is
     /// never silently ignored.
-    pub fn not_implemented(name: &str) -> Error {
+    pub(crate) fn not_implemented(name: &str) -> Error {
         Error::new(Code::NotImplemented)
             .because(format!("The property `{name}` is not implemented by this service."))
             .with("PropertyName", name)
@@ -76,13 +76,13 @@ impl Error {
     }
 
     /// The 304 response for a GET or HEAD whose condition is not met.
-    pub fn not_modified() -> Error {
+    pub(crate) fn not_modified() -> Error {
         Error { status: 304, ..Error::new(Code::ConditionNotMet) }
     }
 
     /// Seconds for `Retry-After`. Set only where a retry is wanted, because some clients retry
     /// every response with this header.
-    pub fn retry_after_s(&self) -> Option<u32> {
+    pub(crate) fn retry_after_s(&self) -> Option<u32> {
         match self.code {
             Code::ServerBusy => Some(1),
             Code::TooManyEnableAutoScaleRequests => Some(30),
@@ -178,7 +178,7 @@ impl From<Refusal> for Error {
 }
 
 /// The code that clients get for a refusal of the state machine.
-pub fn code_for_refusal(code: RefusalCode) -> Code {
+pub(crate) fn code_for_refusal(code: RefusalCode) -> Code {
     match code {
         RefusalCode::AccountNotFound => Code::AuthenticationFailed,
         RefusalCode::PoolNotFound => Code::PoolNotFound,

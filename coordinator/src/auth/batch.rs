@@ -41,7 +41,7 @@ pub struct SharedKeyClaim<'a> {
 }
 
 /// Reads the `Authorization` header.
-pub fn parse_authorization<'a>(
+pub(crate) fn parse_authorization<'a>(
     request: &BatchSignedRequest<'a>,
 ) -> Result<SharedKeyClaim<'a>, Error> {
     let Some(header) = request.headers.get("authorization") else {
@@ -82,7 +82,7 @@ pub fn parse_authorization<'a>(
 }
 
 /// The bearer token of a request, if it carries one.
-pub fn bearer_token<'a>(request: &BatchSignedRequest<'a>) -> Option<&'a str> {
+pub(crate) fn bearer_token<'a>(request: &BatchSignedRequest<'a>) -> Option<&'a str> {
     let text = request.headers.get("authorization")?.to_str().ok()?;
     let (scheme, token) = text.split_once(' ')?;
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())

@@ -34,7 +34,7 @@ pub enum TokenAudience {
 }
 
 impl TokenAudience {
-    pub fn from_token(token: &AccessToken) -> TokenAudience {
+    pub(crate) fn from_token(token: &AccessToken) -> TokenAudience {
         // Recognize console tokens by name. The name contains a random number, so a user's token
         // cannot match by chance.
         let has_name = |audience: &TokenAudience| audience.name(token.number) == token.name;
@@ -45,7 +45,7 @@ impl TokenAudience {
     }
 
     /// Returns whether `name` is the name of a console token (a session or a link).
-    pub fn is_console_token(name: &str) -> bool {
+    pub(crate) fn is_console_token(name: &str) -> bool {
         let number =
             name.rsplit('-').next().and_then(|number| u64::from_str_radix(number, 16).ok());
         number.is_some_and(|number| {
@@ -63,7 +63,7 @@ impl TokenAudience {
 }
 
 /// Returns the text of the token with this number, signed with the account's newest key.
-pub fn signed_token(
+pub(crate) fn signed_token(
     cluster: &Cluster,
     account: AccountId,
     number: u64,
@@ -116,7 +116,7 @@ fn find_token(
 
 /// Returns the API rights ([`TokenAudience::Interfaces`]) of the token with this number. Does not
 /// check any signature.
-pub fn token_rights(
+pub(crate) fn token_rights(
     cluster: &Cluster,
     account: AccountId,
     number: u64,
@@ -232,14 +232,14 @@ impl Bearer {
 }
 
 /// The containers that the tasks of a job may use.
-pub fn job_containers(cluster: &Cluster, job: JobKey) -> Vec<AllowedContainer> {
+pub(crate) fn job_containers(cluster: &Cluster, job: JobKey) -> Vec<AllowedContainer> {
     cluster
         .pool_of(job)
         .map_or_else(Vec::new, |pool| containers_from_metadata(cluster.pool_metadata(pool)))
 }
 
 /// Returns the containers listed in a pool's metadata.
-pub fn containers_from_metadata(metadata: &[MetadataItem]) -> Vec<AllowedContainer> {
+pub(crate) fn containers_from_metadata(metadata: &[MetadataItem]) -> Vec<AllowedContainer> {
     let listed = metadata
         .iter()
         .find(|item| item.name == CONTAINERS_METADATA)

@@ -141,7 +141,7 @@ impl BlobAccess {
 
     /// Whether the caller may see blob tags. Both the permission to read tags (`t`) and the
     /// permission to search by tags (`f`) reveal them.
-    pub fn sees_tags(&self) -> bool {
+    pub(crate) fn sees_tags(&self) -> bool {
         match self {
             BlobAccess::Owner | BlobAccess::Container => true,
             BlobAccess::Signature(grant) => grant.permissions.contains(['t', 'f']),
@@ -158,14 +158,14 @@ impl BlobAccess {
 }
 
 /// The account that the `Authorization` header names.
-pub fn claimed_account(headers: &HeaderMap) -> Option<&str> {
+pub(crate) fn claimed_account(headers: &HeaderMap) -> Option<&str> {
     let (_, rest) = headers.get("authorization")?.to_str().ok()?.split_once(' ')?;
     let (account, _) = rest.trim().split_once(':')?;
     Some(account)
 }
 
 /// The bearer token of a request, if it carries one.
-pub fn bearer_token(headers: &HeaderMap) -> Option<&str> {
+pub(crate) fn bearer_token(headers: &HeaderMap) -> Option<&str> {
     let (scheme, token) = headers.get("authorization")?.to_str().ok()?.split_once(' ')?;
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
@@ -178,7 +178,7 @@ pub fn is_closed_to(rights: &Rights, container: &str) -> bool {
 
 /// Returns the access that a token's holder has to the container. `bearer` is `None` if the token
 /// is invalid.
-pub fn bearer_access(
+pub(crate) fn bearer_access(
     bearer: Option<&Bearer>,
     account: AccountId,
     container: Option<&str>,
@@ -213,7 +213,7 @@ pub fn bearer_access(
 
 /// Returns the number of the access token behind a URL's user delegation key. `None`: the request
 /// uses no delegation key.
-pub fn delegating_token(request: &BlobSignedRequest) -> Option<Result<u64, Denied>> {
+pub(crate) fn delegating_token(request: &BlobSignedRequest) -> Option<Result<u64, Denied>> {
     if request.headers.contains_key("authorization") {
         return None;
     }
@@ -223,7 +223,7 @@ pub fn delegating_token(request: &BlobSignedRequest) -> Option<Result<u64, Denie
 /// Returns the name of the stored access policy that the request's signature refers to. Verifies
 /// the signature against `keys` first, so that unauthenticated callers cannot trigger a policy
 /// lookup.
-pub fn named_policy(
+pub(crate) fn named_policy(
     request: &BlobSignedRequest,
     keys: &[Vec<u8>],
 ) -> Result<Option<String>, Denied> {

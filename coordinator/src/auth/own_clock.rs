@@ -6,7 +6,7 @@ use std::fmt;
 use std::sync::Arc;
 
 /// The reason that the client gets with `ServerBusy`.
-pub const WRONG_CLOCK_REASON: &str = "This coordinator cannot check the request, because its clock \
+pub(crate) const WRONG_CLOCK_REASON: &str = "This coordinator cannot check the request, because its clock \
                                       is wrong. Use another coordinator.";
 
 /// Tells whether this coordinator's clock disagrees with the other coordinators' clocks. The
@@ -19,7 +19,7 @@ impl OwnClock {
         OwnClock(Some(Arc::new(is_wrong)))
     }
 
-    pub fn is_wrong(&self) -> bool {
+    pub(crate) fn is_wrong(&self) -> bool {
         self.0.as_ref().is_some_and(|is_wrong| is_wrong())
     }
 }

@@ -95,7 +95,7 @@ impl ResourceRef<'_> {
 }
 
 /// The metadata key that a container's owner sets to share the container.
-pub const SHARE_CONTAINER: &str = "lote_share";
+pub(crate) const SHARE_CONTAINER: &str = "lote_share";
 
 /// A command that sets [`SHARE_CONTAINER`]. curl reads the token from its input, because other
 /// users can see its arguments.

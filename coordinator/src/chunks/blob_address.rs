@@ -118,7 +118,7 @@ pub(crate) fn account_from_host(host: &str) -> Option<&str> {
 }
 
 /// Whether the name is valid for a blob: 1–1024 characters.
-pub fn is_blob_name(name: &str) -> bool {
+pub(crate) fn is_blob_name(name: &str) -> bool {
     (1..=1024).contains(&name.chars().count())
 }
 

@@ -114,7 +114,7 @@ pub struct Findings {
 
 impl Findings {
     /// Records a chunk for which repair has no more to do.
-    pub fn add_present(&mut self, confirmed_copies: usize, wanted_copies: usize) {
+    pub(crate) fn add_present(&mut self, confirmed_copies: usize, wanted_copies: usize) {
         self.unconfirmed += u64::from(confirmed_copies < wanted_copies);
         self.note_copies(confirmed_copies);
     }
@@ -124,7 +124,7 @@ impl Findings {
         self.note_copies(confirmed_copies);
     }
 
-    pub fn add_unreachable(&mut self) {
+    pub(crate) fn add_unreachable(&mut self) {
         self.unreachable += 1;
         self.note_copies(0);
     }
@@ -242,7 +242,7 @@ impl Census {
     }
 
     /// Whether a ticket names a count that has not begun.
-    pub fn is_count_requested(&self) -> bool {
+    pub(crate) fn is_count_requested(&self) -> bool {
         self.requested_count > self.newest.number
     }
 
@@ -278,7 +278,7 @@ impl Census {
         self.last_ended.as_ref()
     }
 
-    pub fn has_newest_count_ended(&self) -> bool {
+    pub(crate) fn has_newest_count_ended(&self) -> bool {
         self.last_count().is_some_and(|count| count.start.number == self.newest.number)
     }
 
@@ -325,13 +325,13 @@ impl Census {
 
     /// Records that a voter may be missing entries now. A question often begins just as a voter
     /// stops, so its index would not cover anything that the voter has to catch up on.
-    pub fn note_absent_voter(&mut self) {
+    pub(crate) fn note_absent_voter(&mut self) {
         self.was_voter_absent = true;
     }
 
     /// Records that a question was answered with "safe". The operator acts on that answer, so the
     /// next question needs a new count.
-    pub fn consume_ticket(&mut self) {
+    pub(crate) fn consume_ticket(&mut self) {
         self.question = None;
     }
 }

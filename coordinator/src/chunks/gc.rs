@@ -28,18 +28,18 @@ use std::ops::RangeInclusive;
 
 /// Maximum number of chunks scheduled for removal (condemned) at a time; the list then takes about
 /// 24 MiB. Further chunks wait for a later pass.
-pub const CONDEMNED_MAX: usize = 512 * 1024;
+pub(crate) const CONDEMNED_MAX: usize = 512 * 1024;
 /// The shortened grace period, used when disk space is needed now. It is safe because a connection
 /// between coordinators that answers no ping is closed after 20 s, so a finished write's proposal
 /// reaches the log within this time or never. A bulk connection may lag for longer, but carries no
 /// proposals, and a write whose chunks it carries still holds the store.
-pub const SHORT_GRACE_MS: u64 = 30_000;
+pub(crate) const SHORT_GRACE_MS: u64 = 30_000;
 /// Safety margin for file timestamps, which may be this much earlier than the write because kernels
 /// use a coarse clock.
-pub const MARGIN_MS: u64 = 1_000;
+pub(crate) const MARGIN_MS: u64 = 1_000;
 /// The wall clock has jumped if it drifts more than this from the monotonic clock between two
 /// readings.
-pub const CLOCK_JUMP_MS: u64 = 10_000;
+pub(crate) const CLOCK_JUMP_MS: u64 = 10_000;
 
 /// Half of a chunk's hash, which is enough to identify the chunk.
 type ChunkKey = [u8; 16];
@@ -94,7 +94,7 @@ impl SliceLimits {
     /// Returns a copy with limits under which no chunk is removed. Chunks that are scheduled for
     /// removal stay scheduled.
     #[must_use]
-    pub fn without_removals(self) -> SliceLimits {
+    pub(crate) fn without_removals(self) -> SliceLimits {
         SliceLimits { grace_ms: u64::MAX, ..self }
     }
 

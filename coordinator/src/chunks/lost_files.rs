@@ -102,7 +102,7 @@ impl LossReport {
         Ok(LossReport { chunks, files, file_count: search.files.len(), roots: search.roots })
     }
 
-    pub fn is_blob_intact(&self, blob: &BlobRecord) -> bool {
+    pub(crate) fn is_blob_intact(&self, blob: &BlobRecord) -> bool {
         self.is_intact(&blob.content) && blob.blocks.iter().all(|list| self.is_intact(list))
     }
 

@@ -64,7 +64,7 @@ impl PeerCoordinators {
     }
 
     /// How many coordinators stay, including this one.
-    pub fn staying_count(&self) -> usize {
+    pub(crate) fn staying_count(&self) -> usize {
         self.staying.len() + usize::from(!self.own_leaves)
     }
 

@@ -107,7 +107,7 @@ impl StorageQuota {
     }
 
     /// Reserves the room for a blob of this length, before its content is uploaded.
-    pub async fn reserve_blob(
+    pub(crate) async fn reserve_blob(
         &self,
         (account, container, blob): (AccountId, &str, &str),
         length: u64,
@@ -122,7 +122,7 @@ impl StorageQuota {
     }
 
     /// Reserves the room for content that is not uploaded yet.
-    pub async fn reserve_bytes(
+    pub(crate) async fn reserve_bytes(
         &self,
         payer: &Payer,
         bytes: u64,

@@ -58,7 +58,7 @@ impl FileStorage {
     /// Adds the other coordinators. Content is copied there before its commit, and missing chunks
     /// are read from there. Reads keep nothing, or every coordinator would end up with every file.
     #[must_use]
-    pub fn with_replicas(self, replicas: ReplicaClient) -> FileStorage {
+    pub(crate) fn with_replicas(self, replicas: ReplicaClient) -> FileStorage {
         let chunks = self.chunks.with_remote_source(Arc::new(replicas.clone())).without_keeping();
         FileStorage { chunks, replicas: Some(replicas), ..self }
     }
@@ -71,7 +71,7 @@ impl FileStorage {
     /// Holds people to their storage limit. Call this after [`FileStorage::with_replicas`], because
     /// chunk lists may be on other coordinators.
     #[must_use]
-    pub fn with_quota(self, engine: Engine) -> FileStorage {
+    pub(crate) fn with_quota(self, engine: Engine) -> FileStorage {
         FileStorage {
             quota: Some(Arc::new(StorageQuota::new(engine, self.chunks.clone()))),
             ..self

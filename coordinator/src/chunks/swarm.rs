@@ -101,7 +101,7 @@ impl SwarmService {
 
     /// Keeps the workers of each of this cluster's remotes among themselves.
     #[must_use]
-    pub fn with_remotes(self, engine: Engine) -> SwarmService {
+    pub(crate) fn with_remotes(self, engine: Engine) -> SwarmService {
         SwarmService { engine: Some(engine), ..self }
     }
 

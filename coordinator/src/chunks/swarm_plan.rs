@@ -39,7 +39,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of files (distinct contents) whose holders the plan remembers, and of files that
 /// are being downloaded.
-pub const CONTENTS_MAX: usize = 100_000;
+pub(crate) const CONTENTS_MAX: usize = 100_000;
 /// Maximum number of hosts tracked per file. Further hosts pull from the coordinator.
 pub const HOSTS_MAX: usize = 4_096;
 /// The number of fallback sources that a host gets besides its first source.
@@ -236,7 +236,7 @@ impl DistributionPlan {
     }
 
     /// Records that a host gave up pulling this content.
-    pub fn gave_up(&mut self, content: ChunkId, host: PeerId) {
+    pub(crate) fn gave_up(&mut self, content: ChunkId, host: PeerId) {
         if let Some(chain) = self.chains.get_mut(&content) {
             chain.cancel_trial(host);
         }
@@ -264,7 +264,7 @@ impl DistributionPlan {
 
     /// Whether the host recently sent wrong bytes. A banned host is no source, and pulls from the
     /// coordinator only if no host can serve it.
-    pub fn is_banned(&self, now_ms: u64, host: PeerId) -> bool {
+    pub(crate) fn is_banned(&self, now_ms: u64, host: PeerId) -> bool {
         self.banned.get(&host).is_some_and(|until_ms| *until_ms > now_ms)
     }
 

@@ -26,7 +26,7 @@ pub async fn run(storage: FileStorage, is_leader: impl Fn() -> bool) {
 }
 
 /// One round over all accounts: removes everything that is due now.
-pub async fn run_round(storage: &FileStorage, is_leader: impl Fn() -> bool) {
+pub(crate) async fn run_round(storage: &FileStorage, is_leader: impl Fn() -> bool) {
     let now = storage.backend.engine().map_or_else(|| (storage.clock)(), Engine::age_time);
     let accounts = storage.backend.read(|blobs| blobs.to_sweep(now)).unwrap_or_default();
     for account in accounts {

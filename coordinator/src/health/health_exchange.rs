@@ -27,7 +27,7 @@ const SLOW_LINKS_MAX: usize = 16;
 
 /// Whether this clock offset makes the coordinator reject clients' requests. The check allows for a
 /// small error in the clients' clocks.
-pub fn refuses_clients(clock_off_ms: i64) -> bool {
+pub(crate) fn refuses_clients(clock_off_ms: i64) -> bool {
     clock_off_ms.unsigned_abs() > CLOCK_SKEW_MAX_MS - CLOCK_OFF_MS
 }
 

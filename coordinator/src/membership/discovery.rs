@@ -43,7 +43,7 @@ impl MemberDirectory {
     }
 
     /// Returns the list, and marks it as seen.
-    pub fn read_and_mark_seen(&mut self) -> Arc<Vec<Member>> {
+    pub(crate) fn read_and_mark_seen(&mut self) -> Arc<Vec<Member>> {
         self.0.borrow_and_update().clone()
     }
 }
@@ -67,7 +67,7 @@ impl DirectoryPublisher {
 
 /// Keeps the network's allow-list and addresses in sync with the directory, until the publisher is
 /// dropped.
-pub async fn sync_network(network: Network, mut directory: MemberDirectory) {
+pub(crate) async fn sync_network(network: Network, mut directory: MemberDirectory) {
     loop {
         apply(&network, &directory.read_and_mark_seen());
         if !directory.changed().await {

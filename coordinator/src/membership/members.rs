@@ -138,7 +138,7 @@ pub struct InitialClusterSetup {
 /// `setup.admit`. Runs at every start of a coordinator that is the only voter; later runs only
 /// update changed addresses. `sole_voter` is that voter's Raft id. If the state does not record
 /// this id for this coordinator, the state is new or predates the cluster's recovery.
-pub async fn initialise_cluster(
+pub(crate) async fn initialise_cluster(
     engine: &Engine,
     own_member: &OwnMember,
     setup: &InitialClusterSetup,
@@ -260,7 +260,7 @@ pub fn is_transient(code: RefusalCode) -> bool {
 /// Proposes an action that removes a coordinator, and retries until the action is accepted. The
 /// state machine refuses while a previous removal is incomplete, or if the remaining coordinators
 /// would not be a majority. Returns the refusal after [`LEAVE_TIMEOUT`].
-pub async fn propose_removal(engine: &Engine, action: Action) -> Result<Reply, Unavailable> {
+pub(crate) async fn propose_removal(engine: &Engine, action: Action) -> Result<Reply, Unavailable> {
     let deadline = clock::monotonic() + LEAVE_TIMEOUT;
     loop {
         let reply = engine.propose(keys::CLUSTER, action.clone()).await?;
@@ -359,7 +359,7 @@ impl Roster for CoordinatorRoster {
 
 /// Returns a function that lists all coordinators except `own`. The function reads the cluster
 /// state, or `directory` until the cluster state lists `own`.
-pub fn peer_coordinators_fn(
+pub(crate) fn peer_coordinators_fn(
     engine: Engine,
     directory: MemberDirectory,
     own: PeerId,

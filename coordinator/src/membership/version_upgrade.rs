@@ -74,7 +74,7 @@ impl VersionTracker {
     }
 
     /// The upgrade plan that follows from the builds known here.
-    pub fn upgrade_plan(&self) -> UpgradePlan {
+    pub(crate) fn upgrade_plan(&self) -> UpgradePlan {
         let supported =
             self.builds().into_iter().map(|(peer, build)| (peer, build.supported)).collect();
         self.engine.read(|cluster| {

@@ -154,7 +154,7 @@ impl CoordinatorDataDir {
     }
 
     /// Records the member's number. From then on, a missing log is an error.
-    pub fn set_member(&self, member: MemberId) -> Result<(), Error> {
+    pub(crate) fn set_member(&self, member: MemberId) -> Result<(), Error> {
         write_member(&self.root.join("raft/member"), member)
     }
 
@@ -364,7 +364,7 @@ impl StoreFactory for StateFolders {
 
 /// Records the folder's cluster version, so that an older build refuses the folder before reading
 /// it. Builds from before cluster versions read the number as the folder's format, and refuse too.
-pub fn record_version(root: &Path, version: ClusterVersion) -> Result<(), Error> {
+pub(crate) fn record_version(root: &Path, version: ClusterVersion) -> Result<(), Error> {
     let path = root.join("format-version");
     let recorded = read_small_file(&path)?.and_then(|text| text.trim().parse::<u32>().ok());
     if recorded.is_none_or(|recorded| recorded < version.0) {

@@ -71,7 +71,7 @@ impl MembershipChange {
 
 /// Returns the next step towards the desired membership. The leader removes its own vote last, when
 /// the others can take over.
-pub fn next_change(inputs: &MembershipInputs) -> Option<MembershipChange> {
+pub(crate) fn next_change(inputs: &MembershipInputs) -> Option<MembershipChange> {
     let voters = desired_voters(inputs);
     if inputs.is_joint {
         return Some(MembershipChange::SetVoters(voters));
@@ -152,7 +152,7 @@ fn round_down_to_odd(count: usize) -> usize {
 }
 
 /// Collects the current inputs from Raft; `None` unless this member leads.
-pub fn collect_inputs<C: RaftTypes>(
+pub(crate) fn collect_inputs<C: RaftTypes>(
     raft: &Raft<C>,
     roster: &impl Roster,
 ) -> Option<MembershipInputs> {

@@ -23,7 +23,6 @@ pub mod state;
 pub mod submitting;
 
 use crate::job_control::submission::SubmissionTasks;
-use crate::routes;
 use lote_types::model::files::result_stamp::Digest;
 use lote_types::spec::stored_job::{InputPath, STORAGE_PREFIX, StoredFolder};
 use results::ResultFile;
@@ -31,12 +30,6 @@ use serde::{Deserialize, Serialize};
 
 /// What `lote make` puts before a line for bash. Fingerprints cover it, so it must never change.
 pub const BASH_PREFIX: &str = "set -eo pipefail; ";
-
-/// Takes one of the pages of a submission, and answers with today's fingerprint of each of its
-/// tasks, or with `null` for a task that lacks an input.
-pub const FINGERPRINTS_PATH: &str = routes::FINGERPRINTS.declaration.path;
-/// Takes a [`StampsRequest`], and answers with a [`StampsPage`].
-pub const STAMPS_PATH: &str = routes::STAMPS.declaration.path;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

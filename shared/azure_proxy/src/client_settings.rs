@@ -17,7 +17,7 @@ const NODE_PROXY_SWITCH: &str = "NODE_USE_ENV_PROXY";
 const LOOPBACK_HOSTS: &str = "localhost,127.0.0.1";
 
 /// The variables that name the proxy. `exempt_hosts` is the user's own value of `NO_PROXY`.
-pub fn proxy_variables(url: &str, exempt_hosts: &str) -> Vec<(&'static str, String)> {
+pub(crate) fn proxy_variables(url: &str, exempt_hosts: &str) -> Vec<(&'static str, String)> {
     let exempt_hosts = match exempt_hosts {
         "" => LOOPBACK_HOSTS.to_owned(),
         hosts => format!("{hosts},{LOOPBACK_HOSTS}"),

@@ -11,7 +11,7 @@ use lote_types::content::hash_tree::{CHUNK, ChunkId};
 use lote_types::content::manifest::DEPTH_MAX;
 
 /// The maximum number of entries in a node.
-pub const FAN_OUT: usize = 4096;
+pub(crate) const FAN_OUT: usize = 4096;
 
 const MAGIC: [u8; 4] = *b"LLN1";
 const HEADER_BYTES: usize = 9;

@@ -30,12 +30,12 @@ pub struct Seal {
 }
 
 /// Number of units of a chunk of this length.
-pub fn unit_count(length: usize) -> usize {
+pub(crate) fn unit_count(length: usize) -> usize {
     length.div_ceil(UNIT).max(1)
 }
 
 /// Length of the trailer of a chunk of this length.
-pub fn trailer_length(length: usize) -> usize {
+pub(crate) fn trailer_length(length: usize) -> usize {
     match unit_count(length) {
         1 => FIXED,
         units => FIXED + 32 * units,
@@ -43,7 +43,7 @@ pub fn trailer_length(length: usize) -> usize {
 }
 
 /// Length of the file of a chunk of this length.
-pub fn file_length(length: usize) -> u64 {
+pub(crate) fn file_length(length: usize) -> u64 {
     (length + trailer_length(length)) as u64
 }
 

@@ -47,7 +47,7 @@ impl PartialChunk {
     }
 
     /// Adds a verified unit. Duplicate and out-of-order units are ignored.
-    pub fn push_unit(&self, index: usize, unit: WireUnit) {
+    pub(crate) fn push_unit(&self, index: usize, unit: WireUnit) {
         let mut received = self.received.lock();
         let is_next = *self.units.borrow() == Some(index);
         if is_next && unit.bytes.len() == self.seal.unit_range(index).len() {
@@ -106,7 +106,7 @@ impl TransferGuard {
     }
 
     /// Declares that the transfer may deliver any chunk, as it does at its start.
-    pub fn expect_any(&self) {
+    pub(crate) fn expect_any(&self) {
         self.in_flight.state.lock().transfers.insert(self.number, None);
     }
 }
@@ -135,7 +135,8 @@ impl InFlightChunks {
     }
 
     /// Whether a transfer is running.
-    pub fn is_expecting(&self) -> bool {
+    #[cfg(test)]
+    fn is_expecting(&self) -> bool {
         !self.state.lock().transfers.is_empty()
     }
 

@@ -607,7 +607,7 @@ impl ChunkWriteGroup {
     }
 
     /// Like [`ChunkWriteGroup::add_sealed`], for bytes that are split into units.
-    pub fn add_units(
+    pub(crate) fn add_units(
         &mut self,
         id: ChunkId,
         seal: &Seal,

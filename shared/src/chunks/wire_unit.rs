@@ -46,7 +46,7 @@ impl WireUnit {
     }
 
     /// The number of bytes that the unit's shorter form takes on a stream, without its header.
-    pub fn wire_length(&self) -> usize {
+    pub(crate) fn wire_length(&self) -> usize {
         self.frame.as_ref().map_or(self.bytes.len(), Bytes::len)
     }
 

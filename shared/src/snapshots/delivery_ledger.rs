@@ -94,14 +94,14 @@ impl DeliveryLedger {
     }
 
     /// The paths that rounds of this attempt created.
-    pub fn of_rounds(&self, author: &ResultAuthor) -> Vec<Vec<u8>> {
+    pub(crate) fn of_rounds(&self, author: &ResultAuthor) -> Vec<Vec<u8>> {
         let is_by_author =
             |path: &&Vec<u8>| self.get(path).is_some_and(|record| record.author == *author);
         self.round_paths.iter().filter(is_by_author).cloned().collect()
     }
 
     /// Returns the paths whose records have changed since the last call.
-    pub fn take_changed(&mut self) -> BTreeSet<Vec<u8>> {
+    pub(crate) fn take_changed(&mut self) -> BTreeSet<Vec<u8>> {
         std::mem::take(&mut self.changed)
     }
 }

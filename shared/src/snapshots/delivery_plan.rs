@@ -335,12 +335,12 @@ impl PlannedChange {
         (are_files && self.mode != ModeChange::Keep).then_some(self)
     }
 
-    pub fn is_removal(&self) -> bool {
+    pub(crate) fn is_removal(&self) -> bool {
         self.entry.content.is_none()
     }
 
     /// Whether a file or link takes the place of a folder, which has to be emptied first.
-    pub fn replaces_folder(&self) -> bool {
+    pub(crate) fn replaces_folder(&self) -> bool {
         self.found.is_folder() && !matches!(self.entry.content, None | Some(EntryContent::Folder))
     }
 }

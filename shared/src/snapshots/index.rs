@@ -163,7 +163,7 @@ impl EntryContent {
 
 impl TreeEntry {
     /// Whether this entry, in a result of that kind, is the task's standard output or error.
-    pub fn is_output(&self, kind: ResultKind) -> bool {
+    pub(crate) fn is_output(&self, kind: ResultKind) -> bool {
         self.log_from.is_some() && !kind.is_round()
     }
 
@@ -192,7 +192,7 @@ impl TreeEntry {
         set_mode(file, self.mode)
     }
 
-    pub fn stamp_time(&self, file: &File) -> io::Result<()> {
+    pub(crate) fn stamp_time(&self, file: &File) -> io::Result<()> {
         Ok(futimens(file, &self.timestamps())?)
     }
 

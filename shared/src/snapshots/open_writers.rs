@@ -23,7 +23,7 @@ pub struct WriterDetector {
 
 impl WriterDetector {
     /// `file` must be open for reading only.
-    pub fn has_writer(&self, file: &File) -> io::Result<bool> {
+    pub(crate) fn has_writer(&self, file: &File) -> io::Result<bool> {
         if let Some(has_writer) = probe_with_lease(file) {
             return Ok(has_writer);
         }

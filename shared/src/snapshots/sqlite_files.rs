@@ -14,7 +14,7 @@ const SHARED_MEMORY_SUFFIX: &[u8] = b"-shm";
 const PAGE_BYTES_MIN: u64 = 512;
 
 /// The paths of a database's rollback journal and write-ahead log.
-pub fn journals_of(database: &[u8]) -> [Vec<u8>; 2] {
+pub(crate) fn journals_of(database: &[u8]) -> [Vec<u8>; 2] {
     JOURNAL_SUFFIXES.map(|suffix| [database, suffix].concat())
 }
 
@@ -40,6 +40,6 @@ pub fn is_shared_memory(path: &[u8], exists: impl Fn(&[u8]) -> bool) -> bool {
 
 /// Whether a file has the length of a database, which consists of whole pages. This spares a
 /// delivery the search for journals beside nearly all other files.
-pub fn may_be_database(entry: &TreeEntry) -> bool {
+pub(crate) fn may_be_database(entry: &TreeEntry) -> bool {
     entry.length() > 0 && entry.length().is_multiple_of(PAGE_BYTES_MIN)
 }

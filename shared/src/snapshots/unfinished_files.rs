@@ -26,7 +26,7 @@ impl UnfinishedFile {
     }
 
     /// Whether `existing` is a version from before the rewrite. `entry` is the round's version.
-    pub fn is_preceded_by(&self, existing: &ExistingEntry, entry: &TreeEntry) -> bool {
+    pub(crate) fn is_preceded_by(&self, existing: &ExistingEntry, entry: &TreeEntry) -> bool {
         existing.modified_ns < self.since_ns || entry.base.as_ref() == Some(&existing.content)
     }
 }

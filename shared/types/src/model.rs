@@ -38,8 +38,8 @@ pub use hosts::temporary_worker::{
 };
 pub use ids::*;
 pub use jobs::fault_policy::{
-    Assignment, CutOffBounds, FaultRules, HookReport, IfCutOff, InaccessibleResource,
-    RestartCause, SetupFailure, StoreRules, TASK_HOOK_TIMEOUT_MS, VisibleGpus,
+    Assignment, CutOffBounds, FaultRules, HookReport, IfCutOff, InaccessibleResource, RestartCause,
+    SetupFailure, StoreRules, TASK_HOOK_TIMEOUT_MS, VisibleGpus,
 };
 pub use jobs::host_choice::HostChoice;
 pub use jobs::job::{

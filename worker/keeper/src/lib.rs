@@ -133,7 +133,7 @@ const BOOT_VARIABLE: &str = "LOTE_KEEPER_BOOT";
 pub const ENDS_WITH_VARIABLE: &str = "LOTE_KEEPER_ENDS_WITH";
 
 /// Name of the socket in the keeper's directory.
-pub const SOCKET: &str = "keeper.sock";
+pub(crate) const SOCKET: &str = "keeper.sock";
 
 impl Keeper {
     fn lock(&self) -> MutexGuard<'_, KeeperState> {

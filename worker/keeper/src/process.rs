@@ -16,10 +16,10 @@ use std::path::PathBuf;
 
 /// The version of this keeper, which says what it supports of [`ProcessSpec`]. A worker replaces
 /// only a keeper of a lower level, so a release that fixes the keeper has to raise it too.
-pub const LEVEL: u32 = 7;
+pub(crate) const LEVEL: u32 = 7;
 
 /// The path for output that is discarded.
-pub const DEV_NULL: &str = "/dev/null";
+pub(crate) const DEV_NULL: &str = "/dev/null";
 
 /// A process to start, and the rules by which the keeper watches and ends it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

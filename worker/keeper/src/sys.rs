@@ -61,7 +61,7 @@ pub struct ReapedChild {
 
 /// Waits for a child of any thread to exit, and leaves it a zombie, which `/proc` still describes.
 /// `None`: a signal interrupted the wait. The error is `ECHILD` if there is no child.
-pub fn wait_for_exit() -> io::Result<Option<u32>> {
+pub(crate) fn wait_for_exit() -> io::Result<Option<u32>> {
     let mut info = MaybeUninit::<libc::siginfo_t>::zeroed();
     // SAFETY: `info` is a valid output buffer, even when zeroed; `si_pid` is set if the call
     // succeeded.
@@ -78,7 +78,7 @@ pub fn wait_for_exit() -> io::Result<Option<u32>> {
 }
 
 /// Reaps a child that has exited; `None` if another thread has reaped it.
-pub fn reap(id: u32) -> Option<ReapedChild> {
+pub(crate) fn reap(id: u32) -> Option<ReapedChild> {
     // The child's I/O counters disappear with the zombie.
     let mut usage = read_io_counters(id);
 
@@ -111,7 +111,7 @@ impl ReapedChild {
     /// Returns the JSON properties for [`KeeperEvent::Result`](super::protocol::wire::KeeperEvent::Result).
     /// Add new measurements here: the cluster stores them, and `lote inspect task` shows them by
     /// name.
-    pub fn result_properties(&self) -> String {
+    pub(crate) fn result_properties(&self) -> String {
         let signal = libc::WIFSIGNALED(self.status).then(|| libc::WTERMSIG(self.status));
         let properties = signal
             .map(|signal| serde_json::json!({ lote_types::model::ENDING_SIGNAL_PROPERTY: signal }));
@@ -153,7 +153,7 @@ fn read_io_counters(pid: u32) -> ProcessUsage {
 }
 
 /// Reads a file with the file permissions of this user and group.
-pub fn read_as(user: u32, group: u32, path: &str) -> io::Result<Vec<u8>> {
+pub(crate) fn read_as(user: u32, group: u32, path: &str) -> io::Result<Vec<u8>> {
     as_reader(user, group, || std::fs::read(path))
 }
 
@@ -628,7 +628,7 @@ fn termination_signals() -> libc::sigset_t {
 
 /// Blocks SIGHUP and the signals of a shutdown in this thread and those it starts later, for
 /// [`wait_for_termination`].
-pub fn block_termination() -> io::Result<()> {
+pub(crate) fn block_termination() -> io::Result<()> {
     let signals = termination_signals();
     // SAFETY: the signal set is valid, and the pointer for the old set may be null.
     check_errno(unsafe {
@@ -637,7 +637,7 @@ pub fn block_termination() -> io::Result<()> {
 }
 
 /// Waits for one of the signals that [`block_termination`] blocked.
-pub fn wait_for_termination() -> io::Result<i32> {
+pub(crate) fn wait_for_termination() -> io::Result<i32> {
     let signals = termination_signals();
     let mut signal = 0;
     // SAFETY: the signal set is valid, and `signal` is writable.

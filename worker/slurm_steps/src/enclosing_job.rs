@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 /// The variable with the task's directory.
-pub const DIRECTORY_VARIABLE: &str = "AZ_BATCH_TASK_DIR";
+pub(crate) const DIRECTORY_VARIABLE: &str = "AZ_BATCH_TASK_DIR";
 /// On the job's other machines, the variable with the address of the first machine's agent.
 pub const FIRST_AGENT_VARIABLE: &str = "LOTE_STEP_FIRST_AGENT";
 

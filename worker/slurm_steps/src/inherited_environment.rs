@@ -48,7 +48,7 @@ fn split_variable(name: &str) -> Vec<String> {
 }
 
 /// The numbers of cores and GPUs that this process may hand out.
-pub fn own_resources() -> (u32, u32) {
+pub(crate) fn own_resources() -> (u32, u32) {
     let visible = if std::env::var_os(CUDA).is_some() { CUDA } else { GPUS };
     (
         variable(CORE_COUNT).and_then(|count| count.parse().ok()).unwrap_or(0),

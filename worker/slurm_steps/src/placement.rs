@@ -295,7 +295,7 @@ impl StepDemand {
     }
 
     /// The GPUs that a step may use on a node; `None` means all of the job's GPUs.
-    pub fn gpus_of_part(&self, claim: &NodeClaim) -> Option<Vec<u32>> {
+    pub(crate) fn gpus_of_part(&self, claim: &NodeClaim) -> Option<Vec<u32>> {
         (self.gpus != GpuDemand::Shared || !claim.gpus.is_empty()).then(|| claim.gpus.clone())
     }
 
@@ -330,7 +330,7 @@ fn index_of(nodes: &[JobNode], host: &str) -> Option<usize> {
 }
 
 /// The number of ranks in each part.
-pub fn ranks_per_part(parts: &[u32]) -> Vec<u32> {
+pub(crate) fn ranks_per_part(parts: &[u32]) -> Vec<u32> {
     let mut counts = vec![0; parts.iter().max().map_or(0, |last| *last as usize + 1)];
     parts.iter().for_each(|part| counts[*part as usize] += 1);
     counts

@@ -26,7 +26,7 @@ impl StreamTarget {
     }
 
     /// Whether this rank is connected to the stream of `srun` itself.
-    pub fn is_own_for(&self, rank: u32) -> bool {
+    pub(crate) fn is_own_for(&self, rank: u32) -> bool {
         *self == StreamTarget::All || *self == StreamTarget::One(rank)
     }
 }

@@ -131,7 +131,7 @@ fn labelled(label: &str, text: &[u8]) -> Vec<u8> {
 }
 
 /// Returns a queue whose data is copied to all `readers`. An empty piece closes their input.
-pub fn fan_out_input(
+pub(crate) fn fan_out_input(
     readers: Vec<File>,
     launcher: Arc<MessageSender<FromPart>>,
 ) -> io::Result<SyncSender<Vec<u8>>> {

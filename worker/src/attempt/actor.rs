@@ -115,7 +115,7 @@ pub struct AttemptRecipients {
 }
 
 impl AttemptRecipients {
-    pub fn from_address<A>(address: &Addr<A>) -> AttemptRecipients
+    pub(crate) fn from_address<A>(address: &Addr<A>) -> AttemptRecipients
     where
         A: Handler<AttemptDone> + Handler<AttemptProgress>,
         A::Context: ToEnvelope<A, AttemptDone> + ToEnvelope<A, AttemptProgress>,
@@ -402,7 +402,7 @@ impl AttemptActor {
 }
 
 /// The outcome of an attempt whose job or task id cannot be a directory name.
-pub fn invalid_id_outcome() -> AttemptOutcome {
+pub(crate) fn invalid_id_outcome() -> AttemptOutcome {
     let reason = "the id of the job or task is not a valid directory name";
     AttemptOutcome::NotStarted(FailureInfo::server("ResourceDirectoryCreateFailed", reason).into())
 }

@@ -24,7 +24,7 @@ impl AssignedAttempt {
 
     /// Whether this is a job preparation or release task (a "chore"). Chores take no slot. The main
     /// command of a multi-node task takes none either, but is not a chore.
-    pub fn is_chore(&self) -> bool {
+    pub(crate) fn is_chore(&self) -> bool {
         self.launch.slots == 0 && self.launch.part == AttemptRole::Whole
     }
 

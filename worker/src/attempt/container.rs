@@ -75,7 +75,7 @@ pub(crate) const IMAGES_FOLDER: &str = "images";
 const ID_BYTES_MAX: u64 = 1_000;
 
 /// Returns the container runtime's name, which the host reports as a label.
-pub fn runtime_name() -> String {
+pub(crate) fn runtime_name() -> String {
     let name = runtime().and_then(Path::file_name).map(|name| name.to_string_lossy().into_owned());
     name.unwrap_or_else(|| NO_RUNTIME.to_owned())
 }

@@ -24,7 +24,7 @@ pub fn prepare(task: &TaskLayout) -> Result<(), FailureInfo> {
 }
 
 /// Creates the folder for one user's private application packages.
-pub fn prepare_packages(folder: &Path, group: u32) -> Result<(), FailureInfo> {
+pub(crate) fn prepare_packages(folder: &Path, group: u32) -> Result<(), FailureInfo> {
     permissions::create_group_dir(folder, group).map_err(|error| creation_failure(&error))
 }
 

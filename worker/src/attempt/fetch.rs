@@ -228,7 +228,7 @@ async fn make_directory(path: &Path) -> Result<(), FailureInfo> {
 
 /// Turns a local I/O error into a failure. A full disk is always `DiskFull`, whatever was being
 /// written.
-pub fn local_failure(error: &io::Error, code: &str, message: String) -> FailureInfo {
+pub(crate) fn local_failure(error: &io::Error, code: &str, message: String) -> FailureInfo {
     match error.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
             FailureInfo::server("DiskFull", message)

@@ -49,7 +49,7 @@ impl StallClock {
         StallClock { rules, phase, checked_ms: now_ms, gains: 0, stalled_ms: 0 }
     }
 
-    pub fn next_check_ms(&self) -> u64 {
+    pub(crate) fn next_check_ms(&self) -> u64 {
         self.checked_ms.saturating_add(self.interval_ms())
     }
 

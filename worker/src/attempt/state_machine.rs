@@ -128,22 +128,22 @@ impl AttemptMachine {
     }
 
     /// Whether the attempt needs admission and has not got it. An attempt may end in this state.
-    pub fn lacks_admission(&self) -> bool {
+    pub(crate) fn lacks_admission(&self) -> bool {
         self.lacks_admission
     }
 
     /// Whether the keeper has been asked to start the attempt's process.
-    pub fn has_launched(&self) -> bool {
+    pub(crate) fn has_launched(&self) -> bool {
         self.has_launched
     }
 
     /// Whether the command has succeeded, and the cluster lacks its results although it wants them.
-    pub fn has_unstored_results(&self) -> bool {
+    pub(crate) fn has_unstored_results(&self) -> bool {
         self.has_unstored_results
     }
 
     /// The reason of the latest request to kill the attempt, unless that came too late to count.
-    pub fn kill_reason(&self) -> Option<KillReason> {
+    pub(crate) fn kill_reason(&self) -> Option<KillReason> {
         self.kill_reason
     }
 

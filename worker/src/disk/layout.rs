@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 pub use lote_shared::file_names::safe_relative_path;
 
 /// Directories every node root has.
-pub const NODE_DIRECTORIES: [&str; 6] =
+pub(crate) const NODE_DIRECTORIES: [&str; 6] =
     ["applications", "fsmounts", "shared", "startup", "volatile", "workitems"];
 
 /// The folder in the data directory for results that a removed node could not store.
@@ -107,7 +107,7 @@ pub(crate) fn history_directory(root: &Path, task_path: &Path) -> PathBuf {
 }
 
 /// The directory, beside the node's root, that holds task directories until they are deleted.
-pub fn removed_directory(root: &Path) -> PathBuf {
+pub(crate) fn removed_directory(root: &Path) -> PathBuf {
     root.with_file_name("removed")
 }
 

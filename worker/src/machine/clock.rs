@@ -78,7 +78,7 @@ impl HostClock {
 
     /// Syncs the clock to the leader's time. A delayed frame hardly moves the clock, or running
     /// tasks would seem shorter by the delay.
-    pub fn sync_to_leader(&self, time: Timestamp) {
+    pub(crate) fn sync_to_leader(&self, time: Timestamp) {
         let current_epoch_ms = self.epoch_ms.load(Ordering::Relaxed);
         let leader_epoch_ms = time.0.saturating_sub(boottime_ms());
         let is_delayed = self.is_synced.swap(true, Ordering::Relaxed)

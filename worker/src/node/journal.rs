@@ -139,7 +139,7 @@ impl NodeJournal {
 
     /// Rewrites the journal if the node's grant has changed, or if it is the first grant in this
     /// boot.
-    pub fn set_grant(&mut self, grant: &NodeGrant) -> io::Result<()> {
+    pub(crate) fn set_grant(&mut self, grant: &NodeGrant) -> io::Result<()> {
         if *grant != self.grant || self.boot != self.this_boot {
             let (_, records) = Journal::<JournalEntry>::open(&self.directory.join(JOURNAL_FILE))?;
             let notes = records.into_iter().filter_map(|record| match record {

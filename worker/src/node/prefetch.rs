@@ -65,7 +65,7 @@ impl Prefetch {
 /// Decides whether the node reports a new level (the slots' worth of tasks that it wants) to the
 /// leader. It does so when prefetching starts or stops, or when the old and new levels differ by at
 /// least a quarter of the smaller one.
-pub fn is_worth_reporting(reported: u32, level: u32, slots: u32) -> bool {
+pub(crate) fn is_worth_reporting(reported: u32, level: u32, slots: u32) -> bool {
     if reported == level {
         return false;
     }

@@ -89,7 +89,7 @@ impl DirectoryRetention {
 
     /// Whether the directory may be removed for this task, because no other task is known to own
     /// it.
-    pub fn belongs_to(&self, directory: &DirectoryName, task: TaskKey) -> bool {
+    pub(crate) fn belongs_to(&self, directory: &DirectoryName, task: TaskKey) -> bool {
         self.retained.get(&key(directory.clone())).is_none_or(|retained| retained.task == task)
     }
 
@@ -110,7 +110,7 @@ impl DirectoryRetention {
     }
 
     /// The directory that goes first when the disk is short of room.
-    pub fn oldest_spare(&self, now: Timestamp) -> Option<(OldOutput, &DirectoryName)> {
+    pub(crate) fn oldest_spare(&self, now: Timestamp) -> Option<(OldOutput, &DirectoryName)> {
         TaskConstraints::WHILE_THERE_IS_ROOM.into_iter().find_map(|retention| {
             // Only the expiry is recorded. No directory is so old that it could be taken for one
             // with another retention time.
@@ -141,7 +141,7 @@ impl DirectoryRetention {
             .map(|((_, directory), retained)| (directory, retained.task))
     }
 
-    pub fn next_expiry(&self) -> Option<Timestamp> {
+    pub(crate) fn next_expiry(&self) -> Option<Timestamp> {
         self.expiring.first().map(|(expires, _)| *expires)
     }
 }

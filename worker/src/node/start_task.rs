@@ -171,7 +171,7 @@ impl StartTaskProgress {
 
     /// Whether the node must refuse tasks until the start task succeeds: if `wait_for_success` is
     /// set, or if a mount failed (tasks would then write their results outside the mounted share).
-    pub fn bars_tasks(&self) -> bool {
+    pub(crate) fn bars_tasks(&self) -> bool {
         let lacks_mount = |failure: &FailureInfo| failure.code == mounts::FAILURE_CODE;
         self.task.wait_for_success || self.info.failure.as_ref().is_some_and(lacks_mount)
     }

@@ -27,7 +27,7 @@ pub fn keep(directory: &Path, relative_path: &Path, node: &str, folder: &Path) {
 }
 
 /// Copies all logs of the node at `root`.
-pub fn keep_node(root: &Path, node: &str, folder: &Path) {
+pub(crate) fn keep_node(root: &Path, node: &str, folder: &Path) {
     for relative_path in log_uploads::directories(root) {
         keep(&root.join(&relative_path), &relative_path, node, folder);
     }

@@ -31,7 +31,7 @@ impl NodeLog {
 
     /// Adds a message that is sent to the leader to this log, if the message is about the node
     /// itself.
-    pub fn record_message(&self, now: Timestamp, message: &HostMessage) {
+    pub(crate) fn record_message(&self, now: Timestamp, message: &HostMessage) {
         if let HostMessage::Node { phase, errors, .. } = message {
             self.add(now, format!("the node's state is {phase:?}"));
             errors

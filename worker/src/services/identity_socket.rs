@@ -71,7 +71,7 @@ impl IdentitySocket {
 
     /// Opens the socket at which this machine's users get access tokens (passes), to use the
     /// cluster without a key.
-    pub fn open_for_passes(
+    pub(crate) fn open_for_passes(
         network: Network,
         coordinators: KnownCoordinators,
     ) -> io::Result<IdentitySocket> {
@@ -80,14 +80,14 @@ impl IdentitySocket {
     }
 
     /// Opens a socket that issues proofs of identity (vouchers) to root only.
-    pub fn open_for_root(identity: PeerIdentity) -> io::Result<IdentitySocket> {
+    pub(crate) fn open_for_root(identity: PeerIdentity) -> io::Result<IdentitySocket> {
         let name = root_socket_name(&identity.peer().to_string());
         IdentitySocket::bind(&name, 0o600, SocketService::Vouchers(identity))
     }
 
     /// Stops listening, but leaves the socket's file, which tells commands to wait for the next
     /// worker.
-    pub fn leave_for_successor(mut self) {
+    pub(crate) fn leave_for_successor(mut self) {
         self.path = None;
     }
 

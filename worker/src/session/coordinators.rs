@@ -110,15 +110,16 @@ impl KnownCoordinators {
         self.state.lock().coordinators.keys().copied().collect()
     }
 
-    /// Replaces the known members with the leader's list, on disk too. A list without the leader
-    /// itself is incomplete, and only adds members.
-    pub fn update_from_leader(&self, leader: PeerId, list: &[Member]) {
+    /// Like [`KnownCoordinators::update_without_waiting`], but waits for the file.
+    #[cfg(test)]
+    fn update_from_leader(&self, leader: PeerId, list: &[Member]) {
         if self.update_in_memory(leader, list) {
             self.save();
         }
     }
 
-    /// Like [`KnownCoordinators::update_from_leader`], but writes the file in the background.
+    /// Replaces the known members with the leader's list, and writes their file in the background.
+    /// A list without the leader itself is incomplete, and only adds members.
     pub(super) fn update_without_waiting(&self, leader: PeerId, list: &[Member]) {
         if self.update_in_memory(leader, list) {
             // The blocking pool could drop the work when the session's runtime shuts down.
@@ -183,7 +184,7 @@ impl KnownCoordinators {
 
     /// Adds the coordinators that a non-leader has named. The host tries them, but does not store
     /// them on disk.
-    pub fn add_hints(&self, hints: &[Member]) {
+    pub(crate) fn add_hints(&self, hints: &[Member]) {
         let mut state = self.state.lock();
         for member in
             members::read(hints).into_iter().filter(|member| member.role == PeerRole::Coordinator)

@@ -14,7 +14,7 @@
 
 use std::collections::VecDeque;
 
-pub const PAUSE_FIRST_MS: u64 = 20;
+pub(crate) const PAUSE_FIRST_MS: u64 = 20;
 const PAUSE_MAX_MS: u64 = 1_000;
 const ELECTION_PAUSE_MAX_MS: u64 = 150;
 /// The initial timeout for each handshake step.

@@ -72,7 +72,7 @@ impl HostOutbox {
     }
 
     /// Whether a leader has accepted this session.
-    pub fn has_current_leader(&self) -> bool {
+    pub(crate) fn has_current_leader(&self) -> bool {
         self.state.lock().is_welcomed
     }
 
@@ -90,7 +90,7 @@ impl HostOutbox {
     }
 
     /// Records that a leader has accepted this session.
-    pub fn set_welcomed(&self) {
+    pub(crate) fn set_welcomed(&self) {
         self.state.lock().is_welcomed = true;
     }
 

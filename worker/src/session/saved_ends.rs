@@ -86,7 +86,7 @@ impl EndStore {
     }
 
     /// Keeps the file up to date, until it is dropped.
-    pub async fn keep_saving(self: Arc<Self>) {
+    pub(crate) async fn keep_saving(self: Arc<Self>) {
         loop {
             self.changed.notified().await;
             let overdue_count = self.ends.lock().recorded_count();
@@ -146,7 +146,7 @@ impl EndStore {
 
     /// The files of earlier boots with their contents. A file that cannot be read is logged and
     /// left out, because the worker must still connect.
-    pub async fn of_earlier_boots(self: &Arc<Self>) -> Vec<(PathBuf, SavedEnds)> {
+    pub(crate) async fn of_earlier_boots(self: &Arc<Self>) -> Vec<(PathBuf, SavedEnds)> {
         let this = Arc::clone(self);
         blocking(move || this.read_earlier_boots()).await.unwrap_or_else(|error| {
             warn_of_unreadable(&self.folder, &error);

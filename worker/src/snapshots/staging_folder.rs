@@ -13,8 +13,8 @@ use std::io::{self, BufReader, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 
-pub const HOME_FOLDER: &str = "home";
-pub const UPPER_PREFIX: &str = "upper";
+pub(crate) const HOME_FOLDER: &str = "home";
+pub(crate) const UPPER_PREFIX: &str = "upper";
 const LAYOUTS_FILE: &str = "layouts";
 const RECORD_FILE: &str = "record.json";
 const ENDING_FILE: &str = "ending.json";

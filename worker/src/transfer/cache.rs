@@ -42,7 +42,7 @@ pub(super) fn disk_usage(bytes: u64) -> u64 {
 }
 
 /// The default cache size: a tenth of the disk, between 1 and 20 GiB.
-pub fn default_size(disk_bytes: u64) -> u64 {
+pub(crate) fn default_size(disk_bytes: u64) -> u64 {
     (disk_bytes / 10).clamp(DEFAULT_SIZE_MIN, DEFAULT_SIZE_MAX)
 }
 

@@ -71,7 +71,7 @@ impl<D: Ord> TransferProgress<D> {
     }
 
     /// A transfer is excused while it waits for its turn, or cannot report its progress.
-    pub fn set_excused(&mut self, id: TransferId, is_excused: bool) {
+    pub(crate) fn set_excused(&mut self, id: TransferId, is_excused: bool) {
         if let Some(transfer) = self.transfers.get_mut(&id) {
             transfer.is_excused = is_excused;
         }

@@ -120,7 +120,7 @@ impl HostSwarm {
     }
 
     #[must_use]
-    pub fn with_chunk_folder(mut self, folder: Option<ChunkFolder>) -> HostSwarm {
+    pub(crate) fn with_chunk_folder(mut self, folder: Option<ChunkFolder>) -> HostSwarm {
         self.local.folder = folder;
         self
     }

@@ -47,7 +47,7 @@ pub struct TreeOwnership {
 impl TreeOwnership {
     /// Returns the ownership for a process's directory. Members of the group `readers` may read the
     /// directory too.
-    pub fn of_process(credentials: UnixCredentials, readers: Option<u32>) -> TreeOwnership {
+    pub(crate) fn of_process(credentials: UnixCredentials, readers: Option<u32>) -> TreeOwnership {
         let user = credentials.user;
         let group = readers.unwrap_or(credentials.group);
         if readers.is_none() {
@@ -72,7 +72,7 @@ impl TreeOwnership {
 }
 
 /// Returns the reason why dedicated task users could not work below this directory, if any.
-pub fn find_obstacle(data_dir: &Path, probe_id: u32) -> Option<String> {
+pub(crate) fn find_obstacle(data_dir: &Path, probe_id: u32) -> Option<String> {
     let probe = data_dir.join(".owner");
     let chowned = File::create(&probe).and_then(|_| chown(&probe, Some(probe_id), Some(probe_id)));
     let _ = fs::remove_file(&probe);
@@ -95,7 +95,7 @@ pub fn find_obstacle(data_dir: &Path, probe_id: u32) -> Option<String> {
 
 /// If `allow_traversal`, lets other users traverse the nodes' directory without listing it. Task
 /// files and the cache stay closed to them.
-pub fn set_host_permissions(data_dir: &Path, allow_traversal: bool) -> io::Result<()> {
+pub(crate) fn set_host_permissions(data_dir: &Path, allow_traversal: bool) -> io::Result<()> {
     for (name, mode) in [("nodes", if allow_traversal { 0o711 } else { 0o700 }), ("chunks", 0o700)]
     {
         let path = data_dir.join(name);
@@ -112,7 +112,7 @@ pub fn allow_traversal(folder: &Path) -> io::Result<()> {
 
 /// Opens a node's existing directories to the users of its pool. `has_people`: only a file's owner
 /// may remove it from `shared`, or one person could replace a program that another runs.
-pub fn set_node_permissions(root: &Path, group: u32, has_people: bool) -> io::Result<()> {
+pub(crate) fn set_node_permissions(root: &Path, group: u32, has_people: bool) -> io::Result<()> {
     if let Some(node) = root.parent() {
         set_mode(node, 0o711)?;
     }
@@ -160,7 +160,7 @@ pub(crate) fn inherit_group(folder: &Path) -> io::Result<()> {
 }
 
 /// Creates a folder that only the members of `group` can enter.
-pub fn create_group_dir(folder: &Path, group: u32) -> io::Result<()> {
+pub(crate) fn create_group_dir(folder: &Path, group: u32) -> io::Result<()> {
     fs::create_dir_all(folder)?;
     chown(folder, None, Some(group))?;
     set_mode(folder, GROUP_READABLE_MODE)
@@ -172,7 +172,7 @@ fn set_mode(path: &Path, mode: u32) -> io::Result<()> {
 
 /// Changes the owner of a tree, which no other user may be able to modify yet. The top directory,
 /// which gives access, changes last.
-pub fn chown_tree(tree: &Path, owner: TreeOwnership) -> io::Result<()> {
+pub(crate) fn chown_tree(tree: &Path, owner: TreeOwnership) -> io::Result<()> {
     let TreeOwnership { user, group, mode, subdirectory_mode } = owner;
     for entry in fs::read_dir(tree)? {
         let entry = entry?;
@@ -189,7 +189,7 @@ pub fn chown_tree(tree: &Path, owner: TreeOwnership) -> io::Result<()> {
 
 /// The user whose permissions apply to reads in a task's directory; `None` for the worker's user or
 /// root.
-pub fn reader_credentials(directory: &Stat) -> Option<UnixCredentials> {
+pub(crate) fn reader_credentials(directory: &Stat) -> Option<UnixCredentials> {
     let user = directory.st_uid;
     let group = directory.st_gid;
     let is_other = rustix::process::geteuid().is_root() && user != Uid::ROOT.as_raw();

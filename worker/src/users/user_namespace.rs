@@ -9,11 +9,11 @@ static ID_MAP: LazyLock<Option<String>> =
     LazyLock::new(|| std::fs::read_to_string("/proc/self/uid_map").ok());
 
 /// Whether this process is root of the whole machine.
-pub fn is_real_root() -> bool {
+pub(crate) fn is_real_root() -> bool {
     rustix::process::geteuid().is_root() && has_ids(0..u32::MAX)
 }
 
-pub fn has_ids(ids: Range<u32>) -> bool {
+pub(crate) fn has_ids(ids: Range<u32>) -> bool {
     ID_MAP.as_ref().is_none_or(|map| covers(map, &ids))
 }
 

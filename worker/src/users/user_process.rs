@@ -90,7 +90,7 @@ fn request_output(user: &TaskUser, request: &ChildRequest) -> io::Result<String>
 }
 
 /// Ends the children that have had no work for a while.
-pub fn stop_idle_children() {
+pub(crate) fn stop_idle_children() {
     let is_old = |(_, since_ms): &mut (UserProcess, u64)| boottime_ms() > *since_ms + IDLE_MS_MAX;
     let old: Vec<_> = IDLE_CHILDREN.lock().extract_if(.., is_old).collect();
     drop(old);

@@ -118,7 +118,7 @@ pub(crate) fn parse_authority(
 }
 
 /// Adds the account to the Blob endpoint.
-pub fn with_account(endpoints: &CoordinatorUrls, account: &str) -> CoordinatorUrls {
+pub(crate) fn with_account(endpoints: &CoordinatorUrls, account: &str) -> CoordinatorUrls {
     CoordinatorUrls {
         batch: endpoints.batch.clone(),
         blob: format!("{}/{account}", endpoints.blob),

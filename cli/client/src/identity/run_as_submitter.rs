@@ -186,7 +186,7 @@ fn check_task_user(host: &HostStatusReport, own_uid: u32) -> Result<(), String> 
 
 /// Builds the body of a request. With `person`, adds a local worker's proof of that person's
 /// identity.
-pub async fn vouched_body(
+pub(crate) async fn vouched_body(
     person: Option<&VouchedSubmitter>,
     request: &impl serde::Serialize,
 ) -> anyhow::Result<serde_json::Value> {

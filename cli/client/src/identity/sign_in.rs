@@ -24,7 +24,7 @@ use std::time::Duration;
 
 /// Prefix of a pass that is encoded as one word for pasting.
 const LOGIN_TEXT_PREFIX: &str = "lote-login.";
-pub const LOGIN_FILE: &str = "login.json";
+pub(crate) const LOGIN_FILE: &str = "login.json";
 const PASS_FILE_PREFIX: &str = "pass-";
 /// Timeout for an answer. It is long, because a coordinator may have to wait for other
 /// coordinators.
@@ -137,7 +137,7 @@ pub fn find() -> anyhow::Result<Option<(RenewingPass, CoordinatorUrls)>> {
 }
 
 /// Whether [`find`] has a cluster to ask, whether or not that cluster answers.
-pub fn is_configured() -> bool {
+pub(crate) fn is_configured() -> bool {
     !matches!(read_login(), Ok(None)) || !sockets_for_this_user().is_empty()
 }
 
@@ -245,13 +245,13 @@ pub fn to_text(pass: &Pass) -> anyhow::Result<String> {
 }
 
 /// Whether the text contains a pass in the encoding of [`to_text`].
-pub fn contains_pass(text: &str) -> bool {
+pub(crate) fn contains_pass(text: &str) -> bool {
     // In base64, a JSON object starts with `ey`.
     text.split(LOGIN_TEXT_PREFIX).skip(1).any(|rest| rest.starts_with("ey"))
 }
 
 /// Whether a folder has a file with a login or a pass.
-pub fn has_pass_file(folder: &Path) -> bool {
+pub(crate) fn has_pass_file(folder: &Path) -> bool {
     let is_pass = |entry: fs::DirEntry| {
         let name = entry.file_name().to_string_lossy().into_owned();
         // Check the size too: users have large files with such names, for example the render pass
@@ -282,7 +282,7 @@ pub fn from_text(text: &str) -> anyhow::Result<Pass> {
 }
 
 /// Reads the pass that `lote login` saved.
-pub fn read_login() -> anyhow::Result<Option<Pass>> {
+pub(crate) fn read_login() -> anyhow::Result<Option<Pass>> {
     match config_folder() {
         Some(folder) => read(&folder.join(LOGIN_FILE)),
         None => Ok(None),

@@ -8,7 +8,6 @@ use lote_api::file_storage::job_files::COMMAND_LINE_START;
 use lote_types::model::pools::pool::POOLS_MAX;
 use percent_encoding::percent_decode_str;
 use serde::Deserialize;
-use serde_json::Value;
 use std::fmt::{self, Display, Formatter};
 
 /// An error response from the cluster.
@@ -89,15 +88,6 @@ fn detail<'a>(code: &str, message: &'a str) -> &'a str {
 /// The detail of a refusal's message; empty if the error is not a refusal.
 pub fn error_detail(error: &anyhow::Error) -> &str {
     error.downcast_ref::<ApiError>().map_or("", |refused| detail(&refused.code, &refused.message))
-}
-
-/// Formats the error of one item in a bulk response: its detail and its code.
-pub fn format_item_error(error: &Value) -> String {
-    let error = ErrorBody::deserialize(error).unwrap_or_default();
-    let code = error.code.as_deref().unwrap_or_default();
-    let message = error.describe();
-    let detail = detail(code, &message);
-    format!("{} ({code})", if detail.is_empty() { &message } else { detail })
 }
 
 impl ApiError {

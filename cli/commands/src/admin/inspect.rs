@@ -81,7 +81,7 @@ pub fn main(arguments: InspectArguments) -> anyhow::Result<ExitCode> {
     lote_client::async_runtime::block_on(show(arguments))?.map(|()| ExitCode::SUCCESS)
 }
 
-pub async fn show_job(
+pub(crate) async fn show_job(
     job: String,
     ClientOptions { data_dir, output }: ClientOptions,
 ) -> anyhow::Result<()> {
@@ -512,7 +512,7 @@ fn render_task(
 }
 
 /// Describes the failures of a pool's nodes, one on each line.
-pub fn render_node_failures(pool: &PoolDetails) -> Vec<String> {
+pub(crate) fn render_node_failures(pool: &PoolDetails) -> Vec<String> {
     let line = |node: &NodeSummary| {
         Some(plain_sentence(&format!("{}: {}", node.node, node.failure.as_ref()?)))
     };

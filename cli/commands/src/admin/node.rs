@@ -165,7 +165,11 @@ async fn change_node(target: &NodeArguments, change: NodeChangeRequest) -> anyho
 }
 
 /// Returns the id of a node, given that id or the short name that a terminal shows.
-pub async fn resolve_node_id(client: &Client, pool: &str, name: &str) -> anyhow::Result<String> {
+pub(crate) async fn resolve_node_id(
+    client: &Client,
+    pool: &str,
+    name: &str,
+) -> anyhow::Result<String> {
     if !name.starts_with("node-") {
         return Ok(name.to_owned());
     }
@@ -177,7 +181,7 @@ pub async fn resolve_node_id(client: &Client, pool: &str, name: &str) -> anyhow:
 }
 
 /// Maps the nodes of a pool to their machines; empty if the lookup fails.
-pub async fn fetch_machines(client: &Client, pool: &str) -> BTreeMap<String, String> {
+pub(crate) async fn fetch_machines(client: &Client, pool: &str) -> BTreeMap<String, String> {
     machines_by_node(&fetch_pool_details(client, pool).await)
 }
 

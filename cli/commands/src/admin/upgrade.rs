@@ -53,7 +53,7 @@ pub fn main(command: UpgradeCommand) -> anyhow::Result<ExitCode> {
 
 /// Describes the cluster version in `status`: its number, whether it is held, and what the next
 /// version waits for.
-pub fn describe_version(status: &ClusterStatus) -> String {
+pub(crate) fn describe_version(status: &ClusterStatus) -> String {
     let Some(UpgradeStatus { current, next, waits_for }) = &status.version else {
         return "unknown".to_owned();
     };

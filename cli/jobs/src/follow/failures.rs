@@ -115,7 +115,11 @@ async fn add_task_names(
 }
 
 /// The ids of all tasks of a group.
-pub async fn fetch_task_ids(client: &Client, job: &str, group: u32) -> anyhow::Result<Vec<String>> {
+pub(crate) async fn fetch_task_ids(
+    client: &Client,
+    job: &str,
+    group: u32,
+) -> anyhow::Result<Vec<String>> {
     let mut task_ids = Vec::new();
     let mut cursor = 0;
     loop {
@@ -261,7 +265,7 @@ pub(super) fn describe_machine(summary: &FailureSummary) -> Option<String> {
 }
 
 /// The first failed tasks, each with its last output.
-pub async fn failed_tasks_json(
+pub(crate) async fn failed_tasks_json(
     client: &Client,
     job: &str,
     groups: &[FailureSummary],

@@ -155,7 +155,7 @@ pub(crate) struct EndedJob {
 impl EndedJob {
     /// Waits for a stage of `lote make`, and shows only the `tasks` that it has today. Returns
     /// `None` after Ctrl-C.
-    pub async fn wait_for_stage(
+    pub(crate) async fn wait_for_stage(
         client: &Client,
         job: &str,
         tasks: u64,
@@ -218,7 +218,7 @@ impl EndedJob {
 
     /// Whether some task has succeeded, and all others have run and failed. `is_skippable` has to
     /// accept each row of `failures`.
-    pub fn has_only_failures(&self, is_skippable: impl Fn(&FailureSummary) -> bool) -> bool {
+    pub(crate) fn has_only_failures(&self, is_skippable: impl Fn(&FailureSummary) -> bool) -> bool {
         let ReportedTaskCounts { active, running, failed, .. } = self.counts;
         self.has_successful_task()
             && failed > 0
@@ -228,7 +228,7 @@ impl EndedJob {
 
     /// Whether name conflicts explain the job's failure. A cancellation or another failure rules
     /// that out, unless the job has reached its limit of failures.
-    pub fn has_failed_over_names(&self) -> bool {
+    pub(crate) fn has_failed_over_names(&self) -> bool {
         let conflicts = self.failures.iter().filter(|row| failures::is_name_conflict(row)).count();
         let has_no_other_cause = conflicts == self.failures.len() && self.counts.active == 0;
         conflicts > 0 && (has_no_other_cause || self.has_reached_max_failures)

@@ -59,7 +59,11 @@ pub async fn wait_until_started(client: &Client, job: &str, task: &str) -> anyho
 }
 
 /// Waits until a task has ended, and returns it.
-pub async fn wait_until_ended(client: &Client, job: &str, task: &str) -> anyhow::Result<Value> {
+pub(crate) async fn wait_until_ended(
+    client: &Client,
+    job: &str,
+    task: &str,
+) -> anyhow::Result<Value> {
     Ok(wait_for_state(client, job, task, &[TaskState::Completed]).await?.json)
 }
 
@@ -86,7 +90,7 @@ async fn wait_for_state(
 
 /// Copies a task's stdout and stderr to ours until the task is completed. Returns the task. A
 /// closed pipe is an error only if the task is still running.
-pub async fn print_output(client: &Client, job: &str, task: &str) -> anyhow::Result<Value> {
+pub(crate) async fn print_output(client: &Client, job: &str, task: &str) -> anyhow::Result<Value> {
     let file_path = |name: &str| {
         format!("/jobs/{}/tasks/{}/files/{name}", encode_segment(job), encode_segment(task))
     };

@@ -11,7 +11,7 @@ use lote_client::jobs::latest_runs::LatestRuns;
 use lote_client::reporting::api_error::format_error;
 use lote_client::{Client, encode_path, encode_segment, error_status};
 use lote_shared::clock;
-use lote_shared::file_pattern::matches_pattern;
+use lote_shared::file_pattern::{FilePattern, matches_pattern};
 use lote_terminal::note;
 use lote_types::model::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};

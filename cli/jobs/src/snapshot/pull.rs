@@ -208,7 +208,7 @@ pub(crate) async fn pull_and_report_new(
 }
 
 /// The note for a submitter whose folder no worker writes to.
-pub fn note_pull_needed(job: &str) -> CodedMessage<'static> {
+pub(crate) fn note_pull_needed(job: &str) -> CodedMessage<'static> {
     let message = format!(
         "no worker on this machine can write files as you; `lote job wait {job}` or `lote job pull \
          {job}` copies the results back"

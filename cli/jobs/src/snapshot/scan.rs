@@ -62,7 +62,7 @@ pub struct FolderScan {
 }
 
 /// Refuses a folder that must never be sent with a job.
-pub fn check_sendable(folder: &Path) -> anyhow::Result<()> {
+pub(crate) fn check_sendable(folder: &Path) -> anyhow::Result<()> {
     let canonical = folder.canonicalize().with_context(|| display_path(folder))?;
     let name = display_path(folder);
     ensure!(canonical.is_dir(), "{name} is not a folder; specify the folder that contains it");
@@ -98,7 +98,7 @@ impl FolderScan {
         FolderScan::new_excluding(root, purpose, Vec::new())
     }
 
-    pub fn new_excluding(
+    pub(crate) fn new_excluding(
         root: &Path,
         purpose: ScanPurpose,
         unused: Vec<PathBuf>,
@@ -222,7 +222,7 @@ impl FolderScan {
 
     /// Whether the times of folders and links are sent. Tools leave temporary files in an
     /// environment, so with those times workers would unpack it again for most jobs.
-    pub fn has_folder_times(&self) -> bool {
+    pub(crate) fn has_folder_times(&self) -> bool {
         self.purpose == ScanPurpose::Snapshot && !is_python_environment(&self.root)
     }
 
@@ -268,7 +268,7 @@ impl FolderScan {
     }
 
     /// The links whose targets none of these scans sends, each with its target.
-    pub fn links_out_of<'a>(
+    pub(crate) fn links_out_of<'a>(
         &'a self,
         scans: &'a [FolderScan],
     ) -> impl Iterator<Item = (&'a Path, PathBuf)> {

@@ -226,7 +226,7 @@ pub(super) fn read_index(scan: &FolderScan) -> anyhow::Result<TreeIndex> {
 
 /// Uploads the folder. `mode` overrides the mode of each file. Reading blocks the thread, since the
 /// command has no other work.
-pub async fn upload_tree(
+pub(crate) async fn upload_tree(
     client: &Client,
     container: &str,
     mut scan: FolderScan,
@@ -311,7 +311,7 @@ async fn try_upload(
 }
 
 /// Fetches only the index of a stored tree, given the tree's length.
-pub async fn fetch_index(
+pub(crate) async fn fetch_index(
     client: &Client,
     (container, name): (&str, &str),
     length: u64,

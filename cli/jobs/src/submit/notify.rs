@@ -39,7 +39,7 @@ fn escape_url(url: &str) -> anyhow::Result<String> {
 }
 
 /// The id of the notification job for the job `job`.
-pub fn notification_job_id(job: &str) -> String {
+pub(crate) fn notification_job_id(job: &str) -> String {
     Notification::id(job)
 }
 

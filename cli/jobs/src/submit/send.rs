@@ -58,7 +58,7 @@ pub(crate) async fn send_run(
 }
 
 /// Submits the job. With `person`, the tasks run as that user instead of a user of the pool.
-pub async fn send_submission(
+pub(crate) async fn send_submission(
     client: &Client,
     person: Option<&VouchedSubmitter>,
     submission: Submission,

@@ -119,13 +119,13 @@ fn guess_host(data_dir: &LockedDataDir) -> anyhow::Result<String> {
 /// Removes the socket at which an embedded worker confirms that a request comes from root, because
 /// the coordinator now refuses such confirmations. The worker still runs the tasks that root
 /// submitted earlier.
-pub fn stop_vouching_for_root(worker: PeerId) -> anyhow::Result<()> {
+pub(crate) fn stop_vouching_for_root(worker: PeerId) -> anyhow::Result<()> {
     let socket = Path::new(SOCKETS_FOLDER).join(root_socket_name(&worker.to_string()));
     if socket.exists() { super::locked_data_dir::remove_if_exists(&socket) } else { Ok(()) }
 }
 
 /// The notice for root that names the user that new tasks run as.
-pub fn root_notice(users: TaskUsers) -> &'static str {
+pub(crate) fn root_notice(users: TaskUsers) -> &'static str {
     match users {
         TaskUsers::Worker => "tasks on this machine run as root, because of --task-users worker",
         TaskUsers::Machine => {
@@ -140,7 +140,7 @@ pub fn root_notice(users: TaskUsers) -> &'static str {
 }
 
 /// Prints how to add a machine.
-pub async fn print_invitation(env: &BTreeMap<String, String>) {
+pub(crate) async fn print_invitation(env: &BTreeMap<String, String>) {
     match create_join_command(env).await {
         Ok(line) => outln!(
             "To add a machine, run this line there. The token works once, and expires in an hour \
@@ -155,7 +155,7 @@ pub async fn print_invitation(env: &BTreeMap<String, String>) {
 }
 
 /// Makes a token for one worker, and returns the command that uses it.
-pub async fn create_join_command(env: &BTreeMap<String, String>) -> anyhow::Result<String> {
+pub(crate) async fn create_join_command(env: &BTreeMap<String, String>) -> anyhow::Result<String> {
     let token =
         create_token(&Client::from_env(env)?, &worker_token_request("lote up --allow-join"))
             .await?;

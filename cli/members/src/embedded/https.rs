@@ -10,12 +10,12 @@ use lote_coordinator::membership::join::authority::Authority;
 use lote_shared::clock;
 use std::fs;
 
-pub const AUTHORITY_FILE: &str = "authority.json";
+pub(crate) const AUTHORITY_FILE: &str = "authority.json";
 /// Subdomains of this domain also resolve to loopback.
 pub const DOMAIN: &str = "localhost";
 
 /// The folder's certificate authority, created on first use.
-pub fn load_or_create_authority(data_dir: &LockedDataDir) -> anyhow::Result<Authority> {
+pub(crate) fn load_or_create_authority(data_dir: &LockedDataDir) -> anyhow::Result<Authority> {
     // Use the authority that `--allow-join` saved, because a restored folder has no other copy.
     if let Some(saved) = super::allow_join::read_saved(data_dir.path())? {
         return Ok(saved.coordinator.authority);
@@ -40,7 +40,7 @@ pub fn load_or_create_authority(data_dir: &LockedDataDir) -> anyhow::Result<Auth
 }
 
 /// The certificate for the interfaces on loopback, which is also valid for `extra_names`.
-pub fn for_loopback(
+pub(crate) fn for_loopback(
     data_dir: &LockedDataDir,
     domain: &str,
     extra_names: &[String],

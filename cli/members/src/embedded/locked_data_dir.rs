@@ -60,7 +60,7 @@ const DATALESS_ENTRIES: [&str; 6] = [
 /// The default data folder of a worker. The path includes the machine's name, because machines may
 /// share home folders. Root uses `/var/lib`, because the users that tasks run as cannot enter
 /// root's home.
-pub fn default_for_worker() -> Option<PathBuf> {
+pub(crate) fn default_for_worker() -> Option<PathBuf> {
     if rustix::process::geteuid().is_root() {
         return Some("/var/lib/lote-worker".into());
     }
@@ -92,7 +92,7 @@ impl LockedDataDir {
 
     /// Opens or creates an empty folder for a restore. No cluster starts on it until it is
     /// [filled](LockedDataDir::set_filled), and an interrupted restore can be repeated.
-    pub fn open_to_fill(path: &Path) -> anyhow::Result<LockedDataDir> {
+    pub(crate) fn open_to_fill(path: &Path) -> anyhow::Result<LockedDataDir> {
         let error_context = || format!("could not create {}", path.display());
         if !is_half_restored(path) {
             if !path.exists() {
@@ -112,7 +112,7 @@ impl LockedDataDir {
     }
 
     /// Marks the restore as complete, so that a cluster can start on the folder.
-    pub fn set_filled(&self) -> anyhow::Result<()> {
+    pub(crate) fn set_filled(&self) -> anyhow::Result<()> {
         let marker = self.path.join(RESTORE_MARKER_FILE);
         let removed = fs::remove_file(&marker).and_then(|()| sync_directory(&self.path));
         removed.with_context(|| format!("could not remove {}", marker.display()))
@@ -187,12 +187,12 @@ impl LockedDataDir {
     }
 
     /// Saves the account after joining a cluster, or after a key change.
-    pub fn save_account(&self, account: &EmbeddedAccount) -> anyhow::Result<()> {
+    pub(crate) fn save_account(&self, account: &EmbeddedAccount) -> anyhow::Result<()> {
         write_private(&self.path.join(ACCOUNT_FILE), &serde_json::to_vec_pretty(account)?)
     }
 
     /// Writes `lote.env` atomically. Call this once all interfaces answer.
-    pub fn write_env(&self, variables: &[(&str, String)]) -> anyhow::Result<()> {
+    pub(crate) fn write_env(&self, variables: &[(&str, String)]) -> anyhow::Result<()> {
         let mode = if has_service_group() { 0o640 } else { 0o600 };
         // Readers of `lote.env` need the certificate that it names.
         let certificate = self.path.join(CA_FILE);
@@ -207,7 +207,7 @@ impl LockedDataDir {
 
     /// Removes `lote.env`, whose presence means that the coordinator is up. A file that lists other
     /// coordinators is renamed instead, so that commands can still find those coordinators.
-    pub fn remove_env(&self) -> anyhow::Result<()> {
+    pub(crate) fn remove_env(&self) -> anyhow::Result<()> {
         let path = self.env_path();
         if read_env(&path).is_ok_and(|env| {
             env.contains_key(lote_client::identity::env_file::OTHER_COORDINATORS_VARIABLE)

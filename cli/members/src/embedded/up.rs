@@ -408,7 +408,7 @@ async fn check_resolves_to_loopback(name: &str) -> anyhow::Result<()> {
 }
 
 /// The folder of an embedded worker.
-pub fn worker_data_dir(data_dir: &Path, number: u32) -> PathBuf {
+pub(crate) fn worker_data_dir(data_dir: &Path, number: u32) -> PathBuf {
     data_dir.join("workers").join(number.to_string())
 }
 

@@ -486,7 +486,7 @@ pub(crate) fn resolve_account_groups(
 }
 
 /// Checks and returns the origins from the command line, or else from the file.
-pub fn resolve_origins(
+pub(crate) fn resolve_origins(
     given: Vec<String>,
     from_file: Option<Vec<String>>,
 ) -> anyhow::Result<Vec<String>> {
@@ -504,7 +504,7 @@ pub fn resolve_origins(
 }
 
 /// Checks and returns the names from the command line, or else from the file.
-pub fn resolve_certificate_names(
+pub(crate) fn resolve_certificate_names(
     given: Vec<String>,
     from_file: Option<Vec<String>>,
 ) -> anyhow::Result<Vec<String>> {
@@ -520,14 +520,14 @@ pub fn resolve_certificate_names(
 }
 
 /// Whether this may be the name or the address of a machine.
-pub fn is_host(text: &str) -> bool {
+pub(crate) fn is_host(text: &str) -> bool {
     let is_name =
         !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c));
     is_name || text.parse::<IpAddr>().is_ok()
 }
 
 /// Reads a settings file; an unknown key is an error.
-pub fn read_settings_file<T: serde::de::DeserializeOwned>(path: &Path) -> anyhow::Result<T> {
+pub(crate) fn read_settings_file<T: serde::de::DeserializeOwned>(path: &Path) -> anyhow::Result<T> {
     let text = lote_client::text_encoding::read(path)?;
     toml::from_str(&text)
         .with_context(|| format!("{} is not a valid Lote settings file", path.display()))

@@ -16,7 +16,7 @@ const READY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Writes `lote.env` once the interfaces answer, and returns its variables. A coordinator that
 /// `is_alone` times out; others wait for a majority.
-pub async fn write_when_ready(
+pub(crate) async fn write_when_ready(
     data_dir: &LockedDataDir,
     account: &EmbeddedAccount,
     endpoints: &ClientEndpoints,

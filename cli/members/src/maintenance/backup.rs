@@ -493,7 +493,7 @@ impl VerifiedBackup {
 
     /// Fills a data folder. `adjust` may change it before a cluster can start on it. Returns the
     /// stored files that could not be restored.
-    pub fn restore_into(
+    pub(crate) fn restore_into(
         &self,
         data_dir: &Path,
         allow_lost_files: bool,

@@ -56,7 +56,7 @@ pub struct SavedJoin {
 }
 
 impl SavedJoin {
-    pub fn join_info(&self) -> members::JoinInfo {
+    pub(crate) fn join_info(&self) -> members::JoinInfo {
         let coordinators = self.coordinators.iter().map(|member| protocol::Member {
             peer: member.peer.clone(),
             role: members::network_role(member.role),
@@ -107,7 +107,7 @@ impl SavedCoordinator {
 
     /// Whether this coordinator may have joined with `token`. Such a token, left in a unit file, is
     /// not a request to join again.
-    pub fn has_joined_by(&self, token: &JoinToken) -> bool {
+    pub(crate) fn has_joined_by(&self, token: &JoinToken) -> bool {
         let joined = self.joined.as_ref();
         joined.is_some_and(|joined| joined.token.is_empty() || joined.token == token.id.to_string())
     }
@@ -170,7 +170,7 @@ impl SavedWorker {
 }
 
 /// Reads `cluster.json`; `None` if the folder belongs to no cluster yet.
-pub fn read_membership<T: DeserializeOwned>(data_dir: &Path) -> anyhow::Result<Option<T>> {
+pub(crate) fn read_membership<T: DeserializeOwned>(data_dir: &Path) -> anyhow::Result<Option<T>> {
     read(data_dir, CLUSTER_FILE)
 }
 
@@ -225,7 +225,7 @@ pub(crate) fn read<T: DeserializeOwned>(data_dir: &Path, name: &str) -> anyhow::
 
 /// Names for a server certificate: the advertised name, the domain's wildcards, the bound
 /// addresses, loopback, and the operator's `extra_names`.
-pub fn certificate_names(
+pub(crate) fn certificate_names(
     advertise: Option<&str>,
     domain: Option<&str>,
     bound: &[SocketAddr],

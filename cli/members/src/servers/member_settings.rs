@@ -337,7 +337,7 @@ pub struct WorkerSettings {
 
 impl CoordinatorSettings {
     /// Fails if one of the ports is in use.
-    pub fn check_ports(&self) -> anyhow::Result<()> {
+    pub(crate) fn check_ports(&self) -> anyhow::Result<()> {
         let ports = [
             (self.batch_bind, "--batch-bind"),
             (self.blob_bind, "--blob-bind"),
@@ -354,7 +354,7 @@ impl CoordinatorSettings {
 }
 
 /// The settings for chunk maintenance with this grace period.
-pub fn storage_settings(
+pub(crate) fn storage_settings(
     grace_seconds: Option<u64>,
 ) -> anyhow::Result<maintenance::MaintenanceSettings> {
     let seconds = grace_seconds.unwrap_or(maintenance::DEFAULT_GRACE.as_secs());

@@ -196,7 +196,7 @@ impl FormulaContext {
     }
 
     /// Whether the pool has no samples yet.
-    pub fn has_no_samples(&self) -> bool {
+    pub(crate) fn has_no_samples(&self) -> bool {
         self.history.0.is_empty()
     }
 }

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Maximum number of nodes in one task's locality ranking.
-pub const RANKED_NODES_MAX: usize = 64;
+pub(crate) const RANKED_NODES_MAX: usize = 64;
 /// Maximum number of hosts per input file that the ranking considers.
 pub const HOLDERS_MAX: usize = 256;
 

@@ -20,7 +20,7 @@ use super::records::AccountRecord;
 use super::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
 use lote_types::model::AccountId;
 
-pub const KEYS_MAX: usize = 2;
+pub(crate) const KEYS_MAX: usize = 2;
 
 impl Cluster {
     pub(super) fn add_account(

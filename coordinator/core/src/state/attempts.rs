@@ -92,7 +92,7 @@ pub struct LatestRun {
 
 impl LatestRun {
     /// Whether the attempt is to be sent to its node, or is on its way there.
-    pub fn is_to_start(&self) -> bool {
+    pub(crate) fn is_to_start(&self) -> bool {
         self.is_held && !self.started
     }
 

@@ -57,7 +57,7 @@ pub use lote_types::model::files::file::COPIES_MAX;
 /// Maximum number of rows that one sweep removes.
 pub const SWEEP_MAX: usize = 900;
 /// A blob's staged blocks are deleted if no block has been added for this long (7 days).
-pub const STAGED_MAX_AGE_MS: u64 = 7 * 24 * 3600 * 1000;
+pub(crate) const STAGED_MAX_AGE_MS: u64 = 7 * 24 * 3600 * 1000;
 /// Maximum number of staged blocks of one blob.
 pub const STAGED_MAX: usize = 100_000;
 

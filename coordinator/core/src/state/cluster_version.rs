@@ -44,7 +44,7 @@ impl ClusterVersion {
     /// Adds: account keys, access tokens and certificates; worker maintenance; job dependencies;
     /// task requests for a share of a machine or of a limit; error lines of failed tasks; peak
     /// memory; node deallocation.
-    pub const V9: ClusterVersion = ClusterVersion(9);
+    pub(crate) const V9: ClusterVersion = ClusterVersion(9);
     /// Adds: specs as JSON text, in one row with their record; atomic creation of jobs with their
     /// tasks; users, with fair-share order, per-user limits and usage; the audit log; retention of
     /// jobs; pools with a node on each machine; the load of machines; leases of blobs.
@@ -52,13 +52,13 @@ impl ClusterVersion {
     /// Adds: typed processes and Slurm options; independent start conditions; retries within their
     /// job; one account of resources for each machine; pool rules and planned drains; tasks that
     /// outlive an outage; quotas for each person; snapshots of folders.
-    pub const V11: ClusterVersion = ClusterVersion(11);
+    pub(crate) const V11: ClusterVersion = ClusterVersion(11);
     /// Adds: tickets and rounds for the results of snapshots; confirmed ends of multi-node tasks;
     /// ranks divided among machines; lending, and reclaiming idle GPUs; successors of several jobs
     /// on one node; drains that end by themselves; holds after a restore or failed prologs;
     /// notifications of schedules; surveys, histories and reboots of machines; join tokens that
     /// grant trust; the time of the last backup.
-    pub const V12: ClusterVersion = ClusterVersion(12);
+    pub(crate) const V12: ClusterVersion = ClusterVersion(12);
     /// Adds: a limit on the failed tasks of a job; the table rows of tasks; dependencies on tasks
     /// that `--resume` has added; backup schedules; remotes and temporary workers.
     /// Tasks beyond a limit give way to other users' borrowers, and are chosen by priority and age.
@@ -77,12 +77,12 @@ impl ClusterVersion {
     /// A job wakes an empty autoscaled pool, and the ends of its logs outlive their nodes.
     /// Accounts have core quotas, and an operator can act in any account.
     /// Removed keys and former Blob endpoints are remembered.
-    pub const V15: ClusterVersion = ClusterVersion(15);
+    pub(crate) const V15: ClusterVersion = ClusterVersion(15);
     /// Adds: the recipes and projects of stored jobs, and sealed stamps.
     /// A node remembers the packages with which it ran its start task.
     /// A faulty disk does not end a node's attempts.
     /// The tasks that one pattern of `--store` has failed share a failure group.
-    pub const V16: ClusterVersion = ClusterVersion(16);
+    pub(crate) const V16: ClusterVersion = ClusterVersion(16);
     /// Adds: a task of a stored job gives up its slots while it stores its results.
     pub const V17: ClusterVersion = ClusterVersion(17);
     /// Adds: `lote make` sets results aside, and takes local folders.
@@ -323,7 +323,7 @@ impl Action {
             Action::ArrayAdd { array, .. } => specs::task_since(&array.task.spec),
             Action::ScheduleAdd { spec } => specs::job_since(&spec.job),
             Action::ScheduleChange { change: ScheduleOperation::Patch(patch), .. } => {
-                patch.job.as_ref().map_or(OLDEST, |job| specs::job_since(job))
+                patch.job.as_ref().map_or(OLDEST, specs::job_since)
             }
             Action::AccessChange {
                 change: AccessChange::SuspendAll { .. } | AccessChange::Enable(_),

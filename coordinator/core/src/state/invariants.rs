@@ -194,7 +194,8 @@ impl InvariantChecker {
     }
 
     /// Creates a checker that may be called at any interval.
-    pub fn now_and_then() -> InvariantChecker {
+    #[cfg(test)]
+    pub(crate) fn now_and_then() -> InvariantChecker {
         InvariantChecker::default()
     }
 

@@ -58,7 +58,7 @@ pub const JOBS_ACTIVE_MAX: u32 = 20_000;
 const JOBS_ACTIVE_MAX_BEFORE_V10: u32 = 1_000;
 /// How long a job created with `terminatejob` and no tasks waits for its first task before it
 /// terminates (spec §3.9).
-pub const EMPTY_GRACE_MS: u64 = 60_000;
+pub(crate) const EMPTY_GRACE_MS: u64 = 60_000;
 
 const REASON_USER: &str = "UserTerminate";
 const REASON_WALL_CLOCK: &str = "MaxWallClockTimeExpiry";

@@ -49,7 +49,7 @@ pub const COORDINATORS_MAX: usize = 5;
 /// Maximum number of stored tokens, valid or not.
 pub const TOKENS_MAX: usize = 1_000;
 /// How long an expired token is kept and still reported as expired, in milliseconds.
-pub const TOKEN_RETENTION_MS: u64 = 24 * 60 * 60 * 1000;
+pub(crate) const TOKEN_RETENTION_MS: u64 = 24 * 60 * 60 * 1000;
 /// Maximum number of expired tokens dropped when one token is added.
 const TOKENS_DROPPED_MAX: usize = 16;
 

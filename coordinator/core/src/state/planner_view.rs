@@ -83,7 +83,7 @@ impl WaitingTask<'_> {
 
     /// The resources that must be free for the task to start beside `free_gpus` unused GPUs: its
     /// claim, and the cores kept for these GPUs.
-    pub fn needs_free(&self, node: &PlannedNode, free_gpus: u32) -> Resources {
+    pub(crate) fn needs_free(&self, node: &PlannedNode, free_gpus: u32) -> Resources {
         let mut needs = self.claim(node);
         needs.cores =
             needs.cores.saturating_add(self.leaves_per_gpu(&needs).saturating_mul(free_gpus));
@@ -91,7 +91,7 @@ impl WaitingTask<'_> {
     }
 
     /// The cores that the task must leave for each free GPU if it holds `claim`.
-    pub fn leaves_per_gpu(&self, claim: &Resources) -> u32 {
+    pub(crate) fn leaves_per_gpu(&self, claim: &Resources) -> u32 {
         if claim.gpus == 0 && claim.cores > 0 { self.keep_cores_per_gpu } else { 0 }
     }
 
@@ -122,7 +122,7 @@ impl WaitingTask<'_> {
     }
 
     /// `estimate` must be that of the task's job.
-    pub fn run_time_rank(&self, estimate: &RunTimeEstimate) -> RunTimeRank {
+    pub(crate) fn run_time_rank(&self, estimate: &RunTimeEstimate) -> RunTimeRank {
         self.job.run_time_rank(self.record.time_limit_ms(), estimate.running_ms)
     }
 }
@@ -238,7 +238,7 @@ impl<'a> ReadyPool<'a> {
 
     /// The number of the task's ranks that the node could run, if it has room for the parts that
     /// `fits` accepts.
-    pub fn room_for_ranks<'t>(
+    pub(crate) fn room_for_ranks<'t>(
         &self,
         task: &WaitingTask<'t>,
         node: &PlannedNode,
@@ -270,7 +270,7 @@ impl<'a> ReadyPool<'a> {
 
     /// The resources that the task would count against its owner with these numbers of ranks on
     /// these nodes.
-    pub fn parts_work(&self, task: &WaitingTask, parts: &[(NodeKey, u32)]) -> HeldAmounts {
+    pub(crate) fn parts_work(&self, task: &WaitingTask, parts: &[(NodeKey, u32)]) -> HeldAmounts {
         let Some(first) = parts.first().and_then(|(node, _)| self.cluster.nodes.get(*node)) else {
             return HeldAmounts::default();
         };

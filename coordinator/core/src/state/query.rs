@@ -39,7 +39,7 @@ impl Cluster {
     }
 
     /// The number of replies cached for idempotent retries.
-    pub fn answers_remembered(&self) -> usize {
+    pub(crate) fn answers_remembered(&self) -> usize {
         self.reply_cache.len()
     }
 
@@ -91,7 +91,7 @@ impl Cluster {
 
     /// The number of a pool's dedicated or low-priority nodes that are leaving, whatever state they
     /// show.
-    pub fn nodes_leaving(&self, pool: PoolKey, dedicated: bool) -> u32 {
+    pub(crate) fn nodes_leaving(&self, pool: PoolKey, dedicated: bool) -> u32 {
         self.pools.get(&pool).map_or(0, |pool| pool.leaving(dedicated))
     }
 
@@ -169,7 +169,7 @@ impl Cluster {
     }
 
     /// Whether a job manager task is assigned to the node.
-    pub fn has_manager(&self, key: NodeKey) -> bool {
+    pub(crate) fn has_manager(&self, key: NodeKey) -> bool {
         let held = self.nodes.get(key).into_iter().flat_map(|node| node.held.iter());
         let mut jobs =
             held.filter_map(|task| Some((task, self.jobs.get(&self.tasks.get(task)?.job)?)));
@@ -505,7 +505,7 @@ impl Cluster {
         self.cursors.keys().copied()
     }
 
-    pub fn has_cursor(&self, key: CursorKey) -> bool {
+    pub(crate) fn has_cursor(&self, key: CursorKey) -> bool {
         self.cursors.contains_key(&key)
     }
 
@@ -586,7 +586,7 @@ impl<'a> ReadyPool<'a> {
     }
 
     /// Whether the node could run a multi-node task of the job if the node were empty.
-    pub fn suits_gangs(&self, job: JobKey, node: NodeKey) -> bool {
+    pub(crate) fn suits_gangs(&self, job: JobKey, node: NodeKey) -> bool {
         let job_and_node = self.cluster.jobs.get(&job).zip(self.cluster.nodes.get(node));
         job_and_node.is_some_and(|(job, node)| self.cluster.suits_gangs(job, node))
     }
@@ -607,7 +607,7 @@ impl<'a> ReadyPool<'a> {
 
     /// Whether the node is ruled out for the job: the job may not use its host, or the job's
     /// preparation task failed there.
-    pub fn is_barred(&self, job: JobKey, node: NodeKey) -> bool {
+    pub(crate) fn is_barred(&self, job: JobKey, node: NodeKey) -> bool {
         self.readiness(job, node) == Some(PreparationStatus::Barred)
     }
 
@@ -618,7 +618,7 @@ impl<'a> ReadyPool<'a> {
 
     /// Whether the job has a preparation task or restricts its hosts, so that not every node can
     /// run its tasks at once.
-    pub fn chooses_nodes(&self, job: JobKey) -> bool {
+    pub(crate) fn chooses_nodes(&self, job: JobKey) -> bool {
         let Some(job) = self.cluster.jobs.get(&job) else { return false };
         job.hosts_and_start.chooses_hosts()
             || job.record.spec.remotes.is_some()
@@ -630,7 +630,7 @@ impl<'a> ReadyPool<'a> {
     }
 
     /// How many more tasks of the job may be assigned before it reaches `maxParallelTasks`.
-    pub fn parallel_left(&self, job: JobKey) -> u64 {
+    pub(crate) fn parallel_left(&self, job: JobKey) -> u64 {
         let Some(job) = self.cluster.jobs.get(&job) else { return 0 };
         u64::try_from(job.record.spec.max_parallel_tasks)
             .map_or(u64::MAX, |max| max.saturating_sub(job.live))

@@ -28,7 +28,7 @@ pub struct SlotsAndNodes {
 }
 
 impl SlotsAndNodes {
-    pub fn on_one_node(slots: u16) -> SlotsAndNodes {
+    pub(crate) fn on_one_node(slots: u16) -> SlotsAndNodes {
         SlotsAndNodes { slots, nodes: 1 }
     }
 
@@ -93,12 +93,12 @@ impl SameShapeJobs {
     }
 
     /// The jobs with the times at which they began to wait, longest wait first.
-    pub fn longest_waiting(&self) -> impl Iterator<Item = (Timestamp, JobKey)> {
+    pub(crate) fn longest_waiting(&self) -> impl Iterator<Item = (Timestamp, JobKey)> {
         self.by_since.iter().copied()
     }
 
     /// The first job from `start` on, in the order for backfilling.
-    pub fn shortest_from(&self, start: Bound<LengthKey>) -> Option<LengthKey> {
+    pub(crate) fn shortest_from(&self, start: Bound<LengthKey>) -> Option<LengthKey> {
         self.by_length.range((start, Bound::Unbounded)).next().copied()
     }
 }
@@ -118,7 +118,7 @@ impl PoolQueue {
         self.by_owner.keys()
     }
 
-    pub fn jobs_of(&self, person: &Person) -> impl Iterator<Item = ReadyJob> + use<'_> {
+    pub(crate) fn jobs_of(&self, person: &Person) -> impl Iterator<Item = ReadyJob> + use<'_> {
         self.by_owner.get(person).into_iter().flat_map(|jobs| jobs.by_use.iter().map(ready_job))
     }
 
@@ -295,7 +295,12 @@ impl Cluster {
 }
 
 impl IndexedAccount {
-    pub fn remove_from_queue(&mut self, key: JobKey, owner: &Person, entry: Option<QueueEntry>) {
+    pub(crate) fn remove_from_queue(
+        &mut self,
+        key: JobKey,
+        owner: &Person,
+        entry: Option<QueueEntry>,
+    ) {
         let Some(entry) = entry else { return };
         let Some(queue) = self.queues.get_mut(&entry.pool) else { return };
         queue.remove(owner, key, &entry);
@@ -322,7 +327,7 @@ impl<'a> ReadyPool<'a> {
     }
 
     /// The sort values of a queued job.
-    pub fn ready_job(&self, job: JobKey) -> Option<ReadyJob> {
+    pub(crate) fn ready_job(&self, job: JobKey) -> Option<ReadyJob> {
         Some(ready_job(&self.cluster.jobs.get(&job)?.queued.as_ref()?.sort_key(job)))
     }
 }

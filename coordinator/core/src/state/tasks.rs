@@ -30,7 +30,7 @@ use lote_types::model::{
 use lote_types::protocol::host::{KillReason, TaskDirectory};
 
 /// Maximum tasks that one command may add.
-pub const TASKS_PER_ADD_MAX: usize = 100;
+pub(crate) const TASKS_PER_ADD_MAX: usize = 100;
 /// The prefix before the node id in an `affinityId`.
 const AFFINITY_PREFIX: &str = "TVM:";
 

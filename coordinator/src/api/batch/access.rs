@@ -72,7 +72,7 @@ pub fn check(
 
 /// Requires the `Operate` right to give a job an auto pool, or to raise its priority above both its
 /// current value and the default of 0.
-pub fn check_job(
+pub(crate) fn check_job(
     principal: &Principal,
     subject: &AccessProperties,
     priority: Option<i16>,
@@ -88,7 +88,7 @@ pub fn check_job(
 
 /// Checks that the caller may create this job. If the caller is a named user, makes that user the
 /// job's owner.
-pub fn authorize_new_job(principal: &Principal, spec: &mut JobSpec) -> Result<(), Error> {
+pub(crate) fn authorize_new_job(principal: &Principal, spec: &mut JobSpec) -> Result<(), Error> {
     check_job(
         principal,
         &AccessProperties::default(),
@@ -129,7 +129,7 @@ impl BatchCaller {
     }
 
     /// Whether this caller may read the start tasks of pools, which can contain keys.
-    pub fn may_read_pools(&self, cluster: &Cluster) -> bool {
+    pub(crate) fn may_read_pools(&self, cluster: &Cluster) -> bool {
         is_allowed(&self.who(cluster), Right::Operate, None, false)
     }
 
@@ -153,7 +153,7 @@ impl BatchCaller {
 
 /// Checks the caller's right to a job. An unknown job is looked up again, as it may have just been
 /// created at another coordinator.
-pub async fn authorize_job(
+pub(crate) async fn authorize_job(
     api: &BatchApi,
     (principal, account): (&Principal, AccountId),
     right: Right,
@@ -198,7 +198,7 @@ async fn find_subject(
 
 impl BatchCall<'_> {
     /// Checks that the caller has the right that the operation needs.
-    pub async fn authorize(&mut self, operation: Operation) -> Result<(), Error> {
+    pub(crate) async fn authorize(&mut self, operation: Operation) -> Result<(), Error> {
         let right = operation.right();
         let id = self.parameter(0).to_owned();
         let identity = (&self.who, self.account);

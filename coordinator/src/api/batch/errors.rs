@@ -3,7 +3,7 @@
 use super::json_writer::ObjectWriter;
 use lote_types::model::Timestamp;
 
-pub use crate::api::error::{Code, Error, code_for_refusal};
+pub use crate::api::error::{Code, Error};
 
 impl Error {
     /// Writes the properties of the error body into `object`.

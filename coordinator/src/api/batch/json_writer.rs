@@ -45,7 +45,7 @@ pub fn object(select: Option<&Select>, fill: impl FnOnce(&mut ObjectWriter)) -> 
 }
 
 /// Appends one object.
-pub fn write_object(
+pub(crate) fn write_object(
     out: &mut Vec<u8>,
     select: Option<&Select>,
     fill: impl FnOnce(&mut ObjectWriter),
@@ -84,14 +84,14 @@ impl ObjectWriter<'_> {
     }
 
     /// Writes a string, unless it is absent.
-    pub fn maybe_text(&mut self, name: &str, value: Option<&str>) {
+    pub(crate) fn maybe_text(&mut self, name: &str, value: Option<&str>) {
         if let Some(value) = value {
             self.text(name, value);
         }
     }
 
     /// Writes a string, unless it is empty.
-    pub fn filled_text(&mut self, name: &str, value: &str) {
+    pub(crate) fn filled_text(&mut self, name: &str, value: &str) {
         if !value.is_empty() {
             self.text(name, value);
         }
@@ -107,7 +107,7 @@ impl ObjectWriter<'_> {
         self.number(name, i64::try_from(value).unwrap_or(i64::MAX));
     }
 
-    pub fn maybe_number(&mut self, name: &str, value: Option<i64>) {
+    pub(crate) fn maybe_number(&mut self, name: &str, value: Option<i64>) {
         if let Some(value) = value {
             self.number(name, value);
         }
@@ -129,7 +129,7 @@ impl ObjectWriter<'_> {
         self.text(name, &value.to_string());
     }
 
-    pub fn maybe_time(&mut self, name: &str, value: Option<Timestamp>) {
+    pub(crate) fn maybe_time(&mut self, name: &str, value: Option<Timestamp>) {
         if let Some(value) = value {
             self.time(name, value);
         }
@@ -216,7 +216,7 @@ impl ObjectWriter<'_> {
 }
 
 /// Writes a `name`/`value` pair, the item format of most lists in the API.
-pub fn name_value(object: &mut ObjectWriter, (name, value): &(String, String)) {
+pub(crate) fn name_value(object: &mut ObjectWriter, (name, value): &(String, String)) {
     object.text("name", name);
     object.text("value", value);
 }

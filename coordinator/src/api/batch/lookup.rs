@@ -183,7 +183,7 @@ pub fn pools(
 }
 
 /// Maps pools through `view` in the order of creation, skipping pools for which it returns `None`.
-pub fn map_pools<T>(
+pub(crate) fn map_pools<T>(
     cluster: &Cluster,
     account: AccountId,
     cursor: Option<&str>,
@@ -208,7 +208,7 @@ pub fn map_pools<T>(
     ))
 }
 
-pub fn node_record<'c>(
+pub(crate) fn node_record<'c>(
     cluster: &'c Cluster,
     account: AccountId,
     pool: &str,
@@ -360,7 +360,7 @@ impl JobStatsSum {
 }
 
 /// Sums the statistics of all jobs of an account.
-pub async fn account_stats(engine: &Engine, account: AccountId) -> BatchStats {
+pub(crate) async fn account_stats(engine: &Engine, account: AccountId) -> BatchStats {
     let mut since = Timestamp::MAX;
     let mut sum = JobStatsSum::default();
     let mut cursor = None;
@@ -446,7 +446,7 @@ pub fn jobs_of_schedule(
 }
 
 /// Lists the status of a job's preparation and release tasks on each node.
-pub fn preparation_statuses(
+pub(crate) fn preparation_statuses(
     cluster: &Cluster,
     account: AccountId,
     id: &str,
@@ -521,7 +521,7 @@ fn schedule_view(cluster: &Cluster, key: ScheduleKey) -> Option<ScheduleView> {
 }
 
 /// Sums the statistics of a schedule's existing jobs.
-pub async fn schedule_stats(engine: &Engine, schedule: &ScheduleRecord) -> BatchStats {
+pub(crate) async fn schedule_stats(engine: &Engine, schedule: &ScheduleRecord) -> BatchStats {
     let mut sum = JobStatsSum::default();
     let mut cursor = None;
 
@@ -716,7 +716,7 @@ pub fn tasks(
 }
 
 /// Counts the tasks of the whole cluster by state: active, running, succeeded, failed.
-pub async fn task_totals(engine: &Engine) -> [u64; 4] {
+pub(crate) async fn task_totals(engine: &Engine) -> [u64; 4] {
     let mut totals = [0; 4];
     let mut cursor = JobKey::default();
 

@@ -145,7 +145,7 @@ pub enum OwnedResource {
 }
 
 impl Operation {
-    pub fn owned_resource(self) -> Option<OwnedResource> {
+    pub(crate) fn owned_resource(self) -> Option<OwnedResource> {
         match routes().iter().find(|route| route.operation == self)?.segments[..] {
             [Segment::Fixed("jobs"), Segment::Parameter, ..] => Some(OwnedResource::Job),
             [Segment::Fixed("jobschedules"), Segment::Parameter, ..] => {

@@ -17,7 +17,7 @@ use lote_types::model::{AccountId, Timestamp};
 
 /// Supported API versions (`batch-wire.md` §1). They differ only in the shape of their messages, so
 /// one superset serves them all.
-pub const VERSIONS: [&str; 19] = [
+pub(crate) const VERSIONS: [&str; 19] = [
     "2017-05-01.5.0",
     "2017-06-01.5.1",
     "2017-09-01.6.0",
@@ -69,7 +69,7 @@ impl Query {
     }
 
     /// `maxresults`, from 1 to `limit`, which is also the default.
-    pub fn max_results(&self, limit: usize) -> Result<usize, Error> {
+    pub(crate) fn max_results(&self, limit: usize) -> Result<usize, Error> {
         let Some(text) = self.get("maxresults") else { return Ok(limit) };
         let invalid = |code, reason: String| Err(Error::query(code, "maxresults", text, reason));
         match text.trim().parse::<i64>().map(usize::try_from) {
@@ -84,7 +84,7 @@ impl Query {
 
     /// `timeOut`, the client's time limit for the request in seconds. Capped at `limit`, which is
     /// also the default.
-    pub fn time_out(&self, limit: u64) -> Result<u64, Error> {
+    pub(crate) fn time_out(&self, limit: u64) -> Result<u64, Error> {
         let Some(text) = self.get("timeOut") else { return Ok(limit) };
         let invalid = |_| {
             Error::query(
@@ -128,7 +128,7 @@ impl Query {
     }
 
     /// Whether `$expand` asks for `stats`. Any other value is an error.
-    pub fn expands_stats(&self) -> Result<bool, Error> {
+    pub(crate) fn expands_stats(&self) -> Result<bool, Error> {
         match self.get("$expand") {
             None => Ok(false),
             Some(text) if text.split(',').all(|name| name.trim() == "stats") => Ok(true),
@@ -156,7 +156,7 @@ impl Query {
 }
 
 /// Reads the conditional headers.
-pub fn parse_preconditions(headers: &HeaderMap) -> Result<Precondition, Error> {
+pub(crate) fn parse_preconditions(headers: &HeaderMap) -> Result<Precondition, Error> {
     let text_value = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
     let tags = |name: &str| {
         text_value(name).map(|text| text.split(',').map(bare_etag).collect::<Vec<_>>())

@@ -27,12 +27,15 @@ use lote_types::model::{ExtraProperties, Span, Timestamp};
 use serde_json::{Map, Value};
 
 /// Parses a required body.
-pub fn parse_body(bytes: &[u8], model: &'static str) -> Result<ValidatedObject, Error> {
+pub(crate) fn parse_body(bytes: &[u8], model: &'static str) -> Result<ValidatedObject, Error> {
     ValidatedObject::new(model, parse_json(bytes)?)
 }
 
 /// Parses an optional body. An empty body equals `{}`.
-pub fn parse_optional_body(bytes: &[u8], model: &'static str) -> Result<ValidatedObject, Error> {
+pub(crate) fn parse_optional_body(
+    bytes: &[u8],
+    model: &'static str,
+) -> Result<ValidatedObject, Error> {
     if bytes.iter().all(u8::is_ascii_whitespace) {
         return Ok(ValidatedObject { properties: Map::new(), path: String::new() });
     }
@@ -40,7 +43,7 @@ pub fn parse_optional_body(bytes: &[u8], model: &'static str) -> Result<Validate
 }
 
 /// Strips the byte order mark that some editors write.
-pub fn strip_bom(bytes: &[u8]) -> &[u8] {
+pub(crate) fn strip_bom(bytes: &[u8]) -> &[u8] {
     bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes)
 }
 
@@ -86,14 +89,14 @@ impl ValidatedObject {
     }
 
     /// Reads a required string, which must not be empty or contain a NUL.
-    pub fn required_text(&mut self, name: &str) -> Result<String, Error> {
+    pub(crate) fn required_text(&mut self, name: &str) -> Result<String, Error> {
         let text = self.text(name).ok_or_else(|| Error::missing(&self.path(name)))?;
         checks::required_text(&self.path, name, &text)?;
         Ok(text)
     }
 
     /// Refuses a string with a NUL, which cannot be passed to a process.
-    pub fn without_nul(&self, name: &str, text: String) -> Result<String, Error> {
+    pub(crate) fn without_nul(&self, name: &str, text: String) -> Result<String, Error> {
         checks::without_nul(&self.path, name, &text)?;
         Ok(text)
     }
@@ -103,7 +106,7 @@ impl ValidatedObject {
     }
 
     /// Reads an integer in the range `min..=max`.
-    pub fn integer_in_range(
+    pub(crate) fn integer_in_range(
         &mut self,
         name: &str,
         min: i64,
@@ -163,25 +166,6 @@ impl ValidatedObject {
         names.iter().for_each(|name| drop(self.properties.remove(*name)));
     }
 
-    /// Refuses unimplemented properties, unless their value is `false`, an empty list or an empty
-    /// object.
-    pub fn refuse_unimplemented(&mut self, names: &[&str]) -> Result<(), Error> {
-        for name in names {
-            let is_requested = match self.properties.remove(*name) {
-                None | Some(Value::Bool(false)) => false,
-                Some(Value::Array(items)) => !items.is_empty(),
-                Some(Value::Object(properties)) => {
-                    properties.values().any(|value| !is_blank(value))
-                }
-                Some(_) => true,
-            };
-            if is_requested {
-                return Err(Error::not_implemented(&self.path(name)));
-            }
-        }
-        Ok(())
-    }
-
     /// Collects the named properties as raw JSON, without secrets.
     pub fn extra_properties(&mut self, names: &[&str]) -> ExtraProperties {
         let mut extra = Map::new();
@@ -197,7 +181,7 @@ impl ValidatedObject {
     }
 
     /// As [`ValidatedObject::extra_properties`], for an update: a blank value removes the property.
-    pub fn changed_extra_properties(&mut self, names: &[&str]) -> Option<ExtraProperties> {
+    pub(crate) fn changed_extra_properties(&mut self, names: &[&str]) -> Option<ExtraProperties> {
         let blank = |name: &&&str| self.properties.get(**name).is_some_and(is_blank);
         let removed: Vec<&str> = names.iter().filter(blank).copied().collect();
 
@@ -215,7 +199,7 @@ impl ValidatedObject {
         self.properties.entry(name.to_owned()).or_insert(value);
     }
 
-    pub fn into_value(self) -> Value {
+    pub(crate) fn into_value(self) -> Value {
         Value::Object(self.properties)
     }
 
@@ -239,7 +223,7 @@ fn is_blank(value: &Value) -> bool {
 const SECRET_PROPERTIES: [&str; 6] =
     ["password", "sshPrivateKey", "accountKey", "sasKey", "protectedSettings", "secretUrl"];
 
-pub fn remove_secrets(value: &mut Value) {
+pub(crate) fn remove_secrets(value: &mut Value) {
     match value {
         Value::Object(properties) => {
             properties.retain(|name, _| !SECRET_PROPERTIES.contains(&name.as_str()));

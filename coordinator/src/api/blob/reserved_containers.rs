@@ -22,12 +22,12 @@ pub fn results_container(user: Option<u32>) -> String {
 }
 
 /// The container for the snapshots of the person with this user id, or of the account.
-pub fn snapshots_container(user: Option<u32>) -> String {
+pub(crate) fn snapshots_container(user: Option<u32>) -> String {
     user.map_or_else(|| SNAPSHOTS.to_owned(), |user| format!("{SNAPSHOTS}-{user}"))
 }
 
 /// The container for the package zips of the person with this user id, or of the account.
-pub fn applications_container(user: Option<u32>) -> String {
+pub(crate) fn applications_container(user: Option<u32>) -> String {
     user.map_or_else(
         || APPLICATIONS_CONTAINER.to_owned(),
         |user| format!("{APPLICATIONS_CONTAINER}-{user}"),
@@ -77,7 +77,7 @@ pub(crate) fn check_new_for(
 
 /// Refuses a name that a person may not give to a new container. `user` is the person's id, if it
 /// is known.
-pub fn check_new(name: &str, user: Option<u32>) -> Result<(), String> {
+pub(crate) fn check_new(name: &str, user: Option<u32>) -> Result<(), String> {
     let is_own = name.starts_with(FILES_PREFIX)
         || (user.is_some()
             && (name == applications_container(user) || name == snapshots_container(user)));
@@ -93,7 +93,7 @@ pub fn check_new(name: &str, user: Option<u32>) -> Result<(), String> {
 
 /// Refuses to let the account use a default container that a person owns. Earlier releases allowed
 /// such ownership.
-pub fn check_owner(name: &str, owner: Option<&str>) -> Result<(), String> {
+pub(crate) fn check_owner(name: &str, owner: Option<&str>) -> Result<(), String> {
     match owner.filter(|_| [RESULTS, APPLICATIONS_CONTAINER, SNAPSHOTS].contains(&name)) {
         None => Ok(()),
         Some(owner) => Err(format!(

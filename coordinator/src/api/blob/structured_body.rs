@@ -210,7 +210,7 @@ impl Encoder {
     }
 
     /// Length of the body.
-    pub fn encoded_length(&self) -> u64 {
+    pub(crate) fn encoded_length(&self) -> u64 {
         (MESSAGE_HEADER_BYTES + CHECKSUM_BYTES) as u64
             + u64::from(self.segment_count) * (SEGMENT_HEADER_BYTES + CHECKSUM_BYTES) as u64
             + self.length

@@ -25,7 +25,7 @@ pub struct AuthorizedTarget {
 /// Checks the signature in the URL's query for one operation. `peer` is where the caller connects
 /// from, for signatures that are bound to addresses. The connection between members is encrypted
 /// and counts as https.
-pub async fn authorize(
+pub(crate) async fn authorize(
     api: &BlobApi,
     url: &str,
     operation: BlobOperation,

@@ -246,7 +246,7 @@ impl ODataFilter {
     }
 
     /// Returns the prefix if the whole filter is `startswith(path, 'prefix')`.
-    pub fn only_prefix(&self, path: &str) -> Option<&str> {
+    pub(crate) fn only_prefix(&self, path: &str) -> Option<&str> {
         match &self.0 {
             FilterExpression::StartsWith(found, prefix) if *found == path => Some(prefix),
             _ => None,

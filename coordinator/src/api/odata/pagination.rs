@@ -16,12 +16,12 @@ const NAME_ENCODE_SET: AsciiSet = VALUE_ENCODE_SET.remove(b'$');
 
 /// Encodes a position as a base64url token, which survives clients that decode and re-encode the
 /// URL.
-pub fn encode_token(position: &str) -> String {
+pub(crate) fn encode_token(position: &str) -> String {
     URL_SAFE_NO_PAD.encode(position)
 }
 
 /// Decodes a token; `None` if this service did not produce it.
-pub fn decode_token(token: &str) -> Option<String> {
+pub(crate) fn decode_token(token: &str) -> Option<String> {
     if token.len() > POSITION_BYTES_MAX * 2 {
         return None;
     }

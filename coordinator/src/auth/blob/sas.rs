@@ -391,12 +391,12 @@ pub fn sign_download(sas: &ContainerSas, blob: &str) -> String {
 
 /// Like [`sign_container`], but for a shareable link to one blob. Removing the container's stored
 /// access policy `policy` revokes the link.
-pub fn sign_link(sas: &ContainerSas, blob: &str, policy: &str) -> String {
+pub(crate) fn sign_link(sas: &ContainerSas, blob: &str, policy: &str) -> String {
     sign_with(sas, Some(blob), &[("si", policy)])
 }
 
 /// Like [`sign_container`], but valid only while the container has the access policy `policy`.
-pub fn sign_under_policy(sas: &ContainerSas, policy: &str) -> String {
+pub(crate) fn sign_under_policy(sas: &ContainerSas, policy: &str) -> String {
     sign_with(sas, None, &[("si", policy)])
 }
 

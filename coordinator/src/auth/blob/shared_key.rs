@@ -147,7 +147,7 @@ fn ms_headers(request: &BlobSignedRequest, order: HeaderOrder) -> Vec<(String, S
 
 /// Compares header names as .NET does: `-` only breaks ties between otherwise equal names; `_`
 /// sorts before digits, and digits before letters.
-pub fn collate(a: &str, b: &str) -> Ordering {
+pub(crate) fn collate(a: &str, b: &str) -> Ordering {
     let weight = |c: char| match c {
         '_' => (0, c),
         c if c.is_ascii_digit() => (2, c),

@@ -63,7 +63,7 @@ impl PeerConnection {
 }
 
 /// Sends a single request to a coordinator.
-pub async fn request_once(
+pub(crate) async fn request_once(
     network: &Network,
     peer: PeerId,
     request: &StorageRequest,

@@ -11,10 +11,10 @@ use serde::{Deserialize, Serialize};
 pub const PATH: &str = "/lote/join";
 /// The header with the newcomer's build and supported versions. Older coordinators would refuse an
 /// extra field in the request's body.
-pub const BUILD_HEADER: &str = "lote-build";
-pub const BODY_MAX: usize = 16 * 1024;
+pub(crate) const BUILD_HEADER: &str = "lote-build";
+pub(crate) const BODY_MAX: usize = 16 * 1024;
 /// Maximum difference between a request's date and this coordinator's clock.
-pub const CLOCK_SKEW_MAX_MS: u64 = crate::auth::CLOCK_SKEW_MAX_MS;
+pub(crate) const CLOCK_SKEW_MAX_MS: u64 = crate::auth::CLOCK_SKEW_MAX_MS;
 pub const NAME_MAX: usize = 64;
 const ADDRESSES_MAX: usize = 8;
 const ADDRESS_MAX: usize = 256;

@@ -30,7 +30,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 /// The error message for a coordinator that tries to join a cluster started by `lote up`.
-pub const ONLY_WORKERS: &str = "only workers can join a cluster that was started with `lote up`; \
+pub(crate) const ONLY_WORKERS: &str = "only workers can join a cluster that was started with `lote up`; \
     to add coordinators, stop it and run `lote init`";
 
 /// Shared state of the join port's handler.

@@ -14,7 +14,7 @@ use openraft::EntryPayload;
 use std::sync::Arc;
 
 /// The number of the first member of a cluster.
-pub const FIRST_MEMBER: MemberId = 1;
+pub(crate) const FIRST_MEMBER: MemberId = 1;
 
 /// An opened folder whose state is loaded into memory. It is returned together with its
 /// [`Applier`].

@@ -232,7 +232,7 @@ pub fn read_snapshot(path: &Path) -> Result<(Option<u64>, String, Cluster), Erro
 }
 
 /// The newest whole snapshot file of a running member's folder.
-pub fn newest_snapshot(root: &Path) -> Option<PathBuf> {
+pub(crate) fn newest_snapshot(root: &Path) -> Option<PathBuf> {
     let entries = fs::read_dir(root.join("raft/snapshots")).ok()?;
     let names = entries.filter_map(|entry| Some(entry.ok()?.path()));
     // The greatest name is the newest snapshot, because names begin with the log index in hex.

@@ -73,7 +73,7 @@ pub fn pool_still_resizing(pool: &str) -> String {
     )
 }
 
-pub fn removal_waits(readiness: RemovalReadiness) -> &'static str {
+pub(crate) fn removal_waits(readiness: RemovalReadiness) -> &'static str {
     if readiness.ending_tasks > 0 {
         return "waiting for cancelled tasks to end";
     }

@@ -18,12 +18,6 @@ pub struct PoolRulesView {
     pub rules: PoolRules,
 }
 
-/// The path at which an operator posts `true` to exempt a job from its pool's rule for idle GPUs.
-/// `job` is the URL-encoded job id.
-pub fn may_idle_path(job: &str) -> String {
-    routes::SET_MAY_IDLE.path_with([job])
-}
-
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(tag = "change", rename_all = "lowercase", deny_unknown_fields)]
 pub enum NodeChangeRequest {

@@ -1,11 +1,6 @@
 //! The reports from which the cluster knows whether a scheduled backup has failed or is late.
 
-use crate::routes;
 use serde::{Deserialize, Serialize};
-
-/// `lote backup --every` posts a [`BackupScheduleReport`] to this path before and after its work.
-/// The answer is `false` if the cluster's version cannot record it.
-pub const SCHEDULE_PATH: &str = routes::RECORD_BACKUP_SCHEDULE.declaration.path;
 
 /// The error code for a chunk that the cluster has found on none of its coordinators.
 pub const CHUNK_LOST_CODE: &str = "ChunkLost";

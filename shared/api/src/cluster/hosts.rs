@@ -9,11 +9,6 @@ pub fn path(host: &str) -> String {
     routes::SHOW_MACHINE.path_with([host])
 }
 
-/// The path to which an operator posts a [`RebootRequest`].
-pub fn reboot_path(peer: &str) -> String {
-    routes::REBOOT_MEMBER.path_with([peer])
-}
-
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct HostDetails {

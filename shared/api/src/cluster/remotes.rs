@@ -19,18 +19,6 @@ pub const REPORT_LIFETIME_MS: u64 = 15_000;
 /// The variable with the remote's name, which only a task on a remote has.
 pub const REMOTE_VARIABLE: &str = "LOTE_TASK_REMOTE";
 
-/// `PUT` takes an [`OpenRequest`], answers with an [`OpenedRemote`], and can be repeated. `DELETE`
-/// removes the remote with its token and its workers.
-pub fn remote_path(name: &str) -> String {
-    routes::OPEN_REMOTE.path_with([name])
-}
-
-/// `POST` takes a [`RemoteReport`], and answers with a [`ReportAnswer`]. The status is 404 once the
-/// remote has been removed.
-pub fn report_path(name: &str) -> String {
-    routes::REPORT_REMOTE.path_with([name])
-}
-
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct OpenRequest {

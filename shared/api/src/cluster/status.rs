@@ -23,8 +23,6 @@ pub const FRESH_TICKET: &str = "fresh";
 pub const LOCAL_FAULT_HEADER: &str = "lote-local-fault";
 /// The coordinator serves everything but uploads, which other coordinators accept.
 pub const STORAGE_FAULT_CODE: &str = "storageUnavailable";
-/// `lote backup` posts to this path once its backup is complete.
-pub const BACKUP_TAKEN_PATH: &str = routes::RECORD_BACKUP.declaration.path;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]

@@ -17,11 +17,6 @@ pub fn path(job: &str) -> String {
     routes::JOB_FILES.path_with([job])
 }
 
-/// Like [`path`], but the answer's warnings also cover the earlier stages.
-pub fn path_with_stages(job: &str) -> String {
-    format!("{}?stages=true", path(job))
-}
-
 /// It is empty for a caller who may not read the job.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]

@@ -10,16 +10,13 @@ use lote_types::spec::JobDependency;
 use lote_types::spec::folder_snapshot::{AwaitedResults, Snapshot};
 use serde::{Deserialize, Serialize};
 
-/// Checks which hosts can access a folder. Takes a `POST` with a [`FolderProbe`] and an optional
-/// voucher (a worker's signed statement of who the caller is), and returns [`FolderProbeResults`].
-pub const PROBE_PATH: &str = routes::PROBE_FOLDER.declaration.path;
-/// The query with which [`PROBE_PATH`] waits longer, and for all hosts. It is no member of
+/// The query with which a probe waits longer, and for all hosts. It is no member of
 /// [`FolderProbe`], because version 11 would refuse that.
 pub const WAIT_FOR_ALL_QUERY: &str = "patient=true";
-/// The query with which [`PROBE_PATH`] fills in [`FolderProbeResults::unseen`]. That reads from
+/// The query with which a probe fills in [`FolderProbeResults::unseen`]. That reads from
 /// disk, so a client asks only for a job that takes a snapshot.
 pub const UNSEEN_JOBS_QUERY: &str = "unseen=true";
-/// The query with which [`PROBE_PATH`] asks only the workers of the submitting machine, in order to
+/// The query with which a probe asks only the workers of the submitting machine, in order to
 /// find the [`FolderProbeResults::courier`], and lists no hosts.
 pub const COURIER_ONLY_QUERY: &str = "courierOnly=true";
 
@@ -32,12 +29,6 @@ pub fn results_path(job: &str) -> String {
 /// Like [`results_path`], for the caller's deleted job with this id or number.
 pub fn deleted_results_path(job: &str) -> String {
     routes::LIST_DELETED_RESULTS.path_with([job])
-}
-
-/// The path of one result, selected by the parameter `name`. `GET` returns the archive of the
-/// task's changed files, and `POST` records its [`Delivery`].
-pub fn result_path(job: &str) -> String {
-    routes::DOWNLOAD_RESULT.path_with([job])
 }
 
 /// Asks a new job's candidate hosts whether they see the marker file that the client has put into

@@ -12,11 +12,6 @@ pub fn path(job: &str) -> String {
     routes::SET_SLURM_OPTION.path_with([job])
 }
 
-/// Returns the path at which a `GET` returns the job's script as a JSON string.
-pub fn script_path(job: &str) -> String {
-    routes::JOB_SCRIPT.path_with([job])
-}
-
 /// A new value for one Slurm option of a job. A value of `None` removes the option.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

@@ -3,14 +3,7 @@
 //! A coordinator refuses unknown fields, since an ignored condition would select too many jobs.
 
 use crate::job_status::job_views::JobStatus;
-use crate::routes;
 use serde::{Deserialize, Serialize};
-
-/// Lists jobs. Takes a `GET` with a [`JobQuery`] as JSON in the parameter `query`, and returns a
-/// [`JobPage`](crate::job_status::job_views::JobPage).
-pub const JOBS_PATH: &str = routes::LIST_JOBS.declaration.path;
-/// Cancels jobs. Takes a `POST` with a [`CancelRequest`], and returns [`CancelResponse`].
-pub const CANCEL_PATH: &str = routes::CANCEL_JOBS.declaration.path;
 
 /// Selects the jobs that match every field. An empty list matches all jobs; otherwise one of its
 /// entries must match.

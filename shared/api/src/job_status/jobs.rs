@@ -2,15 +2,12 @@
 
 use crate::job_status::job_overview::JobOverview;
 use crate::job_status::job_views::JobStatus;
-use crate::routes;
 use crate::states::Reported;
 use lote_types::model::{EndCause, JobLabel, JobState};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-pub const RELEASE_RESTORED_PATH: &str = routes::RELEASE_RESTORED.declaration.path;
-
-/// The answer of [`RELEASE_RESTORED_PATH`].
+/// The answer of [`crate::routes::RELEASE_RESTORED`].
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ReleasedJobs {

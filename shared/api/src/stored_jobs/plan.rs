@@ -15,16 +15,8 @@ use super::pruning::ObsoleteFile;
 use super::recipe::SentFiles;
 use super::resume::ResumePlan;
 use crate::job_control::submission::{Submission, SubmissionTasks, UnmatchedInput};
-use crate::routes;
 use lote_types::model::files::result_stamp::Digest;
 use serde::{Deserialize, Serialize};
-
-/// Takes a [`PlanRequest`], and answers with a [`SubmissionPlan`], or with `null` if the job gets
-/// no recipe.
-pub const PLAN_PATH: &str = routes::PLAN_SUBMISSION.declaration.path;
-/// Takes the [`PlanRequest`] of an accepted submission, and answers with its recipe's serial, or
-/// with `null` if the job has been submitted again.
-pub const RECIPE_PATH: &str = routes::SAVE_RECIPE.declaration.path;
 
 /// A job with more tasks has no recipe, because the coordinator holds a recipe in memory.
 pub const RECIPE_TASKS_MAX: u64 = 250_000;

@@ -1,13 +1,7 @@
 //! How a stored file was made, and whether it is current.
 
 use super::state::ResultState;
-use crate::routes;
 use serde::{Deserialize, Serialize};
-
-/// The route of a [`Provenance`]. `file` is `CONTAINER/NAME`, encoded as one segment.
-pub fn provenance_path(file: &str) -> String {
-    routes::PROVENANCE.path_with([file])
-}
 
 /// A member is `None` if it is unknown, or if the caller may not read the job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -2,14 +2,10 @@
 
 use super::recipe::{RecipeTask, StageId, unique};
 use super::state::{Finding, JudgedFile, Verdict};
-use crate::routes;
 use lote_types::model::files::result_stamp::Digest;
 use lote_types::spec::stored_job::is_folder;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-
-/// Takes a [`PruneRequest`], and answers with a [`PrunePlan`]. It changes nothing.
-pub const PRUNE_PATH: &str = routes::PLAN_PRUNING.declaration.path;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
@@ -130,7 +126,7 @@ pub fn find_unconfirmed<'a>(
 /// `named` are the files that patterns name exactly. The names behind a wildcard are unknown, but a
 /// task with the very patterns of a former task is its successor. If several former tasks had these
 /// patterns, their files count only while no confirmation would be needed to delete them.
-pub fn find_in_the_way<'v, 'a>(
+pub(crate) fn find_in_the_way<'v, 'a>(
     verdict: &'v Verdict<'a>,
     tasks: &[RecipeTask],
     has_own_patterns: bool,

@@ -40,7 +40,7 @@ pub trait StoredJobCluster {
 
 /// Reads the job's results, and records in the submission how many values it has, and which results
 /// belong to none of them. Also returns the number of other files in their folder.
-pub async fn read_results<C: StoredJobCluster>(
+pub(crate) async fn read_results<C: StoredJobCluster>(
     cluster: &C,
     submission: &mut Submission,
 ) -> Result<(ResultIndex, u64), C::Error> {
@@ -90,7 +90,7 @@ pub async fn resume<C: StoredJobCluster>(
 }
 
 /// Deletes the job's unsuccessful tasks that this whole submission does not have.
-pub async fn delete_abandoned_tasks<C: StoredJobCluster>(
+pub(crate) async fn delete_abandoned_tasks<C: StoredJobCluster>(
     cluster: &C,
     submission: &Submission,
 ) -> Result<(), C::Error> {

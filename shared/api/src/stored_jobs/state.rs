@@ -205,7 +205,7 @@ impl<'a> LatestRun<'a> {
     }
 
     /// Returns `None` if the run is current.
-    pub fn why_outdated(&self, today: Option<Fingerprint>) -> Option<RunReason> {
+    pub(crate) fn why_outdated(&self, today: Option<Fingerprint>) -> Option<RunReason> {
         let Some(today) = today else { return Some(RunReason::MissingInput) };
         let Fingerprint { command, inputs, versions, packages } = self.file.stamp.task.fingerprint;
 

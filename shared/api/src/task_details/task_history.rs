@@ -12,11 +12,6 @@ pub fn job_path(job: &str) -> String {
     routes::JOB_HISTORY.path_with([job])
 }
 
-/// The path of a task's list of [`TaskAttempt`]s, the oldest first.
-pub fn attempts_path(job: &str, task: &str) -> String {
-    routes::TASK_ATTEMPTS.path_with([job, task])
-}
-
 /// The path of what is kept of an attempt's `stdout.txt` or `stderr.txt`.
 pub fn log_path(job: &str, task: &str, number: &str, name: &str) -> String {
     routes::ATTEMPT_LOG.path_with([job, task, number, name])

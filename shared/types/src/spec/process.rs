@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 /// The variable that names [`ProcessSettings::folder`].
-pub const FOLDER_VARIABLE: &str = "LOTE_SUBMIT_DIR";
+pub(crate) const FOLDER_VARIABLE: &str = "LOTE_SUBMIT_DIR";
 /// The file in the task's working directory that holds the script.
 pub const SCRIPT_FILE: &str = "lote-script";
 /// The file in the task's working directory that holds the standard input.

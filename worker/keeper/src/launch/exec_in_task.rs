@@ -17,7 +17,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub const SOCKET: &str = "guests.sock";
+pub(crate) const SOCKET: &str = "guests.sock";
 const GUESTS_NOT_ALLOWED: &str =
     "steps can be started only in a running job that was submitted with Slurm's commands";
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -31,7 +31,10 @@ pub struct GuestTemplate {
 
 impl GuestTemplate {
     /// `None` if the attempt allows no guests.
-    pub fn for_process(main: &Arc<ProcessSpec>, handles: &ProcessHandles) -> Option<GuestTemplate> {
+    pub(crate) fn for_process(
+        main: &Arc<ProcessSpec>,
+        handles: &ProcessHandles,
+    ) -> Option<GuestTemplate> {
         main.guest_command.as_ref()?;
 
         let handles = ProcessHandles {

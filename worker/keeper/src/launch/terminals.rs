@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Name of the socket in the keeper's directory.
-pub const SOCKET: &str = "terminals.sock";
+pub(crate) const SOCKET: &str = "terminals.sock";
 /// The timeout for the request on a new connection.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-pub const SOCKET: &str = "measure.sock";
+pub(crate) const SOCKET: &str = "measure.sock";
 /// The sampling interval for CPU usage.
 const CPU_SAMPLE_WINDOW: Duration = Duration::from_millis(300);
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -117,7 +117,7 @@ pub async fn connect(config: &KeeperConfig) -> Result<KeeperConnection, Error> {
 
 /// Like [`connect`], and a keeper that has to be started takes this boot id instead of a random
 /// one.
-pub async fn connect_with_boot(
+pub(crate) async fn connect_with_boot(
     config: &KeeperConfig,
     boot: Option<u64>,
 ) -> Result<KeeperConnection, Error> {

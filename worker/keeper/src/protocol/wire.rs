@@ -22,10 +22,10 @@ pub use crate::launch::users::UnixCredentials;
 pub const VERSION: u8 = 1;
 /// The version of the other frames with a [`KeeperRequest`]. In version 1, a process was described
 /// in another way.
-pub const REQUEST_VERSION: u8 = 2;
+pub(crate) const REQUEST_VERSION: u8 = 2;
 
 /// The maximum size of a frame, far more than one spawn request with its context needs.
-pub const FRAME_LIMIT_BYTES: u32 = 16 * 1024 * 1024;
+pub(crate) const FRAME_LIMIT_BYTES: u32 = 16 * 1024 * 1024;
 
 /// The maximum length of a key, which goes into the environment of every process of an attempt.
 pub const KEY_LENGTH_MAX: usize = 120;
@@ -63,11 +63,11 @@ pub enum KeeperRequest {
 
 /// A feature probe: a worker acknowledges this key after its `Hello` request to ask for
 /// [`KeeperEvent::KnowsMore`]. Older keepers ignore it.
-pub const CREDENTIALS_PROBE: &str = "more";
+pub(crate) const CREDENTIALS_PROBE: &str = "more";
 /// The feature probe for [`KeeperEvent::KnowsTerminals`].
-pub const TERMINALS_PROBE: &str = "terminals";
+pub(crate) const TERMINALS_PROBE: &str = "terminals";
 /// The feature probe for [`KeeperEvent::KnowsStart`].
-pub const START_PROBE: &str = "start";
+pub(crate) const START_PROBE: &str = "start";
 
 /// Why an attempt ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -186,16 +186,16 @@ pub struct CgroupSupport {
 }
 
 /// A worker acknowledges this key to opt in to [`KeeperEvent::UsedAtMost`].
-pub const PEAKS_PROBE: &str = "peaks";
+pub(crate) const PEAKS_PROBE: &str = "peaks";
 
 /// A worker acknowledges this key to opt in to [`KeeperEvent::Result`].
-pub const RESULTS_PROBE: &str = "results";
+pub(crate) const RESULTS_PROBE: &str = "results";
 
 /// A worker acknowledges this key to opt in to [`KeeperEvent::ShuttingDown`].
-pub const SHUTDOWNS_PROBE: &str = "shutdowns";
+pub(crate) const SHUTDOWNS_PROBE: &str = "shutdowns";
 
 /// A worker acknowledges this key, which no attempt has, to opt in to [`KeeperEvent::Used`].
-pub const USAGE_PROBE: &str = "";
+pub(crate) const USAGE_PROBE: &str = "";
 
 /// The resource usage of the main process and its reaped descendants.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -345,7 +345,7 @@ unsafe extern "C" fn on_fence(
 }
 
 /// Hands the data of all machines to the library.
-pub fn leave_fence(PmixFence { ranks, data }: PmixFence) {
+pub(crate) fn leave_fence(PmixFence { ranks, data }: PmixFence) {
     unsafe extern "C" fn release(data: Opaque) {
         // SAFETY: this is the box from below, and the library releases it once.
         drop(unsafe { Box::from_raw(data.cast::<Vec<u8>>()) });

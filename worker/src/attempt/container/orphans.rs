@@ -13,7 +13,7 @@ pub(super) const BOOT_LABEL: &str = "lote.boot";
 const BOOTS_FOLDER: &str = "container-boots";
 
 /// Records that a container is about to start, and returns the value of its boot label.
-pub fn note_boot(data_dir: &Path, boot: BootId) -> io::Result<String> {
+pub(crate) fn note_boot(data_dir: &Path, boot: BootId) -> io::Result<String> {
     let folder = data_dir.join(BOOTS_FOLDER);
     fs::create_dir_all(&folder)?;
     fs::write(folder.join(boot_name(boot)), "")?;

@@ -21,7 +21,7 @@ const PARALLEL: &str = "parallel";
 const WORKBOOK_EXTENSIONS: [&str; 3] = ["xlsx", "ods", "numbers"];
 
 /// The lines of a file; `-` is standard input. With a separator they have columns.
-pub fn read_each_file(
+pub(crate) fn read_each_file(
     file: &Path,
     separator: Option<&str>,
     header: Header,

@@ -145,7 +145,7 @@ fn access_of_process(process: &Path, input: &Path) -> ParentAccess {
 
 /// Whether to forward standard input to the command. Prints a note if the user may have expected
 /// otherwise.
-pub fn should_forward(program: &str) -> bool {
+pub(crate) fn should_forward(program: &str) -> bool {
     match detect() {
         StdinOwnership::None => false,
         StdinOwnership::Own => true,
@@ -169,7 +169,7 @@ pub fn should_forward(program: &str) -> bool {
 
 /// Whether standard input has data that is meant for this command. It waits for the first byte of a
 /// shell's pipeline, but not for that of a pipe which another program offers.
-pub fn has_own_data() -> anyhow::Result<bool> {
+pub(crate) fn has_own_data() -> anyhow::Result<bool> {
     let input = std::io::stdin();
     let has_bytes = || rustix::io::ioctl_fionread(&input) != Ok(0);
     let wait_for = |flags, timeout| {
@@ -193,7 +193,7 @@ pub fn has_own_data() -> anyhow::Result<bool> {
 }
 
 /// Whether the command is a shell without arguments, for which another program offers a script.
-pub fn is_offered_script(command: &[String]) -> bool {
+pub(crate) fn is_offered_script(command: &[String]) -> bool {
     let is_shell = matches!(command, [program] if SHELLS.contains(&program_name(program)));
     is_shell && detect() == StdinOwnership::Offered
 }

@@ -105,13 +105,13 @@ impl WarningSignal {
 }
 
 impl OutputArguments {
-    pub fn is_typed(&self) -> bool {
+    pub(crate) fn is_typed(&self) -> bool {
         self.stdout.is_some() || self.stderr.is_some()
     }
 
     /// Adopts the output files that a script names, unless the command line has named any. Without
     /// an error file, stderr goes to the output file.
-    pub fn adopt_from_script(
+    pub(crate) fn adopt_from_script(
         &mut self,
         directive: String,
         stdout: Option<String>,
@@ -129,7 +129,7 @@ impl OutputArguments {
     }
 
     /// Sets the warning signal, unless the command line has set it.
-    pub fn set_default_warning(&mut self, warning: WarningSignal) {
+    pub(crate) fn set_default_warning(&mut self, warning: WarningSignal) {
         self.signal.get_or_insert(warning);
     }
 

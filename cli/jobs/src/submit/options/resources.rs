@@ -97,7 +97,7 @@ impl ResourceArguments {
         (choice != HostChoice::default()).then_some(choice)
     }
 
-    pub fn gpu_count(&self) -> Option<u32> {
+    pub(crate) fn gpu_count(&self) -> Option<u32> {
         self.gpus.as_ref().map(|gpus| gpus.count)
     }
 

@@ -86,7 +86,7 @@ impl PlaceArguments {
 
     /// Applies the pool's `--here` default, unless the options name another folder.
     #[must_use]
-    pub fn with_pool_defaults(&self, pool: &Value) -> PlaceArguments {
+    pub(crate) fn with_pool_defaults(&self, pool: &Value) -> PlaceArguments {
         let runs_here = batch_types::read::<BatchPool>(pool)
             .is_ok_and(|pool| pool.metadata.iter().any(|item| item.name == HERE_METADATA_KEY));
         if runs_here { self.here_by_default() } else { self.clone() }

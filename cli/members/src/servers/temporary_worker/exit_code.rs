@@ -2,8 +2,8 @@
 //! error.
 
 /// A remote's worker cannot mount snapshots.
-pub const CANNOT_MOUNT: u8 = 3;
+pub(crate) const CANNOT_MOUNT: u8 = 3;
 /// The worker did not reach the cluster in time, or gave up waiting for a lost connection.
-pub const NO_CONNECTION: u8 = 4;
+pub(crate) const NO_CONNECTION: u8 = 4;
 /// The worker has ended with results that the cluster does not have.
-pub const UNSENT_RESULTS: u8 = 5;
+pub(crate) const UNSENT_RESULTS: u8 = 5;

@@ -9,7 +9,7 @@
 //! | --- | --- |
 //! | the host returns | its inventory or its new boot id, as for any host |
 //! | the time limit has passed | the leader, with [`Cluster::runs_to_give_up`] |
-//! | an operator removes the host, or the task will not run again anyway | the same |
+//! | an operator removes the host or its pool, or the task will not run again | the same |
 //! | the owner says so | [`Cluster::give_up_runs`] |
 //! | the cluster forgets a temporary host | its keeper, which has ended the copy by then |
 
@@ -21,8 +21,8 @@ use crate::state::records::{AwaitedEnd, HostRecord, HostState, JobRecord, TaskPl
 use crate::state::reply::{CommandOutcome, Reply};
 use crate::state::stored_formats::since;
 use lote_types::model::{
-    AttemptRef, CutOffBounds, HostKey, JobState, NodeKey, RestartCause, TASK_HOOK_TIMEOUT_MS,
-    TaskKey, Timestamp,
+    AttemptRef, CutOffBounds, HostKey, JobState, NodeKey, PoolKey, PoolState, RestartCause,
+    TASK_HOOK_TIMEOUT_MS, TaskKey, Timestamp,
 };
 use lote_types::protocol::session::lost_after_ms;
 use lote_types::spec::slurm;
@@ -87,7 +87,9 @@ impl Cluster {
         may_run_again
             && may_be_writing
             && self.outlives_lease(key, node)
-            && self.node(node).is_some_and(|node| self.stays_member(node.host))
+            && self.node(node).is_some_and(|node| {
+                self.stays_member(node.host) && !self.is_pool_deleted(node.pool)
+            })
     }
 
     /// Whether a node of a lost host still has runs, and so must not be removed.
@@ -98,6 +100,10 @@ impl Cluster {
     fn stays_member(&self, host: HostKey) -> bool {
         let is_member = self.host(host).is_some_and(|host| self.member(&host.peer).is_some());
         is_member && (!self.is_draining(host) || self.is_in_maintenance(host))
+    }
+
+    fn is_pool_deleted(&self, pool: PoolKey) -> bool {
+        self.pool(pool).is_none_or(|pool| pool.state == PoolState::Deleting)
     }
 
     fn runs_on_host(&self, host: HostKey) -> impl Iterator<Item = LatestRun> {

@@ -176,13 +176,8 @@ impl Cluster {
         loses_by_limit.then_some(PreemptionGround::BeyondLimit)
     }
 
-    /// Returns the attempt as a preemption candidate if it is running, and is idle or [gives
-    /// way](Cluster::gives_way) to the job `waiter`.
-    pub fn victim_for(&self, attempt: AttemptRef, waiter: JobKey) -> Option<Victim> {
-        self.victim_if(attempt, waiter, |task, started| self.gives_way(task, started, waiter))
-    }
-
-    /// Like [`Cluster::victim_for`], with the caller's test of whether a task gives way.
+    /// Returns the attempt as a preemption candidate if it is running, and is idle or gives way to
+    /// the job `waiter`.
     pub(crate) fn victim_if(
         &self,
         attempt: AttemptRef,

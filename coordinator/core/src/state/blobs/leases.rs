@@ -85,7 +85,7 @@ impl StorageLease {
     }
 
     /// Whether the lease keeps other clients from writing.
-    pub fn is_active(&self, now: Timestamp) -> bool {
+    pub(crate) fn is_active(&self, now: Timestamp) -> bool {
         matches!(self.state(now), LeaseState::Leased | LeaseState::Breaking)
     }
 

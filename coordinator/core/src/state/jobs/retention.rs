@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 /// job from automatic deletion.
 pub const KEEP: &str = "keep";
 /// Minimum retention time, in milliseconds: users must be able to see how their jobs ended.
-pub const RETENTION_MIN_MS: u64 = 60 * 60 * 1_000;
+pub(crate) const RETENTION_MIN_MS: u64 = 60 * 60 * 1_000;
 
 impl Cluster {
     /// Accounts that delete their ended jobs, each with its retention time in milliseconds.

@@ -60,7 +60,7 @@ impl Cluster {
     }
 
     /// Whether the worker is connected, and no task runs or can start on its machine.
-    pub fn is_ready_to_reboot(&self, host: HostKey) -> bool {
+    pub(crate) fn is_ready_to_reboot(&self, host: HostKey) -> bool {
         let is_idle = |host: HostKey| {
             self.is_draining(host)
                 && self.nodes_on_host(host).all(|node| self.attempts_on(node.key).next().is_none())
@@ -160,7 +160,7 @@ impl Cluster {
 
     /// Whether the report would change anything. The time of a boot does not count, because it
     /// moves when the clock is set.
-    pub fn is_new_boot_report(&self, host: HostKey, report: &BootReport) -> bool {
+    pub(crate) fn is_new_boot_report(&self, host: HostKey, report: &BootReport) -> bool {
         match report {
             BootReport::Running(new) => self.boot_of(host).is_none_or(|stored| {
                 stored.boot.id != new.id || stored.boot.has_reboot_command != new.has_reboot_command
@@ -239,7 +239,7 @@ impl Cluster {
     }
 
     /// Whether the host stays drained until an operator resumes it, even after a pending reboot.
-    pub fn stays_drained(&self, host: HostKey) -> bool {
+    pub(crate) fn stays_drained(&self, host: HostKey) -> bool {
         match self.pending_reboot(host) {
             Some(reboot) => reboot.drain_afterwards.as_ref().is_some_and(|drain| drain.has_begun),
             None => self.has_lasting_drain(host),

@@ -14,9 +14,9 @@ use std::collections::VecDeque;
 use std::fmt;
 
 /// How many events of one host are kept.
-pub const HISTORY_MAX: usize = 100;
+pub(crate) const HISTORY_MAX: usize = 100;
 /// Maximum length of a name that a worker reports, in characters.
-pub const REPORTED_NAME_MAX: usize = 64;
+pub(crate) const REPORTED_NAME_MAX: usize = 64;
 
 pub(in crate::state) type HostEventLog = VecDeque<(Timestamp, HostEvent)>;
 

@@ -117,7 +117,7 @@ impl<'a> ReadyPool<'a> {
     }
 
     /// A user's fair-share score; the lowest goes first. `held` includes assignments in flight.
-    pub fn fair_share_score(&self, recent_usage: u64, held: HeldAmounts) -> u64 {
+    pub(crate) fn fair_share_score(&self, recent_usage: u64, held: HeldAmounts) -> u64 {
         fair_share_score(recent_usage, held, self.cluster.fair_share_rules)
     }
 
@@ -145,7 +145,12 @@ impl<'a> ReadyPool<'a> {
 
     /// Whether the per-user limits allow one more task of the job, given that its owner already
     /// holds `held`.
-    pub fn allows_share(&self, job: JobKey, amounts: HeldAmounts, held: &HeldResources) -> bool {
+    pub(crate) fn allows_share(
+        &self,
+        job: JobKey,
+        amounts: HeldAmounts,
+        held: &HeldResources,
+    ) -> bool {
         let job: Option<&IndexedJob> = self.cluster.jobs.get(&job).map(Box::as_ref);
         job.is_some_and(|job| self.cluster.find_exceeded_user_limit(job, amounts, held).is_none())
     }

@@ -126,7 +126,7 @@ impl IndexedAccount {
 impl Cluster {
     /// Returns the quota with this name. An existing named limit takes precedence, because older
     /// releases allowed any name for a limit.
-    pub fn quota_named(&self, name: &str) -> Option<Quota> {
+    pub(crate) fn quota_named(&self, name: &str) -> Option<Quota> {
         let quota = Quota::ALL.into_iter().find(|quota| quota.name() == name)?;
         (self.version() >= since::USER_QUOTAS
             && self.limits().all(|(limit_name, ..)| limit_name != name))

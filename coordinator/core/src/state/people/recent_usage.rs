@@ -117,7 +117,7 @@ impl RecentUsage {
         (self.used, self.is_changed) = (used, false);
     }
 
-    pub fn start_tracking(&mut self, now: Timestamp) {
+    pub(crate) fn start_tracking(&mut self, now: Timestamp) {
         self.used.at = now;
     }
 
@@ -140,7 +140,7 @@ impl RecentUsage {
     }
 
     /// The decayed usage at `now`, in core-microseconds.
-    pub fn usage_at(&self, now: Timestamp, rules: FairShareRules) -> u64 {
+    pub(crate) fn usage_at(&self, now: Timestamp, rules: FairShareRules) -> u64 {
         if self.used.at == Timestamp::default() {
             return 0; // No task has run since usage tracking began.
         }
@@ -152,7 +152,7 @@ impl RecentUsage {
 
 /// A user's fair-share score; the lowest is served first. `held` includes tasks that are assigned
 /// but not yet running.
-pub fn fair_share_score(recent_usage: u64, held: HeldAmounts, rules: FairShareRules) -> u64 {
+pub(crate) fn fair_share_score(recent_usage: u64, held: HeldAmounts, rules: FairShareRules) -> u64 {
     recent_usage.saturating_add(rules.to_millicores(held.charged).saturating_mul(HELD_PRECHARGE_MS))
 }
 

@@ -132,7 +132,7 @@ impl RunTimeEstimate {
     }
 
     /// Whether ended tasks say anything about the end of a task that has run for `ran_ms`.
-    pub fn has_evidence_for(&self, ran_ms: u64) -> bool {
+    pub(crate) fn has_evidence_for(&self, ran_ms: u64) -> bool {
         self.ended_ms.is_some_and(|ended_ms| ran_ms < ended_ms)
     }
 }
@@ -188,7 +188,7 @@ impl Cluster {
     /// Whether a task of the job *overruns*: it takes twice its estimate, plus a quarter of the
     /// time after which jobs are overdue. Estimates are often wrong by hours, so a smaller margin
     /// would soon keep most users from backfilling.
-    pub fn is_overrun(&self, job: JobKey, ran_ms: u64) -> bool {
+    pub(crate) fn is_overrun(&self, job: JobKey, ran_ms: u64) -> bool {
         ran_ms > OVERRUN_MARGIN_MIN_MS
             && self.jobs.get(&job).is_some_and(|job| {
                 let margin_ms = OVERRUN_MARGIN_MIN_MS.max(self.rules_of(job).overdue_ms() / 4);
@@ -197,7 +197,7 @@ impl Cluster {
     }
 
     /// When the last of the user's ended tasks that overran on this host had started.
-    pub fn last_overrun(
+    pub(crate) fn last_overrun(
         &self,
         account: AccountId,
         person: &Person,

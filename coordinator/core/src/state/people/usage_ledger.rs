@@ -17,7 +17,7 @@ use lote_types::protocol::codec;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-pub const RETENTION_DAYS: u32 = 400;
+pub(crate) const RETENTION_DAYS: u32 = 400;
 /// Number of ledger entries that are stored together in one row (a page).
 const PAGE_ENTRIES: usize = 500;
 /// Maximum number of ledger entries in memory before some move to a stored page. It exceeds an

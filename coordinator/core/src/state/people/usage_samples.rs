@@ -89,7 +89,7 @@ impl UsageSamples {
     }
 
     /// Returns the latest sample if it has not been written yet, and marks it as written.
-    pub fn take_unwritten(&mut self) -> Option<&UsageSample> {
+    pub(crate) fn take_unwritten(&mut self) -> Option<&UsageSample> {
         let position = self.last_minute? % RETENTION_MINUTES;
         std::mem::take(&mut self.is_unwritten)
             .then(|| self.by_position.get(&position).map(Arc::as_ref))

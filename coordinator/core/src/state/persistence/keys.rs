@@ -79,7 +79,7 @@ pub fn pool_scaling(account: AccountId, pool: PoolKey) -> RowKey {
 }
 
 /// The key of the row with a pool's autoscale samples for one half hour (`block`).
-pub fn pool_samples(account: AccountId, pool: PoolKey, block: u32) -> RowKey {
+pub(crate) fn pool_samples(account: AccountId, pool: PoolKey, block: u32) -> RowKey {
     let mut rest = [0; 8];
     rest[..4].copy_from_slice(&pool.0.to_be_bytes());
     rest[4..].copy_from_slice(&block.to_be_bytes());
@@ -113,7 +113,7 @@ pub fn array(account: AccountId, array: TaskKey) -> RowKey {
 }
 
 /// The key of an array segment's row. `first` is the segment's first task.
-pub fn array_segment(account: AccountId, first: TaskKey) -> RowKey {
+pub(crate) fn array_segment(account: AccountId, first: TaskKey) -> RowKey {
     key(account, StoreTable::Stretch, &first.0.to_be_bytes())
 }
 
@@ -141,7 +141,7 @@ pub fn job_usage(account: AccountId, job: JobKey) -> RowKey {
 }
 
 /// The key of the row with the total duration of a task's earlier attempts, in milliseconds.
-pub fn past_time(account: AccountId, task: TaskKey) -> RowKey {
+pub(crate) fn past_time(account: AccountId, task: TaskKey) -> RowKey {
     key(account, StoreTable::PastTime, &task.0.to_be_bytes())
 }
 
@@ -165,7 +165,7 @@ pub fn host(host: HostKey) -> RowKey {
     key(CLUSTER, StoreTable::Host, &host.0.to_be_bytes())
 }
 
-pub fn host_load(host: HostKey) -> RowKey {
+pub(crate) fn host_load(host: HostKey) -> RowKey {
     key(CLUSTER, StoreTable::HostLoad, &host.0.to_be_bytes())
 }
 
@@ -173,7 +173,7 @@ pub fn planned_drain(host: HostKey) -> RowKey {
     key(CLUSTER, StoreTable::PlannedDrain, &host.0.to_be_bytes())
 }
 
-pub fn gang_end(account: AccountId, task: TaskKey) -> RowKey {
+pub(crate) fn gang_end(account: AccountId, task: TaskKey) -> RowKey {
     key(account, StoreTable::GangEnd, &task.0.to_be_bytes())
 }
 
@@ -197,7 +197,7 @@ pub fn host_history(host: HostKey) -> RowKey {
     key(CLUSTER, StoreTable::HostHistory, &host.0.to_be_bytes())
 }
 
-pub fn host_boot(host: HostKey) -> RowKey {
+pub(crate) fn host_boot(host: HostKey) -> RowKey {
     key(CLUSTER, StoreTable::HostBoot, &host.0.to_be_bytes())
 }
 
@@ -205,7 +205,7 @@ pub fn reboot(host: HostKey) -> RowKey {
     key(CLUSTER, StoreTable::PendingReboot, &host.0.to_be_bytes())
 }
 
-pub fn departed_host(node: NodeKey) -> RowKey {
+pub(crate) fn departed_host(node: NodeKey) -> RowKey {
     key(CLUSTER, StoreTable::DepartedHost, &node.0.to_be_bytes())
 }
 
@@ -213,11 +213,11 @@ pub fn last_backup() -> RowKey {
     key(CLUSTER, StoreTable::LastBackup, &[])
 }
 
-pub fn backup_schedules() -> RowKey {
+pub(crate) fn backup_schedules() -> RowKey {
     key(CLUSTER, StoreTable::BackupSchedules, &[])
 }
 
-pub fn hook_faults(host: HostKey) -> RowKey {
+pub(crate) fn hook_faults(host: HostKey) -> RowKey {
     key(CLUSTER, StoreTable::HookFaults, &host.0.to_be_bytes())
 }
 
@@ -225,7 +225,7 @@ pub fn restarts(account: AccountId, task: TaskKey) -> RowKey {
     key(account, StoreTable::Restarts, &task.0.to_be_bytes())
 }
 
-pub fn unfit_hosts(account: AccountId, job: JobKey) -> RowKey {
+pub(crate) fn unfit_hosts(account: AccountId, job: JobKey) -> RowKey {
     key(account, StoreTable::UnfitHosts, &job.0.to_be_bytes())
 }
 
@@ -253,7 +253,7 @@ pub fn temporary_host(host: HostKey) -> RowKey {
     key(CLUSTER, StoreTable::TemporaryHost, &host.0.to_be_bytes())
 }
 
-pub fn forgotten_host(host: HostKey) -> RowKey {
+pub(crate) fn forgotten_host(host: HostKey) -> RowKey {
     key(CLUSTER, StoreTable::ForgottenHost, &host.0.to_be_bytes())
 }
 
@@ -261,7 +261,7 @@ pub fn remote(name: &RemoteName) -> RowKey {
     key(CLUSTER, StoreTable::Remote, name.as_str().as_bytes())
 }
 
-pub fn remote_member(peer: &str) -> RowKey {
+pub(crate) fn remote_member(peer: &str) -> RowKey {
     key(CLUSTER, StoreTable::RemoteMember, peer.as_bytes())
 }
 
@@ -269,11 +269,11 @@ pub fn lease() -> RowKey {
     key(CLUSTER, StoreTable::Lease, &[])
 }
 
-pub fn ready_since(account: AccountId, job: JobKey) -> RowKey {
+pub(crate) fn ready_since(account: AccountId, job: JobKey) -> RowKey {
     key(account, StoreTable::ReadySince, &job.0.to_be_bytes())
 }
 
-pub fn overdue_start(account: AccountId, person: Option<&str>) -> RowKey {
+pub(crate) fn overdue_start(account: AccountId, person: Option<&str>) -> RowKey {
     key(account, StoreTable::OverdueStart, person.unwrap_or_default().as_bytes())
 }
 
@@ -327,7 +327,7 @@ pub fn departed_node(node: NodeKey) -> RowKey {
 }
 
 /// The key of the row with the most recently allocated schedule number.
-pub fn last_schedule() -> RowKey {
+pub(crate) fn last_schedule() -> RowKey {
     key(CLUSTER, StoreTable::Meta, &[3])
 }
 
@@ -358,7 +358,7 @@ pub(crate) fn node_system(node: NodeKey) -> RowKey {
 }
 
 /// The row that says whether users may reimage nodes.
-pub fn reimage_allowed() -> RowKey {
+pub(crate) fn reimage_allowed() -> RowKey {
     key(CLUSTER, StoreTable::Meta, &[5])
 }
 
@@ -370,7 +370,7 @@ pub fn limit(name: &str) -> RowKey {
 }
 
 /// The key of the per-user cap on the limit `name`.
-pub fn user_limit(name: &str) -> RowKey {
+pub(crate) fn user_limit(name: &str) -> RowKey {
     let mut rest = vec![7];
     rest.extend_from_slice(name.as_bytes());
     key(CLUSTER, StoreTable::Meta, &rest)
@@ -398,7 +398,7 @@ pub fn sample(account: AccountId, position: u32) -> RowKey {
     key(account, StoreTable::Sample, &position.to_be_bytes())
 }
 
-pub fn ledger_entry(account: AccountId, day: Day, job: JobKey) -> RowKey {
+pub(crate) fn ledger_entry(account: AccountId, day: Day, job: JobKey) -> RowKey {
     let mut rest = [0; 8];
     rest[..4].copy_from_slice(&day.0.to_be_bytes());
     rest[4..].copy_from_slice(&job.0.to_be_bytes());
@@ -413,7 +413,7 @@ pub fn ledger_page_date(account: AccountId, page: u32) -> RowKey {
     key(account, StoreTable::SpentPage, &page.to_be_bytes())
 }
 
-pub fn task_memory(account: AccountId, task: TaskKey) -> RowKey {
+pub(crate) fn task_memory(account: AccountId, task: TaskKey) -> RowKey {
     key(account, StoreTable::TaskMemory, &task.0.to_be_bytes())
 }
 
@@ -424,7 +424,7 @@ pub fn failure_group(account: AccountId, job: JobKey, number: u32) -> RowKey {
     key(account, StoreTable::FailureGroup, &rest)
 }
 
-pub fn task_failure(account: AccountId, task: TaskKey) -> RowKey {
+pub(crate) fn task_failure(account: AccountId, task: TaskKey) -> RowKey {
     key(account, StoreTable::TaskFailure, &task.0.to_be_bytes())
 }
 
@@ -432,7 +432,7 @@ pub fn access_token(account: AccountId, number: u64) -> RowKey {
     key(account, StoreTable::AccessToken, &number.to_be_bytes())
 }
 
-pub fn account_user(account: AccountId, name: &str) -> RowKey {
+pub(crate) fn account_user(account: AccountId, name: &str) -> RowKey {
     key(account, StoreTable::AccountUser, name.as_bytes())
 }
 
@@ -508,7 +508,7 @@ pub(in crate::state) fn own_account(account: AccountId) -> RowKey {
 }
 
 /// The row that marks a join token as one that grants trust.
-pub fn trust_token(token: TokenId) -> RowKey {
+pub(crate) fn trust_token(token: TokenId) -> RowKey {
     let mut rest = vec![9];
     rest.extend_from_slice(&token.0.to_be_bytes());
     key(CLUSTER, StoreTable::Membership, &rest)
@@ -557,11 +557,11 @@ fn job_scoped_key(
 
 /// The key of a range of numeric task ids that satisfy dependencies. `start` is the range's first
 /// id.
-pub fn satisfied_range(account: AccountId, job: JobKey, kind: u8, start: i32) -> RowKey {
+pub(crate) fn satisfied_range(account: AccountId, job: JobKey, kind: u8, start: i32) -> RowKey {
     job_scoped_key(account, StoreTable::Satisfied, job, kind, &sortable_bytes(start))
 }
 
-pub fn satisfied_id(account: AccountId, job: JobKey, id: &TaskId) -> RowKey {
+pub(crate) fn satisfied_id(account: AccountId, job: JobKey, id: &TaskId) -> RowKey {
     job_scoped_key(account, StoreTable::Satisfied, job, 2, id.folded().as_bytes())
 }
 

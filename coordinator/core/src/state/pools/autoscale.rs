@@ -40,11 +40,11 @@ pub const INTERVAL_MIN_MS: u64 = 5 * 60_000;
 pub const INTERVAL_MAX_MS: u64 = 168 * 3_600_000;
 /// Delay before the first evaluation after autoscaling is enabled or its interval is set, in
 /// milliseconds.
-pub const FIRST_RUN_DELAY_MS: u64 = 5_000;
+pub(crate) const FIRST_RUN_DELAY_MS: u64 = 5_000;
 /// Minimum time between two changes of a pool's autoscale settings, in milliseconds.
-pub const CHANGE_COOLDOWN_MS: u64 = 30_000;
+pub(crate) const CHANGE_COOLDOWN_MS: u64 = 30_000;
 /// Maximum pools sampled per command: each pool writes one row and deletes up to two old rows.
-pub const POOLS_SAMPLED_MAX: usize = 300;
+pub(crate) const POOLS_SAMPLED_MAX: usize = 300;
 /// Maximum jobs that one call of `count_tasks` reads, which bounds how long the state lock is held.
 const JOBS_COUNTED_MAX: usize = 4_096;
 /// How long a resize begun by a formula waits for capacity.
@@ -245,7 +245,7 @@ impl AutoscaleState {
     }
 
     /// Writes the row of a new pool, if it has a formula.
-    pub fn store_new(&self, context: &mut ApplyContext, pool: &PoolRecord) {
+    pub(crate) fn store_new(&self, context: &mut ApplyContext, pool: &PoolRecord) {
         if self.is_enabled() {
             context.put(keys::pool_scaling(pool.account, pool.key), &self.record);
         }
@@ -256,7 +256,12 @@ impl AutoscaleState {
     }
 
     /// Deletes the pool's autoscale settings and samples from the store.
-    pub fn delete_rows(&self, context: &mut ApplyContext, account: AccountId, pool: PoolKey) {
+    pub(crate) fn delete_rows(
+        &self,
+        context: &mut ApplyContext,
+        account: AccountId,
+        pool: PoolKey,
+    ) {
         if self.record != ScalingRecord::default() {
             context.delete(keys::pool_scaling(account, pool));
         }
@@ -561,7 +566,7 @@ impl Cluster {
     }
 
     /// Pools whose formula is to be evaluated now.
-    pub fn scaling_due(&self, now: Timestamp) -> impl Iterator<Item = PoolKey> + use<'_> {
+    pub(crate) fn scaling_due(&self, now: Timestamp) -> impl Iterator<Item = PoolKey> + use<'_> {
         let is_due = move |pool: &IndexedPool| {
             pool.record.state == PoolState::Active
                 && pool.scaling.record.due().is_some_and(|due| due <= now)
@@ -619,7 +624,7 @@ impl Cluster {
     }
 
     /// The node counts of every active pool, combined with the task counts in `tasks`.
-    pub fn count_pools(&self, tasks: &TaskSums) -> Vec<(PoolKey, PoolCounts)> {
+    pub(crate) fn count_pools(&self, tasks: &TaskSums) -> Vec<(PoolKey, PoolCounts)> {
         let active = self.pools.iter().filter(|(_, pool)| pool.record.state == PoolState::Active);
         let counts = active.map(|(key, pool)| {
             let nodes = &pool.counts;

@@ -67,7 +67,7 @@ impl Cluster {
 
     /// Whether a per-machine pool needs a resize: machines were added or removed, or its last
     /// resize ended below the target.
-    pub fn needs_per_machine_resize(&self, key: PoolKey) -> bool {
+    pub(crate) fn needs_per_machine_resize(&self, key: PoolKey) -> bool {
         let Some(pool) = self.pools.get(&key) else { return false };
         let is_below_target = pool.record.allocation == AllocationState::Steady
             && pool.current(true) < pool.record.spec.target_dedicated;

@@ -63,6 +63,13 @@ fn only_a_task_that_must_not_overlap_waits() {
 }
 
 #[test]
+fn a_lost_machine_does_not_hold_up_the_deletion_of_its_pool() {
+    let mut lost = Lost::in_real_folder();
+    lost.w.ok(Action::PoolDelete { pool: pool_id("p"), condition: Precondition::default() });
+    assert!(!lost.is_kept());
+}
+
+#[test]
 fn the_copy_continues_if_its_machine_returns() {
     let mut lost = Lost::in_real_folder();
     lost.w.pass_ms(30 * 86_400_000);

@@ -2,8 +2,9 @@
 //! decides).
 
 use crate::state::command::{Action, Precondition, TaskAdd};
+use crate::state::jobs::EMPTY_GRACE_MS;
 use crate::state::testing::*;
-use crate::state::{AwaitedEnd, EMPTY_GRACE_MS, RefusalCode, TaskPlace};
+use crate::state::{AwaitedEnd, RefusalCode, TaskPlace};
 use lote_types::model::*;
 use lote_types::spec::*;
 

@@ -28,7 +28,7 @@ pub fn add(bytes: &[u8]) -> Result<(String, Vec<u8>), Error> {
 }
 
 /// Normalises a thumbprint to its stored form.
-pub fn normalise_thumbprint(algorithm: &str, text: &str) -> Result<String, Error> {
+pub(crate) fn normalise_thumbprint(algorithm: &str, text: &str) -> Result<String, Error> {
     if !algorithm.eq_ignore_ascii_case("sha1") {
         return Err(Error::property("thumbprintAlgorithm", algorithm, "it must be sha1"));
     }
@@ -50,7 +50,7 @@ fn take_thumbprint(object: &mut ValidatedObject) -> Result<String, Error> {
 }
 
 /// Normalises the thumbprints in a pool's `certificateReferences` to their stored form.
-pub fn normalise_references(pool: &mut ValidatedObject) -> Result<(), Error> {
+pub(crate) fn normalise_references(pool: &mut ValidatedObject) -> Result<(), Error> {
     if !pool.has("certificateReferences") {
         return Ok(());
     }
@@ -68,7 +68,7 @@ pub fn normalise_references(pool: &mut ValidatedObject) -> Result<(), Error> {
 }
 
 /// The thumbprints of the certificates that a stored pool references.
-pub fn referenced_thumbprints(pool: &ExtraProperties) -> Vec<String> {
+pub(crate) fn referenced_thumbprints(pool: &ExtraProperties) -> Vec<String> {
     let references: Vec<Value> = pool.get("certificateReferences").unwrap_or_default();
     references
         .iter()

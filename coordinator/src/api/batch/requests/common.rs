@@ -19,7 +19,7 @@ use lote_types::spec::StartTask;
 const START_TASK_CHARACTERS_MAX: usize = 32_768;
 
 /// Parses the required property `property` as a name, such as a pool, job or task id.
-pub fn required_name<T>(
+pub(crate) fn required_name<T>(
     object: &mut ValidatedObject,
     property: &str,
     parse: impl Fn(&str) -> Result<T, InvalidName>,
@@ -89,7 +89,7 @@ pub fn resource_files(object: &mut ValidatedObject) -> Result<Vec<ResourceFile>,
     object.objects("resourceFiles").into_iter().map(resource_file).collect()
 }
 
-pub fn resource_file(mut file: ValidatedObject) -> Result<ResourceFile, Error> {
+pub(crate) fn resource_file(mut file: ValidatedObject) -> Result<ResourceFile, Error> {
     let url = file.text("httpUrl").map(|url| identity_reference::attach_to_url(url, &mut file));
     let container_url = file
         .text("storageContainerUrl")
@@ -269,6 +269,11 @@ pub fn wall_clock(object: &mut ValidatedObject) -> Result<Span, Error> {
 }
 
 /// The error for a constraint that is out of range.
-pub fn constraint_error(object: &ValidatedObject, name: &str, value: &str, reason: &str) -> Error {
+pub(crate) fn constraint_error(
+    object: &ValidatedObject,
+    name: &str,
+    value: &str,
+    reason: &str,
+) -> Error {
     Error::property_with_code(Code::InvalidConstraintValue, &object.path(name), value, reason)
 }

@@ -12,7 +12,10 @@ const ID_CHARACTERS_MAX: usize = 64_000;
 const RANGES_MAX: usize = 1_000;
 
 /// Takes `dependsOn` and `exitConditions` out of a task's JSON and parses them.
-pub fn parse_ties(task: &mut ValidatedObject, id: &TaskId) -> Result<TaskDependencyRules, Error> {
+pub(crate) fn parse_ties(
+    task: &mut ValidatedObject,
+    id: &TaskId,
+) -> Result<TaskDependencyRules, Error> {
     let ties = TaskDependencyRules {
         depends_on: depends_on(task)?,
         exit_conditions: exit_conditions(task)?,

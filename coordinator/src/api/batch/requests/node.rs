@@ -12,7 +12,7 @@ const LOGIN_LIFETIME_MS: u64 = 24 * 3_600_000;
 
 /// Reads the option that decides what happens to a node's tasks. The schema has already validated
 /// the value.
-pub fn deallocation_option(object: &mut ValidatedObject, name: &str) -> DeallocationOption {
+pub(crate) fn deallocation_option(object: &mut ValidatedObject, name: &str) -> DeallocationOption {
     match object.text(name).as_deref() {
         Some("terminate") => DeallocationOption::Terminate,
         Some("taskcompletion") => DeallocationOption::TaskCompletion,
@@ -46,7 +46,7 @@ pub fn reimage(bytes: &[u8]) -> Result<DeallocationOption, Error> {
 }
 
 /// Parses the body of `POST …/users`.
-pub fn add_login(bytes: &[u8], now: Timestamp) -> Result<LoginChange, Error> {
+pub(crate) fn add_login(bytes: &[u8], now: Timestamp) -> Result<LoginChange, Error> {
     let mut user = parse_body(bytes, "BatchNodeUserCreateOptions")?;
     let name = user.required_text("name")?;
     let is_admin = user.boolean("isAdmin").unwrap_or(false);
@@ -54,7 +54,7 @@ pub fn add_login(bytes: &[u8], now: Timestamp) -> Result<LoginChange, Error> {
 }
 
 /// Parses the body of `PUT …/users/{name}`.
-pub fn change_login(bytes: &[u8], name: &str, now: Timestamp) -> Result<LoginChange, Error> {
+pub(crate) fn change_login(bytes: &[u8], name: &str, now: Timestamp) -> Result<LoginChange, Error> {
     let user = parse_body(bytes, "BatchNodeUserReplaceOptions")?;
     Ok(LoginChange::Change { name: name.to_owned(), terms: login_terms(user, now)? })
 }
@@ -79,7 +79,7 @@ fn login_terms(mut user: ValidatedObject, now: Timestamp) -> Result<LoginCredent
 }
 
 /// Parses the body of `POST …/uploadbatchservicelogs`. The logs are uploaded into `directory`.
-pub fn upload_logs(
+pub(crate) fn upload_logs(
     bytes: &[u8],
     directory: String,
     now: Timestamp,

@@ -161,7 +161,7 @@ pub fn patch(bytes: &[u8]) -> Result<PoolPatch, Error> {
 
 /// Parses the body of `POST /pools/{id}/updateproperties`, which replaces the packages, metadata
 /// and start task. An absent start task is removed.
-pub fn update_properties(bytes: &[u8]) -> Result<PoolPatch, Error> {
+pub(crate) fn update_properties(bytes: &[u8]) -> Result<PoolPatch, Error> {
     let mut pool = parse_body(bytes, "BatchPoolReplaceOptions")?;
     certificate::normalise_references(&mut pool)?;
     let packages = packages(&mut pool)?;

@@ -21,7 +21,7 @@ const TOKEN_SETTINGS: &str = "authenticationTokenSettings";
 pub(crate) const MULTI_INSTANCE: &str = "multiInstanceSettings";
 
 /// Maximum number of tasks in one `addtaskcollection` request.
-pub const COLLECTION_MAX: usize = 100;
+pub(crate) const COLLECTION_MAX: usize = 100;
 
 /// Parses the body of `POST /jobs/{id}/tasks`.
 pub fn add(bytes: &[u8]) -> Result<TaskAdd, Error> {
@@ -161,7 +161,7 @@ pub struct CommandSetup {
     pub shown: Map<String, Value>,
 }
 
-pub fn command_setup(task: &mut ValidatedObject) -> Result<CommandSetup, Error> {
+pub(crate) fn command_setup(task: &mut ValidatedObject) -> Result<CommandSetup, Error> {
     Ok(CommandSetup::new(packages(task)?, has_token(task)?, container(task)?))
 }
 

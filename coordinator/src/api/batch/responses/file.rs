@@ -24,6 +24,6 @@ pub fn write(object: &mut ObjectWriter, url: &str, name: &str, properties: &Node
 }
 
 /// Formats a file mode like `0o100644`.
-pub fn mode_text(mode: u32) -> String {
+pub(crate) fn mode_text(mode: u32) -> String {
     format!("0o{mode:o}")
 }

@@ -36,7 +36,7 @@ pub fn write(object: &mut ObjectWriter, base: &str, version: &str, job: &BatchJo
 }
 
 /// Writes the properties of a job's spec; also used for a schedule's job specification.
-pub fn write_spec(object: &mut ObjectWriter, version: &str, spec: &JobSpec) {
+pub(crate) fn write_spec(object: &mut ObjectWriter, version: &str, spec: &JobSpec) {
     object.maybe_text("displayName", spec.display_name.as_deref());
     object.boolean("usesTaskDependencies", spec.uses_task_dependencies);
     object.number("priority", spec.priority.into());
@@ -77,7 +77,7 @@ pub fn write_spec(object: &mut ObjectWriter, version: &str, spec: &JobSpec) {
 }
 
 /// Writes the counts of tasks by state, and of the slots they need.
-pub fn write_counts(object: &mut ObjectWriter, version: &str, counts: &JobTaskCounts) {
+pub(crate) fn write_counts(object: &mut ObjectWriter, version: &str, counts: &JobTaskCounts) {
     let write_task_counts = |object: &mut ObjectWriter| {
         object.count("active", counts.active);
         object.count("running", counts.running);

@@ -27,7 +27,7 @@ pub fn write(object: &mut ObjectWriter, job: &JobSpec) {
 }
 
 /// Writes `poolInfo`: a named pool or an auto pool.
-pub fn write_pool_info(object: &mut ObjectWriter, version: &str, job: &JobSpec) {
+pub(crate) fn write_pool_info(object: &mut ObjectWriter, version: &str, job: &JobSpec) {
     object.object("poolInfo", |object| match &job.auto_pool {
         None => object.text("poolId", job.pool.as_str()),
         Some(auto) => {
@@ -97,12 +97,12 @@ fn write_release(object: &mut ObjectWriter, task: &ReleaseTask) {
 }
 
 /// Writes `schedulingError`: why a job could not be started at all.
-pub fn write_scheduling_error(object: &mut ObjectWriter, error: Option<&FailureInfo>) {
+pub(crate) fn write_scheduling_error(object: &mut ObjectWriter, error: Option<&FailureInfo>) {
     super::failure(object, "schedulingError", error);
 }
 
 /// Writes the status of a job's preparation and release tasks on one node.
-pub fn write_preparation_status(
+pub(crate) fn write_preparation_status(
     object: &mut ObjectWriter,
     base: &str,
     prepared: &PreparationStatusView,

@@ -128,7 +128,7 @@ fn write_recent(object: &mut ObjectWriter, base: &str, recent: &RecentTaskView) 
 }
 
 /// The start task's state as the Batch API spells it.
-pub fn start_task_state(info: &StartTaskInfo) -> &'static str {
+pub(crate) fn start_task_state(info: &StartTaskInfo) -> &'static str {
     match info.state {
         StartTaskState::Running => "running",
         StartTaskState::Completed => "completed",
@@ -149,7 +149,7 @@ fn start_task_info(object: &mut ObjectWriter, info: &StartTaskInfo) {
 
 /// Writes the counts of one kind of node by state. Property names are in camel case, unlike the
 /// state values.
-pub fn write_counts(object: &mut ObjectWriter, count: impl Fn(NodeState) -> u32) {
+pub(crate) fn write_counts(object: &mut ObjectWriter, count: impl Fn(NodeState) -> u32) {
     let mut total = 0;
     for state in NodeState::ALL {
         let name = match state {

@@ -47,7 +47,7 @@ pub fn write(object: &mut ObjectWriter, base: &str, version: &str, pool: &BatchP
 }
 
 /// Writes the spec of an auto pool, which is created for jobs.
-pub fn write_spec(object: &mut ObjectWriter, version: &str, spec: &PoolSpec) {
+pub(crate) fn write_spec(object: &mut ObjectWriter, version: &str, spec: &PoolSpec) {
     write_settings(object, version, spec);
     if spec.auto_scale.is_none() {
         write_targets(object, spec);
@@ -91,7 +91,7 @@ fn write_auto_scale(object: &mut ObjectWriter, settings: Option<&AutoScale>) {
 }
 
 /// Writes the result of evaluating an autoscale formula.
-pub fn write_run(object: &mut ObjectWriter, run: &ScalingRun) {
+pub(crate) fn write_run(object: &mut ObjectWriter, run: &ScalingRun) {
     object.time("timestamp", run.at);
     object.text("results", &run.results);
     if let Some(error) = &run.error {

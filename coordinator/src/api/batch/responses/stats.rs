@@ -26,7 +26,12 @@ pub fn write(object: &mut ObjectWriter, url: &str, stats: &BatchStats, now: Time
 }
 
 /// Writes the properties of a `stats` object.
-pub fn write_properties(object: &mut ObjectWriter, url: &str, stats: &BatchStats, now: Timestamp) {
+pub(crate) fn write_properties(
+    object: &mut ObjectWriter,
+    url: &str,
+    stats: &BatchStats,
+    now: Timestamp,
+) {
     object.text("url", url);
     object.time("startTime", stats.since);
     object.time("lastUpdateTime", now.max(stats.since));

@@ -32,7 +32,7 @@ const SPEC_PROPERTIES: [&str; 14] = [
 ];
 
 /// Whether the properties that the client selected require reading the task's spec from disk.
-pub fn needs_spec(select: Option<&Select>) -> bool {
+pub(crate) fn needs_spec(select: Option<&Select>) -> bool {
     select.is_none_or(|select| SPEC_PROPERTIES.iter().any(|name| select.wants(name)))
 }
 
@@ -151,7 +151,7 @@ pub fn execution_info(object: &mut ObjectWriter, record: &TaskRecord, container:
 }
 
 /// Writes one entry of `subtasksinfo` (`task-execution.md` §13.5).
-pub fn write_subtask(
+pub(crate) fn write_subtask(
     object: &mut ObjectWriter,
     base: &str,
     task: &BatchTaskView,

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 /// Lists the schema violations of `value` as a response of type `model`. `is_complete` means that
 /// `$select` removed no property.
-pub fn find_violations(
+pub(crate) fn find_violations(
     schema: &Schema,
     model: &str,
     value: &Value,

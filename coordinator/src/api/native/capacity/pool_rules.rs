@@ -88,7 +88,7 @@ async fn set_may_idle(
 /// Says why only an operator may give a task the time limit `limit`: the limit would exceed the
 /// pool's maximum, or the task would then delay a reservation or a drain. `None` if everyone may.
 /// `forecast` keeps the plan between calls.
-pub fn operator_required_reason(
+pub(crate) fn operator_required_reason(
     cluster: &Cluster,
     task: &TaskRecord,
     limit: Span,

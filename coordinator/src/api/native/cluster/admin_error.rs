@@ -22,7 +22,7 @@ impl AdminError {
     }
 
     /// The message is sent as it is, without the code's standard sentence.
-    pub fn with_code(code: Code, message: &str) -> AdminError {
+    pub(crate) fn with_code(code: Code, message: &str) -> AdminError {
         let status =
             StatusCode::from_u16(code.status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         AdminError::new(status, code.as_str(), message)

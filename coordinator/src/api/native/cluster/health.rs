@@ -366,7 +366,7 @@ pub(in crate::api::native) fn local_fault(sources: &StatusSources) -> Option<Loc
 
 /// The reason why this coordinator should get no client traffic, if any. Applies to both leaders
 /// and followers.
-pub fn unready_reason(sources: &StatusSources) -> Option<String> {
+pub(crate) fn unready_reason(sources: &StatusSources) -> Option<String> {
     if let Some(fault) = local_fault(sources) {
         return Some(fault.description);
     }

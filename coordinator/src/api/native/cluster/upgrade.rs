@@ -46,7 +46,7 @@ fn current_version(cluster: &Cluster) -> CurrentVersion {
 
 /// The cluster version, whether it is held, the next version according to the coordinators' builds,
 /// and the coordinators that delay the upgrade.
-pub fn version_view(engine: &Engine, versions: &VersionTracker) -> UpgradeStatus {
+pub(crate) fn version_view(engine: &Engine, versions: &VersionTracker) -> UpgradeStatus {
     let current = engine.read(current_version);
     let (next, blockers) = match versions.upgrade_plan() {
         UpgradePlan::Newest => (None, Vec::new()),
@@ -64,6 +64,6 @@ pub fn version_view(engine: &Engine, versions: &VersionTracker) -> UpgradeStatus
     UpgradeStatus { current, next: next.map(|next| next.0), waits_for: blockers.collect() }
 }
 
-pub fn supported_range(supported: &SupportedVersions) -> SupportedVersionRange {
+pub(crate) fn supported_range(supported: &SupportedVersions) -> SupportedVersionRange {
     SupportedVersionRange { oldest: supported.oldest.0, newest: supported.newest.0 }
 }

@@ -255,7 +255,7 @@ pub(in crate::api::native) fn read_row<T: DeserializeOwned>(
 /// Returns notes for `lote status` about workers, their GPUs and their keepers (the processes that
 /// supervise tasks). Operators get all notes; other users learn only of the idle GPUs of their own
 /// jobs, and that the cluster has no worker.
-pub fn status_notes(cluster: &Cluster, caller: &BatchCaller) -> Vec<String> {
+pub(crate) fn status_notes(cluster: &Cluster, caller: &BatchCaller) -> Vec<String> {
     let is_operator = caller.who(cluster) == Principal::Operator;
     let mut notes = Vec::new();
 

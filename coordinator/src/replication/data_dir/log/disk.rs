@@ -48,7 +48,7 @@ impl FolderDisk {
     }
 
     #[must_use]
-    pub fn with_ballast(self, ballast: PathBuf) -> FolderDisk {
+    pub(crate) fn with_ballast(self, ballast: PathBuf) -> FolderDisk {
         FolderDisk { ballast: Some(ballast), ..self }
     }
 

@@ -16,10 +16,10 @@ use bytes::Bytes;
 /// Maximum size of a record on disk. The driver keeps entries far smaller.
 pub const SIZE_MAX: usize = 16 * 1024 * 1024;
 /// The size of a record's length and checksum fields.
-pub const PREFIX_SIZE: usize = 8;
+pub(crate) const PREFIX_SIZE: usize = 8;
 const CHAIN_SIZE: usize = 16;
 /// The offset of an entry's body in its record.
-pub const ENTRY_BODY_OFFSET: usize = PREFIX_SIZE + CHAIN_SIZE + 1 + ID_SIZE;
+pub(crate) const ENTRY_BODY_OFFSET: usize = PREFIX_SIZE + CHAIN_SIZE + 1 + ID_SIZE;
 const ID_SIZE: usize = 24;
 
 /// A running hash of all preceding records.
@@ -133,7 +133,7 @@ pub fn decode(bytes: &Bytes, chain: &mut ChainHash) -> Result<(LogRecord, usize)
 }
 
 /// Decodes a single entry's record without verifying the hash chain.
-pub fn decode_entry(bytes: &Bytes) -> Result<LogEntry, RecordError> {
+pub(crate) fn decode_entry(bytes: &Bytes) -> Result<LogEntry, RecordError> {
     let (content, _) = unframe(bytes)?;
     let (_, content) = content.split_first_chunk::<CHAIN_SIZE>().ok_or(RecordError::Content)?;
     match decode_content(bytes, content) {

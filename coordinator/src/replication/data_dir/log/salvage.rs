@@ -25,7 +25,7 @@ pub struct SalvagedLog {
 }
 
 /// Reads every segment up to its first flaw.
-pub fn salvage(disk: &dyn LogDisk) -> std::io::Result<SalvagedLog> {
+pub(crate) fn salvage(disk: &dyn LogDisk) -> std::io::Result<SalvagedLog> {
     let mut salvage = SalvagedLog::default();
 
     let names = disk.list()?;

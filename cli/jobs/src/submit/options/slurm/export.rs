@@ -20,7 +20,7 @@ pub fn parse(list: &str) -> Vec<String> {
 
 /// Warns if an item is the rest of a value that was cut at a comma, as in `A={"x":1,"y":2}`. The
 /// text leaves values out, which may be secret.
-pub fn cut_value_warning(items: &[String]) -> Option<String> {
+pub(crate) fn cut_value_warning(items: &[String]) -> Option<String> {
     let is_name = |item: &str| {
         !item.starts_with(|first: char| first.is_ascii_digit())
             && item.chars().all(|letter| letter.is_ascii_alphanumeric() || letter == '_')

@@ -18,7 +18,7 @@ pub(super) const PLACEHOLDER: &str = "{}";
 const INPUT_MODE: u32 = 0o755;
 
 /// Builds a task's resource file from the text of an [`InputPath`]. The files keep their names.
-pub fn input_file(location: &str) -> Result<ResourceFile, Error> {
+pub(crate) fn input_file(location: &str) -> Result<ResourceFile, Error> {
     let container = InputPath::parse(location).container;
     checks::required_text("resourceFiles", "autoStorageContainerName", container)?;
     Ok(to_file(location))

@@ -78,7 +78,7 @@ impl<'a> SubmissionSpecs<'a> {
 
     /// Sets the job's folder snapshot. The `--notify` command runs in the same snapshot, with the
     /// job's results.
-    pub fn set_snapshot(&mut self, snapshot: Snapshot) -> Result<(), Error> {
+    pub(crate) fn set_snapshot(&mut self, snapshot: Snapshot) -> Result<(), Error> {
         if self.submission.process.folder.as_ref() != Some(&snapshot.folder.path)
             || self.submission.is_person_optional
         {
@@ -106,7 +106,7 @@ impl<'a> SubmissionSpecs<'a> {
     }
 
     /// Makes workers unpack the folder tree that was sent with the job's files.
-    pub fn set_tree(&mut self) -> Result<(), Error> {
+    pub(crate) fn set_tree(&mut self) -> Result<(), Error> {
         if self.submission.image.is_some() {
             return Err(Error::property(
                 "sent",
