@@ -70,7 +70,7 @@ impl Cluster {
     }
 
     /// Whether `node` keeps the run of this task or subtask when its host is lost.
-    pub(in crate::state) fn awaits_copy(&self, key: TaskKey, node: NodeKey) -> bool {
+    pub(in crate::state) fn is_copy_awaited(&self, key: TaskKey, node: NodeKey) -> bool {
         let Some(task) = self.task_of_run(key) else { return false };
         let Some(job) = self.job(task.job).filter(|job| self.has_one_copy(job)) else {
             return false;
@@ -111,7 +111,7 @@ impl Cluster {
     }
 
     fn is_awaited(&self, run: &LatestRun) -> bool {
-        run.node.is_some_and(|node| self.awaits_copy(run.attempt.task, node))
+        run.node.is_some_and(|node| self.is_copy_awaited(run.attempt.task, node))
     }
 
     /// The runs on silent and lost hosts that keep their tasks from starting again.

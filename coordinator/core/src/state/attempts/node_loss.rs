@@ -92,7 +92,7 @@ impl Cluster {
 
             match disposition {
                 _ if work == AttemptEndCause::Expired && self.outlives_lease(task, key) => {}
-                _ if work == AttemptEndCause::Lost && self.awaits_copy(task, key) => {
+                _ if work == AttemptEndCause::Lost && self.is_copy_awaited(task, key) => {
                     self.free_other_machines(context, task)
                 }
                 RunDisposition::Unchanged => return true,
@@ -152,7 +152,7 @@ impl Cluster {
     ) {
         let Some(subtasks) = self.nodes.get(node).map(|node| node.subtasks.clone()) else { return };
         for key in subtasks {
-            if work == AttemptEndCause::Lost && self.awaits_copy(key, node) {
+            if work == AttemptEndCause::Lost && self.is_copy_awaited(key, node) {
                 self.free_other_machines(context, key);
             } else if work != AttemptEndCause::Expired || !self.outlives_lease(key, node) {
                 self.dispose_of_subtask(context, key, disposition);
