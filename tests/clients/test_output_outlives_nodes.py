@@ -25,8 +25,9 @@ def test_logs_and_wanted_files_outlive_their_worker(tmp_path):
         with promise(NOTHING_IS_LOST):
             assert lote("logs", "plain")[1] == "try 1\n"
             assert lote("logs", "plain", "--attempt", "1")[1] == "try 0\n"
-            for job in ("kept", "collected"):
-                assert lote("job", "collect", job, "sub", "empty", "--to", job)[0] == 0
+            for job, names in (("kept", ["sub", "empty"]), ("collected", ["sub"])):
+                code, _, complaint = lote("job", "collect", job, *names, "--to", job)
+                assert code == 0, complaint
                 assert (tmp_path / job / "sub/result").read_text() == "try 1\n"
             assert (tmp_path / "kept/empty").read_text() == ""
         assert "lost" not in lote("show", "kept")[2]

@@ -204,4 +204,4 @@ def test_store_reports_what_it_skips_and_sees_an_edit_that_keeps_its_time(user):
     make = "--shell 'mkdir -p out/deep work; touch out/a out/deep/b work/c; ln -s ../work out/link'"
     assert "`out/link`" in user(f"submit --wait --store out/ --store-in lote:out@@/1 {make}", 1)
     both = "--store 'out/*' --store out/link/"
-    assert "for example 1 in" in user(f"submit --wait {both} --store-in lote:out@@/2 {make}")
+    assert "1 of them in" in user(f"submit --wait {both} --store-in lote:out@@/2 {make}")

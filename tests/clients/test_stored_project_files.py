@@ -106,7 +106,7 @@ def test_the_advice_about_files_can_be_pasted(project):
 
     image = "--shell 'mkdir image; touch image/0 image/.zarray'"
     tree = f"lote submit -n --id tree --resume --wait --store-in lote:trees {image} --store"
-    assert "hidden files, for example 1 in" in project(f"{tree} 'image/**'")
+    assert "hidden files, 1 of them in" in project(f"{tree} 'image/**'")
     said = project(f"{tree} image/")
     assert "stored 2 files" in said and "warning" not in said, said
 

@@ -85,8 +85,8 @@ def test_a_script_by_standard_input(lote):
     assert lote("run", input="#!/usr/bin/env python3\nprint(6 * 7)\n")[1] == "42\n"
     assert lote("run", input="\ufeff#!/bin/sh\r\necho saved elsewhere\r\n")[1] == "saved elsewhere\n"
     assert lote("run", "--stdin", "--", "sort", "-r", input="a\nb\n")[1] == "b\na\n"
-    assert lote("job", "submit", "--id", "piped", "--wait", "--", "cat", input="sent")[0] == 0
-    assert lote("logs", "piped")[1] == "sent"
+    assert lote("job", "submit", "--id", "fed", "--wait", "--", "cat", input="sent")[0] == 0
+    assert lote("logs", "fed")[1] == "sent"
     assert "add --stdin" in lote("job", "submit", "cat", ":::", "a", input="lost")[2]
     assert "nothing to run" in lote("job", "submit", input="")[2]
 
