@@ -36,7 +36,9 @@ impl MeasuredSpace {
         let disk = rustix::fs::statvfs(path)?;
         Ok(MeasuredSpace {
             free_bytes: disk.f_bavail.saturating_mul(disk.f_frsize),
-            total_bytes: disk.f_blocks.saturating_mul(disk.f_frsize),
+            // As in `df`, the blocks that the file system reserves count as neither used nor free.
+            total_bytes: (disk.f_blocks.saturating_sub(disk.f_bfree) + disk.f_bavail)
+                .saturating_mul(disk.f_frsize),
             free_files: disk.f_favail,
             total_files: disk.f_files,
         })
