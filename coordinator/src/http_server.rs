@@ -128,8 +128,8 @@ async fn open_connection(
     stream.set_nodelay(true)?;
 
     let accepted = tokio::time::timeout(HEAD_TIMEOUT, security.accept(stream)).await;
-    let (connection, protocol) = accepted.map_err(|_| DispatchError::SlowRequestTimeout)??;
-    Ok((connection, protocol, peer))
+    let connection = accepted.map_err(|_| DispatchError::SlowRequestTimeout)??;
+    Ok((connection, Protocol::Http1, peer))
 }
 
 /// The connection limit of one worker thread. Both servers together use at most half of the

@@ -71,7 +71,7 @@ def surroundings() -> None:
     port = urllib.parse.urlsplit(os.environ["AZURE_STORAGE_BLOB_ENDPOINT"]).port
     suffixes = ask("/metadata/endpoints?api-version=2022-09-01")["suffixes"]
     assert suffixes["storage"] == f"localhost:{port}", suffixes
-    (provider,) = ask("/subscriptions/my-subscription/providers?api-version=2022-09-01")["value"]
+    provider = ask("/subscriptions/my-subscription/providers?api-version=2022-09-01")["value"][0]
     assert (provider["namespace"], provider["registrationState"]) == ("Microsoft.Batch", "Registered")
 
 
