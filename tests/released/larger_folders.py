@@ -68,6 +68,9 @@ class Reader:
             items += page["value"]
         return {item["id"]: item for item in items}
 
+    def containers(self) -> list[str]:
+        return [container.name for container in Blobs(self.endpoints).service.list_containers()]
+
     def blobs(self, name: str) -> Iterator[tuple[str, dict]]:
         """Each blob of a container, with its hash and its headers."""
         storage = Blobs(self.endpoints)
@@ -111,7 +114,7 @@ def read_contents(reader: Reader) -> dict:
         "jobs": jobs,
         "tasks": {job: reader.items(f"/jobs/{job}/tasks") for job in jobs},
         "counts": {job: reader.get(f"/jobs/{job}/taskcounts")["taskCounts"] for job in jobs},
-        "blobs": dict([*reader.blobs("inputs"), *reader.blobs("outputs")]),
+        "blobs": dict(blob for name in reader.containers() for blob in reader.blobs(name)),
         "since-9": {
             "accounts": reader.shown("account list"),
             "failures": reader.shown("job failures fell"),
