@@ -69,7 +69,7 @@ impl LiveUpdates {
         }
     }
 
-    /// Renders the page anew, and caches it.
+    /// Renders the page again, and caches it.
     async fn render(&self, request: &PageRequest, tick: u64) -> Option<Sections> {
         let page = render_page(request).await?;
         let sections: Sections = Arc::new(page.sections.into_iter().map(as_event).collect());

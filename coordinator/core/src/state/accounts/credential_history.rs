@@ -14,7 +14,7 @@ pub struct CredentialHistory {
     pub key_added: Option<Timestamp>,
     /// When the cluster was last restored from a backup.
     pub restored: Option<Timestamp>,
-    /// The numbers of the tokens from that backup that nobody has enabled again. They may have been
+    /// The numbers of the tokens from that backup that are still suspended. They may have been
     /// revoked after the backup was made.
     pub suspended_tokens: BTreeSet<u64>,
 }

@@ -185,7 +185,7 @@ async fn add_account(
         && let Err(refusal) =
             api.engine.propose(account, Action::OwnAccountSet { is_own: true }).await?
     {
-        // Nobody will learn the key of this account.
+        // The key of this account will never be shown.
         api.engine.propose(keys::CLUSTER, Action::AccountRemove { name: name.clone() }).await??;
         return Err(refusal.into());
     }
