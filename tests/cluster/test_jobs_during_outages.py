@@ -143,6 +143,23 @@ def test_a_worker_is_cut_off_for_more_than_the_wait(lab):
     assert [(lab.folder / name).read_text() for name in ("out.run1", "out")] == ["run \n", "run 1\n"]
 
 
+def test_a_job_that_is_cancelled_on_a_lost_worker_is_retried_only_on_the_owners_word(lab):
+    lab = lab()
+    lab.lote("pool", "set", "main", "--wait-for-machine", "3s")
+    host = lab.submit().host
+    lab.cluster.network.cut(host)
+    lab.outlast_loss()
+    lab.lote("cancel", f"@{lab.job}")
+    wait_for("the cancellation", lambda: lab.sacct("State").startswith("CANCELLED"))
+
+    with pytest.raises(AssertionError, match=f"may still be writing .* --lost {host.name}`"):
+        lab.lote("retry", f"@{lab.job}")
+    assert len(lab.runs()) == 1
+
+    lab.lote("retry", f"@{lab.job}", "--lost", host.name)
+    wait_for("the second run", lambda: len(lab.runs()) == 2)
+
+
 def test_a_job_continues_when_its_lost_worker_returns(lab):
     lab = lab()
     lab.lote("pool", "set", "main", "--wait-for-machine", "3s")

@@ -1,10 +1,9 @@
 //! Runs tasks of a job again, for `lote job retry`, `scontrol requeue` and the console.
 //!
 //! Failed tasks of an open job are reactivated. Otherwise they run in a new job, made from the
-//! stored specs. From cluster version 11 on the new job belongs to the original job
-//! (`state::jobs::retries`), and the jobs that were skipped because of the failure wait again. A
-//! resumed job has several *parts*: its first run, and each run that `--resume` submitted. Each
-//! part is retried with its own specs.
+//! stored specs. The new job belongs to the original job (`state::jobs::retries`), and the jobs
+//! that were skipped because of the failure wait again. A resumed job has several *parts*: its
+//! first run, and each run that `--resume` submitted. Each part is retried with its own specs.
 
 mod clone_specs;
 mod corrected_rows;
@@ -207,6 +206,7 @@ impl Retrier<'_> {
             total.runs_as_person |= retried.runs_as_person;
             total.has_text |= retried.has_text;
             total.tables.extend(retried.tables);
+            total.silent_machines.extend(retried.silent_machines);
             total.warnings.extend(retried.warnings);
             if only_part.is_some() {
                 total.job = retried.job;
@@ -253,9 +253,11 @@ impl Retrier<'_> {
             runs_as_person: !selected.people.is_empty(),
             has_text: selected.has_text,
             tables: selected.tables.clone(),
+            silent_machines: selected.silent_machines.clone(),
             warnings: selected.corrected_rows.warning(&original.id).into_iter().collect(),
             ..RetryResponse::default()
         };
+        self.check_silent_machines(original, &selected)?;
         if self.request.dry_run || selected.tasks.is_empty() {
             return Ok(retried);
         }
@@ -316,6 +318,23 @@ impl Retrier<'_> {
         }
 
         self.api.engine.read(|cluster| next_run_id(cluster, job, RerunKind::Retry))
+    }
+
+    /// Refuses to start a second copy of a task that may still be writing in its folder.
+    fn check_silent_machines(&self, job: &JobRecord, selected: &TasksToRetry) -> Result<(), Error> {
+        if selected.silent_machines.is_subset(&self.request.lost_machines) {
+            return Ok(());
+        }
+
+        let machines = Vec::from_iter(selected.silent_machines.iter().map(String::as_str));
+        let reason = format!(
+            "The tasks may still be writing in their folder, because their machine stopped \
+             responding before they were ended. Wait until it returns. If it is off, run `lote \
+             retry {} --lost {}`.",
+            job.id,
+            machines.join(" --lost ")
+        );
+        Err(Error::new(Code::OperationInvalidForCurrentState).because(reason))
     }
 
     /// Refuses to run the commands of another person as the caller, unless the caller has asked for

@@ -42,12 +42,12 @@ pub struct RetryArguments {
     /// Run these tasks again, even if they succeeded: numbers such as `10-20,25`, or ids
     #[arg(long, value_name = "TASKS", conflicts_with = "group")]
     tasks: Option<String>,
-    /// Restart the tasks that wait for this machine, which has stopped responding. Make sure that
-    /// it is off, or two copies of a task may write the same files
+    /// Restart the tasks that ran on this machine, which has stopped responding. Make sure that it
+    /// is off, or two copies of a task may write the same files
     #[arg(long, value_name = "MACHINE")]
-    #[arg(conflicts_with_all = ["id", "group", "tasks", "time_limit", "as_me"])]
+    #[arg(conflicts_with_all = ["id", "group", "tasks", "time_limit"])]
     #[arg(conflicts_with = "NewResourceOptions")]
-    lost: Option<String>,
+    lost: Vec<String>,
     /// New time limit of each task, e.g. 10m, 1h, 2d
     #[arg(long, value_name = "TIME")]
     time_limit: Option<Seconds>,
@@ -69,8 +69,9 @@ pub async fn main(arguments: &RetryArguments) -> anyhow::Result<ExitCode> {
     let label = labels::label(name);
     let output = arguments.common.output;
 
-    if let Some(machine) = &arguments.lost {
-        return retry_lost(&client, name, machine, arguments).await;
+    let restarted = restart_awaited_tasks(&client, name, &arguments.lost).await?;
+    if restarted > 0 {
+        return report_restart(&client, name, restarted, arguments).await;
     }
 
     let which = match (&arguments.tasks, arguments.group) {
@@ -84,10 +85,17 @@ pub async fn main(arguments: &RetryArguments) -> anyhow::Result<ExitCode> {
         id: arguments.id.clone(),
         as_me: arguments.as_me,
         needs: arguments.resources.with_time_limit(arguments.time_limit),
+        lost_machines: arguments.lost.iter().cloned().collect(),
         ..RetryRequest::default()
     };
 
     let plan = plan(&client, &request).await?;
+    if let Some(machine) = request.lost_machines.difference(&plan.silent_machines).next() {
+        bail!(
+            "no task of job {label} waits for a machine named `{machine}`; `lote show {name}` says \
+             what the job is doing"
+        );
+    }
     if let Some(group) = arguments.group
         && plan.tasks == 0
         && let Some(advice) = list_groups(&client, name).await?
@@ -164,26 +172,35 @@ pub async fn main(arguments: &RetryArguments) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn retry_lost(
+/// Restarts the tasks that still wait for these machines, and returns their number.
+async fn restart_awaited_tasks(
     client: &Client,
     job: &str,
-    machine: &String,
+    machines: &[String],
+) -> anyhow::Result<usize> {
+    let mut tasks = 0;
+    for machine in machines {
+        tasks += client.ask(routes::RETRY_LOST.at([job]).body(machine)?).await?;
+    }
+    Ok(tasks)
+}
+
+async fn report_restart(
+    client: &Client,
+    job: &str,
+    tasks: usize,
     arguments: &RetryArguments,
 ) -> anyhow::Result<ExitCode> {
-    let label = labels::label(job);
     let output = arguments.common.output;
-
-    let tasks = client.ask(routes::RETRY_LOST.at([job]).body(machine)?).await?;
-    ensure!(
-        tasks > 0,
-        "no task of job {label} waits for a machine named `{machine}`; `lote show {job}` says what \
-         the job is doing"
-    );
-
     if arguments.wait {
         return follow::progress::wait(client, job, output).await;
     }
-    let text = format!("job {label}: restarting {tasks} of its tasks, which ran on {machine}");
+
+    let text = format!(
+        "job {}: restarting {tasks} of its tasks, which ran on {}",
+        labels::label(job),
+        arguments.lost.join(", ")
+    );
     output::print_result(output, &json!({ "job": job, "tasks": tasks }), &text)?;
     Ok(ExitCode::SUCCESS)
 }

@@ -52,6 +52,8 @@ pub(super) struct TaskToRetry {
     /// The array that the task belongs to.
     array: Option<TaskKey>,
     can_be_reactivated: bool,
+    /// The silent machine on which the task's last attempt may still be writing.
+    silent_machine: Option<String>,
 }
 
 /// Tasks that are copied together.
@@ -89,6 +91,8 @@ pub(super) struct TasksToRetry {
     pub has_text: bool,
     pub tables: BTreeSet<TableVersion>,
     pub corrected_rows: CorrectedRows,
+    /// The silent machines on which the tasks may still be writing.
+    pub silent_machines: BTreeSet<String>,
 }
 
 impl TasksToRetry {
@@ -116,8 +120,14 @@ impl TasksToRetry {
 
         let units = group_into_units(&tasks);
         let can_be_reactivated = tasks.iter().all(|task| task.can_be_reactivated);
-        let mut selected =
-            TasksToRetry { tasks, can_be_reactivated, corrected_rows, ..TasksToRetry::default() };
+        let silent_machines = tasks.iter().filter_map(|task| task.silent_machine.clone()).collect();
+        let mut selected = TasksToRetry {
+            tasks,
+            can_be_reactivated,
+            corrected_rows,
+            silent_machines,
+            ..TasksToRetry::default()
+        };
         for batch in units.chunks(READ_BATCH_SIZE) {
             for CopyUnit::One(task) | CopyUnit::Array(task, _) in batch {
                 selected.inspect_spec(
@@ -185,7 +195,8 @@ fn has_ended(cluster: &Cluster, task: &TaskRecord) -> bool {
         || cluster.job(task.job).is_none_or(|job| job.takes_tasks().is_err())
 }
 
-fn task_to_retry(cluster: &Cluster, task: &TaskRecord) -> TaskToRetry {
+fn task_to_retry(cluster: &Cluster, job: &JobRecord, task: &TaskRecord) -> TaskToRetry {
+    let silent_host = cluster.host_with_abandoned_copy(cluster.latest_of(job.first_run(), task));
     let is_open = cluster.job(task.job).is_some_and(|job| job.takes_tasks().is_ok());
     TaskToRetry {
         key: task.key,
@@ -193,6 +204,7 @@ fn task_to_retry(cluster: &Cluster, task: &TaskRecord) -> TaskToRetry {
         constraints: task.constraints,
         array: cluster.array_of(task.key).map(|(key, _)| key),
         can_be_reactivated: is_open && has_failed(task) && !cluster.is_superseded(task),
+        silent_machine: silent_host.map(|host| host.name.clone()),
     }
 }
 
@@ -230,7 +242,7 @@ async fn find_by_id(
                         .because(format!("task {id} has not ended yet")));
                 }
 
-                tasks.push(task_to_retry(cluster, task));
+                tasks.push(task_to_retry(cluster, job, task));
             }
             Ok(())
         })?;
@@ -283,7 +295,7 @@ async fn find_matching(
             if is_in_scope(cluster, cluster.latest_of(job.first_run(), task))
                 && submitted_task(cluster, job, &task.id).is_some_and(|last| last.job == part)
             {
-                tasks.push(task_to_retry(cluster, task));
+                tasks.push(task_to_retry(cluster, job, task));
             }
             if budget.is_over() {
                 cursor = Some(task.id.clone());

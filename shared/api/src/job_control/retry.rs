@@ -45,6 +45,9 @@ pub struct RetryRequest {
     /// The time limit and resources in which the retry differs from the submitted job.
     #[serde(skip_serializing_if = "TaskNeeds::is_empty")]
     pub needs: TaskNeeds,
+    /// The silent machines that the caller knows to be off.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub lost_machines: BTreeSet<String>,
 }
 
 /// Selects the tasks to retry, based on the latest run of each task.
@@ -88,6 +91,9 @@ pub struct RetryResponse {
     /// The tables from whose rows the tasks were made.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub tables: BTreeSet<TableVersion>,
+    /// Those of [`RetryRequest::lost_machines`] on which the tasks may have left a copy.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub silent_machines: BTreeSet<String>,
     /// The jobs that were skipped because this job failed, and that wait for it again.
     pub waiting_again: Vec<String>,
     /// The dependent jobs that stay skipped, each with the reason.

@@ -1,5 +1,4 @@
-//! A task that writes in a real folder never runs twice at once (`task-execution.md` §15.2). Since
-//! cluster version 19.
+//! A task that writes in a real folder never runs twice at once (`task-execution.md` §15.2).
 //!
 //! The cluster can refuse the results of an outdated attempt, but not its writes to a shared file
 //! system. So a lost host keeps such a run, and its node stays. The run is an *awaited copy* until
@@ -12,6 +11,9 @@
 //! | an operator removes the host or its pool, or the task will not run again | the same |
 //! | the owner says so | [`Cluster::give_up_runs`] |
 //! | the cluster forgets a temporary host | its keeper, which has ended the copy by then |
+//!
+//! A task that ends instead, because it is cancelled or must not restart, may leave its copy
+//! behind. A retry asks [`Cluster::host_with_abandoned_copy`] first.
 
 use super::{LatestRun, RunRecordKind};
 use crate::state::applying::apply_context::ApplyContext;
@@ -32,6 +34,19 @@ const OVERTIME_MS: u64 = 5_000;
 /// How long a temporary worker keeps such tasks without a lease. The rest of the time until the
 /// cluster forgets it allows for clocks of different speeds.
 const TEMPORARY_WITHOUT_LEASE_MS: u64 = LOST_WORKER_KEPT_MS / 6 * 5;
+/// A host is lost after its pool's waiting time, which starts over under each new leader. This
+/// allows for those extensions.
+const LOSS_DELAY_MARGIN_MS: u64 = 3_600_000;
+
+/// Whether two copies of a task of this job could write the same files.
+fn must_not_overlap(job: &JobRecord) -> bool {
+    let spec = &job.spec;
+    // Jobs from before version 19 lack `may_overlap`, so their other members have to tell.
+    let has_no_real_folder =
+        spec.snapshot.is_some() || spec.stored.is_some() || spec.remotes.is_some();
+
+    spec.faults.outlives_lease && !spec.faults.may_overlap && !has_no_real_folder
+}
 
 fn overtime_ms(job: &JobRecord) -> u64 {
     if job.spec.slurm.is_some() { slurm::GRACE_MS } else { OVERTIME_MS }
@@ -40,16 +55,9 @@ fn overtime_ms(job: &JobRecord) -> u64 {
 impl Cluster {
     /// Whether a task of this job starts again only when its first copy is known to be dead.
     fn has_one_copy(&self, job: &JobRecord) -> bool {
-        let spec = &job.spec;
-        // Jobs from before version 19 lack `may_overlap`, so their other members have to tell.
-        let has_no_real_folder =
-            spec.snapshot.is_some() || spec.stored.is_some() || spec.remotes.is_some();
-
         self.version() >= since::AWAITED_COPIES
-            && spec.faults.outlives_lease
-            && !spec.faults.may_overlap
-            && !spec.faults.runs_once
-            && !has_no_real_folder
+            && must_not_overlap(job)
+            && !job.spec.faults.runs_once
     }
 
     /// When the keeper on `node` must end the task if it has no lease; `None` if the cluster does
@@ -90,6 +98,23 @@ impl Cluster {
             && self.node(node).is_some_and(|node| {
                 self.stays_member(node.host) && !self.is_pool_deleted(node.pool)
             })
+    }
+
+    /// The silent host on which the last attempt of this ended task may still be writing.
+    pub fn host_with_abandoned_copy(&self, task: &TaskRecord) -> Option<&HostRecord> {
+        let job = self.job(task.job).filter(|job| must_not_overlap(job))?;
+        let host = self.host_of_node(task.last_node?)?;
+        if task.exit_code.is_some() || host.state == HostState::Joined {
+            return None;
+        }
+
+        // The record does not say whether the host confirmed the end. It did if it answered for
+        // long afterwards.
+        let pool = self.pool_by_id(job.account, &job.spec.pool);
+        let wait_ms = pool.map_or(0, |pool| pool.spec.rules.wait_ms());
+        let was_confirmed = task.ended?.plus_ms(wait_ms + LOSS_DELAY_MARGIN_MS) < host.changed;
+
+        (!was_confirmed && self.stays_member(host.key)).then_some(host)
     }
 
     /// Whether a node of a lost host still has runs, and so must not be removed.

@@ -100,6 +100,31 @@ fn a_reboot_a_removal_the_owner_or_a_cancellation_ends_the_wait() {
 }
 
 #[test]
+fn a_task_that_ends_without_its_machine_may_leave_a_copy() {
+    let has_copy = |lost: &Lost| {
+        lost.w.cluster.host_with_abandoned_copy(lost.w.record(lost.attempt.task)).is_some()
+    };
+    let cancelled = |faults| {
+        let mut lost = Lost::new(faults, task_add("t"));
+        lost.w.terminate("j").unwrap();
+        check_as_leader(&mut lost.w);
+        lost
+    };
+
+    assert!(has_copy(&Lost::new(FaultRules { runs_once: true, ..IN_REAL_FOLDER }, task_add("t"))));
+    assert!(!has_copy(&cancelled(FaultRules { may_overlap: true, ..IN_REAL_FOLDER })));
+
+    let mut lost = cancelled(IN_REAL_FOLDER);
+    assert!(has_copy(&lost));
+    rejoin(&mut lost.w, lost.host, 1);
+    assert!(!has_copy(&lost));
+
+    lost.w.pass_ms(86_400_000);
+    lost.w.ok(Action::HostLost { host: lost.host });
+    assert!(!has_copy(&lost), "the machine has had a day to end the copy");
+}
+
+#[test]
 fn a_shrinking_pool_waits_too() {
     let mut lost = Lost::in_real_folder();
     lost.w.ok(Action::NodeRevoke { node: lost.node, option: DeallocationOption::Requeue });
