@@ -1,6 +1,6 @@
 //! The monitor's calls to a disk. Each of them may block forever.
 
-use rustix::fs::{Advice, OFlags};
+use rustix::fs::{Advice, OFlags, StatVfs};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
@@ -33,15 +33,21 @@ impl MeasuredSpace {
     /// tasks use [`super::DiskMonitor::space`].
     #[expect(clippy::disallowed_methods, reason = "this module measures for all others")]
     pub fn measure_blocking(path: &Path) -> io::Result<MeasuredSpace> {
-        let disk = rustix::fs::statvfs(path)?;
-        Ok(MeasuredSpace {
+        Ok(rustix::fs::statvfs(path)?.into())
+    }
+}
+
+impl From<StatVfs> for MeasuredSpace {
+    fn from(disk: StatVfs) -> MeasuredSpace {
+        // As in `df`, the blocks that the file system reserves count as neither used nor free.
+        let used_blocks = disk.f_blocks.saturating_sub(disk.f_bfree);
+
+        MeasuredSpace {
             free_bytes: disk.f_bavail.saturating_mul(disk.f_frsize),
-            // As in `df`, the blocks that the file system reserves count as neither used nor free.
-            total_bytes: (disk.f_blocks.saturating_sub(disk.f_bfree) + disk.f_bavail)
-                .saturating_mul(disk.f_frsize),
+            total_bytes: used_blocks.saturating_add(disk.f_bavail).saturating_mul(disk.f_frsize),
             free_files: disk.f_favail,
             total_files: disk.f_files,
-        })
+        }
     }
 }
 
@@ -178,4 +184,25 @@ impl DiskProbe {
 fn is_marker(content: &[u8]) -> bool {
     let repeats_after = |length: usize| content[length..] == content[..BLOCK_BYTES - length];
     content.len() == BLOCK_BYTES && repeats_after(NUMBER_BYTES) && !repeats_after(1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reserved_blocks_count_as_neither_used_nor_free() {
+        let root = File::open("/").unwrap();
+        let space = MeasuredSpace::from(StatVfs {
+            f_frsize: 10,
+            f_blocks: 100,
+            f_bfree: 90,
+            f_bavail: 20,
+            f_files: 0,
+            ..rustix::fs::fstatvfs(root).unwrap()
+        });
+
+        assert_eq!((space.free_bytes, space.total_bytes), (200, 300));
+        assert!(!space.is_short_of_room());
+    }
 }

@@ -45,8 +45,8 @@ pub(crate) fn essential_free_bytes(total: u64, reserved: u64) -> u64 {
 pub fn ensure_free(file: impl AsFd, bytes: u64) -> io::Result<()> {
     // Allow the write if the disk cannot be measured.
     let Ok(disk) = fstatvfs(file) else { return Ok(()) };
-    let free = disk.f_bavail.saturating_mul(disk.f_frsize);
-    let reserve = reserve_for(disk.f_blocks.saturating_mul(disk.f_frsize));
+    let MeasuredSpace { free_bytes: free, total_bytes, .. } = disk.into();
+    let reserve = reserve_for(total_bytes);
     if free >= reserve.saturating_add(bytes) {
         return Ok(());
     }
