@@ -13,6 +13,7 @@ from __future__ import annotations
 import hashlib
 import json
 import os
+import shlex
 import subprocess
 import sys
 import tarfile
@@ -28,6 +29,14 @@ RECORDS = Path(__file__).resolve().parents[1] / "released"
 ARCHIVE = "data.tar.xz"
 CONTENTS = "data.json"
 ARCHIVE_BYTES_MAX = 1_000_000
+STAMPED_JOBS_ARCHIVE = RECORDS / "a6ab4321/stamped-jobs.tar.xz"
+STAMPED_JOBS = [
+    "copy --each lote:inputs --store '{.}.out' --store-in lote:out --shell 'cat {} >{.}.out'",
+    "merge --after copy --input lote:out --store all --store-in lote:all --shell 'cat *.out >all'",
+    "rows --app tool --env A=1 --table rows.csv --input lote:inputs/{file} --store {1}{2} sh tool/make.sh {1}{2}",
+    "array --app tool --env A=1 --array 01-03 --input lote:inputs/ --store {} touch {}",
+    "list --app tool --env A=1 --input lote:inputs/a --store {1}{2} touch {1}{2} ::: p q ::: 1",
+]
 
 # An archive does not keep the owners of files, so all tasks run as the worker's user.
 CLUSTER_OPTIONS = {"workers": 1, "cores": 8, "variables": {"LOTE_TASK_USERS": "worker"}}
@@ -332,6 +341,45 @@ def without_transient(value):
     return value
 
 
+def write_sources_of_stamped_jobs(user: User) -> None:
+    (user.folder / "tool").mkdir()
+    (user.folder / "tool/make.sh").write_text('touch "$1"')
+    (user.folder / "rows.csv").write_text("name,file\nx,a\nx,b\ny,b\n")
+
+
+def submit_stamped_jobs(user: User) -> None:
+    """Submits or resumes a stored job for each source of tasks."""
+    for job in STAMPED_JOBS:
+        user.lote("submit --resume --wait --pool p --id", *shlex.split(job))
+
+
+def record_stamped_jobs() -> None:
+    """Records the results of version 15, which have stamps but no recipes."""
+    cluster = Cluster("released", **CLUSTER_OPTIONS)
+    try:
+        cluster.start()
+        user = User(cluster)
+        write_sources_of_stamped_jobs(user)
+        (user.folder / "in").mkdir()
+        for name in "ab":
+            (user.folder / "in" / name).write_text(name)
+
+        user.lote("pool create p --nodes 1 --slots 4 --wait")
+        user.lote("storage cp in lote:inputs")
+        user.lote("app package add tool 1 tool --default")
+        submit_stamped_jobs(user)
+        cluster.stop()
+        save_data_folder(cluster, STAMPED_JOBS_ARCHIVE)
+    finally:
+        cluster.remove()
+
+
+def save_data_folder(cluster: Cluster, path: Path) -> None:
+    with tarfile.open(path, "w:xz") as archive:
+        archive.add(cluster.data_dir, cluster.data_dir.name)
+    assert path.stat().st_size <= ARCHIVE_BYTES_MAX
+
+
 def record(release: str) -> None:
     folder = RECORDS / release
     folder.mkdir(exist_ok=True)
@@ -341,10 +389,7 @@ def record(release: str) -> None:
         for earlier in releases_up_to(release):
             ADDITIONS[earlier](User(cluster))
         cluster.stop()
-
-        with tarfile.open(folder / ARCHIVE, "w:xz") as archive:
-            archive.add(cluster.data_dir, cluster.data_dir.name)
-        assert (folder / ARCHIVE).stat().st_size <= ARCHIVE_BYTES_MAX
+        save_data_folder(cluster, folder / ARCHIVE)
 
         # Read after a restart, so that the record has what the release itself finds in the folder.
         cluster.start()

@@ -9,10 +9,9 @@ import subprocess
 import pytest
 import stored_job_user
 from harness.promises import NOTHING_IS_LOST, RIGHTS_ARE_KEPT, promise
-from harness.releases import release
 from harness.separate_workers import pool_on
 from harness.signed_in import visit
-from lote_cluster import binary, free_ports, wait_for
+from lote_cluster import free_ports, wait_for
 from stored_job_user import User
 
 pytestmark = pytest.mark.once
@@ -273,39 +272,3 @@ def test_a_job_is_resumed_every_night(user):
     runs = [job["id"] for job in user.person.send("GET", "/jobs").json()["value"]]
     assert [number for number in (1, 2, 3, 104) if f"copy{user.id}-resume-{number}" in runs] == [2, 104]
     assert "105 done, 0 waiting or running, 0 to run" in user(COPY_ALL)
-
-
-def test_an_unchanged_resume_runs_nothing_after_the_upgrade_from_version_15(own_cluster, tmp_path, monkeypatch):
-    this_build = str(binary())
-    monkeypatch.setenv("LOTE_BIN", release("a6ab4321", tmp_path))
-    cluster = own_cluster("stamps", workers=1, ports=free_ports(), is_shared=True)
-    cluster.start()
-    cluster.lote("pool", "create", "p", "--nodes", "1", "--slots", "4", "--wait")
-
-    user = User(cluster, tmp_path)
-    user.upload("in@@", {"a": "a", "b": "b"})
-    (user.folder / "tool").mkdir()
-    (user.folder / "tool/make.sh").write_text('touch "$1"')
-    (user.folder / "rows.csv").write_text("name,file\nx,a\nx,b\ny,b\n")
-    user("app package add tool@@ 1 tool --default")
-    resume = "submit --resume --wait --app tool@@ --env A=1 --id"
-    jobs = [
-        COPY_ALL,
-        f"{MERGE} --after copy@@ --resume --wait",
-        f"{resume} rows --table rows.csv --input lote:in@@/{{file}} --store {{1}}{{2}} sh tool/make.sh {{1}}{{2}}",
-        f"{resume} array --array 01-03 --input lote:in@@/ --store {{}} touch {{}}",
-        f"{resume} list --input lote:in@@/a --store {{1}}{{2}} touch {{1}}{{2}} ::: p q ::: 1",
-    ]
-    for job in jobs:
-        user(job)
-
-    monkeypatch.setenv("LOTE_BIN", this_build)
-    cluster.stop()
-    cluster.start()
-    wait_for("version 16", lambda: "left no recipe" in user("show copy@@"))
-
-    assert "lote storage rm " not in user(f"{COPY} --each lote:in@@/a --wait")
-    for job in jobs:
-        said = user(job)
-        assert ", 0 to run" in said and "warning" not in said, said
-    assert user.show("lote:all@@/all")["state"] == "current"

@@ -8,6 +8,7 @@ import shutil
 import subprocess
 
 import pytest
+import released_data
 from harness.promises import NOTHING_IS_LOST, promise
 from released_data import ADDITIONS, ARCHIVE, CLUSTER_OPTIONS, CONTENTS, RECORDS, User, read_contents
 
@@ -23,13 +24,17 @@ def without_new_members(found, recorded):
     return found
 
 
+def unpack(path, cluster):
+    # `tar` would need the program `xz`, which a small system lacks.
+    archive = lzma.decompress(path.read_bytes())
+    subprocess.run(["tar", "--no-same-owner", "-xpf", "-"], input=archive, cwd=cluster.home, check=True)
+
+
 @pytest.mark.parametrize("release", ADDITIONS)
 def test_the_folder_of_a_release_opens_whole(own_cluster, release):
     recorded = json.loads((RECORDS / release / CONTENTS).read_text())
     cluster = own_cluster("released", **CLUSTER_OPTIONS)
-    # `tar` would need the program `xz`, which a small system lacks.
-    archive = lzma.decompress((RECORDS / release / ARCHIVE).read_bytes())
-    subprocess.run(["tar", "--no-same-owner", "-xpf", "-"], input=archive, cwd=cluster.home, check=True)
+    unpack(RECORDS / release / ARCHIVE, cluster)
 
     # The second start reads what this build has made of the folder, and the third one has only the log.
     for has_state in (True, True, False):
@@ -52,3 +57,21 @@ def test_the_folder_of_a_release_opens_whole(own_cluster, release):
     user.wait_until_completed("/jobs/disabled/tasks/copy")
     assert user.lote("job cat disabled copy") == "stored words\nstored package\n"
     cluster.stop()
+
+
+def test_an_unchanged_resume_runs_nothing_in_a_folder_of_version_15(own_cluster):
+    cluster = own_cluster("released", **CLUSTER_OPTIONS)
+    unpack(released_data.STAMPED_JOBS_ARCHIVE, cluster)
+    cluster.start()
+    user = User(cluster)
+    released_data.write_sources_of_stamped_jobs(user)
+
+    def attempts():
+        jobs = [job["id"] for job in user.get("/jobs")["value"]]
+        return {(job, task["id"], task["eTag"]) for job in jobs for task in user.get(f"/jobs/{job}/tasks")["value"]}
+
+    recorded = attempts()
+    assert len(recorded) == 11
+    released_data.submit_stamped_jobs(user)
+    assert attempts() == recorded
+    assert json.loads(user.lote("show lote:all/all --output json"))["state"] == "current"

@@ -154,7 +154,6 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     // These tests send thousands of requests, or start the last release. CI has `test_accounts.py`.
     "test_account_selection.py",
     // These tests start releases.
-    "test_current_results.py::test_an_unchanged_resume_runs_nothing_after_the_upgrade",
     "test_front_ends.py::test_an_unchanged_resume_runs_nothing_after_the_upgrade",
     "test_make.py::test_the_stages_of_version_17",
     // These tests run a pipeline again after each of many changes. CI has `test_make.py`.
