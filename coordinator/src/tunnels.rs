@@ -14,8 +14,7 @@ use tokio::time::timeout;
 /// Timeout for the host's answer. It allows for the host waiting for the task's process or for a
 /// port.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
-const UNREACHABLE_MESSAGE: &str = "the task's machine is not responding, or its worker runs an \
-                                   older version of Lote than this coordinator";
+const UNREACHABLE_MESSAGE: &str = "the task's machine is not responding";
 
 impl HostFiles {
     /// Opens a tunnel to a task. Returns how much data the tunnel has already carried, and the

@@ -191,7 +191,6 @@ impl TaskUsers {
             UserIdentity::AutoUser { elevation: ElevationLevel::Admin, .. } => {
                 ("_azbatchsudo", id_for(&["admin", &pool]), pool_group)
             }
-            // An older leader does not resolve user names, and sends only the name.
             UserIdentity::AutoUser { .. }
             | UserIdentity::UserName(_)
             | UserIdentity::NoAccount(_)

@@ -112,7 +112,7 @@ pub fn find_shortfall(
     }
 
     let Resources { cores, memory_mib, gpus } = demand.resources;
-    // Accept a host with 0 memory: older workers do not report their memory.
+    // A host whose memory is unknown may fit.
     let fits = |host: &&&PartitionHost| {
         host.memory_mib == 0
             || (host.cores >= cores && host.gpus >= gpus && host.memory_mib >= memory_mib)

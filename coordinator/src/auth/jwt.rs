@@ -1,6 +1,6 @@
-//! From cluster version 10 on, programs receive tokens wrapped in a JSON Web Token (JWT), because
-//! Azure clients read their identity from a JWT. The Lote token is one of the JWT's claims and
-//! alone determines the caller's rights.
+//! Programs receive tokens wrapped in a JSON Web Token (JWT), because Azure clients read their
+//! identity from a JWT. The Lote token is one of the JWT's claims and alone determines the caller's
+//! rights.
 
 use super::{is_valid_signature, sign};
 use base64::Engine;
@@ -38,8 +38,7 @@ fn derive_uuid(kind: &str, name: &str) -> String {
     uuid::Builder::from_random_bytes(bytes).into_uuid().to_string()
 }
 
-/// Wraps `token` in a JWT that expires at `expires` (seconds since 1970). Below cluster version 10,
-/// returns `token` unchanged, because older coordinators would reject a JWT.
+/// Wraps `token` in a JWT that expires at `expires` (seconds since 1970).
 pub fn wrap(
     cluster: &Cluster,
     account: AccountId,

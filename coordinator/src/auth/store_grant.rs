@@ -8,7 +8,7 @@ use lote_types::model::{Owner, Timestamp};
 use lote_types::spec::GrantedStore;
 use percent_encoding::percent_decode_str;
 
-/// A task may run for a long time, and below cluster version 14 it also waits with its signature.
+/// A task may run for a long time.
 const SIGNATURE_LIFETIME_MS: u64 = 400 * 24 * 60 * 60 * 1_000;
 
 /// Returns the name of an implicit access policy that all containers of `owner` have. A signature

@@ -209,7 +209,7 @@ impl ReplicaClient {
     }
 
     /// Fails if so many coordinators have no room for `bytes` that too few copies would be made.
-    /// One that does not answer, such as an older build, may have room.
+    /// One that does not answer may have room.
     pub(super) async fn ask_for_room(&self, bytes: u64, copies: u8) -> Result<(), Error> {
         let coordinators = (self.peers)();
         let answers = self.ask_all(&coordinators.staying, &StorageRequest::HasRoom { bytes }).await;

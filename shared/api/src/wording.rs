@@ -36,7 +36,7 @@ pub fn failure<'a>(code: &'a str, message: &str) -> &'a str {
 }
 
 /// Like [`failure`], for an answer that may name the cause. The message counts only if it does
-/// not, as in the answers of older coordinators.
+/// not.
 pub fn failure_with_cause<'a>(code: &'a str, cause: Option<EndCause>, message: &str) -> &'a str {
     match (cause.or_else(|| EndCause::from_failure(code, message)), code) {
         (Some(EndCause::TimeLimit), _) => "time limit",

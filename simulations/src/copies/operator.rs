@@ -116,7 +116,7 @@ impl Simulation {
         if let Some(wait) = &health.wait {
             self.operator.ticket = Ticket::parse(&wait.ticket);
         }
-        let waits_for = health.waits_for.unwrap_or_default();
+        let waits_for = health.waits_for;
         if waits_for.is_empty() {
             return self.act_on_safe(member);
         }

@@ -11,8 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Unchanged reports are resent after this many checks, because a cluster of an older version drops
-/// them.
+/// Unchanged reports are resent after this many checks, because a change of leader can lose them.
 const RESEND_AFTER_CHECKS: u32 = 60;
 
 pub fn current_condition(host: &HostContext, roots: &ServedNodes) -> HostHealth {

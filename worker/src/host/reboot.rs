@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
-/// The report is repeated, because a cluster below version 12 drops it.
+/// The report is repeated, because a change of leader can lose it.
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 /// Names the last order that this worker obeyed, so that a restart of the worker does not repeat
 /// the command.

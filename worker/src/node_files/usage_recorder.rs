@@ -122,7 +122,7 @@ impl UsageRecorder {
         let round = match request_samples(&self.keeper_dir, &keys) {
             Ok(round) => round,
             Err(error) => {
-                tracing::debug!(%error, "the keeper is of an earlier release, or does not answer");
+                tracing::debug!(%error, "the keeper does not answer");
                 return 0;
             }
         };

@@ -120,18 +120,13 @@ fn jobs(render_jobs: &[JobOnHost]) -> String {
 }
 
 fn render_history(details: &HostDetails) -> String {
-    let entries = match details.history.as_deref() {
-        None => {
-            return "a host's history is only recorded in cluster version 12 and later (see `lote \
-                    upgrade status`)"
-                .to_owned();
-        }
-        Some([]) => return "no events yet".to_owned(),
-        Some(entries) => entries,
-    };
+    if details.history.is_empty() {
+        return "no events yet".to_owned();
+    }
 
+    let entries = details.history.iter();
     let rows: Vec<_> =
-        entries.iter().map(|entry| vec![one_line(&entry.time), one_line(&entry.text)]).collect();
+        entries.map(|entry| vec![one_line(&entry.time), one_line(&entry.text)]).collect();
     output::table(&[TableColumn::Whole("TIME"), TableColumn::Whole("EVENT")], &rows)
 }
 

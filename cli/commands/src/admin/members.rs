@@ -530,7 +530,7 @@ fn member_table(
         TableColumn::Words("FREE FOR TASKS"),
     ];
 
-    // Members of earlier builds do not report their load.
+    // Only workers that are connected report their load.
     let has_loads = machines().any(|member| member.load.is_some());
     if has_loads {
         columns.extend(["CPU", "MEMORY", "DISK"].map(TableColumn::Number));

@@ -85,9 +85,6 @@ pub fn main(arguments: StatusArguments) -> anyhow::Result<ExitCode> {
         OutputFormat::Text if check => outln!("{}", status.health.line()),
         OutputFormat::Text if wait => {
             warn_of_refused_uploads(&status);
-            for warning in status.health.wait.iter().flat_map(|wait| &wait.warnings) {
-                note!("warning: {}", one_line(warning));
-            }
             outln!("{}", describe_end_of_wait(&status));
         }
         OutputFormat::Text => print_status(&client, &status),
@@ -129,7 +126,7 @@ async fn wait_until_safe(data_dir: &Path, limit: Option<Seconds>) -> anyhow::Res
                 fetched.is_err() && clock::monotonic() < started_at + START_TIMEOUT;
             last_reason = match fetched {
                 Ok(fetched) => {
-                    let Some(blocker) = maintenance_blocker(&fetched.status)? else {
+                    let Some(blocker) = maintenance_blocker(&fetched.status) else {
                         return Ok(fetched);
                     };
                     if let Some(wait) = fetched.status.health.wait {
@@ -175,15 +172,9 @@ fn require_cluster(data_dir: &Path) -> anyhow::Result<()> {
 }
 
 /// Returns the reason why the next step of maintenance has to wait, if there is one.
-fn maintenance_blocker(status: &ClusterStatus) -> anyhow::Result<Option<String>> {
-    let Some(waits_for) = &status.health.waits_for else {
-        bail!(
-            "the coordinator that answered runs an older build, which cannot report whether all \
-             files have enough copies; run this command on an upgraded coordinator, or use `lote \
-             storage status`"
-        );
-    };
-    Ok((!waits_for.is_empty()).then(|| waits_for.join("; ")))
+fn maintenance_blocker(status: &ClusterStatus) -> Option<String> {
+    let waits_for = &status.health.waits_for;
+    (!waits_for.is_empty()).then(|| waits_for.join("; "))
 }
 
 struct FetchedStatus {
@@ -262,8 +253,7 @@ fn print_status(client: &Client, status: &ClusterStatus) {
     }
 }
 
-/// Lists each job once, in the place of its newest run. A retry stays only if an older coordinator
-/// has left out its job.
+/// Lists each job once, in the place of its newest run.
 fn without_retries(runs: &[JobSummary]) -> Vec<JobSummary> {
     let mut listed = BTreeSet::new();
     let mut jobs = Vec::new();
@@ -428,7 +418,7 @@ mod tests {
 
     #[test]
     fn only_what_a_coordinator_has_said_to_be_safe_is_safe() {
-        let said = |health: Value| maintenance_blocker(&read(json!({ "health": health }))).unwrap();
+        let said = |health: Value| maintenance_blocker(&read(json!({ "health": health })));
         assert_eq!(
             said(json!({ "isGood": false, "problems": ["a worker is lost"], "waitsFor": [] })),
             None
@@ -437,9 +427,6 @@ mod tests {
             said(json!({ "waitsFor": ["c3 is silent", "a disk is full"] })).unwrap(),
             "c3 is silent; a disk is full"
         );
-        let older =
-            maintenance_blocker(&read(json!({ "health": { "isGood": true, "problems": [] } })));
-        assert!(older.unwrap_err().to_string().contains("an older build"));
     }
 
     #[test]

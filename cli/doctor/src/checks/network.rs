@@ -100,7 +100,7 @@ async fn probe_coordinator(target: &CheckTarget<'_>) -> Result<CoordinatorProbeR
 
     match runner.run_probe(&target.job(&Probe::Reach(url.clone()))).await {
         Ok(false) => Ok(CoordinatorProbeResult { url, is_reachable: false }),
-        // The result names only the first port, which is all that an earlier worker can try.
+        // The result names only the first port.
         Ok(true) | Err(ProbeError::NotRun(_)) => Ok(jobs),
         Err(error) => Err(error),
     }

@@ -22,7 +22,7 @@ pub(crate) async fn explain(client: &Client, job: &str, task: &Value) {
     for delay_ms in POLL_DELAYS_MS {
         tokio::time::sleep(Duration::from_millis(delay_ms)).await;
 
-        // The exit code reports the failure in any case, and older coordinators lack this route.
+        // The exit code reports the failure in any case.
         let Ok(overview) = client.ask(routes::JOB_OVERVIEW.at([job])).await else { return };
         if let Some(line) = overview.last_error {
             if line.starts_with(FailureInfo::FILLED_DISK) {

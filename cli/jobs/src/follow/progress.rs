@@ -474,9 +474,7 @@ async fn skip_reason(client: &Client, job: &str) -> String {
 async fn is_held(client: &Client, job: &str) -> anyhow::Result<bool> {
     let job_details = client.ask_patiently(routes::INSPECT_JOB.at([job])).await?;
 
-    // Coordinators of earlier releases report only `awaits`.
-    let has_hold =
-        job_details.start.map_or(job_details.awaits.is_empty(), |start| start.hold.is_whole());
+    let has_hold = job_details.start.is_some_and(|start| start.hold.is_whole());
     Ok(job_details.state == JobState::Disabled && has_hold)
 }
 

@@ -1,5 +1,4 @@
-//! Records when the cluster was last backed up (since cluster version 12), and which coordinators
-//! are backed up on a schedule (since version 13).
+//! Records when the cluster was last backed up, and which coordinators are backed up on a schedule.
 //!
 //! Only a scheduled backup can be late. A cluster that has no backups, or only those made by hand,
 //! is healthy.

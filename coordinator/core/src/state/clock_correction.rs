@@ -1,5 +1,4 @@
-//! Corrects the cluster's time after a coordinator has run with a wrong clock. Since cluster
-//! version 11.
+//! Corrects the cluster's time after a coordinator has run with a wrong clock.
 //!
 //! A starting coordinator trusts its clock, because it cannot distinguish a clock that is ahead
 //! from a long downtime. So deletions ignore a forward leap for one day, during which an operator

@@ -128,10 +128,9 @@ pub enum CursorKey {
     Releases(JobKey),
     /// Adding the remaining tasks of a task array.
     Array(JobKey),
-    /// Applying a job's start conditions to each of its tasks. Since cluster version 11.
+    /// Applying a job's start conditions to each of its tasks.
     Gates(JobKey),
-    /// Releasing the jobs that were held for a failed prolog on this host. Since cluster
-    /// version 12.
+    /// Releasing the jobs that were held for a failed prolog on this host.
     Holds(HostKey),
 }
 

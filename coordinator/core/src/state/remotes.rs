@@ -1,5 +1,4 @@
-//! Remotes: ssh hosts and Slurm clusters whose workers run only the jobs that name them. Since
-//! cluster version 13.
+//! Remotes: ssh hosts and Slurm clusters whose workers run only the jobs that name them.
 //!
 //! Each remote has one join token, which lasts as long as the remote. A worker that joins with it
 //! belongs to the remote for as long as it is a member, whatever it reports about itself. All such

@@ -2,7 +2,7 @@
 //!
 //! Stored formats never change, so the tier and the tags are kept in a blob's metadata, under names
 //! with capital letters. Users' metadata names come from headers and are lower case, so they never
-//! collide. Older coordinators show a tier as one more metadata entry.
+//! collide.
 
 use super::body::BodyStream;
 use super::containers::xml_response;

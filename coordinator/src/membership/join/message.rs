@@ -9,8 +9,7 @@ use serde::{Deserialize, Serialize};
 
 /// The URL path of the join request.
 pub const PATH: &str = "/lote/join";
-/// The header with the newcomer's build and supported versions. Older coordinators would refuse an
-/// extra field in the request's body.
+/// The header with the newcomer's build and supported versions.
 pub(crate) const BUILD_HEADER: &str = "lote-build";
 pub(crate) const BODY_MAX: usize = 16 * 1024;
 /// Maximum difference between a request's date and this coordinator's clock.

@@ -13,7 +13,7 @@ pub const ACCOUNT_HEADER: &str = "ocp-lote-account";
 #[serde(rename_all = "camelCase", default)]
 pub struct AccountList {
     pub accounts: Vec<AccountSummary>,
-    /// What each account holds, by its name. An older coordinator does not report this.
+    /// What each account holds, by its name.
     pub resources: BTreeMap<String, AccountResources>,
 }
 
@@ -47,7 +47,7 @@ pub struct AccountResources {
     /// The cores of those nodes.
     pub cores: u32,
     pub core_quota: Option<u32>,
-    /// The cores that running tasks reserve. An older coordinator does not report this.
+    /// The cores that running tasks reserve.
     pub reserved_cores: Option<u64>,
     /// The total size of the account's blobs.
     pub bytes: u64,

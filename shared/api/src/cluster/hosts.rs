@@ -30,8 +30,8 @@ pub struct HostDetails {
     pub jobs: Vec<JobOnHost>,
     /// The number of tasks of all accounts.
     pub tasks: usize,
-    /// The latest events, oldest first; `None` below cluster version 12, which keeps none.
-    pub history: Option<Vec<HistoryEntry>>,
+    /// The latest events, oldest first.
+    pub history: Vec<HistoryEntry>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

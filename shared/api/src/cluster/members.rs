@@ -240,7 +240,6 @@ pub struct JoinTokenRequest {
     pub expires_seconds: u64,
     #[serde(default)]
     pub note: String,
-    /// Omitted unless set, because older coordinators refuse the field.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub grants_trust: bool,
     /// The only owner whose jobs the token's workers are to run.

@@ -65,9 +65,8 @@ pub struct ClusterHealth {
     pub problems: Vec<String>,
     /// The label of each problem in `/metrics`.
     pub kinds: Vec<String>,
-    /// The problems that block the next maintenance step; `None` from a build that does not know
-    /// them.
-    pub waits_for: Option<Vec<String>>,
+    /// The problems that block the next maintenance step.
+    pub waits_for: Vec<String>,
     /// The answer to [`TICKET_PARAMETER`], if the coordinator has issued a ticket.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub wait: Option<WaitProgress>,
@@ -78,8 +77,6 @@ pub struct ClusterHealth {
 pub struct WaitProgress {
     /// Identifies the question in the next request.
     pub ticket: String,
-    /// Sentences about what the coordinator could not check.
-    pub warnings: Vec<String>,
 }
 
 impl ClusterHealth {

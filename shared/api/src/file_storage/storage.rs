@@ -97,7 +97,7 @@ pub struct ChunkStoreStatus {
     pub collection: MaintenancePass,
     pub repair: MaintenancePass,
     pub verification: MaintenancePass,
-    /// How much more this coordinator accepts. Coordinators before version 15 do not report it.
+    /// How much more this coordinator accepts.
     pub spare_bytes: Option<u64>,
     /// When this coordinator last refused an upload for lack of space.
     pub last_refusal: Option<String>,

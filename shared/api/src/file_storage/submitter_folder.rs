@@ -10,8 +10,7 @@ use lote_types::spec::JobDependency;
 use lote_types::spec::folder_snapshot::{AwaitedResults, Snapshot};
 use serde::{Deserialize, Serialize};
 
-/// The query with which a probe waits longer, and for all hosts. It is no member of
-/// [`FolderProbe`], because version 11 would refuse that.
+/// The query with which a probe waits longer, and for all hosts.
 pub const WAIT_FOR_ALL_QUERY: &str = "patient=true";
 /// The query with which a probe fills in [`FolderProbeResults::unseen`]. That reads from
 /// disk, so a client asks only for a job that takes a snapshot.
@@ -117,7 +116,7 @@ pub struct HostSize {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct FolderResults {
-    /// `None` for a deleted job, and from a coordinator of an older release.
+    /// `None` for a deleted job.
     pub label: Option<JobLabel>,
     /// The copy of the submitter's folder in which the job runs; `None` if the job runs directly in
     /// that folder.

@@ -47,12 +47,10 @@ pub struct Submission {
     /// each entry has its own command.
     pub command: Vec<String>,
     pub tasks: SubmissionTasks,
-    /// Whether the entries of a list have their own output files. An older coordinator refuses this
-    /// field, but would ignore those files.
+    /// Whether the entries of a list have their own output files.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_output_per_entry: bool,
-    /// Whether the entries of a list have their own inputs and results. An older coordinator
-    /// refuses this field, but would ignore those files.
+    /// Whether the entries of a list have their own inputs and results.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_files_per_entry: bool,
     /// Whether this request only adds tasks to an existing job ([`Submission::into_requests`]).

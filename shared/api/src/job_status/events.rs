@@ -84,7 +84,7 @@ pub struct EventExecution {
 pub struct EventFailure {
     pub category: String,
     pub code: String,
-    /// Set with the code `TaskEnded`. Older coordinators do not send it.
+    /// Set with the code `TaskEnded`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub end_cause: Option<EndCause>,
     pub message: String,

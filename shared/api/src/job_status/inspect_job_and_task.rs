@@ -29,8 +29,7 @@ pub struct JobDetails {
     pub waiting: Vec<WaitingTaskGroup>,
     /// The unfinished jobs that this job waits for.
     pub awaits: Vec<String>,
-    /// The job's start conditions. `None` if the coordinator runs an earlier release, or sends
-    /// conditions that this build does not know.
+    /// The job's start conditions. `None` if this build does not know one of them.
     #[serde(deserialize_with = "deserialize_if_known")]
     pub start: Option<StartConditions>,
     /// The ended jobs that caused this job to be skipped, because they did not meet its

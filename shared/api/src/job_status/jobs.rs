@@ -32,7 +32,6 @@ pub struct NewestJobs {
 pub struct JobSummary {
     pub job: String,
     pub number: u32,
-    /// Coordinators of earlier builds do not send it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub label: Option<JobLabel>,
     pub is_retry: bool,
@@ -145,10 +144,10 @@ pub struct FailureSummary {
     pub count: u64,
     pub exit_code: Option<i32>,
     pub code: String,
-    /// Set with the code `TaskEnded`. Older coordinators do not send it.
+    /// Set with the code `TaskEnded`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub end_cause: Option<EndCause>,
-    /// Whether the failure has the category `ServerError`. Older coordinators do not send it.
+    /// Whether the failure has the category `ServerError`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_server_error: bool,
     /// The tasks' last output.

@@ -1,4 +1,4 @@
-//! Keeps only what its last `lote make` makes in a stage's folder. Since cluster version 18.
+//! Keeps only what its last `lote make` makes in a stage's folder.
 //!
 //! ```text
 //!                 its task is not selected, or has run and no longer makes it

@@ -20,7 +20,7 @@ pub struct LocalFacts {
     /// Whether `origin` replaces the one that the job has, because that folder is gone.
     pub adopts_name: bool,
     /// Whether the client performs the moves of [`super::aside`]. This and the following members
-    /// come only from `lote make`, since version 18.
+    /// come only from `lote make`.
     pub sets_aside: bool,
     /// Whether the plan also sets aside the results that would otherwise stay until the job ends,
     /// because a task has failed to store a file under one of their names.

@@ -1,4 +1,4 @@
-//! How a stored job is submitted since cluster version 16:
+//! How a stored job is submitted:
 //!
 //! 1. The coordinator plans the whole submission, and checks it. That changes nothing.
 //! 2. The client deletes what the plan has found in the way. `lote make` has it moved instead.

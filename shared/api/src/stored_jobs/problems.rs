@@ -1,5 +1,5 @@
 //! Why the results of a stage are not current, as values that programs can read. `lote make` takes
-//! its exit code from them. Since cluster version 17.
+//! its exit code from them.
 
 use super::local_facts::StageOrigin;
 use super::state::ResultState;

@@ -1,5 +1,5 @@
 //! The recipe of a stored job: all that is needed to judge its results, even after the job has been
-//! deleted. It is stored as JSON, so new members need defaults. Since cluster version 16.
+//! deleted. It is stored as JSON, so new members need defaults.
 
 use super::aside::AsideRecord;
 use super::local_facts::{Division, LocalPrograms, Locale, StageOrigin};

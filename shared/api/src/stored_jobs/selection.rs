@@ -1,5 +1,5 @@
-//! Selects the tasks of a job that gets no recipe, page by page: below cluster version 16, or above
-//! the limits of [`plan`](super::plan). Also deletes the abandoned tasks of any stored job.
+//! Selects the tasks of a job that exceeds the limits of [`plan`](super::plan), and so gets no
+//! recipe, page by page. Also deletes the abandoned tasks of any stored job.
 
 use super::results::ResultIndex;
 use super::resume::{JobEvidence, ResumePlan, ResumeRefusal, abandoned_tasks};

@@ -1,4 +1,4 @@
-//! What `lote make` has to know about a stage before it sends any file. Since cluster version 18.
+//! What `lote make` has to know about a stage before it sends any file.
 
 use super::local_facts::{Locale, StageOrigin};
 use super::recipe::StageId;

@@ -28,7 +28,7 @@ pub struct SweepEntry {
     /// The task's own output files, in place of the job's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub output: Option<Box<OutputTo>>,
-    /// The entry's row, if it comes from the file of `--table`. An older coordinator ignores it.
+    /// The entry's row, if it comes from the file of `--table`.
     #[serde(default, rename = "tableRow", skip_serializing_if = "Option::is_none")]
     pub table_row: Option<Box<TableRow>>,
     /// The task's own inputs and results, in place of the job's.

@@ -244,9 +244,8 @@ pub enum LeaderMessage {
     /// protocol 11.
     SlurmJobsEnded { node: NodeKey, jobs: Vec<SmolStr>, of_slurm: Vec<SmolStr> },
     /// Look again at an attempt that was reported as idle, and answer with [`HostMessage::Idle`].
-    /// Since protocol 12.
     ConfirmIdle { node: NodeKey, attempt: AttemptRef, question: IdleQuestion },
-    /// Reboot the machine, which is drained and idle. Since protocol 12.
+    /// Reboot the machine, which is drained and idle.
     RebootMachine(RebootOrder),
     /// The time by which task directories expire. It lags behind cluster time after a jump of the
     /// clock.
@@ -349,18 +348,16 @@ pub enum HostMessage {
     /// protocol 11.
     Failed { reason: String },
     /// The machine's condition. Sent after the [`Welcome`] message, when the condition changes, and
-    /// once a minute. Since protocol 11.
+    /// once a minute.
     Condition(HostHealth),
-    /// A result of the health check or a prolog. Since protocol 12; an older leader gets `Failed`
-    /// instead.
+    /// A result of the health check or a prolog.
     Hook(HookReport),
     /// Whether an attempt leaves its GPUs idle. Sent only if the attempt's assignment asks for it.
-    /// Since protocol 12.
     Idle { node: NodeKey, report: IdleReport },
     /// The machine's boot, sent after the [`Welcome`] message and once a minute; or a failed
-    /// reboot. Since protocol 12.
+    /// reboot.
     Boot(BootReport),
-    /// Sent at the same occasions as `Condition`. Since protocol 12.
+    /// Sent at the same occasions as `Condition`.
     Survey(HostSurvey),
     /// The last message of a temporary worker: none of its tasks runs any more, and it will not
     /// return. The cluster forgets the worker, and requeues the attempts that it still holds. Since

@@ -1,5 +1,5 @@
 //! The metadata of a task's result (its changes to a snapshot), which the result's tree does not
-//! hold. From cluster version 12 on.
+//! hold.
 //!
 //! The metadata travels beside the tree, so that workers and commands of version 11 can still
 //! read every tree.

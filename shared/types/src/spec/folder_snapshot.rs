@@ -1,5 +1,5 @@
 //! Snapshots of a job's folder, for machines that cannot access the original
-//! (`docs/guides/without-shared-files.md`). From cluster version 11 on.
+//! (`docs/guides/without-shared-files.md`).
 
 use super::is_default;
 use crate::content::Manifest;
@@ -58,14 +58,13 @@ pub struct Snapshot {
     /// The submitting user, as confirmed by a worker's signature. The coordinator sets this field,
     /// and ignores its value in a request.
     pub person: Option<Person>,
-    /// Tells the submitter's folder from another one that lies at its path later. From cluster
-    /// version 12 on.
+    /// Tells the submitter's folder from another one that lies at its path later.
     #[serde(skip_serializing_if = "is_default")]
     pub identity: Option<FolderIdentity>,
-    /// The patterns of `--sync`. From cluster version 12 on.
+    /// The patterns of `--sync`.
     #[serde(skip_serializing_if = "is_default")]
     pub sync: Vec<String>,
-    /// The entries of `folder` that rounds of awaited jobs created. From cluster version 14 on.
+    /// The entries of `folder` that rounds of awaited jobs created.
     #[serde(skip_serializing_if = "is_default")]
     pub from_rounds: Vec<RoundEntries>,
 }
@@ -116,7 +115,7 @@ pub struct MountedSnapshot {
     /// `None` in a cluster below version 12.
     #[serde(default, skip_serializing_if = "is_default")]
     pub ticket: Option<ResultTicket>,
-    /// Set if the snapshot is a stored job's project. From cluster version 16 on.
+    /// Set if the snapshot is a stored job's project.
     #[serde(default, skip_serializing_if = "is_default")]
     pub project: Option<ProjectMount>,
 }

@@ -40,12 +40,11 @@ pub struct JobSpec {
     /// The cores, memory, GPUs and limits that each of the job's tasks asks for.
     #[serde(default, skip_serializing_if = "is_default")]
     pub request: Option<Box<TaskResources>>,
-    /// The job's tasks run only on workers with at least this version of the hosts' protocol. From
-    /// cluster version 11 on.
+    /// The job's tasks run only on workers with at least this version of the hosts' protocol.
     #[serde(default, skip_serializing_if = "is_default")]
     pub worker_protocol: u32,
     /// Whether the job was created through one of Azure's host names. Its tasks can then use those
-    /// names too. Since cluster version 14.
+    /// names too.
     #[serde(default, skip_serializing_if = "is_default")]
     pub uses_azure_names: bool,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -55,7 +54,6 @@ pub struct JobSpec {
     #[serde(default, skip_serializing_if = "is_default")]
     pub release: Option<Box<ReleaseTask>>,
     /// Only in the template of a schedule: the template of the job that reports each job's end.
-    /// Since cluster version 12.
     #[serde(default, skip_serializing_if = "is_default")]
     pub notification: Option<Box<JobSpec>>,
     /// Environment variables for all tasks of the job (`commonEnvironmentSettings`).
@@ -63,56 +61,49 @@ pub struct JobSpec {
     pub environment: Vec<EnvironmentSetting>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub metadata: Vec<MetadataItem>,
-    /// The conditions that still keep the job, or some of its tasks, from starting. Since cluster
-    /// version 11.
+    /// The conditions that still keep the job, or some of its tasks, from starting.
     #[serde(default, skip_serializing_if = "is_default")]
     pub start: Option<Box<StartConditions>>,
     /// The original job, if this job is a retry. A retry counts as a part of the original job.
-    /// Since cluster version 11.
     #[serde(default, skip_serializing_if = "is_default")]
     pub retry_of: Option<JobKey>,
     /// Whether this run was submitted with `--resume`. If so, its specs are new instead of copied
     /// from the earlier run.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_resumed: bool,
-    /// The options of a job from Slurm's commands; read them with [`JobSpec::slurm_options`]. Since
-    /// cluster version 11.
+    /// The options of a job from Slurm's commands; read them with [`JobSpec::slurm_options`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub slurm: Option<Box<SlurmJobOptions>>,
-    /// The snapshot of the job's folder, if the folder is sent with the job. Since cluster
-    /// version 11.
+    /// The snapshot of the job's folder, if the folder is sent with the job.
     #[serde(default, skip_serializing_if = "is_default")]
     pub snapshot: Option<Box<Snapshot>>,
-    /// Whether the job's submitter is still adding tasks. If so, no task starts yet. Since cluster
-    /// version 11.
+    /// Whether the job's submitter is still adding tasks. If so, no task starts yet.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_partial: bool,
     /// Whether a person waits for the job at a terminal. Such a job goes first among its owner's
-    /// jobs. Since cluster version 12.
+    /// jobs.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_interactive: bool,
-    /// Whether an operator has exempted the job from its pool's rule for idle GPUs. Since cluster
-    /// version 12.
+    /// Whether an operator has exempted the job from its pool's rule for idle GPUs.
     #[serde(default, skip_serializing_if = "is_default")]
     pub may_idle: bool,
-    /// The limit of `--max-failures`. Since cluster version 13.
+    /// The limit of `--max-failures`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub failure_limit: Option<FailureLimit>,
-    /// The container that was granted for `--store`. Since cluster version 14.
+    /// The container that was granted for `--store`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub store: Option<Box<GrantedStore>>,
-    /// Set if the job's inputs and results are named files in the cluster's storage. Since cluster
-    /// version 15.
+    /// Set if the job's inputs and results are named files in the cluster's storage.
     #[serde(default, skip_serializing_if = "is_default")]
     pub stored: Option<Box<StoredJob>>,
     /// The remotes on which the job may run; `None` if it runs only on the cluster's own machines.
-    /// Such a job has a snapshot, or needs no folder. Since cluster version 13.
+    /// Such a job has a snapshot, or needs no folder.
     #[serde(default, skip_serializing_if = "is_default")]
     pub remotes: Option<Box<RemoteChoice>>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub faults: FaultRules,
     /// The owner's user id, if an earlier user had the same name ([`Owner::later_id`]). Read it
-    /// with [`JobSpec::owner`]. Since cluster version 11.
+    /// with [`JobSpec::owner`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub later_owner_id: Option<u32>,
     #[serde(default, skip_serializing_if = "is_default")]

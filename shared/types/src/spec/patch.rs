@@ -86,10 +86,8 @@ pub struct JobPatch {
     pub max_parallel_tasks: Option<i32>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub allow_task_preemption: Option<bool>,
-    /// Since cluster version 12.
     #[serde(default, skip_serializing_if = "is_default")]
     pub may_idle: Option<bool>,
-    /// Since cluster version 12.
     #[serde(default, skip_serializing_if = "is_default")]
     pub faults: Option<FaultRules>,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -104,14 +102,13 @@ pub struct JobPatch {
     pub on_all_tasks_complete: Option<AllTasksAction>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub metadata: Option<Vec<MetadataItem>>,
-    /// The new Slurm options. Since cluster version 11.
+    /// The new Slurm options.
     #[serde(default, skip_serializing_if = "is_default")]
     pub slurm: Option<Box<SlurmJobOptions>>,
-    /// The new display name. Since cluster version 11.
+    /// The new display name.
     #[serde(default, skip_serializing_if = "is_default")]
     pub display_name: Option<String>,
-    /// The new resource request. Allowed only while no task of the job is on a node. Since cluster
-    /// version 11.
+    /// The new resource request. Allowed only while no task of the job is on a node.
     #[serde(default, skip_serializing_if = "is_default")]
     pub request: Option<Box<TaskResources>>,
     /// Raw JSON properties, merged into the job's properties: see [`ExtraProperties::merge`].

@@ -37,14 +37,14 @@ pub struct PoolSpec {
     #[serde(default, skip_serializing_if = "is_default")]
     pub inter_node_communication: bool,
     /// Whether the pool was created through one of Azure's host names. Its start task and its jobs
-    /// without an owner can then use those names too. Since cluster version 14.
+    /// without an owner can then use those names too.
     #[serde(default, skip_serializing_if = "is_default")]
     pub uses_azure_names: bool,
     #[serde(default, skip_serializing_if = "is_default")]
     pub rules: PoolRules,
     /// Whether a Linux host can serve the image. If not, a resize fails at once.
     pub image_servable: bool,
-    /// Whether nodes get the operating system that the pool names. Since cluster version 14.
+    /// Whether nodes get the operating system that the pool names.
     #[serde(default, skip_serializing_if = "is_default")]
     pub system: SystemChoice,
     #[serde(default, skip_serializing_if = "is_default")]

@@ -1,8 +1,8 @@
 //! How the process of a task starts, if `lote` or `sbatch` submitted the task: its folder, script,
 //! umask, limits and output files.
 //!
-//! From cluster version 11 on. Workers and keepers of older releases get a shell line that does the
-//! same ([`crate::stored_formats::process_settings_as_shell`]).
+//! A task in a container gets a shell line that does the same
+//! ([`crate::stored_formats::process_settings_as_shell`]).
 
 use super::folder_snapshot::SameFolder;
 use super::is_default;
@@ -72,7 +72,7 @@ pub struct ProcessSettings {
     /// submitter's login session.
     #[serde(skip_serializing_if = "is_default")]
     pub checks_tmpdir: bool,
-    /// Only in a submission, where an older coordinator ignores it; see
+    /// Only in a submission; see
     /// [`TaskSpec::implied_variables`](super::TaskSpec::implied_variables).
     #[serde(skip_serializing_if = "is_default")]
     pub implied_variables: ImpliedVariables,
@@ -178,7 +178,7 @@ impl ProcessSettings {
     }
 
     /// Maximum length of [`ProcessSettings::text`] in bytes. It has to fit into one variable for
-    /// workers of older releases.
+    /// a task in a container.
     pub const TEXT_MAX: usize = 100_000;
 
     /// The output files of the task `id`, as absolute paths in which only `%N`, the host, is left

@@ -90,7 +90,7 @@ pub struct SlurmJobOptions {
     pub rare: Option<Box<RareOptions>>,
 }
 
-/// The options that most jobs lack. Since cluster version 11.
+/// The options that most jobs lack.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct RareOptions {

@@ -13,8 +13,7 @@ use std::collections::BTreeSet;
 pub struct StartConditions {
     #[serde(skip_serializing_if = "is_default")]
     pub hold: UserHold,
-    /// The state machine sets this field, and ignores its value in a request. Since cluster
-    /// version 12.
+    /// The state machine sets this field, and ignores its value in a request.
     #[serde(skip_serializing_if = "is_default")]
     pub cluster_hold: Option<ClusterHold>,
     #[serde(skip_serializing_if = "is_default")]

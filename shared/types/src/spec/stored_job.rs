@@ -1,5 +1,5 @@
 //! A stored job: its inputs and results are named files in the cluster's storage
-//! (`docs/development/decisions/0038-stored-jobs.md`). Since cluster version 15.
+//! (`docs/development/decisions/0038-stored-jobs.md`).
 
 use super::folder_snapshot::{ProjectMount, Snapshot};
 use super::is_default;
@@ -24,10 +24,10 @@ pub struct StoredJob {
     /// The files for each of which the job has a task.
     #[serde(skip_serializing_if = "is_default")]
     pub each: Option<String>,
-    /// Whether the job has a task for each subfolder of `each` instead. Since version 16.
+    /// Whether the job has a task for each subfolder of `each` instead.
     #[serde(skip_serializing_if = "is_default")]
     pub is_each_folder: bool,
-    /// Whether `each` is combined with `:::` lists. Since version 16.
+    /// Whether `each` is combined with `:::` lists.
     #[serde(skip_serializing_if = "is_default")]
     pub has_parameters: bool,
     /// The other inputs, in the form of [`InputPath`].
@@ -49,10 +49,10 @@ pub struct StoredJob {
     #[serde(skip_serializing_if = "is_default")]
     pub dropped: Vec<Digest>,
     /// Whether the submission leaves out unfinished tasks whose inputs still exist. Its success
-    /// then says too little to restart the jobs that were skipped. Since version 16.
+    /// then says too little to restart the jobs that were skipped.
     #[serde(skip_serializing_if = "is_default")]
     pub is_narrowed: bool,
-    /// The folders of `--with`. Since version 16.
+    /// The folders of `--with`.
     #[serde(skip_serializing_if = "is_default")]
     pub project: Option<Box<Project>>,
     /// The earlier stages whose results the job accepts unchecked, in lower case. This and the

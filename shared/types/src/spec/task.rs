@@ -50,7 +50,6 @@ pub struct TaskSpec {
     /// Whether the task may run under its owner's numeric id, because it needs none of the
     /// submitter's files. This applies where the task cannot run as the submitter: on another kind
     /// of worker, or in a retry for which no worker signed the caller's identity (no voucher).
-    /// Since cluster version 11.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_person_optional: bool,
     /// Whether the task's process gets an access token for the job (`authenticationTokenSettings`).
@@ -59,11 +58,10 @@ pub struct TaskSpec {
     /// Identifies the node that the task prefers; empty for no preference.
     #[serde(default, skip_serializing_if = "is_default")]
     pub affinity_id: String,
-    /// The row of `--table` from which the task was made. Since cluster version 13.
+    /// The row of `--table` from which the task was made.
     #[serde(default, skip_serializing_if = "is_default")]
     pub table_row: Option<Box<TableRow>>,
-    /// Set in the first task of a sweep: the command with its placeholders. Since cluster
-    /// version 13.
+    /// Set in the first task of a sweep: the command with its placeholders.
     #[serde(default, skip_serializing_if = "is_default")]
     pub command_template: Option<String>,
     /// Set in the first task of a sweep whose inputs or results have placeholders, unless it is a
@@ -71,10 +69,9 @@ pub struct TaskSpec {
     #[serde(default, skip_serializing_if = "is_default")]
     pub file_templates: Option<Box<FileTemplates>>,
     /// Identifies the entry of a stored job's list from which the task was made; read it with
-    /// [`TaskSpec::stored_value`]. Since cluster version 15.
+    /// [`TaskSpec::stored_value`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub value: Option<Digest>,
-    /// Since cluster version 15.
     #[serde(default, skip_serializing_if = "is_default")]
     pub implied_variables: ImpliedVariables,
     /// Properties stored as raw JSON. Includes the container, multi-instance, package and token

@@ -202,7 +202,7 @@ fn check_lists(job: &JobDescription) -> anyhow::Result<()> {
         return Ok(());
     }
 
-    // With the options of earlier releases alone, such a `:::` is an ordinary argument.
+    // In a plain command with --array or --each, `:::` is an ordinary argument.
     if job.tasks.source != CommandSource::Words
         || job.tasks.lists.table.is_some()
         || job.tasks.lists.null

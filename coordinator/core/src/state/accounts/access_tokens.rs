@@ -27,7 +27,7 @@ pub enum Rights {
     Read,
     /// Access to this job, its tasks and their files.
     Job(JobKey),
-    /// The permissions of this operating-system user; needs cluster version 10.
+    /// The permissions of this operating-system user.
     Person(Box<OsUser>),
 }
 

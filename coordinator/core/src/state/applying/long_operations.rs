@@ -41,8 +41,7 @@ pub(in crate::state) enum AttemptEndCause {
     Gone,
     /// A user disabled scheduling on the node.
     Unscheduled(DeallocationOption),
-    /// Like `Lost`, but spares the tasks that may keep running after the lease expires. Since
-    /// cluster version 11.
+    /// Like `Lost`, but spares the tasks that may keep running after the lease expires.
     Expired,
 }
 

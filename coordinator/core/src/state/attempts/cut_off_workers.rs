@@ -18,7 +18,7 @@ use lote_types::model::{AttemptRef, BootId, HostKey, JobState, NodeKey, TaskKey}
 
 impl Cluster {
     /// Whether the latest attempt of this task or subtask keeps running on `node` after the lease
-    /// expires. False for older workers.
+    /// expires.
     pub fn outlives_lease(&self, key: TaskKey, node: NodeKey) -> bool {
         let run = self.latest_run(key).filter(|run| run.kind != super::RunRecordKind::Chore);
         run.and_then(|run| self.job(run.job)).is_some_and(|job| job.spec.faults.outlives_lease)

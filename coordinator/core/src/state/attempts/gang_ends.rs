@@ -1,5 +1,5 @@
 //! The exit of a multi-node task counts only once its other nodes have confirmed that their
-//! subtasks lived to the end. Since cluster version 12.
+//! subtasks lived to the end.
 //!
 //! A script often survives the loss of a machine, and exits with 0. So the task stays running after
 //! the exit, while its subtasks are asked to end. A subtask that is killed on that request confirms

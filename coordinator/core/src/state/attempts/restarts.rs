@@ -1,5 +1,4 @@
-//! Counts task restarts and records their causes, and fails a task that must not run twice. Since
-//! cluster version 11.
+//! Counts task restarts and records their causes, and fails a task that must not run twice.
 //!
 //! The counters in the task's record are not enough: they follow the Batch API, which omits
 //! restarts caused by machine faults.

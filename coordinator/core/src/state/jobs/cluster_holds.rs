@@ -1,5 +1,5 @@
 //! Jobs that the cluster itself holds: after a restore, and after failed prologs
-//! (`members::hook_faults`). Since cluster version 12.
+//! (`members::hook_faults`).
 //!
 //! The hold is one of the job's start conditions. It stays in the spec of a job that has ended,
 //! where it keeps the results of a restored job from being written over newer files.

@@ -1,4 +1,4 @@
-//! Job retries, which are shown as part of the original job (since cluster version 11).
+//! Job retries, which are shown as part of the original job.
 //!
 //! In Azure's interface a completed job stays completed, so a retry is a job of its own whose spec
 //! names the first job. The first job and its retries are the job's *runs*. Among tasks with the

@@ -1,4 +1,4 @@
-//! The start conditions of a job: hold, begin time and dependencies (since cluster version 11).
+//! The start conditions of a job: hold, begin time and dependencies.
 //!
 //! The conditions are in the job's spec, and the job's state follows from them:
 //! [`Cluster::settle_start`] removes the met conditions, keeps the job disabled while any condition

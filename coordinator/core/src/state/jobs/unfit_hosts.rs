@@ -1,5 +1,5 @@
 //! Keeps a job away from the hosts on which its tasks cannot start, such as a host without the home
-//! directories. From cluster version 11 on.
+//! directories.
 //!
 //! A task that cannot start moves to another host without using a retry. If no host can start the
 //! task, the task fails and the job may use all hosts again. If another host does start it, the

@@ -1,5 +1,4 @@
-//! Drains that can end by themselves: those for a failed health check or prolog. Since cluster
-//! version 12.
+//! Drains that can end by themselves: those for a failed health check or prolog.
 //!
 //! A failed prolog may be the fault of the machine or of the job's owner, who is over a quota, say.
 //! What happens next tells which:

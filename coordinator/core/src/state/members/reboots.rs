@@ -1,4 +1,4 @@
-//! Reboots of workers' machines. Since cluster version 12.
+//! Reboots of workers' machines.
 //!
 //! | when | then |
 //! | --- | --- |

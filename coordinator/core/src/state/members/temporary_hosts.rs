@@ -1,5 +1,4 @@
-//! Temporary hosts: workers that are meant to end, such as those in allocations and pods. Since
-//! cluster version 13.
+//! Temporary hosts: workers that are meant to end, such as those in allocations and pods.
 //!
 //! Each allocation adds a host, so the cluster *forgets* a temporary host as soon as it is not a
 //! member and has no nodes. A host stops being a member when it leaves, when it is removed, when

@@ -1,5 +1,4 @@
-//! What has happened to each worker, for `lote host show`. No rule depends on it. Since cluster
-//! version 12.
+//! What has happened to each worker, for `lote host show`. No rule depends on it.
 
 use super::planned_drain::PlannedDrain;
 use crate::state::applying::apply_context::ApplyContext;

@@ -92,8 +92,7 @@ pub fn past_attempt(account: AccountId, task: TaskKey, attempt: Attempt) -> RowK
     key(account, StoreTable::PastAttempt, &attempt_bytes(task, attempt))
 }
 
-/// The key of a copy of the first attempt's row, which no later attempt overwrites. Since cluster
-/// version 13.
+/// The key of a copy of the first attempt's row, which no later attempt overwrites.
 pub fn first_attempt(account: AccountId, task: TaskKey) -> RowKey {
     let mut rest = attempt_bytes(task, Attempt(0));
     rest[8] = u8::MAX;

@@ -1,6 +1,5 @@
 //! Remembers with which versions of its pool's applications a node ran its start task. A start task
 //! may install an application, so such a node may keep running a version that has been replaced.
-//! Since cluster version 16.
 
 use crate::state::applying::apply_context::ApplyContext;
 use crate::state::persistence::keys;

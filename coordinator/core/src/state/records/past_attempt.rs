@@ -26,7 +26,7 @@ pub enum PastOutcome {
     /// The task could not start on the node, and was moved to another node.
     CannotStart { reason: String },
     /// The attempt completed its task with a failure other than an exit code, and a user then
-    /// restarted the task. Since cluster version 13.
+    /// restarted the task.
     Failed(Box<FailureInfo>),
 }
 

@@ -80,7 +80,6 @@ pub enum AwaitedEnd {
     /// before the task is assigned again, that result is accepted (`task-execution.md` §15.6).
     Lost,
     /// Like `Requeue`, but the task runs again even if it succeeds: a user requeued this very task.
-    /// Since cluster version 10.
     Again,
 }
 

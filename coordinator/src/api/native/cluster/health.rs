@@ -142,7 +142,7 @@ impl Assessment {
 
     pub fn health(&self) -> ClusterHealth {
         let mut health = render(&self.problems);
-        health.waits_for.get_or_insert_default().extend(self.delays.iter().cloned());
+        health.waits_for.extend(self.delays.iter().cloned());
         ClusterHealth { wait: self.wait.clone(), ..health }
     }
 }
@@ -678,7 +678,7 @@ pub fn render(problems: &[Problem]) -> ClusterHealth {
         is_good: Some(problems.is_empty()),
         problems: texts(false),
         kinds: problems.iter().map(|problem| problem.kind.label().to_owned()).collect(),
-        waits_for: Some(texts(true)),
+        waits_for: texts(true),
         wait: None,
     }
 }

@@ -114,7 +114,7 @@ fn host_details(
         pools: pools.into_iter().collect(),
         jobs: jobs_on_host(cluster, caller.account, host.key),
         tasks: cluster.occupants(host.key).count(),
-        history: Some(history.collect()),
+        history: history.collect(),
     }
 }
 

@@ -343,7 +343,7 @@ pub(in crate::api::native) fn drain_view(cluster: &Cluster, host: &HostRecord) -
         .map(|drain| Drain { at: drain.at.to_string(), reason: drain.reason.clone() })
 }
 
-/// The cores that the host's tasks can claim. Older workers do not report their machine.
+/// The cores that the host's tasks can claim.
 pub fn machine_cores(cluster: &Cluster, host: &HostRecord) -> u32 {
     let reported = cluster.machine_of(host.key).map(|(capacity, _)| capacity.cores);
     reported.filter(|cores| *cores > 0).unwrap_or_else(|| host.capacity.real_cores())

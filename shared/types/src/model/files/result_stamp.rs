@@ -228,7 +228,7 @@ pub struct StampedInputs {
     /// The digest of each of the task's own resource files, which follow its packages. It is `None`
     /// for the files that were sent with the job.
     pub contents: Vec<Option<Digest>>,
-    /// The digest of each package's zip, by `NAME:VERSION` in lower case. Since version 17.
+    /// The digest of each package's zip, by `NAME:VERSION` in lower case.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub packages: BTreeMap<String, Digest>,
 }

@@ -36,8 +36,7 @@ impl FromStr for IfCutOff {
     }
 }
 
-/// A job's rules for machine failures, where they differ from Azure Batch. Since cluster
-/// version 11.
+/// A job's rules for machine failures, where they differ from Azure Batch.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct FaultRules {

@@ -34,7 +34,7 @@ pub struct TaskResources {
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_preemptible: bool,
     /// Set if the task may be divided among machines when it starts. `resources` is then its need
-    /// on a single machine. Since cluster version 12.
+    /// on a single machine.
     #[serde(default, skip_serializing_if = "is_default")]
     pub ranks: Option<Ranks>,
 }

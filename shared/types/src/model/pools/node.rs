@@ -143,7 +143,7 @@ pub struct NodeError {
 impl NodeError {
     /// Error code of a node that only lacks disk space; its running tasks continue.
     pub const DISK_FULL: &str = "DiskFull";
-    /// Error code of a node whose disk fails or hangs. Running tasks continue, since version 16.
+    /// Error code of a node whose disk fails or hangs. Running tasks continue.
     pub const DISK_FAULT: &str = "DiskFault";
 
     /// The details of a [`NodeError::DISK_FULL`]; `None` until the worker has examined its disk.

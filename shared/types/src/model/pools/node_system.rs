@@ -1,4 +1,4 @@
-//! Nodes that have an operating system of their own. Since cluster version 14.
+//! Nodes that have an operating system of their own.
 //!
 //! A pool names a system, and each worker offers container images for some systems. The two are
 //! matched when a node is created, and the node keeps the result until it is reimaged.

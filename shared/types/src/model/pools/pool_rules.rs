@@ -22,8 +22,7 @@ pub struct PoolRules {
     /// The memory that a job gets for each core if it asks for no memory.
     #[serde(rename = "memoryPerCoreMiB", skip_serializing_if = "is_default")]
     pub memory_per_core_mib: Option<u64>,
-    /// The cores that tasks without GPUs must leave for each free GPU of a machine. Since cluster
-    /// version 12.
+    /// The cores that tasks without GPUs must leave for each free GPU of a machine.
     #[serde(skip_serializing_if = "is_default")]
     pub keep_cores_per_gpu: Option<u32>,
     /// How long a job may wait before the scheduler treats it as overdue, in seconds.
@@ -42,15 +41,13 @@ pub struct PoolRules {
     /// Whether each task gets its own `/tmp` and `/dev/shm`, which are removed when the task ends.
     #[serde(skip_serializing_if = "is_default")]
     pub private_tmp: bool,
-    /// Whether preemptible tasks may exceed their owner's limits on cores, memory and GPUs. Since
-    /// cluster version 12.
+    /// Whether preemptible tasks may exceed their owner's limits on cores, memory and GPUs.
     #[serde(skip_serializing_if = "is_default")]
     pub lends: bool,
-    /// The values of Slurm's `--qos` that make a job preemptible. Since cluster version 12.
+    /// The values of Slurm's `--qos` that make a job preemptible.
     #[serde(skip_serializing_if = "is_default")]
     pub preemptible_qos: Vec<String>,
-    /// How long a task may leave its GPUs idle before a waiting job ends it, in seconds. Since
-    /// cluster version 12.
+    /// How long a task may leave its GPUs idle before a waiting job ends it, in seconds.
     #[serde(skip_serializing_if = "is_default")]
     pub reclaim_idle_s: Option<u32>,
 }

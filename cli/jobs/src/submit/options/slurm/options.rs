@@ -45,7 +45,7 @@ pub const OPTIONS: &[OptionSpec] = &[
     ignored("core-spec", 'S', Value, "no cores are reserved for the system"),
     ignored("cores-per-socket", ' ', Value, "CPU topology is not considered"),
     ignored("cpu-freq", ' ', Value, "the machine's own settings apply"),
-    // Keep these abbreviations working: they were unambiguous in version 10.
+    // Scripts for a Slurm without `--cpus-per-gpu` use these abbreviations.
     alias("cpus", "cpus-per-task", Value),
     alias("cpus-per", "cpus-per-task", Value),
     works("cpus-per-gpu", ' ', Value, "cores for each GPU"),

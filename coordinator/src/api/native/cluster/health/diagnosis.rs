@@ -52,10 +52,7 @@ pub(super) fn diagnose(inputs: &HealthInputs) -> Assessment {
     if !assessment.problems.is_empty() {
         assessment.notes.clear();
     }
-    assessment.wait = inputs.ticket.map(|ticket| WaitProgress {
-        ticket: ticket.to_string(),
-        warnings: inputs.unknown_lag_warnings(),
-    });
+    assessment.wait = inputs.ticket.map(|ticket| WaitProgress { ticket: ticket.to_string() });
     assessment
 }
 
@@ -606,19 +603,6 @@ impl HealthInputs {
     /// Whether there can be no second copy, so that maintenance waits for no count.
     pub(super) fn is_sole_holder(&self) -> bool {
         self.copies.holders.len() <= 1
-    }
-
-    fn unknown_lag_warnings(&self) -> Vec<String> {
-        let older = self.conditions().filter(|(coordinator, _)| {
-            coordinator.is_voter && coordinator.asked_at.is_some() && coordinator.progress.is_none()
-        });
-        let warnings = older.map(|(coordinator, _)| {
-            format!(
-                "coordinator {} runs an older build, which does not report its progress",
-                coordinator.name
-            )
-        });
-        warnings.collect()
     }
 
     fn display_name(&self, coordinator: &CoordinatorHealth) -> String {

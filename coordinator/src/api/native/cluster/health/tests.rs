@@ -237,7 +237,7 @@ fn an_ordinary_restart_delays_maintenance_without_an_alarm() {
     inputs.copies.count = None;
     let assessment = diagnose(&inputs);
     assert_eq!(assessment.health().line(), "OK");
-    assert_eq!(assessment.health().waits_for.unwrap().len(), 1);
+    assert_eq!(assessment.health().waits_for.len(), 1);
     assert_eq!(assessment.notes.len(), 1);
 }
 
@@ -312,5 +312,5 @@ fn what_is_wrong_with_workers_does_not_hold_up_maintenance() {
     assert_eq!(problems.len(), 3);
     assert!(problems.iter().all(|problem| !problem.is_risky));
     assert_eq!(problems[2].text, "2 of the nodes in other accounts' pools cannot be used");
-    assert_eq!(render(&problems).waits_for, Some(Vec::new()));
+    assert!(render(&problems).waits_for.is_empty());
 }
