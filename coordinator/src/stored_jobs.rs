@@ -19,6 +19,7 @@ pub(crate) mod recipes;
 pub(crate) mod report;
 pub(crate) mod secret;
 pub(crate) mod stage;
+pub(crate) mod start_check;
 
 use crate::auth::rights::Right;
 use crate::chunks::blob_address::is_container_name;

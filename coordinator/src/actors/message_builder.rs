@@ -13,10 +13,12 @@ use crate::auth::rights::Right;
 use crate::auth::task_token::{self, JobToken};
 use crate::auth::{bearer, pool_identity};
 use crate::chunks::blob_address;
+use crate::chunks::storage::FileStorage;
 use crate::engine::Engine;
 use crate::membership::join::PublicEndpoints;
 use crate::stored_jobs::StorageReader;
-use crate::stored_jobs::fingerprint::Fingerprinters;
+use crate::stored_jobs::fingerprint::{Fingerprinter, Fingerprinters};
+use crate::stored_jobs::start_check::StartChecker;
 use lote_api::cluster::remotes::REMOTE_VARIABLE;
 use lote_core::scheduling::{Catalogue, LaunchBatch, cores_of};
 use lote_core::state::Cluster;
@@ -28,7 +30,7 @@ use lote_types::model::{
 use lote_types::protocol::host::{AttemptRole, LeaderMessage, NodeGrant};
 use lote_types::spec::{StartTask, TaskSpec};
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use tracing::field::display;
 
 /// Lifetime in milliseconds of a signed URL (SAS) for a node: longer than a task should ever wait
@@ -53,6 +55,7 @@ struct MessageBuilderInner {
     domain: Option<String>,
     names: Vec<String>,
     catalogue: Catalogue,
+    start_checker: OnceLock<StartChecker>,
 }
 
 impl MessageBuilderInner {
@@ -98,7 +101,13 @@ impl MessageBuilder {
             batch: trim(batch_endpoint),
             blob: trim(blob_endpoint),
             catalogue: Catalogue::default(),
+            start_checker: OnceLock::new(),
         }))
+    }
+
+    /// Lets launches read the recipes of stored jobs. Call this before any host has a session.
+    pub fn use_storage(&self, files: &FileStorage) {
+        self.0.start_checker.get_or_init(|| StartChecker::new(files));
     }
 
     pub fn authority(&self) -> Option<&str> {
@@ -205,7 +214,11 @@ impl MessageBuilder {
                 let has_old_start = engine.read(|cluster| {
                     stored_launch::has_old_start(cluster, node, task.member.is_some())
                 });
-                stored_launch::prepare(fingerprinter, &mut spec, has_old_start, url);
+                let check = |fingerprinter: &Fingerprinter<'_>, spec: &TaskSpec| {
+                    let checker = self.0.start_checker.get();
+                    checker.map_or(Ok(()), |checker| checker.check(task.job, fingerprinter, spec))
+                };
+                stored_launch::prepare(fingerprinter, &mut spec, has_old_start, check, url);
             } else if spec.has_whole_inputs {
                 let storage =
                     StorageReader { engine, account: task.account, person: owner.clone() };

@@ -13,20 +13,20 @@ use lote_types::spec::stored_job::{InputPath, is_folder};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 /// Sets the task's stamp, and turns each input that is one file into a URL. `url` signs the URL of
-/// a blob whose name is encoded.
+/// a blob whose name is encoded, and `check` may refuse the task once its inputs are hashed.
 pub(super) fn prepare(
     fingerprinter: &mut Fingerprinter<'_>,
     spec: &mut TaskSpec,
     has_old_start: bool,
+    check: impl Fn(&Fingerprinter<'_>, &TaskSpec) -> Result<(), String>,
     url: impl Fn(&str, &str) -> String,
 ) {
     // Only a fingerprint shows that the job's owner may read all inputs.
     let fingerprint = fingerprinter.fingerprint(spec);
-    let fingerprint =
-        match fingerprint.and_then(|it| fingerprinter.check_earlier_stages().and(Ok(it))) {
-            Ok(fingerprint) => fingerprint,
-            Err(reason) => return refuse_inputs(spec, reason),
-        };
+    let fingerprint = match fingerprint.and_then(|it| check(fingerprinter, spec).and(Ok(it))) {
+        Ok(fingerprint) => fingerprint,
+        Err(reason) => return refuse_inputs(spec, reason),
+    };
     if fingerprinter.job().has_pipefail {
         add_pipefail(spec);
     }

@@ -87,14 +87,15 @@ impl Coordinator {
         let leaving = membership::keep_raft_members(&context);
         let member_publisher = membership::publish(&context, own_member, discovery.publisher);
 
-        // The leader's actors, and the sessions through which they reach the workers.
+        // The leader's actors.
         let scheduler = Scheduler::start(&context, health.own.holdings().clone());
         keep_cluster_time(&context);
-        scheduler.serve_sessions(&context)?;
 
-        // The chunks of stored files, and the remaining libp2p services.
+        // The chunks of stored files, the workers' sessions, and the remaining libp2p services.
         let chunks = storage::open_chunk_store(&context, &health)?;
         let storage = StorageServices::start(&context, chunks, &health, &versions, leaving)?;
+        scheduler.message_builder.use_storage(&storage.files);
+        scheduler.serve_sessions(&context)?;
         let files =
             hosts::serve_nodes(&context, &scheduler.message_builder, &storage.files.chunks)?;
         let passes = serve_sign_in(&context)?;

@@ -2,7 +2,7 @@
 //! the inputs, and for a check also through the folders of their results. The search ends at a
 //! stage that `--as-is` names. Blocks.
 
-use super::fingerprint::InputSource;
+use super::fingerprint::{InputSource, InputSources};
 use super::health::StageHealth;
 use super::problem::{Cause, StageProblem};
 use super::recipes;
@@ -11,7 +11,7 @@ use crate::api::retries;
 use lote_api::stored_jobs::problems::{Problem, ProblemKind, StageCheck};
 use lote_api::stored_jobs::recipe::StageId;
 use lote_shared::file_selection::FileSelection;
-use lote_types::spec::stored_job::{InputPath, StoredFolder, is_folder};
+use lote_types::spec::stored_job::{InputPath, StoredFolder, StoredJob, is_folder};
 use lote_types::spec::{DependencyEvent, JobDependency, StartConditions};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
@@ -71,6 +71,36 @@ impl AwaitedJobs {
     }
 }
 
+/// What leads from a job, or from some of its tasks, to earlier stages.
+pub(super) struct StageReads<'a> {
+    pub job: &'a StoredJob,
+    pub after: &'a [StageId],
+    pub delivered: &'a [StageId],
+    pub sources: &'a InputSources,
+    /// The inputs that are folders.
+    pub folders: BTreeSet<InputPath<'a>>,
+}
+
+impl<'a> StageReads<'a> {
+    fn of(stage: &'a Stage) -> StageReads<'a> {
+        let recipe = &stage.recipe;
+        let inputs = recipe.selected().flat_map(|task| &task.inputs);
+        let inputs = inputs.map(|input| InputPath::parse(input));
+        StageReads {
+            job: &recipe.job,
+            after: &recipe.after,
+            delivered: &recipe.delivered,
+            sources: &stage.sources,
+            folders: inputs.filter(|input| is_folder(input.name)).collect(),
+        }
+    }
+
+    pub fn direct_stages(&self, reader: &StageReader<'_>) -> Vec<StageId> {
+        let links = links_of(reader, self, Evidence::StampsAndFolders, &[]);
+        links.into_iter().map(|link| link.stage).collect()
+    }
+}
+
 /// What makes a stage an earlier one, besides `--after`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Evidence {
@@ -106,7 +136,7 @@ impl EarlierStages {
     /// Until then, the jobs that it awaits may still run.
     pub fn judge(reader: &StageReader<'_>, last: &Stage, has_ended: bool) -> EarlierStages {
         let awaited = if has_ended { AwaitedJobs::Nothing } else { AwaitedJobs::Whole };
-        EarlierStages::search(reader, last, awaited, Evidence::Stamps)
+        EarlierStages::search(reader, &StageReads::of(last), awaited, Evidence::Stamps)
     }
 
     /// Judges the stages for a check, which must not miss any.
@@ -115,7 +145,12 @@ impl EarlierStages {
         last: &Stage,
         awaited: AwaitedJobs,
     ) -> EarlierStages {
-        EarlierStages::search(reader, last, awaited, Evidence::StampsAndFolders)
+        EarlierStages::search(reader, &StageReads::of(last), awaited, Evidence::StampsAndFolders)
+    }
+
+    /// Like [`EarlierStages::judge_strictly`], for a job that has nothing left to wait for.
+    pub(super) fn judge_at_start(reader: &StageReader<'_>, last: &StageReads<'_>) -> EarlierStages {
+        EarlierStages::search(reader, last, AwaitedJobs::Nothing, Evidence::StampsAndFolders)
     }
 
     pub fn warnings(&self) -> Vec<String> {
@@ -126,7 +161,7 @@ impl EarlierStages {
 
     fn search(
         reader: &StageReader<'_>,
-        last: &Stage,
+        last: &StageReads<'_>,
         awaited: AwaitedJobs,
         evidence: Evidence,
     ) -> EarlierStages {
@@ -135,7 +170,7 @@ impl EarlierStages {
             |links: &[StageLink]| Vec::from_iter(links.iter().map(|link| name_of(&link.stage)));
         let mut found = EarlierStages::default();
 
-        let last_name = name_of(&StageId::of(&last.recipe.job));
+        let last_name = name_of(&StageId::of(last.job));
         let first_links = links_of(reader, last, evidence, &[]);
         let start = VisitedStage { earlier: names_of(&first_links), ..VisitedStage::default() };
 
@@ -149,14 +184,15 @@ impl EarlierStages {
             }
             if visited.len() > STAGES_MAX {
                 let cause = Cause::TooManyStages { limit: STAGES_MAX };
-                found.limit = Some(StageProblem::new(&last.recipe.job.id, cause));
+                found.limit = Some(StageProblem::new(&last.job.id, cause));
                 found.is_incomplete = true;
                 break;
             }
 
             let visit = || match reader.load(&link.stage) {
                 Ok(stage) => {
-                    let own_links = links_of(reader, &stage, evidence, &link.as_is);
+                    let own_links =
+                        links_of(reader, &StageReads::of(&stage), evidence, &link.as_is);
                     let earlier = names_of(&own_links);
                     links.extend(own_links);
                     VisitedStage { earlier, ..found.add_stage(reader, &stage, &link, awaited) }
@@ -274,20 +310,19 @@ fn is_of_other_user(reader: &StageReader<'_>, stage: &StageId) -> bool {
 
 /// The stages that a stage builds on directly.
 pub(crate) fn direct_stages(reader: &StageReader<'_>, stage: &Stage) -> Vec<StageId> {
-    let links = links_of(reader, stage, Evidence::StampsAndFolders, &[]);
-    links.into_iter().map(|link| link.stage).collect()
+    StageReads::of(stage).direct_stages(reader)
 }
 
 fn links_of(
     reader: &StageReader<'_>,
-    stage: &Stage,
+    stage: &StageReads<'_>,
     evidence: Evidence,
     as_is: &[String],
 ) -> Vec<StageLink> {
-    let as_is: Rc<[String]> = [as_is, &stage.recipe.job.as_is].concat().into();
-    let mut stages = [&stage.recipe.after[..], &stage.recipe.delivered].concat();
+    let as_is: Rc<[String]> = [as_is, &stage.job.as_is].concat().into();
+    let mut stages = [stage.after, stage.delivered].concat();
     let mut unchecked_jobs = Vec::new();
-    for (InputSource { container, job, .. }, name) in &stage.sources {
+    for (InputSource { container, job, .. }, name) in stage.sources {
         let Some(job) = job else { continue };
         match recipes::stage_of(&reader.storage, job, container, name) {
             Some(found) if !stages.contains(&found) => stages.push(found),
@@ -309,7 +344,7 @@ fn links_of(
     by_folder.retain(|earlier| !stages.contains(earlier));
 
     let with_recipe = stages.into_iter().map(|earlier| StageLink {
-        is_awaited: stage.recipe.after.contains(&earlier),
+        is_awaited: stage.after.contains(&earlier),
         foreign_input: find_foreign_input(stage, &earlier),
         stage: earlier,
         as_is: as_is.clone(),
@@ -331,11 +366,9 @@ fn links_of(
 
 /// The stages that store their results where this one reads. A file that an input names exactly
 /// does not count, because its task fails without it.
-fn find_by_folder(reader: &StageReader<'_>, stage: &Stage) -> Vec<StageId> {
-    let selection = FileSelection::of_job(&stage.recipe.job);
-    let inputs = stage.recipe.selected().flat_map(|task| &task.inputs);
-    let inputs = inputs.map(|input| InputPath::parse(input)).filter(|input| is_folder(input.name));
-    let folders: BTreeSet<InputPath<'_>> = inputs.collect();
+fn find_by_folder(reader: &StageReader<'_>, stage: &StageReads<'_>) -> Vec<StageId> {
+    let selection = FileSelection::of_job(stage.job);
+    let folders = &stage.folders;
 
     let is_read = |results: &StoredFolder| {
         let StoredFolder { container, prefix } = results;
@@ -369,7 +402,7 @@ pub(super) fn stores_there_today(reader: &StageReader<'_>, stage: &StageId) -> b
     })
 }
 
-fn find_foreign_input(stage: &Stage, earlier: &StageId) -> Option<String> {
+fn find_foreign_input(stage: &StageReads<'_>, earlier: &StageId) -> Option<String> {
     let folder = earlier.folder.as_ref()?;
     let (_, name) = stage.sources.iter().find(|(source, name)| {
         source.job.is_none()

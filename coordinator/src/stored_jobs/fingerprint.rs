@@ -4,7 +4,7 @@
 //! The order and the form of the hashed parts are a stored format: after a change, every task of
 //! every stored job would run again.
 
-use super::{StorageReader, is_edited, recipes, result_file, secret, stamp_of};
+use super::{StorageReader, is_edited, result_file, secret, stamp_of};
 use crate::api::native::job_control::submission::specs::ENTRY_VARIABLE;
 use crate::engine::Engine;
 use lote_api::stored_jobs::results::ResultIndex;
@@ -18,7 +18,7 @@ use lote_types::model::{
 use lote_types::parse::shell;
 use lote_types::spec::stored_job::{InputPath, StoredFolder, StoredJob, is_folder};
 use lote_types::spec::{JobSpec, TaskSpec};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// A hash of files, and when the newest of them was written.
 #[derive(Debug, Clone, Copy)]
@@ -83,33 +83,9 @@ impl<'a> Fingerprinter<'a> {
         &self.stored
     }
 
-    /// For a job that has waited for others, checks that the stages which made the inputs hashed so
-    /// far have succeeded. Whatever needs their recipes was checked at the submission.
-    pub fn check_earlier_stages(&self) -> Result<(), String> {
-        let Some(InputHasher { sources: Some(sources), storage, .. }) = &self.inputs else {
-            return Ok(());
-        };
-        let stages = sources.keys().filter_map(|source| Some((source.job.as_ref()?, source)));
-        let stages: BTreeSet<_> = stages.map(|(job, source)| (job, &source.container)).collect();
-
-        let is_incomplete = |cluster: &Cluster, id: &str, container: &str| {
-            let Some(job) = recipes::find_job(cluster, storage.account, id) else { return false };
-            let folder = job.spec.stored.as_ref().and_then(|stored| stored.results.as_ref());
-            let counts = cluster.latest_counts(job);
-            folder.is_some_and(|folder| folder.container == container)
-                && counts.active + counts.running + counts.failed > 0
-        };
-        for (job, container) in
-            stages.into_iter().filter(|(job, _)| !self.stored.as_is.contains(job))
-        {
-            if storage.engine.read(|cluster| is_incomplete(cluster, job, container)) {
-                return Err(format!(
-                    "the task reads results of job `{job}`, which has failed or unfinished tasks; \
-                     complete that job, or submit this one with `--as-is {job}`"
-                ));
-            }
-        }
-        Ok(())
+    /// Returns `None` if the cluster has lost its secret.
+    pub(super) fn input_hasher(&self) -> Option<&InputHasher<'a>> {
+        self.inputs.as_ref()
     }
 
     /// The error says why the task cannot run.
@@ -219,7 +195,7 @@ pub(crate) fn input_path(file: &ResourceFile) -> Option<InputPath<'_>> {
 
 /// Hashes today's inputs and packages, with the key of a job's owner and the rights of any reader.
 pub(crate) struct InputHasher<'a> {
-    storage: StorageReader<'a>,
+    pub(super) storage: StorageReader<'a>,
     key: [u8; 32],
     /// The jobs whose outdated results this job must not read, in lower case.
     earlier_stages: Vec<String>,
@@ -355,7 +331,7 @@ impl<'a> InputHasher<'a> {
             }
         });
 
-        // A launch has no time to judge a stage, but files from two runs of a task are never right.
+        // Files from two runs of a task are never right, even in a stage that has no recipe.
         for (job, results) in stages {
             if results.iter().any(|(_, task)| task.outdated().next().is_some()) {
                 return Err(format!(

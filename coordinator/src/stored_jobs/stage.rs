@@ -108,7 +108,7 @@ pub(crate) async fn read_stages<T: Send + 'static>(
 pub(crate) struct StageReader<'a> {
     pub storage: StorageReader<'a>,
     pub chunks: &'a ChunkStore,
-    losses: &'a LossReport,
+    pub(super) losses: &'a LossReport,
     pub caller: &'a BatchCaller,
 }
 
