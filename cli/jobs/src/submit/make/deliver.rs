@@ -290,7 +290,7 @@ impl Delivery<'_> {
         self.files.keys().chain(record.files.keys()).try_for_each(|name| check_name(name))?;
 
         let mut checksums = Checksums::open(&folder.job, "results")?;
-        self.remove_former_results(stage, &mut record, &mut checksums).await?;
+        self.remove_former_results(stage, stale, &mut record, &mut checksums).await?;
         self.files.retain(|name, _| !stale.contains(name));
 
         let mut downloads = Vec::new();
@@ -347,6 +347,7 @@ impl Delivery<'_> {
     async fn remove_former_results(
         &self,
         stage: &PruneRequest,
+        stale: &BTreeSet<String>,
         record: &mut DeliveryRecord,
         checksums: &mut Checksums,
     ) -> anyhow::Result<()> {
@@ -359,7 +360,9 @@ impl Delivery<'_> {
 
         let mut stored = moves::list_aside(self.client, stage).await?;
         record.has_results_aside = !stored.is_empty();
-        stored.extend(self.files.values());
+        // A result whose content is lost is listed too, but is stale.
+        let current = self.files.iter().filter(|(name, _)| !stale.contains(*name));
+        stored.extend(current.map(|(_, content)| content));
 
         let mut only_copies = Vec::new();
         for name in &former {
@@ -381,9 +384,12 @@ impl Delivery<'_> {
             note!("moved {files} that the stage no longer makes to {}/", removed.display());
         }
 
-        for name in former {
+        for name in &former {
             folder.remove_empty_folders(name);
         }
+        // A file that a power cut brings back would count as the user's once the record lacks it.
+        durable::sync_names(&folder.path, former.iter().map(|name| name.as_str()))
+            .with_context(|| format!("could not sync {}", folder.path.display()))?;
         record.files.retain(|name, _| self.files.contains_key(name));
         record.modes.retain(|name, _| self.files.contains_key(name));
         Ok(())
