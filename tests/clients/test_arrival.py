@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 import stored_job_user
+from lote_cluster import binary, wait_for
 
 pytestmark = pytest.mark.once
 
@@ -49,6 +50,111 @@ def test_a_job_that_has_waited_checks_its_earlier_stage_at_its_start(user):
     user("job release first@@")
     assert "job `first@@`" in user("wait strict@@", 1)
     user("wait lax@@")
+
+
+def test_a_task_whose_input_was_skipped_is_skipped_too(user):
+    user.write({"in/a.txt": "a\n", "in/b.txt": "bad\n"})
+    check = CHECK.format(options="--skip-failed")
+    count = "make count@@ {} --input lote:check@@/{{}} --store {{}}.n 'wc -l <{{}} >{{}}.n' ::: a.txt b.txt"
+    user(check)
+    user(count.format(""), 1)
+    assert "job `count@@` has skipped 1 failed input: `b.txt`" in user(count.format("--skip-failed"))
+    assert set(user.files("count@@")) == {"a.txt.n"}
+
+    user.write({"in/b.txt": "b\n"})
+    user(check)
+    assert "skipped" not in user(count.format("--skip-failed"))
+    assert set(user.files("count@@")) == {"a.txt.n", "b.txt.n"}
+    assert "skips nothing" in user(count.format("--skip-failed") + " misspelt.txt", 1)
+
+
+def test_a_job_that_has_waited_reads_a_stage_that_skips_failed_samples(user):
+    user.write({"in/a.txt": "a\n", "in/b.txt": "bad\n"})
+    user(CHECK.format(options="--skip-failed"))
+    user("submit --id other@@ --hold true")
+    user("submit --id later@@ --after other@@ --input lote:check@@/ cat a.txt")
+    user("job release other@@")
+    user("wait later@@")
+
+
+def test_results_that_are_outdated_when_a_job_would_start_are_refused(user):
+    user.upload("in@@", {"1": "one", "2": "two"})
+    user(
+        "submit --id first@@ --hold --array 1-2 --input lote:in@@/{} --store {}.out --store-in lote:mid@@ cp {} {}.out"
+    )
+    later = "submit --id {}@@ --hold --after first@@{} --array 1-2 --input lote:mid@@/{{}}.out cat {{}}.out"
+    jobs = {"whole": "", "paired": ":each", "lax": ":each --as-is first@@"}
+    for job, condition in jobs.items():
+        user(later.format(job, condition))
+    user("job release first@@")
+    user("wait first@@")
+
+    user.upload("in@@", {"2": "changed"})
+    for job in jobs:
+        user(f"job release {job}@@")
+    assert "0 succeeded, 2 failed" in user("wait whole@@", 1)
+    said = user("wait paired@@", 1)
+    assert "1 succeeded, 1 failed" in said and "lote:mid@@/2.out" in said
+    user("wait lax@@")
+
+    user("retry first@@ --tasks 2 --wait")
+    for job in ["whole", "paired"]:
+        user(f"retry {job}@@ --wait")
+        assert user(f"logs {job}@@ 2").startswith("changed")
+
+
+def test_collected_files_keep_their_modes(user):
+    user.write({"data": "old", "key": "old"})
+    (user.folder / "data").chmod(0o644)
+    line = "touch run key; chmod 4755 run; chmod 600 key; echo new >data"
+    user(f"run --file data --collect * --shell '{line}'")
+    modes = [(user.folder / name).stat().st_mode & 0o7777 for name in ["run", "key", "data"]]
+    assert (modes[0] & 0o7700, modes[1:]) == (0o700, [0o600, 0o644])
+
+
+def test_a_retry_collects_only_for_the_job_that_asked(user):
+    job = "submit --id again@@ --wait --file state {} --shell 'cp state out; grep good state'"
+    user.write({"state": "bad"})
+    user(job.format("--collect out"), 1)
+    user("retry again@@", 1)
+    user.write({"state": "good"})
+    user("retry again@@-retry-1")
+    assert (user.folder / "out").read_text() == "good"
+
+    user("job delete again@@")
+    wait_for("its deletion", lambda: user.person.send("GET", f"/jobs/again{user.id}").status == 404)
+    user.write({"state": "bad"})
+    user(job.format(""), 1)
+    assert "downloaded" not in user("retry again@@")
+
+
+def test_a_resume_compares_the_content_of_a_script(user):
+    resume = "submit --id fit@@ --resume --wait --file fit.sh -- sh fit.sh ::: a "
+    user.write({"fit.sh": "true", "older.sh": ": older"})
+    user(resume)
+    user.write({"fit.sh": "true"})
+    user(resume + "b")
+
+    (user.folder / "older.sh").rename(user.folder / "fit.sh")
+    assert "`fit.sh` was changed" in user(resume + "b c", 1)
+
+
+@pytest.mark.parametrize("directive", ["#PBS -J 1-2", "#PBS -t 1-2", "#$ -t 1-2", "#BSUB -J fit[1-2]"])
+def test_an_array_of_another_scheduler_is_refused_unless_the_job_is_one(user, directive):
+    user.write({"fit.sh": f"#!/bin/sh\n{directive}\necho part $PBS_ARRAY_INDEX\n"})
+    (user.folder / "fit.sh").chmod(0o755)
+    for command in ["submit ./fit.sh", "run sh fit.sh", "make fit@@ --store out './fit.sh >out'"]:
+        assert f"`{directive}` on line 2" in user(command, 1)
+
+    user("submit --id fit@@ --wait --array 1-2 --env PBS_ARRAY_INDEX={} --file fit.sh -- ./fit.sh")
+    assert user("logs fit@@") == "part 1\npart 2\n"
+
+
+def test_sbatch_refuses_an_array_of_pbs(user):
+    user.write({"fit.sh": "#!/bin/sh\n#PBS -J 1-2\ntrue\n"})
+    (user.folder / "sbatch").symlink_to(binary())
+    assert user.start_shell("./sbatch fit.sh 2>said").wait(60) == 1
+    assert "--ignore-pbs" in (user.folder / "said").read_text()
 
 
 def test_results_keep_their_modes_and_get_one_time(user):

@@ -130,11 +130,11 @@ def test_a_home_folder_gets_no_advice_that_would_be_refused(project):
 
 
 def test_a_retry_collects_its_files(project):
-    command = "sh -ec 'grep mended version; cp version a.out'"
+    command = "sh -ec 'grep fixed version; cp version a.out'"
     project(f"lote job submit --id job --file version --collect '*.out' --wait -- {command}", 1)
 
-    project("echo mended >version; cd ..; lote job retry job --wait")
-    assert (project.path / "a.out").read_text() == "mended\n"
+    project("echo fixed >version; cd ..; lote job retry job")
+    assert (project.path / "a.out").read_text() == "fixed\n"
 
 
 def test_the_packages_of_a_base_python_travel_only_if_the_job_can_reach_them(project):

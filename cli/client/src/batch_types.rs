@@ -177,6 +177,14 @@ pub struct BatchFile {
 pub struct FileProperties {
     pub content_length: Option<String>,
     pub last_modified: Option<String>,
+    pub file_mode: Option<String>,
+}
+
+impl FileProperties {
+    /// The file's type and permission bits, which the API writes like `0o100644`.
+    pub fn mode(&self) -> Option<u32> {
+        u32::from_str_radix(self.file_mode.as_ref()?.trim_start_matches("0o"), 8).ok()
+    }
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]

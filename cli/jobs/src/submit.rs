@@ -23,7 +23,7 @@ use self::expansion::lists;
 pub use self::options::availability::SubmittingCommand;
 use self::options::{output, start_conditions};
 use self::options::{remote_option, store_option};
-pub use self::resume::warn_about_newer_script;
+pub use self::resume::{ProgramRecord, warn_about_newer_script};
 pub use description::JobDescription;
 use description::TaskTemplate;
 
@@ -241,7 +241,7 @@ pub async fn submit(mut arguments: SubmitArguments) -> anyhow::Result<ExitCode> 
     };
     let CreatedJob { id, count, resume } = create(&client, &mut job).await?;
     if job.waits {
-        origin_record::CollectRecord::remember(&client, &id, &job.collect);
+        origin_record::CollectRecord::remember(&client, &id, &job.collect).await;
         let output = job.common.output;
         let exit_code =
             follow::progress::wait_and_prune(&client, &id, output, resume.as_ref(), &earlier_runs)
@@ -363,8 +363,15 @@ async fn create(client: &Client, job: &mut JobDescription) -> anyhow::Result<Cre
     }
     common_inputs::note_large_copies(client, &submission).await;
 
+    // Reading the programs takes time, so only a job that is likely to be resumed does that.
+    let is_named_sweep = job.id.is_some() && job.tasks.is_sweep() && job.slurm.is_none();
+    let programs = (job.resumes || is_named_sweep).then(|| ProgramRecord::of(&submission));
+
     let run = SentRun::new(&submission, origin);
     let receipt = send::send_run(client, person.as_ref(), submission, &job.after).await?;
+    if let Some(programs) = programs {
+        programs.save(client, &run.id).await;
+    }
     if let Some(warning) = folder_warning {
         note!("warning: {warning}");
     }

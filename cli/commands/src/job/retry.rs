@@ -15,7 +15,7 @@ use lote_client::{Client, encode_segment};
 use lote_jobs::follow::progress::INTERRUPTED_EXIT_CODE;
 use lote_jobs::sent_files::origin_record::{CollectRecord, FileChanges};
 use lote_jobs::submit::expansion::table_rows;
-use lote_jobs::submit::warn_about_newer_script;
+use lote_jobs::submit::{ProgramRecord, warn_about_newer_script};
 use lote_jobs::{follow, local_programs, sent_files};
 use lote_terminal::output::OutputFormat;
 use lote_terminal::{note, output, say};
@@ -56,7 +56,8 @@ pub struct RetryArguments {
     /// Run the tasks as your own user, even if another user submitted them with --here
     #[arg(long)]
     as_me: bool,
-    /// Wait for the job to finish, show its progress, and repeat its --collect
+    /// Wait for the job to finish, and show its progress. The retry of a job with --collect always
+    /// waits, and downloads the files
     #[arg(long)]
     wait: bool,
     #[command(flatten)]
@@ -132,20 +133,12 @@ pub async fn main(arguments: &RetryArguments) -> anyhow::Result<ExitCode> {
         labels::remember_retry(&job, name);
     }
 
-    let collected = CollectRecord::load(&client, name);
-    let whole_job = arguments.id.as_ref().unwrap_or(name);
-    if arguments.wait {
-        let exit_code = follow::progress::wait(&client, &job, output).await?;
-        if let Some(collected) = collected.filter(|_| exit_code != INTERRUPTED_EXIT_CODE.into()) {
-            collected.collect(&client, whole_job).await?;
-        }
-        return Ok(exit_code);
+    let is_separate_job = arguments.id.is_some();
+    if let Some(collected) = CollectRecord::pass_on(&client, name, &job, is_separate_job).await {
+        return wait_and_collect(&client, &job, &collected, output).await;
     }
-    if let Some(collected) = collected {
-        note!(
-            "a retry repeats --collect only with --wait; when it has finished, run `{}`",
-            collected.command(whole_job)
-        );
+    if arguments.wait {
+        return follow::progress::wait(&client, &job, output).await;
     }
 
     labels::look_up(&client, &job).await;
@@ -162,6 +155,22 @@ pub async fn main(arguments: &RetryArguments) -> anyhow::Result<ExitCode> {
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Repeats the `--collect` of a job, which always waits.
+async fn wait_and_collect(
+    client: &Client,
+    run: &str,
+    collected: &CollectRecord,
+    output: OutputFormat,
+) -> anyhow::Result<ExitCode> {
+    let exit_code = follow::progress::wait(client, run, output).await;
+    if exit_code.as_ref().is_ok_and(|code| *code == INTERRUPTED_EXIT_CODE.into()) {
+        note!("when it has finished, run `{}`", collected.command());
+    } else {
+        collected.collect(client).await?;
+    }
+    exit_code
 }
 
 async fn retry_lost(
@@ -260,6 +269,9 @@ async fn retry_with_changed_files(
     request.snapshot = lote_jobs::snapshot::retake_for_retry(client, &name).await?;
 
     let retried = run(client, &request, plan).await?;
+    if retried.job != name && retried.job != request.job {
+        ProgramRecord::renew(client, &name, &retried.job).await;
+    }
     if let Some(changes) = &changes {
         changes.remember(
             client,

@@ -231,7 +231,7 @@ impl FileCollector<'_> {
             ensure!(is_inside, "`{name}` would be written outside {}", destination.display());
             let target = destination.join(name);
             let url = format!("{files}/{WORKING_DIR_PREFIX}{}", encode_path(name));
-            match self.download_file(&url, name, &target).await {
+            match self.download_file(&url, name, file.properties.mode(), &target).await {
                 Ok(DownloadOutcome::Downloaded) => downloads.downloaded += 1,
                 Ok(DownloadOutcome::Unchanged) => {}
                 Ok(DownloadOutcome::KeptLocal) => downloads.kept.push(target),
@@ -250,6 +250,7 @@ impl FileCollector<'_> {
         &self,
         url: &str,
         name: &str,
+        task_mode: Option<u32>,
         target: &Path,
     ) -> anyhow::Result<DownloadOutcome> {
         let context = || format!("could not write {}", target.display());
@@ -263,9 +264,15 @@ impl FileCollector<'_> {
             .permissions(Permissions::from_mode(0o666))
             .tempfile_in(folder)
             .with_context(context)?;
+
+        // Every sent file is executable in its task, so its mode there says nothing.
+        let sent = self.sent.get(name);
+        let task_mode = task_mode.filter(|_| sent.is_none());
+        let replaced = fs::metadata(target).ok().filter(Metadata::is_file);
+        keep_attributes::apply(temporary.as_file(), task_mode, replaced.as_ref())
+            .with_context(context)?;
         self.client.get_after(url, &mut 0, &mut temporary).await?;
 
-        let sent = self.sent.get(name);
         let is_as_sent = |file: &Path| sent.map_or(Ok(false), |sent| sent.is_same(file));
         if is_as_sent(temporary.path())? {
             return Ok(DownloadOutcome::Unchanged);
@@ -286,8 +293,6 @@ impl FileCollector<'_> {
                     DownloadOutcome::KeptLocal
                 });
             }
-            keep_attributes::apply(temporary.as_file(), None, Some(&existing))
-                .with_context(context)?;
         }
 
         temporary
@@ -423,7 +428,7 @@ mod tests {
                 .unwrap();
         };
         let (downloads, ()) = tokio::join!(
-            collect.download_file("/jobs/j/tasks/1/files/wd/result", "result", &target),
+            collect.download_file("/jobs/j/tasks/1/files/wd/result", "result", None, &target),
             serve
         );
         assert!(downloads.is_err());

@@ -10,7 +10,8 @@ use crate::sent_files::{
 };
 use anyhow::{Context, anyhow};
 use lote_api::job_control::retry::NewFiles;
-use lote_client::{Client, text_encoding};
+use lote_client::batch_types::BatchJob;
+use lote_client::{Client, encode_segment, text_encoding};
 use lote_shared::clock;
 use lote_types::spec::process::{INPUT_FILE as INPUT, SCRIPT_FILE as SCRIPT, SUMS_FILE, TREE_FILE};
 use serde::de::DeserializeOwned;
@@ -89,47 +90,78 @@ impl FileOrigins {
 /// The `--collect` of a job.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct CollectRecord {
+    /// The first run, which alone has the latest results of all tasks.
+    job: String,
     patterns: Vec<String>,
     into: PathBuf,
 }
 
 impl CollectRecord {
-    /// Stands for the container in the record's name. No container has such a name.
-    const KEY: &str = "--collect";
+    const KIND: &str = "collect";
 
-    /// Records that these files of a job go to the current folder. A failure only loses the
-    /// record, so it is ignored.
-    pub fn remember(client: &Client, job: &str, patterns: &[String]) {
+    /// Records that these files of a job go to the current folder.
+    pub async fn remember(client: &Client, job: &str, patterns: &[String]) {
         if !patterns.is_empty()
-            && let Some(folder) = records_folder()
             && let Ok(into) = std::env::current_dir()
         {
-            write_record(
-                &CollectRecord { patterns: patterns.to_vec(), into },
-                &folder,
-                &record_name(client, job, Self::KEY),
-            );
+            let record = CollectRecord { job: job.to_owned(), patterns: patterns.to_vec(), into };
+            save_for_run(client, job, Self::KIND, &record).await;
         }
     }
 
-    pub fn load(client: &Client, job: &str) -> Option<CollectRecord> {
-        read_record(&records_folder()?, &record_name(client, job, Self::KEY))
+    /// Gives the record of `run` to its `retry`, which may be retried in turn. Returns `None` if
+    /// there is none.
+    pub async fn pass_on(
+        client: &Client,
+        run: &str,
+        retry: &str,
+        is_separate_job: bool,
+    ) -> Option<CollectRecord> {
+        let mut record: CollectRecord = load_for_run(client, run, Self::KIND).await?;
+        if is_separate_job {
+            retry.clone_into(&mut record.job);
+        }
+        save_for_run(client, retry, Self::KIND, &record).await;
+        Some(record)
     }
 
-    /// Collects the same files of `job`, which has ended.
-    pub async fn collect(&self, client: &Client, job: &str) -> anyhow::Result<()> {
-        collect_files(client, job, &self.patterns, &self.into, None).await
+    /// Collects the files again, after the job has ended.
+    pub async fn collect(&self, client: &Client) -> anyhow::Result<()> {
+        collect_files(client, &self.job, &self.patterns, &self.into, None).await
     }
 
-    /// The command that collects the same files of `job`.
-    pub fn command(&self, job: &str) -> String {
+    /// The command that collects the same files.
+    pub fn command(&self) -> String {
         let patterns: Vec<_> = self.patterns.iter().map(|pattern| quote(pattern)).collect();
         format!(
-            "lote job collect {job} {} --to {}",
+            "lote job collect {} {} --to {}",
+            self.job,
             patterns.join(" "),
             quote(&self.into.to_string_lossy())
         )
     }
+}
+
+/// Saves a record of this kind about a run. A failure only loses the record, so it is ignored.
+pub(crate) async fn save_for_run(client: &Client, run: &str, kind: &str, record: &impl Serialize) {
+    if let Some((folder, name)) = records_folder().zip(name_for_run(client, run, kind).await) {
+        write_record(record, &folder, &name);
+    }
+}
+
+pub(crate) async fn load_for_run<T: DeserializeOwned>(
+    client: &Client,
+    run: &str,
+    kind: &str,
+) -> Option<T> {
+    let name = name_for_run(client, run, kind).await?;
+    read_record(&records_folder()?, &name)
+}
+
+/// The name covers the time of the run's creation, because a later job may get the same id.
+async fn name_for_run(client: &Client, run: &str, kind: &str) -> Option<String> {
+    let job: BatchJob = client.fetch(&format!("/jobs/{}", encode_segment(run))).await.ok()?;
+    Some(record_name(client, &job.id, &format!("{kind} {}", job.creation_time?)))
 }
 
 fn write_record(record: &impl Serialize, folder: &Path, name: &str) -> Option<()> {
@@ -335,10 +367,10 @@ mod tests {
     fn what_has_changed_and_what_is_gone_is_found() {
         let folder = tempfile::tempdir().unwrap();
         let at = |name: &str| folder.path().join(name);
-        for name in ["same", "mended", "gone"] {
+        for name in ["same", "fixed", "gone"] {
             fs::write(at(name), name).unwrap();
         }
-        let files: BTreeMap<String, FileSource> = ["same", "mended", "gone"]
+        let files: BTreeMap<String, FileSource> = ["same", "fixed", "gone"]
             .map(|name| (name.to_owned(), FileSource::File(at(name))))
             .into_iter()
             .chain([
@@ -360,10 +392,10 @@ mod tests {
         let metadata =
             |origin| FileChanges::compare("c".to_owned(), uploaded.clone(), origin).unwrap();
         assert!(metadata(Some(origin.clone())).is_empty());
-        fs::write(at("mended"), "Mended").unwrap();
+        fs::write(at("fixed"), "Fixed").unwrap();
         fs::remove_file(at("gone")).unwrap();
         let changes = metadata(Some(origin));
-        assert_eq!(changes.changed.keys().collect::<Vec<_>>(), ["mended"]);
+        assert_eq!(changes.changed.keys().collect::<Vec<_>>(), ["fixed"]);
         assert_eq!(changes.missing, ["gone", "lote-stdin"]);
         let unknown = metadata(None);
         assert!(unknown.is_empty() && unknown.notes().len() == 1);

@@ -30,7 +30,7 @@ pub fn file_stamp(metadata: &Metadata) -> FileStamp {
     )
 }
 
-/// A stamp alone does not identify a file: sshfs and FAT number the inodes anew at each mount, and
+/// A stamp alone does not identify a file: sshfs and FAT number the inodes again at each mount, and
 /// have coarse times. The path is hashed, so that long names do not fill the cache.
 fn path_key(path: &Path) -> PathKey {
     blake3::hash(path.as_os_str().as_bytes()).into()

@@ -3,10 +3,12 @@
 
 mod earlier_stages;
 mod kept_results;
+mod program_record;
 #[cfg(test)]
 mod tests;
 
 pub use kept_results::warn_about_newer_script;
+pub use program_record::ProgramRecord;
 
 use super::expansion::task_set::list_entries;
 use super::{JobDescription, TasksToSubmit};

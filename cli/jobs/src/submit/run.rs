@@ -65,7 +65,7 @@ pub async fn main(mut arguments: SubmitArguments) -> anyhow::Result<ExitCode> {
     };
 
     let id = job.id.as_deref().unwrap_or_default();
-    CollectRecord::remember(&client, id, &job.collect);
+    CollectRecord::remember(&client, id, &job.collect).await;
     collect::collect_files(&client, id, &job.collect, Path::new("."), Some(started_at)).await?;
     let exit_code = task_exit_code(&task);
     if job.settings.retries != 0 && has_reached_time_limit(&task)? {

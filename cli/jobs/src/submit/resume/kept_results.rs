@@ -1,6 +1,7 @@
 //! Finds out whether the successful tasks that a resume keeps are stale. Without `lote:` paths
-//! there are no fingerprints, so this rests on folders, variables and times.
+//! there are no fingerprints, so this rests on folders, variables and the programs' checksums.
 
+use super::program_record::{ProgramRecord, SEARCHED_TASKS_MAX};
 use super::{command_words, fetch_next_run};
 use crate::snapshot::python_environments::normalize;
 use crate::submit::JobDescription;
@@ -33,9 +34,6 @@ use std::time::{Duration, UNIX_EPOCH};
 
 const ADVICE: &str = "to run all tasks again, choose another --id. `lote make` compares programs \
                       and stored inputs, and runs only the affected tasks again";
-/// The search for programs looks up every word on the disk, and the tasks of a run mostly name the
-/// same ones.
-const SEARCHED_TASKS_MAX: usize = 200;
 
 /// Refuses to keep tasks that had another script, or another value of a variable that the command
 /// names. Returns warnings about lesser doubts. `templates` are those of the job.
@@ -70,8 +68,9 @@ pub(super) async fn check(
     findings.extend(other_folder.map(|other| format!("that ran in another folder, `{other}`")));
 
     // The times in a copy of the folder say nothing about the original.
-    let is_comparable = |program: &Path| other_folder.is_none() && is_tasks_own(program);
-    let change = if let Some(program) = find_newer_program(&runs, kept, is_comparable) {
+    let trusts_times = other_folder.is_none();
+    let program = find_changed_program(client, &runs, kept, is_tasks_own, trusts_times).await;
+    let change = if let Some(program) = program {
         Some(format!("that were submitted before `{}` was changed", program.display()))
     } else if has_other_script(client, job, &runs).await {
         Some("that ran another script".to_owned())
@@ -192,9 +191,8 @@ async fn find_newer_script(client: &Client, job: &str) -> anyhow::Result<Option<
 
     let tasks = client.ask(routes::TASK_TABLE.at([job])).await?.tasks;
     let kept: Vec<&TaskRow> = tasks.iter().filter(|task| task.status == TaskStatus::Done).collect();
-    Ok(find_newer_program(&runs, &kept, |program| {
-        program.is_relative() || is_sendable_folder(program)
-    }))
+    let is_tasks_own = |program: &Path| program.is_relative() || is_sendable_folder(program);
+    Ok(find_changed_program(client, &runs, &kept, is_tasks_own, true).await)
 }
 
 fn find_other_folder<'r>(runs: &[&'r SuccessfulRun], today: &Path) -> Option<&'r str> {
@@ -204,21 +202,35 @@ fn find_other_folder<'r>(runs: &[&'r SuccessfulRun], today: &Path) -> Option<&'r
 }
 
 /// Finds a script or program of the kept tasks that has changed since their run. Other files that
-/// a command names may be its outputs.
-fn find_newer_program(
+/// a command names may be its outputs. With `trusts_times`, a program without a recorded checksum
+/// is judged by its time.
+async fn find_changed_program(
+    client: &Client,
     runs: &[&SuccessfulRun],
     kept: &[&TaskRow],
     is_tasks_own: impl Fn(&Path) -> bool,
+    trusts_times: bool,
 ) -> Option<PathBuf> {
     let search_path = std::env::var("PATH").ok();
-    runs.iter().find_map(|run| {
+    for run in runs {
         let tasks = kept.iter().filter(|task| task.run == run.id).take(SEARCHED_TASKS_MAX);
         let words: Vec<String> = tasks.flat_map(|task| command_words(task)).collect();
-        let programs = find_programs(words.iter().map(String::as_str), search_path.as_deref());
-        programs
-            .into_iter()
-            .find(|program| is_tasks_own(program) && has_changed_since(program, run.created))
-    })
+        let mut programs = find_programs(words.iter().map(String::as_str), search_path.as_deref());
+        programs.retain(|program| is_tasks_own(program));
+        if programs.is_empty() {
+            continue;
+        }
+
+        let record = ProgramRecord::load(client, &run.id).await;
+        let has_changed = |program: &PathBuf| {
+            let is_newer = || trusts_times && has_changed_since(program, run.created);
+            record.differs(program).unwrap_or_else(is_newer)
+        };
+        if let Some(program) = programs.into_iter().find(has_changed) {
+            return Some(program);
+        }
+    }
+    None
 }
 
 fn has_changed_since(file: &Path, time: Timestamp) -> bool {
