@@ -50,6 +50,13 @@ class User:
     def post_job(self, form: dict[str, str]) -> str:
         return self.open_page("/new/job", {"pool": "p", "many": "one"} | form)
 
+    def post_resume(self, form: dict[str, str]) -> str:
+        """Like `post_job`, but also if no task has to run, unless the form has other warnings."""
+        page = self.post_job(form)
+        if "no task would run" not in page or page.count('<p class="warning">') > 1:
+            return page
+        return self.post_job(form | {"accepted": re.search(r'name="accepted" value="(.*?)"', page)[1]})
+
     def upload(self, container: str, files: dict[str, str]) -> None:
         source = Path(tempfile.mkdtemp(dir=self.folder))
         for name, text in files.items():

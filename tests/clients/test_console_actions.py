@@ -168,7 +168,9 @@ def test_files(farm, page, tmp_path):
     page.get_by_role("link", name=odd.name, exact=True).click()
     playwright.expect(page.locator("#blob pre")).to_have_text("hello")
     settled(page, "/storage")
-    playwright.expect(page.locator("#kept")).to_contain_text("2 files")
+    # The count includes what the nodes of earlier tests have stored.
+    files = json.loads(farm.lote("storage", "status", "--output", "json"))["files"]
+    playwright.expect(page.locator("#kept")).to_contain_text(f"{files} files")
     for button in ("Check everything", "Create missing copies"):
         press(page, button)
 

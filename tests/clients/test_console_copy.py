@@ -43,6 +43,7 @@ TRANSLATED = {
 #: The form's warning names the first option of each, as left out or as the reason why there is no copy.
 NAMED = [
     "--hold",
+    "--as-is first --input lote:data/",
     "--notify true",
     "--table lines.txt --header",
     "--each-folder lote:data/",
@@ -100,7 +101,8 @@ def submit(cluster, job: str, options: str) -> None:
     command = [] if "--shell" in options else ["--", "echo", "{}"]
     variables = {"LOTE_DATA_DIR": str(cluster.data_dir), "EXPORTED": "yes", "PATH": "/usr/bin:/bin"}
     words = [binary(), "submit", "--id", job, *shlex.split(options), *command]
-    done = subprocess.run(words, input="piped", env=variables, capture_output=True, text=True, timeout=60, check=False)
+    given = "piped" if "--stdin" in options else ""
+    done = subprocess.run(words, input=given, env=variables, capture_output=True, text=True, timeout=60, check=False)
     assert done.returncode == 0, (options, done.stderr)
 
 

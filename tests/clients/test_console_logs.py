@@ -17,8 +17,8 @@ pytestmark = [pytest.mark.once, pytest.mark.skipif(not shutil.which("chromium"),
 
 def test_a_retried_task_shows_only_its_new_log(farm, visit, gate):
     data = gate.folder / "data"
-    submit(farm, "mended", "1-2", f"test {{}} = 2 && {gate.wait}; cat {data} >&2")
-    page = settled(visit(link(farm)), "/jobs/mended?state=all&task=1")
+    submit(farm, "fixed", "1-2", f"test {{}} = 2 && {gate.wait}; cat {data} >&2")
+    page = settled(visit(link(farm)), "/jobs/fixed?state=all&task=1")
     log = page.locator("#picked .log pre")
     expect(log).to_contain_text("No such file", timeout=30_000)
 

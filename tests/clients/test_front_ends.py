@@ -39,7 +39,7 @@ def run_command(user: User, form: dict[str, str]) -> str:
 
 
 def run_form(user: User, form: dict[str, str]) -> None:
-    page = user.post_job(form)
+    page = user.post_resume(form)
     assert "<h1>New job" not in page, page
     user(f"wait {form['id']}")
 

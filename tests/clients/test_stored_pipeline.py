@@ -252,7 +252,7 @@ class Pipeline:
         """The console resumes the last stage, which has nothing to do."""
         form = {"id": "pages-book@@", "resume": "on", "store": "book", "store_in": "lote:pages-book@@"}
         command = shlex.join(["bash", "-c", shlex.split(self.bind("pages"))[-1]])
-        page = self.user.post_job(form | {"inputs": "lote:pages-joined@@/", "command": command})
+        page = self.user.post_resume(form | {"inputs": "lote:pages-joined@@/", "command": command})
         assert "<h1>New job" not in page, page
         self.user("wait pages-book@@")
         return set()

@@ -25,7 +25,7 @@ use lote_jobs::follow::{failures, stored_files};
 use lote_terminal::output::{OutputFormat, one_line, or_dash, plain, print_result, table};
 use lote_terminal::{errln, note, outln, say};
 use lote_types::format::{duration, size};
-use lote_types::model::{JobLabel, JobState};
+use lote_types::model::{EndCause, JobLabel, JobState};
 use lote_types::spec::stored_job::STORAGE_PREFIX;
 use serde::Deserialize;
 use serde_json::Value;
@@ -153,7 +153,7 @@ async fn print_job(client: &Client, id: &str, output: OutputFormat) -> anyhow::R
     }
 
     let mut lines = if stdout_is_terminal() {
-        render_job_for_terminal(&job, &overview, active_in_run)
+        render_job_for_terminal(&job, &overview, &failure_rows, active_in_run)
     } else {
         [render_job_counts(&job), render_waiting_tasks(&job, active_in_run)].concat()
     };
@@ -334,6 +334,7 @@ fn task_counts(job: &JobDetails) -> [(&'static str, u64); 4] {
 fn render_job_for_terminal(
     job: &JobDetails,
     overview: &JobOverview,
+    failure_rows: &[FailureSummary],
     active_in_run: u64,
 ) -> Vec<String> {
     let mut pairs = vec![(
@@ -345,7 +346,14 @@ fn render_job_for_terminal(
     );
     pairs.push(("state", state_label(job)));
 
-    let counts = task_counts(job).into_iter().filter(|(_, count)| *count > 0);
+    // The cluster counts cancelled tasks as failed ones.
+    let cancelled = failure_rows.iter().filter(|row| row.end_cause == Some(EndCause::Cancelled));
+    let cancelled: u64 = cancelled.map(|row| row.count).sum();
+    let [active, running, done, (label, failed)] = task_counts(job);
+    let failed = (label, failed.saturating_sub(cancelled));
+
+    let counts = [active, running, done, failed, ("cancelled", cancelled)];
+    let counts = counts.into_iter().filter(|(_, count)| *count > 0);
     if counts.clone().map(|(_, count)| count).sum::<u64>() > 1 {
         let counts: Vec<String> = counts.map(|(label, count)| format!("{count} {label}")).collect();
         pairs.push(("tasks", counts.join(", ")));

@@ -169,7 +169,7 @@ const listen = () => {
   stream?.close();
   stream = undefined;
   hasNews = false;
-  // Browsers open few connections to one address, and those that nobody looks at need none.
+  // Browsers open few connections to one address, and a hidden page needs none.
   if (document.hidden) return;
   stream = new EventSource(location.href);
   stream.onmessage = (news) => {
@@ -177,7 +177,7 @@ const listen = () => {
     place(JSON.parse(news.data));
   };
   stream.addEventListener("now", isCurrent);
-  // It tries again by itself, but not after a refusal, as when nobody is signed in any more.
+  // It tries again by itself, but not after a refusal, as when the user has been signed out.
   stream.onerror = () => {
     hasNews = false;
     patience = Math.min(patience, Date.now() + 6000);

@@ -88,7 +88,7 @@ const read = async (log, source) => {
   if (!answer?.ok || said === undefined || !log.isConnected || source.getAttribute("aria-pressed") !== "true") return undefined;
   // Another read was faster, so this text may be there already.
   if (logs.get(log) !== known) return read(log, source);
-  // A log belongs to one attempt. If the task has started again, its log begins anew.
+  // A log belongs to one attempt. If the task has started again, it has a new log.
   const attempt = answer.headers.get("x-lote-attempt");
   if (goesOn && attempt !== known.attempt) {
     logs.delete(log);

@@ -209,6 +209,21 @@ impl RunSpan {
     }
 }
 
+/// A file as a task gets it.
+struct InputFile {
+    length: u64,
+    mode: Option<u32>,
+}
+
+impl InputFile {
+    /// Whether a task has left the file as it was. A new file under the same name has another mode,
+    /// but a change in place is seen only if it changes the length.
+    fn matches(&self, file: &TaskFileEntry) -> bool {
+        let modes = self.mode.zip(file.on_disk);
+        self.length == file.length && modes.is_none_or(|(given, (_, mode))| given == mode & 0o777)
+    }
+}
+
 /// Finds the result files of the tasks of a job and its retries.
 pub struct ResultFinder<'a> {
     request: &'a PageRequest,
@@ -218,8 +233,8 @@ pub struct ResultFinder<'a> {
     /// Two sample tasks of the job. If a task stores into the same folder as a sample, all tasks
     /// share that folder.
     sample_tasks: Vec<TaskId>,
-    /// Caches the names and lengths of input files, keyed by the tasks' `resourceFiles`.
-    input_cache: Mutex<BTreeMap<String, Arc<BTreeMap<String, u64>>>>,
+    /// Caches the input files by their names, keyed by the tasks' `resourceFiles`.
+    input_cache: Mutex<BTreeMap<String, Arc<BTreeMap<String, InputFile>>>>,
 }
 
 impl<'a> ResultFinder<'a> {
@@ -276,7 +291,7 @@ impl<'a> ResultFinder<'a> {
                 let inputs = self.input_files(&spec["resourceFiles"]);
                 let is_input = |file: &TaskFileEntry| {
                     let name = file.name.strip_prefix(WORKING_DIR).unwrap_or(&file.name);
-                    inputs.get(name) == Some(&file.length)
+                    inputs.get(name).is_some_and(|input| input.matches(file))
                 };
 
                 let location = ResultLocation::Task { job: run.to_owned(), task: task.to_owned() };
@@ -299,9 +314,8 @@ impl<'a> ResultFinder<'a> {
         }
     }
 
-    /// Returns the names and lengths of the input files from the account's own storage. A different
-    /// length shows that a task changed a file.
-    fn input_files(&self, files: &Value) -> Arc<BTreeMap<String, u64>> {
+    /// Returns the input files from the account's own storage, by their names.
+    fn input_files(&self, files: &Value) -> Arc<BTreeMap<String, InputFile>> {
         let key = files.to_string();
         if let Some(cached) = self.input_cache.lock().get(&key) {
             return Arc::clone(cached);
@@ -311,6 +325,7 @@ impl<'a> ResultFinder<'a> {
         for file in files.as_array().into_iter().flatten() {
             let text = |name: &str| file[name].as_str().unwrap_or_default();
             let target_path = text("filePath").trim_matches('/');
+            let mode = u32::from_str_radix(text("fileMode"), 8).ok();
             let url = text("storageContainerUrl");
             let container = match text("autoStorageContainerName") {
                 "" => own_container(self.request, url),
@@ -323,7 +338,7 @@ impl<'a> ResultFinder<'a> {
                 list_stored_blobs(self.request, &container, text("blobPrefix"), None).blobs
             });
             for (name, length) in blobs.into_iter().flatten() {
-                inputs.insert(format!("{folder}{name}"), length);
+                inputs.insert(format!("{folder}{name}"), InputFile { length, mode });
             }
 
             let blob = self.request.console.status.inputs.resolve_url(text("httpUrl"));
@@ -334,7 +349,8 @@ impl<'a> ResultFinder<'a> {
                     .into_iter()
                     .find(|(found, _)| *found == name)
             });
-            inputs.extend(length.map(|(_, length)| (target_path.to_owned(), length)));
+            let input = length.map(|(_, length)| InputFile { length, mode });
+            inputs.extend(input.map(|input| (target_path.to_owned(), input)));
         }
 
         let inputs = Arc::new(inputs);

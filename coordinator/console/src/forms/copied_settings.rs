@@ -25,6 +25,8 @@ pub struct CopiedSettings {
     pub job: JobId,
     /// The submission to which the form's fields are added.
     pub kept: Submission,
+    /// Whether the job has `pipefail`, and another shell than the form's own.
+    pub has_pipefail: bool,
     pub left_out: BTreeSet<&'static str>,
 }
 
@@ -49,6 +51,7 @@ impl CopiedSettings {
         let nothing = CopiedSettings {
             job: job.id.clone(),
             kept: Submission::default(),
+            has_pipefail: false,
             left_out: BTreeSet::new(),
         };
         let mut settings = nothing.clone();
@@ -91,13 +94,13 @@ impl CopiedSettings {
             failure_limit,
             remotes,
             faults,
+            stored,
             others,
             // The form or the context has these.
             id: _,
             pool: _,
             priority: _,
             max_parallel_tasks: _,
-            stored: _,
             start: _,
             notification: _,
             // The coordinator sets these for each submission.
@@ -132,6 +135,8 @@ impl CopiedSettings {
             (context.has_notification, "--notify"),
             // One user's choice must not publish another user's job.
             (is_shared && !context.is_own_job, "--share"),
+            // The earlier stages are checked again.
+            (stored.as_ref().is_some_and(|stored| !stored.as_is.is_empty()), "--as-is"),
             // Only an operator grants this.
             (*may_idle, "--may-idle"),
             (has_waited, "the conditions of --after that are already met"),
@@ -151,6 +156,9 @@ impl CopiedSettings {
             self.kept.if_cut_off =
                 Some(if outlives_lease { IfCutOff::Run } else { IfCutOff::Stop });
         }
+        self.has_pipefail = stored.as_ref().is_some_and(|stored| {
+            stored.has_pipefail && stored.command.first().is_some_and(|shell| shell != "/bin/sh")
+        });
         self.kept.no_requeue = runs_once;
         self.kept.name.clone_from(display_name);
         self.kept.max_failures = failure_limit.map(|limit| limit.max);

@@ -359,7 +359,7 @@ fn task_values(tasks: &[TaskSpec]) -> TaskValues {
     }
 }
 
-/// The form's fields cannot hold every text, such as a path with a comma.
+/// The form's fields cannot hold every text, such as a variable with a line end.
 fn has_same_templates(copy: &JobFormData, form: &JobFormData) -> bool {
     copy.typed_command() == form.typed_command()
         && copy.each == form.each
@@ -479,6 +479,7 @@ mod tests {
             copied: Some(CopiedSettings {
                 job: JobId::new("j").unwrap(),
                 kept: Submission { process, ..Submission::default() },
+                has_pipefail: false,
                 left_out: Default::default(),
             }),
             ..form("x 1 {}", TaskValues::Numbers("3-4,10-11".to_owned()))

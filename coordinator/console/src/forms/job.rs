@@ -117,8 +117,8 @@ fn fill(values: &mut FormValues, job: &JobFormData) {
     );
 
     packages::fill(values, &job.packages);
-    values.set("inputs", job.inputs.join(", "));
-    values.set("store", job.stores.0.join(", "));
+    values.set("inputs", join_paths(&job.inputs));
+    values.set("store", join_paths(&job.stores.0));
     values.set("store_in", &job.stores.1);
     let pairs: Vec<String> =
         job.variables.iter().map(|(name, value)| format!("{name}={value}")).collect();
@@ -165,11 +165,8 @@ pub fn parse(values: &mut FormValues) -> JobFormData {
         _ => TaskValues::One,
     };
 
-    let inputs = values.get("inputs").split(',').map(str::trim).filter(|input| !input.is_empty());
-    job.inputs = inputs.map(str::to_owned).collect();
-    let patterns =
-        values.get("store").split(',').map(str::trim).filter(|pattern| !pattern.is_empty());
-    job.stores = (patterns.map(str::to_owned).collect(), values.get("store_in").to_owned());
+    job.inputs = split_paths(values.get("inputs"));
+    job.stores = (split_paths(values.get("store")), values.get("store_in").to_owned());
     job.max_parallel = u32::try_from(values.number("max_parallel", 1..=i32::MAX.into(), 0))
         .ok()
         .filter(|max| *max > 0);
@@ -179,6 +176,27 @@ pub fn parse(values: &mut FormValues) -> JobFormData {
         values.add_error("id", "to resume a job, enter its id, and give its files as lote: paths");
     }
     job
+}
+
+/// Splits a field at its commas, except between double quotes.
+fn split_paths(field: &str) -> Vec<String> {
+    let mut is_quoted = false;
+    let paths = field.split(|letter| {
+        is_quoted ^= letter == '"';
+        letter == ',' && !is_quoted
+    });
+
+    let unquote = |path: &str| {
+        let inside = path.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
+        inside.unwrap_or(path).to_owned()
+    };
+    paths.map(str::trim).filter(|path| !path.is_empty()).map(unquote).collect()
+}
+
+fn join_paths(paths: &[String]) -> String {
+    let quote =
+        |path: &String| if path.contains(',') { format!("\"{path}\"") } else { path.clone() };
+    Vec::from_iter(paths.iter().map(quote)).join(", ")
 }
 
 fn parse_resources(values: &mut FormValues) -> TaskResources {
@@ -201,9 +219,12 @@ fn parse_resources(values: &mut FormValues) -> TaskResources {
 /// Parses the fields that the schedule form shares: the command, and where and how it runs.
 pub fn parse_common_fields(values: &mut FormValues) -> JobFormData {
     let command = values.require("command", "Enter a command").replace("\r\n", "\n");
-    let words = shell::split(&shell::command_line(&command));
+    // Unlike a node, a terminal drops a comment.
+    let words = shell_words::split(&shell::command_line(&command)).ok();
     if words.is_none() {
         values.add_error("command", "the command has an unclosed quote");
+    } else if !command.is_empty() && words.as_ref().is_some_and(Vec::is_empty) {
+        values.add_error("command", "Enter a command");
     }
 
     let mut variables = Vec::new();
@@ -446,7 +467,7 @@ pub fn fields(request: &PageRequest, values: &FormValues) -> Markup {
             name: "inputs",
             label: "Input files",
             hint: "Stored files or folders that each task gets, e.g. lote:genome/, \
-                   lote:masks/{.}.png",
+                   lote:masks/{.}.png; put a path with a comma in double quotes",
             choices: &containers,
             ..TextField::default()
         }.render(values))
@@ -566,4 +587,23 @@ pub async fn create(
 
     stored_job::send(request, new_submission).await?;
     Ok(Some(page))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_path_with_a_comma_stands_in_quotes() {
+        let paths = ["lote:a/1,2.txt", "b c"].map(str::to_owned);
+        assert_eq!(split_paths(" \"lote:a/1,2.txt\" ,b c,"), paths);
+        assert_eq!(split_paths(&join_paths(&paths)), paths);
+    }
+
+    #[test]
+    fn a_comment_is_no_argument() {
+        let mut values = FormValues::default();
+        values.set("command", "echo a#b '#c' # it's a comment");
+        assert_eq!(parse_common_fields(&mut values).words, ["echo", "a#b", "#c"]);
+    }
 }

@@ -233,6 +233,13 @@ impl JobFormData {
         let sent = self.inputs.iter().filter(|input| input.contains(FILES_PREFIX));
         let variables = self.variables.iter().map(|(name, value)| (name, value));
 
+        // The leader changes only a line of shell.
+        let keeps_pipefail = self.copied.as_ref().is_some_and(|copied| copied.has_pipefail);
+        let has_pipefail = self.words.first().is_some_and(|program| {
+            program == "/bin/sh"
+                || (keeps_pipefail && script::SHELLS.contains(&script::program_name(program)))
+        });
+
         StoredJob {
             command: self.words.clone(),
             each: self.each.clone(),
@@ -240,8 +247,7 @@ impl JobFormData {
             patterns: self.stores.0.clone(),
             results,
             digest: form_digest(variables, sent),
-            // The leader changes only a line of shell.
-            has_pipefail: self.words.first().is_some_and(|program| program == "/bin/sh"),
+            has_pipefail,
             ..StoredJob::default()
         }
     }

@@ -26,6 +26,9 @@ use lote_types::spec::{JobSpec, TaskSpec};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+const NOTHING_TO_RUN: &str = "no task would run, because all are done, waiting or running. Other \
+                              resources, limits or priorities do not make a task run again";
+
 /// Returns false if the job is not submitted, because `values` has got an error, or warnings that
 /// the user has not accepted.
 pub(super) async fn submit(
@@ -55,6 +58,9 @@ pub(super) async fn submit(
     values.warnings.extend_from_slice(&planned.plan.warnings);
     values.warnings.extend(warnings::unmatched_inputs(&trial.unmatched_inputs, true));
     values.warnings.extend(planned.foreign_files_warning());
+    if planned.is_resumed() && planned.selected.tasks.count() == 0 {
+        values.warnings.push(NOTHING_TO_RUN.to_owned());
+    }
     if !values.are_warnings_accepted() {
         return Ok(false);
     }

@@ -116,8 +116,8 @@ impl Diagnosis<'_> {
         let silent: Vec<&str> = silent.map(|coordinator| coordinator.name.as_str()).collect();
         if !silent.is_empty() {
             let names = silent.join(", ");
-            let verb = if silent.len() == 1 { "does" } else { "do" };
-            let text = format!("coordinator {names} {verb} not answer, and {consequence}");
+            let (plural, verb) = if silent.len() == 1 { ("", "does") } else { ("s", "do") };
+            let text = format!("coordinator{plural} {names} {verb} not answer, and {consequence}");
             self.report(ProblemKind::SilentCoordinator, true, text);
         }
 
@@ -446,11 +446,12 @@ impl Diagnosis<'_> {
         }
         if !inputs.unresponsive_workers.is_empty() {
             let names = inputs.unresponsive_workers.join(", ");
-            let verb = if inputs.unresponsive_workers.len() == 1 { "does" } else { "do" };
+            let is_one = inputs.unresponsive_workers.len() == 1;
+            let (noun, verb) = if is_one { ("worker", "does") } else { ("workers", "do") };
             self.report(
                 ProblemKind::LostWorker,
                 false,
-                format!("worker {names} {verb} not answer; tasks may still be running there"),
+                format!("{noun} {names} {verb} not answer; tasks may still be running there"),
             );
         }
 

@@ -55,12 +55,12 @@ fn what_one_more_loss_would_cost_is_said() {
     );
     assert_eq!(
         without("abcde", &[1, 2]),
-        "coordinator b, c do not answer, and one more loss stops the cluster; some files may \
+        "coordinators b, c do not answer, and one more loss stops the cluster; some files may \
          be unreachable without coordinator b, c"
     );
     assert_eq!(
         without("abc", &[1, 2]),
-        "coordinator b, c do not answer, and the remaining coordinators are not a majority"
+        "coordinators b, c do not answer, and the remaining coordinators are not a majority"
     );
     assert_eq!(without("a", &[]), "", "one that is alone is well");
 }
