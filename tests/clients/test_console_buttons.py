@@ -4,19 +4,39 @@ from __future__ import annotations
 
 import json
 import shutil
+import subprocess
 
 import pytest
-from browsing import expect, link, press, settled
-from harness.console_forms import farm
+from browsing import expect, link, press, settled, sign_in
+from harness.console_forms import create, farm, job_of
+from harness.signed_in import link as link_of
+from harness.small_lab import lab, people
+from harness.terminals import in_terminal
 from jobs import ready_nodes
-from lote_cluster import wait_for
+from lote_cluster import binary, wait_for
 
-__all__ = ["farm"]
+__all__ = ["farm", "lab", "people"]
 pytest.importorskip("playwright.sync_api")
 pytestmark = [pytest.mark.once, pytest.mark.skipif(not shutil.which("chromium"), reason="there is no Chromium")]
 
 
 FACTS = ("state", "priority", "active", "running", "succeeded", "failed", "start")
+
+
+@pytest.fixture
+def visit(browser):
+    """Like the common fixture, but a page may get refusals, which the browser reports in its log."""
+    pages, errors = [], []
+
+    def visit(address: str):
+        pages.append(browser.new_context().new_page())
+        pages[-1].on("pageerror", lambda error: errors.append(str(error)))
+        return sign_in(pages[-1], address)
+
+    yield visit
+    for page in pages:
+        page.context.close()
+    assert errors == []
 
 
 @pytest.fixture
@@ -80,6 +100,9 @@ def test_a_waiting_job_is_changed_cancelled_and_deleted(farm, page):
     page.get_by_label("Priority, −1000 to 1000").fill("7")
     press(page, "Set")
     page.get_by_text("Time limit and resources").click()
+    page.get_by_label("GPUs").fill("two")
+    assert "is not a number of GPUs" in press(page, "Change")
+    page.get_by_label("GPUs").fill("")
     page.get_by_label("Memory").fill("100M")
     press(page, "Change")
     farm.lote("job", "set", typed, "--priority", "7", "--memory", "100M")
@@ -107,6 +130,8 @@ def test_cancelled_tasks_are_retried_only_after_a_question(farm, page, gate):
     assert_same(farm, clicked, typed, "completed")
     expect(page.locator("#progress .chips a")).to_have_text(["0 done", "1 failed", "1 cancelled", "all"])
     expect(page.locator("#failures h2")).to_have_text("Why 1 task failed")
+    shown = in_terminal([str(binary()), "show", typed, "--data-dir", str(farm.data_dir)], 60, 200)
+    assert "1 failed, 1 cancelled" in "\n".join(shown)
 
     gate.open()
     press(page, "Retry 2 tasks …")
@@ -127,6 +152,89 @@ def test_cancelled_tasks_are_retried_only_after_a_question(farm, page, gate):
     assert_same(farm, *retries, "completed")
 
 
+def test_a_released_job_runs_after_its_dependency_or_is_skipped(farm, page):
+    for outcome, script in (("done", "true"), ("skipped", "false")):
+        farm.lote("submit", "--pool", "farm", "--id", outcome, "--hold", "--shell", script)
+        clicked, typed = twins(farm, outcome, "--hold", "--after", outcome)
+        assert "still waiting" in press(settled(page, f"/jobs/{clicked}"), "Release")
+        farm.lote("job", "release", typed)
+        assert_same(farm, clicked, typed, "disabled")
+
+        farm.lote("job", "release", outcome)
+        assert assert_same(farm, clicked, typed, "completed")["succeeded"] == (outcome == "done")
+
+
+def test_one_task_one_group_and_chosen_tasks_are_retried_and_cancelled(farm, page, gate):
+    fixed = gate.folder / "fixed"
+    script = f"test {{}} = 4 && {gate.wait}; test -e {fixed} || exit $(({{}} % 3 + 1))"
+    clicked, typed = twins(farm, "single", "--array", "1-4", script=script)
+
+    def assert_counts(**counts: int) -> None:
+        for job in (clicked, typed):
+            wait_for(f"{counts} in {job}", lambda job=job: counts.items() <= state(farm, job).items())
+        assert_same(farm, clicked, typed, "active")
+
+    assert_counts(failed=3, running=1)
+    fixed.touch()
+    press(settled(page, f"/jobs/{clicked}/1"), "Retry")
+    farm.lote("retry", typed, "--tasks", "1")
+    assert_counts(succeeded=1)
+
+    settled(page, f"/jobs/{clicked}?state=failed").get_by_label("Choose 2").check()
+    press(page, "Retry chosen")
+    farm.lote("retry", typed, "--tasks", "2")
+    assert_counts(succeeded=2)
+
+    settled(page, f"/jobs/{clicked}").locator("#failures").get_by_role("button", name="Retry").click()
+    (group,) = json.loads(farm.lote("job", "failures", typed, "--output", "json"))["groups"]
+    farm.lote("retry", typed, "--group", str(group["group"]))
+    assert_counts(succeeded=3)
+
+    press(settled(page, f"/jobs/{clicked}/4"), "Cancel …")
+    farm.lote("cancel", typed, "4")
+    assert assert_same(farm, clicked, typed, "completed")["failed"] == 1
+
+
+def test_a_pool_with_running_tasks_is_not_deleted(farm, page, gate):
+    farm.lote("submit", "--pool", "farm", "--id", "busy", "--shell", gate.wait)
+    wait_for("its task", gate.waiting)
+    command = [binary(), "pool", "delete", "farm", "--data-dir", farm.data_dir]
+    refused = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+
+    said = press(settled(page, "/pools/farm"), "Delete …")
+    assert refused.returncode == 1 and said[1:40] in refused.stderr
+    assert farm.sdk.get_pool("farm").state == "active" and gate.waiting()
+
+
+def test_two_users_change_only_their_own_jobs(people, visit):
+    anna, ben = people
+    anna.submit("--id hers --hold", "echo private")
+    anna.submit("--id shared --hold --share", "echo public")
+    hers, his = visit(link_of(anna)), visit(link_of(ben))
+
+    assert "echo private" not in settled(his, "/jobs/hers").inner_text("main")
+    expect(settled(his, "/jobs/shared").locator("main")).to_contain_text("echo public")
+    expect(his.get_by_role("button", name="Release")).to_have_count(0)
+    ben.refused("job release shared")
+
+    press(settled(hers, "/jobs/shared"), "Release")
+    expect(his.locator(".log pre")).to_have_text("public\n")
+
+    his.get_by_role("link", name="Run again with changes").click()
+    his.wait_for_url("**/new/job?*")
+    create(his)
+    copy = job_of(his)
+    ben.waits_until(copy, "done")
+    assert ben.ok(f"logs {copy}") == "public\n"
+    assert "echo public" not in settled(hers, f"/jobs/{copy}").inner_text("main")
+
+    his.locator("header summary").click()
+    his.get_by_role("button", name="Sign out").click()
+    expect(his.get_by_role("heading", name="Sign in")).to_be_visible()
+    press(settled(hers, "/jobs/hers"), "Release")
+    anna.waits_until("hers", "done")
+
+
 def test_a_node_is_disabled_and_a_pool_is_resized_and_deleted(farm, page):
     sdk = farm.sdk
     pools = clicked, typed = "clicked", "typed"
@@ -139,6 +247,13 @@ def test_a_node_is_disabled_and_a_pool_is_resized_and_deleted(farm, page):
         said = press(page, button)
         assert said.split(" ", 1)[1].rstrip(".") in farm.lote("node", command, typed, nodes[typed])
         assert [sdk.get_node(pool, nodes[pool]).scheduling_state for pool in pools] == [expected] * 2
+
+    for button, command in (("Reboot when idle", "reboot"), ("Reboot now …", "reboot"), ("Reimage …", "reimage")):
+        booted = {pool: sdk.get_node(pool, nodes[pool]).last_boot_time for pool in pools}
+        said = press(page, button)
+        assert said.split(" ", 1)[1].rstrip(".") in farm.lote("node", command, typed, nodes[typed])
+        for pool, before in booted.items():
+            wait_for("its restart", lambda pool=pool, old=before: ready_nodes(sdk, pool, 1)[0].last_boot_time != old)
 
     settled(page, f"/pools/{clicked}")
     page.get_by_role("spinbutton", name="Nodes").fill("0")

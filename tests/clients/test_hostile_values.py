@@ -5,6 +5,8 @@ from __future__ import annotations
 import csv
 import os
 import random
+import re
+import shlex
 import subprocess
 from pathlib import Path
 
@@ -41,8 +43,14 @@ PARSED_AGAIN = [
     ["--shell", f"python3 -Sc \"{PYTHON}('{{}}')\""],
     ["--shell", "ssh host \"printf %s '{}'\""],
 ]
+#: Only whole numbers may stand in the first, and no value of a list in the second.
+NEVER_TEXT = [["--shell", "printf %s $(({}))"], ["--shell", "head -c -1 <<END\n{}\nEND"]]
 #: Like `ssh`, this gives a shell the words after the host as one line.
 SSH = '#!/bin/bash\nwhile [ "$1" != host ]; do shift; done; shift; exec bash -c "$*"\n'
+
+
+def hostile_value(chance: random.Random, count: int) -> str:
+    return "".join(chance.sample(["a", *chance.sample(PIECES, count)], count + 1))
 
 
 def with_source(chance: random.Random, folder: Path, command: list[str], value: str) -> list[str]:
@@ -72,7 +80,7 @@ def test_a_value_arrives_unchanged_or_is_refused(tmp_path, seed):
         return subprocess.run(words, capture_output=True, text=True, check=False, **options)
 
     for command in ALWAYS_SAFE + PARSED_AGAIN:
-        hostile = ["".join(chance.sample(["a", *chance.sample(PIECES, count)], count + 1)) for count in (1, 1, 1, 2, 4)]
+        hostile = [hostile_value(chance, count) for count in (1, 1, 1, 2, 4)]
         for value in ["plain-1.txt", *hostile]:
             words = with_source(chance, tmp_path, command, value)
             planned = run(binary(), "submit", "--dry-run", *words)
@@ -83,6 +91,57 @@ def test_a_value_arrives_unchanged_or_is_refused(tmp_path, seed):
             else:
                 assert command in PARSED_AGAIN and value in hostile, (words, value, planned.stderr)
                 assert "the value `" in planned.stderr
+
+    for command in NEVER_TEXT:
+        planned = run(
+            binary(), "submit", "--dry-run", *with_source(chance, tmp_path, command, hostile_value(chance, 2))
+        )
+        assert planned.returncode == 1 and re.search("as an expression|here-document", planned.stderr), command
+
+
+@pytest.mark.parametrize("source", ["local files", "stored files", "local folders", "lists", "console"])
+def test_a_value_reaches_every_place_of_a_real_task(user, source):
+    chance = random.Random(source)
+    names = [f"{hostile_value(chance, 2)}{piece}z" for piece in PIECES]
+    if source == "console":
+        names = [name.replace("\n", "") for name in names]
+    suffix = "/file" if source == "local folders" else ""
+    user.write({f"in/n{name}{suffix}": name for name in names})
+    paths = [f"in/n{name}" for name in names]
+
+    places = """printf '%s|' {1} '{1}' "{1}" "$(printf %s {1})" "$VALUE" """
+    line = f"({places}; cat {{1}}{suffix}) >{{1}}.out"
+    stage = ["make", "out@@", "--env", "VALUE={1}", "--store", "{1}.out"]
+    if source in ("stored files", "lists", "console"):
+        user("storage cp in lote:data@@/in")
+
+    if source == "console":
+        form = {"id": "out@@", "command": line, "variables": "VALUE={1}", "store": "{1}.out", "store_in": "lote:out@@"}
+        page = user.post_job(form | {"many": "lines", "lines": "\n".join(paths), "inputs": "lote:data@@/{1}"})
+        assert "<h1>New job" not in page, page
+        user("wait out@@")
+    else:
+        selection = {
+            "local files": ["--each", "in/", line],
+            "stored files": ["--each", "lote:data@@/", line],
+            "local folders": ["--each-folder", "in/", line],
+            "lists": ["--input", "lote:data@@/{1}", line, ":::", *paths, ":::+", *names],
+        }
+        user(shlex.join(stage + selection[source]))
+
+    expected = {f"{path}.out": f"{path}|" * 5 + name for path, name in zip(paths, names, strict=True)}
+    assert user.files("out@@") == expected
+
+
+def test_the_console_refuses_what_the_command_refuses(user):
+    chance = random.Random(0)
+    for command in PARSED_AGAIN + NEVER_TEXT:
+        value = f"a{hostile_value(chance, 2)}z".replace("\n", "")
+        is_refused = user.person("submit", "--dry-run", *command, ":::", value)[0] != 0
+
+        typed = command[1] if command[0] == "--shell" else shlex.join(command)
+        page = user.post_job({"command": typed, "many": "lines", "lines": value, "look": "command"})
+        assert ('class="wrong"' in page) == is_refused, (command, value)
 
 
 def test_a_selected_file_never_becomes_an_option(user):

@@ -238,12 +238,15 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     "test_console_jobs.py",
     "test_console_layout.py",
     "test_console_results.py",
+    "test_console_run_again.py",
     "test_console_tasks.py",
     "test_console_timeline.py",
     "test_console_usage.py",
     "test_console_actions.py::test_files",
     "test_console_actions.py::test_pools",
     "test_console_actions.py::test_the_cluster",
+    "test_console_buttons.py::test_one_task_one_group",
+    "test_console_buttons.py::test_two_users",
     "test_console_pipeline.py::test_five_stages",
 ];
 
