@@ -155,7 +155,7 @@ mod tests {
     use std::net::TcpStream;
 
     #[test]
-    fn an_answer_that_nobody_reads_ends() {
+    fn an_answer_that_no_one_reads_ends() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         set_unread_timeout(&listener, Duration::from_millis(500)).unwrap();
         let client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();

@@ -325,7 +325,7 @@ fn outputs_are_committed_with_their_headers() {
 }
 
 #[test]
-fn an_output_of_an_attempt_that_nobody_knows_replaces_nothing() {
+fn an_output_of_an_attempt_that_no_one_knows_replaces_nothing() {
     with_world(async |world| {
         let file = world.folder.path().join("out");
         let container = world.url("cont", "", "racw");

@@ -416,7 +416,7 @@ fn files_of_nodes_come_through_a_coordinator_that_does_not_lead() {
     clippy::disallowed_methods,
     reason = "that a host is not lost too early is a matter of real time"
 )]
-fn a_new_leader_counts_nobody_as_lost_before_a_lease_and_a_tenth() {
+fn a_new_leader_counts_no_one_as_lost_before_a_lease_and_a_tenth() {
     const LEASE_MS: u64 = 4_000;
     run(async {
         let identity = PeerIdentity::ephemeral();

@@ -174,7 +174,7 @@ async fn all_at_once_and_each_has_the_file() {
 /// A host keeps a stream to the coordinator open during its whole download, and a thousand hosts
 /// may download a file at once.
 #[tokio::test(flavor = "multi_thread")]
-async fn many_conversations_about_plans_keep_nobody_waiting() {
+async fn many_conversations_about_plans_keep_no_one_waiting() {
     let world = World::start(34).await;
     let mut open = Vec::new();
     // Open sixteen streams from each host, which is the limit per host.
@@ -350,7 +350,7 @@ async fn two_tasks_of_a_host_share_one_download() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_liar_is_left_at_its_first_lie_and_asked_by_nobody_again() {
+async fn a_liar_is_left_at_its_first_lie_and_asked_by_no_one_again() {
     assert_eq!(beside(Answer::Wrong).await, 1);
     assert_eq!(beside(Answer::Undecodable).await, 1);
 }

@@ -94,7 +94,7 @@ impl Terminals {
         });
     }
 
-    /// How long ago somebody typed in an attempt's terminal; `None` if nobody has.
+    /// How long ago a user typed in an attempt's terminal; `None` if no user has.
     pub(crate) fn since_typing_ms(&self, key: &str) -> Option<u64> {
         let last_input = self.by_key.lock().get(key)?.state.lock().last_input?;
         last_input.elapsed().as_millis().try_into().ok()

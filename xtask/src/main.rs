@@ -90,7 +90,7 @@ enum XtaskCommand {
     Conformance,
     /// Checks format, lints and house rules; writes nothing.
     Verify,
-    /// Formats, and applies what clippy can mend by itself.
+    /// Formats, and applies what clippy can fix by itself.
     Fix,
 }
 

@@ -209,7 +209,7 @@ fn second_try_note(test: &str, has_passed: bool, count: usize) -> String {
         (true, 1) => format!("SECOND TRY passed: {test}"),
         (true, _) => {
             format!(
-                "SECOND TRY passed: {test}. It has needed {count} in this target folder: mend its \
+                "SECOND TRY passed: {test}. It has needed {count} in this target folder: fix its \
                  race"
             )
         }

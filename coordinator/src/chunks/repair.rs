@@ -177,7 +177,7 @@ mod tests {
         silence.answered("a");
         assert!(!silence.is_gone("a", 9_000, 600));
         silence.keep(&["b"]);
-        assert!(!silence.is_gone("a", 9_999, 600), "a newcomer begins anew");
+        assert!(!silence.is_gone("a", 9_999, 600), "a newcomer begins again");
     }
 
     #[test]

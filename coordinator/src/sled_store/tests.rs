@@ -201,7 +201,7 @@ fn reopening(disk: &Arc<SmallDisk>) -> ReopeningStore {
 }
 
 #[test]
-fn a_store_that_was_full_is_opened_anew_with_all_it_took() {
+fn a_store_that_was_full_is_opened_again_with_all_it_took() {
     for flush_finds_it in [false, true] {
         let disk = Arc::new(SmallDisk::default());
         let store = reopening(&disk);

@@ -81,7 +81,7 @@ fn files_come_back_and_are_named_by_their_hash() {
 }
 
 #[test]
-fn what_is_uploaded_again_mends_what_the_disk_has_damaged() {
+fn what_is_uploaded_again_repairs_what_the_disk_has_damaged() {
     let (_folder, store) = open();
     for size in [900, UNIT + 1, CHUNK + 1] {
         let data = bytes(size, 3);

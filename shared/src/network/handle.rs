@@ -77,7 +77,7 @@ impl IncomingStreams {
 }
 
 impl Network {
-    /// Starts to listen, on the current tokio runtime. Nobody is admitted before
+    /// Starts to listen, on the current tokio runtime. No peer is admitted before
     /// [`Network::set_allowed`].
     ///
     /// Boxed, so that libp2p's protocols are compiled only here, and not again in every crate that

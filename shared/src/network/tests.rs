@@ -150,7 +150,7 @@ async fn roles_are_checked_at_both_ends() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_protocol_nobody_accepts_is_not_served_yet() {
+async fn a_protocol_no_one_accepts_is_not_served_yet() {
     let (coordinator, worker) = pair(PeerRole::Coordinator, PeerRole::Worker).await;
     let error = within("answer", worker.open(coordinator.peer(), Protocol::Session))
         .await

@@ -74,7 +74,7 @@ pub struct PathCase<'a> {
     pub origin: &'a ResultOrigin,
     pub entry: &'a TreeEntry,
     pub found: &'a PathState,
-    /// What Lote wrote at the path, if nobody has changed it since.
+    /// What Lote wrote at the path, if no one has changed it since.
     pub untouched: Option<&'a DeliveryRecord>,
     /// The mode with which the task found the path, if that is known.
     pub base_mode: Option<u32>,
@@ -181,7 +181,7 @@ impl PathCase<'_> {
                 ModeChange::Set((existing.mode & !(base & !task_mode)) | (task_mode & !base))
             }
             (Some(_), None) if is_usual => ModeChange::Keep,
-            // Nobody knows who changed the mode, so no other user gains the right to read or write.
+            // Anyone may have changed the mode, so no other user gains the right to read or write.
             (Some(existing), None) => {
                 ModeChange::Set(task_mode & (0o700 | existing.mode | (existing.mode & 0o044) >> 2))
             }

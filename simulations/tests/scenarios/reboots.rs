@@ -5,7 +5,7 @@ use lote_simulations::{Scenario, run};
 
 #[test]
 #[ignore = "slow: runs in CI"]
-fn nodes_start_anew_and_no_task_is_lost() {
+fn nodes_start_again_and_no_task_is_lost() {
     let scenario = Scenario::named("reboots").expect("it is built in");
     let mut rebooted = 0;
     for seed in 1..=20 {

@@ -43,7 +43,7 @@ pub struct ProcessSpec {
     #[serde(skip)]
     pub environment: Vec<(String, String)>,
     pub directory: String,
-    /// The path of the stdout file, which is created anew before the process starts. The process
+    /// The path of the stdout file, which is replaced before the process starts. The process
     /// gets a pipe, which the keeper copies to the file.
     pub stdout: String,
     pub stderr: String,

@@ -233,7 +233,7 @@ fn links_of_a_task_lead_to_no_other_task() {
 }
 
 #[test]
-fn a_pipe_blocks_nobody() {
+fn a_pipe_blocks_no_one() {
     let tree = Tree::new();
     rustix::fs::mknodat(rustix::fs::CWD, tree.root().join("pipe"), FileType::Fifo, Mode::RWXU, 0)
         .unwrap();
@@ -275,6 +275,6 @@ fn a_large_directory_is_read_once() {
     assert_eq!(
         tree.list("many", "24", false, Some("2499"), 9).0,
         ["2499a"],
-        "who begins anew sees all"
+        "who begins again sees all"
     );
 }

@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn who_was_let_in_to_a_node_before_it_was_made_anew_is_known() {
+    fn who_was_let_in_to_a_node_before_it_was_made_again_is_known() {
         let folder = tempfile::tempdir().unwrap();
         let home = folder.path().join("home");
         let node = folder.path().join("node");

@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn pauses_grow_to_a_second_where_nobody_answers() {
+    fn pauses_grow_to_a_second_where_no_one_answers() {
         let (mut search, p) = search(1);
         let pauses: Vec<u64> = (0..8)
             .map(|_| {

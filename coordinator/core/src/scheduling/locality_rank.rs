@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_holds_more_than_there_is() {
+    fn no_one_holds_more_than_there_is() {
         let inputs = [InputFile { content: A, length: 100 }];
         assert_eq!(ranked(&inputs, &[(A, "z", u64::MAX)]), [(3, 100)]);
         assert_eq!(ranked(&inputs, &[]), []);

@@ -536,7 +536,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_knows_is_passed_on() {
+    fn what_no_one_knows_is_passed_on() {
         let back =
             to_batch(&json!({"properties": {"certificates": [{"id": "c"}], "displayName": null}}))
                 .unwrap();

@@ -41,7 +41,7 @@ fn what_nothing_refers_to_goes_after_the_grace_period() {
 }
 
 #[test]
-fn a_reference_in_between_or_a_writer_that_meets_it_begins_the_period_anew() {
+fn a_reference_in_between_or_a_writer_that_meets_it_begins_the_period_again() {
     let mut collector = Collector::new(GRACE);
     let old = [chunk(1, 0)];
     pass(&mut collector, 0, None, &old);

@@ -42,7 +42,7 @@ fn a_host_that_loses_its_source_takes_that_ones_place() {
 }
 
 #[test]
-fn latecomers_take_who_holds_it_and_liars_are_asked_by_nobody() {
+fn latecomers_take_who_holds_it_and_liars_are_asked_by_no_one() {
     let mut plan = DistributionPlan::default();
     let peers = peers(4);
     plan.want(0, CONTENT, LENGTH, peers[0], 0);
@@ -173,7 +173,7 @@ proptest! {
     }
 
     #[test]
-    fn the_coordinator_uploads_little_when_nobody_dies(
+    fn the_coordinator_uploads_little_when_no_one_dies(
         comes in prop::collection::vec(0_usize..300, 1..24),
     ) {
         let dies = vec![None; comes.len()];

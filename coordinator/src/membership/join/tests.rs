@@ -80,7 +80,7 @@ fn a_server_certificate_serves_until_names_change_or_a_year_is_left() {
 }
 
 #[test]
-fn who_fails_often_waits_and_nobody_else() {
+fn who_fails_often_waits_and_no_one_else() {
     let mut throttle = Throttle::default();
     let bad = "10.0.0.1".parse().unwrap();
     let good = "10.0.0.2".parse().unwrap();
@@ -242,7 +242,7 @@ fn token_at(port: &Port, address: String) -> JoinToken {
 }
 
 #[actix::test]
-async fn nobody_joins_for_somebody_else() {
+async fn no_one_joins_for_somebody_else() {
     let port = Port::start(0).await;
     let ours = PeerIdentity::ephemeral();
     let theirs = PeerIdentity::ephemeral();

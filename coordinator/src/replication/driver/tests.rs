@@ -105,7 +105,7 @@ impl Rig {
 }
 
 #[tokio::test]
-async fn the_same_member_elected_anew_in_between_changes_nothing_for_its_old_term() {
+async fn the_same_member_elected_again_in_between_changes_nothing_for_its_old_term() {
     let mut rig = rig().await;
     let before = rig.raft.server_metrics().borrow().clone();
     let (term, me) = elected_term(&before).unwrap();

@@ -290,7 +290,7 @@ async fn recover(folder: &Path, hashes: &BTreeMap<u64, String>) -> Result<(), St
 
 /// Deletes whole folders, singly and in combination.
 #[tokio::test]
-async fn missing_folders_are_made_anew_or_refused() {
+async fn missing_folders_are_made_again_or_refused() {
     let base = tempfile::tempdir().unwrap();
     let original = base.path().join("original");
     let hashes = write(&original).await;
@@ -348,7 +348,7 @@ fn a_folder_of_something_else_is_not_recovered() {
 
 /// Replaces parts of the folder with older, undamaged copies.
 #[tokio::test]
-async fn an_older_log_is_refused_and_older_rows_and_snapshots_are_made_anew() {
+async fn an_older_log_is_refused_and_older_rows_and_snapshots_are_made_again() {
     let base = tempfile::tempdir().unwrap();
     let folder = base.path().join("folder");
     let older = base.path().join("older");

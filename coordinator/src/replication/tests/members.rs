@@ -643,7 +643,7 @@ async fn what_was_under_way_at_a_leader_that_lost_its_place_is_made_by_the_next(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_coordinator_speaks_for_nobody_but_itself() {
+async fn a_coordinator_speaks_for_no_one_but_itself() {
     let (nodes, _desired) = three().await;
     let stranger = PeerIdentity::ephemeral();
     let (network, _runtime) = network(&stranger, &"/ip4/127.0.0.1/tcp/0".parse().unwrap()).await;

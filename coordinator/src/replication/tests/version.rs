@@ -129,5 +129,5 @@ async fn the_noted_version_is_refused_before_anything_is_read_and_only_grows() {
     std::fs::remove_dir_all(folder.path().join("state")).unwrap();
     let error = start(folder.path()).await.map(|_| ()).unwrap_err();
     assert!(matches!(error, Error::NewerFormat { .. }), "{error}");
-    assert!(!folder.path().join("state").exists(), "something was made anew");
+    assert!(!folder.path().join("state").exists(), "something was made again");
 }

@@ -12,7 +12,7 @@ fn neighbours_count_as_one() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn silent_connections_of_one_address_keep_nobody_else_out() {
+async fn silent_connections_of_one_address_keep_no_one_else_out() {
     let mut short = config();
     short.handshakes_max = 8;
     // Make the timeout outlast the member's retries, so that no silent handshake times out first.

@@ -375,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tree_belongs_to_its_main_process_and_others_to_nobody() {
+    fn a_tree_belongs_to_its_main_process_and_others_to_no_one() {
         check(
             &[
                 (1, 0, 1, 0, "A"),
@@ -433,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_being_started_is_nobody_elses() {
+    fn what_is_being_started_is_no_one_elses() {
         let owners = [("A", 10, 500), ("B", STARTING, 690)];
         // Before `exec` the process has no marker, so it could also be a stray of A.
         check(&[(20, KEEPER, 20, 700, "")], &owners, &[], &[]);

@@ -118,7 +118,7 @@ impl NodeActor {
         }
     }
 
-    /// Keeps the upload going while nobody waits for it.
+    /// Keeps the upload going while no one waits for it.
     fn start_upload(
         &self,
         upload: impl Future<Output = Result<(), String>> + 'static,

@@ -497,7 +497,7 @@ fn a_node_whose_system_dies_restarts_once_and_confirms_no_reboot() {
 }
 
 #[test]
-fn a_node_that_starts_anew_ends_everything_and_runs_the_new_start_task() {
+fn a_node_that_starts_again_ends_everything_and_runs_the_new_start_task() {
     let mut bench = Bench::granted(grant(1, start_task(0, true)));
     let directories = |m: &mut NodeMachine, now| m.on_directories(now, Ok(()));
     bench.check(0, directories, &["run start task 1", "WaitingForStartTask"]);

@@ -160,7 +160,7 @@ fn another_machine_with_the_identity_of_one_that_is_here_is_told_from_it_by_its_
     assert_eq!(
         rig.hosts.on_hello(rig.now(), rig.host, 8, BootId(1)),
         None,
-        "its worker was started anew"
+        "its worker was started again"
     );
     assert_eq!(rig.hosts.on_hello(rig.now(), rig.host, 9, BootId(2)), Some(7));
 }

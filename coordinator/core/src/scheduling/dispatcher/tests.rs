@@ -107,7 +107,7 @@ fn wide(id: &str, slots: u16) -> TaskAdd {
 }
 
 #[test]
-fn spec_j_s1_higher_priority_goes_first_and_interrupts_nobody() {
+fn spec_j_s1_higher_priority_goes_first_and_interrupts_no_one() {
     let mut rig = Rig::new(1, 1, |_| ());
     rig.w.job("low", "p");
     let low = rig.w.tasks("low", 6);
@@ -337,7 +337,7 @@ fn spec_j_s2_a_task_of_a_willing_job_is_put_back_for_one_of_higher_priority() {
 }
 
 #[test]
-fn nobody_is_put_back_who_did_not_agree_or_is_not_of_lower_priority() {
+fn no_one_is_put_back_who_did_not_agree_or_is_not_of_lower_priority() {
     for (priority, agrees) in [(0, false), (100, true), (101, true)] {
         let mut rig = Rig::new(1, 1, |_| ());
         job_of(&mut rig, "victim", priority, agrees);

@@ -361,7 +361,7 @@ mod tests {
     use lote_types::model::ReportedAttemptDetails;
 
     #[test]
-    fn equal_failures_are_one_group_until_they_begin_anew() {
+    fn equal_failures_are_one_group_until_they_begin_again() {
         let mut w = World::new();
         w.pool("p", 1, 4);
         let job = w.job("j", "p");

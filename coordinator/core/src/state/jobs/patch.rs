@@ -238,7 +238,7 @@ mod tests {
     use lote_types::model::{Resources, Span, TaskId};
 
     #[test]
-    fn only_a_job_that_grows_waits_anew() {
+    fn only_a_job_that_grows_waits_again() {
         let cores = |cores| {
             let demand = TaskResources {
                 resources: Resources { cores, ..Resources::default() },

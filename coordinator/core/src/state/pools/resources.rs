@@ -634,7 +634,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_that_was_over_its_memory_begins_anew_with_more_as_far_as_there_is() {
+    fn a_task_that_was_over_its_memory_begins_again_with_more_as_far_as_there_is() {
         let mut w = World::new();
         w.pool("p", 1, 8);
         w.machine("p-host-0", MACHINE);

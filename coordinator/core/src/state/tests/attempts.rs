@@ -244,7 +244,7 @@ fn spec_e_f3_a_result_of_before_the_partition_changes_nothing() {
 }
 
 #[test]
-fn spec_e_f4_an_end_that_nobody_heard_of_does_not_count() {
+fn spec_e_f4_an_end_that_no_one_heard_of_does_not_count() {
     let (mut w, node, other) = two_nodes();
     let a = w.task("j", "a");
     w.run(node, a);

@@ -125,7 +125,7 @@ fn a_node_that_is_enabled_again_keeps_what_was_not_reached() {
 }
 
 #[test]
-fn a_node_is_made_anew_under_its_name() {
+fn a_node_is_made_again_under_its_name() {
     for (option, place, requeues) in [
         (DeallocationOption::Requeue, TaskPlace::Ready, 1),
         (DeallocationOption::Terminate, FAILED, 0),
@@ -179,7 +179,7 @@ fn a_node_is_made_anew_under_its_name() {
 }
 
 #[test]
-fn which_nodes_can_be_made_anew() {
+fn which_nodes_can_be_made_again() {
     let again = NodeChange::Reimage(DeallocationOption::Requeue);
     for (phase, refusal) in [
         (NodePhase::Starting, Some(RefusalCode::NodeBeingStarted)),
@@ -206,7 +206,7 @@ fn which_nodes_can_be_made_anew() {
 }
 
 #[test]
-fn a_node_that_leaves_while_it_is_made_anew_does_not_come_back() {
+fn a_node_that_leaves_while_it_is_made_again_does_not_come_back() {
     let (mut w, node, _, run, _) = busy_node();
     w.change_node(node, NodeChange::Reimage(DeallocationOption::TaskCompletion)).unwrap();
     w.ok(Action::PoolDelete { pool: pool_id("p"), condition: Default::default() });
@@ -237,7 +237,7 @@ fn a_host_that_is_lost_meanwhile_has_the_new_node_when_it_returns() {
 }
 
 #[test]
-fn spec_n6_a_node_that_starts_anew_is_the_same() {
+fn spec_n6_a_node_that_starts_again_is_the_same() {
     for (option, place, requeues) in [
         (DeallocationOption::Requeue, TaskPlace::Ready, 1),
         (DeallocationOption::Terminate, FAILED, 0),
@@ -304,7 +304,7 @@ fn a_node_that_waits_for_its_tasks_can_be_made_to_hurry() {
 }
 
 #[test]
-fn a_node_that_is_disabled_stays_so_when_it_starts_anew() {
+fn a_node_that_is_disabled_stays_so_when_it_starts_again() {
     let (mut w, node, ..) = busy_node();
     w.change_node(node, disable(DeallocationOption::Requeue)).unwrap();
     w.change_node(node, NodeChange::Reboot(DeallocationOption::Requeue)).unwrap();
@@ -314,7 +314,7 @@ fn a_node_that_is_disabled_stays_so_when_it_starts_anew() {
 }
 
 #[test]
-fn a_node_whose_host_is_lost_before_it_starts_anew_is_lost() {
+fn a_node_whose_host_is_lost_before_it_starts_again_is_lost() {
     let (mut w, node, a, ..) = busy_node();
     let host = w.node(node).host;
     w.change_node(node, NodeChange::Reboot(DeallocationOption::TaskCompletion)).unwrap();

@@ -209,7 +209,7 @@ fn spec_e_pr3_pr4_a_node_where_it_failed_is_barred_for_the_job_alone() {
 }
 
 #[test]
-fn spec_e_pr7_a_node_that_was_made_anew_is_prepared_again() {
+fn spec_e_pr7_a_node_that_was_made_again_is_prepared_again() {
     let mut w = World::new();
     w.pool("p", 1, 1);
     job_of(&mut w, PreparationTask { rerun_on_reboot: false, ..preparation() });
@@ -506,7 +506,7 @@ fn spec_j_j15_a_job_deleted_while_it_releases_does_not_release_twice() {
 }
 
 #[test]
-fn spec_e_pr15_a_release_runs_again_on_a_node_that_was_started_anew() {
+fn spec_e_pr15_a_release_runs_again_on_a_node_that_was_started_again() {
     let (mut w, node) = releasing_world();
     w.join("p-host-0", 4, 2);
     let chore = released(&w, node);
@@ -584,7 +584,7 @@ fn a_task_that_prepares_is_ended_or_counted_like_one_that_runs() {
 }
 
 #[test]
-fn nobody_but_the_service_says_where_the_preparation_lies() {
+fn no_one_but_the_service_says_where_the_preparation_lies() {
     let (w, node, a) = prepared_world();
     let mut spec = task_add("a").spec;
     let setting = |value: &str| EnvironmentSetting {

@@ -245,7 +245,7 @@ fn a_schedule_without_recurrence_put_over_one_with_jobs_completes() {
 }
 
 #[test]
-fn spec_j_r12_a_job_that_nobody_ends_is_the_last() {
+fn spec_j_r12_a_job_that_no_one_ends_is_the_last() {
     let mut s = Scheduled::every(10, None);
     s.until(95);
     assert_eq!(s.made_at(), [0]);

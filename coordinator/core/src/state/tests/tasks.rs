@@ -62,7 +62,7 @@ fn spec_j_t2_t3_t4_operations_that_do_not_fit_the_state() {
 }
 
 #[test]
-fn spec_j_t5_t6_retries_are_counted_and_reactivation_grants_them_anew() {
+fn spec_j_t5_t6_retries_are_counted_and_reactivation_grants_them_again() {
     let (mut w, node) = one_node(1);
     let a = w.task_with("j", retries("a", 2));
     for round in 1..=2_u32 {
@@ -191,7 +191,7 @@ fn spec_j_t9_more_than_a_hundred_add_nothing() {
 }
 
 #[test]
-fn spec_j_t11_a_task_too_large_for_any_node_waits_and_harms_nobody() {
+fn spec_j_t11_a_task_too_large_for_any_node_waits_and_harms_no_one() {
     let (mut w, node) = one_node(2);
     let a = w.task_with("j", TaskAdd { slots: 3, ..task_add("a") });
     let b = w.task("j", "b");

@@ -213,7 +213,7 @@ async fn without_room_the_old_snapshot_stays_and_the_member_goes_on() {
 }
 
 #[tokio::test]
-async fn a_build_for_which_there_was_no_room_is_begun_anew_by_itself() {
+async fn a_build_for_which_there_was_no_room_is_begun_again_by_itself() {
     let folder = tempfile::tempdir().unwrap();
     let left = Arc::new(AtomicI64::new(0));
     let asked = left.clone();

@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_lost_before_a_lease_and_a_tenth_after_an_election() {
+    fn no_one_is_lost_before_a_lease_and_a_tenth_after_an_election() {
         let mut book = LeaseTable::new(500_000, LEASE_MS);
         book.watch(HostKey(1), 500_010);
         // Add one host with a time before the election, and another host with a time after it.

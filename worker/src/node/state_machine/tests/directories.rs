@@ -87,7 +87,7 @@ fn spec_e_e13_directories_go_after_their_retention_or_with_their_task() {
 }
 
 #[test]
-fn directories_of_tasks_that_nobody_knows_any_more_go() {
+fn directories_of_tasks_that_no_one_knows_any_more_go() {
     let mut bench = Bench::ready(2);
     bench.chunk(10, vec![launch(1, 1), launch(2, 1)], &["start 1", "start 2"]);
     bench.ends(500, 1, exited(0), &["remember 1", "report 1=0 2+"]);

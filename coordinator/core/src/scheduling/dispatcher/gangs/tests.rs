@@ -120,7 +120,7 @@ fn in_a_pool_that_is_never_quiet_it_gathers_its_nodes() {
 }
 
 #[test]
-fn what_cannot_be_had_keeps_nobody_waiting() {
+fn what_cannot_be_had_keeps_no_one_waiting() {
     let mut rig = rig(3);
     rig.w.job("singles", "p");
     rig.w.tasks("singles", 1_500);

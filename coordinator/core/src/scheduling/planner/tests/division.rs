@@ -44,7 +44,7 @@ fn ranks_take_one_machine_if_they_can_and_else_the_free_cores() {
 }
 
 #[test]
-fn each_start_divides_anew() {
+fn each_start_divides_again() {
     let mut lab = lab(&[8, 8]);
     lab.submit("others", Ask::of("ben", size(5, 0)).tasks(2).runs(5));
     lab.submit("mpi", mpi(5).preemptible());
