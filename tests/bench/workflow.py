@@ -44,6 +44,10 @@ STORED_ARGUMENTS = ["if={}", "of={.}.out", "conv=swab", "status=none"]
 #: Azure's limit for one request.
 TASKS_PER_REQUEST = 100
 PARTS = ["steps", "three-coordinators", "distant", "large", "resume", "stored", "other-clients", "costs", "make"]
+#: The slots and the coordinators with which jobs without `lote:` paths run.
+SMALL_CLUSTERS = [(2, 1), (8, 1), (2, 3)]
+#: A node may have four slots for each of its cores.
+NODE_SIZE = "standard_a2_v2"
 SNAKEFILE = """
 rule all:
     input: expand("{name}.out", name=glob_wildcards("{name,[0-9]+}.in").name)
@@ -170,11 +174,12 @@ class User:
 
 
 class Bench:
-    def __init__(self, folder: Path, programs: dict[str, Path], figures: Figures, turns: int):
+    def __init__(self, folder: Path, programs: dict[str, Path], figures: Figures, turns: int, file_bytes: int):
         self.folder = folder
         self.programs = programs
         self.figures = figures
         self.turns = turns
+        self.file_bytes = file_bytes
 
         application = self.new_folder()
         shutil.copy(shutil.which("dd"), application)
@@ -191,7 +196,7 @@ class Bench:
     def new_inputs(self, count: int) -> Path:
         inputs = self.new_folder()
         for number in range(1, count + 1):
-            (inputs / f"{number}.in").write_bytes(os.urandom(FILE_BYTES))
+            (inputs / f"{number}.in").write_bytes(os.urandom(self.file_bytes))
         return inputs
 
     @contextmanager
@@ -324,7 +329,9 @@ class Bench:
         command = [shutil.which("dd"), *STORED_ARGUMENTS]
 
         def submit(user: User) -> None:
-            user.lote("submit", "-n", "--wait", "--pool", "bench", *files, "--", *command)
+            # Earlier builds lack this option, and never observe their tasks.
+            unobserved = ["--no-observe"] if "--no-observe" in user.lote("submit", "--help") else []
+            user.lote("submit", "-n", "--wait", "--pool", "bench", *unobserved, *files, "--", *command)
 
         step = f"run {count} tasks of a stored job in two slots (coordinators: {coordinators})"
         self.small_tasks(step, count, submit, coordinators=coordinators)
@@ -336,15 +343,28 @@ class Bench:
 
         self.small_tasks(f"run {count} tasks of `lote make` in two slots", count, make, shell=True)
 
-    def azure_job(self, count: int) -> None:
-        def submit(user: User) -> None:
+    def unstored_jobs(self, count: int, slots: int, coordinators: int) -> None:
+        def through_azure(user: User) -> None:
             user.add_azure_tasks(count)
             user.wait_for_tasks(count)
 
-        self.small_tasks(f"add {count} tasks through Azure's API, and run them in two slots", count, submit)
+        def without_paths(user: User) -> None:
+            user.submit(Path(shutil.which("dd")), count)
+            user.wait_for_tasks(count)
+
+        for how, submit in [("through Azure's API", through_azure), ("without `lote:` paths", without_paths)]:
+            step = f"run {count} tasks {how} in {slots} slots (coordinators: {coordinators})"
+            self.small_tasks(step, count, submit, slots=slots, coordinators=coordinators)
 
     def small_tasks(
-        self, step: str, count: int, run_job: Callable[[User], None], coordinators: int = 1, shell: bool = False
+        self,
+        step: str,
+        count: int,
+        run_job: Callable[[User], None],
+        *,
+        slots: int = 2,
+        coordinators: int = 1,
+        shell: bool = False,
     ) -> None:
         """Times a job over `lote:inputs`, beside `xargs` with or without a shell for each command."""
         command = [shutil.which("dd"), *TASK_ARGUMENTS]
@@ -356,13 +376,13 @@ class Bench:
             for build in self.builds_of_turn(turn):
                 with self.cluster(build, coordinators) as user:
                     user.lote("storage", "cp", inputs, "lote:inputs")
-                    user.lote("pool", "create", "bench", "--nodes", "1", "--slots", "2", "--wait")
+                    user.lote("pool", "create", "bench", "--nodes=1", f"--size={NODE_SIZE}", f"--slots={slots}", "--wait")
                     with self.figures.timing(step, build):
                         run_job(user)
 
             numbers = "\n".join(str(number) for number in range(1, count + 1))
-            with self.figures.timing(step, "xargs -P2 bash -c" if shell else "xargs -P2"):
-                run("xargs", "-P2", "-I{}", *command, cwd=inputs, input=numbers, env={})
+            with self.figures.timing(step, f"xargs -P{slots} bash -c" if shell else f"xargs -P{slots}"):
+                run("xargs", f"-P{slots}", "-I{}", *command, cwd=inputs, input=numbers, env={})
 
     def print_costs(self) -> None:
         for build, program in self.programs.items():
@@ -484,9 +504,10 @@ def run_part(bench: Bench, part: str, arguments: argparse.Namespace) -> None:
         for coordinators in (1, 3):
             bench.stored_job(arguments.tasks, coordinators)
     elif part == "other-clients":
-        print("the same tasks from `lote make` and from Azure's API")
+        print("the same tasks from `lote make`, from Azure's API, and without `lote:` paths")
         bench.make_stage(arguments.tasks)
-        bench.azure_job(arguments.tasks)
+        for slots, coordinators in SMALL_CLUSTERS:
+            bench.unstored_jobs(arguments.tasks, slots, coordinators)
     elif part == "costs":
         print("what one task costs the queue, without files and with them")
         bench.print_costs()
@@ -508,6 +529,7 @@ def main() -> None:
     parser.add_argument("--parts", nargs="+", choices=PARTS, default=PARTS)
     parser.add_argument("--turns", type=int, default=3)
     parser.add_argument("--tasks", type=int, default=1_000, help="and as many inputs and results")
+    parser.add_argument("--bytes", type=int, default=FILE_BYTES, help="the size of each of those files")
     parser.add_argument("--files", type=int, default=100_000, help="the inputs of the jobs that are resumed")
     parser.add_argument("--snakemake", type=Path, metavar="PROGRAM", help="the peer of the job that is resumed")
     parser.add_argument("--mib", type=int, default=1_024, help="the size of the large file")
@@ -533,7 +555,7 @@ def main() -> None:
         folder.mkdir()
         cleanup.callback(names.remove_folder, folder)
 
-        bench = Bench(folder, programs, Figures(group, list(programs)), arguments.turns)
+        bench = Bench(folder, programs, Figures(group, list(programs)), arguments.turns, arguments.bytes)
         for part in arguments.parts:
             run_part(bench, part, arguments)
 
