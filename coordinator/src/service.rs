@@ -8,7 +8,7 @@ use crate::actors::message_builder::MessageBuilder;
 use crate::actors::{LeaderActors, PoolActorStatus, host_session};
 use crate::api::batch::BatchApi;
 use crate::api::blob::BlobApi;
-use crate::api::chunk_server::{StreamPeer, serve_reusable_stream, serve_stream};
+use crate::api::chunk_server::{StreamLimits, StreamPeer, serve_stream};
 use crate::api::console_tokens;
 use crate::api::native::cluster::status::StatusSources;
 pub use crate::api::router::ConfigureRoutes;
@@ -42,9 +42,6 @@ use tokio::task::JoinHandle;
 
 /// Maximum number of host sessions being opened or served at once. Further sessions are refused.
 const SESSIONS_MAX: usize = 10_000;
-/// Maximum number of content streams served at once, for each protocol; each holds about one chunk
-/// in memory. Further streams wait. A reusable stream counts only during a transfer.
-const CONTENT_STREAMS_MAX: usize = 256;
 /// How often the settings that `lote.env` holds are checked, while the state changes.
 const SETTINGS_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Lifetime of the console sign-in link that a cluster prints at startup.
@@ -382,7 +379,6 @@ async fn accept_sessions(
                         .await
                 }
             }
-            drop(permit);
         });
     }
 }
@@ -411,14 +407,10 @@ async fn accept_content_streams(
     mut incoming: IncomingStreams,
     api: BlobApi,
     replicas: ReplicaClient,
+    limits: Arc<StreamLimits>,
 ) {
-    let permits = Arc::new(tokio::sync::Semaphore::new(CONTENT_STREAMS_MAX));
     while let Some((peer, mut stream)) = incoming.next().await {
-        let is_reusable = stream.protocol() == Protocol::ReusableData;
-        let permit =
-            if is_reusable { None } else { Arc::clone(&permits).acquire_owned().await.ok() };
-
-        let permits = Arc::clone(&permits);
+        let limits = Arc::clone(&limits);
         let api = api.clone();
         // Peers are identified by id here, not by IP address, so a signature restricted to
         // addresses cannot be checked.
@@ -426,12 +418,7 @@ async fn accept_content_streams(
         let caller = StreamPeer { peer: Some(peer), address: None, is_coordinator };
 
         tokio::spawn(async move {
-            let served = if is_reusable {
-                serve_reusable_stream(&mut stream, &api, caller, &permits).await
-            } else {
-                serve_stream(&mut stream, &api, caller).await
-            };
-            match served {
+            match serve_stream(&mut stream, &api, caller, &limits).await {
                 Ok(()) => stream.close().await,
                 Err(error) => {
                     tracing::debug!(
@@ -441,7 +428,6 @@ async fn accept_content_streams(
                     )
                 }
             }
-            drop(permit);
         });
     }
 }

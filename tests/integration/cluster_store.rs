@@ -178,6 +178,10 @@ fn with_world(test: impl AsyncFnOnce(&World)) {
 
 /// Fetches more files concurrently than there are blocking threads to write them to disk as they
 /// arrive.
+fn open(path: &std::path::Path) -> std::sync::Arc<std::fs::File> {
+    std::fs::File::open(path).unwrap().into()
+}
+
 #[test]
 fn many_large_files_at_once_wait_for_each_other_and_not_for_ever() {
     const FILES: usize = 40;
@@ -255,7 +259,7 @@ fn small_files_bypass_the_cache_and_are_never_stale() {
         let container = world.url("cont", "", "w");
         for text in ["first", "other", "other", "first"] {
             std::fs::write(&output, text).unwrap();
-            world.store.upload(&container, "file", &output, &[], None).await.unwrap();
+            world.store.upload(&container, "file", open(&output), &[], None).await.unwrap();
 
             world.fetch(ResourceSource::HttpUrl(world.url("cont", "/file", "r"))).await.unwrap();
             assert_eq!(std::fs::read_to_string(world.folder.path().join("wd/in")).unwrap(), text);
@@ -310,8 +314,11 @@ fn outputs_are_committed_with_their_headers() {
         for length in [0, 12, 65_536, 65_537, 2_100_000] {
             std::fs::write(&file, content(length)).unwrap();
             let container = world.url("cont", "", "racw");
-            let sent =
-                world.store.upload(&container, "dir/o ut", &file, &headers, None).await.unwrap();
+            let sent = world
+                .store
+                .upload(&container, "dir/o ut", open(&file), &headers, None)
+                .await
+                .unwrap();
             assert_eq!(sent, length as u64);
             let answer = world.get("/dir/o%20ut").await;
             let header = |name: &str| answer.headers()[name].to_str().unwrap().to_owned();
@@ -330,11 +337,12 @@ fn an_output_of_an_attempt_that_nobody_knows_replaces_nothing() {
         let file = world.folder.path().join("out");
         let container = world.url("cont", "", "racw");
         std::fs::write(&file, "of the current attempt").unwrap();
-        world.store.upload(&container, "out", &file, &[], None).await.unwrap();
+        world.store.upload(&container, "out", open(&file), &[], None).await.unwrap();
         std::fs::write(&file, "of one that was given up").unwrap();
         let attempt = AttemptRef { task: TaskKey(1), attempt: Attempt(1) };
         let producer = Some(Producer { node: NodeKey(1), attempt });
-        let error = world.store.upload(&container, "out", &file, &[], producer).await.unwrap_err();
+        let error =
+            world.store.upload(&container, "out", open(&file), &[], producer).await.unwrap_err();
         assert!(matches!(&error, Error::Refused(why) if why.contains("abandoned")), "{error}");
         assert!(!error.is_transient());
         assert_eq!(world.get("/out").await.text().await.unwrap(), "of the current attempt");

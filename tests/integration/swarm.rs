@@ -261,7 +261,7 @@ enum Answer {
     },
 }
 
-/// Makes host 0 respond to download requests with `answer`, on the protocol of older builds alone.
+/// Makes host 0 respond to download requests with `answer`.
 /// Returns a counter of the streams opened to host 0.
 async fn holder(world: &mut World, answer: Answer) -> Arc<AtomicUsize> {
     let bad = Member::start().await;
@@ -272,7 +272,7 @@ async fn holder(world: &mut World, answer: Answer) -> Arc<AtomicUsize> {
     }
     world.admit(&world.coordinator.network);
     let asked = Arc::new(AtomicUsize::new(0));
-    let mut incoming = network.accept(Protocol::Swarm).unwrap();
+    let mut incoming = network.accept(Protocol::CompressedSwarm).unwrap();
     let counted = Arc::clone(&asked);
     let store = world.coordinator.store.clone();
     tokio::spawn(async move {

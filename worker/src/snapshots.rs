@@ -37,6 +37,7 @@ mod uv_lock;
 
 pub(crate) use self::mounting::TaskAccess;
 pub(crate) use self::store_changes::NotStored;
+use crate::spans::blocking;
 use crate::transfer::Retries;
 use crate::transfer::cluster_store::ClusterStore;
 use crate::users::TaskUser;
@@ -87,12 +88,6 @@ pub struct SnapshotStore {
     schedule: tokio::sync::Mutex<unsent_results::UnsentSchedule>,
     /// How long the next hello may wait for unsent files to be stored.
     hello_delay: Mutex<Option<Duration>>,
-}
-
-pub async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> io::Result<T> + Send + 'static,
-) -> io::Result<T> {
-    crate::spans::spawn_blocking(work).await?
 }
 
 fn make_folder(path: &Path, mode: u32) -> io::Result<()> {

@@ -25,10 +25,10 @@ use lote_types::model::Producer;
 use rand::Rng;
 use std::fs::File;
 use std::io;
-use std::os::fd::AsRawFd;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::task::JoinError;
 
 /// Why a transfer failed. The variants determine the task's failure code.
 #[derive(Debug, thiserror::Error)]
@@ -62,6 +62,12 @@ pub enum Error {
     Write(io::Error),
     #[error("the local file cannot be read: {0}")]
     Read(io::Error),
+}
+
+impl From<JoinError> for Error {
+    fn from(error: JoinError) -> Error {
+        Error::Broken(error.to_string())
+    }
 }
 
 impl Error {
@@ -182,38 +188,17 @@ pub trait UploadSink: Send + Sync {
     /// Uploads `file` as blob `name` of the container, replacing any existing blob. Returns the
     /// number of bytes once the store confirms that they are durable. The cluster's own storage
     /// accepts the upload only while `producer` is the task's latest attempt.
-    fn upload<'a>(
-        &'a self,
-        container: &'a str,
-        name: &'a str,
-        file: &'a Path,
-        headers: &'a [(String, String)],
-        producer: Option<Producer>,
-    ) -> BoxFuture<'a, Result<u64, Error>>;
-
-    /// Like [`UploadSink::upload`], for the whole of an open file, whatever its offset.
     ///
-    /// The worker uploads only in this way, because it opens a task's file with the rights of the
-    /// task's user. A sink should not open the file again, as this default has to: an NFS server
-    /// with `root_squash` would refuse that.
-    fn upload_open<'a>(
+    /// The whole file is sent, whatever its offset. It was opened with the rights of the task's
+    /// user, so a sink must not open it again: an NFS server with `root_squash` would refuse that.
+    fn upload<'a>(
         &'a self,
         container: &'a str,
         name: &'a str,
         file: Arc<File>,
         headers: &'a [(String, String)],
         producer: Option<Producer>,
-    ) -> BoxFuture<'a, Result<u64, Error>> {
-        Box::pin(async move {
-            let path = PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()));
-            self.upload(container, name, &path, headers, producer).await
-        })
-    }
-}
-
-async fn open_for_upload(path: &Path) -> Result<Arc<File>, Error> {
-    let file = tokio::fs::File::open(path).await.map_err(Error::Read)?;
-    Ok(Arc::new(file.into_std().await))
+    ) -> BoxFuture<'a, Result<u64, Error>>;
 }
 
 /// The retry count and back-off for transient faults. The count does not limit an attempt's inputs

@@ -1,40 +1,39 @@
-//! The server side of `/lote/data/1` and `/lote/data/2` (`lote_shared::protocol_io::data`).
+//! The server side of `lote_shared::protocol_io::data`.
 //!
 //! Each stream is served by one call, which holds at most one chunk or one batch of small files in
 //! memory. Received chunks wait on disk for the commit; if the stream breaks, garbage collection
 //! removes them. Requests are answered in order, so a slow reader slows only itself down.
 
 pub mod access;
+mod blob_commits;
 mod commits;
 mod own_results;
 mod results;
-mod reusable_stream;
 mod small_reads;
+mod stream_loop;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
-pub(crate) use reusable_stream::serve_reusable_stream;
+pub(crate) use stream_loop::{StreamLimits, serve_stream};
 
 use self::access::AuthorizedTarget;
-use self::commits::CommitRequest;
 use crate::api::blob::BlobApi;
 use crate::api::blob::operation::BlobOperation;
 use crate::engine::Engine;
 use lote_core::state::blobs::BlobListEntry;
 use lote_core::state::{RefusalCode, blobs};
-use lote_shared::chunks::fetch::small_file::{BATCH_FILES_MAX, SmallRead};
+use lote_shared::chunks::fetch::commit::receive_uploads;
+use lote_shared::chunks::fetch::small_file::SmallRead;
 use lote_shared::chunks::fetch::{self, receive_chunk};
 use lote_shared::chunks::file_trailer::Seal;
 use lote_shared::chunks::store::{ChunkHold, ChunkWriteGroup};
-use lote_shared::chunks::verify_manifest::check;
-use lote_shared::chunks::{self, ChunkId, ChunkLayout, ChunkPosition, Manifest};
+use lote_shared::chunks::{self, ChunkId, Manifest};
 use lote_shared::network::PeerId;
 use lote_shared::protocol_io::data::{
-    self, DataRequest, DataResponse, Error, HAVE_MAX, LIST_MAX, ResolvedBlob,
+    DataRequest, DataResponse, Error, HAVE_MAX, LIST_MAX, ResolvedBlob,
 };
-use lote_types::protocol::snapshot_results::{ResultKind, ResultMetadata};
 use std::net::IpAddr;
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use tokio::io::AsyncRead;
 
 /// The peer at the other end of the stream.
 #[derive(Debug, Clone, Copy, Default)]
@@ -48,24 +47,6 @@ pub struct StreamPeer {
     pub is_coordinator: bool,
 }
 
-/// Answers requests until the peer ends the conversation.
-pub async fn serve_stream<S>(
-    stream: &mut S,
-    api: &BlobApi,
-    caller: StreamPeer,
-) -> Result<(), fetch::Error>
-where
-    S: AsyncRead + AsyncWrite + Unpin,
-{
-    let mut server = ChunkServer::new(api, caller);
-    while let Some(request) = data::receive::<DataRequest>(stream).await? {
-        let answer = server.handle_request(stream, request).await?;
-        write_answer(stream, &answer).await?;
-        stream.flush().await?;
-    }
-    Ok(())
-}
-
 struct ChunkServer<'a> {
     api: &'a BlobApi,
     caller: StreamPeer,
@@ -76,56 +57,18 @@ struct ChunkServer<'a> {
     hold: Option<ChunkHold>,
     /// Whether the local state is known to have every write from before the current request.
     is_state_current: bool,
-    /// The small files that are durable and wait for their commits. Empty if the group has any
-    /// other chunk.
-    durable_files: Vec<Manifest>,
-}
-
-/// A chunk that has arrived and is verified.
-struct ReceivedChunk {
-    id: ChunkId,
-    seal: Seal,
-    bytes: Vec<u8>,
-}
-
-impl ReceivedChunk {
-    /// The manifest of the small file that this chunk is, if it is one.
-    fn as_small_file(&self) -> Option<Manifest> {
-        let length = self.bytes.len() as u64;
-        let file = Manifest { length, root: self.id, tree: ChunkLayout::Chunk };
-        (self.seal.position == ChunkPosition::Whole && data::is_small_file(&file)).then_some(file)
-    }
 }
 
 /// A response, and the raw bytes that follow it.
 type ResponseAndBytes = (DataResponse, Option<Vec<u8>>);
 
-/// Writes an answer without flushing.
-async fn write_answer(
-    stream: &mut (impl AsyncWrite + Unpin),
-    (response, bytes): &ResponseAndBytes,
-) -> Result<(), fetch::Error> {
-    data::send(stream, response).await?;
-    if let Some(bytes) = bytes {
-        stream.write_all(bytes).await?;
-    }
-    Ok(())
-}
-
 impl<'a> ChunkServer<'a> {
     fn new(api: &'a BlobApi, caller: StreamPeer) -> ChunkServer<'a> {
-        ChunkServer {
-            api,
-            caller,
-            group: None,
-            hold: None,
-            is_state_current: false,
-            durable_files: Vec::new(),
-        }
+        ChunkServer { api, caller, group: None, hold: None, is_state_current: false }
     }
 
-    /// Handles one request. Only a `Put` whose bytes cannot be trusted ends the conversation; other
-    /// errors get a response.
+    /// Handles one request. Only bytes that cannot be trusted end the conversation; other errors
+    /// get a response.
     async fn handle_request<S>(
         &mut self,
         stream: &mut S,
@@ -145,9 +88,8 @@ impl<'a> ChunkServer<'a> {
             },
             DataRequest::Put { id, length, trailer } => {
                 let (bytes, seal) = receive_chunk(stream, id, length, &trailer).await?;
-                self.put(vec![ReceivedChunk { id, seal, bytes }])
-                    .await
-                    .map(|()| DataResponse::Stored)
+                let add = move |group: &mut ChunkWriteGroup| group.add_sealed(id, &seal, &bytes);
+                self.with_group(add).await.map(|()| DataResponse::Stored)
             }
             DataRequest::Have { ids } => self.have(ids).await,
             DataRequest::Resolve { url } => self.resolve(&url).await.map(DataResponse::Resolved),
@@ -158,43 +100,25 @@ impl<'a> ChunkServer<'a> {
             DataRequest::List { url, prefix, from, max } => {
                 self.list(&url, &prefix, &from, max).await
             }
-            DataRequest::Commit { url, manifest, headers, metadata } => {
-                let commit = CommitRequest { url, manifest, headers, metadata, producer: None };
-                self.commit(vec![commit]).await.remove(0)
+            DataRequest::Commit(commits) => {
+                let uploads = receive_uploads(stream, commits).await?;
+                Ok(DataResponse::Committed(self.commit(uploads).await))
             }
             DataRequest::Keep => self.keep().await,
-            DataRequest::Result { producer, manifest, is_log } => {
-                let kind = if is_log { ResultKind::Output } else { ResultKind::default() };
-                self.store_result(
-                    producer,
-                    None,
-                    manifest,
-                    ResultMetadata { kind, ..ResultMetadata::default() },
-                )
-                .await
-            }
-            DataRequest::ResultWithFacts { ticket, manifest, facts } => {
-                self.store_result(ticket.producer, Some(&ticket), manifest, facts).await
-            }
             DataRequest::ResultAnnounced { ticket, bytes } => {
                 self.check_quota(&ticket, bytes).await
             }
             DataRequest::ResultUnsent { ticket, kind, reason } => {
                 self.record_unsent(&ticket, kind, &reason).await
             }
-            DataRequest::LogEnds { producer, manifest, ends } => {
-                self.store_logs(producer, manifest, ends).await
-            }
-            DataRequest::Output { producer, url, manifest, headers, metadata } => {
-                let producer = Some(producer);
-                let commit = CommitRequest { url, manifest, headers, metadata, producer };
-                self.commit(vec![commit]).await.remove(0)
-            }
             DataRequest::HasRoom { url, bytes } => self.has_room(&url, bytes).await,
             DataRequest::IsStored { url, manifest } => self.is_stored(&url, manifest).await,
             DataRequest::MissingOutput(query) => self.missing_output(query).await,
-            DataRequest::OutputArchive { node, part, manifest, tasks } => {
-                self.store_archive(node, part, manifest, &tasks).await
+            of_version_18 => {
+                let (commit, success) =
+                    of_version_18.into_commit().ok_or(fetch::Error::Protocol)?;
+                let uploads = receive_uploads(stream, vec![commit]).await?;
+                self.commit(uploads).await.remove(0).map(|()| success)
             }
         };
 
@@ -237,7 +161,6 @@ impl<'a> ChunkServer<'a> {
         &mut self,
         work: impl FnOnce(&mut ChunkWriteGroup) -> Result<T, chunks::Error> + Send + 'static,
     ) -> Result<T, Error> {
-        self.durable_files.clear();
         self.hold.get_or_insert_with(|| self.api.storage.chunks.hold());
         let mut group =
             self.group.take().unwrap_or_else(|| self.api.storage.chunks.local().group());
@@ -284,16 +207,17 @@ impl<'a> ChunkServer<'a> {
         self.with_group(adopt).await.map(DataResponse::Have)
     }
 
-    async fn keep(&mut self) -> Result<DataResponse, Error> {
-        if !self.caller.is_coordinator {
-            return Err(Error::Denied(
-                "only coordinators may store file chunks without committing them to a blob".into(),
-            ));
+    fn check_may_copy(&self) -> Result<(), Error> {
+        if self.caller.is_coordinator {
+            return Ok(());
         }
+        let reason = "only coordinators may store file chunks without committing them to a blob";
+        Err(Error::Denied(reason.into()))
+    }
 
-        if std::mem::take(&mut self.durable_files).is_empty() {
-            self.with_group(ChunkWriteGroup::commit).await?;
-        }
+    async fn keep(&mut self) -> Result<DataResponse, Error> {
+        self.check_may_copy()?;
+        self.with_group(ChunkWriteGroup::commit).await?;
         self.hold = None;
         Ok(DataResponse::Kept)
     }
@@ -379,27 +303,6 @@ impl<'a> ChunkServer<'a> {
             Ok(DataResponse::Entries { blobs, next: page.next })
         });
         result.unwrap_or_else(|| Err(Error::Failed("the cluster's state could not be read".into())))
-    }
-
-    /// Makes the manifest's content durable on this coordinator.
-    async fn make_durable(&mut self, manifest: Manifest) -> Result<(), Error> {
-        if let Some(index) = self.durable_files.iter().position(|file| *file == manifest) {
-            self.durable_files.swap_remove(index);
-            return Ok(());
-        }
-        if manifest == Manifest::empty() {
-            return Ok(());
-        }
-
-        let store = self.api.storage.chunks.clone();
-        // First give this conversation's chunks their final names, then check all chunks of the
-        // manifest.
-        self.with_group(move |group| {
-            group.flush()?;
-            check(&store, group, &manifest)?;
-            group.commit()
-        })
-        .await
     }
 }
 

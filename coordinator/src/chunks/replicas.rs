@@ -16,12 +16,14 @@ use super::maintenance::rpc;
 use super::peer_coordinators::{PeerCoordinators, PeerCoordinatorsFn};
 use crate::clock;
 use futures::future::join_all;
-use lote_shared::chunks::fetch::{self, DataClient};
+use lote_shared::chunks::fetch::commit::{Upload, UploadContent};
+use lote_shared::chunks::fetch::upload::SealedChunk;
+use lote_shared::chunks::fetch::{self, DataClient, read_chunk};
 use lote_shared::chunks::file_trailer::Seal;
 use lote_shared::chunks::store::RemoteChunkSource;
 use lote_shared::chunks::{ChunkId, ChunkStore, Manifest, placement};
 use lote_shared::network::{IdleTimeoutStream, Network, OpenError, PeerId, Protocol, StreamPool};
-use lote_shared::protocol_io::data::{self, is_small_file};
+use lote_shared::protocol_io::data::{self, CommitTarget, is_small_file};
 use lote_types::protocol::storage::{ExpectedChunk, HOLDS_MAX, StorageRequest, StorageResponse};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -75,6 +77,13 @@ impl PeerRequestError {
     }
 }
 
+/// What the other coordinators get a copy of.
+#[derive(Clone, Copy)]
+enum CopySource<'a> {
+    OnDisk(&'a ChunkStore, &'a Manifest),
+    SmallFiles(&'a [&'a SealedChunk]),
+}
+
 /// A client for the chunks of the other coordinators; clone freely.
 #[derive(Clone)]
 pub struct ReplicaClient {
@@ -104,8 +113,8 @@ impl ReplicaClient {
         let new_permits = || Arc::new(Semaphore::new(REQUESTS_MAX));
         ReplicaClient {
             network,
-            small_file_streams: StreamPool::default(),
-            large_file_streams: StreamPool::for_large_files(),
+            small_file_streams: StreamPool::for_small_files(Protocol::Commit),
+            large_file_streams: StreamPool::for_large_files(Protocol::ReusableData),
             peers,
             send_permits: new_permits(),
             fetch_permits: new_permits(),
@@ -170,9 +179,31 @@ impl ReplicaClient {
         content: &Manifest,
         copies: u8,
     ) -> Result<(), Error> {
+        if content.length == 0 {
+            return Ok(());
+        }
+        self.make_copies(blob, CopySource::OnDisk(store, content), copies).await
+    }
+
+    /// Like [`ReplicaClient::replicate_blob`], for a batch of small files in memory.
+    pub(super) async fn replicate_files(
+        &self,
+        blob: &str,
+        files: &[&SealedChunk],
+        copies: u8,
+    ) -> Result<(), Error> {
+        self.make_copies(blob, CopySource::SmallFiles(files), copies).await
+    }
+
+    async fn make_copies(
+        &self,
+        blob: &str,
+        source: CopySource<'_>,
+        copies: u8,
+    ) -> Result<(), Error> {
         let mut coordinators = (self.peers)();
         let mut missing = coordinators.copies_elsewhere(copies);
-        if missing == 0 || content.length == 0 {
+        if missing == 0 {
             return Ok(());
         }
 
@@ -184,14 +215,16 @@ impl ReplicaClient {
         let Ok(Ok(_permit)) = permit else { return Err(Error::Busy) };
 
         let mut peers = coordinators.staying;
-        if peers.len() > missing {
+        if let CopySource::OnDisk(store, content) = source
+            && peers.len() > missing
+        {
             let holders = self.find_holders(&peers, store, *content).await;
             peers.sort_by_key(|peer| !holders.contains(peer));
         }
         let peers = self.sort_by_reachability(peers);
 
         for peer in &peers {
-            let result = self.send_content(*peer, store, content).await;
+            let result = self.send_copy(*peer, source).await;
             self.record_outcome(*peer, &result);
             match result {
                 Ok(()) => missing -= 1,
@@ -260,24 +293,34 @@ impl ReplicaClient {
         answers.into_iter().map(|answer| answer.ok()?.ok()).collect()
     }
 
-    async fn send_content(
+    async fn send_copy(
         &self,
         peer: PeerId,
-        store: &ChunkStore,
-        content: &Manifest,
+        source: CopySource<'_>,
     ) -> Result<(), PeerRequestError> {
-        let is_small = is_small_file(content);
-        let streams = if is_small { &self.small_file_streams } else { &self.large_file_streams };
+        let files = match source {
+            CopySource::SmallFiles(files) => files.iter().copied().cloned().collect(),
+            CopySource::OnDisk(store, content) if is_small_file(content) => {
+                vec![read_chunk(store.clone(), content.root).await?]
+            }
+            CopySource::OnDisk(store, content) => {
+                let mut client = self.open(&self.large_file_streams, peer).await?;
+                client.give(store, content).await?;
+                client.keep().await?;
+                client.release(Some(&self.large_file_streams)).await;
+                return Ok(());
+            }
+        };
 
-        let mut client = self.open(streams, peer).await?;
-        if is_small {
-            client.keep_small_file(store, content.root).await?;
-        } else {
-            client.give(store, content).await?;
-            client.keep().await?;
+        let as_copy =
+            |file| Upload { content: UploadContent::Attached(file), target: CommitTarget::Copy };
+        let uploads = Vec::from_iter(files.into_iter().map(as_copy));
+
+        let mut client = self.open(&self.small_file_streams, peer).await?;
+        for outcome in client.commit_batch(uploads).await? {
+            outcome.map_err(fetch::Error::Refused)?;
         }
-
-        client.release(streams).await;
+        client.release(Some(&self.small_file_streams)).await;
         Ok(())
     }
 
@@ -286,10 +329,10 @@ impl ReplicaClient {
         streams: &StreamPool,
         peer: PeerId,
     ) -> Result<DataClient<IdleTimeoutStream>, PeerRequestError> {
-        let open = streams.open(&self.network, peer, &[Protocol::ReusableData, Protocol::Data]);
+        let open = streams.open(&self.network, peer);
         let stream =
             tokio::time::timeout(OPEN_TIMEOUT, open).await.unwrap_or(Err(OpenError::Timeout))?;
-        Ok(DataClient::new(IdleTimeoutStream::new(stream, IDLE_TIMEOUT)))
+        Ok(DataClient::over(stream, IDLE_TIMEOUT))
     }
 
     /// Asks the other coordinators for a chunk, one after another.
@@ -300,7 +343,7 @@ impl ReplicaClient {
                 // An id does not tell the size of its chunk.
                 let mut client = self.open(&self.large_file_streams, peer).await?;
                 let chunk = client.chunk(id).await?;
-                client.release(&self.large_file_streams).await;
+                client.release(Some(&self.large_file_streams)).await;
                 Ok::<_, PeerRequestError>(chunk)
             };
             let result = request.await;

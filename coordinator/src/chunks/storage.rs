@@ -9,6 +9,7 @@ use crate::engine::{Engine, Unavailable};
 use crate::replication::UploadSpaceCheck;
 use lote_core::state::Reply;
 use lote_core::state::blobs::BlobAction;
+use lote_shared::chunks::fetch::upload::SealedChunk;
 use lote_shared::chunks::{self, ChunkId, ChunkStore, Manifest};
 use lote_types::model::{AccountId, Producer, Timestamp};
 use std::sync::Arc;
@@ -20,6 +21,13 @@ pub enum Error {
     Copies(#[from] replicas::Error),
     #[error(transparent)]
     Unavailable(#[from] Unavailable),
+}
+
+/// Shows that content has been copied before its proposal.
+#[derive(Debug, Clone)]
+pub(crate) struct EarlyCopies {
+    /// The other coordinators at that time.
+    peers: Option<PeerCoordinators>,
 }
 
 /// A handle to the file storage; clone freely.
@@ -89,6 +97,33 @@ impl FileStorage {
         action: BlobAction,
         producer: Option<(Producer, String)>,
     ) -> Result<Reply, Error> {
+        self.propose_with_copies(account, action, producer, None).await
+    }
+
+    /// Copies small files from memory, to the places of the blob that `action` writes.
+    pub(crate) async fn copy_early(
+        &self,
+        account: AccountId,
+        action: &BlobAction,
+        files: &[&SealedChunk],
+    ) -> Result<EarlyCopies, replicas::Error> {
+        let peers = self.peer_coordinators();
+        if let Some(replicas) = &self.replicas {
+            replicas
+                .replicate_files(&blob_name(action), files, self.copies_wanted(account))
+                .await?;
+        }
+        Ok(EarlyCopies { peers })
+    }
+
+    /// Like [`FileStorage::propose`], for content that may have its copies already.
+    pub(crate) async fn propose_with_copies(
+        &self,
+        account: AccountId,
+        action: BlobAction,
+        producer: Option<(Producer, String)>,
+        copies: Option<EarlyCopies>,
+    ) -> Result<Reply, Error> {
         let admitted = match &self.quota {
             Some(quota) => quota.admit(account, &action).await,
             None => Ok(QuotaReservation::default()),
@@ -100,8 +135,15 @@ impl FileStorage {
 
         let contents = action.contents();
         let blob = blob_name(&action);
-        let peers_before = self.peer_coordinators();
-        self.replicate(account, &blob, &contents).await?;
+        let peers_before = match copies {
+            Some(EarlyCopies { peers }) => peers,
+            None => {
+                let peers = self.peer_coordinators();
+                self.replicate(account, &blob, &contents).await?;
+                peers
+            }
+        };
+
         let reply = match producer {
             None => self.backend.propose(account, action).await?,
             Some((producer, peer)) => {

@@ -1,9 +1,10 @@
-//! The client side of `/lote/data/1`: downloads and uploads of content.
+//! The client side of [`data`]: downloads and uploads of content.
 //!
 //! Works over any stream, one conversation at a time. Each received unit is verified before it is
 //! stored; a mismatch is an error, and the chunk is discarded. Chunks already in the store are
 //! skipped, so an interrupted fetch resumes.
 
+pub mod commit;
 pub mod small_file;
 pub mod upload;
 
@@ -12,15 +13,15 @@ use super::file_trailer::{self, Seal};
 use super::in_flight::TransferGuard;
 use super::store::ChunkWriteGroup;
 use super::{ChunkSpan, ChunkStore, read};
-use crate::network::{IdleTimeoutStream, Protocol, StreamPool};
-use crate::protocol_io::data::{self, BlobHeaders, DataRequest, DataResponse, DataStreamError};
+use crate::network::{IdleTimeoutStream, PeerId, PeerStream, Protocol, StreamPool};
+use crate::protocol_io::data::{self, DataRequest, DataResponse, DataStreamError};
 use lote_types::content::hash_tree::{CHUNK, ChunkId, UNIT};
 use lote_types::content::manifest::Manifest;
-use lote_types::model::Producer;
 use lote_types::protocol::codec;
 use lote_types::protocol::output_archives::{MissingOutput, OutputQuery};
 use std::collections::VecDeque;
 use std::ops::Range;
+use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use upload::{ChunkUpload, SealedChunk};
 
@@ -56,22 +57,19 @@ impl From<std::io::Error> for Error {
 #[derive(Debug)]
 pub struct DataClient<S> {
     stream: S,
+    /// False for a stream to a coordinator of version 18.
+    knows_commit: bool,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> DataClient<S> {
     pub fn new(stream: S) -> DataClient<S> {
-        DataClient { stream }
+        DataClient { stream, knows_commit: true }
     }
 
     /// Tells the peer that no more requests follow; the stream may be closed then.
     pub async fn end(&mut self) {
         let _ = self.stream.write_all(&codec::END_MARK).await;
         let _ = self.stream.flush().await;
-    }
-
-    /// Returns the stream, for the caller to close.
-    pub fn into_inner(self) -> S {
-        self.stream
     }
 
     async fn call(&mut self, request: &DataRequest) -> Result<DataResponse, Error> {
@@ -196,22 +194,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> DataClient<S> {
         }
     }
 
-    /// Commits the content as the blob at a URL, after [`DataClient::give`], and returns its ETag.
-    /// Only a task's latest attempt may commit output.
-    pub async fn commit(
-        &mut self,
-        url: &str,
-        manifest: &Manifest,
-        headers: BlobHeaders,
-        metadata: Vec<(String, String)>,
-        producer: Option<Producer>,
-    ) -> Result<String, Error> {
-        match self.call(&commit_request(url, *manifest, headers, metadata, producer)).await? {
-            DataResponse::Committed { etag } => Ok(etag),
-            _ => Err(Error::Protocol),
-        }
-    }
-
     pub async fn missing_output(
         &mut self,
         query: OutputQuery,
@@ -251,33 +233,23 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> DataClient<S> {
 }
 
 impl DataClient<IdleTimeoutStream> {
-    /// Whether the peer knows [`DataClient::read`], and the stream may be kept.
-    pub fn is_reusable(&self) -> bool {
-        self.stream.protocol() == Protocol::ReusableData
+    pub fn over(stream: PeerStream, idle_timeout: Duration) -> DataClient<IdleTimeoutStream> {
+        let knows_commit = stream.protocol() == Protocol::Commit;
+        DataClient { stream: IdleTimeoutStream::new(stream, idle_timeout), knows_commit }
     }
 
-    /// Ends a successful transfer: puts the stream into the pool, or else closes it.
-    pub async fn release(mut self, pool: &StreamPool) {
-        if self.is_reusable() {
+    pub fn peer(&self) -> PeerId {
+        self.stream.peer()
+    }
+
+    /// Ends a successful transfer: puts the stream into its pool, or else closes it.
+    pub async fn release(mut self, pool: Option<&StreamPool>) {
+        if let Some(pool) = pool.filter(|pool| pool.takes(self.stream.protocol())) {
             pool.put(self.stream.into_inner());
         } else {
             self.end().await;
             self.stream.into_inner().close().await;
         }
-    }
-}
-
-fn commit_request(
-    url: &str,
-    manifest: Manifest,
-    headers: BlobHeaders,
-    metadata: Vec<(String, String)>,
-    producer: Option<Producer>,
-) -> DataRequest {
-    let url = url.to_owned();
-    match producer {
-        None => DataRequest::Commit { url, manifest, headers, metadata },
-        Some(producer) => DataRequest::Output { producer, url, manifest, headers, metadata },
     }
 }
 
@@ -401,7 +373,7 @@ impl PendingChunks {
     }
 }
 
-async fn read_chunk(store: ChunkStore, id: ChunkId) -> Result<SealedChunk, Error> {
+pub async fn read_chunk(store: ChunkStore, id: ChunkId) -> Result<SealedChunk, Error> {
     let read = tokio::task::spawn_blocking(move || store.read(id));
     let (bytes, seal) = read.await.map_err(|_| super::Error::Stopped)??;
     Ok(SealedChunk { id, bytes, seal })

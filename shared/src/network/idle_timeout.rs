@@ -1,5 +1,6 @@
 //! Bulk streams with an idle timeout.
 
+use super::PeerId;
 use super::stream::PeerStream;
 use super::stream_protocols::Protocol;
 use std::io;
@@ -23,6 +24,10 @@ impl IdleTimeoutStream {
 
     pub(crate) fn protocol(&self) -> Protocol {
         self.stream.protocol()
+    }
+
+    pub(crate) fn peer(&self) -> PeerId {
+        self.stream.peer()
     }
 
     pub fn into_inner(self) -> PeerStream {

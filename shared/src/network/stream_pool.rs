@@ -1,5 +1,4 @@
-//! Keeps streams of [`Protocol::ReusableData`] between transfers, because opening one takes a round
-//! trip.
+//! Keeps streams to coordinators between transfers, because opening one takes a round trip.
 
 use super::stream_protocols::Traffic;
 use super::{Network, OpenError, PeerId, PeerStream, Protocol};
@@ -18,11 +17,12 @@ const IDLE_MAX: Duration = Duration::from_millis(200);
 ///
 /// A stream is opened only if there is none to take, so the caller's limit of concurrent transfers
 /// also limits the streams to each peer.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub struct StreamPool {
     idle: Arc<Mutex<Vec<IdleStream>>>,
-    /// Overrides what each protocol usually carries.
-    traffic: Option<Traffic>,
+    protocol: Protocol,
+    /// Overrides what the protocol usually carries.
+    traffic: Traffic,
 }
 
 struct IdleStream {
@@ -31,32 +31,19 @@ struct IdleStream {
 }
 
 impl StreamPool {
-    /// A pool whose streams use the connection for large files, whatever their protocol.
-    pub fn for_large_files() -> StreamPool {
-        StreamPool { idle: Arc::default(), traffic: Some(Traffic::Bulk) }
+    pub fn for_small_files(protocol: Protocol) -> StreamPool {
+        StreamPool { idle: Arc::default(), protocol, traffic: Traffic::Control }
     }
 
-    /// Returns a stream of the first of these protocols that the peer serves.
-    pub async fn open(
-        &self,
-        network: &Network,
-        peer: PeerId,
-        protocols: &[Protocol],
-    ) -> Result<PeerStream, OpenError> {
-        for &protocol in protocols {
-            if protocol == Protocol::ReusableData
-                && let Some(stream) = self.take(peer)
-            {
-                return Ok(stream);
-            }
+    pub fn for_large_files(protocol: Protocol) -> StreamPool {
+        StreamPool { idle: Arc::default(), protocol, traffic: Traffic::Bulk }
+    }
 
-            let traffic = self.traffic.unwrap_or(protocol.traffic());
-            match network.open_for(peer, protocol, traffic).await {
-                Err(OpenError::NotServed) => {}
-                opened => return opened,
-            }
+    pub async fn open(&self, network: &Network, peer: PeerId) -> Result<PeerStream, OpenError> {
+        match self.take(peer) {
+            Some(stream) => Ok(stream),
+            None => network.open_for(peer, self.protocol, self.traffic).await,
         }
-        Err(OpenError::NotServed)
     }
 
     /// Takes the stream to this peer that was used last, and drops those that are too old.
@@ -74,9 +61,13 @@ impl StreamPool {
         }
     }
 
+    pub(crate) fn takes(&self, protocol: Protocol) -> bool {
+        self.protocol == protocol
+    }
+
     /// Keeps a stream on which every answer has been read.
     pub(crate) fn put(&self, stream: PeerStream) {
-        debug_assert_eq!(stream.protocol(), Protocol::ReusableData);
+        debug_assert!(self.takes(stream.protocol()));
         self.idle.lock().push(IdleStream { stream, since: Instant::now() });
     }
 }

@@ -22,10 +22,8 @@ pub enum Protocol {
     Engine,
     /// A coordinator's software version (`protocol::build`).
     Build,
-    /// Like `Data`, from a worker to a coordinator that refuses the output of superseded (fenced)
-    /// attempts. The separate name tells a worker, before it uploads, whether the coordinator
-    /// supports that.
-    Output,
+    /// The uploads of a worker of version 18.
+    OutputV18,
     /// Content transfers between hosts, and the plan that assigns their sources
     /// (`protocol::swarm`).
     Swarm,
@@ -42,11 +40,12 @@ pub enum Protocol {
     Ends,
     /// Like `Swarm`, with compressed units.
     CompressedSwarm,
-    /// Like `Data` and `Output`, to a coordinator at which a stream holds nothing between two
-    /// transfers, so that it can be kept for the next one.
+    /// Short exchanges about content with a coordinator. A stream is kept for the next one.
     ReusableData,
     /// A worker's report about a fault of its disk (`protocol::disk_health`).
     WorkerDisk,
+    /// Uploads to a coordinator, and their commits.
+    Commit,
 }
 
 /// What a stream carries, which decides the connection that it uses.
@@ -60,7 +59,7 @@ pub(super) enum Traffic {
 
 impl Protocol {
     /// Every protocol, in the order of [`Protocol::index`].
-    pub const ALL: [Protocol; 17] = [
+    pub const ALL: [Protocol; 18] = [
         Protocol::Session,
         Protocol::Files,
         Protocol::Data,
@@ -68,7 +67,7 @@ impl Protocol {
         Protocol::Snapshot,
         Protocol::Engine,
         Protocol::Build,
-        Protocol::Output,
+        Protocol::OutputV18,
         Protocol::Swarm,
         Protocol::Storage,
         Protocol::Condition,
@@ -78,6 +77,7 @@ impl Protocol {
         Protocol::CompressedSwarm,
         Protocol::ReusableData,
         Protocol::WorkerDisk,
+        Protocol::Commit,
     ];
 
     /// The name negotiated on the wire; the last part is the version of the protocol's framing.
@@ -90,7 +90,7 @@ impl Protocol {
             Protocol::Snapshot => "/lote/snapshot/1",
             Protocol::Engine => "/lote/engine/1",
             Protocol::Build => "/lote/build/1",
-            Protocol::Output => "/lote/output/1",
+            Protocol::OutputV18 => "/lote/output/1",
             Protocol::Swarm => "/lote/swarm/1",
             Protocol::Storage => "/lote/storage/1",
             Protocol::Condition => "/lote/condition/1",
@@ -100,6 +100,7 @@ impl Protocol {
             Protocol::CompressedSwarm => "/lote/swarm/2",
             Protocol::ReusableData => "/lote/data/2",
             Protocol::WorkerDisk => "/lote/worker-disk/1",
+            Protocol::Commit => "/lote/commit/1",
         }
     }
 
@@ -107,7 +108,7 @@ impl Protocol {
     pub const fn may_open(self, role: PeerRole) -> bool {
         match self {
             Protocol::Session
-            | Protocol::Output
+            | Protocol::OutputV18
             | Protocol::Swarm
             | Protocol::CompressedSwarm
             | Protocol::People
@@ -123,7 +124,7 @@ impl Protocol {
             | Protocol::Storage
             | Protocol::Condition
             | Protocol::Tunnel => matches!(role, PeerRole::Coordinator),
-            Protocol::Data | Protocol::ReusableData => true,
+            Protocol::Data | Protocol::ReusableData | Protocol::Commit => true,
         }
     }
 
@@ -136,12 +137,13 @@ impl Protocol {
             | Protocol::Snapshot
             | Protocol::Engine
             | Protocol::Build
-            | Protocol::Output
+            | Protocol::OutputV18
             | Protocol::ReusableData
             | Protocol::Storage
             | Protocol::Condition
             | Protocol::People
             | Protocol::WorkerDisk
+            | Protocol::Commit
             | Protocol::Ends => matches!(role, PeerRole::Coordinator),
             Protocol::Files
             | Protocol::Data
@@ -154,9 +156,11 @@ impl Protocol {
     /// What such a stream usually carries.
     pub(super) const fn traffic(self) -> Traffic {
         match self {
-            Protocol::Data | Protocol::Output | Protocol::CompressedSwarm | Protocol::Snapshot => {
-                Traffic::Bulk
-            }
+            Protocol::Data
+            | Protocol::OutputV18
+            | Protocol::Commit
+            | Protocol::CompressedSwarm
+            | Protocol::Snapshot => Traffic::Bulk,
             Protocol::Session
             | Protocol::Files
             | Protocol::Raft
@@ -189,10 +193,12 @@ impl Protocol {
             // Allow several times one person's limit of tunnels, so that one person cannot block
             // other people.
             Protocol::Tunnel => 2_048,
+            // A peer keeps idle streams for small files beside those of its large uploads.
+            Protocol::Commit => 32,
             Protocol::Files
             | Protocol::Data
             | Protocol::ReusableData
-            | Protocol::Output
+            | Protocol::OutputV18
             | Protocol::Swarm
             | Protocol::CompressedSwarm
             | Protocol::Raft
@@ -210,11 +216,12 @@ impl Protocol {
             Protocol::Files
             | Protocol::Data
             | Protocol::ReusableData
-            | Protocol::Output
+            | Protocol::OutputV18
             | Protocol::Swarm
             | Protocol::CompressedSwarm
             | Protocol::Raft
             | Protocol::Engine
+            | Protocol::Commit
             | Protocol::People => 64,
         }
     }
@@ -235,9 +242,10 @@ impl Protocol {
             Protocol::Files
             | Protocol::Data
             | Protocol::ReusableData
-            | Protocol::Output
+            | Protocol::OutputV18
             | Protocol::Swarm
             | Protocol::CompressedSwarm
+            | Protocol::Commit
             | Protocol::Storage => 1024 * 1024,
         }
     }
@@ -284,7 +292,7 @@ mod tests {
             (Protocol::Snapshot, true, false, true, false),
             (Protocol::Engine, true, false, true, false),
             (Protocol::Build, true, false, true, false),
-            (Protocol::Output, false, true, true, false),
+            (Protocol::OutputV18, false, true, true, false),
             (Protocol::Swarm, false, true, true, true),
             (Protocol::Storage, true, false, true, false),
             (Protocol::Condition, true, false, true, false),
@@ -294,6 +302,7 @@ mod tests {
             (Protocol::WorkerDisk, false, true, true, false),
             (Protocol::CompressedSwarm, false, true, true, true),
             (Protocol::ReusableData, true, true, true, false),
+            (Protocol::Commit, true, true, true, false),
         ];
         for (protocol, coordinator_opens, worker_opens, coordinator_serves, worker_serves) in cases
         {

@@ -181,7 +181,7 @@ pub(crate) async fn upload_by_rules(
                     let opened = Arc::new(opened);
                     retrying(retries, || {
                         let opened = Arc::clone(&opened);
-                        sink.upload_open(container, &item.blob, opened, headers, context.producer)
+                        sink.upload(container, &item.blob, opened, headers, context.producer)
                     })
                     .await
                 }

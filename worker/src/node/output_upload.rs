@@ -6,7 +6,7 @@ use crate::node_files::Packs;
 use crate::node_files::output_archive::{self, WrittenArchive};
 use crate::transfer::Error;
 use futures::{StreamExt, stream};
-use lote_shared::protocol_io::data::DataRequest;
+use lote_shared::protocol_io::data::CommitTarget;
 use lote_types::model::{NodeKey, TaskKey};
 use lote_types::protocol::output_archives::{
     MissingOutput, OUTPUT_ARCHIVES_PROTOCOL, OutputQuery, TASKS_MAX,
@@ -92,14 +92,13 @@ impl OutputUpload {
             let packs = Arc::clone(&self.packs);
             let remaining = missing.clone();
             let write = move |out: &mut dyn Write| output_archive::write(&packs, &remaining, out);
-            let commit = move |manifest, written: &WrittenArchive| DataRequest::OutputArchive {
+            let target = move |written: &WrittenArchive| CommitTarget::OutputArchive {
                 node,
                 part,
-                manifest,
                 tasks: written.tasks.clone(),
             };
 
-            let (_, written) = self.host.store.stream_result(write, commit).await?;
+            let (_, written) = self.host.store.stream_result(write, target).await?;
             missing.tasks.drain(..written.tried_count);
             failure = failure.or(written.failure);
         }

@@ -99,7 +99,7 @@ impl LogUploads {
     ) -> Result<u64, TransferError> {
         let file = Arc::new(file);
         let blob = format!("{directory}/{name}");
-        let upload = || self.sink.upload_open(container, &blob, Arc::clone(&file), &[], None);
+        let upload = || self.sink.upload(container, &blob, Arc::clone(&file), &[], None);
         retrying(self.retries, upload).await
     }
 }

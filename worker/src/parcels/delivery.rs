@@ -5,15 +5,15 @@
 
 use super::{CONTENTS_FILE, ENDS_FILE, IDENTITY_FILE, Parcel, ParcelContents, end_of};
 use crate::session::saved_ends;
-use crate::snapshots::blocking;
 use crate::snapshots::packed_result::{PackedResult, ResultLabel};
+use crate::spans::blocking;
 use crate::transfer::Error;
 use crate::transfer::cluster_store::{convert_error, send_content};
 use lote_shared::chunks::fetch::DataClient;
 use lote_shared::network::{
     IdleTimeoutStream, Multiaddr, Network, NetworkConfig, PeerId, PeerIdentity, PeerRole, Protocol,
 };
-use lote_shared::protocol_io::data::DataRequest;
+use lote_shared::protocol_io::data::{CommitTarget, DataRequest};
 use lote_types::model::{AttemptOutcome, AttemptRef, FailureInfo, Producer};
 use lote_types::protocol::host::{EndsRecorded, SavedEnds};
 use lote_types::protocol::log_ends::{LOG_END_BYTES_MAX, LogEnds};
@@ -122,9 +122,9 @@ impl ParcelSender {
         client.send_acknowledged(&request).await.map_err(convert_error)?;
 
         let write = move |tree: &mut dyn Write| result.write_tree(&index, tree);
-        let commit =
-            move |manifest, _: &_| DataRequest::ResultWithFacts { ticket, manifest, facts };
-        send_content(&mut client, write, commit).await?;
+        let producer = ticket.producer;
+        let target = CommitTarget::Changes { producer, ticket: Some(ticket), facts: facts.into() };
+        send_content(&mut client, write, |_| target).await?;
         client.end().await;
         Ok(())
     }
@@ -138,10 +138,10 @@ impl ParcelSender {
         let write = move |content: &mut dyn Write| {
             io::copy(&mut File::open(file)?.take(2 * LOG_END_BYTES_MAX), content)
         };
-        let commit = move |manifest, _: &_| DataRequest::LogEnds { producer, manifest, ends };
+        let target = CommitTarget::LogEnds { producer, ends };
 
         let mut client = self.connect().await?;
-        send_content(&mut client, write, commit).await?;
+        send_content(&mut client, write, |_| target).await?;
         client.end().await;
         Ok(())
     }
@@ -158,9 +158,9 @@ impl ParcelSender {
     }
 
     async fn connect(&self) -> Result<DataClient<IdleTimeoutStream>, Error> {
-        let stream = self.network.open(self.coordinator, Protocol::Data).await;
+        let stream = self.network.open(self.coordinator, Protocol::Commit).await;
         let stream = stream.map_err(|error| Error::Away(error.to_string()))?;
-        Ok(DataClient::new(IdleTimeoutStream::new(stream, ANSWER_TIMEOUT)))
+        Ok(DataClient::over(stream, ANSWER_TIMEOUT))
     }
 }
 

@@ -8,10 +8,11 @@ use super::{
     RESULTS_FOLDER, end_of,
 };
 use crate::session::saved_ends;
+use crate::snapshots::SnapshotStore;
 use crate::snapshots::packed_result::ResultLabel;
 use crate::snapshots::rescue::{RescueTarget, UnsentResult, result_name};
 use crate::snapshots::staging_folder::Stage;
-use crate::snapshots::{SnapshotStore, blocking};
+use crate::spans::blocking;
 use crate::temporary::handover::Handover;
 use crate::{Worker, WorkerConfig};
 use lote_keeper::remove_tree::remove_tree;

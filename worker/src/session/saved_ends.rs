@@ -6,7 +6,7 @@
 
 use super::outbox::Acknowledged;
 use super::unacknowledged_ends::UnacknowledgedEnds;
-use crate::snapshots::blocking;
+use crate::spans::blocking;
 use lote_types::model::{AttemptRef, BootId, NodeKey};
 use lote_types::protocol::codec;
 use lote_types::protocol::host::{HostMessage, SavedEnds};

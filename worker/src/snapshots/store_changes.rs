@@ -7,7 +7,7 @@ use super::{SnapshotStore, blocking, unsent_results};
 use crate::transfer::progress::Fault;
 use crate::transfer::{Error, Retries, retrying};
 use lote_shared::chunks::{CHUNK, Manifest};
-use lote_shared::protocol_io::data::DataRequest;
+use lote_shared::protocol_io::data::{CommitTarget, DataRequest};
 use lote_shared::snapshots::index::TreeIndex;
 use lote_types::protocol::results_delivery::Remark;
 use lote_types::protocol::snapshot_results::{ResultKind, ResultMetadata};
@@ -190,15 +190,14 @@ impl SnapshotStore {
             ResultMetadata { kind, remarks: changes.remarks.clone(), ..record.facts.clone() };
         let pack = move |tree: &mut dyn io::Write| changes.write(tree);
 
-        let ticket = record.ticket.clone();
-        let producer = record.producer;
-        let commit = move |manifest, _: &_| match ticket {
-            Some(ticket) => DataRequest::ResultWithFacts { ticket, manifest, facts },
-            None => DataRequest::Result { producer, manifest, is_log: kind.is_interim() },
+        let target = CommitTarget::Changes {
+            producer: record.producer,
+            ticket: record.ticket.clone(),
+            facts: Box::new(facts),
         };
 
         // A sparse file can take hours to read, so the upload must not outlive its job.
-        let upload = self.store.stream_result(pack, commit);
+        let upload = self.store.stream_result(pack, |_| target);
         let Some(ticket) = &record.ticket else { return upload.await };
         tokio::select! {
             stored = upload => stored,

@@ -6,7 +6,7 @@
 //! worker.
 
 use crate::machine::podman;
-use crate::snapshots::blocking;
+use crate::spans::blocking;
 use crate::users::output_files::read_file_tail;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};

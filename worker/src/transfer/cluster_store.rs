@@ -1,4 +1,4 @@
-//! [`DownloadSource`] and [`UploadSink`] for the cluster's own storage: chunks over `/lote/data/1`
+//! [`DownloadSource`] and [`UploadSink`] for the cluster's own storage: chunks over libp2p
 //! instead of HTTP.
 //!
 //! The leader marks the URLs of the cluster's files ([`own_url`]). An unmarked URL is the cluster's
@@ -33,6 +33,7 @@ mod reader;
 mod results;
 mod small_inputs;
 mod small_outputs;
+mod streams;
 mod tracking;
 
 pub use endpoints::StorageEndpoints;
@@ -47,6 +48,7 @@ use self::endpoints::StorageRoute;
 use self::outputs::Output;
 use self::small_inputs::RecentInputs;
 use self::small_outputs::OutputBatches;
+use self::streams::Exchange;
 use self::tracking::{FailedTry, TrackedTransfer};
 use super::cluster_copy::TransferObserver;
 use super::content_part::{ContentPart, LocalChunks};
@@ -54,6 +56,7 @@ use super::http::HttpStore;
 use super::task_downloads::TaskDownloads;
 use super::write_from_cache::{self, ChunksPending, Destination, write_file};
 use super::{ContainerListPage, DownloadSource, Error, FileToFetch, ListedBlob, UploadSink};
+use crate::spans::spawn_blocking;
 use crate::transfer::cache;
 use crate::transfer::swarm::{Bundle, DownloadPermit, HoldingCoordinator, HostSwarm};
 use futures::future::BoxFuture;
@@ -63,9 +66,7 @@ use lote_shared::chunks::in_flight::InFlightChunks;
 use lote_shared::chunks::read_from_task_files::TargetFile;
 use lote_shared::chunks::{self, ChunkId, ChunkStore, Manifest};
 use lote_shared::clock::monotonic_ms;
-use lote_shared::network::{
-    IdleTimeoutStream, Network, OpenError, PeerId, PeerStream, Protocol, StreamPool,
-};
+use lote_shared::network::{IdleTimeoutStream, Network, PeerId, Protocol, StreamPool};
 use lote_shared::protocol_io::data::{self, DataStreamError, LIST_MAX};
 use lote_shared::protocol_io::own_url;
 use lote_types::model::Producer;
@@ -75,16 +76,13 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::Semaphore;
 
 /// The maximum number of concurrent streams, half of a peer's limit; each holds a few chunks in
 /// memory.
 const STREAMS_MAX: usize = 8;
 /// Up to this many small files are read as they are resolved, because they cannot fill a bundle.
 const UNBUNDLED_FILES_MAX: usize = ((SWARM_BYTES_MIN - 1) / data::SMALL_FILE_BYTES_MAX) as usize;
-
-/// The connection timeout, after which the next coordinator is tried.
-const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A client of the cluster's own storage that uses HTTP for all other URLs. Cheap to clone.
 #[derive(Clone)]
@@ -96,7 +94,8 @@ pub struct ClusterStore {
     /// The timeout for a coordinator that sends nothing.
     idle_timeout: Duration,
     permits: Arc<Semaphore>,
-    streams: StreamPool,
+    query_streams: StreamPool,
+    batch_streams: StreamPool,
     recent_inputs: RecentInputs,
     output_batches: OutputBatches,
     /// See [`ClusterStore::wait_for_fuller_batches`].
@@ -141,7 +140,8 @@ impl ClusterStore {
             http,
             idle_timeout,
             permits,
-            streams: StreamPool::default(),
+            query_streams: StreamPool::for_small_files(Protocol::ReusableData),
+            batch_streams: StreamPool::for_small_files(Protocol::Commit),
             recent_inputs: RecentInputs::default(),
             output_batches: OutputBatches::default(),
             waits_for_batches: false,
@@ -209,7 +209,7 @@ impl ClusterStore {
         let fetch = async |client: &mut StorageClient| {
             self.fetch_over(client, &content, part).await.map_err(convert_error)
         };
-        self.with_client(&peers, fetch).await
+        self.with_client(Exchange::Download, &peers, fetch).await
     }
 
     /// Fetches a part of `content` into the cache, over a stream to a coordinator.
@@ -223,84 +223,6 @@ impl ClusterStore {
         part.fetch(&self.cache, content, &mut fetcher).await
     }
 
-    /// Opens a stream to the first reachable coordinator, since each serves every blob.
-    async fn open(
-        &self,
-        peers: &[PeerId],
-        protocols: &[Protocol],
-    ) -> Result<PeerStream, OpenError> {
-        let (last, earlier) = peers.split_last().ok_or(OpenError::NotServed)?;
-        for peer in earlier {
-            let open = self.streams.open(&self.network, *peer, protocols);
-            match tokio::time::timeout(OPEN_TIMEOUT, open).await.unwrap_or(Err(OpenError::Timeout))
-            {
-                // Coordinators are interchangeable, so `NotServed` from one of them is final too.
-                result @ (Ok(_) | Err(OpenError::NotServed)) => return result,
-                Err(error) => {
-                    tracing::debug!(
-                        %peer,
-                        %error,
-                        "could not reach a coordinator for a file transfer; trying the next one"
-                    );
-                    self.note_unreachable(*peer);
-                }
-            }
-        }
-
-        self.streams.open(&self.network, *last, protocols).await
-    }
-
-    async fn acquire_stream_permit(&self) -> Result<SemaphorePermit<'_>, Error> {
-        self.permits.acquire().await.map_err(|_| Error::Broken("the worker is stopping".into()))
-    }
-
-    /// Runs one exchange on a stream, and closes the stream cleanly on success.
-    async fn with_client<T>(
-        &self,
-        peers: &[PeerId],
-        exchange: impl AsyncFnOnce(&mut StorageClient) -> Result<T, Error>,
-    ) -> Result<T, Error> {
-        let _permit = self.acquire_stream_permit().await?;
-        self.with_client_on(self.open(peers, &[Protocol::Data]).await, exchange).await
-    }
-
-    /// Runs a short exchange, on a reusable stream if the coordinator serves those.
-    async fn with_reusable_client<T>(
-        &self,
-        peers: &[PeerId],
-        exchange: impl AsyncFnOnce(&mut StorageClient) -> Result<T, Error>,
-    ) -> Result<T, Error> {
-        let _permit = self.acquire_stream_permit().await?;
-        let stream = self.open(peers, &[Protocol::ReusableData, Protocol::Data]).await;
-        self.with_client_on(stream, exchange).await
-    }
-
-    async fn with_client_on<T>(
-        &self,
-        stream: Result<PeerStream, OpenError>,
-        exchange: impl AsyncFnOnce(&mut StorageClient) -> Result<T, Error>,
-    ) -> Result<T, Error> {
-        let stream = stream.map_err(|error| match error {
-            OpenError::Timeout
-            | OpenError::Unreachable { .. }
-            | OpenError::NotServed
-            | OpenError::Busy => {
-                Error::Away(format!("no coordinator is available for file transfers: {error}"))
-            }
-            error => Error::Broken(format!("could not connect to a coordinator: {error}")),
-        })?;
-
-        let mut client = DataClient::new(IdleTimeoutStream::new(stream, self.idle_timeout));
-        let result = exchange(&mut client).await;
-
-        // After an error the stream may be mid-message, and dropping it signals the error to the
-        // peer.
-        if result.is_ok() {
-            client.release(&self.streams).await;
-        }
-        result
-    }
-
     /// Resolves the URL of one of `count` files that are fetched together.
     async fn resolve(&self, peers: &[PeerId], url: &str, count: usize) -> Result<Manifest, Error> {
         let resolve = async |client: &mut StorageClient| {
@@ -310,7 +232,7 @@ impl ClusterStore {
                 client.resolve(url).await.map_err(convert_error).map(|blob| blob.manifest)
             }
         };
-        self.with_reusable_client(peers, resolve).await
+        self.with_client(Exchange::Query, peers, resolve).await
     }
 
     /// Returns `None` for a file outside the cluster.
@@ -429,8 +351,8 @@ impl ClusterStore {
             is_large && !is_missing && self.reuse_cached(&route, manifest, target, mode).await?;
         if !is_written && let Err(failed) = self.fetch_blob(&route, manifest, target, mode).await {
             let cache = self.cache.clone();
-            let count = blocking(move || Ok(cache::count_chunks(&cache, &manifest))).await?;
-            transfer.on_offset(None, count);
+            let counted = spawn_blocking(move || cache::count_chunks(&cache, &manifest)).await;
+            transfer.on_offset(None, counted.map_err(Error::from)?);
             return Err(failed);
         }
         self.note_input(&route, manifest, target).await;
@@ -474,7 +396,7 @@ impl ClusterStore {
         if let Some(bytes) = self.recent_inputs.bytes_of(&manifest) {
             let target = target.to_owned();
             let write = move || SmallInput { manifest, bytes }.write_to(&target, mode);
-            return Ok(blocking(write).await?);
+            return Ok(spawn_blocking(write).await.map_err(Error::from)??);
         }
 
         // A large file comes from the peer that the coordinator names.
@@ -505,11 +427,9 @@ impl ClusterStore {
             is_lost = matches!(fetched, Err(fetch::Error::Refused(data::Error::Missing(_))));
             fetched.map_err(convert_error)
         };
-        let fetched = if manifest.length < SWARM_BYTES_MIN {
-            self.with_reusable_client(peers, fetch).await
-        } else {
-            self.with_client(peers, fetch).await
-        };
+        let is_short = manifest.length < SWARM_BYTES_MIN;
+        let kind = if is_short { Exchange::Query } else { Exchange::Download };
+        let fetched = self.with_client(kind, peers, fetch).await;
 
         // Waiting does not bring back a chunk that no coordinator has.
         fetched.map_err(if is_lost { FailedTry::of_user } else { FailedTry::from })
@@ -540,7 +460,7 @@ impl ClusterStore {
             )
             .map(|()| true)
         };
-        blocking(write).await
+        spawn_blocking(write).await?
     }
 
     /// Downloads from peers, and writes the file as chunks arrive. Returns false if any chunk did
@@ -555,7 +475,7 @@ impl ClusterStore {
         // Writing occupies a thread for the whole download, so wait for a download slot first.
         let permit = self.swarm.acquire_permit(manifest.root).await?;
         let path = target.to_owned();
-        let file = blocking(move || write_from_cache::create(&path, mode)).await?;
+        let file = spawn_blocking(move || write_from_cache::create(&path, mode)).await??;
 
         let pending = ChunksPending::new();
         let cache = self.cache.clone();
@@ -580,11 +500,11 @@ impl ClusterStore {
         if matches!(fetched, Ok(true)) {
             let cache = self.cache.clone();
             let manifest = *manifest;
-            blocking(move || Ok(cache::touch(&cache, &manifest))).await?;
+            spawn_blocking(move || cache::touch(&cache, &manifest)).await?;
         }
 
         drop(pending);
-        match writer.await.unwrap_or_else(|error| Err(Error::Broken(error.to_string()))) {
+        match writer.await.map_err(Error::from).flatten() {
             Ok(()) => Ok(true),
             // The task's disk failed, so another source would not help.
             Err(error @ Error::Write(_)) => Err(error),
@@ -630,12 +550,10 @@ impl ClusterStore {
         let marker = marker.unwrap_or_default();
 
         let list = async |client: &mut StorageClient| match &file_url {
-            Some(file_url) if client.is_reusable() => {
-                self.recent_inputs.list(client, url, prefix, file_url).await
-            }
-            _ => client.list(url, prefix, marker, LIST_MAX).await.map_err(convert_error),
+            Some(file_url) => self.recent_inputs.list(client, url, prefix, file_url).await,
+            None => client.list(url, prefix, marker, LIST_MAX).await.map_err(convert_error),
         };
-        let (blobs, next) = self.with_reusable_client(peers, list).await?;
+        let (blobs, next) = self.with_client(Exchange::Query, peers, list).await?;
 
         let to_listed_blob = |(name, blob): (String, data::ResolvedBlob)| ListedBlob {
             name,
@@ -710,20 +628,6 @@ impl UploadSink for ClusterStore {
         &'a self,
         container: &'a str,
         name: &'a str,
-        file: &'a Path,
-        headers: &'a [(String, String)],
-        producer: Option<Producer>,
-    ) -> BoxFuture<'a, Result<u64, Error>> {
-        Box::pin(async move {
-            let file = super::open_for_upload(file).await?;
-            self.upload_open(container, name, file, headers, producer).await
-        })
-    }
-
-    fn upload_open<'a>(
-        &'a self,
-        container: &'a str,
-        name: &'a str,
         file: Arc<std::fs::File>,
         headers: &'a [(String, String)],
         producer: Option<Producer>,
@@ -734,14 +638,6 @@ impl UploadSink for ClusterStore {
             transfer.persist(name, || self.try_upload(&transfer, &output)).await
         })
     }
-}
-
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, Error> + Send + 'static,
-) -> Result<T, Error> {
-    tokio::task::spawn_blocking(work)
-        .await
-        .unwrap_or_else(|error| Err(Error::Broken(error.to_string())))
 }
 
 /// Maps a fetch error to its HTTP equivalent, so that both transports give the same failure codes.

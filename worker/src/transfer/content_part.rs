@@ -5,7 +5,7 @@ use super::cache;
 use super::chunk_folder::ChunkFolder;
 use lote_shared::chunks::fetch::{ChunkFetcher, Error, fetch_file, fetch_range};
 use lote_shared::chunks::read::StoredFileReader;
-use lote_shared::chunks::{self, ChunkId, ChunkStore, Manifest};
+use lote_shared::chunks::{ChunkId, ChunkStore, Manifest};
 use lote_shared::snapshots::archive;
 
 /// The number of chunks that one blocking call copies from the chunk folder. A call cannot be
@@ -45,7 +45,7 @@ async fn fetch_tree_index(
     fetch_range(cache, tree, length_field, fetcher).await?;
 
     let mut reader = StoredFileReader::new(cache, *tree);
-    match blocking(move || Ok(archive::locate_index(&mut reader))).await? {
+    match cache.run_blocking(move |_| Ok(archive::locate_index(&mut reader))).await? {
         Ok(index) => fetch_range(cache, tree, index, fetcher).await,
         // The reader of the index reports a blob that is no tree, and replaces a damaged chunk.
         Err(_) => Ok(()),
@@ -66,9 +66,8 @@ impl LocalChunks {
 
         for batch in ids.chunks(RESTORE_BATCH_CHUNKS) {
             let folder = folder.clone();
-            let cache = self.cache.clone();
             let batch = batch.to_vec();
-            blocking(move || folder.restore(&cache, &batch)).await?;
+            self.cache.run_blocking(move |cache| folder.restore(cache, &batch)).await?;
         }
         Ok(())
     }
@@ -85,14 +84,7 @@ impl ChunkFetcher for LocalChunks {
     async fn get(&mut self, ids: &[ChunkId]) -> Result<(), Error> {
         self.restore(ids).await?;
 
-        let cache = self.cache.clone();
         let ids = ids.to_vec();
-        blocking(move || cache::touch_chunks(&cache, &ids)).await
+        Ok(self.cache.run_blocking(move |cache| cache::touch_chunks(cache, &ids)).await?)
     }
-}
-
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, chunks::Error> + Send + 'static,
-) -> Result<T, Error> {
-    Ok(tokio::task::spawn_blocking(work).await.map_err(|_| chunks::Error::Stopped)??)
 }

@@ -334,20 +334,6 @@ impl UploadSink for HttpStore {
         &'a self,
         container: &'a str,
         name: &'a str,
-        file: &'a Path,
-        headers: &'a [(String, String)],
-        producer: Option<Producer>,
-    ) -> BoxFuture<'a, Result<u64, Error>> {
-        Box::pin(async move {
-            let file = super::open_for_upload(file).await?;
-            self.upload_open(container, name, file, headers, producer).await
-        })
-    }
-
-    fn upload_open<'a>(
-        &'a self,
-        container: &'a str,
-        name: &'a str,
         file: Arc<std::fs::File>,
         headers: &'a [(String, String)],
         // Unused, because an HTTP server cannot check which attempt uploads.

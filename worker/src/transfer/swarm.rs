@@ -245,14 +245,6 @@ impl HostSwarm {
         }
     }
 
-    /// Opens a stream for pulling chunks, with compression unless the peer runs an older build.
-    async fn open_for_pulls(&self, peer: PeerId) -> Result<PeerStream, OpenError> {
-        match self.network.open(peer, Protocol::CompressedSwarm).await {
-            Err(OpenError::NotServed) => self.network.open(peer, Protocol::Swarm).await,
-            opened => opened,
-        }
-    }
-
     /// Waits until no other download of this content runs and a download slot is free.
     pub async fn acquire_permit(&self, content: ChunkId) -> Result<DownloadPermit<'_>, Error> {
         self.acquire_from(&self.file_permits, content).await
@@ -581,7 +573,7 @@ impl SwarmDownload<'_> {
                 SwarmSource::Host { .. } => SOURCE_IDLE_TIMEOUT,
             };
 
-            let open = self.swarm.open_for_pulls(peer);
+            let open = self.swarm.network.open(peer, Protocol::CompressedSwarm);
             let open_timeout =
                 if source == SwarmSource::Coordinator { OPEN_TIMEOUT * 3 } else { OPEN_TIMEOUT };
             match tokio::time::timeout(open_timeout, open).await.unwrap_or(Err(OpenError::Timeout))

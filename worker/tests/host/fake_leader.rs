@@ -168,7 +168,7 @@ impl Leader {
         let network = Network::start(config).await.unwrap();
         network.set_allowed([(worker, PeerRole::Worker)].into());
         let incoming = network.accept(Protocol::Session).unwrap();
-        tokio::spawn(want_no_output(network.accept(Protocol::Data).unwrap()));
+        tokio::spawn(want_no_output(network.accept(Protocol::ReusableData).unwrap()));
         Leader {
             network,
             incoming,

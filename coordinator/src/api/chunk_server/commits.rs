@@ -1,179 +1,160 @@
-//! Makes uploaded content a blob. The commits of a batch are proposed together, so that they share
-//! an entry of the log. Each is accepted or refused on its own.
+//! Handles the one request that stores results. Each commit of a batch is accepted or refused on
+//! its own, but they take each step together, and so share the syncs and an entry of the log:
+//!
+//! ```text
+//!            ┌─► sync the contents here ─────────────────────┐
+//! authorize ─┤                                               ├─► propose the records
+//!            └─► copy attached blobs to other coordinators ──┘
+//! ```
 
-use super::access::{self, AuthorizedTarget};
-use super::{ChunkServer, own_results, refusal_error};
-use crate::api::blob::operation::BlobOperation;
-use crate::api::blob::tier_and_tags::{TierAndTags, tags_from_header};
-use futures::future::join_all;
-use lote_core::state::blobs::{BlobAction, Headers};
-use lote_core::state::{CommandOutcome, Precondition, RefusalCode};
-use lote_shared::chunks::Manifest;
-use lote_shared::protocol_io::data::{BlobHeaders, DataResponse, Error};
-use lote_types::model::files::result_stamp::ResultStamp;
-use lote_types::model::{AccountId, Producer};
-use lote_types::protocol::content_transfer::TAGS_HEADER;
+use super::ChunkServer;
+use super::blob_commits::CheckedBlob;
+use crate::chunks::storage::{EarlyCopies, FileStorage};
+use futures::future::{join, join_all};
+use lote_shared::chunks::fetch::commit::{Upload, UploadContent};
+use lote_shared::chunks::fetch::upload::SealedChunk;
+use lote_shared::chunks::store::ChunkWriteGroup;
+use lote_shared::chunks::verify_manifest::check;
+use lote_shared::chunks::{self, ChunkStore, Manifest};
+use lote_shared::protocol_io::data::{CommitTarget, Error};
+use lote_types::model::AccountId;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
-/// Maximum total length of metadata names and values, as over HTTP.
-const METADATA_MAX: usize = 8 * 1024;
-/// Maximum length of a header that is stored with a blob, as over HTTP.
-const HEADER_MAX: usize = 1024;
-
-pub(super) struct CommitRequest {
-    pub url: String,
-    pub manifest: Manifest,
-    pub headers: BlobHeaders,
-    pub metadata: Vec<(String, String)>,
-    pub producer: Option<Producer>,
+/// A commit that has passed the checks which need no content.
+struct AuthorizedCommit {
+    content: Arc<UploadContent>,
+    target: CheckedTarget,
 }
 
-/// A commit that is authorized, and whose content is durable on this coordinator.
-struct CheckedCommit {
-    account: AccountId,
-    action: BlobAction,
-    /// The attempt that wrote the content, and its host.
-    producer: Option<(Producer, String)>,
-    only_if_new: bool,
+enum CheckedTarget {
+    Blob(Box<CheckedBlob>),
+    /// The state decides about these at the time of their proposal.
+    Other(CommitTarget),
 }
+
+type CopiesByAccount = BTreeMap<AccountId, Result<EarlyCopies, Error>>;
 
 impl ChunkServer<'_> {
-    /// Returns an answer for each request.
-    pub(super) async fn commit(
-        &mut self,
-        requests: Vec<CommitRequest>,
-    ) -> Vec<Result<DataResponse, Error>> {
-        let mut checked = Vec::new();
-        for request in requests {
-            checked.push(self.check_commit(request).await);
+    /// Returns an outcome for each upload.
+    pub(super) async fn commit(&mut self, uploads: Vec<Upload>) -> Vec<Result<(), Error>> {
+        let mut commits = Vec::new();
+        for upload in uploads {
+            commits.push(self.authorize_commit(upload).await);
         }
+
+        let storage = &self.api.storage;
+        let (synced, copies) = join(self.sync_all(&commits), copy_early(storage, &commits)).await;
 
         let server = &*self;
-        let proposals = checked.into_iter().map(|commit| async { server.propose(commit?).await });
-        let answers = join_all(proposals).await;
+        let copies = &copies;
+        let propose = |(commit, synced): (Result<_, Error>, Result<(), Error>)| async move {
+            let commit = commit?;
+            synced?;
+            server.propose(commit, copies).await
+        };
+        let outcomes = join_all(commits.into_iter().zip(synced).map(propose)).await;
 
-        // From now on, the blobs' records protect their chunks.
-        if answers.iter().all(Result::is_ok) && self.durable_files.is_empty() {
+        // From now on, the records protect their chunks.
+        if outcomes.iter().all(Result::is_ok) {
             self.hold = None;
         }
-        answers
+        outcomes
     }
 
-    async fn check_commit(&mut self, request: CommitRequest) -> Result<CheckedCommit, Error> {
-        let CommitRequest { url, manifest, headers, mut metadata, producer } = request;
-        let AuthorizedTarget { account, container, blob, only_if_new } =
-            access::authorize(self.api, &url, BlobOperation::PutBlob, self.caller.address).await?;
-        let headers = validate_headers(headers)?;
-        let tags = take_tags(&mut metadata)?;
-        check_metadata(&metadata)?;
-        self.make_durable(manifest).await?;
-
-        let condition = match ResultStamp::find(&metadata).filter(|_| !only_if_new) {
-            Some(stamp) => self.replace_only_own(account, &container, &blob, &stamp).await?,
-            None => Precondition {
-                if_none_match: only_if_new.then(|| vec!["*".to_owned()]),
-                ..Precondition::default()
-            },
+    async fn authorize_commit(&self, upload: Upload) -> Result<AuthorizedCommit, Error> {
+        let Upload { content, target } = upload;
+        let target = match target {
+            CommitTarget::Blob(blob) => {
+                CheckedTarget::Blob(Box::new(self.check_blob(*blob, content.manifest()).await?))
+            }
+            other => {
+                self.check_result(&other, content.manifest())?;
+                CheckedTarget::Other(other)
+            }
         };
-        let mut metadata = own_results::seal(metadata, &blob, &manifest);
-        if let Some(tags) = tags {
-            metadata = tags.join(metadata);
+        Ok(AuthorizedCommit { content: Arc::new(content), target })
+    }
+
+    /// Makes the contents durable on this coordinator, in one blocking call. Returns an outcome for
+    /// each commit.
+    async fn sync_all(
+        &mut self,
+        commits: &[Result<AuthorizedCommit, Error>],
+    ) -> Vec<Result<(), Error>> {
+        let content_of = |commit: &Result<AuthorizedCommit, Error>| {
+            let content = &commit.as_ref().ok()?.content;
+            (content.manifest() != Manifest::empty()).then(|| Arc::clone(content))
+        };
+        let contents: Vec<_> = commits.iter().map(content_of).collect();
+        if contents.iter().all(Option::is_none) {
+            return vec![Ok(()); commits.len()];
         }
-        let action = BlobAction::Put {
-            container,
-            blob,
-            condition,
-            content: manifest,
-            headers,
-            metadata,
-            composed: None,
-        };
 
-        let producer = match (producer, self.caller.peer) {
-            (None, _) => None,
-            (Some(producer), Some(peer)) => Some((producer, peer.to_string())),
-            (Some(_), None) => {
-                return Err(Error::Denied("only a worker may upload a task's output".into()));
+        let store = self.api.storage.chunks.clone();
+        let sync = move |group: &mut ChunkWriteGroup| {
+            let mut outcomes = Vec::new();
+            for content in &contents {
+                let added = content.as_ref().map_or(Ok(()), |it| add_content(&store, group, it));
+                outcomes.push(added.map_err(super::store_error));
             }
+            group.commit().map(|()| outcomes)
         };
-        Ok(CheckedCommit { account, action, producer, only_if_new })
+        self.with_group(sync).await.unwrap_or_else(|error| vec![Err(error); commits.len()])
     }
 
-    async fn propose(&self, commit: CheckedCommit) -> Result<DataResponse, Error> {
-        let CheckedCommit { account, action, producer, only_if_new } = commit;
-        let reply = self.api.storage.propose(account, action, producer).await;
-
-        match reply.map_err(|error| Error::Busy(error.to_string()))? {
-            Ok(CommandOutcome::Blob(version)) => {
-                Ok(DataResponse::Committed { etag: version.etag_text() })
+    async fn propose(
+        &self,
+        commit: AuthorizedCommit,
+        copies: &CopiesByAccount,
+    ) -> Result<(), Error> {
+        let AuthorizedCommit { content, target } = commit;
+        match target {
+            CheckedTarget::Blob(blob) => {
+                let copies = match *content {
+                    UploadContent::Attached(_) => copies.get(&blob.account).cloned().transpose()?,
+                    UploadContent::Sent(_) => None,
+                };
+                self.propose_blob(*blob, copies).await
             }
-            Ok(_) => Err(Error::Failed(
-                "internal error: saving the blob returned an unexpected result".into(),
-            )),
-            // The next try sees the blob that has just been written, and decides again.
-            Err(refusal) if !only_if_new && own_results::has_lost_race(refusal.code) => {
-                Err(Error::Busy("the blob has changed during the upload".into()))
-            }
-            Err(refusal) if refusal.code == RefusalCode::BlobAlreadyExists => Err(Error::Denied(
-                "the blob already exists, and the shared access signature does not allow \
-                 overwriting it"
-                    .into(),
-            )),
-            Err(refusal) if refusal.code == RefusalCode::PersonalLimitReached => {
-                Err(Error::Denied(refusal.detail))
-            }
-            Err(refusal) => Err(refusal_error(refusal.code)),
+            CheckedTarget::Other(target) => self.record_result(target, content.manifest()).await,
         }
     }
 }
 
-fn validate_headers(headers: BlobHeaders) -> Result<Headers, Error> {
-    let values = [
-        &headers.content_type,
-        &headers.content_encoding,
-        &headers.content_language,
-        &headers.content_disposition,
-        &headers.cache_control,
-    ];
-    if values
-        .into_iter()
-        .flatten()
-        .any(|text| text.len() > HEADER_MAX || text.contains(['\r', '\n', '\0']))
-    {
-        return Err(Error::Invalid(
-            "a header of the blob is too long or contains a line break".into(),
-        ));
+fn add_content(
+    store: &ChunkStore,
+    group: &mut ChunkWriteGroup,
+    content: &UploadContent,
+) -> Result<(), chunks::Error> {
+    match content {
+        UploadContent::Attached(chunk) => group.add_sealed(chunk.id, &chunk.seal, &chunk.bytes),
+        UploadContent::Sent(manifest) => {
+            // The chunks of this conversation can be read only under their final names.
+            group.flush()?;
+            check(store, group, manifest)
+        }
     }
-
-    Ok(Headers {
-        content_type: headers.content_type,
-        content_encoding: headers.content_encoding,
-        content_language: headers.content_language,
-        content_disposition: headers.content_disposition,
-        cache_control: headers.cache_control,
-        content_md5: headers.content_md5,
-    })
 }
 
-/// Takes the blob's tags out of a commit's metadata.
-fn take_tags(metadata: &mut Vec<(String, String)>) -> Result<Option<TierAndTags>, Error> {
-    let Some(index) = metadata.iter().position(|(name, _)| name == TAGS_HEADER) else {
-        return Ok(None);
-    };
-
-    let (_, text) = metadata.remove(index);
-    let tags = tags_from_header(&text).map_err(|error| Error::Invalid(error.detail))?;
-    Ok(Some(TierAndTags { tags, ..TierAndTags::default() }))
-}
-
-fn check_metadata(metadata: &[(String, String)]) -> Result<(), Error> {
-    let size: usize = metadata.iter().map(|(name, value)| name.len() + value.len()).sum();
-    let is_name = |name: &str| {
-        name.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_')
-            && name.bytes().next().is_some_and(|b| !b.is_ascii_digit())
-    };
-    if size <= METADATA_MAX && metadata.iter().all(|(name, _)| is_name(name)) {
-        Ok(())
-    } else {
-        Err(Error::Invalid("the blob's metadata is too long or contains an invalid name".into()))
+/// Copies the attached blobs from memory, so that all coordinators sync them at the same time.
+async fn copy_early(
+    storage: &FileStorage,
+    commits: &[Result<AuthorizedCommit, Error>],
+) -> CopiesByAccount {
+    let mut files: BTreeMap<AccountId, (&CheckedBlob, Vec<&SealedChunk>)> = BTreeMap::new();
+    for commit in commits.iter().flatten() {
+        if let CheckedTarget::Blob(blob) = &commit.target
+            && let UploadContent::Attached(chunk) = &*commit.content
+        {
+            files.entry(blob.account).or_insert((blob, Vec::new())).1.push(chunk);
+        }
     }
+
+    let mut copies = CopiesByAccount::new();
+    for (account, (first, chunks)) in files {
+        let copied = storage.copy_early(account, &first.action, &chunks).await;
+        copies.insert(account, copied.map_err(|error| Error::Busy(error.to_string())));
+    }
+    copies
 }

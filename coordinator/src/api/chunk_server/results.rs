@@ -6,26 +6,60 @@ use lote_core::state::blobs::BlobAction;
 use lote_core::state::jobs::results::{ResultSlot, UnstoredTasks};
 use lote_core::state::{Cluster, RefusalCode};
 use lote_shared::chunks::Manifest;
-use lote_shared::protocol_io::data::{DataResponse, Error};
-use lote_types::model::{AccountId, NodeKey, Producer};
-use lote_types::protocol::log_ends::LogEnds;
-use lote_types::protocol::output_archives::{
-    ArchivedTask, MissingOutput, OutputPart, OutputQuery, TASKS_MAX,
-};
-use lote_types::protocol::snapshot_results::{ResultKind, ResultMetadata, ResultTicket};
+use lote_shared::protocol_io::data::{CommitTarget, DataResponse, Error};
+use lote_types::model::{AccountId, Producer};
+use lote_types::protocol::output_archives::{MissingOutput, OutputPart, OutputQuery, TASKS_MAX};
+use lote_types::protocol::snapshot_results::{ResultKind, ResultTicket};
 
 impl ChunkServer<'_> {
-    pub(super) async fn store_result(
-        &mut self,
-        producer: Producer,
-        ticket: Option<&ResultTicket>,
-        manifest: Manifest,
-        details: ResultMetadata,
-    ) -> Result<DataResponse, Error> {
-        self.make_durable(manifest).await?;
-        let (account, actions) =
-            self.read_slot(producer, ticket, |slot| slot.store(manifest, details)).await?;
-        self.propose_in_order(account, actions.map_err(refusal_error)?).await
+    /// The checks of a commit that need neither its content nor the state.
+    pub(super) fn check_result(
+        &self,
+        target: &CommitTarget,
+        content: Manifest,
+    ) -> Result<(), Error> {
+        match target {
+            CommitTarget::LogEnds { ends, .. } if !ends.describes(content.length) => {
+                let reason = "the task's logs are too long, or their declared lengths do not match \
+                              the uploaded data";
+                Err(Error::Invalid(reason.into()))
+            }
+            CommitTarget::OutputArchive { tasks, .. } => check_task_count(tasks.len()),
+            CommitTarget::Copy => self.check_may_copy(),
+            _ => Ok(()),
+        }
+    }
+
+    /// Proposes the records of durable content that is no blob of a user.
+    pub(super) async fn record_result(
+        &self,
+        target: CommitTarget,
+        content: Manifest,
+    ) -> Result<(), Error> {
+        let (account, actions) = match target {
+            CommitTarget::Changes { producer, ticket, facts } => {
+                let store = |slot: ResultSlot| slot.store(content, *facts);
+                let (account, actions) = self.read_slot(producer, ticket.as_ref(), store).await?;
+                (account, actions.map_err(refusal_error)?)
+            }
+            CommitTarget::LogEnds { producer, ends } => {
+                let store = |cluster: &Cluster, peer: &str| {
+                    cluster.store_logs(producer, peer, content, ends)
+                };
+                self.read_for_host(store).await?
+            }
+            CommitTarget::OutputArchive { node, part, tasks } => {
+                let store = |cluster: &Cluster, peer: &str| {
+                    Some(cluster.store_archive(node, peer, part, content, &tasks))
+                };
+                // The output of deleted tasks is not needed any more.
+                let Some(records) = self.read_for_host(store).await? else { return Ok(()) };
+                records
+            }
+            CommitTarget::Copy => return Ok(()),
+            CommitTarget::Blob(_) => unreachable!("a blob is proposed with its conditions"),
+        };
+        self.propose_in_order(account, actions).await.map(drop)
     }
 
     /// Refuses a result before its upload takes room on this coordinator's disk.
@@ -60,26 +94,6 @@ impl ChunkServer<'_> {
         self.propose_in_order(account, actions).await
     }
 
-    pub(super) async fn store_logs(
-        &mut self,
-        producer: Producer,
-        manifest: Manifest,
-        ends: LogEnds,
-    ) -> Result<DataResponse, Error> {
-        if !ends.describes(manifest.length) {
-            return Err(Error::Invalid(
-                "the task's logs are too long, or their declared lengths do not match the uploaded \
-                 data".into(),
-            ));
-        }
-        self.make_durable(manifest).await?;
-
-        let storing =
-            |cluster: &Cluster, peer: &str| cluster.store_logs(producer, peer, manifest, ends);
-        let (account, actions) = self.read_for_host(storing).await?;
-        self.propose_in_order(account, actions).await
-    }
-
     pub(super) async fn missing_output(&self, query: OutputQuery) -> Result<DataResponse, Error> {
         check_task_count(query.tasks.len())?;
         // Nothing is missing of a node that the cluster has forgotten.
@@ -108,26 +122,6 @@ impl ChunkServer<'_> {
         };
         let reading = tokio::task::spawn_blocking(add_patterns);
         reading.await.map_err(|error| Error::Failed(error.to_string()))?
-    }
-
-    pub(super) async fn store_archive(
-        &mut self,
-        node: NodeKey,
-        part: OutputPart,
-        manifest: Manifest,
-        tasks: &[ArchivedTask],
-    ) -> Result<DataResponse, Error> {
-        check_task_count(tasks.len())?;
-        self.make_durable(manifest).await?;
-
-        let storing = |cluster: &Cluster, peer: &str| {
-            Some(cluster.store_archive(node, peer, part, manifest, tasks))
-        };
-        match self.read_for_host(storing).await? {
-            Some((account, actions)) => self.propose_in_order(account, actions).await,
-            // The output of deleted tasks is not needed any more.
-            None => Ok(DataResponse::Kept),
-        }
     }
 
     async fn read_slot<T>(

@@ -5,14 +5,14 @@ use crate::api::blob::tests::rig::{KEY, Rig};
 use crate::auth::blob::sas::{ContainerSas, sign_container};
 use lote_core::state::blobs::BlobAction;
 use lote_shared::chunks::fetch::DataClient;
-use lote_shared::chunks::fetch::small_file::SmallUpload;
+use lote_shared::chunks::fetch::commit::{Upload, UploadContent};
 use lote_shared::chunks::store::DiskReservation;
 use lote_shared::chunks::{CHUNK, ChunkLayout, ChunkStore, FileWriter, read};
-use lote_shared::protocol_io::data::BlobHeaders;
+use lote_shared::network::Protocol;
+use lote_shared::protocol_io::data::{self, BlobHeaders, BlobTarget, Commit, CommitTarget};
 use lote_types::model::Timestamp;
 use std::sync::Arc;
-use tokio::io::DuplexStream;
-use tokio::sync::Semaphore;
+use tokio::io::{AsyncWriteExt, DuplexStream};
 
 fn bytes(length: usize, seed: u8) -> Vec<u8> {
     let mut out = vec![0; length];
@@ -20,7 +20,7 @@ fn bytes(length: usize, seed: u8) -> Vec<u8> {
     out
 }
 
-fn url(rig: &Rig, path: &str, permissions: &str) -> String {
+pub(crate) fn url(rig: &Rig, path: &str, permissions: &str) -> String {
     let expiry = Timestamp(rig.now().0 + 60_000);
     let sas = ContainerSas {
         account: "acct",
@@ -33,11 +33,24 @@ fn url(rig: &Rig, path: &str, permissions: &str) -> String {
     format!("http://127.0.0.1:11001/acct/{path}?{}", sign_container(&sas))
 }
 
-fn connect(rig: &Rig) -> DataClient<DuplexStream> {
+pub(crate) fn blob_at(url: String) -> CommitTarget {
+    CommitTarget::Blob(Box::new(BlobTarget { url, ..BlobTarget::default() }))
+}
+
+fn limits() -> Arc<StreamLimits> {
+    Arc::new(StreamLimits::of(Protocol::Commit))
+}
+
+pub(crate) fn connect(rig: &Rig) -> DataClient<DuplexStream> {
+    DataClient::new(open_stream(rig, StreamPeer::default(), &limits()))
+}
+
+fn open_stream(rig: &Rig, caller: StreamPeer, limits: &Arc<StreamLimits>) -> DuplexStream {
     let (near, mut far) = tokio::io::duplex(256 * 1024);
     let api = rig.api.clone();
-    tokio::spawn(async move { serve_stream(&mut far, &api, StreamPeer::default()).await });
-    DataClient::new(near)
+    let limits = Arc::clone(limits);
+    tokio::spawn(async move { serve_stream(&mut far, &api, caller, &limits).await });
+    near
 }
 
 fn cache() -> (tempfile::TempDir, ChunkStore) {
@@ -79,14 +92,18 @@ async fn content_goes_up_without_what_is_there_and_is_committed() {
         client.give(&store, &manifest).await.unwrap();
         let headers =
             BlobHeaders { content_type: Some("text/plain".into()), ..BlobHeaders::default() };
-        let target = url(&rig, "cont/out", "w");
-        let etag = client
-            .commit(&target, &manifest, headers, vec![("k".into(), "v".into())], None)
+        let target = BlobTarget {
+            url: url(&rig, "cont/out", "w"),
+            headers,
+            metadata: vec![("k".into(), "v".into())],
+            ..BlobTarget::default()
+        };
+        client
+            .commit(UploadContent::Sent(manifest), CommitTarget::Blob(target.into()))
             .await
             .unwrap();
         let get = rig.get("/acct/cont/out").await;
         assert!(get.body == data);
-        assert_eq!(get.header("etag"), format!("\"{etag}\""));
         assert_eq!((get.header("content-type"), get.header("x-ms-meta-k")), ("text/plain", "v"));
     }
 }
@@ -112,7 +129,7 @@ async fn credentials_are_checked_as_over_http() {
     let empty = Manifest::empty();
     let mut commit = async |name: &str, letters: &str| {
         let target = url(&rig, name, letters);
-        client.commit(&target, &empty, BlobHeaders::default(), Vec::new(), None).await
+        client.commit(UploadContent::Sent(empty), blob_at(target)).await
     };
     assert!(commit("cont/new", "c").await.is_ok());
     assert!(matches!(commit("cont/new", "c").await, Err(fetch::Error::Refused(Error::Denied(_)))));
@@ -140,8 +157,7 @@ async fn a_manifest_that_is_not_true_is_refused() {
         FileWriter::new(&store, ()).copy_from(bytes(3 * CHUNK, 6).as_slice()).unwrap();
     let mut client = connect(&rig);
     let target = url(&rig, "cont/out", "w");
-    let nothing_there =
-        client.commit(&target, &good, BlobHeaders::default(), Vec::new(), None).await;
+    let nothing_there = client.commit(UploadContent::Sent(good), blob_at(target.clone())).await;
     assert!(matches!(nothing_there, Err(fetch::Error::Refused(Error::Missing(_)))));
     client.give(&store, &good).await.unwrap();
     for bad in [
@@ -151,7 +167,7 @@ async fn a_manifest_that_is_not_true_is_refused() {
         Manifest { tree: ChunkLayout::Composed { depth: 1 }, ..good },
         Manifest { length: 1 << 60, ..good },
     ] {
-        let refused = client.commit(&target, &bad, BlobHeaders::default(), Vec::new(), None).await;
+        let refused = client.commit(UploadContent::Sent(bad), blob_at(target.clone())).await;
         let refused = match refused {
             Err(fetch::Error::Refused(error)) => error,
             other => panic!("{bad:?}: {other:?}"),
@@ -159,45 +175,47 @@ async fn a_manifest_that_is_not_true_is_refused() {
         assert!(matches!(refused, Error::Invalid(_) | Error::Missing(_)), "{bad:?}: {refused}");
     }
     let metadata = vec![("a-b".to_owned(), String::new())];
-    let refused = client.commit(&target, &good, BlobHeaders::default(), metadata, None).await;
+    let invalid = BlobTarget { url: target.clone(), metadata, ..BlobTarget::default() };
+    let refused =
+        client.commit(UploadContent::Sent(good), CommitTarget::Blob(invalid.into())).await;
     assert!(matches!(refused, Err(fetch::Error::Refused(Error::Invalid(_)))));
-    assert!(client.commit(&target, &good, BlobHeaders::default(), Vec::new(), None).await.is_ok());
+    assert!(client.commit(UploadContent::Sent(good), blob_at(target.clone())).await.is_ok());
     assert!(rig.get("/acct/cont/out").await.body == data);
 }
 
 #[actix_rt::test]
-async fn a_small_file_that_is_synced_at_once_proves_only_its_own_manifest() {
+async fn an_attached_file_must_be_what_its_commit_says() {
     let rig = Rig::new();
-    let (root, seal) = Seal::of(b"small", ChunkPosition::Whole);
-    let own = Manifest { length: 5, root, tree: ChunkLayout::Chunk };
-    let longer = Manifest { length: 6, ..own };
-    let absent = Manifest { root: ChunkId([7; 32]), ..own };
+    rig.create("cont").await;
+    let own = UploadContent::of_bytes(b"small".to_vec()).manifest();
+    let shorter = Manifest { length: 4, ..own };
+    let huge = Manifest { length: 1 << 60, ..own };
 
-    for manifest in [own, longer, absent] {
-        let mut server = ChunkServer::new(&rig.api, StreamPeer::default());
-        let chunk = ReceivedChunk { id: root, seal: seal.clone(), bytes: b"small".to_vec() };
-        server.put(vec![chunk]).await.unwrap();
+    for content in [shorter, huge, own] {
+        let target = blob_at(url(&rig, "cont/out", "w"));
+        let request = DataRequest::Commit(vec![Commit { content, is_attached: true, target }]);
+        let (mut near, mut far) = tokio::io::duplex(1 << 20);
+        data::send(&mut near, &request).await.unwrap();
+        near.write_all(b"small").await.unwrap();
+        near.shutdown().await.unwrap();
 
-        assert!(rig.api.storage.chunks.contains(root));
-        assert_eq!(server.make_durable(manifest).await.is_ok(), manifest == own, "{manifest:?}");
+        let served = serve_stream(&mut far, &rig.api, StreamPeer::default(), &limits()).await;
+        assert_eq!(served.is_ok(), content == own, "{content:?}");
+        assert_eq!(rig.get("/acct/cont/out").await.status == 200, content == own);
     }
 }
 
 #[actix_rt::test]
-async fn the_chunks_that_follow_a_small_file_are_kept_too() {
+async fn a_small_file_does_not_wait_behind_large_ones() {
     let rig = Rig::new();
-    let coordinator = StreamPeer { is_coordinator: true, ..StreamPeer::default() };
-    let mut server = ChunkServer::new(&rig.api, coordinator);
+    rig.create("cont").await;
+    let limits = limits();
+    limits.long_transfers.forget_permits(usize::MAX);
 
-    let mut ids = Vec::new();
-    for content in [bytes(10, 1), bytes(10, 2)] {
-        let (id, seal) = Seal::of(&content, ChunkPosition::Whole);
-        server.put(vec![ReceivedChunk { id, seal, bytes: content }]).await.unwrap();
-        ids.push(id);
-    }
-    server.keep().await.unwrap();
-
-    assert!(ids.into_iter().all(|id| rig.api.storage.chunks.contains(id)));
+    let mut client = DataClient::new(open_stream(&rig, StreamPeer::default(), &limits));
+    let target = blob_at(url(&rig, "cont/out", "w"));
+    client.commit(UploadContent::of_bytes(vec![1]), target).await.unwrap();
+    assert_eq!(rig.get("/acct/cont/out").await.body, vec![1]);
 }
 
 #[actix_rt::test]
@@ -215,7 +233,7 @@ async fn wrong_bytes_are_never_kept() {
         DataRequest::Put { id: manifest.root, length: good.len() as u32, trailer: trailer.clone() };
     data::send(&mut near, &put).await.unwrap();
     near.write_all(&good).await.unwrap();
-    let ended = serve_stream(&mut far, &rig.api, StreamPeer::default()).await;
+    let ended = serve_stream(&mut far, &rig.api, StreamPeer::default(), &limits()).await;
     assert!(matches!(ended, Err(fetch::Error::WrongChunk { .. })));
     assert!(!rig.api.storage.chunks.contains(manifest.root));
     // The client refuses a wrong chunk from a server.
@@ -240,11 +258,11 @@ async fn nonsense_on_the_wire_ends_the_conversation() {
         let (mut near, mut far) = tokio::io::duplex(1 << 20);
         near.write_all(garbage).await.unwrap();
         near.shutdown().await.unwrap();
-        assert!(serve_stream(&mut far, &rig.api, StreamPeer::default()).await.is_err());
+        assert!(serve_stream(&mut far, &rig.api, StreamPeer::default(), &limits()).await.is_err());
     }
     let (mut near, mut far) = tokio::io::duplex(1 << 20);
     near.write_all(&[0; 4]).await.unwrap();
-    assert!(serve_stream(&mut far, &rig.api, StreamPeer::default()).await.is_ok());
+    assert!(serve_stream(&mut far, &rig.api, StreamPeer::default(), &limits()).await.is_ok());
 }
 
 #[actix_rt::test]
@@ -269,20 +287,12 @@ async fn the_sweeper_removes_what_was_detached() {
 async fn a_worker_has_nothing_kept_without_a_signature() {
     let rig = Rig::new();
     let mut client = connect(&rig);
-    let refused = client.keep().await.unwrap_err();
-    assert!(matches!(refused, fetch::Error::Refused(Error::Denied(_))), "{refused}");
-}
+    let kept = client.keep().await;
+    let copied = client.commit(UploadContent::of_bytes(vec![1]), CommitTarget::Copy).await;
 
-fn connect_reusable(
-    rig: &Rig,
-    caller: StreamPeer,
-    permits: &Arc<Semaphore>,
-) -> DataClient<DuplexStream> {
-    let (near, mut far) = tokio::io::duplex(256 * 1024);
-    let api = rig.api.clone();
-    let permits = Arc::clone(permits);
-    tokio::spawn(async move { serve_reusable_stream(&mut far, &api, caller, &permits).await });
-    DataClient::new(near)
+    for refused in [kept, copied] {
+        assert!(matches!(refused, Err(fetch::Error::Refused(Error::Denied(_)))), "{refused:?}");
+    }
 }
 
 #[actix_rt::test]
@@ -311,21 +321,24 @@ async fn a_small_file_comes_with_its_manifest_unless_the_caller_knows_it() {
 async fn a_thousand_idle_streams_hold_no_permit_and_no_chunks() {
     let rig = Rig::new();
     rig.create("cont").await;
-    let permits = Arc::new(Semaphore::new(1));
+    let limits = limits();
+    let free_turns =
+        || limits.long_transfers.available_permits() + limits.short_transfers.available_permits();
+    let all_turns = free_turns();
     let blob = url(&rig, "cont/file", "rw");
 
     let mut idle = Vec::new();
     for host in 0..1_000 {
-        let mut client = connect_reusable(&rig, StreamPeer::default(), &permits);
+        let mut client = DataClient::new(open_stream(&rig, StreamPeer::default(), &limits));
         if host % 100 == 0 {
-            let headers = BlobHeaders::default();
-            client.commit_bytes(&blob, b"file".to_vec(), headers, Vec::new(), None).await.unwrap();
+            let content = UploadContent::of_bytes(b"file".to_vec());
+            client.commit(content, blob_at(blob.clone())).await.unwrap();
         } else {
             assert_eq!(client.read(&blob, None).await.unwrap().bytes.unwrap(), b"file");
         }
         idle.push(client);
 
-        assert_eq!(permits.available_permits(), 1);
+        assert_eq!(free_turns(), all_turns);
         assert_eq!(rig.api.storage.chunks.oldest_hold(), None);
     }
 
@@ -333,7 +346,7 @@ async fn a_thousand_idle_streams_hold_no_permit_and_no_chunks() {
     let (_folder, store) = cache();
     let (manifest, ()) = FileWriter::new(&store, ()).copy_from(&b"other"[..]).unwrap();
     idle[0].give(&store, &manifest).await.unwrap();
-    assert_eq!(permits.available_permits(), 0);
+    assert_eq!(free_turns(), all_turns - 1);
     assert!(rig.api.storage.chunks.oldest_hold().is_some());
 }
 
@@ -344,7 +357,7 @@ async fn only_a_read_that_came_with_a_listing_shares_its_wait_for_the_log() {
     rig.put("/acct/cont/in", &[], b"input").await;
     let container = url(&rig, "cont", "rl");
     let blob = url(&rig, "cont/in", "rl");
-    let mut client = connect_reusable(&rig, StreamPeer::default(), &Arc::new(Semaphore::new(1)));
+    let mut client = connect(&rig);
 
     // Each wait applies one of these actions.
     let create = |n| BlobAction::ContainerCreate { name: format!("new{n}"), metadata: Vec::new() };
@@ -368,7 +381,7 @@ async fn a_batch_of_reads_waits_once_for_the_log_and_each_read_has_its_own_answe
     for name in ["a", "b"] {
         rig.put(&format!("/acct/cont/{name}"), &[], name.as_bytes()).await;
     }
-    let mut client = connect_reusable(&rig, StreamPeer::default(), &Arc::new(Semaphore::new(1)));
+    let mut client = connect(&rig);
     let create = |n| BlobAction::ContainerCreate { name: format!("new{n}"), metadata: Vec::new() };
     rig.local.behind.lock().extend((0..10).map(create));
 
@@ -387,36 +400,23 @@ async fn a_batch_of_reads_waits_once_for_the_log_and_each_read_has_its_own_answe
     assert_eq!(rig.local.behind.lock().len(), 9);
 }
 
-/// The stream that is not reusable handles one request at a time, as earlier releases do.
 #[actix_rt::test]
 async fn a_refused_upload_does_not_affect_the_others_of_its_batch() {
-    for is_reusable in [true, false] {
-        let rig = Rig::new();
-        rig.create("cont").await;
-        let permits = Arc::new(Semaphore::new(1));
-        let mut client = if is_reusable {
-            connect_reusable(&rig, StreamPeer::default(), &permits)
-        } else {
-            connect(&rig)
-        };
+    let rig = Rig::new();
+    rig.create("cont").await;
 
-        let contents =
-            [bytes(20_000, 1), Vec::new(), bytes(5, 2), bytes(20_000, 1), bytes(65_536, 3)];
-        let upload = |(number, bytes): (usize, &Vec<u8>)| SmallUpload {
-            url: url(&rig, &format!("cont/{number}"), if number == 2 { "r" } else { "w" }),
-            bytes: bytes.clone(),
-            headers: BlobHeaders::default(),
-            metadata: Vec::new(),
-            producer: None,
-        };
-        let uploads = contents.iter().enumerate().map(upload).collect();
-        let committed = client.commit_batch(uploads).await.unwrap();
+    let contents = [bytes(20_000, 1), Vec::new(), bytes(5, 2), bytes(20_000, 1), bytes(65_536, 3)];
+    let upload = |(number, bytes): (usize, &Vec<u8>)| Upload {
+        content: UploadContent::of_bytes(bytes.clone()),
+        target: blob_at(url(&rig, &format!("cont/{number}"), if number == 2 { "r" } else { "w" })),
+    };
+    let uploads = contents.iter().enumerate().map(upload).collect();
+    let committed = connect(&rig).commit_batch(uploads).await.unwrap();
 
-        assert!(matches!(committed[2], Err(Error::Denied(_))), "{committed:?}");
-        for number in [0, 1, 3, 4] {
-            assert!(committed[number].is_ok(), "{committed:?}");
-            assert!(rig.get(&format!("/acct/cont/{number}")).await.body == contents[number]);
-        }
+    assert!(matches!(committed[2], Err(Error::Denied(_))), "{committed:?}");
+    for number in [0, 1, 3, 4] {
+        assert!(committed[number].is_ok(), "{committed:?}");
+        assert!(rig.get(&format!("/acct/cont/{number}")).await.body == contents[number]);
     }
 }
 
@@ -437,17 +437,16 @@ async fn a_full_disk_is_the_error_of_a_small_file_and_of_its_second_copy() {
         rig.api.storage.chunks.clone().with_disk_reservation(Arc::new(FullDisk));
 
     let target = url(&rig, "cont/out", "w");
-    let headers = BlobHeaders::default();
-    let upload = connect(&rig).commit_bytes(&target, vec![1], headers, Vec::new(), None).await;
+    let upload = connect(&rig).commit(UploadContent::of_bytes(vec![1]), blob_at(target)).await;
     assert!(matches!(upload, Err(fetch::Error::Refused(Error::Busy(_)))), "{upload:?}");
     assert_eq!(rig.get("/acct/cont/out").await.status, 404);
 
     // A coordinator gets its answer even while workers have all permits.
     let coordinator = StreamPeer { is_coordinator: true, ..StreamPeer::default() };
-    let mut client = connect_reusable(&rig, coordinator, &Arc::new(Semaphore::new(0)));
-    let (_folder, store) = cache();
-    let (manifest, ()) = FileWriter::new(&store, ()).copy_from(&b"copy"[..]).unwrap();
-    let copy = client.keep_small_file(&store, manifest.root).await;
+    let limits = limits();
+    limits.short_transfers.forget_permits(usize::MAX);
+    let mut client = DataClient::new(open_stream(&rig, coordinator, &limits));
+    let copy = client.commit(UploadContent::of_bytes(vec![2]), CommitTarget::Copy).await;
     assert!(matches!(copy, Err(fetch::Error::Refused(Error::Busy(_)))), "{copy:?}");
 }
 

@@ -2,7 +2,8 @@
 
 use super::*;
 use crate::api::blob::tests::rig::Rig;
-use crate::api::chunk_server::{StreamPeer, serve_stream};
+use crate::api::chunk_server::tests::{blob_at, connect, url};
+use crate::api::chunk_server::{StreamLimits, StreamPeer, serve_stream};
 use lote_shared::chunks::{CHUNK, read};
 use lote_shared::network::{NetworkConfig, PeerIdentity, PeerRole};
 
@@ -42,19 +43,22 @@ async fn places(count: usize) -> Vec<TestCoordinator> {
         let mut rig = Rig::new();
         let replicas = ReplicaClient::new(network.clone(), Arc::new(move || others.clone().into()));
         rig.api.storage = rig.api.storage.with_replicas(replicas);
-        let mut incoming = network.accept(Protocol::Data).unwrap();
-        let api = rig.api.clone();
-        tokio::spawn(async move {
-            while let Some((_, mut stream)) = incoming.next().await {
-                let api = api.clone();
-                tokio::spawn(async move {
-                    let caller = StreamPeer { is_coordinator: true, ..StreamPeer::default() };
-                    if serve_stream(&mut stream, &api, caller).await.is_ok() {
-                        stream.close().await;
-                    }
-                });
-            }
-        });
+        for protocol in [Protocol::Commit, Protocol::ReusableData] {
+            let mut incoming = network.accept(protocol).unwrap();
+            let api = rig.api.clone();
+            tokio::spawn(async move {
+                while let Some((_, mut stream)) = incoming.next().await {
+                    let api = api.clone();
+                    tokio::spawn(async move {
+                        let caller = StreamPeer { is_coordinator: true, ..StreamPeer::default() };
+                        let limits = StreamLimits::of(protocol);
+                        if serve_stream(&mut stream, &api, caller, &limits).await.is_ok() {
+                            stream.close().await;
+                        }
+                    });
+                }
+            });
+        }
         places.push(TestCoordinator { rig, network: network.clone() });
     }
     places
@@ -153,6 +157,26 @@ async fn without_a_second_coordinator_the_write_is_refused() {
     assert_eq!(known, Some(false), "nothing is half done");
     // An empty blob needs no second copy.
     assert_eq!(places[0].put(b"").await, 201);
+}
+
+#[actix_rt::test]
+async fn a_batch_of_results_is_acknowledged_only_with_its_second_copies() {
+    let places = places(2).await;
+    let rig = &places[0].rig;
+    rig.create("cont").await;
+    let upload = |seed: u8| Upload {
+        content: UploadContent::of_bytes(bytes(20_000, seed)),
+        target: blob_at(url(rig, &format!("cont/{seed}"), "w")),
+    };
+
+    let outcomes = connect(rig).commit_batch(vec![upload(1), upload(2)]).await.unwrap();
+    assert_eq!(outcomes, [Ok(()), Ok(())]);
+    assert_eq!([places[0].count(), places[1].count()], [2, 2]);
+
+    places[1].network.shutdown().await;
+    let outcomes = connect(rig).commit_batch(vec![upload(3)]).await.unwrap();
+    assert!(matches!(outcomes[..], [Err(data::Error::Busy(_))]), "{outcomes:?}");
+    assert_eq!(rig.get("/acct/cont/3").await.status, 404);
 }
 
 #[actix_rt::test]

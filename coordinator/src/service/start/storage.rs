@@ -3,6 +3,7 @@
 
 use super::{HealthChecks, StartContext};
 use crate::api::blob::BlobApi;
+use crate::api::chunk_server::StreamLimits;
 use crate::chunks::copies_status::CopiesStatus;
 use crate::chunks::maintenance::{ChunkMaintenance, rpc};
 use crate::chunks::peer_coordinators::{LeavingCoordinators, PeerCoordinatorsFn};
@@ -103,10 +104,17 @@ impl StorageServices {
     ) -> Result<(), Error> {
         let StartContext { network, engine, background, .. } = context;
 
-        for protocol in [Protocol::ReusableData, Protocol::Data, Protocol::Output] {
+        for protocol in
+            [Protocol::Commit, Protocol::ReusableData, Protocol::Data, Protocol::OutputV18]
+        {
             let incoming = network.accept(protocol)?;
-            let serving =
-                accept_content_streams(incoming, self.blob_api.clone(), self.replicas.clone());
+            let limits = Arc::new(StreamLimits::of(protocol));
+            let serving = accept_content_streams(
+                incoming,
+                self.blob_api.clone(),
+                self.replicas.clone(),
+                limits,
+            );
             background.spawn("transferring file data", serving);
         }
 

@@ -1,18 +1,13 @@
-//! Transfers small files in one round trip, from memory or into it.
+//! Reads small files into memory in one round trip.
 //!
-//! A batch is a row of ordinary requests that are sent together. Every coordinator answers them in
-//! order, and one that finds them together also syncs and commits them together.
+//! A batch is a row of ordinary requests that are sent together. A coordinator that finds them
+//! together waits only once for its log and its disk.
 
 use super::upload::SealedChunk;
-use super::{DataClient, Error, commit_request, read_chunk};
-use crate::chunks::file_trailer::Seal;
-use crate::chunks::{ChunkId, ChunkLayout, ChunkPosition, ChunkStore, Manifest};
-use crate::protocol_io::data::{self, BlobHeaders, DataRequest, DataResponse, is_small_file};
-use lote_types::model::Producer;
+use super::{DataClient, Error};
+use crate::chunks::{ChunkId, ChunkLayout, Manifest};
+use crate::protocol_io::data::{self, DataRequest, DataResponse, is_small_file};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-
-/// The maximum number of files in a batch. Each side holds all of them in memory.
-pub const BATCH_FILES_MAX: usize = 32;
 
 /// A request to resolve a URL, and to get its bytes if it is a small file.
 #[derive(Debug)]
@@ -20,22 +15,6 @@ pub struct SmallRead {
     pub url: String,
     /// The root of a file whose bytes the caller already has.
     pub known: Option<ChunkId>,
-}
-
-/// A small or empty file, and the blob that it becomes.
-#[derive(Debug)]
-pub struct SmallUpload {
-    pub url: String,
-    pub bytes: Vec<u8>,
-    pub headers: BlobHeaders,
-    pub metadata: Vec<(String, String)>,
-    pub producer: Option<Producer>,
-}
-
-#[derive(Debug)]
-pub struct CommittedBlob {
-    pub manifest: Manifest,
-    pub etag: String,
 }
 
 /// The manifest of a blob, and the verified bytes that came with it.
@@ -110,7 +89,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> DataClient<S> {
         match self.read_response().await? {
             DataResponse::SmallFile { root, length } => {
                 let manifest = Manifest { length: length.into(), root, tree: ChunkLayout::Chunk };
-                Ok(ReadBlob { manifest, bytes: Some(self.receive_small_file(manifest).await?) })
+                let chunk = receive_small_file(&mut self.stream, manifest).await?;
+                Ok(ReadBlob { manifest, bytes: Some(chunk.bytes) })
             }
             DataResponse::Resolved(blob) if blob.manifest.is_plausible() => {
                 Ok(ReadBlob { manifest: blob.manifest, bytes: None })
@@ -119,118 +99,31 @@ impl<S: AsyncRead + AsyncWrite + Unpin> DataClient<S> {
             _ => Err(Error::Protocol),
         }
     }
-
-    async fn receive_small_file(&mut self, manifest: Manifest) -> Result<Vec<u8>, Error> {
-        if !is_small_file(&manifest) {
-            return Err(Error::BadManifest);
-        }
-
-        let mut bytes = vec![0; manifest.length as usize];
-        self.stream.read_exact(&mut bytes).await?;
-
-        let (id, _) = Seal::of(&bytes, ChunkPosition::Whole);
-        if id != manifest.root {
-            return Err(Error::WrongChunk {
-                id: manifest.root,
-                why: "its checksum does not match",
-            });
-        }
-        Ok(bytes)
-    }
-
-    /// Uploads the bytes of a small or empty file, and commits them like [`DataClient::commit`].
-    pub async fn commit_bytes(
-        &mut self,
-        url: &str,
-        bytes: Vec<u8>,
-        headers: BlobHeaders,
-        metadata: Vec<(String, String)>,
-        producer: Option<Producer>,
-    ) -> Result<String, Error> {
-        let upload = SmallUpload { url: url.to_owned(), bytes, headers, metadata, producer };
-        let committed = self.commit_batch(vec![upload]).await?.pop().ok_or(Error::Protocol)?;
-        committed.map(|blob| blob.etag).map_err(Error::Refused)
-    }
-
-    /// Does [`DataClient::commit_bytes`] for a batch. After a refusal, the peer keeps the file's
-    /// chunk from garbage collection until the stream is closed.
-    pub async fn commit_batch(
-        &mut self,
-        uploads: Vec<SmallUpload>,
-    ) -> Result<Vec<Result<CommittedBlob, data::Error>>, Error> {
-        let mut requests = Vec::new();
-        let mut commits = Vec::new();
-        let mut manifests = Vec::new();
-        for SmallUpload { url, bytes, headers, metadata, producer } in uploads {
-            let manifest = write_content(&mut requests, bytes).await?;
-            let commit = commit_request(&url, manifest, headers, metadata, producer);
-            data::send(&mut commits, &commit).await?;
-            manifests.push(manifest);
-        }
-        requests.extend(commits);
-        self.stream.write_all(&requests).await?;
-
-        let mut puts = Vec::new();
-        for manifest in &manifests {
-            let stored = if manifest.length == 0 { Ok(()) } else { self.receive_stored().await };
-            puts.push(split_off_refusal(stored)?);
-        }
-
-        let mut blobs = Vec::new();
-        for (manifest, put) in manifests.into_iter().zip(puts) {
-            blobs.push(match split_off_refusal(self.read_response().await)? {
-                Ok(DataResponse::Committed { etag }) => Ok(CommittedBlob { manifest, etag }),
-                Ok(_) => return Err(Error::Protocol),
-                // If the chunk was refused, only that answer says why.
-                Err(refusal) => put.and(Err(refusal)),
-            });
-        }
-        Ok(blobs)
-    }
-
-    /// Does [`DataClient::give`] and [`DataClient::keep`] for a small file. After an error, the
-    /// stream is of no further use.
-    pub async fn keep_small_file(
-        &mut self,
-        store: &ChunkStore,
-        root: ChunkId,
-    ) -> Result<(), Error> {
-        let mut both = Vec::new();
-        read_chunk(store.clone(), root).await?.write_put(&mut both).await?;
-        data::send(&mut both, &DataRequest::Keep).await?;
-        self.stream.write_all(&both).await?;
-
-        // `Keep` succeeds even if the chunk was refused.
-        self.receive_stored().await?;
-        match self.read_response().await? {
-            DataResponse::Kept => Ok(()),
-            _ => Err(Error::Protocol),
-        }
-    }
-
-    async fn receive_stored(&mut self) -> Result<(), Error> {
-        match self.read_response().await? {
-            DataResponse::Stored => Ok(()),
-            _ => Err(Error::Protocol),
-        }
-    }
 }
 
-/// Writes the request that uploads a small file, and returns the file's manifest. An empty file
-/// needs no request.
-async fn write_content(requests: &mut Vec<u8>, bytes: Vec<u8>) -> Result<Manifest, Error> {
-    if bytes.is_empty() {
-        return Ok(Manifest::empty());
+/// Reads the raw bytes of a small file, and verifies them.
+pub(super) async fn receive_small_file(
+    stream: &mut (impl AsyncRead + Unpin),
+    manifest: Manifest,
+) -> Result<SealedChunk, Error> {
+    if !is_small_file(&manifest) {
+        return Err(Error::BadManifest);
     }
 
-    let (id, seal) = Seal::of(&bytes, ChunkPosition::Whole);
-    let manifest = Manifest { length: bytes.len() as u64, root: id, tree: ChunkLayout::Chunk };
-    SealedChunk { id, bytes, seal }.write_put(requests).await?;
-    Ok(manifest)
+    let mut bytes = vec![0; manifest.length as usize];
+    stream.read_exact(&mut bytes).await?;
+
+    let chunk = SealedChunk::of_whole_file(bytes);
+    if chunk.id != manifest.root {
+        return Err(Error::WrongChunk { id: manifest.root, why: "its checksum does not match" });
+    }
+    Ok(chunk)
 }
 
 /// Separates a refusal, after which the next answer follows, from an error that ends the stream.
-fn split_off_refusal<T>(answer: Result<T, Error>) -> Result<Result<T, data::Error>, Error> {
+pub(super) fn split_off_refusal<T>(
+    answer: Result<T, Error>,
+) -> Result<Result<T, data::Error>, Error> {
     match answer {
         Err(Error::Refused(refusal)) => Ok(Err(refusal)),
         answer => answer.map(Ok),
@@ -243,7 +136,7 @@ mod tests {
 
     /// Reads from a peer that announces the file `right` with this length, and sends `bytes`.
     async fn read(length: u32, bytes: &[u8]) -> Result<Option<Vec<u8>>, Error> {
-        let (root, _) = Seal::of(b"right", ChunkPosition::Whole);
+        let root = SealedChunk::of_whole_file(b"right".to_vec()).id;
         let (near, mut far) = tokio::io::duplex(1024);
         data::send(&mut far, &DataResponse::SmallFile { root, length }).await.unwrap();
         far.write_all(bytes).await.unwrap();

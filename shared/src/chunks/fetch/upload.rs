@@ -9,7 +9,7 @@
 
 use super::{DataClient, Error};
 use crate::chunks::file_trailer::Seal;
-use crate::chunks::{ChunkId, UNIT};
+use crate::chunks::{ChunkId, ChunkLayout, ChunkPosition, Manifest, UNIT};
 use crate::protocol_io::data::{self, DataRequest, DataResponse};
 use std::collections::VecDeque;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
@@ -30,12 +30,15 @@ pub struct SealedChunk {
 }
 
 impl SealedChunk {
-    /// Writes the request that uploads this chunk.
-    pub(super) async fn write_put(&self, out: &mut (impl AsyncWrite + Unpin)) -> Result<(), Error> {
-        let length = self.bytes.len() as u32;
-        let request = DataRequest::Put { id: self.id, length, trailer: self.seal.encode() };
-        data::send(out, &request).await?;
-        Ok(out.write_all(&self.bytes).await?)
+    /// The only chunk of a file that is not empty.
+    pub fn of_whole_file(bytes: Vec<u8>) -> SealedChunk {
+        let (id, seal) = Seal::of(&bytes, ChunkPosition::Whole);
+        SealedChunk { id, bytes, seal }
+    }
+
+    /// The manifest of the file that consists of this chunk.
+    pub fn as_whole_file(&self) -> Manifest {
+        Manifest { length: self.bytes.len() as u64, root: self.id, tree: ChunkLayout::Chunk }
     }
 }
 
@@ -111,7 +114,11 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> ChunkUpload<'a, S> {
     }
 
     async fn send_chunk(&mut self, chunk: SealedChunk) -> Result<(), Error> {
-        chunk.write_put(&mut self.client.stream).await?;
+        let SealedChunk { id, bytes, seal } = chunk;
+        let request = DataRequest::Put { id, length: bytes.len() as u32, trailer: seal.encode() };
+        data::send(&mut self.client.stream, &request).await?;
+        self.client.stream.write_all(&bytes).await?;
+
         self.unanswered.push_back(Unanswered::Put);
         Ok(())
     }
@@ -120,7 +127,6 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> ChunkUpload<'a, S> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::chunks::ChunkPosition;
     use crate::chunks::fetch::receive_chunk;
     use std::time::Duration;
     use tokio::io::DuplexStream;
@@ -130,9 +136,7 @@ mod tests {
     const ROUND_TRIP: Duration = Duration::from_millis(30);
 
     fn chunk(number: u8) -> SealedChunk {
-        let bytes = vec![number; UNIT + 1];
-        let (id, seal) = Seal::of(&bytes, ChunkPosition::Whole);
-        SealedChunk { id, bytes, seal }
+        SealedChunk::of_whole_file(vec![number; UNIT + 1])
     }
 
     /// Answers each request a round trip after it was sent, and returns the chunks that were put.

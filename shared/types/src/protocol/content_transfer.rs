@@ -1,5 +1,5 @@
-//! `/lote/data/1`: transfers content between members. It resolves URLs of the cluster's own
-//! storage, and moves chunks by id.
+//! Transfers content between members: resolves URLs of the cluster's own storage, moves chunks by
+//! id, and commits uploads.
 //!
 //! The caller writes one [`DataRequest`] frame at a time, or pipelines several; the other side
 //! answers each in order with one [`DataResponse`] frame. Where a frame announces bytes they follow
@@ -11,11 +11,13 @@
 //! coordinator may store chunks without a commit. A coordinator is served from the local store
 //! only, because it asks the other coordinators itself.
 //!
-//! `/lote/data/2` adds [`DataRequest::Read`], and its streams may stay open between transfers. It
-//! carries the short exchanges, for which opening a stream would double the time.
+//! Downloads use `/lote/data/1`, and uploads `/lote/commit/1`. `/lote/data/2` carries the short
+//! exchanges, for which opening a stream would double the time, so its streams stay open.
 //!
 //! Frames: length of four bytes, big-endian, then the codec's bytes; length 0 ends the
 //! conversation.
+
+mod version_18;
 
 use super::log_ends::LogEnds;
 use super::output_archives::{ArchivedTask, MissingOutput, OutputPart, OutputQuery};
@@ -34,6 +36,8 @@ pub const HAVE_MAX: usize = 1024;
 pub const LIST_MAX: u32 = 1000;
 /// The maximum length of a small file. It is sent without asking whether the receiver has it.
 pub const SMALL_FILE_BYTES_MAX: u64 = 64 * 1024;
+/// The maximum number of files in a batch. Each side holds all of them in memory.
+pub const BATCH_FILES_MAX: usize = 32;
 
 /// Whether this content is a single chunk of at most [`SMALL_FILE_BYTES_MAX`].
 pub fn is_small_file(content: &Manifest) -> bool {
@@ -43,66 +47,145 @@ pub fn is_small_file(content: &Manifest) -> bool {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DataRequest {
     /// Looks up the blob at this URL. Needs read permission.
-    Resolve { url: String },
+    Resolve {
+        url: String,
+    },
     /// Lists a container's blobs in name order, starting at `from`. Needs list permission.
-    List { url: String, prefix: String, from: String, max: u32 },
+    List {
+        url: String,
+        prefix: String,
+        from: String,
+        max: u32,
+    },
     /// Fetches a chunk.
-    Chunk { id: ChunkId },
+    Chunk {
+        id: ChunkId,
+    },
     /// Asks which of these chunks the receiver stores. The stored chunks are then protected from
     /// garbage collection for a while.
-    Have { ids: Vec<ChunkId> },
+    Have {
+        ids: Vec<ChunkId>,
+    },
     /// Uploads a chunk; `length` raw bytes follow.
-    Put { id: ChunkId, length: u32, trailer: Vec<u8> },
-    /// Sets the content of the blob at this URL; needs the right to write. All chunks of the
-    /// manifest must already be stored at the receiver.
-    Commit {
+    Put {
+        id: ChunkId,
+        length: u32,
+        trailer: Vec<u8>,
+    },
+    /// Version 18's form of `Commit`, as are the other variants with this suffix.
+    BlobV18 {
         url: String,
         manifest: Manifest,
         headers: BlobHeaders,
         metadata: Vec<(String, String)>,
     },
     /// Makes durable the chunks that this stream has uploaded or found with `Have`. Only for
-    /// coordinators: a worker's chunks become durable with its `Commit`, which needs a signature.
+    /// coordinators: a worker's chunks become durable with its `Commit`, which needs a right.
     Keep,
-    /// Like `Commit`, for an output of one of the caller's attempts. Accepted only while a report
-    /// of that attempt would be accepted.
-    Output {
+    OutputV18 {
         producer: Producer,
         url: String,
         manifest: Manifest,
         headers: BlobHeaders,
         metadata: Vec<(String, String)>,
     },
-    /// Records in the cluster the archive of this attempt's changes to its job's folder snapshot;
-    /// answered by `Kept`. `is_log` means that the attempt still runs, and the archive holds the
-    /// new lines of the attempt's output files. Since protocol 11.
-    Result { producer: Producer, manifest: Manifest, is_log: bool },
-    /// Like `Result`, also for rounds of `--sync`, and for an attempt that the cluster has given
-    /// up. Since protocol 12, as the next two.
-    ResultWithFacts { ticket: ResultTicket, manifest: Manifest, facts: ResultMetadata },
+    ChangesWithoutTicketV18 {
+        producer: Producer,
+        manifest: Manifest,
+        is_log: bool,
+    },
+    ChangesV18 {
+        ticket: ResultTicket,
+        manifest: Manifest,
+        facts: ResultMetadata,
+    },
     /// Asks before an upload whether the job's owner has room for it; answered by `Kept`.
-    ResultAnnounced { ticket: ResultTicket, bytes: u64 },
+    ResultAnnounced {
+        ticket: ResultTicket,
+        bytes: u64,
+    },
     /// Says that the host keeps a result which it could not store; answered by `Kept`.
-    ResultUnsent { ticket: ResultTicket, kind: ResultKind, reason: String },
-    /// Records in the cluster the ends of this attempt's logs; answered by `Kept`. Since
-    /// protocol 13.
-    LogEnds { producer: Producer, manifest: Manifest, ends: LogEnds },
+    ResultUnsent {
+        ticket: ResultTicket,
+        kind: ResultKind,
+        reason: String,
+    },
+    LogEndsV18 {
+        producer: Producer,
+        manifest: Manifest,
+        ends: LogEnds,
+    },
     /// Like `Resolve`, but a small file is answered by `SmallFile`, unless its root is `known`.
-    /// Only on `/lote/data/2`.
-    Read { url: String, known: Option<ChunkId> },
+    Read {
+        url: String,
+        known: Option<ChunkId>,
+    },
     /// Asks whether the receiver could store this many bytes at the URL, with all their copies;
-    /// answered by `Kept` or [`Error::Busy`]. Needs the right to write. Since protocol 15, as the
-    /// next; an older coordinator ends the stream.
-    HasRoom { url: String, bytes: u64 },
+    /// answered by `Kept` or [`Error::Busy`]. Needs the right to write.
+    HasRoom {
+        url: String,
+        bytes: u64,
+    },
     /// Asks whether the blob at this URL has exactly this content, with all its copies. Answered by
     /// `Kept`, by [`Error::BlobNotFound`] if the blob is gone or has other content, and by
     /// [`Error::Busy`] while copies are missing. It needs no signature, because the caller knows
     /// the content already.
-    IsStored { url: String, manifest: Manifest },
+    IsStored {
+        url: String,
+        manifest: Manifest,
+    },
     /// Answered by `MissingOutput`. Since protocol 19, as the next.
     MissingOutput(OutputQuery),
-    /// Records an archive of output in the cluster; answered by `Kept`.
-    OutputArchive { node: NodeKey, part: OutputPart, manifest: Manifest, tasks: Vec<ArchivedTask> },
+    /// Makes up to [`BATCH_FILES_MAX`] contents durable, and records them; answered by `Committed`.
+    /// The attached files follow as raw bytes, in this order.
+    Commit(Vec<Commit>),
+}
+
+/// One content, and what it becomes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Commit {
+    pub content: Manifest,
+    /// Whether the content is a small file that comes with the request. Otherwise the receiver must
+    /// already have all its chunks.
+    pub is_attached: bool,
+    pub target: CommitTarget,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CommitTarget {
+    Blob(Box<BlobTarget>),
+    /// An attempt's changes to its job's snapshot. With a ticket, they are accepted even after the
+    /// cluster has given the attempt up.
+    Changes {
+        producer: Producer,
+        ticket: Option<ResultTicket>,
+        facts: Box<ResultMetadata>,
+    },
+    LogEnds {
+        producer: Producer,
+        ends: LogEnds,
+    },
+    /// The output of tasks that is to outlive their node.
+    OutputArchive {
+        node: NodeKey,
+        part: OutputPart,
+        tasks: Vec<ArchivedTask>,
+    },
+    /// A further copy of content that the calling coordinator records itself.
+    Copy,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BlobTarget {
+    /// Needs the right to write.
+    pub url: String,
+    pub headers: BlobHeaders,
+    pub metadata: Vec<(String, String)>,
+    /// The value of [`TAGS_HEADER`].
+    pub tags: Option<String>,
+    /// The caller's attempt that wrote the content. The commit is accepted only while a report of
+    /// that attempt would be.
+    pub producer: Option<Producer>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -122,7 +205,7 @@ pub enum DataResponse {
     Have(Vec<bool>),
     /// The chunk was accepted. It becomes durable with the next `Commit`.
     Stored,
-    Committed {
+    CommittedV18 {
         etag: String,
     },
     Error(Error),
@@ -133,6 +216,8 @@ pub enum DataResponse {
         length: u32,
     },
     MissingOutput(Vec<MissingOutput>),
+    /// The outcome of each commit, in the order of the request.
+    Committed(Vec<Result<(), Error>>),
 }
 
 /// The properties of a blob that a node needs.
@@ -143,9 +228,7 @@ pub struct ResolvedBlob {
     pub content_md5: Option<[u8; 16]>,
 }
 
-/// The header with a blob's tags. [`BlobHeaders`] cannot grow, so a commit carries the tags among
-/// its metadata, under this name, which no real metadata can have. Coordinators before version 17
-/// refuse such a commit.
+/// The header with a blob's tags.
 pub const TAGS_HEADER: &str = "x-ms-tags";
 
 /// Headers to store with a blob.

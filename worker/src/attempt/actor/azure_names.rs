@@ -3,7 +3,7 @@
 use super::{AttemptActor, AttemptSubject};
 use crate::attempt::container;
 use crate::attempt::state_machine::AttemptEvent;
-use crate::snapshots::blocking;
+use crate::spans::blocking;
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use lote_azure_proxy::client_settings::{
     NO_PROXY_VARIABLES, PROXY_VARIABLES, proxy_variables_for_user,

@@ -1,11 +1,11 @@
 //! Stores the ends of an attempt's logs in the cluster, if the worker is temporary.
 
 use super::AttemptActor;
-use crate::snapshots::blocking;
+use crate::spans::blocking;
 use crate::temporary::handover::AttemptLogs;
 use crate::transfer::cluster_store::ClusterStore;
 use crate::transfer::{Error, Retries, retrying};
-use lote_shared::protocol_io::data::DataRequest;
+use lote_shared::protocol_io::data::CommitTarget;
 use lote_types::model::{AttemptOutcome, Producer};
 use lote_types::protocol::host::KillReason;
 use std::sync::Arc;
@@ -60,7 +60,7 @@ async fn upload(
         let content = Arc::clone(&content);
         store.stream_result(
             move |writer| writer.write_all(&content),
-            move |manifest, ()| DataRequest::LogEnds { producer, manifest, ends },
+            move |()| CommitTarget::LogEnds { producer, ends },
         )
     };
     retrying(retries, send).await.map(drop)

@@ -5,7 +5,7 @@
 use super::store_rules::{may_name_folder, nothing_stored};
 use super::{SearchScope, UploadContext, shortened};
 use crate::attempt::environment::expand;
-use crate::snapshots::blocking;
+use crate::spans::blocking;
 use lote_types::model::{FailureInfo, OutputFile};
 use std::path::{Path, PathBuf};
 

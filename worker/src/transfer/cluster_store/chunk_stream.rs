@@ -3,12 +3,14 @@
 
 use super::{StorageClient, convert_error};
 use crate::transfer::Error;
+use lote_shared::chunks::fetch::commit::UploadContent;
 use lote_shared::chunks::fetch::upload::{ChunkUpload, SealedChunk};
 use lote_shared::chunks::file_trailer::Seal;
 use lote_shared::chunks::store::ChunkWriteGroup;
 use lote_shared::chunks::write::{ChunkSink, ChunkWriter};
 use lote_shared::chunks::{self, ChunkId, ChunkPosition, ChunkStore, Manifest};
 use lote_shared::disk_monitor::MeasuredSpace;
+use lote_shared::protocol_io::data::is_small_file;
 use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -44,13 +46,20 @@ impl<T: Send + 'static> ChunkStream<T> {
         client: &mut StorageClient,
         chunk_timeout: Duration,
         mut on_sent: impl FnMut(u64),
-    ) -> Result<(Manifest, T), Error> {
+    ) -> Result<(UploadContent, T), Error> {
         let mut upload = ChunkUpload::new(client);
         let mut sent_bytes = 0;
+        let mut small_file = None;
         loop {
             let next = tokio::time::timeout(chunk_timeout, self.chunks.recv()).await;
             let slow_read = |_| Error::Broken("reading the local file takes too long".to_owned());
             let Some(chunk) = next.map_err(slow_read)? else { break };
+
+            // A first chunk that is not full is the whole content.
+            if sent_bytes == 0 && is_small_file(&chunk.as_whole_file()) {
+                small_file = Some(UploadContent::Attached(chunk));
+                continue;
+            }
 
             sent_bytes += chunk.bytes.len() as u64;
             upload.offer(chunk).await.map_err(convert_error)?;
@@ -58,7 +67,9 @@ impl<T: Send + 'static> ChunkStream<T> {
         }
         upload.finish().await.map_err(convert_error)?;
 
-        self.writing.await.map_err(io::Error::from).flatten().map_err(Error::Read)
+        let written = self.writing.await.map_err(io::Error::from).flatten();
+        let (manifest, value) = written.map_err(Error::Read)?;
+        Ok((small_file.unwrap_or(UploadContent::Sent(manifest)), value))
     }
 }
 

@@ -1,11 +1,10 @@
 //! Tells an attempt which of its files the cluster's storage has too, and later asks the cluster
 //! whether it still has them.
 
-use super::{ClusterStore, StorageClient, StorageRoute, convert_error};
+use super::{ClusterStore, Exchange, StorageClient, StorageRoute, convert_error};
 use crate::transfer::cluster_copy::{ClusterCopy, FileRole, TransferObserver, pieces_of};
 use crate::transfer::{Error, redact_url};
 use lote_shared::chunks::{Manifest, fetch};
-use lote_shared::network::Protocol;
 use lote_shared::protocol_io::data::{self, DataRequest};
 use std::fs::{self, File};
 use std::os::fd::AsRawFd;
@@ -93,13 +92,11 @@ impl ClusterStore {
             Err(error) => Err::<_, Error>(convert_error(error)),
         };
 
-        let asking = async {
-            let stream = self.open(&self.endpoints.peers(), &[Protocol::ReusableData]).await;
-            self.with_client_on(stream, ask).await
-        };
+        let peers = self.endpoints.peers();
+        let asking = self.exchange(Exchange::Query, &peers, ask);
         match tokio::time::timeout(CONFIRMATION_TIMEOUT, asking).await {
-            Ok(Ok(confirmation)) => confirmation,
-            Ok(Err(_)) | Err(_) => Confirmation::NoAnswer,
+            Ok((_, Ok(confirmation))) => confirmation,
+            Ok((_, Err(_))) | Err(_) => Confirmation::NoAnswer,
         }
     }
 }

@@ -6,16 +6,20 @@
 //! for room first, so that a result which does not fit is not sent again and again.
 
 use super::chunk_stream::{CacheCopy, ChunkStream};
+use super::streams::{Exchange, Reached};
 use super::tracking::{FailedTry, TrackedTransfer};
-use super::{ClusterStore, StorageClient, StorageRoute, blocking, convert_error};
+use super::{ClusterStore, StorageClient, StorageRoute, convert_error};
+use crate::spans::spawn_blocking;
 use crate::transfer::http::ENCRYPTION_SCOPE_HEADER;
 use crate::transfer::{DownloadSource, Error, UploadSink};
 use base64::Engine;
-use lote_shared::chunks::fetch::small_file::SmallUpload;
+use lote_shared::chunks::fetch::commit::{Upload, UploadContent};
 use lote_shared::chunks::{CHUNK, Manifest};
 use lote_shared::clock::monotonic_ms;
-use lote_shared::network::{OpenError, PeerId, PeerStream, Protocol};
-use lote_shared::protocol_io::data::{BlobHeaders, DataRequest, SMALL_FILE_BYTES_MAX};
+use lote_shared::network::PeerId;
+use lote_shared::protocol_io::data::{
+    BlobHeaders, BlobTarget, CommitTarget, DataRequest, SMALL_FILE_BYTES_MAX,
+};
 use lote_types::content::Md5Hasher;
 use lote_types::model::Producer;
 use lote_types::protocol::content_transfer::TAGS_HEADER;
@@ -30,22 +34,13 @@ use std::time::Duration;
 /// How long one try of an upload waits for the worker's first `Welcome` message.
 const WELCOME_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A file to upload; see [`UploadSink::upload_open`].
+/// A file to upload; see [`UploadSink::upload`].
 pub(super) struct Output<'a> {
     pub container: &'a str,
     pub name: &'a str,
     pub file: Arc<File>,
     pub headers: &'a [(String, String)],
     pub producer: Option<Producer>,
-}
-
-/// A blob that is ready to be sent.
-struct PreparedOutput<'a> {
-    url: &'a str,
-    content: OutputContent,
-    headers: BlobHeaders,
-    metadata: Metadata,
-    producer: Option<Producer>,
 }
 
 impl ClusterStore {
@@ -65,8 +60,7 @@ impl ClusterStore {
 
         let url = self.blob_url(container, name).ok();
         let Some(route) = url.and_then(|url| self.endpoints.route(&url)) else {
-            let upload =
-                self.http.upload_open(container, name, Arc::clone(file), headers, producer);
+            let upload = self.http.upload(container, name, Arc::clone(file), headers, producer);
             return upload.await.map_err(FailedTry::of_user);
         };
 
@@ -92,7 +86,7 @@ impl ClusterStore {
         route: &StorageRoute,
         output: &Output<'_>,
     ) -> Result<Manifest, Error> {
-        let (headers, metadata) = blob_headers(output.headers)?;
+        let target = blob_target(&route.url, output)?;
         let content = examine(&output.file).await?;
         let length = content.length();
 
@@ -103,13 +97,12 @@ impl ClusterStore {
         }
         self.make_room(length).await;
 
-        let producer = output.producer;
-        let output = PreparedOutput { url: &route.url, content, headers, metadata, producer };
         loop {
-            let (peer, error) = match self.send_output(transfer, &peers, &output).await {
-                (Some(peer), Err(error)) => (peer, error),
-                (_, sent) => return sent,
-            };
+            let (peer, error) =
+                match self.send_output(transfer, &peers, &content, target.clone()).await {
+                    (Some(peer), Err(error)) => (peer, error),
+                    (_, sent) => return sent,
+                };
             if matches!(error, Error::TimedOut | Error::Broken(_)) {
                 self.note_unreachable(peer);
             }
@@ -120,24 +113,20 @@ impl ClusterStore {
         }
     }
 
-    /// Sends the output to the first of `peers` that can be reached, and also returns that one.
+    /// Sends the output to the first of `peers` that can be reached.
     async fn send_output(
         &self,
         transfer: &TrackedTransfer<'_>,
         peers: &[PeerId],
-        output: &PreparedOutput<'_>,
-    ) -> (Option<PeerId>, Result<Manifest, Error>) {
-        let PreparedOutput { url, producer, .. } = *output;
-        let mut headers = output.headers.clone();
-        let metadata = output.metadata.clone();
-
-        let (file, length) = match &output.content {
+        content: &OutputContent,
+        mut target: Box<BlobTarget>,
+    ) -> Reached<Manifest> {
+        let (file, length) = match content {
             OutputContent::InFile { file, length } => (file, *length),
             OutputContent::InMemory(bytes) => {
-                headers.content_md5.get_or_insert_with(|| Md5Hasher::digest(bytes));
-                let bytes = bytes.clone();
-                let upload =
-                    SmallUpload { url: url.to_owned(), bytes, headers, metadata, producer };
+                target.headers.content_md5.get_or_insert_with(|| Md5Hasher::digest(bytes));
+                let content = UploadContent::of_bytes(bytes.clone());
+                let upload = Upload { content, target: CommitTarget::Blob(target) };
                 return self.send_small_output(transfer, peers, upload).await;
             }
         };
@@ -146,23 +135,19 @@ impl ClusterStore {
             Ok(permit) => permit,
             Err(error) => return (None, Err(error)),
         };
-        // Long uploads stay off the reusable streams, so that small files never wait behind them at
-        // the coordinator.
-        let stream = self.open(peers, &[Protocol::Output, Protocol::Data]).await;
-        let peer = stream.as_ref().ok().map(PeerStream::peer);
-        let producer = if checks_producers(&stream) { producer } else { None };
 
         let send = async |client: &mut StorageClient| {
+            let peer = client.peer();
             let chunks = self.stream_file(Arc::clone(file), length);
-            let on_sent = |offset| transfer.on_offset(peer, offset);
-            let (manifest, md5) = chunks.send(client, self.idle_timeout, on_sent).await?;
+            let on_sent = |offset| transfer.on_offset(Some(peer), offset);
+            let (content, md5) = chunks.send(client, self.idle_timeout, on_sent).await?;
 
-            headers.content_md5.get_or_insert(md5);
-            let commit = client.commit(url, &manifest, headers, metadata, producer);
-            commit.await.map_err(convert_error)?;
+            let manifest = content.manifest();
+            target.headers.content_md5.get_or_insert(md5);
+            client.commit(content, CommitTarget::Blob(target)).await.map_err(convert_error)?;
             Ok(manifest)
         };
-        (peer, self.with_client_on(stream, send).await)
+        self.exchange(Exchange::Upload, peers, send).await
     }
 
     /// Begins to read a file. The stream also yields its MD5 hash.
@@ -198,16 +183,13 @@ impl ClusterStore {
         let request = DataRequest::HasRoom { url: url.to_owned(), bytes };
         loop {
             let _permit = transfer.queue(self.acquire_stream_permit()).await?;
-            let stream = self.open(peers, &[Protocol::ReusableData, Protocol::Data]).await;
-            let peer = stream.as_ref().ok().map(PeerStream::peer);
             let ask = async |client: &mut StorageClient| {
                 client.send_acknowledged(&request).await.map_err(convert_error)
             };
 
-            // The upload itself reports other errors, and an older coordinator cannot answer.
-            let Err(refusal @ Error::Away(_)) = self.with_client_on(stream, ask).await else {
-                return Ok(());
-            };
+            // The upload itself reports other errors.
+            let (peer, answer) = self.exchange(Exchange::Query, peers, ask).await;
+            let Err(refusal @ Error::Away(_)) = answer else { return Ok(()) };
             if !peer.is_some_and(|peer| self.pass_over(peers, peer)) {
                 return Err(refusal);
             }
@@ -222,11 +204,6 @@ impl ClusterStore {
         peers.drain(..tried);
         !peers.is_empty()
     }
-}
-
-/// A coordinator that serves only `Data` cannot refuse the uploads of outdated attempts.
-pub(super) fn checks_producers(stream: &Result<PeerStream, OpenError>) -> bool {
-    !stream.as_ref().is_ok_and(|stream| stream.protocol() == Protocol::Data)
 }
 
 /// Reads a file if it is small.
@@ -250,7 +227,7 @@ async fn examine(file: &Arc<File>) -> Result<OutputContent, Error> {
         }
         Ok(OutputContent::InFile { file, length })
     };
-    blocking(read).await
+    spawn_blocking(read).await?
 }
 
 /// Reads a small file if that takes no wait, which is usual for one that a task has just written.
@@ -294,10 +271,9 @@ impl io::Read for SharedFile {
     }
 }
 
-type Metadata = Vec<(String, String)>;
-
 /// Interprets the headers as Put Blob does: `x-ms-blob-…` overrides the plain header.
-fn blob_headers(headers: &[(String, String)]) -> Result<(BlobHeaders, Metadata), Error> {
+fn blob_target(url: &str, output: &Output) -> Result<Box<BlobTarget>, Error> {
+    let Output { headers, producer, .. } = *output;
     if headers.iter().any(|(name, _)| name.eq_ignore_ascii_case(ENCRYPTION_SCOPE_HEADER)) {
         return Err(Error::Refused(format!(
             "the cluster does not encrypt stored files; remove {ENCRYPTION_SCOPE_HEADER} from \
@@ -324,7 +300,7 @@ fn blob_headers(headers: &[(String, String)]) -> Result<(BlobHeaders, Metadata),
         Some((name.strip_prefix("x-ms-meta-")?.to_owned(), value.clone()))
     });
     let tags = headers.iter().find(|(name, _)| name.eq_ignore_ascii_case(TAGS_HEADER));
-    let tags = tags.map(|(_, value)| (TAGS_HEADER.to_owned(), value.clone()));
+    let tags = tags.map(|(_, value)| value.clone());
 
     let blob = BlobHeaders {
         content_type: find("content-type"),
@@ -334,7 +310,8 @@ fn blob_headers(headers: &[(String, String)]) -> Result<(BlobHeaders, Metadata),
         cache_control: find("cache-control"),
         content_md5: find("content-md5").map(parse_md5).transpose()?,
     };
-    Ok((blob, metadata.chain(tags).collect()))
+    let metadata = metadata.collect();
+    Ok(Box::new(BlobTarget { url: url.to_owned(), headers: blob, metadata, tags, producer }))
 }
 
 #[cfg(test)]

@@ -2,12 +2,11 @@
 //! touches this machine's disk.
 
 use super::chunk_stream::ChunkStream;
-use super::{ClusterStore, Protocol, StorageClient, convert_error};
+use super::{ClusterStore, Exchange, StorageClient, convert_error};
 use crate::transfer::Error;
 use lote_shared::chunks::Manifest;
 use lote_shared::clock::monotonic_ms;
-use lote_shared::network::PeerStream;
-use lote_shared::protocol_io::data::DataRequest;
+use lote_shared::protocol_io::data::{CommitTarget, DataRequest};
 use lote_types::protocol::output_archives::{MissingOutput, OutputQuery};
 use lote_types::protocol::snapshot_results::ResultTicket;
 use std::io;
@@ -16,22 +15,20 @@ use std::time::Duration;
 const TICKET_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 impl ClusterStore {
-    /// Uploads what `pack` writes on a blocking thread, and then sends the request that `commit`
-    /// makes of the content. Returns the content, and the value that `pack` returned.
+    /// Uploads what `pack` writes on a blocking thread, and commits it. Returns the content, and the
+    /// value that `pack` returned, from which `target` is made.
     pub async fn stream_result<T: Send + 'static>(
         &self,
         pack: impl FnOnce(&mut dyn io::Write) -> io::Result<T> + Send + 'static,
-        commit: impl FnOnce(Manifest, &T) -> DataRequest,
+        target: impl FnOnce(&T) -> CommitTarget,
     ) -> Result<(Manifest, T), Error> {
-        let send = async move |client: &mut StorageClient| send_content(client, pack, commit).await;
+        let send = async move |client: &mut StorageClient| send_content(client, pack, target).await;
 
         let mut peers = self.endpoints.peers();
         self.order.lock().sort_for_stream(monotonic_ms(), &mut peers);
         let _permit = self.acquire_stream_permit().await?;
-        let stream = self.open(&peers, &[Protocol::Data]).await;
-        let peer = stream.as_ref().ok().map(PeerStream::peer);
 
-        let sent = self.with_client_on(stream, send).await;
+        let (peer, sent) = self.exchange(Exchange::Upload, &peers, send).await;
         if let (Err(Error::Away(_)), Some(peer)) = (&sent, peer) {
             // The next try begins at another coordinator.
             self.note_busy(peer);
@@ -49,8 +46,8 @@ impl ClusterStore {
             let send = async move |client: &mut StorageClient| {
                 client.send_acknowledged(&request).await.map_err(convert_error)
             };
-            let stream = self.open(&self.endpoints.peers(), &[Protocol::Data]).await;
-            if let Err(refusal @ Error::Refused(_)) = self.with_client_on(stream, send).await {
+            let (_, answer) = self.exchange(Exchange::Query, &self.endpoints.peers(), send).await;
+            if let Err(refusal @ Error::Refused(_)) = answer {
                 return refusal;
             }
         }
@@ -63,7 +60,7 @@ impl ClusterStore {
         let ask = async move |client: &mut StorageClient| {
             client.missing_output(query).await.map_err(convert_error)
         };
-        self.with_client(&self.endpoints.peers(), ask).await
+        self.with_client(Exchange::Query, &self.endpoints.peers(), ask).await
     }
 
     /// Sends a request about a result that needs no content.
@@ -71,7 +68,7 @@ impl ClusterStore {
         let send = async move |client: &mut StorageClient| {
             client.send_acknowledged(&request).await.map_err(convert_error)
         };
-        self.with_client(&self.endpoints.peers(), send).await
+        self.with_client(Exchange::Query, &self.endpoints.peers(), send).await
     }
 }
 
@@ -79,10 +76,11 @@ impl ClusterStore {
 pub(crate) async fn send_content<T: Send + 'static>(
     client: &mut StorageClient,
     pack: impl FnOnce(&mut dyn io::Write) -> io::Result<T> + Send + 'static,
-    commit: impl FnOnce(Manifest, &T) -> DataRequest,
+    target: impl FnOnce(&T) -> CommitTarget,
 ) -> Result<(Manifest, T), Error> {
     let (content, packed) =
         ChunkStream::start(pack, None).send(client, Duration::MAX, drop).await?;
-    client.send_acknowledged(&commit(content, &packed)).await.map_err(convert_error)?;
-    Ok((content, packed))
+    let manifest = content.manifest();
+    client.commit(content, target(&packed)).await.map_err(convert_error)?;
+    Ok((manifest, packed))
 }

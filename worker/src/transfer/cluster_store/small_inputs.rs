@@ -4,11 +4,11 @@
 //! The coordinator is asked each time all the same: it checks the signature, and the blob may have
 //! been replaced.
 
-use super::{ClusterStore, StorageClient, convert_error};
+use super::{ClusterStore, Exchange, StorageClient, convert_error};
 use crate::transfer::{Error, redact_url, write_from_cache};
-use lote_shared::chunks::fetch::small_file::{BATCH_FILES_MAX, ListedAndRead, ReadBlob, SmallRead};
+use lote_shared::chunks::fetch::small_file::{ListedAndRead, ReadBlob, SmallRead};
 use lote_shared::chunks::{ChunkId, Manifest};
-use lote_shared::protocol_io::data::ResolvedBlob;
+use lote_shared::protocol_io::data::{BATCH_FILES_MAX, ResolvedBlob};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::Write;
@@ -50,17 +50,14 @@ impl ClusterStore {
         }
 
         let read = async |client: &mut StorageClient| {
-            // A coordinator without reusable streams does not know the request.
-            if !client.is_reusable() {
-                return Ok(());
-            }
             for batch in routed.chunks(BATCH_FILES_MAX) {
                 inputs.extend(self.recent_inputs.read_batch(client, batch).await?);
             }
             Ok(())
         };
         let peers = self.endpoints.peers();
-        let reading = tokio::time::timeout(BATCH_TIMEOUT, self.with_reusable_client(&peers, read));
+        let reading =
+            tokio::time::timeout(BATCH_TIMEOUT, self.with_client(Exchange::Query, &peers, read));
         if let Err(error) = reading.await.unwrap_or(Err(Error::TimedOut)) {
             tracing::debug!(%error, "could not read the inputs of queued tasks in advance");
         }
@@ -84,10 +81,6 @@ struct RecentInput {
 impl RecentInputs {
     /// Resolves a URL, and remembers the bytes that come with the answer.
     pub async fn resolve(&self, client: &mut StorageClient, url: &str) -> Result<Manifest, Error> {
-        if !client.is_reusable() {
-            return Ok(client.resolve(url).await.map_err(convert_error)?.manifest);
-        }
-
         let location = redact_url(url);
         let known = self.root_at(&location);
         let blob = client.read(url, known).await.map_err(convert_error)?;

@@ -1,60 +1,91 @@
 //! Sends small outputs in batches, which a coordinator syncs and commits together. Each output gets
 //! its own answer, and its upload tries again on its own.
 //!
-//! A batch takes further outputs until it has a stream. It asks for one at once, unless each of its
-//! outputs has time to wait for others.
+//! A batch takes further outputs until it leaves. If each of its tasks has freed its slots, it waits
+//! for more. Otherwise it waits only while several outputs are on their way, because it would
+//! share the coordinator's disk with them. A task's next step still follows its own commit, so
+//! batches change neither results nor their order.
 
+use super::streams::{Exchange, Reached};
 use super::tracking::TrackedTransfer;
 use super::{ClusterStore, StorageClient, convert_error};
 use crate::transfer::Error;
-use lote_shared::chunks::fetch::small_file::{BATCH_FILES_MAX, SmallUpload};
+use lote_shared::chunks::fetch::commit::Upload;
 use lote_shared::chunks::{Manifest, fetch};
-use lote_shared::network::{PeerId, PeerStream, Protocol};
+use lote_shared::network::PeerId;
+use lote_shared::protocol_io::data::BATCH_FILES_MAX;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, oneshot, watch};
+use tokio::time::timeout;
 
 /// How long a batch waits for further outputs. A task's end is reported this much later at most.
 const BATCH_DELAY: Duration = Duration::from_millis(40);
-/// The protocols that may carry a batch, the best first.
-const PROTOCOLS: [Protocol; 3] = [Protocol::ReusableData, Protocol::Output, Protocol::Data];
+/// How long a task that holds slots waits for the outputs before its own. If they take longer, the
+/// link is the cause, and batches beside each other are faster.
+const QUEUE_DELAY: Duration = Duration::from_millis(15);
 
-/// The coordinator that was reached, and the stored content.
-type SentOutput = (Option<PeerId>, Result<Manifest, Error>);
-
-/// The latest batch. Clones share it.
+/// Clones share the batches.
 #[derive(Clone, Default)]
-pub(super) struct OutputBatches(Arc<Mutex<Option<Arc<OutputBatch>>>>);
+pub(super) struct OutputBatches {
+    latest: Arc<Mutex<Option<Arc<OutputBatch>>>>,
+    /// The number of outputs that have left, and have no answer yet.
+    on_their_way: Arc<watch::Sender<usize>>,
+}
 
 struct OutputBatch {
     /// The coordinators, in the order in which they are tried.
     peers: Vec<PeerId>,
     /// `None` once the batch has left.
     outputs: Mutex<Option<Vec<WaitingOutput>>>,
-    is_due: Notify,
+    is_full: Notify,
+    /// Notified when a task that holds slots joins.
+    is_urgent: Notify,
 }
 
 struct WaitingOutput {
-    upload: SmallUpload,
+    upload: Upload,
     /// Dropped when the batch leaves.
     departure: oneshot::Sender<()>,
-    answer: oneshot::Sender<SentOutput>,
+    answer: oneshot::Sender<Reached<()>>,
 }
 
-impl OutputBatch {
-    /// Returns the output if it does not fit.
-    fn add(&self, peers: &[PeerId], output: WaitingOutput) -> Option<WaitingOutput> {
-        let mut outputs = self.outputs.lock();
-        let has_room =
-            |outputs: &&mut Vec<_>| outputs.len() < BATCH_FILES_MAX && self.peers == peers;
-        let Some(outputs) = outputs.as_mut().filter(has_room) else { return Some(output) };
-
-        outputs.push(output);
-        if outputs.len() == BATCH_FILES_MAX {
-            self.is_due.notify_one();
+impl OutputBatches {
+    /// Returns the batch that has taken the output, and whether that is new.
+    fn join(&self, peers: &[PeerId], output: WaitingOutput) -> (Arc<OutputBatch>, bool) {
+        let mut latest = self.latest.lock();
+        if let Some(batch) = latest.as_ref().filter(|batch| batch.peers == peers)
+            && let Some(outputs) = batch.outputs.lock().as_mut()
+            && outputs.len() < BATCH_FILES_MAX
+        {
+            outputs.push(output);
+            if outputs.len() == BATCH_FILES_MAX {
+                batch.is_full.notify_one();
+            }
+            return (Arc::clone(batch), false);
         }
-        None
+
+        let batch = OutputBatch {
+            peers: peers.to_vec(),
+            outputs: Mutex::new(Some(vec![output])),
+            is_full: Notify::new(),
+            is_urgent: Notify::new(),
+        };
+        (Arc::clone(latest.insert(Arc::new(batch))), true)
+    }
+
+    async fn wait_until_due(&self, batch: &OutputBatch) {
+        let has_its_turn = async {
+            batch.is_urgent.notified().await;
+            let mut on_their_way = self.on_their_way.subscribe();
+            let _ = timeout(QUEUE_DELAY, on_their_way.wait_for(|count| *count <= 1)).await;
+        };
+        tokio::select! {
+            biased;
+            () = has_its_turn => {}
+            _ = timeout(BATCH_DELAY, batch.is_full.notified()) => {}
+        }
     }
 }
 
@@ -70,91 +101,74 @@ impl ClusterStore {
         &self,
         transfer: &TrackedTransfer<'_>,
         peers: &[PeerId],
-        upload: SmallUpload,
-    ) -> SentOutput {
+        upload: Upload,
+    ) -> Reached<Manifest> {
+        let content = upload.content.manifest();
         let (departure, has_left) = oneshot::channel();
-        let (answer, sent) = oneshot::channel();
-        let batch = self.join_batch(peers, WaitingOutput { upload, departure, answer });
+        let (answer, answered) = oneshot::channel();
+
+        let output = WaitingOutput { upload, departure, answer };
+        let (batch, is_new) = self.output_batches.join(peers, output);
         if !self.waits_for_batches {
-            batch.is_due.notify_one();
+            batch.is_urgent.notify_one();
+        }
+        if is_new {
+            // A task of its own lets the batch outlive the attempt that has begun it.
+            tokio::spawn(self.clone().send_batch(batch));
         }
 
         let _ = transfer.queue(has_left).await;
-        sent.await.unwrap_or_else(|_| (None, Err(Error::Broken("the worker is stopping".into()))))
-    }
-
-    fn join_batch(&self, peers: &[PeerId], mut output: WaitingOutput) -> Arc<OutputBatch> {
-        let mut latest = self.output_batches.0.lock();
-        if let Some(batch) = &*latest {
-            match batch.add(peers, output) {
-                None => return Arc::clone(batch),
-                Some(refused) => output = refused,
-            }
+        match answered.await {
+            Ok((peer, outcome)) => (peer, outcome.map(|()| content)),
+            Err(_) => (None, Err(Error::Broken("the worker is stopping".into()))),
         }
-
-        let outputs = Mutex::new(Some(vec![output]));
-        let batch = Arc::new(OutputBatch { peers: peers.to_vec(), outputs, is_due: Notify::new() });
-        // A task of its own lets the batch outlive the attempt that has begun it.
-        tokio::spawn(self.clone().send_batch(Arc::clone(&batch)));
-        Arc::clone(latest.insert(batch))
     }
 
     async fn send_batch(self, batch: Arc<OutputBatch>) {
-        let _ = tokio::time::timeout(BATCH_DELAY, batch.is_due.notified()).await;
+        self.output_batches.wait_until_due(&batch).await;
         let permit = self.acquire_stream_permit().await;
 
-        let mut uploads = Vec::new();
-        let mut answers = Vec::new();
-        for WaitingOutput { upload, departure, answer } in
-            batch.outputs.lock().take().unwrap_or_default()
-        {
-            // An attempt that was cancelled while the batch waited stores nothing.
-            if !departure.is_closed() {
-                uploads.push(upload);
-                answers.push(answer);
-            }
-        }
+        // An attempt that was cancelled while the batch waited stores nothing.
+        let outputs = batch.outputs.lock().take().unwrap_or_default();
+        let wanted = outputs.into_iter().filter(|output| !output.departure.is_closed());
+        let (uploads, answers): (Vec<_>, Vec<_>) =
+            wanted.map(|output| (output.upload, output.answer)).unzip();
         if uploads.is_empty() || permit.is_err() {
             return;
         }
 
-        let (peer, results) = self.upload_batch(&batch.peers, uploads).await;
-        for (answer, result) in answers.into_iter().zip(results) {
-            let _ = answer.send((peer, result));
+        let on_their_way = &self.output_batches.on_their_way;
+        on_their_way.send_modify(|count| *count += answers.len());
+        let (peer, outcomes) = self.commit_batch(&batch.peers, uploads).await;
+        on_their_way.send_modify(|count| *count -= answers.len());
+
+        for (answer, outcome) in answers.into_iter().zip(outcomes) {
+            let _ = answer.send((peer, outcome));
         }
     }
 
-    /// Returns the coordinator that was reached, and a result for each upload.
-    async fn upload_batch(
+    /// Returns the coordinator that was reached, and an outcome for each upload.
+    async fn commit_batch(
         &self,
         peers: &[PeerId],
-        mut uploads: Vec<SmallUpload>,
-    ) -> (Option<PeerId>, Vec<Result<Manifest, Error>>) {
+        uploads: Vec<Upload>,
+    ) -> (Option<PeerId>, Vec<Result<(), Error>>) {
         let count = uploads.len();
-        let stream = self.open(peers, &PROTOCOLS).await;
-        let peer = stream.as_ref().ok().map(PeerStream::peer);
-        if !super::outputs::checks_producers(&stream) {
-            uploads.iter_mut().for_each(|upload| upload.producer = None);
-        }
-
         let refused = |refusal| convert_error(fetch::Error::Refused(refusal));
+
         let mut committed = Vec::new();
         let commit = async |client: &mut StorageClient| {
             committed = client.commit_batch(uploads).await.map_err(convert_error)?;
             // An error closes the stream, so that the coordinator releases what it has refused.
-            let refusal = committed.iter().find_map(|blob| blob.as_ref().err());
-            refusal.cloned().map(refused).map_or(Ok(()), Err)
+            committed.iter().cloned().collect::<Result<(), _>>().map_err(refused)
         };
-        let sent = self.with_client_on(stream, commit).await;
+        let (peer, sent) = self.exchange(Exchange::Batch, peers, commit).await;
 
-        let results = match sent {
+        let outcomes = match sent {
             Err(error) if committed.is_empty() => (0..count).map(|_| Err(share(&error))).collect(),
-            _ => {
-                let blobs = committed.into_iter();
-                blobs.map(|blob| blob.map(|blob| blob.manifest).map_err(refused)).collect()
-            }
+            _ => committed.into_iter().map(|outcome| outcome.map_err(refused)).collect(),
         };
-        (peer, results)
+        (peer, outcomes)
     }
 }
 
@@ -164,5 +178,42 @@ fn share(error: &Error) -> Error {
         Error::TimedOut => Error::TimedOut,
         Error::Away(reason) => Error::Away(reason.clone()),
         error => Error::Broken(error.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use lote_shared::chunks::fetch::commit::UploadContent;
+    use lote_shared::protocol_io::data::CommitTarget;
+    use tokio::time::Instant;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_task_with_slots_waits_only_behind_several_outputs() {
+        for (outputs, holds_slots, on_their_way, expected) in [
+            (1, true, 1, Duration::ZERO),
+            (1, true, 2, QUEUE_DELAY),
+            (1, false, 0, BATCH_DELAY),
+            (BATCH_FILES_MAX, false, 2, Duration::ZERO),
+        ] {
+            let batches = OutputBatches::default();
+            batches.on_their_way.send_replace(on_their_way);
+            let join = |_| {
+                let content = UploadContent::of_bytes(Vec::new());
+                let upload = Upload { content, target: CommitTarget::Copy };
+                let departure = oneshot::channel().0;
+                batches.join(&[], WaitingOutput { upload, departure, answer: oneshot::channel().0 })
+            };
+            let joined: Vec<_> = (0..outputs).map(join).collect();
+            assert_eq!(joined.iter().filter(|(_, is_new)| *is_new).count(), 1);
+
+            let (batch, _) = &joined[0];
+            if holds_slots {
+                batch.is_urgent.notify_one();
+            }
+            let began = Instant::now();
+            batches.wait_until_due(batch).await;
+            assert_eq!(began.elapsed(), expected, "{outputs} behind {on_their_way}");
+        }
     }
 }
