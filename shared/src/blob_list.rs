@@ -67,7 +67,7 @@ pub fn read(xml: &str) -> Result<ListingPage, Error> {
 
 /// Like [`read`], with the details of each blob.
 pub fn read_with_details(xml: &str) -> Result<DetailedPage, Error> {
-    let mut reader = Reader::from_str(xml.trim_start_matches('\u{feff}'));
+    let mut reader = Reader::from_str(xml);
     let mut page = DetailedPage::default();
     let mut path: Vec<String> = Vec::new();
     let mut text = String::new();

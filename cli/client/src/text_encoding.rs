@@ -1,6 +1,7 @@
 //! Decodes text files with the encodings and line ends of any operating system.
 
 use anyhow::{Context, anyhow, ensure};
+use encoding_rs_io::DecodeReaderBytesBuilder;
 use lote_api::job_control::size_limits::{LIST_FILE_BYTES_MAX, TEXT_FILE_BYTES_MAX};
 use std::fs::File;
 use std::io::Read;
@@ -33,69 +34,47 @@ pub fn read_bytes(file: &Path, bytes_max: u64) -> anyhow::Result<Vec<u8>> {
     Ok(bytes)
 }
 
+/// Yields UTF-16 with a byte order mark as UTF-8, and all else as it is, without such a mark.
+pub fn reader(input: impl Read) -> impl Read {
+    DecodeReaderBytesBuilder::new().utf8_passthru(true).strip_bom(true).build(input)
+}
+
+fn transcode(bytes: &[u8]) -> Vec<u8> {
+    let mut text = Vec::with_capacity(bytes.len());
+    reader(bytes).read_to_end(&mut text).expect("reading from memory cannot fail");
+    text
+}
+
 /// Decodes text and converts its line ends to `\n`.
 pub fn decode(bytes: &[u8]) -> anyhow::Result<String> {
-    Ok(decode_unicode(bytes)?.replace("\r\n", "\n").replace('\r', "\n"))
-}
-
-/// Converts a text whose lines end in lone carriage returns. Any other text stays as it is.
-pub fn convert_cr_line_ends(text: &str) -> String {
-    let has_cr_line_ends = !text.contains('\n') && text.trim_end().contains('\r');
-    if has_cr_line_ends { text.replace('\r', "\n") } else { text.to_owned() }
-}
-
-/// Decodes UTF-8, or UTF-16 with a byte order mark.
-fn decode_unicode(bytes: &[u8]) -> anyhow::Result<String> {
-    let decode_utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = rest.as_chunks().0.iter().map(|pair| unit(*pair)).collect();
-        String::from_utf16(&units)
-            .map_err(|_| anyhow!("the text is neither UTF-8 nor UTF-16; save it as UTF-8"))
-    };
-
-    let text = match bytes {
-        [0xff, 0xfe, rest @ ..] => decode_utf16(rest, u16::from_le_bytes)?,
-        [0xfe, 0xff, rest @ ..] => decode_utf16(rest, u16::from_be_bytes)?,
-        _ => {
-            let without_bom = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
-            std::str::from_utf8(without_bom)
-                .map_err(|_| anyhow!("the text is not valid UTF-8; save the file as UTF-8"))?
-                .to_owned()
-        }
-    };
-
+    let text = String::from_utf8(transcode(bytes))
+        .map_err(|_| anyhow!("the text is not valid UTF-8; save the file as UTF-8"))?;
     ensure!(
         !text.contains('\0'),
         "the file is binary, or is UTF-16 without a byte order mark; save it as UTF-8"
     );
-    Ok(text)
+    Ok(with_line_feeds(&text))
 }
 
-/// Normalises a script for sending. In an unknown encoding, only Windows line ends are converted.
+/// Like [`decode`], but replaces what is not UTF-8.
+pub fn decode_lossy(bytes: &[u8]) -> String {
+    with_line_feeds(&String::from_utf8_lossy(&transcode(bytes)))
+}
+
+fn with_line_feeds(text: &str) -> String {
+    text.replace("\r\n", "\n").replace('\r', "\n")
+}
+
+/// Converts a script that was saved on Windows. A lone carriage return stays, because it may be an
+/// argument of `tr`. A script with binary data stays as it is.
 pub fn normalize_script(bytes: Vec<u8>) -> Vec<u8> {
-    let lines = || bytes.split(|byte| *byte == b'\n');
-    match decode_unicode(&bytes) {
-        Ok(text) => with_unix_line_ends(&text).into_bytes(),
-        Err(_)
-            if bytes.starts_with(b"#!")
-                && lines().next().is_some_and(|first| first.ends_with(b"\r")) =>
-        {
-            lines()
-                .map(|line| line.strip_suffix(b"\r").unwrap_or(line))
-                .collect::<Vec<_>>()
-                .join(&b'\n')
-        }
-        Err(_) => bytes,
+    let text = transcode(&bytes);
+    if text.contains(&0) {
+        return bytes;
     }
-}
 
-/// Converts a script's line ends. Where line feeds end the lines, a lone carriage return is the
-/// user's text, such as an argument of `tr`.
-fn with_unix_line_ends(script: &str) -> String {
-    let script = script.replace("\r\n", "\n");
-    let has_cr_line_ends = script
-        .split_once('\n')
-        .is_none_or(|(first, _)| first.starts_with('#') && first.contains('\r'));
-    if has_cr_line_ends { script.replace('\r', "\n") } else { script }
+    let ends_line = |index: usize| text[index..].starts_with(b"\r\n");
+    (0..text.len()).filter(|index| !ends_line(*index)).map(|index| text[index]).collect()
 }
 
 /// Whether the `#!` line ends in a carriage return, so that the kernel cannot find the interpreter.
@@ -109,13 +88,6 @@ pub fn has_crlf_shebang(script: &Path) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_lone_carriage_returns_between_lines_are_converted() {
-        for (given, expected) in [("a\rb\r", "a\nb\n"), ("a\r\nb\r", "a\r\nb\r"), ("a\r", "a\r")] {
-            assert_eq!(convert_cr_line_ends(given), expected, "{given:?}");
-        }
-    }
 
     #[test]
     fn an_endless_file_is_refused() {
@@ -136,8 +108,8 @@ mod tests {
             ("#!/bin/sh\ntr -d '\r'\n", "#!/bin/sh\ntr -d '\r'\n"),
             ("#!/bin/sh\r\ntr -d '\r'\r\n", "#!/bin/sh\ntr -d '\r'\n"),
             ("tr -d '\r'\n", "tr -d '\r'\n"),
-            ("#!/bin/sh\rtrue\n", "#!/bin/sh\ntrue\n"),
-            ("true\rtrue\r", "true\ntrue\n"),
+            ("\u{feff}true\r\n", "true\n"),
+            ("#!/bin/sh\nexit\n\0\r\n", "#!/bin/sh\nexit\n\0\r\n"),
         ] {
             assert_eq!(normalize_script(saved.into()), expected.as_bytes(), "{saved:?}");
         }

@@ -82,7 +82,7 @@ impl<'a> JobLineFilter<'a> {
 
 impl JobLog {
     pub fn parse(text: &str, selectors: JobSelectors) -> anyhow::Result<JobLog> {
-        let lines = (1..).zip(text.trim_start_matches('\u{feff}').lines());
+        let lines = (1..).zip(text.lines());
         let mut lines = lines.filter(|(_, line)| line.contains(char::is_alphanumeric)).peekable();
         let header = lines.next_if(|(_, line)| {
             line.trim_start_matches([' ', '"']).starts_with(char::is_alphabetic)
@@ -234,7 +234,7 @@ mod tests {
 
     #[test]
     fn the_standard_workload_format_is_read() {
-        let text = "\u{feff}; MaxNodes: 8\r\n; MaxProcs: 64\r\n\r\n1 100 5 60 4 -1 -1 -1 120 2048 \
+        let text = "; MaxNodes: 8\r\n; MaxProcs: 64\r\n\r\n1 100 5 60 4 -1 -1 -1 120 2048 \
                     1 7 1 -1 -1 -1 -1 -1\r\n2 130 0 -1 -1 -1 -1 8 60 -1 5 7 1 -1 -1 -1 -1 \
                     -1\n3\t160\t0\t30.0\t1\t-1\t-1\t2\t-1\t-1\t1\t9\n";
         let jobs = vec![job("7", 0, 60, Some(120), (4, 8, 0)), job("9", 60, 30, None, (2, 0, 0))];

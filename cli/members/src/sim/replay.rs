@@ -75,13 +75,7 @@ fn read_log(path: &Path, selectors: JobSelectors) -> anyhow::Result<JobLog> {
     ensure!(!bytes.starts_with(&[0x1f, 0x8b]), "the file is compressed; unpack it with `gunzip`");
 
     // Tolerate invalid UTF-8, because the headers of old logs have names in Latin-1.
-    let is_utf16 = bytes.starts_with(&[0xff, 0xfe]) || bytes.starts_with(&[0xfe, 0xff]);
-    let text = if is_utf16 {
-        text_encoding::decode(&bytes)?
-    } else {
-        text_encoding::convert_cr_line_ends(&String::from_utf8_lossy(&bytes))
-    };
-    JobLog::parse(&text, selectors)
+    JobLog::parse(&text_encoding::decode_lossy(&bytes), selectors)
 }
 
 fn build_policy(what_if: &WhatIf) -> ReplayPolicy {

@@ -105,12 +105,6 @@ fn invalid_xml(reason: impl Into<String>) -> Error {
 }
 
 impl Properties {
-    fn parse(body: &[u8]) -> Result<Properties, Error> {
-        let text = std::str::from_utf8(body).map_err(|error| invalid_xml(error.to_string()))?;
-        quick_xml::de::from_str(text.trim_start_matches('\u{feff}'))
-            .map_err(|error| invalid_xml(error.to_string()))
-    }
-
     fn check(&self) -> Result<(), Error> {
         if self.delete_retention_policy.as_ref().is_some_and(|policy| policy.enabled) {
             return Err(Error::not_implemented("soft delete (DeleteRetentionPolicy)"));
@@ -179,7 +173,7 @@ fn section(name: &str, value: Option<&impl Serialize>) -> Option<Result<(String,
 }
 
 pub async fn set(call: &BlobCall<'_>, body: &mut BodyStream) -> Result<HttpResponse, Error> {
-    let properties = Properties::parse(&body.read(BODY_MAX).await?)?;
+    let properties = super::xml::parse_document::<Properties>(&body.read(BODY_MAX).await?)?;
     properties.check()?;
     call.propose(BlobAction::Service { parts: properties.sections()? }).await?;
     Ok(HttpResponse::Accepted().finish())
@@ -218,7 +212,7 @@ mod tests {
             </CorsRule></Cors>\
             <DefaultServiceVersion>2020-10-02</DefaultServiceVersion>\
             </StorageServiceProperties>";
-        let given = Properties::parse(body.as_bytes()).unwrap();
+        let given = super::xml::parse_document::<Properties>(body.as_bytes()).unwrap();
         given.check().unwrap();
         let sections = given.sections().unwrap();
         let expected = [
@@ -254,11 +248,12 @@ mod tests {
             ),
             (&rules, "6 CorsRules"),
         ] {
-            let given =
-                Properties::parse(format!("<{ROOT_ELEMENT}>{part}</{ROOT_ELEMENT}>").as_bytes())
-                    .unwrap();
+            let given = super::xml::parse_document::<Properties>(
+                format!("<{ROOT_ELEMENT}>{part}</{ROOT_ELEMENT}>").as_bytes(),
+            )
+            .unwrap();
             assert!(given.check().unwrap_err().detail.contains(reason), "{part}");
         }
-        assert!(Properties::parse(b"no xml").is_err());
+        assert!(super::xml::parse_document::<Properties>(b"no xml").is_err());
     }
 }

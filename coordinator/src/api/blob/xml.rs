@@ -11,6 +11,7 @@ use lote_types::model::Timestamp;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use quick_xml::events::{BytesDecl, BytesEnd, BytesStart, BytesText, Event};
 use quick_xml::{Reader, Writer};
+use serde::de::DeserializeOwned;
 
 use super::respond::{BlobInfo, DEFAULT_CONTENT_TYPE, DEFAULT_TIER, copy_progress};
 use super::search::TaggedBlob;
@@ -198,11 +199,15 @@ struct GivenTag {
     value: String,
 }
 
-pub fn parse_tags(body: &[u8]) -> Result<Vec<(String, String)>, Error> {
+/// Parses a small body. The parser skips a byte order mark.
+pub fn parse_document<T: DeserializeOwned>(body: &[u8]) -> Result<T, Error> {
     let invalid = |reason: String| Error::new(Code::InvalidXmlDocument).because(reason);
     let text = std::str::from_utf8(body).map_err(|error| invalid(error.to_string()))?;
-    let parsed: GivenTags = quick_xml::de::from_str(text.trim_start_matches('\u{feff}'))
-        .map_err(|error| invalid(error.to_string()))?;
+    quick_xml::de::from_str(text).map_err(|error| invalid(error.to_string()))
+}
+
+pub fn parse_tags(body: &[u8]) -> Result<Vec<(String, String)>, Error> {
+    let parsed: GivenTags = parse_document(body)?;
     Ok(parsed.tag_set.tag.into_iter().map(|tag| (tag.key, tag.value)).collect())
 }
 
@@ -223,9 +228,7 @@ struct KeyInfo {
 /// Parses the key's start and expiry times.
 pub fn parse_key_info(body: &[u8]) -> Result<(Option<Timestamp>, Timestamp), Error> {
     let invalid = |reason: String| Error::new(Code::InvalidXmlDocument).because(reason);
-    let text = std::str::from_utf8(body).map_err(|error| invalid(error.to_string()))?;
-    let parsed: KeyInfo = quick_xml::de::from_str(text.trim_start_matches('\u{feff}'))
-        .map_err(|error| invalid(error.to_string()))?;
+    let parsed: KeyInfo = parse_document(body)?;
 
     let time = |text: &str| {
         Timestamp::parse(text).ok_or_else(|| invalid(format!("`{text}` is not a valid time.")))
@@ -599,6 +602,7 @@ mod tests {
         ];
         assert_eq!(parse_block_list(body).unwrap(), expected);
         assert_eq!(parse_block_list(b"<BlockList/>").unwrap(), []);
+        assert_eq!(parse_tags(b"\xEF\xBB\xBF<Tags><TagSet/></Tags>").unwrap(), []);
         assert_eq!(parse_block_list(b"\xEF\xBB\xBF<BlockList></BlockList>").unwrap(), []);
         for invalid in [
             "",

@@ -13,7 +13,6 @@ use std::path::Path;
 
 /// The file name that means standard input.
 pub(in crate::submit) const STDIN: &str = "-";
-/// The size is even, so that no unit of UTF-16 is split between two chunks.
 const CHUNK_BYTES: usize = 1 << 20;
 /// Linux passes a program no argument and no variable of even half this size.
 const ROW_BYTES_MAX: usize = 256 << 10;
@@ -89,9 +88,13 @@ struct ListScan<'a> {
 
 impl ListScan<'_> {
     /// Reads `input` to its end, and passes each chunk to `keep`.
-    fn run(&self, mut input: impl Read, mut keep: impl FnMut(Vec<u8>)) -> anyhow::Result<()> {
+    fn run(&self, input: impl Read, mut keep: impl FnMut(Vec<u8>)) -> anyhow::Result<()> {
         let ListScan { name, format, bytes_max, rows_max } = *self;
-        let mut counter = None;
+        let mut input: Box<dyn Read + '_> = match format {
+            ListFormat::Lines { .. } => Box::new(text_encoding::reader(input)),
+            ListFormat::NullTerminated => Box::new(input),
+        };
+        let mut counter = RowCounter { format, count: 0, row_length: 0, longest_row: 0 };
         let mut total_bytes = 0;
 
         loop {
@@ -100,8 +103,7 @@ impl ListScan<'_> {
             total_bytes += read.with_context(|| format!("could not read {name}"))? as u64;
             let is_last = chunk.len() < CHUNK_BYTES;
 
-            let counter = counter.get_or_insert_with(|| RowCounter::new(format, &chunk));
-            counter.add(&chunk);
+            chunk.iter().for_each(|byte| counter.add(*byte));
             check_row_count(name, counter.rows(), rows_max)?;
             ensure!(
                 total_bytes <= bytes_max,
@@ -131,35 +133,17 @@ impl ListScan<'_> {
 /// Counts the non-empty lines or values of a list that arrives in chunks.
 struct RowCounter {
     format: ListFormat,
-    /// Decodes two bytes, if the text is UTF-16.
-    utf16_unit: Option<fn([u8; 2]) -> u16>,
     count: usize,
-    /// The number of units that the current row has so far.
+    /// The number of bytes that the current row has so far.
     row_length: usize,
     longest_row: usize,
 }
 
 impl RowCounter {
-    fn new(format: ListFormat, first_chunk: &[u8]) -> RowCounter {
-        let utf16_unit: Option<fn([u8; 2]) -> u16> = match (format, first_chunk) {
-            (ListFormat::Lines { .. }, [0xff, 0xfe, ..]) => Some(u16::from_le_bytes),
-            (ListFormat::Lines { .. }, [0xfe, 0xff, ..]) => Some(u16::from_be_bytes),
-            _ => None,
-        };
-        RowCounter { format, utf16_unit, count: 0, row_length: 0, longest_row: 0 }
-    }
-
-    fn add(&mut self, chunk: &[u8]) {
-        match self.utf16_unit {
-            Some(unit) => chunk.as_chunks().0.iter().for_each(|pair| self.add_unit(unit(*pair))),
-            None => chunk.iter().for_each(|byte| self.add_unit(u16::from(*byte))),
-        }
-    }
-
-    fn add_unit(&mut self, unit: u16) {
+    fn add(&mut self, byte: u8) {
         let ends_row = match self.format {
-            ListFormat::Lines { .. } => unit == u16::from(b'\n') || unit == u16::from(b'\r'),
-            ListFormat::NullTerminated => unit == 0,
+            ListFormat::Lines { .. } => matches!(byte, b'\n' | b'\r'),
+            ListFormat::NullTerminated => byte == 0,
         };
 
         if !ends_row && self.row_length == 0 {
