@@ -3,7 +3,7 @@
 //! A program usually trusts only its configured bundle, so with the cluster's CA alone it would
 //! reject every other site.
 
-use std::os::unix::fs::PermissionsExt;
+use crate::atomic_file;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
@@ -39,10 +39,7 @@ pub fn write(path: &Path, authority: &str) -> io::Result<()> {
         text.push_str(certificate);
     }
 
-    let temporary = path.with_extension("new");
-    fs::write(&temporary, text)?;
-    fs::set_permissions(&temporary, fs::Permissions::from_mode(0o644))?;
-    fs::rename(temporary, path)
+    atomic_file::replace(path, text.as_bytes(), 0o644)
 }
 
 /// Reads a bundle, unless it is implausibly large.

@@ -12,6 +12,7 @@
 //! * [`sign_in`]: tokens that let a user access a cluster without an account key.
 //! * [`voucher`]: a worker's signed statement of which user made a request.
 
+pub mod atomic_file;
 pub mod blob_list;
 pub mod c_library;
 pub mod ca_bundle;

@@ -235,7 +235,9 @@ def test_a_remote_is_removed_although_its_token_cannot_be_written(queue):
     queue.wait_for_summary("pending in Slurm")
     queue.disconnect()
 
-    (queue.remote_folder() / "token.new").mkdir()
+    token = queue.remote_folder() / "token"
+    token.unlink()
+    token.mkdir()
     assert "token" in queue.workstation.type(f"! lote remote add {queue.name}").output
     queue.workstation.type(f"lote remote remove {queue.name}")
     assert [job.state for job in queue.allocations()] == ["CANCELLED"]

@@ -20,6 +20,7 @@ use id_blocks::BLOCK_SIZE;
 use lote_azure_proxy::client_settings::TrustFiles;
 use lote_keeper::isolation::system::SystemProcess;
 use lote_keeper::launch::users::UnixCredentials;
+use lote_shared::atomic_file;
 use lote_types::model::pools::node_system::NodeSystem;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -27,7 +28,6 @@ use std::fs::{self, File};
 use std::io::{self, BufReader, Read, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
-use tempfile::NamedTempFile;
 
 /// The root directory of a Linux node on Azure.
 pub(crate) const AZURE_ROOT: &str = "/mnt/batch/tasks";
@@ -86,11 +86,8 @@ impl SystemContainer {
     }
 
     pub fn save(&self) -> io::Result<()> {
-        let mut file = NamedTempFile::new_in(&self.directory)?;
-        file.write_all(&serde_json::to_vec(self)?)?;
-        file.as_file().sync_all()?;
-        file.persist(self.directory.join(RECORD_FILE))?;
-        File::open(&self.directory)?.sync_all()
+        let record = serde_json::to_vec(self)?;
+        atomic_file::replace(&self.directory.join(RECORD_FILE), &record, atomic_file::OWNER_ONLY)
     }
 
     /// The machine's view of a user inside; `None` if the worker cannot switch users.

@@ -7,6 +7,7 @@
 
 use super::census::{Census, RecentDamage, StoreEpoch};
 use crate::clock;
+use lote_shared::atomic_file;
 use lote_shared::chunks::ChunkStore;
 use lote_types::protocol::coordinator_health::CopiesHealth;
 use parking_lot::{Mutex, MutexGuard};
@@ -149,9 +150,8 @@ impl CopiesStatus {
         }
 
         let result = if copies.are_whole {
-            let temporary = self.status_file.with_extension("new");
-            fs::write(&temporary, format!("{holders_hash}\n"))
-                .and_then(|()| fs::rename(temporary, &self.status_file))
+            let text = format!("{holders_hash}\n");
+            atomic_file::replace(&self.status_file, text.as_bytes(), atomic_file::OWNER_ONLY)
         } else {
             fs::remove_file(&self.status_file).or_else(|error| match error.kind() {
                 std::io::ErrorKind::NotFound => Ok(()),

@@ -32,6 +32,7 @@ use super::{Error, format_index};
 use crate::sled_store::{self, RowStore};
 use lote_core::state::cluster_version;
 use lote_core::state::cluster_version::ClusterVersion;
+use lote_shared::atomic_file;
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -395,16 +396,7 @@ fn read_small_file(path: &Path) -> Result<Option<String>, Error> {
 
 /// Replaces a small file atomically: a crash leaves either the old or the new text.
 pub(crate) fn write_small_file(path: &Path, text: &str) -> Result<(), Error> {
-    let temporary = path.with_extension("new");
-    let parent = path.parent().unwrap_or(Path::new("."));
-    crate::private_file::create(&temporary)
-        .and_then(|mut file| {
-            file.write_all(text.as_bytes())?;
-            file.sync_all()
-        })
-        .and_then(|()| fs::rename(&temporary, path))
-        .and_then(|()| sync_folder(parent))
-        .map_err(io_error(path))
+    atomic_file::replace(path, text.as_bytes(), atomic_file::OWNER_ONLY).map_err(io_error(path))
 }
 
 impl From<sled_store::Error> for Error {

@@ -7,13 +7,14 @@
 //! and configured peers are admitted.
 
 use crate::session::Coordinator;
+use lote_shared::atomic_file;
 use lote_shared::network::{Multiaddr, Network, PeerId, PeerRole};
 use lote_shared::protocol_io::members::{self, Member, ParsedMember, member};
 use lote_types::protocol::codec;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -264,18 +265,10 @@ fn read_file(path: &Path) -> io::Result<Vec<Member>> {
     codec::decode(VERSION, body, FILE_BYTES_MAX).map_err(io::Error::other)
 }
 
-/// Writes a temporary file and renames it, so that the file is always complete.
 fn write_file(directory: &Path, list: &[Member]) -> io::Result<()> {
     let body = codec::encode(VERSION, &list).map_err(io::Error::other)?;
-
-    let temporary = directory.join("coordinators.new");
-    let mut file = File::create(&temporary)?;
-    file.write_all(blake3::hash(&body).as_bytes())?;
-    file.write_all(&body)?;
-    file.sync_all()?;
-
-    fs::rename(&temporary, directory.join(FILE_NAME))?;
-    File::open(directory)?.sync_all()
+    let content = [blake3::hash(&body).as_bytes().as_slice(), &body].concat();
+    atomic_file::replace(&directory.join(FILE_NAME), &content, atomic_file::OWNER_ONLY)
 }
 
 #[cfg(test)]

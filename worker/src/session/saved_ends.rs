@@ -7,14 +7,15 @@
 use super::outbox::Acknowledged;
 use super::unacknowledged_ends::UnacknowledgedEnds;
 use crate::spans::blocking;
+use lote_shared::atomic_file;
 use lote_types::model::{AttemptRef, BootId, NodeKey};
 use lote_types::protocol::codec;
 use lote_types::protocol::host::{HostMessage, SavedEnds};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io::{self, Read, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::io::{self, Read};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,8 +24,6 @@ use tokio::sync::Notify;
 /// The folder of the files, below the worker's data folder.
 const FOLDER: &str = "ends";
 const FILE_VERSION: u8 = 1;
-/// The extension of a file that is being written.
-const UNFINISHED: &str = "new";
 /// How long an end may wait for its acknowledgement before it is saved.
 const SAVE_AFTER: Duration = Duration::from_secs(1);
 
@@ -129,19 +128,10 @@ impl EndStore {
 
         // The details contain lines of the tasks' logs.
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.folder)?;
-        let unfinished = self.own_file.with_extension(UNFINISHED);
-        let mut file = File::options()
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(0o600)
-            .open(&unfinished)?;
-        file.write_all(&bytes)?;
-        file.sync_all()?;
+        atomic_file::replace(&self.own_file, &bytes, atomic_file::OWNER_ONLY)?;
 
-        fs::rename(&unfinished, &self.own_file)?;
         // The folder may be new too.
-        self.folder.ancestors().take(2).try_for_each(|folder| File::open(folder)?.sync_all())
+        self.folder.parent().map_or(Ok(()), atomic_file::sync_folder)
     }
 
     /// The files of earlier boots with their contents. A file that cannot be read is logged and
@@ -164,7 +154,10 @@ impl EndStore {
         let mut found = Vec::new();
         for entry in entries {
             let path = entry?.path();
-            if path.extension().is_some_and(|extension| extension == UNFINISHED) {
+            if path
+                .extension()
+                .is_some_and(|extension| extension == atomic_file::UNFINISHED_EXTENSION)
+            {
                 remove_if_present(&path)?;
             } else if path != self.own_file {
                 match read(&path) {

@@ -13,6 +13,7 @@
 use super::staging_folder::Stage;
 use super::upper_layer::{LayerEntry, UpperLayer, is_unreadable};
 use crate::disk::layout::TaskLayout;
+use lote_shared::atomic_file;
 use lote_shared::snapshots::index::{EntryContent, join};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -23,7 +24,6 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, symlink};
 use std::path::Path;
 use std::sync::Arc;
-use tempfile::NamedTempFile;
 
 /// The stage's link to the unpacked project. The task's link leads through it, and so says to which
 /// attempt it belongs.
@@ -125,12 +125,7 @@ fn write_list(path: &Path, list: &CopyList) -> io::Result<()> {
         return Err(ErrorKind::FileTooLarge.into());
     }
 
-    let folder = path.with_file_name("");
-    let mut draft = NamedTempFile::new_in(&folder)?;
-    draft.write_all(&bytes)?;
-    draft.as_file().sync_all()?;
-    draft.persist(path)?;
-    File::open(folder)?.sync_all()
+    atomic_file::replace(path, &bytes, atomic_file::OWNER_ONLY)
 }
 
 /// The project beneath a task's scratch folder.

@@ -27,10 +27,11 @@ use crate::membership::guessed_address;
 use anyhow::{Context, anyhow, bail, ensure};
 use base64::Engine as _;
 use lote_client::identity::env_file::{ENV_FILE, STOPPED_ENV_FILE, format_env, read_env};
-use lote_client::identity::private_file::{sync_directory, write_private, write_with_mode};
+use lote_client::identity::private_file::{write_private, write_with_mode};
 use lote_client::local_cluster::data_dir::{
     ACCOUNT_FILE, CA_FILE, EmbeddedAccount, LOCK_FILE, state_home, write_gitignore,
 };
+use lote_shared::atomic_file::sync_folder;
 use lote_shared::disk_monitor;
 use lote_worker::users::permissions::allow_traversal;
 use rand::RngCore;
@@ -104,7 +105,7 @@ impl LockedDataDir {
             ensure!(!has_data(path)?, "{} is not empty; choose another --data-dir", path.display());
 
             File::create_new(path.join(RESTORE_MARKER_FILE))
-                .and_then(|_| sync_directory(path))
+                .and_then(|_| sync_folder(path))
                 .with_context(error_context)?;
         }
 
@@ -114,7 +115,7 @@ impl LockedDataDir {
     /// Marks the restore as complete, so that a cluster can start on the folder.
     pub(crate) fn set_filled(&self) -> anyhow::Result<()> {
         let marker = self.path.join(RESTORE_MARKER_FILE);
-        let removed = fs::remove_file(&marker).and_then(|()| sync_directory(&self.path));
+        let removed = fs::remove_file(&marker).and_then(|()| sync_folder(&self.path));
         removed.with_context(|| format!("could not remove {}", marker.display()))
     }
 

@@ -12,8 +12,9 @@
 use super::options::RemoteOptions;
 use crate::membership::saved_membership;
 use anyhow::Context;
-use lote_client::identity::private_file::{sync_directory, write_private};
+use lote_client::identity::private_file::write_private;
 use lote_keeper::protocol::sockets;
+use lote_shared::atomic_file::sync_folder;
 use lote_types::model::RemoteName;
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, ErrorKind};
@@ -84,8 +85,8 @@ impl LocalFolder {
         let path = self.path();
         let create = || {
             DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
-            sync_directory(&self.data_dir.join(REMOTES_FOLDER))?;
-            sync_directory(&self.data_dir)
+            sync_folder(&self.data_dir.join(REMOTES_FOLDER))?;
+            sync_folder(&self.data_dir)
         };
         create().with_context(|| format!("could not create {}", path.display()))
     }

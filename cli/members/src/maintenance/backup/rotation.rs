@@ -5,9 +5,9 @@
 
 use super::{BackupInfo, INFO_FILE, create_private_dir, hash_file};
 use anyhow::Context;
-use lote_client::identity::private_file::sync_directory;
 use lote_client::local_cluster::data_dir::{ACCOUNT_FILE, CA_FILE};
 use lote_keeper::remove_tree::remove_tree;
+use lote_shared::atomic_file::sync_folder;
 use lote_shared::clock;
 use lote_types::model::Timestamp;
 use std::fs::{self, File};
@@ -59,7 +59,7 @@ pub(super) fn add(
     let cluster = cluster_fingerprint(&partial)?;
     rustix::fs::syncfs(&lock).with_context(write_context)?;
     fs::rename(&partial, series.join(backup_name(number) + suffix))
-        .and_then(|()| sync_directory(series))
+        .and_then(|()| sync_folder(series))
         .with_context(write_context)?;
 
     // Backups of an earlier cluster may be all that is left of it.
