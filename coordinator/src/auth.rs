@@ -22,6 +22,21 @@ pub use lote_api::access::credentials::{is_valid_signature, sign};
 /// Maximum difference between a request's date and the server's clock (`batch-wire.md` §3.1).
 pub(crate) const CLOCK_SKEW_MAX_MS: u64 = 15 * 60 * 1000;
 
+/// The standard headers in a string to sign, in order. They follow the method.
+const SIGNED_HEADERS: [&str; 11] = [
+    "content-encoding",
+    "content-language",
+    "content-length",
+    "content-md5",
+    "content-type",
+    "date",
+    "if-modified-since",
+    "if-match",
+    "if-none-match",
+    "if-unmodified-since",
+    "range",
+];
+
 /// Encodes a signature in base64, as used in headers and queries.
 pub fn encode_signature(signature: &[u8; 32]) -> String {
     STANDARD.encode(signature)
@@ -57,23 +72,14 @@ pub(crate) fn check_date(text: Option<&str>, now: Timestamp) -> Result<(), DateE
     Ok(())
 }
 
-/// Percent-decodes a part of a URL; bytes that are not UTF-8 are replaced. `plus_is_space` makes
-/// `+` a space.
-pub fn percent_decode(text: &str, plus_is_space: bool) -> String {
-    let decode =
-        |text: &str| percent_encoding::percent_decode_str(text).decode_utf8_lossy().into_owned();
-    if plus_is_space && text.contains('+') { decode(&text.replace('+', " ")) } else { decode(text) }
+/// Percent-decodes a part of a URL's path; bytes that are not UTF-8 are replaced.
+pub fn percent_decode(text: &str) -> String {
+    percent_encoding::percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
 
 /// Names and decoded values of a query, in the order sent. A name without `=` has the empty value.
 pub fn query_pairs(query: &str) -> Vec<(String, String)> {
-    let parts = query.split('&').filter(|part| !part.is_empty());
-    parts
-        .map(|part| {
-            let (name, value) = part.split_once('=').unwrap_or((part, ""));
-            (percent_decode(name, true), percent_decode(value, true))
-        })
-        .collect()
+    form_urlencoded::parse(query.as_bytes()).into_owned().collect()
 }
 
 #[cfg(test)]

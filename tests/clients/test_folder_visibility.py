@@ -28,7 +28,7 @@ def test_a_copy_at_the_same_path_never_runs_without_a_word(project):
         "lote run --label copy --bring always --store out -- cp version out; cat out; lote storage ls results"
     )
     assert re.search(r"brought back out\nlote: 1 of 1 task has stored 1 file .*\nnew\n", said), said
-    assert "4 B      1" in said, said
+    assert re.search(r"4 bytes +1", said), said
     project("lote job submit --id later --label copy --bring always -- cp version pulled")
     wait_for("the result", lambda: "brought back pulled" in project("lote job pull later"))
     said = project("lote host drain good; lote job release early; lote job wait early", 1)

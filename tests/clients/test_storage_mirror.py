@@ -263,7 +263,7 @@ def test_a_hint_with_control_characters_can_be_pasted(lab, user):
 def test_ls_has_times(user):
     user.upload({"a": "1"})
     assert re.fullmatch(r"20[\d-]+T[\d:]+Z", json.loads(user("storage ls BOX --output json"))[0]["modified"])
-    assert re.search(r"MODIFIED\s+in/ +1 B +1  20\d\d-\d\d-\d\d \d\d:\d\d", user("storage ls BOX"))
+    assert re.search(r"MODIFIED\s+in/ +1 byte +1  20\d\d-\d\d-\d\d \d\d:\d\d", user("storage ls BOX"))
 
 
 def test_collect_continues_past_a_task_without_files(user):

@@ -22,7 +22,7 @@ def test_real_names_and_a_second_run(user):
         "submit --id loud@@ --resume --each 'lote:in@@/**/*.txt' --store '{.}.out' --store-in lote:out@@ "
         "--shell 'test $(find . -type f | wc -l) = 1 && tr a-z A-Z <{} >{.}.out' --wait"
     )
-    assert "4 of 4 tasks have stored 4 files (4 B) in lote:out@@/" in user(shout)
+    assert "4 of 4 tasks have stored 4 files (4 bytes) in lote:out@@/" in user(shout)
     assert user.files("out@@") == {name.replace(".txt", ".out"): "X" for name in NAMES}
     assert "4 done, 0 waiting or running, 0 to run" in user(shout)
 
@@ -121,7 +121,7 @@ def test_an_ordinary_job_accounts_for_its_results(user):
     user.delete_job("plain@@")
     said = user(f"submit --id plain@@ --wait --store '{{.}}.out' --store-in out@@ {make} ::: 3 2", 1)
     assert "lote:out@@/plain@@/ already has files" in said, said
-    assert "1 of 2 tasks has stored 1 file (0 B) in lote:out@@/plain@@/; 5 other files there are older" in said
+    assert "1 of 2 tasks has stored 1 file (0 bytes) in lote:out@@/plain@@/; 5 other files there are older" in said
 
 
 def test_inputs_of_one_name_are_refused_unless_they_are_placed_in_folders(user):

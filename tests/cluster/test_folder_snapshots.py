@@ -120,7 +120,7 @@ def test_results_wait_for_their_machine_and_belong_to_their_owner(lab, person):
     assert "could not be copied back" in person("run --id full -- sh -c 'seq 900000 >big'", 1)
     assert person("lote job cat full --file unsaved/big | tail -1") == "900000\n"
     assert "runs only on n2" in person("truncate -s 3G large; lote run --here -- true")
-    assert "mostly in large (3.22 GB)" in person("run -- true", 1)
+    assert "mostly in large (3.0 GiB)" in person("run -- true", 1)
 
 
 def test_a_result_that_a_second_machine_cannot_store_is_reported(lab, person):

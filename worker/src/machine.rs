@@ -84,7 +84,7 @@ impl MachineResources {
 
     fn new(gpu_choice: GpuChoice) -> MachineResources {
         let gpus = GpuAllocator::new(gpu_choice);
-        let memory_fault = read_memory_mib().err().map(|error| {
+        let memory_fault = read_meminfo_mib("MemTotal").err().map(|error| {
             let message = format!(
                 "only {ASSUMED_MEMORY_MIB} MiB of memory are offered, because /proc/meminfo cannot \
                  be read ({error}); restart the worker with full access to /proc"
@@ -325,14 +325,15 @@ impl Drop for ResourceReservation {
 
 /// This machine's total memory. If that is unknown, [`MachineResources`] reports a fault.
 pub fn memory_mib() -> u64 {
-    read_memory_mib().unwrap_or(ASSUMED_MEMORY_MIB)
+    read_meminfo_mib("MemTotal").unwrap_or(ASSUMED_MEMORY_MIB)
 }
 
-fn read_memory_mib() -> io::Result<u64> {
+pub(crate) fn read_meminfo_mib(name: &str) -> io::Result<u64> {
     let info = std::fs::read_to_string("/proc/meminfo")?;
-    let total = info.lines().find_map(|line| line.strip_prefix("MemTotal:"));
-    let kib = total.and_then(|rest| rest.trim().trim_end_matches("kB").trim().parse::<u64>().ok());
-    kib.map(|kib| kib / 1_024).ok_or_else(|| io::Error::other("the MemTotal line is missing"))
+    let value = info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
+    let kib = value.and_then(|value| value.split_whitespace().next()?.parse::<u64>().ok());
+    kib.map(|kib| kib / 1_024)
+        .ok_or_else(|| io::Error::other(format!("the {name} line is missing")))
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@
 
 mod output_buffer;
 
+use backon::{BackoffBuilder, ExponentialBuilder};
 use lote_keeper::launch::terminals::{request_terminal, resize};
 use lote_keeper::sys;
 use lote_types::model::TerminalSize;
@@ -109,8 +110,12 @@ impl Terminals {
 
     async fn fetch_descriptor(&self, key: &str) -> Option<AsyncFd<OwnedFd>> {
         let started = Instant::now();
-        let mut pause = Duration::from_millis(1);
-        while started.elapsed() < FIND_TIMEOUT {
+        let pauses = ExponentialBuilder::new()
+            .with_min_delay(Duration::from_millis(1))
+            .with_max_delay(Duration::from_millis(100))
+            .without_max_times();
+
+        for pause in pauses.build().take_while(|_| started.elapsed() < FIND_TIMEOUT) {
             let keeper = self.keeper.clone();
             let key = key.to_owned();
             let found = tokio::task::spawn_blocking(move || {
@@ -126,7 +131,6 @@ impl Terminals {
             }
 
             sleep(pause).await;
-            pause = (pause * 2).min(Duration::from_millis(100));
         }
         None
     }

@@ -19,10 +19,10 @@ mod task_downloads;
 pub(crate) mod write_from_cache;
 
 use self::progress::Fault;
+use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 use futures::future::BoxFuture;
 use lote_shared::chunks::Manifest;
 use lote_types::model::Producer;
-use rand::Rng;
 use std::fs::File;
 use std::io;
 use std::path::Path;
@@ -206,15 +206,15 @@ pub trait UploadSink: Send + Sync {
 #[derive(Debug, Clone, Copy)]
 pub struct Retries {
     pub count: u32,
-    /// The delay before the first retry. It doubles each time, plus up to 50% jitter.
+    /// The delay before the first retry. It doubles each time, and jitter may double it again.
     pub first_delay: Duration,
     /// How long the cluster's own storage may be unavailable, and an attempt's transfers may make
     /// no progress. A coordinator's restart, election or full disk should not fail a task.
     pub patience: Duration,
 }
 
-/// The maximum delay between retries.
-const DELAY_MAX: Duration = Duration::from_secs(10);
+/// The maximum delay between retries, before its jitter.
+const DELAY_MAX: Duration = Duration::from_millis(7_500);
 
 impl Default for Retries {
     fn default() -> Self {
@@ -252,22 +252,22 @@ where
 
 /// The growing pauses between the tries of one transfer.
 struct Backoff {
-    delay: Duration,
+    pauses: ExponentialBackoff,
     waited: Duration,
 }
 
 impl Backoff {
     fn new(first_delay: Duration) -> Backoff {
-        Backoff { delay: first_delay, waited: Duration::ZERO }
+        let pauses =
+            ExponentialBuilder::new().with_min_delay(first_delay).with_max_delay(DELAY_MAX);
+        Backoff { pauses: pauses.with_jitter().without_max_times().build(), waited: Duration::ZERO }
     }
 
     async fn pause(&mut self, error: &Error) {
         tracing::debug!(%error, "a file transfer failed; trying again after a pause");
-        let pause = self.delay + self.delay.mul_f64(rand::rng().random_range(0.0..0.5));
+        let pause = self.pauses.next().unwrap_or(DELAY_MAX);
         tokio::time::sleep(pause).await;
-
         self.waited += pause;
-        self.delay = (self.delay * 2).min(DELAY_MAX);
     }
 }
 
@@ -330,6 +330,6 @@ mod tests {
             async { Err(Error::Away("gone".into())) }
         });
         assert!(away.await.is_err());
-        assert!((9..=11).contains(&count), "{count}");
+        assert!((9..=12).contains(&count), "{count}");
     }
 }

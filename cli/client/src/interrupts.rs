@@ -1,6 +1,8 @@
 //! The signals that end a command.
 
 use anyhow::Context;
+use procfs::FromRead;
+use procfs::process::Stat;
 use signal_hook::consts::SIGINT;
 use signal_hook::iterator::SignalsInfo;
 use signal_hook::iterator::exfiltrator::WithRawSiginfo;
@@ -54,10 +56,8 @@ pub struct IgnoredSignals {
 
 impl IgnoredSignals {
     pub fn read() -> std::io::Result<IgnoredSignals> {
-        let status = std::fs::read_to_string("/proc/self/status")?;
-        let digits = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-        let mask = digits.and_then(|digits| u64::from_str_radix(digits.trim(), 16).ok());
-        Ok(IgnoredSignals { mask: mask.unwrap_or(0) })
+        let own = Stat::from_file("/proc/self/stat").map_err(std::io::Error::other)?;
+        Ok(IgnoredSignals { mask: own.sigignore })
     }
 
     pub fn contains(self, kind: SignalKind) -> bool {

@@ -203,7 +203,7 @@ impl FileSet {
     /// lists. Blocking.
     pub(crate) fn add_sums(&mut self) -> anyhow::Result<FileSums> {
         let (sums, count) = self.sums()?;
-        let hash = Sha256::digest(&sums).iter().map(|byte| format!("{byte:02x}")).collect();
+        let hash = hex::encode(Sha256::digest(&sums));
         self.add_text(SUMS_FILE, sums.into_bytes());
         Ok(FileSums { hash, count: count.try_into()? })
     }
@@ -240,7 +240,7 @@ impl FileSet {
                 FileSource::Sent(..) => bail!("{name} no longer exists on this machine"),
             }
 
-            let hash: String = hasher.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
+            let hash = hex::encode(hasher.finalize());
             sums.push_str(&format!("{hash}  {name}\n"));
             count += 1;
         }

@@ -27,7 +27,7 @@ impl PageUrl {
         let parts = relative_path
             .split('/')
             .filter(|part| !part.is_empty())
-            .map(|part| percent_decode(part, false));
+            .map(|part| percent_decode(part));
         PageUrl { parts: parts.collect(), query: query_pairs(query) }
     }
 

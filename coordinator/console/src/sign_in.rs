@@ -186,7 +186,7 @@ pub(super) async fn handle_sign_in(
 
     let return_path = request
         .cookie(&return_cookie_name(&request))
-        .map(|return_path| percent_decode(return_path.value(), false));
+        .map(|return_path| percent_decode(return_path.value()));
     // Forward only to console pages, whatever the cookie contains.
     let return_path = return_path.filter(|return_path| {
         return_path.strip_prefix(ROOT).is_some_and(|rest| rest.starts_with(['/', '?']))

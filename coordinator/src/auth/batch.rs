@@ -5,7 +5,9 @@
 //! client may have used before the request is rejected. The first variant is the common one; the
 //! others are hashed only if the first does not match.
 
-use super::{DateError, check_date, decode_signature, is_valid_signature, query_pairs};
+use super::{
+    DateError, SIGNED_HEADERS, check_date, decode_signature, is_valid_signature, query_pairs,
+};
 use actix_web::http::header::HeaderMap;
 use lote_api::errors::WRONG_SIGNATURE;
 use lote_types::model::Timestamp;
@@ -184,22 +186,6 @@ impl<'a> SigningVariant<'a> {
 fn header<'a>(request: &BatchSignedRequest<'a>, name: &str) -> Option<&'a str> {
     request.headers.get(name).and_then(|value| value.to_str().ok())
 }
-
-/// The standard headers in the string to sign, in order. They follow the method and precede the
-/// `ocp-` headers.
-const SIGNED_HEADERS: [&str; 11] = [
-    "content-encoding",
-    "content-language",
-    "content-length",
-    "content-md5",
-    "content-type",
-    "date",
-    "if-modified-since",
-    "if-match",
-    "if-none-match",
-    "if-unmodified-since",
-    "range",
-];
 
 fn string_to_sign(request: &BatchSignedRequest, variant: &SigningVariant) -> String {
     let mut text = request.method.to_ascii_uppercase();

@@ -303,7 +303,7 @@ mod tests {
     /// The next version must be able to read these log bytes, so they must not change.
     #[test]
     fn the_form_with_a_fence_stays() {
-        let hex: String = mixed().0.bytes().iter().map(|byte| format!("{byte:02x}")).collect();
+        let hex = hex::encode(mixed().0.bytes());
         expect_test::expect!["024d00000000000000050000000000000003000000080000000101010700016100080000800101010700016200080000000101010700016300"].assert_eq(&hex);
     }
 }

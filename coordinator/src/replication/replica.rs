@@ -226,7 +226,7 @@ impl<C: RaftTypes> Replica<C> {
             applied: applied.index(),
             snapshot: metrics.snapshot.map(|id| id.index),
             purged: metrics.purged.map(|id| id.index),
-            state_hash: applied.hash.iter().map(|byte| format!("{byte:02x}")).collect(),
+            state_hash: hex::encode(applied.hash),
             now: applied.now,
             log: self.log.counts(),
             stopped,

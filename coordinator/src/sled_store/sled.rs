@@ -120,7 +120,7 @@ impl StoredPage {
     }
 
     fn damaged(&self, problem: &str) -> Error {
-        let hex: String = self.key.iter().take(24).map(|byte| format!("{byte:02x}")).collect();
+        let hex = hex::encode(&self.key[..self.key.len().min(24)]);
         Error::Damaged(format!("database page {hex} {problem}"))
     }
 }

@@ -3,6 +3,10 @@
 /// Formats a size, such as `312 bytes` or `1.4 MiB`.
 pub fn size(bytes: u64) -> String {
     const UNITS: [&str; 5] = ["KiB", "MiB", "GiB", "TiB", "PiB"];
+    if bytes == 1 {
+        return "1 byte".to_owned();
+    }
+
     let mut value = bytes as f64;
     let mut unit = None;
     for next in UNITS {

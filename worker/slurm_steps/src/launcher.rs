@@ -275,10 +275,8 @@ fn listen_for_signals(
 /// The nearest ancestor process that runs `lote keeper`. It may be invisible from inside a
 /// container.
 fn find_keeper() -> Option<i32> {
-    let parent = |process: &i32| {
-        let status = std::fs::read_to_string(format!("/proc/{process}/status")).ok()?;
-        status.lines().find_map(|line| line.strip_prefix("PPid:"))?.trim().parse().ok()
-    };
+    let parent =
+        |process: &i32| Some(procfs::process::Process::new(*process).ok()?.stat().ok()?.ppid);
     let is_keeper = |process: &i32| {
         let command_line = std::fs::read(format!("/proc/{process}/cmdline"));
         // With `hidepid` the `lote keeper` process is the first ancestor that belongs to another

@@ -75,14 +75,9 @@ fn find_program(program: &str, folder: &Path) -> PathBuf {
         return folder.join(program);
     }
 
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let mut candidates = std::env::split_paths(&path)
-        .chain([PathBuf::new()])
-        .map(|directory| folder.join(directory).join(program));
-    let can_run = |path: &PathBuf| {
-        path.is_file() && rustix::fs::access(path, rustix::fs::Access::EXEC_OK).is_ok()
-    };
-    candidates.find(can_run).unwrap_or_else(|| program.into())
+    which::which_in(program, std::env::var_os("PATH"), folder)
+        .or_else(|_| which::which_in(program, Some("."), folder))
+        .unwrap_or_else(|_| program.into())
 }
 
 #[cfg(test)]

@@ -1,10 +1,11 @@
 //! Tells the leader how much of this machine is in use.
 
-use crate::machine::memory_mib;
+use crate::machine::{memory_mib, read_meminfo_mib};
 use crate::session::outbox::HostOutbox;
 use lote_shared::disk_monitor::DiskMonitor;
 use lote_types::model::{MachineLoad, SpaceUsage};
 use lote_types::protocol::host::HostMessage;
+use procfs::{CpuTime, CurrentSI, KernelStats};
 use std::time::Duration;
 
 /// The interval between two load reports.
@@ -22,22 +23,12 @@ struct CpuTicks {
 
 impl CpuTicks {
     fn now() -> std::io::Result<CpuTicks> {
-        Ok(CpuTicks::parse(&std::fs::read_to_string("/proc/stat")?))
-    }
+        let CpuTime { user, nice, system, idle, iowait, irq, softirq, steal, .. } =
+            KernelStats::current().map_err(std::io::Error::other)?.total;
 
-    /// Parses the first line of `/proc/stat`: user, nice, system, idle, iowait, irq, softirq and
-    /// steal. User time includes guest time.
-    fn parse(text: &str) -> CpuTicks {
-        let line = text.lines().next().and_then(|line| line.strip_prefix("cpu "));
-        let numbers = line
-            .unwrap_or_default()
-            .split_whitespace()
-            .take(8)
-            .map_while(|number| number.parse().ok());
-        let numbers: Vec<u64> = numbers.collect();
-        let total: u64 = numbers.iter().sum();
-        let idle: u64 = numbers.iter().skip(3).take(2).sum();
-        CpuTicks { busy: total.saturating_sub(idle), total }
+        // The time of guests is part of the users' time.
+        let busy = user + nice + system + [irq, softirq, steal].into_iter().flatten().sum::<u64>();
+        Ok(CpuTicks { busy, total: busy + idle + iowait.unwrap_or(0) })
     }
 
     fn percent_since(self, before: CpuTicks) -> u32 {
@@ -45,12 +36,6 @@ impl CpuTicks {
         let total = self.total.saturating_sub(before.total);
         u32::try_from((busy * 100).checked_div(total).unwrap_or(0).min(100)).unwrap_or(100)
     }
-}
-
-/// Reads from the text of `/proc/meminfo` how much memory is available without swapping.
-fn available_mib(text: &str) -> Option<u64> {
-    let line = text.lines().find_map(|line| line.strip_prefix("MemAvailable:"))?;
-    line.split_whitespace().next()?.parse::<u64>().ok().map(|kib| kib / 1_024)
 }
 
 #[derive(Debug, Clone)]
@@ -62,9 +47,7 @@ pub struct LoadReporter {
 impl LoadReporter {
     fn measure(&self, cpu_percent: u32) -> std::io::Result<MachineLoad> {
         let all_mib = memory_mib();
-        let text = std::fs::read_to_string("/proc/meminfo")?;
-        let available = available_mib(&text)
-            .ok_or_else(|| std::io::Error::other("/proc/meminfo has no MemAvailable line"))?;
+        let available = read_meminfo_mib("MemAvailable")?;
         let memory = SpaceUsage { used_mib: all_mib.saturating_sub(available), all_mib };
 
         let space = self
@@ -112,13 +95,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_kernel_says_is_read() {
-        let before = CpuTicks::parse("cpu  100 0 100 700 100 0 0 0 50 0\ncpu0 1 1 1 1\n");
-        assert_eq!(before, CpuTicks { busy: 200, total: 1_000 });
-        let after = CpuTicks::parse("cpu  150 0 125 725 100 0 0 0 50 0\n");
+    fn the_load_is_the_busy_share_of_the_new_ticks() {
+        let before = CpuTicks { busy: 200, total: 1_000 };
+        let after = CpuTicks { busy: 275, total: 1_100 };
         assert_eq!((after.percent_since(before), before.percent_since(before)), (75, 0));
-        assert_eq!(CpuTicks::parse(""), CpuTicks::default());
-        assert_eq!(available_mib("MemTotal: 9 kB\nMemAvailable:    2097152 kB\n"), Some(2_048));
+        assert!(CpuTicks::now().unwrap().busy > 0);
     }
 
     #[test]

@@ -10,6 +10,7 @@ use lote_types::model::{
     BootReport, KernelBootId, MachineBoot, REBOOT_TIMEOUT_MS, RebootOrder, Timestamp,
 };
 use lote_types::protocol::host::HostMessage;
+use procfs::{CurrentSI, KernelStats};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -90,10 +91,7 @@ fn read_boot(has_reboot_command: bool) -> io::Result<MachineBoot> {
     let digits = lote_shared::machine_id::kernel().replace('-', "");
     let id = u128::from_str_radix(&digits, 16).map_err(io::Error::other)?;
     let release = fs::read_to_string("/proc/sys/kernel/osrelease")?;
-
-    let statistics = fs::read_to_string("/proc/stat")?;
-    let since = statistics.lines().find_map(|line| line.strip_prefix("btime ")).unwrap_or_default();
-    let since_s: u64 = since.parse().map_err(io::Error::other)?;
+    let since_s = KernelStats::current().map_err(io::Error::other)?.btime;
 
     Ok(MachineBoot {
         id: KernelBootId(id.to_be_bytes()),

@@ -24,13 +24,7 @@ pub(crate) const RUNTIME_VARIABLES: [&str; 9] = [
 /// Returns the path of this machine's container runtime, if one is installed.
 pub(crate) fn runtime() -> Option<&'static Path> {
     static RUNTIME: OnceLock<Option<PathBuf>> = OnceLock::new();
-    let find = || {
-        let path = std::env::var_os("PATH")?;
-        let folders: Vec<PathBuf> = std::env::split_paths(&path).collect();
-        let candidates =
-            RUNTIMES.iter().flat_map(|name| folders.iter().map(move |folder| folder.join(name)));
-        candidates.into_iter().find(|path| path.is_file())
-    };
+    let find = || RUNTIMES.iter().find_map(|name| which::which(name).ok());
     RUNTIME.get_or_init(find).as_deref()
 }
 

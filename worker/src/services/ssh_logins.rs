@@ -285,11 +285,9 @@ fn set_credentials(entry: &PasswdEntry, terms: &LoginCredentials) -> io::Result<
 
 /// Kills a user's processes, and deletes the user and their files.
 fn remove_user(account: &PasswdEntry) -> io::Result<()> {
-    for entry in fs::read_dir("/proc")?.flatten() {
-        let process = entry.file_name().to_str().and_then(|name| name.parse().ok());
-        let process = process.and_then(rustix::process::Pid::from_raw);
-        if let Some(process) = process
-            .filter(|_| entry.metadata().is_ok_and(|metadata| metadata.uid() == account.user))
+    for process in procfs::process::all_processes().map_err(io::Error::other)?.flatten() {
+        if process.uid().is_ok_and(|user| user == account.user)
+            && let Some(process) = rustix::process::Pid::from_raw(process.pid)
         {
             let _ = rustix::process::kill_process(process, rustix::process::Signal::KILL);
         }

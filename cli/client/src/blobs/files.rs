@@ -14,9 +14,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, future, stream};
-use indicatif::{BinaryBytes, ProgressBar, ProgressStyle};
+use indicatif::{ProgressBar, ProgressStyle};
 use lote_terminal::note;
 use lote_types::content::Md5Hasher;
+use lote_types::format;
 use std::collections::BTreeSet;
 use std::fs::{self, File, Metadata};
 use std::io::{self, Read, Write};
@@ -67,8 +68,8 @@ impl<'a> FileTransfers<'a> {
         ensure!(
             length <= UPLOAD_BYTES_MAX,
             "it has {}, but a stored file can have at most {}; split it into smaller files",
-            BinaryBytes(length),
-            BinaryBytes(UPLOAD_BYTES_MAX)
+            format::size(length),
+            format::size(UPLOAD_BYTES_MAX)
         );
 
         let mut retries = RetryPolicy::CONFLICT.start();

@@ -2,9 +2,9 @@
 
 use super::CopyOptions;
 use super::mirror::Deletions;
-use indicatif::BinaryBytes;
 use lote_api::file_storage::job_files::count_files;
 use lote_terminal::output::{self, OutputFormat, one_line};
+use lote_types::format;
 use serde_json::{Value, json};
 
 #[derive(Debug)]
@@ -53,7 +53,7 @@ impl CopyReport {
         let files = self.copied.len();
         let noun = if files == 1 { "file" } else { "files" };
         let mut text = list("deleted", &self.deletions.deleted);
-        text += &format!("{files} {noun} copied, {}", BinaryBytes(self.bytes));
+        text += &format!("{files} {noun} copied, {}", format::size(self.bytes));
         if self.unchanged > 0 {
             text += &format!("; {} skipped as unchanged", self.unchanged);
         }
@@ -67,7 +67,7 @@ impl CopyReport {
             list("would delete", &self.deletions.deleted),
             list("would ask before deleting", &self.deletions.unconfirmed),
             count_files(self.copied.len() as u64),
-            BinaryBytes(self.bytes),
+            format::size(self.bytes),
             self.unchanged
         )
     }

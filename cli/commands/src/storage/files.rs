@@ -4,7 +4,6 @@ use super::copy::select_at;
 use super::location::{RemotePath, parse_remote, wildcard_hint};
 use anyhow::{bail, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
-use indicatif::BinaryBytes;
 use lote_api::file_storage::job_files::count_files;
 use lote_api::file_storage::storage::{LinkRequest, SignedLink};
 use lote_api::routes;
@@ -15,6 +14,7 @@ use lote_jobs::local_time;
 use lote_terminal::confirmation;
 use lote_terminal::output::{self, OutputFormat, TableColumn, one_line};
 use lote_terminal::{note, outln};
+use lote_types::format;
 use lote_types::model::Timestamp;
 use lote_types::parse::duration::Seconds;
 use serde_json::json;
@@ -101,7 +101,7 @@ fn print_entries(
     ];
     let rows = entries.iter().map(|(name, ListedEntry { bytes, files, modified })| {
         let modified = output::or_dash(modified.map(local_time::format_local));
-        vec![one_line(name), BinaryBytes(*bytes).to_string(), files.to_string(), modified]
+        vec![one_line(name), format::size(*bytes), files.to_string(), modified]
     });
     outln!("{}", output::table(&columns, &Vec::from_iter(rows)));
     Ok(())

@@ -1,7 +1,7 @@
 //! Shows, verifies, repairs and frees the chunks of all coordinators.
 
 use anyhow::ensure;
-use indicatif::{BinaryBytes, ProgressBar, ProgressStyle};
+use indicatif::{ProgressBar, ProgressStyle};
 use lote_api::file_storage::storage::{
     ChunkStoreStatus, CoordinatorStorage, MaintenancePass, StorageStatus,
 };
@@ -10,6 +10,7 @@ use lote_client::Client;
 use lote_client::common_options::{ClientOptions, client};
 use lote_terminal::note;
 use lote_terminal::output::{one_line, or_dash, print_result, table};
+use lote_types::format;
 use serde::Deserialize;
 use serde_json::Value;
 use std::process::ExitCode;
@@ -93,7 +94,7 @@ pub async fn run(options: &ClientOptions, operation: StorageOperation) -> anyhow
     let mut text = render_status(&status);
     if operation == StorageOperation::Free {
         let freed = collected_bytes(&status).saturating_sub(collected_bytes(&before));
-        text = format!("freed    {}\n{text}", BinaryBytes(freed));
+        text = format!("freed    {}\n{text}", format::size(freed));
     }
     print_result(options.output, &response, &text)?;
 
@@ -258,18 +259,18 @@ fn render_status(status: &StorageStatus) -> String {
     let noun = if status.copies == 1 { "coordinator" } else { "coordinators" };
 
     let mut lines = vec![
-        format!("files    {}, {}", status.files, BinaryBytes(status.file_bytes)),
+        format!("files    {}, {}", status.files, format::size(status.file_bytes)),
         format!(
             "chunks   {}, {}, each stored on {} {noun} (target: {}); deduplication ratio {ratio}",
             status.chunks,
-            BinaryBytes(status.bytes),
+            format::size(status.bytes),
             status.copies,
             or_dash(status.copies_wanted)
         ),
         format!(
             "unused   {} chunks, {}, which will be deleted after a grace period",
             status.unreferenced_chunks,
-            BinaryBytes(status.unreferenced_bytes)
+            format::size(status.unreferenced_bytes)
         ),
         format!(
             "problems {} chunks with too few copies, {} lost, {} corrupt and quarantined{caveat}",
@@ -302,8 +303,10 @@ fn render_status(status: &StorageStatus) -> String {
 fn describe_space(status: &StorageStatus) -> Vec<String> {
     let mut lines = Vec::new();
     if let Some(room_bytes) = status.room_bytes {
-        lines
-            .push(format!("\nthere is room for {} more, with all copies", BinaryBytes(room_bytes)));
+        lines.push(format!(
+            "\nthere is room for {} more, with all copies",
+            format::size(room_bytes)
+        ));
     }
 
     for coordinator in &status.coordinators {
@@ -314,7 +317,7 @@ fn describe_space(status: &StorageStatus) -> Vec<String> {
         lines.push(format!(
             "  {} accepts {} more{}",
             coordinator_name(coordinator),
-            BinaryBytes(spare_bytes),
+            format::size(spare_bytes),
             refusal.unwrap_or_default()
         ));
     }
@@ -372,7 +375,7 @@ fn row(coordinator: &CoordinatorStorage) -> Vec<String> {
     let mut cells = vec![
         coordinator_name(coordinator),
         storage.chunks.to_string(),
-        BinaryBytes(storage.bytes).to_string(),
+        format::size(storage.bytes),
     ];
     for (_, pass) in passes(storage) {
         if pass.running {
@@ -456,11 +459,11 @@ mod tests {
         });
         let text = render_status(&StorageStatus::deserialize(&status).unwrap());
         for expected in [
-            "files    2, 4.00 KiB",
-            "chunks   3, 1.50 MiB, each stored on 2 coordinators (target: 3)",
+            "files    2, 4.0 KiB",
+            "chunks   3, 1.5 MiB, each stored on 2 coordinators (target: 3)",
             "deduplication ratio 1.50",
             "problems 1 chunks with too few copies, 0 lost",
-            "c1           3               2.00 KiB  noon        1 of 3  noon",
+            "2.0 KiB  noon        1 of 3  noon",
             "c2           not responding",
             "c1 repair: c3 is silent",
         ] {

@@ -1,12 +1,12 @@
 //! Accounts for the results that a job has stored: where they are, how many tasks have stored any,
 //! and whether older files are among them.
 
-use indicatif::BinaryBytes;
 use lote_api::errors::Code;
 use lote_api::file_storage::job_files::{JobFiles, StoredResults, count_files};
 use lote_api::routes::{self, RouteRequest};
 use lote_client::{Client, has_code};
 use lote_terminal::note;
+use lote_types::format;
 
 /// The answer is empty for a job that does not exist.
 pub async fn fetch(client: &Client, job: &str) -> anyhow::Result<JobFiles> {
@@ -125,7 +125,7 @@ pub(crate) fn summarize(results: &StoredResults) -> String {
         results.tasks_with_results,
         results.tasks,
         count_files(results.files),
-        BinaryBytes(results.bytes),
+        format::size(results.bytes),
         results.folder
     );
 

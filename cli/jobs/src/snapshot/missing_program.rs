@@ -32,22 +32,15 @@ pub(crate) fn is_executable(file: &Path) -> bool {
 }
 
 pub(crate) fn is_in_search_path(program: &str, search_path: &str, folder: &Path) -> bool {
-    search_path.split(':').any(|entry| is_executable(&folder.join(entry).join(program)))
+    which::which_in(program, Some(search_path), folder).is_ok()
 }
 
 fn describe_problem(program: &str, search_path: &str, folder: &Path) -> Option<String> {
-    let in_folder = folder.join(program);
-
-    let is_path = program.contains('/');
-    let is_found = if is_path {
-        is_executable(&in_folder)
-    } else {
-        is_in_search_path(program, search_path, folder)
-    };
-    if is_found {
+    if is_in_search_path(program, search_path, folder) {
         return None;
     }
 
+    let in_folder = folder.join(program);
     let problem = if in_folder.is_file() && !is_executable(&in_folder) {
         format!(
             "`{program}` is not executable; run it through its interpreter, or make it executable \
@@ -61,7 +54,7 @@ fn describe_problem(program: &str, search_path: &str, folder: &Path) -> Option<S
         format!("only a shell replaces the variable in `{program}`; write --shell 'COMMAND'")
     } else if program.contains('=') {
         format!("`{program}` is not a program; to set a variable, write `--env {program}`")
-    } else if is_path {
+    } else if program.contains('/') {
         format!("there is no program `{program}`")
     } else {
         format!("there is no program `{program}` in PATH")

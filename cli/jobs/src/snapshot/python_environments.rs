@@ -134,13 +134,10 @@ impl RequiredFolders {
 
     /// Adds the command's program if it is in the home folder.
     pub fn add_program(&mut self, project: &Path, name: &str) {
-        let search_path = std::env::var_os("PATH").unwrap_or_default();
         let program = if name.contains('/') {
             Some(project.join(name))
         } else {
-            std::env::split_paths(&search_path)
-                .map(|folder| project.join(folder).join(name))
-                .find(|path| path.is_file())
+            which::which_in(name, std::env::var_os("PATH"), project).ok()
         };
 
         for step in program.iter().flat_map(|path| link_chain(path)) {

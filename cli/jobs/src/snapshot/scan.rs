@@ -5,10 +5,10 @@ use super::ignore_rules::{self, Exclusion, IGNORE_FILE, IgnoreRules, ProjectRule
 use super::python_environments::is_installation;
 use super::{abbreviated_list, display_path, home_dir};
 use anyhow::{Context, bail, ensure};
-use indicatif::DecimalBytes;
 use lote_client::identity::withhold_credentials;
 use lote_shared::snapshots::index::{ENTRIES_MAX, as_path};
 use lote_shared::snapshots::{PRIVATE_NAMES, is_python_environment};
+use lote_types::format;
 use lote_types::spec::folder_snapshot::is_sendable_folder;
 use std::collections::BTreeMap;
 use std::fs::Metadata;
@@ -257,13 +257,13 @@ impl FolderScan {
         });
 
         let largest = abbreviated_list(top_entries.iter().take(3).map(|(name, (size, _))| {
-            format!("{} ({})", display_path(as_path(name)), DecimalBytes(*size))
+            format!("{} ({})", display_path(as_path(name)), format::size(*size))
         }));
         bail!(
             "the folder is too large to copy automatically: it has {count} files totalling {}, \
              mostly in {largest}. Exclude files by listing them in {IGNORE_FILE}, or send \
              everything with `--bring always` or LOTE_BRING=always",
-            DecimalBytes(bytes)
+            format::size(bytes)
         )
     }
 

@@ -1,7 +1,7 @@
 //! Summarises a snapshot's upload for the user. Pure.
 
 use super::display_path;
-use indicatif::DecimalBytes;
+use lote_types::format;
 use std::path::PathBuf;
 
 #[derive(Debug, Default)]
@@ -37,9 +37,9 @@ impl UploadReport {
         let new_bytes = match self.new_bytes {
             0 => "nothing".to_owned(),
             new_bytes if new_bytes >= self.bytes => "all".to_owned(),
-            new_bytes => DecimalBytes(new_bytes).to_string(),
+            new_bytes => format::size(new_bytes),
         };
-        let mut lines = vec![format!("{headline} ({}, {new_bytes} new)", DecimalBytes(self.bytes))];
+        let mut lines = vec![format!("{headline} ({}, {new_bytes} new)", format::size(self.bytes))];
 
         if !self.other_folders.is_empty() {
             let folders: Vec<_> = self.other_folders.iter().map(OtherFolder::label).collect();

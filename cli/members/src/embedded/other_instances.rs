@@ -3,12 +3,9 @@
 use lote_client::identity::sign_in;
 use lote_client::local_cluster::local_worker;
 use lote_shared::voucher::SOCKETS_FOLDER;
-use std::fs;
-use std::io::Read;
+use procfs::process::{Process, all_processes};
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
-
-const ARGUMENTS_BYTES_MAX: u64 = 16 * 1024;
 
 /// Whether a worker runs here that does not belong to `data_dir`, which is a canonical path.
 pub fn has_other_worker(data_dir: &Path) -> bool {
@@ -21,22 +18,18 @@ pub fn has_other_worker(data_dir: &Path) -> bool {
 
 /// The folders of the keepers that run on this machine.
 pub fn keeper_folders() -> impl Iterator<Item = PathBuf> {
-    let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
-    processes.filter_map(|process| keeper_folder(&process.path()))
+    all_processes().into_iter().flatten().flatten().filter_map(|process| keeper_folder(&process))
 }
 
 /// The folder of a process that runs as `lote keeper --dir FOLDER`. The workers of all releases
 /// have one.
-pub fn keeper_folder(process: &Path) -> Option<PathBuf> {
-    let mut arguments = String::new();
-    fs::File::open(process.join("cmdline"))
-        .ok()?
-        .take(ARGUMENTS_BYTES_MAX)
-        .read_to_string(&mut arguments)
-        .ok()?;
-
-    let (_program, rest) = arguments.split_once('\0')?;
-    Some(rest.strip_prefix("keeper\0--dir\0")?.trim_end_matches('\0').into())
+pub fn keeper_folder(process: &Process) -> Option<PathBuf> {
+    match process.cmdline().ok()?.as_slice() {
+        [_, command, option, folder] if command == "keeper" && option == "--dir" => {
+            Some(folder.into())
+        }
+        _ => None,
+    }
 }
 
 pub fn is_port_free(port: u16) -> bool {

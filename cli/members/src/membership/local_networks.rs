@@ -1,6 +1,6 @@
 //! The IPv4 networks of this machine, as its routing table shows them. Nothing here sends a packet.
 
-use std::fs;
+use procfs::net::RouteEntry;
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::path::Path;
 
@@ -55,30 +55,23 @@ pub fn local_addresses() -> Vec<IpAddr> {
 
 /// The networks to which this machine has a route. Those on physical devices come first.
 pub(crate) fn local_networks() -> Vec<LocalNetwork> {
-    let table = fs::read_to_string("/proc/net/route").unwrap_or_default();
     let with_address = |route: Route| {
         let first_host = Ipv4Addr::from_bits(route.destination.to_bits() | 1);
         let own_address = source_address(Ipv4Addr::UNSPECIFIED, first_host)?;
         Some(LocalNetwork { route, own_address })
     };
-    parse_routes(&table).into_iter().filter_map(with_address).collect()
+    routes().into_iter().filter_map(with_address).collect()
 }
 
-/// The routes of `/proc/net/route` without the default route, physical devices first.
-fn parse_routes(table: &str) -> Vec<Route> {
-    let parse_address =
-        |field: &str| Some(Ipv4Addr::from(u32::from_str_radix(field, 16).ok()?.to_ne_bytes()));
-    let parse_route = |line: &str| {
-        let fields: Vec<&str> = line.split_ascii_whitespace().collect();
-        let [device, destination, _, _, _, _, _, mask, ..] = fields[..] else { return None };
-        Some(Route {
-            destination: parse_address(destination)?,
-            mask: parse_address(mask)?,
-            is_physical: Path::new("/sys/class/net").join(device).join("device").exists(),
-        })
+/// The routes without the default route, physical devices first.
+fn routes() -> Vec<Route> {
+    let to_route = |RouteEntry { iface, destination, mask, .. }| Route {
+        destination,
+        mask,
+        is_physical: Path::new("/sys/class/net").join(iface).join("device").exists(),
     };
 
-    let mut routes: Vec<Route> = table.lines().filter_map(parse_route).collect();
+    let mut routes: Vec<Route> = procfs::net::route().into_iter().flatten().map(to_route).collect();
     routes.retain(|route| !route.destination.is_unspecified());
     routes.sort_by_key(|route| !route.is_physical);
     routes
@@ -101,23 +94,5 @@ fn source_address(bound: Ipv4Addr, destination: Ipv4Addr) -> Option<Ipv4Addr> {
     match socket.local_addr().ok()?.ip() {
         IpAddr::V4(address) => Some(address),
         IpAddr::V6(_) => None,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_routing_table_gives_each_network_but_the_default_route() {
-        let table = "Iface Destination Gateway Flags RefCnt Use Metric Mask MTU\n\
-                     gone0 00000000 01004D0A 0003 0 0 0 00000000 0\n\
-                     gone0 00014D0A 00000000 0001 0 0 0 00FFFFFF 0\n";
-        let expected = Route {
-            destination: Ipv4Addr::new(10, 77, 1, 0),
-            mask: Ipv4Addr::new(255, 255, 255, 0),
-            is_physical: false,
-        };
-        assert_eq!(parse_routes(table), [expected]);
     }
 }

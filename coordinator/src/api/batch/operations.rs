@@ -224,7 +224,7 @@ fn match_parameters(segments: &[Segment], path_segments: &[&str]) -> Option<Vec<
         let text = path_segments.get(index)?;
         match segment {
             Segment::Fixed(fixed) if text.eq_ignore_ascii_case(fixed) => {}
-            Segment::Parameter if !text.is_empty() => parameters.push(percent_decode(text, false)),
+            Segment::Parameter if !text.is_empty() => parameters.push(percent_decode(text)),
             Segment::Parenthesised(fixed) => {
                 let (name, _) = text.split_once('(')?;
                 let inner = text.strip_suffix(')')?.get(name.len() + 1..)?;
@@ -236,7 +236,7 @@ fn match_parameters(segments: &[Segment], path_segments: &[&str]) -> Option<Vec<
                     let mut pairs = inner.split(',').filter_map(|pair| pair.split_once('='));
                     let (_, value) =
                         pairs.find(|(name, _)| name.trim().eq_ignore_ascii_case(key))?;
-                    parameters.push(percent_decode(value, false));
+                    parameters.push(percent_decode(value));
                 }
             }
             Segment::Rest => {
@@ -244,7 +244,7 @@ fn match_parameters(segments: &[Segment], path_segments: &[&str]) -> Option<Vec<
                 if ends_with_rest.is_empty() {
                     return None;
                 }
-                parameters.push(percent_decode(&ends_with_rest, false));
+                parameters.push(percent_decode(&ends_with_rest));
             }
             _ => return None,
         }

@@ -3,6 +3,7 @@
 
 use super::error::{Code, Error};
 use actix_web::http::header::{HeaderMap, HeaderName, HeaderValue};
+use httparse::Status;
 
 /// Maximum number of parts in one request.
 const PARTS_MAX: usize = 256;
@@ -78,7 +79,7 @@ pub fn parse(boundary: &str, body: &[u8]) -> Result<Vec<Subrequest>, Error> {
             return Err(invalid("A part of the batch request is longer than 128 KiB."));
         }
 
-        parts.push(parse_part(&mut section.into_iter()).ok_or_else(|| {
+        parts.push(parse_part(&(section.join("\n") + "\n\n")).ok_or_else(|| {
             invalid(
                 "A part of the batch request is not a valid HTTP request, or has more than 96 \
                  headers.",
@@ -93,37 +94,37 @@ pub fn parse(boundary: &str, body: &[u8]) -> Result<Vec<Subrequest>, Error> {
     }
 }
 
-fn parse_part<'a>(lines: &mut impl Iterator<Item = &'a str>) -> Option<Subrequest> {
-    let part_headers = parse_headers(lines)?;
-    let content_id =
-        part_headers.get("content-id").and_then(|id| id.to_str().ok()).map(str::to_owned);
-
-    let mut request_line = lines.next()?.split_ascii_whitespace();
-    let method = request_line.next()?;
-    let target = request_line.next()?;
-    if !request_line.next()?.starts_with("HTTP/") || !target.starts_with('/') {
+/// Parses a part's own headers, and the request that follows them.
+fn parse_part(text: &str) -> Option<Subrequest> {
+    let mut slots = [httparse::EMPTY_HEADER; HEADERS_MAX];
+    let Status::Complete((length, own)) =
+        httparse::parse_headers(text.as_bytes(), &mut slots).ok()?
+    else {
         return None;
-    }
+    };
+    let content_id =
+        header_map(own)?.get("content-id").and_then(|id| id.to_str().ok()).map(str::to_owned);
+
+    let mut slots = [httparse::EMPTY_HEADER; HEADERS_MAX];
+    let mut request = httparse::Request::new(&mut slots);
+    let is_complete = request.parse(&text.as_bytes()[length..]).ok()?.is_complete();
+    let target = request.path.filter(|target| is_complete && target.starts_with('/'))?;
 
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     Some(Subrequest {
         content_id,
-        method: method.to_owned(),
+        method: request.method?.to_owned(),
         path: path.to_owned(),
         query: query.to_owned(),
-        headers: parse_headers(lines)?,
+        headers: header_map(request.headers)?,
     })
 }
 
-/// Parses headers up to an empty line or the end of the input.
-fn parse_headers<'a>(lines: &mut impl Iterator<Item = &'a str>) -> Option<HeaderMap> {
-    let mut headers = HeaderMap::new();
-    for (count, line) in lines.take_while(|line| !line.is_empty()).enumerate() {
-        let (name, value) = line.split_once(':').filter(|_| count < HEADERS_MAX)?;
-        let name = HeaderName::from_bytes(name.trim().as_bytes()).ok()?;
-        headers.append(name, HeaderValue::from_bytes(value.trim().as_bytes()).ok()?);
-    }
-    Some(headers)
+fn header_map(headers: &[httparse::Header]) -> Option<HeaderMap> {
+    let convert = |header: &httparse::Header| {
+        Some((HeaderName::try_from(header.name).ok()?, HeaderValue::from_bytes(header.value).ok()?))
+    };
+    headers.iter().map(convert).collect()
 }
 
 #[cfg(test)]

@@ -299,8 +299,7 @@ mod tests {
     #[test]
     fn bytes_of_a_short_message() {
         let sum = "8898790a86148bae";
-        let hex: String =
-            encode(b"123456789", 4).iter().map(|byte| format!("{byte:02x}")).collect();
+        let hex = hex::encode(encode(b"123456789", 4));
         let content = "313233343536373839";
         let head = format!("01{}01000100", "3000000000000000");
         assert_eq!(hex, format!("{head}01000900000000000000{content}{sum}{sum}"));

@@ -9,7 +9,7 @@ use super::containers::xml_response;
 use super::error::{Code, Error};
 use super::request_context::BlobCall;
 use super::{respond, xml};
-use crate::auth::percent_decode;
+use crate::auth::query_pairs;
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
 use lote_core::state::CommandOutcome;
@@ -65,7 +65,7 @@ impl TierAndTags {
             match name.as_str() {
                 TIER => labels.tier = Some(value.clone()),
                 TIER_CHANGED => labels.tier_changed = Timestamp::parse(value),
-                TAGS => labels.tags = parse_tags(value),
+                TAGS => labels.tags = query_pairs(value),
                 _ => metadata.push((name.clone(), value.clone())),
             }
         }
@@ -77,7 +77,7 @@ impl TierAndTags {
         stored
             .iter()
             .find(|(name, _)| name == TAGS)
-            .map(|(_, value)| parse_tags(value))
+            .map(|(_, value)| query_pairs(value))
             .unwrap_or_default()
     }
 
@@ -104,16 +104,9 @@ fn parse_tier(tier: &str) -> Option<&'static str> {
     TIERS.into_iter().find(|known| known.eq_ignore_ascii_case(tier))
 }
 
-/// Parses and checks the value of `x-ms-tags`.
+/// Parses and checks the value of `x-ms-tags`. The SDKs for .NET and Go send a space as `+`.
 pub fn tags_from_header(text: &str) -> Result<Tags, Error> {
-    validate_tags(parse_tags(text), Code::InvalidHeaderValue)
-}
-
-/// Parses `x-ms-tags`. The SDKs for .NET and Go send a space as `+`.
-fn parse_tags(text: &str) -> Tags {
-    let pairs = text.split('&').filter(|pair| !pair.is_empty());
-    let pairs = pairs.map(|pair| pair.split_once('=').unwrap_or((pair, "")));
-    pairs.map(|(key, value)| (percent_decode(key, true), percent_decode(value, true))).collect()
+    validate_tags(query_pairs(text), Code::InvalidHeaderValue)
 }
 
 fn validate_tags(mut tags: Tags, code: Code) -> Result<Tags, Error> {
@@ -266,7 +259,7 @@ mod tests {
     #[test]
     fn tags_are_checked() {
         let check = |text: &str| {
-            validate_tags(parse_tags(text), Code::InvalidHeaderValue).map_err(|error| error.detail)
+            validate_tags(query_pairs(text), Code::InvalidHeaderValue).map_err(|error| error.detail)
         };
         let pair = |key: &str, value: &str| (key.to_owned(), value.to_owned());
         assert_eq!(

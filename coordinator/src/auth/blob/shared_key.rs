@@ -4,26 +4,10 @@
 //! a query means a space. The signature is compared with every form that a client may have used
 //! before the request is rejected.
 
-use super::super::{decode_signature, is_valid_signature, query_pairs};
+use super::super::{SIGNED_HEADERS, decode_signature, is_valid_signature, query_pairs};
 use super::{BlobSignedRequest, Denied, header, query_pairs_literal};
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
-
-/// Headers whose values are signed, in this order, after the HTTP method. `Date` is signed as empty
-/// if `x-ms-date` is present.
-const SIGNED_HEADERS: [&str; 11] = [
-    "content-encoding",
-    "content-language",
-    "content-length",
-    "content-md5",
-    "content-type",
-    "date",
-    "if-modified-since",
-    "if-match",
-    "if-none-match",
-    "if-unmodified-since",
-    "range",
-];
 
 /// In which order `x-ms-` headers are signed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -159,7 +159,7 @@ pub fn prepare(root: &Path) -> Result<PreparedRecovery, Error> {
     let stored_member = stored_member.ok().flatten();
     let is_intact = flaws.is_empty() && greatest_index <= applied.index();
     let is_alone = stored_member.is_some_and(|stored_member| members.iter().eq([&stored_member]));
-    let state_hash = applied.hash.iter().map(|byte| format!("{byte:02x}")).collect();
+    let state_hash = hex::encode(applied.hash);
 
     let mut recovery = Recovery {
         member: stored_member.unwrap_or_default(),
@@ -214,7 +214,7 @@ pub fn restore(snapshot: &Path, root: &Path) -> Result<Recovery, Error> {
     Ok(Recovery {
         member,
         index: applied.index(),
-        state_hash: applied.hash.iter().map(|byte| format!("{byte:02x}")).collect(),
+        state_hash: hex::encode(applied.hash),
         source: format!("snapshot {}", applied.name()),
         known_until: None,
         flaws: Vec::new(),
@@ -227,7 +227,7 @@ pub fn read_snapshot(path: &Path) -> Result<(Option<u64>, String, Cluster), Erro
     let store = MemoryStore::new();
     let applied = snapshot::load(&SnapshotFile { path: path.to_owned() }, &store)?;
     applier::check_position(&store, &applied)?;
-    let hash = applied.hash.iter().map(|byte| format!("{byte:02x}")).collect();
+    let hash = hex::encode(applied.hash);
     Ok((applied.index(), hash, load_cluster(&store).map_err(load_error(path))?))
 }
 

@@ -96,7 +96,7 @@ fn replay_to_store(golden: &Path, until: Option<u64>) -> (String, Arc<SwitchStor
         }
     }
     let applied = applier.applied();
-    let hash: String = applied.hash.iter().map(|byte| format!("{byte:02x}")).collect();
+    let hash = hex::encode(applied.hash);
     (format!("{} {hash}\n", applied.index().unwrap()), store)
 }
 

@@ -7,6 +7,8 @@ use crate::monitoring::process_tree::ProcessInfo;
 use crate::process::ProcessSpec;
 use crate::sys;
 use lote_types::parse::glob::matches_path;
+use procfs::FromRead;
+use procfs::process::Stat;
 use std::collections::BTreeSet;
 use std::fs::{self, Metadata};
 use std::io;
@@ -124,10 +126,8 @@ fn names_in(pid: u32, folder: &str) -> io::Result<impl Iterator<Item = String> +
 }
 
 fn is_thread_busy(pid: u32, thread: &str) -> bool {
-    let stat = fs::read(format!("/proc/{pid}/task/{thread}/stat")).unwrap_or_default();
-    // The state follows the thread's name, which may itself contain parentheses.
-    let after_name = stat.rsplit(|byte| *byte == b')').next().unwrap_or_default();
-    matches!(after_name, [b' ', b'R' | b'D', ..])
+    let stat = Stat::from_file(format!("/proc/{pid}/task/{thread}/stat"));
+    stat.is_ok_and(|stat| matches!(stat.state, 'R' | 'D'))
 }
 
 fn add_descriptor(

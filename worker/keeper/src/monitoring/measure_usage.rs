@@ -6,6 +6,8 @@ use crate::monitoring::{memory_watch, process_tree};
 use crate::protocol::sockets::socket_path;
 use crate::protocol::wire;
 use crate::{Keeper, deadlines, sys};
+use procfs::FromRead;
+use procfs::process::Io;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::net::{UnixListener, UnixStream};
@@ -108,12 +110,7 @@ fn measure(keeper: &Keeper, keys: &[String]) -> Option<(MeasuredUsage, u64)> {
 /// The bytes that a process and the children that it has waited for have read and written. Unlike
 /// the kernel's counts for disks, this includes network file systems and the page cache.
 fn io_bytes(pid: u32) -> u64 {
-    let counters = std::fs::read_to_string(format!("/proc/{pid}/io")).unwrap_or_default();
-    counters
-        .lines()
-        .filter_map(|line| line.strip_prefix("rchar:").or_else(|| line.strip_prefix("wchar:")))
-        .filter_map(|count| count.trim().parse::<u64>().ok())
-        .sum()
+    Io::from_file(format!("/proc/{pid}/io")).map_or(0, |io| io.rchar + io.wchar)
 }
 
 fn find_processes(keeper: &Keeper, keys: &[String]) -> Vec<u32> {

@@ -1,8 +1,9 @@
 //! Reads a process's status from `/proc/PID/stat`.
 
+use procfs::FromRead;
+use procfs::process::Stat;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
-use std::str::FromStr;
 
 /// Linux reports process times in ticks of 10 ms on every architecture we build for.
 pub const TICK_MS: u64 = 10;
@@ -31,78 +32,41 @@ pub struct ProcessStat {
 impl ProcessStat {
     /// Returns `None` if there is no such process.
     pub fn read(pid: u32) -> Option<ProcessStat> {
-        ProcessStat::read_file(&format!("/proc/{pid}/stat"))
+        ProcessStat::from_stat(Stat::from_file(format!("/proc/{pid}/stat")).ok()?)
     }
 
     /// Reads this process, even if `/proc` belongs to another PID namespace.
     pub fn read_own() -> Option<ProcessStat> {
-        ProcessStat::read_file("/proc/self/stat")
+        ProcessStat::from_stat(Stat::from_file("/proc/self/stat").ok()?)
     }
 
     /// Reads an open `/proc/PID/stat` again. Returns `None` once its process is gone.
     pub fn read_open(file: &File) -> Option<ProcessStat> {
         let mut line = [0; 4_096];
         let length = file.read_at(&mut line, 0).ok()?;
-        ProcessStat::parse(&String::from_utf8_lossy(&line[..length]))
+        ProcessStat::from_stat(Stat::from_read(&line[..length]).ok()?)
     }
 
-    fn read_file(path: &str) -> Option<ProcessStat> {
-        ProcessStat::parse(&String::from_utf8_lossy(&std::fs::read(path).ok()?))
-    }
-
-    fn parse(line: &str) -> Option<ProcessStat> {
-        // The name, field 2, may itself contain spaces and parentheses.
-        let fields: Vec<&str> = line.rsplit_once(')')?.1.split_ascii_whitespace().collect();
-        let ticks_ms = |user, system| {
-            Some((field::<u64>(&fields, user)? + field::<u64>(&fields, system)?) * TICK_MS)
-        };
-
+    fn from_stat(stat: Stat) -> Option<ProcessStat> {
         Some(ProcessStat {
-            has_exited: matches!(field(&fields, 3)?, 'Z' | 'X' | 'x'),
-            parent: field(&fields, 4)?,
-            group: field(&fields, 5)?,
-            session: field(&fields, 6)?,
+            has_exited: matches!(stat.state, 'Z' | 'X' | 'x'),
+            parent: stat.ppid.try_into().ok()?,
+            group: stat.pgrp.try_into().ok()?,
+            session: stat.session.try_into().ok()?,
             // The kernel writes -1 for a process without a terminal.
-            foreground_group: field(&fields, 8),
-            cpu_ms: ticks_ms(14, 15)?,
-            children_cpu_ms: ticks_ms(16, 17)?,
-            threads: field(&fields, 20)?,
-            start_ticks: field(&fields, 22)?,
-            caught_signals: field(&fields, 34)?,
+            foreground_group: stat.tpgid.try_into().ok(),
+            cpu_ms: (stat.utime + stat.stime) * TICK_MS,
+            children_cpu_ms: u64::try_from(stat.cutime + stat.cstime).ok()? * TICK_MS,
+            threads: stat.num_threads.try_into().ok()?,
+            start_ticks: stat.starttime,
+            caught_signals: stat.sigcatch,
         })
     }
-}
-
-/// Parses a field by its number in `proc_pid_stat(5)`. The slice begins with field 3.
-fn field<T: FromStr>(fields: &[&str], number: usize) -> Option<T> {
-    fields.get(number - 3)?.parse().ok()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_name_with_spaces_and_parentheses_does_not_shift_the_fields() {
-        let line = "42 (a) b (c) S 7 8 9 0 -1 4194304 1 0 0 0 3 4 5 6 20 0 2 0 12345 100 10 \
-                    18446744073709551615 0 0 0 0 0 0 0 0 16384 0 0 0 17 1 0 0";
-        let expected = ProcessStat {
-            has_exited: false,
-            parent: 7,
-            group: 8,
-            session: 9,
-            foreground_group: None,
-            cpu_ms: 70,
-            children_cpu_ms: 110,
-            threads: 2,
-            start_ticks: 12_345,
-            caught_signals: 16_384,
-        };
-
-        assert_eq!(ProcessStat::parse(line), Some(expected));
-        assert!(ProcessStat::parse(&line.replace(" S ", " Z ")).unwrap().has_exited);
-        assert_eq!(ProcessStat::parse("garbage"), None);
-    }
 
     #[test]
     fn this_process_is_read() {

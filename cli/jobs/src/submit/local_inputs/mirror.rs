@@ -6,7 +6,6 @@ use crate::snapshot::hash_cache::{FileStamp, file_stamp};
 use crate::submit::checksums::{CONCURRENT_TRANSFERS_MAX, Checksums, progress_bar};
 use anyhow::{Context, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
-use indicatif::BinaryBytes;
 use lote_api::file_storage::job_files::count_files;
 use lote_api::stored_jobs::problems::{Problem, ProblemKind};
 use lote_api::stored_jobs::resume::RunReason;
@@ -15,6 +14,7 @@ use lote_client::connection::outage_retry::with_retries;
 use lote_client::{BlobFingerprint, Client, FileTransfers};
 use lote_terminal::note;
 use lote_terminal::output::one_line;
+use lote_types::format;
 use lote_types::spec::stored_job::{InputPath, is_folder};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -168,7 +168,7 @@ impl MirrorUpdate {
 
     fn describe_uploads(&self) -> String {
         let files = count_files(self.uploads.len() as u64);
-        format!("{files} ({}) of the local inputs", BinaryBytes(self.bytes()))
+        format!("{files} ({}) of the local inputs", format::size(self.bytes()))
     }
 
     fn bytes(&self) -> u64 {

@@ -105,9 +105,7 @@ fn parse_environment(output: &[u8]) -> Environment {
 
 fn is_on_path(program: &str, environment: &Environment) -> bool {
     let path = environment.iter().find(|(name, _)| name == "PATH");
-    path.is_some_and(|(_, path)| {
-        std::env::split_paths(path).any(|folder| folder.join(program).is_file())
-    })
+    which::which_in(program, path.map(|(_, path)| path), ".").is_ok()
 }
 
 /// Runs a command with bounds on its time and output. Dropping the future kills the command.

@@ -11,6 +11,7 @@ use clap::Args;
 use clap::parser::ValueSource;
 use lote_terminal::log::LogArguments;
 use lote_types::model::MemberRole;
+use procfs::process::Process;
 use rustix::process::Signal;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -26,9 +27,8 @@ fn proc_dir(pid: i32) -> PathBuf {
     format!("/proc/{pid}").into()
 }
 
-fn all_process_ids() -> anyhow::Result<impl Iterator<Item = i32>> {
-    let entries = fs::read_dir("/proc").context("could not read /proc")?;
-    Ok(entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok()))
+fn all_processes() -> anyhow::Result<impl Iterator<Item = Process>> {
+    Ok(procfs::process::all_processes().context("could not read /proc")?.flatten())
 }
 
 fn is_same_file(left: &Path, right: &Path) -> bool {
@@ -56,7 +56,7 @@ pub fn lock_holder(data_dir: &Path) -> anyhow::Result<Option<i32>> {
         })
     };
 
-    Ok(all_process_ids()?.find(holds_lock))
+    Ok(all_processes()?.map(|process| process.pid).find(holds_lock))
 }
 
 /// The keepers of the service's worker.
@@ -66,13 +66,12 @@ pub fn keepers() -> anyhow::Result<Vec<i32>> {
         .canonicalize()
         .with_context(|| format!("could not resolve {}", worker_dir.display()))?;
 
-    let is_keeper = |pid: &i32| {
-        let process_dir = proc_dir(*pid);
-        other_instances::keeper_folder(&process_dir)
+    let is_keeper = |process: &Process| {
+        other_instances::keeper_folder(process)
             .is_some_and(|folder| folder.starts_with(&worker_dir))
-            && fs::metadata(&process_dir).is_ok_and(|metadata| metadata.uid() == 0)
+            && process.uid().is_ok_and(|user| user == 0)
     };
-    Ok(all_process_ids()?.filter(is_keeper).collect())
+    Ok(all_processes()?.filter(is_keeper).map(|process| process.pid).collect())
 }
 
 /// Signals a process, and waits for its end.

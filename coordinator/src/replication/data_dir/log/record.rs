@@ -349,7 +349,7 @@ mod tests {
             &mut ChainHash::default(),
             &mut out,
         );
-        let hex: String = out.iter().map(|byte| format!("{byte:02x}")).collect();
+        let hex = hex::encode(&out);
         expect_test::expect!["2b000000092e6e6000000000000000000000000000000000010200000000000000010000000000000005000000000000006162"].assert_eq(&hex);
     }
 }
