@@ -4,6 +4,7 @@
 use crate::embedded::remembered_options::{ChosenGpus, RememberedOptions};
 use crate::membership::discovery_switch;
 use crate::servers::member_settings::{JOIN_PORT, P2P_BIND};
+use crate::servers::shared_options::{UserArguments, WebArguments};
 use anyhow::Context;
 use lote_client::local_cluster::personal_queue;
 use lote_coordinator::chunks::maintenance;
@@ -110,14 +111,8 @@ pub struct UpArguments {
     /// with `core.`, as in core.lote.example [default: localhost]
     #[arg(long, env = "LOTE_DOMAIN")]
     pub domain: Option<String>,
-    /// Allow web pages from this origin to use the Batch and Blob APIs (CORS), e.g.
-    /// https://dashboard.example, or * for any origin; may be repeated
-    #[arg(long, env = "LOTE_ALLOW_ORIGIN", value_name = "ORIGIN", value_delimiter = ',')]
-    pub allow_origin: Vec<String>,
-    /// Additional name or address for the HTTPS certificate, such as that of a load balancer; may
-    /// be repeated
-    #[arg(long, env = "LOTE_CERTIFICATE_NAME", value_name = "NAME", value_delimiter = ',')]
-    pub certificate_name: Vec<String>,
+    #[command(flatten)]
+    pub web: WebArguments,
     /// Port on which workers connect to the coordinator [default: any free port; 11010 with
     /// --allow-join]
     #[arg(long, env = "LOTE_P2P_PORT")]
@@ -135,29 +130,8 @@ pub struct UpArguments {
     /// tests [default: 3600]
     #[arg(long, env = "LOTE_STORAGE_GRACE_SECONDS")]
     pub storage_grace_seconds: Option<u64>,
-    /// Which Unix users tasks run as. `own`: separate unprivileged users for each pool. `worker`:
-    /// the user that runs the worker. `people`: the user who submitted the job, if the job was
-    /// submitted on a trusted machine (see `lote docs security`); other jobs run as with `own`.
-    /// `machine`: pools may choose existing users of the machine, and tasks with administrator
-    /// rights run as root [default: own if the worker runs as root, otherwise worker]
-    #[arg(long, env = "LOTE_TASK_USERS")]
-    pub task_users: Option<TaskUsers>,
-    /// Run the tasks of an account in this Unix group (a name or an id), so that they can use the
-    /// group's shared folders; may be repeated. Needs root (see `lote docs nfs`)
-    #[arg(long, env = "LOTE_ACCOUNT_GROUP", value_name = "ACCOUNT=GROUP", value_delimiter = ',')]
-    pub account_group: Vec<String>,
-    /// Let Azure Batch clients create user accounts on nodes. These users log in through the
-    /// machine's SSH server, which listens on this port [default: off; port 22 if the option has no
-    /// value]
-    #[arg(
-        long,
-        env = "LOTE_NODE_USERS",
-        value_name = "PORT",
-        num_args = 0..=1,
-        require_equals = true,
-        default_missing_value = "22"
-    )]
-    pub node_users: Option<u16>,
+    #[command(flatten)]
+    pub users: UserArguments,
     /// Give the nodes of pools that ask for this operating system a podman container of this image,
     /// e.g. 'ubuntu 22.04=lote-ubuntu'; may be repeated. `auto` builds images of Ubuntu and Debian,
     /// and an image without a system serves all other systems (see `lote docs node-systems`). A
@@ -358,9 +332,9 @@ impl UpArguments {
                 .unwrap_or_else(|| choose_port(DEFAULT_BLOB_PORT)),
             tls: self.tls || file.tls.unwrap_or(false),
             domain: self.domain.or(file.domain),
-            origins: resolve_origins(self.allow_origin, file.allow_origin)?,
+            origins: resolve_origins(self.web.allow_origin, file.allow_origin)?,
             certificate_names: resolve_certificate_names(
-                self.certificate_name,
+                self.web.certificate_name,
                 file.certificate_name,
             )?,
             p2p_port: self
@@ -384,9 +358,9 @@ impl UpArguments {
             storage: crate::servers::member_settings::storage_settings(
                 self.storage_grace_seconds.or(file.storage_grace_seconds),
             )?,
-            task_users: self.task_users.or(file.task_users),
-            account_groups: resolve_account_groups(self.account_group, file.account_group)?,
-            node_users: self.node_users.or(file.node_users),
+            task_users: self.users.task_users.or(file.task_users),
+            account_groups: resolve_account_groups(self.users.account_group, file.account_group)?,
+            node_users: self.users.node_users.or(file.node_users),
             node_images: resolve_node_images(
                 self.node_image,
                 file.node_image.or(remembered.node_images),
@@ -564,7 +538,7 @@ mod tests {
         assert!(with(|a| a.tasks_per_gpu = Some(17)).contains("--tasks-per-gpu 17"));
         assert!(with(|a| a.blob_port = Some(11_000)).contains("must differ"));
         assert!(with(|a| a.lease_seconds = Some(1)).contains("--lease-seconds 1"));
-        assert!(with(|a| a.certificate_name = vec!["lb.example".to_owned()]).contains("--tls"));
+        assert!(with(|a| a.web.certificate_name = vec!["lb.example".to_owned()]).contains("--tls"));
         assert!(
             with(|a| a.domain = Some("lote.example:443".to_owned()))
                 .contains("--domain `lote.example:443`")

@@ -30,11 +30,12 @@ pub fn main(mut arguments: UpArguments) -> anyhow::Result<ExitCode> {
     let command = std::mem::take(&mut arguments.command);
     // Other users cannot enter a temporary folder, so tasks there run as the worker's user by
     // default.
-    let task_users = arguments.task_users.or(temporary.as_ref().map(|_| TaskUsers::Worker));
+    if temporary.is_some() {
+        arguments.users.task_users.get_or_insert(TaskUsers::Worker);
+    }
     let settings = UpArguments {
         batch_port: arguments.batch_port.or(Some(0)),
         blob_port: arguments.blob_port.or(Some(0)),
-        task_users,
         ..arguments
     };
 

@@ -5,6 +5,7 @@ use crate::embedded::locked_data_dir;
 use crate::embedded::up_settings;
 use crate::embedded::up_settings::read_settings_file;
 use crate::membership::discovery_switch;
+use crate::servers::shared_options::{UserArguments, WebArguments};
 use crate::servers::temporary_worker::TemporaryArguments;
 use anyhow::{Context, anyhow, bail, ensure};
 use lote_client::local_cluster::data_dir;
@@ -66,14 +67,8 @@ pub struct CoordinatorArguments {
     /// core.lote.example
     #[arg(long, env = "LOTE_DOMAIN")]
     pub domain: Option<String>,
-    /// Allow web pages from this origin to use the Batch and Blob APIs (CORS), e.g.
-    /// https://dashboard.example, or * for any origin; may be repeated
-    #[arg(long, env = "LOTE_ALLOW_ORIGIN", value_name = "ORIGIN", value_delimiter = ',')]
-    pub allow_origin: Vec<String>,
-    /// Additional name or address for the HTTPS certificate, such as that of a load balancer; may
-    /// be repeated
-    #[arg(long, env = "LOTE_CERTIFICATE_NAME", value_name = "NAME", value_delimiter = ',')]
-    pub certificate_name: Vec<String>,
+    #[command(flatten)]
+    pub web: WebArguments,
     /// Current address of another coordinator, e.g. 10.0.0.7 or b.example:11010. Use this if the
     /// addresses of all coordinators have changed; may be repeated
     #[arg(long, env = "LOTE_PEER", value_delimiter = ',')]
@@ -173,29 +168,8 @@ pub struct WorkerArguments {
     /// Limit for downloads of large files, in Mbit/s [default: no limit]
     #[arg(long, env = "LOTE_DOWNLOAD_MBIT", value_parser = clap::value_parser!(u64).range(1..))]
     pub download_mbit: Option<u64>,
-    /// Which Unix users tasks run as. `own`: separate unprivileged users for each pool. `worker`:
-    /// the user that runs the worker. `people`: the user who submitted the job, if the job was
-    /// submitted on a trusted machine (see `lote docs security`); other jobs run as with `own`.
-    /// `machine`: pools may choose existing users of the machine, and tasks with administrator
-    /// rights run as root [default: own if the worker runs as root, otherwise worker]
-    #[arg(long, env = "LOTE_TASK_USERS")]
-    pub task_users: Option<TaskUsers>,
-    /// Run the tasks of an account in this Unix group (a name or an id), so that they can use the
-    /// group's shared folders; may be repeated. Needs root (see `lote docs nfs`)
-    #[arg(long, env = "LOTE_ACCOUNT_GROUP", value_name = "ACCOUNT=GROUP", value_delimiter = ',')]
-    pub account_group: Vec<String>,
-    /// Let Azure Batch clients create user accounts on nodes. These users log in through the
-    /// machine's SSH server, which listens on this port [default: off; port 22 if the option has no
-    /// value]
-    #[arg(
-        long,
-        env = "LOTE_NODE_USERS",
-        value_name = "PORT",
-        num_args = 0..=1,
-        require_equals = true,
-        default_missing_value = "22"
-    )]
-    pub node_users: Option<u16>,
+    #[command(flatten)]
+    pub users: UserArguments,
     /// Give the nodes of pools that ask for this operating system a podman container of this image,
     /// e.g. 'ubuntu 22.04=lote-ubuntu'; may be repeated. `auto` builds images of Ubuntu and Debian,
     /// and an image without a system serves all other systems (see `lote docs node-systems`)
@@ -438,9 +412,9 @@ impl CoordinatorArguments {
                 .unwrap_or(SocketAddr::new(p2p_bind.ip(), JOIN_PORT)),
             advertise: self.advertise.or(file.advertise),
             domain: self.domain.or(file.domain),
-            origins: up_settings::resolve_origins(self.allow_origin, file.allow_origin)?,
+            origins: up_settings::resolve_origins(self.web.allow_origin, file.allow_origin)?,
             certificate_names: up_settings::resolve_certificate_names(
-                self.certificate_name,
+                self.web.certificate_name,
                 file.certificate_name,
             )?,
             peers: peers
@@ -502,13 +476,13 @@ impl WorkerArguments {
             cache_mib: self.cache_size.or(file.cache_size),
             upload_mbit: self.upload_mbit.or(file.upload_mbit),
             download_mbit: self.download_mbit.or(file.download_mbit),
-            task_users: self.task_users.or(file.task_users),
+            task_users: self.users.task_users.or(file.task_users),
             account_groups: up_settings::resolve_account_groups(
-                self.account_group,
+                self.users.account_group,
                 file.account_group,
             )?,
             no_reserved_ports: self.no_reserved_ports || file.no_reserved_ports == Some(true),
-            node_users: self.node_users.or(file.node_users),
+            node_users: self.users.node_users.or(file.node_users),
             node_images: up_settings::resolve_node_images(self.node_image, file.node_image)?,
             hooks: Hooks {
                 health_check: self.health_check.or(file.health_check),

@@ -2,7 +2,8 @@
 
 use crate::invocation::SlurmCommand;
 use lote_jobs::submit::options::getopt::ValueKind::{Maybe, Nothing, Value};
-use lote_jobs::submit::options::getopt::{OptionSpec, alias, ignored, refused, warns, works};
+use lote_jobs::submit::options::getopt::{OptionSpec, alias, ignored, refused, works};
+use lote_jobs::submit::options::slurm as sbatch;
 
 pub const COMMAND: SlurmCommand =
     SlurmCommand { name: "srun", options: OPTIONS, operands: "PROGRAM [ARGUMENT…]" };
@@ -10,11 +11,20 @@ pub const COMMAND: SlurmCommand =
 const JOB_OPTION_NOTE: &str =
     "the same as for `sbatch`; applies only when `srun` creates a new job";
 
+/// An option that both commands treat alike. An unknown name stops the build.
+const fn like_sbatch(name: &str) -> OptionSpec {
+    let mut index = 0;
+    while !sbatch::OPTIONS[index].name.eq_ignore_ascii_case(name) {
+        index += 1;
+    }
+    sbatch::OPTIONS[index]
+}
+
 /// All options of `srun`. The options that request resources apply when `srun` has to create a job.
 const OPTIONS: &[OptionSpec] = &[
-    works("account", 'A', Value, "the value is only recorded and displayed"),
-    ignored("acctg-freq", ' ', Value, "resource usage is always measured"),
-    refused("bb", ' ', Value, "there are no burst buffers"),
+    like_sbatch("account"),
+    like_sbatch("acctg-freq"),
+    like_sbatch("bb"),
     refused(
         "bcast",
         ' ',
@@ -29,17 +39,17 @@ const OPTIONS: &[OptionSpec] = &[
         Value,
         "steps always run on your own machines; giving the name of a remote is an error",
     ),
-    works("comment", ' ', Value, "the value is only recorded and displayed"),
+    like_sbatch("comment"),
     works("constraint", 'C', Value, JOB_OPTION_NOTE),
-    ignored("contiguous", ' ', Nothing, "Lote does not arrange nodes in any order"),
-    ignored("core-spec", 'S', Value, "no cores are reserved for the system"),
-    ignored("cores-per-socket", ' ', Value, "CPU topology is not considered"),
+    like_sbatch("contiguous"),
+    like_sbatch("core-spec"),
+    like_sbatch("cores-per-socket"),
     ignored("cpu-bind", ' ', Value, "all tasks of a step share the step's cores"),
     alias("cpu_bind", "cpu-bind", Value),
-    ignored("cpu-freq", ' ', Value, "the machine's own settings apply"),
+    like_sbatch("cpu-freq"),
     alias("cpus", "cpus-per-task", Value),
     alias("cpus-per", "cpus-per-task", Value),
-    works("cpus-per-gpu", ' ', Value, "cores for each GPU"),
+    like_sbatch("cpus-per-gpu"),
     works("cpus-per-task", 'c', Value, "cores for each task; implies --exact"),
     works("deadline", ' ', Value, JOB_OPTION_NOTE),
     works("dependency", 'd', Value, "the same as for `sbatch`"),
@@ -50,28 +60,23 @@ const OPTIONS: &[OptionSpec] = &[
         Value,
         "how to distribute tasks among nodes: `block`, `cyclic`, `plane=N` or `arbitrary`",
     ),
-    works("error", 'e', Value, "the file for standard error [default: the same as --output]"),
+    like_sbatch("error"),
     works("exact", ' ', Nothing, "restricts the step to the cores that are allocated to it"),
-    works("exclude", 'x', Value, "excludes these hosts"),
+    like_sbatch("exclude"),
     works(
         "exclusive",
         ' ',
         Maybe,
         "in a job, the same as --exact; outside a job, allocates whole machines",
     ),
-    works(
-        "export",
-        ' ',
-        Value,
-        "the environment variables to pass on: `ALL`, `NONE`, or a list of `NAME` and `NAME=VALUE`",
-    ),
+    like_sbatch("export"),
     works(
         "external-launcher",
         ' ',
         Nothing,
         "lets the step share all cores and GPUs of the job; `mpirun` uses this option",
     ),
-    ignored("extra-node-info", 'B', Value, "CPU topology is not considered"),
+    like_sbatch("extra-node-info"),
     works(
         "gpu-bind",
         ' ',
@@ -79,19 +84,14 @@ const OPTIONS: &[OptionSpec] = &[
         "how to bind tasks to GPUs: `none`, `single:N` or `per_task:N`; other values have no \
          effect",
     ),
-    ignored("gpu-freq", ' ', Value, "the machine's own settings apply"),
-    works(
-        "gpus",
-        'G',
-        Value,
-        "the total number of GPUs, such as `2` or `TYPE:2`, which are divided among the nodes",
-    ),
-    works("gpus-per-node", ' ', Value, "the number of GPUs on each node"),
-    works("gpus-per-task", ' ', Value, "each task gets this many GPUs of its own"),
+    like_sbatch("gpu-freq"),
+    like_sbatch("gpus"),
+    like_sbatch("gpus-per-node"),
+    like_sbatch("gpus-per-task"),
     works("gres", ' ', Value, "the GPUs on each node: `gpu:2`, `gpu:TYPE:2` or `none`"),
-    ignored("gres-flags", ' ', Value, "a job sees only its own GPUs"),
-    works("help", 'h', Nothing, "prints the help"),
-    ignored("hint", ' ', Value, "CPU topology is not considered"),
+    like_sbatch("gres-flags"),
+    like_sbatch("help"),
+    like_sbatch("hint"),
     works("hold", 'H', Nothing, JOB_OPTION_NOTE),
     works(
         "immediate",
@@ -116,12 +116,7 @@ const OPTIONS: &[OptionSpec] = &[
     works("kill-on-bad-exit", 'K', Maybe, "ends the step when a task fails"),
     works("label", 'l', Nothing, "prefixes each line of output with the task number"),
     ignored("launch-cmd", ' ', Nothing, "Lote uses no external launcher"),
-    works(
-        "licenses",
-        'L',
-        Value,
-        "uses one of each of these licences, which are defined with `lote limit set`",
-    ),
+    like_sbatch("licenses"),
     works("mail-type", ' ', Value, JOB_OPTION_NOTE),
     works("mail-user", ' ', Value, JOB_OPTION_NOTE),
     works(
@@ -130,7 +125,7 @@ const OPTIONS: &[OptionSpec] = &[
         Value,
         "the same as for `sbatch` when `srun` creates a new job; steps share their job's memory",
     ),
-    ignored("mem-bind", ' ', Value, "the machine's own settings apply"),
+    like_sbatch("mem-bind"),
     alias("mem_bind", "mem-bind", Value),
     works("mem-per-cpu", ' ', Value, JOB_OPTION_NOTE),
     works("mem-per-gpu", ' ', Value, JOB_OPTION_NOTE),
@@ -143,9 +138,9 @@ const OPTIONS: &[OptionSpec] = &[
          `libpmix` is missing; `none` turns MPI support off",
     ),
     works("multi-prog", ' ', Nothing, "PROGRAM is a file that lists the command of each task"),
-    ignored("network", ' ', Value, "the machine's own settings apply"),
+    like_sbatch("network"),
     works("nice", ' ', Maybe, JOB_OPTION_NOTE),
-    warns("no-kill", 'k', Maybe, "a job is restarted if one of its nodes fails"),
+    like_sbatch("no-kill"),
     works(
         "nodelist",
         'w',
@@ -159,11 +154,11 @@ const OPTIONS: &[OptionSpec] = &[
         "runs the step on this many of the job's nodes; outside a job, the same as for `sbatch`",
     ),
     works("ntasks", 'n', Value, "the number of tasks to run [default: the job's number of tasks]"),
-    ignored("ntasks-per-core", ' ', Value, "CPU topology is not considered"),
-    works("ntasks-per-gpu", ' ', Value, "this many tasks share each GPU"),
-    works("ntasks-per-node", ' ', Value, "the number of tasks on each node"),
-    ignored("ntasks-per-socket", ' ', Value, "CPU topology is not considered"),
-    works("open-mode", ' ', Value, "`append` adds to existing files instead of overwriting them"),
+    like_sbatch("ntasks-per-core"),
+    like_sbatch("ntasks-per-gpu"),
+    like_sbatch("ntasks-per-node"),
+    like_sbatch("ntasks-per-socket"),
+    like_sbatch("open-mode"),
     works(
         "output",
         'o',
@@ -173,14 +168,9 @@ const OPTIONS: &[OptionSpec] = &[
     ),
     works("overcommit", 'O', Nothing, "shares cores with other steps"),
     works("overlap", ' ', Nothing, "shares cores and GPUs with other steps"),
-    ignored("oversubscribe", 's', Nothing, "cores are reserved for one job at a time"),
-    works(
-        "partition",
-        'p',
-        Value,
-        "the pool to run in; given a list, Lote uses the first pool that exists",
-    ),
-    ignored("prefer", ' ', Value, "use --constraint to choose hosts"),
+    like_sbatch("oversubscribe"),
+    like_sbatch("partition"),
+    like_sbatch("prefer"),
     works(
         "preserve-env",
         'E',
@@ -188,7 +178,7 @@ const OPTIONS: &[OptionSpec] = &[
         "keeps the job's values of `SLURM_NTASKS` and `SLURM_NNODES`",
     ),
     works("priority", ' ', Value, JOB_OPTION_NOTE),
-    ignored("profile", ' ', Value, "resource usage is always measured"),
+    like_sbatch("profile"),
     works(
         "propagate",
         ' ',
@@ -202,17 +192,11 @@ const OPTIONS: &[OptionSpec] = &[
         Maybe,
         "connects task 0 to the terminal; the other tasks have no input or output",
     ),
-    works(
-        "qos",
-        'q',
-        Value,
-        "recorded and displayed; the job is preemptible if its pool lists this QOS in \
-         --preemptible-qos",
-    ),
+    like_sbatch("qos"),
     works("quiet", 'Q', Nothing, "prints only errors"),
     works("relative", 'r', Value, "starts the step at this node of the job, counting from 0"),
-    refused("reservation", ' ', Value, "there are no named reservations; use --partition"),
-    ignored("resv-ports", ' ', Maybe, "ports are not reserved"),
+    like_sbatch("reservation"),
+    like_sbatch("resv-ports"),
     ignored(
         "send-libs",
         ' ',
@@ -221,40 +205,30 @@ const OPTIONS: &[OptionSpec] = &[
     ),
     works("signal", ' ', Value, JOB_OPTION_NOTE),
     ignored("slurmd-debug", ' ', Value, "Lote has no slurmd"),
-    ignored("sockets-per-node", ' ', Value, "CPU topology is not considered"),
-    ignored("switches", ' ', Value, "network topology is not considered"),
+    like_sbatch("sockets-per-node"),
+    like_sbatch("switches"),
     refused("task-epilog", ' ', Value, "run that command yourself after the program"),
     refused("task-prolog", ' ', Value, "run that command yourself before the program"),
     alias("tasks-per-node", "ntasks-per-node", Value),
     refused("test-only", ' ', Nothing, "use `sbatch --test-only` to check a job"),
-    ignored("thread-spec", ' ', Value, "no cores are reserved for the system"),
+    like_sbatch("thread-spec"),
     ignored("threads", 'T', Value, "Lote has no launch threads to configure"),
-    ignored("threads-per-core", ' ', Value, "CPU topology is not considered"),
+    like_sbatch("threads-per-core"),
     works("time", 't', Value, "ends the step after this time"),
-    ignored("time-min", ' ', Value, "only --time is used"),
-    ignored("tmp", ' ', Value, "space for temporary files is not reserved"),
-    refused("tres-per-task", ' ', Value, "use --cpus-per-task and --gpus-per-task"),
+    like_sbatch("time-min"),
+    like_sbatch("tmp"),
+    like_sbatch("tres-per-task"),
     works(
         "unbuffered",
         'u',
         Nothing,
         "`srun` does not buffer output, but the program may still do so",
     ),
-    works("usage", ' ', Nothing, "prints the help"),
-    works(
-        "use-min-nodes",
-        ' ',
-        Nothing,
-        "makes the job wait until it can run on as few machines as possible",
-    ),
-    ignored(
-        "verbose",
-        'v',
-        Nothing,
-        "there is no verbose mode; error messages always include the cause",
-    ),
-    works("version", 'V', Nothing, "prints the Slurm version that Lote is compatible with"),
+    like_sbatch("usage"),
+    like_sbatch("use-min-nodes"),
+    like_sbatch("verbose"),
+    like_sbatch("version"),
     works("wait", 'W', Value, "ends the step this many seconds after its first task has ended"),
     works("wckey", ' ', Value, JOB_OPTION_NOTE),
-    refused("x11", ' ', Maybe, "Lote does not forward X11"),
+    like_sbatch("x11"),
 ];
