@@ -11,14 +11,12 @@ use crate::health::health_exchange;
 use crate::health::health_exchange::HealthReport;
 use crate::replication::Replica;
 use futures::future::join_all;
-use lote_shared::network::{ConnectionEvent, Network, PeerId};
+use lote_shared::network::{Network, PeerId};
 use lote_types::protocol::disk_health::CoordinatorDiskFaults;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::sync::broadcast;
-use tokio::sync::broadcast::error::TryRecvError;
 
 /// A coordinator that does not answer within this time counts as silent.
 pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -31,7 +29,6 @@ pub(crate) struct PeerMonitor {
     own_peer: String,
     /// Tells how far this coordinator has applied the log, to compare the others with.
     replica: Weak<Replica>,
-    connections: Arc<Mutex<broadcast::Receiver<ConnectionEvent>>>,
     /// The latest poll of each coordinator, by peer id.
     polls: Arc<Mutex<BTreeMap<String, PeerPoll>>>,
     /// When the last round of [`PeerMonitor::refresh`] began.
@@ -41,13 +38,11 @@ pub(crate) struct PeerMonitor {
 impl PeerMonitor {
     pub fn new(engine: Engine, network: Network) -> PeerMonitor {
         let own_peer = network.peer().to_string();
-        let connections = Arc::new(Mutex::new(network.connections()));
         PeerMonitor {
             engine,
             network,
             own_peer,
             replica: Weak::new(),
-            connections,
             polls: Arc::default(),
             refreshed: Arc::default(),
         }
@@ -103,7 +98,6 @@ impl PeerMonitor {
             let answer = ask(&self.network, &peer).await;
 
             let mut polls = self.polls.lock();
-            self.note_lost_connections(&mut polls);
             // Two rounds may overlap; keep the answer to the later request.
             let previous = polls.get(&peer);
             if previous.is_none_or(|newest| newest.asked_at <= asked_at) {
@@ -112,25 +106,6 @@ impl PeerMonitor {
             }
         });
         join_all(requests).await;
-    }
-
-    /// A coordinator can restart between two polls, and an older build does not say so.
-    fn note_lost_connections(&self, polls: &mut BTreeMap<String, PeerPoll>) {
-        let mut connections = self.connections.lock();
-        loop {
-            match connections.try_recv() {
-                Ok(ConnectionEvent::Connected(_)) => {}
-                Ok(ConnectionEvent::Disconnected(peer)) => {
-                    if let Some(poll) = polls.get_mut(&peer.to_string()) {
-                        poll.end_assumed_epoch();
-                    }
-                }
-                Err(TryRecvError::Lagged(_)) => {
-                    polls.values_mut().for_each(PeerPoll::end_assumed_epoch);
-                }
-                Err(TryRecvError::Empty | TryRecvError::Closed) => return,
-            }
-        }
     }
 }
 
@@ -144,7 +119,7 @@ pub(crate) struct PeerPoll {
     pub disk_faults: CoordinatorDiskFaults,
     /// `None` if the coordinator did not answer, or cannot read its chunks.
     pub epoch: Option<StoreEpoch>,
-    /// `None` if the coordinator did not answer, or is too old to tell.
+    /// `None` if the coordinator did not answer.
     pub progress: Option<VoterProgress>,
     pub recent_damage: u64,
     /// The workers that the coordinator has found slow, by peer id.
@@ -164,17 +139,7 @@ impl PeerPoll {
         let HealthReport { disk_faults, store, slow_links, is_folder_shared, .. } =
             report.unwrap_or_default();
 
-        let is_readable = build.is_some()
-            && disk_faults.storage.as_ref().is_none_or(|fault| fault.state.is_readable());
-        let epoch = match store {
-            Some(store) => store.epoch,
-            None if is_readable => {
-                let earlier = previous.and_then(PeerPoll::assumed_epoch);
-                Some(earlier.unwrap_or_else(new_assumed_epoch))
-            }
-            None => None,
-        };
-
+        let epoch = store.and_then(|store| store.epoch);
         let progress = store.map(|store| {
             let earlier = previous.and_then(|previous| previous.progress);
             let asked_ms = asked_at.as_millis() as u64;
@@ -192,22 +157,6 @@ impl PeerPoll {
             is_folder_shared,
         }
     }
-
-    /// A build before version 17 tells no epoch, so it is given one that lasts for as long as it
-    /// stays connected and can read its disk.
-    fn assumed_epoch(&self) -> Option<StoreEpoch> {
-        self.epoch.filter(|_| self.progress.is_none())
-    }
-
-    fn end_assumed_epoch(&mut self) {
-        if self.assumed_epoch().is_some() {
-            self.epoch = Some(new_assumed_epoch());
-        }
-    }
-}
-
-fn new_assumed_epoch() -> StoreEpoch {
-    StoreEpoch { process: rand::random(), faults: 0 }
 }
 
 /// Whether a coordinator answers now.
