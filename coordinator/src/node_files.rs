@@ -33,10 +33,11 @@ use lote_shared::network::{
 };
 use lote_types::model::{AttemptRef, HostKey, LiveUsage, NodeKey, TaskKey};
 use lote_types::protocol::files::{
-    AttemptRecord, Error, FileQuery, LoginChange, NodeFileEntry, NodeFileOperation,
-    NodeFileProperties, NodeFileRequest, NodeFileResponse, RemovedFile,
+    AttemptRecord, Error, FileQuery, NodeFileEntry, NodeFileOperation, NodeFileProperties,
+    NodeFileRequest, NodeFileResponse, RemovedFile,
 };
 use lote_types::protocol::folder;
+use lote_types::protocol::logins::LoginChange;
 use lote_types::protocol::output_archives::StoringProgress;
 use std::io;
 use std::sync::Arc;

@@ -42,6 +42,7 @@ impl RouteState {
         monitoring::service(config, self.monitoring.clone());
         status::service(config, self.watch.clone());
         inspect::service(config);
+        native::capacity::inspect_pools::service(config);
         backup::service(config, self.sources.clone());
         members::service(config, self.admin.clone());
         native::cluster::host_show_and_reboot::service(config);

@@ -6,9 +6,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use lote_types::model::{AttemptRef, NodeKey, Timestamp};
-use lote_types::protocol::files::{
-    AttemptRecord, Error, LoginChange, NodeFileEntry, NodeFileProperties,
-};
+use lote_types::protocol::files::{AttemptRecord, Error, NodeFileEntry, NodeFileProperties};
+use lote_types::protocol::logins::LoginChange;
 use std::sync::Arc;
 
 /// An opened file: its properties, and exactly `length` bytes from `start`.

@@ -14,6 +14,7 @@
 //! * [`swarm`]: content from host to host, and the plan of who pulls from whom.
 //! * [`storage`]: which chunks a coordinator keeps, and how its upkeep of them is doing.
 //! * [`files`]: reading a node's files through a substream.
+//! * [`logins`]: the users who may log in to a node.
 //! * [`log_ends`]: the ends of logs that a worker stores in the cluster.
 //! * [`output_archives`]: the output that a node stores before it leaves.
 //! * [`tunnel`]: bytes to and from a running task: its terminal, or a port of its machine.
@@ -29,6 +30,7 @@ pub mod host;
 pub mod input_hints;
 pub mod local_sign_in;
 pub mod log_ends;
+pub mod logins;
 pub mod members;
 pub mod output_archives;
 pub mod results_delivery;

@@ -7,8 +7,8 @@ use crate::{Error, WorkerConfig};
 use lote_shared::machine_id;
 use lote_types::model::pools::node_system::NodeImage;
 use lote_types::model::{CONTAINERS_LABEL, HostCapacity, Machine, USER_LABEL, USERS_LABEL};
-use lote_types::protocol::files::LOGINS_LABEL;
 use lote_types::protocol::host::{PROTOCOL, PROTOCOL_LABEL};
+use lote_types::protocol::logins::LOGINS_LABEL;
 use lote_types::spec::slurm::mail::MAIL_LABEL;
 use rustix::process::geteuid;
 

@@ -10,7 +10,7 @@ use crate::{PageRequest, ROOT};
 use lote_api::capacity::inspect_pool_and_node::NodeDetails;
 use lote_api::wording;
 use lote_coordinator::api::batch::operations::Operation;
-use lote_coordinator::api::native::job_status::inspect::node_details;
+use lote_coordinator::api::native::capacity::inspect_pools::node_details;
 use lote_core::state::{Cluster, NodeRecord};
 use lote_types::model::{NodeKey, NodeState, PoolId, PoolKey, SchedulingState, Timestamp};
 use maud::{Markup, html};

@@ -12,7 +12,7 @@ use lote_api::capacity::inspect_pool_and_node::{PoolDetails, PoolShortfall};
 use lote_api::cluster::members::LoadSummary;
 use lote_api::wording;
 use lote_coordinator::api::batch::operations::Operation;
-use lote_coordinator::api::native::job_status::inspect::pool_details;
+use lote_coordinator::api::native::capacity::inspect_pools::pool_details;
 use lote_core::scheduling::{explain_no_capacity, explain_resize_error};
 use lote_core::state::{Cluster, JobRecord, NodeRecord};
 use lote_types::model::pools::pool::WHOLE_MACHINE;

@@ -18,7 +18,7 @@ use lote_types::model::{
     AccountId, ApplicationId, AttemptRef, JobId, JobKey, NodeKey, PoolId, PoolKey, ScheduleId,
     ScheduleKey, TaskId, Timestamp, Usage,
 };
-use lote_types::protocol::files::LOGINS_LABEL;
+use lote_types::protocol::logins::LOGINS_LABEL;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 

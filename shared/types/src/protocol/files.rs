@@ -7,15 +7,11 @@
 //! opened, links that leave it are not followed.
 
 use super::folder;
+use super::logins::LoginChange;
 use super::output_archives::StoringProgress;
 use crate::content::Manifest;
 use crate::model::{AttemptRef, HostKey, LiveUsage, NodeKey, SignalTarget, TaskKey, Timestamp};
 use serde::{Deserialize, Serialize};
-use std::fmt;
-
-/// Name of the host label that is set if users may log in to the host
-/// ([`NodeFileOperation::Login`]). Its value is the SSH server's port.
-pub const LOGINS_LABEL: &str = "lote.logins";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeFileRequest {
@@ -48,8 +44,7 @@ pub enum NodeFileOperation {
         path: String,
         recursive: bool,
     },
-    /// Uploads the logs that the node and its tasks wrote between `from` and `until`. Hosts of
-    /// version 8 do not support this.
+    /// Uploads the logs that the node and its tasks wrote between `from` and `until`.
     UploadLogs {
         /// URL of the destination container, including any signature that it needs.
         container: String,
@@ -58,15 +53,14 @@ pub enum NodeFileOperation {
         from: Timestamp,
         until: Timestamp,
     },
-    /// Adds, changes or removes a login. Sent only to hosts that have the label [`LOGINS_LABEL`].
+    /// Adds, changes or removes a login. Sent only to hosts that have `logins::LOGINS_LABEL`.
     Login(LoginChange),
     /// Measures the current resource use of a task, which consists of these attempts on the node.
-    /// Since protocol 11.
     Measure {
         task: TaskKey,
         attempts: Vec<AttemptRef>,
     },
-    /// Sends a signal to an attempt, whose task has this directory. Since protocol 11.
+    /// Sends a signal to an attempt, whose task has this directory.
     Signal {
         attempt: AttemptRef,
         directory: String,
@@ -74,17 +68,17 @@ pub enum NodeFileOperation {
         to: SignalTarget,
     },
     /// A folder request. It is routed to this host and ignores the node, because the submitting
-    /// machine may have no node. Since protocol 11.
+    /// machine may have no node.
     Folder(HostKey, folder::FolderRequest),
     /// Reads what the node has kept of an attempt, whose task has this directory. The answer is
-    /// [`NodeFileResponse::Content`]. Since protocol 13.
+    /// [`NodeFileResponse::Content`].
     ReadRecord {
         attempt: AttemptRef,
         directory: String,
         record: AttemptRecord,
     },
     /// A query of a caller who could read the job even if it were not shared. Unlike the plain
-    /// operation, it also finds the files that equal those of the job's project. Since protocol 18.
+    /// operation, it also finds the files that equal those of the job's project.
     ForOwner(FileQuery),
     /// Has the node store its tasks' output in the cluster. Repeating a `request` asks for its
     /// progress. With `is_forced`, the node only notes that its removal must not wait for storage
@@ -143,39 +137,6 @@ impl AttemptRecord {
             AttemptRecord::Stderr => Some("stderr.txt"),
             AttemptRecord::Usage => None,
         }
-    }
-}
-
-/// A change to the users who may log in to a node.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum LoginChange {
-    Add {
-        name: String,
-        is_admin: bool,
-        terms: LoginCredentials,
-    },
-    /// Replaces the expiry and credentials of an existing login.
-    Change {
-        name: String,
-        terms: LoginCredentials,
-    },
-    Remove {
-        name: String,
-    },
-}
-
-/// The expiry and credentials of a login.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LoginCredentials {
-    pub expires: Timestamp,
-    pub password: Option<String>,
-    /// The SSH public key, in the format of `authorized_keys`.
-    pub ssh_key: Option<String>,
-}
-
-impl fmt::Debug for LoginCredentials {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "LoginTerms {{ expires: {}, .. }}", self.expires)
     }
 }
 

@@ -5,7 +5,7 @@ use crate::api::batch::errors::Error;
 use crate::api::batch::identity_reference;
 use crate::node_files::host_requests::LogUploadRequest;
 use lote_types::model::{DeallocationOption, Timestamp};
-use lote_types::protocol::files::{LoginChange, LoginCredentials};
+use lote_types::protocol::logins::{LoginChange, LoginCredentials};
 
 /// How long a login stays valid if the request sets no expiry time.
 const LOGIN_LIFETIME_MS: u64 = 24 * 3_600_000;

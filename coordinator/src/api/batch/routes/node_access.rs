@@ -8,7 +8,8 @@ use crate::api::batch::record_copies::NodeView;
 use crate::api::batch::request_context::BatchCall;
 use crate::api::batch::requests::node as requests;
 use lote_core::state::Cluster;
-use lote_types::protocol::files::{Error as FileError, LoginChange};
+use lote_types::protocol::files::Error as FileError;
+use lote_types::protocol::logins::LoginChange;
 
 async fn read_node(call: &BatchCall<'_>) -> Result<NodeView, Error> {
     let find_node = |cluster: &Cluster| {

@@ -1,25 +1,20 @@
-//! `/lote/inspect/…`: why a task waits and how its attempts ended, the status of a pool's group,
-//! and the attempts on a node. For `lote inspect`; signed like a Batch request.
+//! `/lote/inspect/…` for jobs and tasks: why they wait, and how their attempts ended.
 //!
 //! The wait reasons come from the state ([`Cluster::explain_task`]); this module only adds the
 //! names that users know.
 
-use crate::actors::pool_mounts;
 use crate::api::batch::{BatchCaller, RouteAccess};
 use crate::api::native::TableRoutes;
 use crate::api::native::capacity::node_failures;
 use crate::api::native::cluster::status::StatusSources;
+use crate::api::native::task_details::attempts::{latest_attempt, list_attempts};
 use crate::auth::rights::Right;
-use crate::engine::Engine;
 use crate::remotes::reports::RemoteReports;
 use crate::{clock, sled_store};
 use actix_web::{HttpResponse, web};
-use lote_api::capacity::inspect_pool_and_node::{
-    ActorGroup, AttemptOnNode, FormulaRun, NodeDetails, NodeSummary, PoolDetails,
-    RESIZE_AGAIN_ADVICE,
-};
+use lote_api::capacity::inspect_pool_and_node::RESIZE_AGAIN_ADVICE;
 use lote_api::job_status::inspect_job_and_task::{
-    AttemptDetails, HeldInput, JobDetails, LargeInput, TaskDetails, WaitingTaskGroup,
+    HeldInput, JobDetails, LargeInput, TaskDetails, WaitingTaskGroup,
 };
 use lote_api::job_status::jobs::JobSummary;
 use lote_api::routes;
@@ -27,39 +22,26 @@ use lote_core::scheduling::locality_rank::NodeLocality;
 use lote_core::scheduling::{
     Forecast, can_resize_again, explain_no_capacity, explain_queue_position, explain_resize_error,
 };
-use lote_core::state::persistence::keys;
 use lote_core::state::query::WaitReason;
-use lote_core::state::{
-    AwaitedEnd, Cluster, JobRecord, NodeRecord, PAST_ATTEMPTS_MAX, PastAttempt, PastOutcome,
-    PoolRecord, ROW_VERSION, TaskPlace, TaskRecord,
-};
-use lote_types::model::{
-    Attempt, ExtraProperties, JobId, JobState, Mib, NodeKey, PoolId, PoolKey, ResizeError,
-    STOPPED_WRITER_PROPERTY, TaskId, TaskKey, TaskResult,
-};
-use lote_types::protocol::codec;
+use lote_core::state::{Cluster, JobRecord, PoolRecord, TaskPlace, TaskRecord};
+use lote_types::model::{JobId, JobState, NodeKey, PoolKey, ResizeError, TaskId, TaskKey};
 use lote_types::protocol::results_delivery::ResultsReport;
-use serde_json::{Value, json};
-use std::ops::ControlFlow;
+use serde_json::json;
 
-/// Maximum number of attempts shown for a node.
-const NODE_ATTEMPTS_MAX: usize = 100;
 /// Maximum number of nodes listed as holding a task's input.
 const INPUT_HOLDERS_MAX: usize = 8;
-/// Maximum accepted size of a past attempt's row, in bytes.
-const ATTEMPT_ROW_BYTES_MAX: u64 = 64 * 1024;
 
 /// Registers the routes. They need the app data that [`crate::api::native::cluster::status::service`]
 /// registers.
 pub fn service(config: &mut web::ServiceConfig) {
-    config
-        .serve(routes::INSPECT_JOB, RouteAccess::May(Right::See), get_job)
-        .serve(routes::INSPECT_TASK, RouteAccess::May(Right::See), get_task)
-        .serve(routes::INSPECT_POOL, RouteAccess::May(Right::See), get_pool)
-        .serve(routes::INSPECT_NODE, RouteAccess::May(Right::See), get_node);
+    config.serve(routes::INSPECT_JOB, RouteAccess::May(Right::See), get_job).serve(
+        routes::INSPECT_TASK,
+        RouteAccess::May(Right::See),
+        get_task,
+    );
 }
 
-fn not_found(kind: &str, name: &str) -> HttpResponse {
+pub(in crate::api::native) fn not_found(kind: &str, name: &str) -> HttpResponse {
     let message = format!("there is no {kind} `{name}`");
     HttpResponse::NotFound().json(json!({ "code": "NotFound", "message": { "value": message } }))
 }
@@ -103,96 +85,6 @@ pub async fn task_details(
     Ok(Some(TaskDetails { attempts, input: large_input(sources, task.key).await, ..body }))
 }
 
-/// Lists a task's first attempt and its last ones. `latest` is its [`latest_attempt`]. Reads from
-/// disk.
-pub(in crate::api::native) fn list_attempts(
-    engine: &Engine,
-    task: &TaskRecord,
-    latest: Option<AttemptDetails>,
-    may_read: bool,
-) -> Result<Vec<AttemptDetails>, sled_store::Error> {
-    let &TaskRecord { account, key, attempt, .. } = task;
-    let oldest = attempt.0.saturating_sub(PAST_ATTEMPTS_MAX).max(2);
-    let newest = attempt.0.saturating_sub(latest.is_some().into());
-
-    // The first attempt has a second row, which later attempts do not overwrite.
-    let first_rows =
-        [keys::first_attempt(account, key), keys::past_attempt(account, key, Attempt(1))];
-    let first_rows = first_rows.into_iter().filter(|_| newest >= 1).map(|row_key| (1, row_key));
-    let last_rows =
-        (oldest..=newest).map(|number| (number, keys::past_attempt(account, key, Attempt(number))));
-
-    let mut attempts = Vec::new();
-    for (number, row_key) in first_rows.chain(last_rows) {
-        // An attempt that was recalled before it started has no stored row. Rows are reused, so
-        // check the attempt number.
-        let past = engine.cold(&row_key)?.and_then(|row| {
-            codec::decode::<PastAttempt>(ROW_VERSION, &row, ATTEMPT_ROW_BYTES_MAX).ok()
-        });
-        attempts.extend(
-            past.filter(|past| past.attempt.0 == number).map(|past| past_attempt(&past, may_read)),
-        );
-    }
-    attempts.dedup_by_key(|details| details.attempt);
-    for details in &mut attempts {
-        details.machine = engine.read(|cluster| past_machine(cluster, task, &details.node));
-    }
-    attempts.extend(latest);
-
-    for details in &mut attempts {
-        let number = details.attempt;
-        let row = engine.cold(&keys::peak(account, key, Attempt(number)))?;
-        let peak = row.and_then(|row| {
-            codec::decode::<(Attempt, u32)>(ROW_VERSION, &row, ATTEMPT_ROW_BYTES_MAX).ok()
-        });
-        details.peak_memory = peak
-            .filter(|(stored_attempt, _)| stored_attempt.0 == number)
-            .map(|(_, mib)| Mib(mib.into()).to_string());
-
-        let row = engine.cold(&keys::result(account, key, Attempt(number)))?;
-        let result = row.and_then(|row| {
-            codec::decode::<(Attempt, ExtraProperties)>(ROW_VERSION, &row, ATTEMPT_ROW_BYTES_MAX)
-                .ok()
-        });
-        if let Some((_, mut properties)) =
-            result.filter(|(stored_attempt, _)| stored_attempt.0 == number)
-        {
-            // Hide the Slurm steps: everyone may call this route, and step names reveal the job's
-            // programs.
-            properties.set(lote_types::spec::slurm::steps::ReportedSteps::MEMBER, Value::Null);
-            // The same goes for the name of a file.
-            if properties.get::<String>(STOPPED_WRITER_PROPERTY).is_some() {
-                properties.set(STOPPED_WRITER_PROPERTY, true.into());
-            }
-            add_result(details, &properties);
-        }
-    }
-
-    Ok(attempts)
-}
-
-/// The machine of a past attempt, whose row has only the name of its node.
-fn past_machine(cluster: &Cluster, task: &TaskRecord, node: &str) -> Option<String> {
-    let pool = &cluster.job(task.job)?.spec.pool;
-    let current =
-        cluster.pool_by_id(task.account, pool).and_then(|pool| cluster.node_by_id(pool.key, node));
-    let key = current.map(|node| node.key).or_else(|| cluster.departed_node_key(pool, node))?;
-    Some(cluster.host_of_node(key)?.name.clone())
-}
-
-/// Adds the additional properties of an attempt's result, such as `signal`.
-fn add_result(attempt: &mut AttemptDetails, result: &ExtraProperties) {
-    if let Some(signal) = result.get::<i32>("signal") {
-        attempt.outcome = format!("{} (killed by signal {signal})", attempt.outcome);
-    }
-
-    // A worker chooses the result's property names, so drop names that would duplicate the
-    // attempt's own JSON fields.
-    let own_fields = json!(attempt);
-    attempt.result = result.members();
-    attempt.result.retain(|name, _| own_fields.get(name).is_none());
-}
-
 /// The name of a node, even if the node is gone.
 pub fn node_name(cluster: &Cluster, key: NodeKey) -> String {
     let current = cluster.node(key).map(|node| node.id.clone());
@@ -206,7 +98,11 @@ pub fn machine_name(cluster: &Cluster, node: NodeKey) -> String {
     cluster.host_of_node(node).map_or_else(|| node_name(cluster, node), |host| host.name.clone())
 }
 
-fn format_resize_error(cluster: &Cluster, pool: &PoolRecord, error: &ResizeError) -> String {
+pub(in crate::api::native) fn format_resize_error(
+    cluster: &Cluster,
+    pool: &PoolRecord,
+    error: &ResizeError,
+) -> String {
     format!("{}: {}", error.code, explain_resize_error(cluster, pool, error))
 }
 
@@ -430,277 +326,5 @@ async fn large_input(sources: &StatusSources, task: TaskKey) -> Option<LargeInpu
         files: files.len(),
         bytes: files.iter().map(|file| file.length).sum(),
         held_by,
-    })
-}
-
-/// Describes the latest attempt, if it is unfinished or completed the task. Other attempts are read
-/// from their stored rows.
-pub(in crate::api::native) fn latest_attempt(
-    cluster: &Cluster,
-    task: &TaskRecord,
-) -> Option<AttemptDetails> {
-    let outcome = match (task.place, task.ending) {
-        (
-            TaskPlace::Ready | TaskPlace::Waiting { .. } | TaskPlace::Dependent,
-            Some(AwaitedEnd::Closed),
-        ) => "the node has not confirmed that the attempt has ended",
-        (TaskPlace::Ready | TaskPlace::Waiting { .. } | TaskPlace::Dependent, _) => return None,
-        (TaskPlace::Assigned { .. } | TaskPlace::Preparing { launched: true, .. }, _) => {
-            "assigned to the node, but not started yet"
-        }
-        (TaskPlace::Preparing { .. }, _) => "waiting for the job's preparation task on the node",
-        (TaskPlace::Coordinating { launched: false, .. }, _) => {
-            "running the coordination command on its nodes"
-        }
-        (TaskPlace::Coordinating { .. } | TaskPlace::Running { .. }, None) => "running",
-        (TaskPlace::Coordinating { .. } | TaskPlace::Running { .. }, Some(_)) => {
-            "running, but being stopped"
-        }
-        (TaskPlace::Completed { result: TaskResult::Success }, _) => "success",
-        (TaskPlace::Completed { result: TaskResult::Failure }, _) => "failure",
-    };
-
-    let node = task.last_node?;
-    let has_started =
-        !matches!(task.place, TaskPlace::Assigned { .. } | TaskPlace::Preparing { .. });
-    Some(AttemptDetails {
-        attempt: task.attempt.0,
-        node: node_name(cluster, node),
-        machine: cluster.host_of_node(node).map(|host| host.name.clone()),
-        started: task.started.filter(|_| has_started).map(|at| at.to_string()),
-        ended: task.ended.filter(|_| has_started).map(|at| at.to_string()),
-        outcome: outcome.to_owned(),
-        exit_code: task.exit_code,
-        ..AttemptDetails::default()
-    })
-}
-
-fn past_attempt(past: &PastAttempt, may_read: bool) -> AttemptDetails {
-    let (outcome, exit_code) = match &past.outcome {
-        PastOutcome::Exited { exit_code } => {
-            ("exited and was retried".to_owned(), Some(*exit_code))
-        }
-        PastOutcome::Killed => ("stopped on request and requeued".to_owned(), None),
-        PastOutcome::Lost { .. } if !may_read => ("aborted by a node failure".to_owned(), None),
-        PastOutcome::CannotStart { .. } if !may_read => {
-            ("could not start on this node".to_owned(), None)
-        }
-        PastOutcome::Lost { reason } => (format!("aborted by a node failure ({reason})"), None),
-        PastOutcome::OverMemory { used_mib, limit_mib } => {
-            (Mib(*limit_mib).exceeded_by(*used_mib), None)
-        }
-        PastOutcome::Interrupted(cause) => (format!("ended because {cause}"), None),
-        PastOutcome::CannotStart { reason } => {
-            (format!("could not start on this node: {reason}"), None)
-        }
-        PastOutcome::Failed(_) if !may_read => ("failure".to_owned(), None),
-        PastOutcome::Failed(failure) => (format!("failure: {}", failure.message), None),
-        PastOutcome::HostLost => {
-            ("aborted, because the machine became unreachable or restarted".to_owned(), None)
-        }
-    };
-
-    AttemptDetails {
-        attempt: past.attempt.0,
-        node: past.node.clone(),
-        started: past.started.map(|at| at.to_string()),
-        ended: Some(past.ended.to_string()),
-        outcome,
-        exit_code,
-        ..AttemptDetails::default()
-    }
-}
-
-async fn get_pool(
-    caller: BatchCaller,
-    path: web::Path<String>,
-    sources: web::Data<StatusSources>,
-) -> Result<PoolDetails, HttpResponse> {
-    let groups = sources.tree.inspect().await;
-    let Some((key, mut body)) = pool_details(&sources.engine, &caller, &path).await else {
-        return Err(not_found("pool", &path));
-    };
-
-    let group = groups.iter().find(|group| group.pool == key.0);
-    body.group = group.map(|group| ActorGroup {
-        generation: group.generation,
-        restarts_last_minute: group.restarts,
-        last_failure: group.last_failure.clone(),
-        waits_for_back_off: group.waiting,
-        nodes_asking: group.dispatcher.as_ref().map(|status| status.nodes),
-        proposals_in_flight: group.dispatcher.as_ref().map(|status| status.proposals_in_flight),
-        assigned_by_this_generation: group.dispatcher.as_ref().map(|status| status.assigned),
-    });
-
-    Ok(body)
-}
-
-/// The last result of a pool's autoscale formula and the time of its next evaluation; `None` if the
-/// pool has no formula.
-fn formula_run(cluster: &Cluster, pool: PoolKey) -> Option<FormulaRun> {
-    let scaling = cluster.pool_scaling(pool).filter(|scaling| scaling.settings.is_some());
-    scaling.map(|scaling| {
-        let run = scaling.last_run.as_ref();
-        let error = run.and_then(|run| run.error.as_ref());
-        FormulaRun {
-            last_run: run.map(|run| run.at.to_string()),
-            results: run.map(|run| run.results.clone()),
-            error: error.map(|error| format!("{}: {}", error.code, error.detail)),
-            next_run: scaling.due().map(|due| due.to_string()),
-        }
-    })
-}
-
-/// Returns a pool with all its nodes; `None` if the pool does not exist.
-pub async fn pool_details(
-    engine: &Engine,
-    caller: &BatchCaller,
-    id: &str,
-) -> Option<(PoolKey, PoolDetails)> {
-    let id = PoolId::new(id).ok()?;
-    let (pool, mut body) = engine.read(|cluster| {
-        let pool = cluster.pool_by_id(caller.account, &id)?;
-        Some((pool.key, describe_pool(cluster, pool)))
-    })?;
-
-    let mut nodes = Vec::new();
-    let mut cursor = None;
-    let listing = engine.read_in_batches(|cluster, budget| {
-        for node in cluster.nodes_of(pool, cursor.take()) {
-            nodes.push(node_summary(cluster, caller, node));
-            if budget.is_over() {
-                cursor = Some((node.allocated, node.id.clone()));
-                return ControlFlow::Continue(());
-            }
-        }
-        ControlFlow::Break(())
-    });
-    listing.await;
-
-    body.nodes = nodes;
-    Some((pool, body))
-}
-
-fn node_summary(cluster: &Cluster, caller: &BatchCaller, node: &NodeRecord) -> NodeSummary {
-    let load = cluster.node_load(node.key);
-    NodeSummary {
-        node: node.id.clone(),
-        state: node.state.into(),
-        host: cluster.host(node.host).map(|host| host.name.clone()),
-        slots: node.slots,
-        running: load.running,
-        running_slots: load.running_slots,
-        not_started: load.assigned,
-        not_started_slots: load.assigned_slots,
-        ending: load.closing,
-        scheduling: node.scheduling.into(),
-        takes_tasks: cluster.node_accepts(node.key),
-        failure: node_failures::node_failure(cluster, caller, node),
-        delay: node_failures::start_delay(cluster, node),
-        system: cluster.node_system(node.key).cloned(),
-    }
-}
-
-fn describe_pool(cluster: &Cluster, pool: &PoolRecord) -> PoolDetails {
-    let ready = cluster.pool_ready(pool.key);
-    let ready = ready.map(|view| {
-        view.jobs_by_use()
-            .flat_map(|job| view.tasks(job.job).map(|(_, tasks)| tasks.len()))
-            .sum::<usize>()
-    });
-
-    PoolDetails {
-        pool: pool.id.to_string(),
-        state: pool.state.into(),
-        allocation: pool.allocation.into(),
-        target: pool.spec.target_dedicated.saturating_add(pool.spec.target_low_priority),
-        resize_errors: pool
-            .resize_errors
-            .iter()
-            .map(|error| format_resize_error(cluster, pool, error))
-            .collect(),
-        no_room: explain_no_capacity(cluster, pool),
-        can_resize_again: can_resize_again(cluster, pool),
-        required_system: pool.spec.required_system(),
-        lacks_image: cluster.unoffered_system(pool).is_some(),
-        lacks_shares: pool_mounts::are_withheld(cluster, pool),
-        shares: pool_mounts::share_names(pool),
-        scaled_by_formula: formula_run(cluster, pool.key),
-        tasks_ready: ready,
-        group: None,
-        nodes: Vec::new(),
-    }
-}
-
-async fn get_node(
-    caller: BatchCaller,
-    path: web::Path<(String, String)>,
-    sources: web::Data<StatusSources>,
-) -> Result<NodeDetails, HttpResponse> {
-    let (pool, name) = path.into_inner();
-    let found = sources.engine.read(|cluster| node_details(cluster, &caller, &pool, &name));
-    found.ok_or_else(|| not_found("node", &format!("{pool}/{name}")))
-}
-
-/// The pool's node on the worker of this name, if the pool has exactly one there.
-fn only_node_on<'a>(cluster: &'a Cluster, pool: PoolKey, worker: &str) -> Option<&'a NodeRecord> {
-    let hosts = cluster.hosts().filter(|host| host.name == worker);
-    let mut nodes =
-        hosts.flat_map(|host| cluster.nodes_on_host(host.key)).filter(|node| node.pool == pool);
-    let first = nodes.next();
-    if nodes.next().is_some() { None } else { first }
-}
-
-pub fn node_details(
-    cluster: &Cluster,
-    caller: &BatchCaller,
-    pool: &str,
-    name: &str,
-) -> Option<NodeDetails> {
-    let pool = cluster.pool_by_id(caller.account, &PoolId::new(pool).ok()?)?;
-    let node =
-        cluster.node_by_id(pool.key, name).or_else(|| only_node_on(cluster, pool.key, name))?;
-    let host = cluster.host(node.host);
-
-    let held = cluster.attempts_on(node.key).take(NODE_ATTEMPTS_MAX).filter_map(|held| {
-        let subtask = cluster.subtask(held.attempt.task);
-        let task = cluster.task(subtask.map_or(held.attempt.task, |subtask| subtask.task))?;
-        let name = match subtask {
-            Some(subtask) => format!("{}, subtask {}", task.id, subtask.number),
-            None => task.id.to_string(),
-        };
-
-        Some(AttemptOnNode {
-            job: cluster.job(task.job).map(|job| job.id.to_string()),
-            task: name,
-            attempt: held.attempt.attempt.0,
-            slots: held.slots,
-            started: held.started,
-            ending: held.ending.map(|ending| format!("{ending:?}").to_lowercase()),
-        })
-    });
-
-    Some(NodeDetails {
-        pool: pool.id.to_string(),
-        node: node.id.clone(),
-        state: node.state.into(),
-        state_changed: node.state_changed.to_string(),
-        host: host.map(|host| host.name.clone()),
-        peer: host.map(|host| host.peer.clone()),
-        slots: node.slots,
-        takes_tasks: cluster.node_accepts(node.key),
-        scheduling: node.scheduling.into(),
-        failure: node_failures::node_failure(cluster, caller, node),
-        delay: node_failures::start_delay(cluster, node),
-        system: cluster.node_system(node.key).cloned(),
-        leaving: node.leaving.is_some() && !cluster.has_transition(node.key),
-        errors: node
-            .errors
-            .iter()
-            .map(|error| format!("{}: {}", error.code, error.message))
-            .collect(),
-        tasks_run: node.tasks_run,
-        tasks_succeeded: node.tasks_succeeded,
-        holds: held.collect(),
     })
 }

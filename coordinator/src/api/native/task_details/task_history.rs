@@ -4,10 +4,10 @@
 //! node, and are read from there for each request. A temporary worker also stores the ends of the
 //! logs in the cluster.
 
+use super::attempts::{latest_attempt, list_attempts};
 use crate::api::batch::{BatchApi, BatchCaller, RouteAccess, access, lookup};
 use crate::api::error::{Code, Error};
 use crate::api::native::TableRoutes;
-use crate::api::native::job_status::inspect;
 use crate::auth::rights::{ResourceRef, Right};
 use crate::clock;
 use crate::engine::Engine;
@@ -117,7 +117,7 @@ pub fn list(
             check_right(cluster, caller, Right::Read, run)?;
 
             let pool = run.spec.pool.clone();
-            runs.push((run.id.clone(), pool, task.clone(), inspect::latest_attempt(cluster, task)));
+            runs.push((run.id.clone(), pool, task.clone(), latest_attempt(cluster, task)));
         }
         Ok::<_, Error>(runs)
     })?;
@@ -127,7 +127,7 @@ pub fn list(
     let mut earlier_starts = 0;
     for (index, (run, pool, task, latest)) in runs.into_iter().enumerate() {
         let latest_number = latest.as_ref().map(|latest| latest.attempt);
-        let listed = inspect::list_attempts(engine, &task, latest, true)?;
+        let listed = list_attempts(engine, &task, latest, true)?;
         let spec = engine.task_spec(caller.account, task.key)?;
         let is_redirected = spec.is_some_and(|spec| spec.output_to().is_some());
 
