@@ -36,7 +36,7 @@ use std::process::ExitCode;
 
 use lote_client::async_runtime::block_on;
 use lote_commands::job;
-use lote_jobs::submit;
+use lote_jobs::{entry_points, submit};
 
 /// The state machine makes many small allocations. With mimalloc a coordinator needs a fifth less
 /// CPU than with the system allocator.
@@ -426,13 +426,11 @@ fn run_command(command: LoteCommand, slurm: ExternalSubcommands) -> anyhow::Resu
         LoteCommand::Person(person) => person::main(person),
         LoteCommand::Limit(limit) => limit::main(limit),
         LoteCommand::Fairshare(fairshare) => fairshare::main(fairshare),
-        LoteCommand::Run(submit) => block_on(submit::run::main(submit)).flatten(),
-        LoteCommand::Shell(shell) => block_on(submit::shell::main(shell)).flatten(),
-        LoteCommand::Forward(forward) => {
-            block_on(forward::main(&forward)).flatten().map(|()| ExitCode::SUCCESS)
-        }
-        LoteCommand::Submit(submit) => block_on(submit::submit(submit)).flatten(),
-        LoteCommand::Make(make) => block_on(submit::make::main(make)).flatten(),
+        LoteCommand::Run(submit) => entry_points::run(submit),
+        LoteCommand::Shell(shell) => entry_points::shell(shell),
+        LoteCommand::Forward(forward) => entry_points::forward(&forward),
+        LoteCommand::Submit(submit) => entry_points::submit(submit),
+        LoteCommand::Make(make) => entry_points::make(make),
         LoteCommand::Token(token) => members::token(token),
         LoteCommand::Host(host) => members::host(host),
         LoteCommand::Node(node) => node::main(node),
