@@ -1,5 +1,5 @@
-//! Runs the commands of this crate to their end. A future is compiled in the crate that polls it, so
-//! a caller that awaited them would compile most of this crate again.
+//! Runs the commands of this crate to their end. A future is compiled in the crate that polls it,
+//! so a caller that awaited them would compile most of this crate again.
 
 use crate::shell::forward::ForwardArguments;
 use crate::submit::SubmitArguments;

@@ -1,7 +1,8 @@
 //! Reads the requests of one stream, and writes their answers.
 //!
 //! The reads of small files arrive together: a listing with a read, or several reads. They get
-//! their answers together, which wakes the peer only once. A batch never waits for further requests.
+//! their answers together, which wakes the peer only once. A batch never waits for further
+//! requests.
 
 use super::{ChunkServer, ResponseAndBytes, StreamPeer};
 use crate::api::blob::BlobApi;

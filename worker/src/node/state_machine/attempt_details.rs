@@ -2,7 +2,8 @@
 //! line is sent right after its end report; other details are batched, so that many share one
 //! message.
 
-use super::{FLUSH_AT_COUNT, NodeEffect, NodeMachine};
+use super::reports::FLUSH_AT_COUNT;
+use super::{NodeEffect, NodeMachine};
 use crate::machine::clock::HostTime;
 use lote_types::model::{
     AttemptRef, ExtraProperties, NOTABLE_RUN_MS, ReportedAttemptDetails, SEES_NO_GPU_PROPERTY,

@@ -16,7 +16,7 @@ const FLUSH_AFTER_BUSY_MS: u64 = 8;
 /// messages save the leader work.
 const FLUSH_AFTER_STOCKED_MS: u64 = 30;
 /// A batch of reports is sent at once when it reaches this size.
-const FLUSH_AT_COUNT: usize = 256;
+pub(super) const FLUSH_AT_COUNT: usize = 256;
 
 impl NodeMachine {
     pub(super) fn report(&mut self, report: AttemptReport) {

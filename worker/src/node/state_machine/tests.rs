@@ -8,11 +8,12 @@ mod prepared_tasks;
 mod storing;
 
 use super::*;
+use crate::node::retention::RetainedDirectory;
 use lote_types::model::{
     AccountId, Attempt, EnvironmentSetting, FailureInfo, NodeKey, TaskId, TaskKey, TaskResult,
     Timestamp, UserIdentity,
 };
-use lote_types::protocol::host::{TaskDirectory, TaskLaunch};
+use lote_types::protocol::host::{AttemptEnd, SharedJobData, TaskChunk, TaskDirectory, TaskLaunch};
 use lote_types::spec::{StartTask, TaskSpec};
 
 const NODE: NodeKey = NodeKey(7);

@@ -15,8 +15,8 @@ use std::time::Duration;
 const TICKET_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 impl ClusterStore {
-    /// Uploads what `pack` writes on a blocking thread, and commits it. Returns the content, and the
-    /// value that `pack` returned, from which `target` is made.
+    /// Uploads what `pack` writes on a blocking thread, and commits it. Returns the content, and
+    /// the value that `pack` returned, from which `target` is made.
     pub async fn stream_result<T: Send + 'static>(
         &self,
         pack: impl FnOnce(&mut dyn io::Write) -> io::Result<T> + Send + 'static,

@@ -1,8 +1,8 @@
 //! Sends small outputs in batches, which a coordinator syncs and commits together. Each output gets
 //! its own answer, and its upload tries again on its own.
 //!
-//! A batch takes further outputs until it leaves. If each of its tasks has freed its slots, it waits
-//! for more. Otherwise it waits only while several outputs are on their way, because it would
+//! A batch takes further outputs until it leaves. If each of its tasks has freed its slots, it
+//! waits for more. Otherwise it waits only while several outputs are on their way, because it would
 //! share the coordinator's disk with them. A task's next step still follows its own commit, so
 //! batches change neither results nor their order.
 

@@ -1,4 +1,5 @@
-//! `/lote/inspect/…` for pools and nodes: the status of a pool's actors, and the attempts on a node.
+//! `/lote/inspect/…` for pools and nodes: the status of a pool's actors, and the attempts on a
+//! node.
 
 use super::node_failures;
 use crate::actors::pool_mounts;

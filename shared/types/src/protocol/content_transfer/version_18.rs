@@ -6,8 +6,8 @@ use crate::content::Manifest;
 use crate::protocol::snapshot_results::{ResultKind, ResultMetadata};
 
 impl DataRequest {
-    /// The request that commits a content whose chunks have been sent; `None` if version 18 does not
-    /// know the target.
+    /// The request that commits a content whose chunks have been sent; `None` if version 18 does
+    /// not know the target.
     pub fn commit_in_version_18(manifest: Manifest, target: CommitTarget) -> Option<DataRequest> {
         Some(match target {
             CommitTarget::Blob(blob) => {
