@@ -63,7 +63,7 @@ impl MemberProcesses {
 
     pub fn read_log(&self, member: DemoMember) -> anyhow::Result<String> {
         let path = self.log_path(member);
-        fs::read_to_string(&path).with_context(|| format!("could not read {}", path.display()))
+        Ok(fs_err::read_to_string(&path)?)
     }
 
     /// Prepares `lote SUBCOMMAND` with the member's name and data folder.

@@ -107,8 +107,7 @@ pub fn read_if_present(path: &Path) -> anyhow::Result<Option<String>> {
 
 pub fn write(path: &Path, content: &[u8], mode: u32) -> anyhow::Result<()> {
     if let Some(folder) = path.parent() {
-        fs::create_dir_all(folder)
-            .with_context(|| format!("could not create {}", folder.display()))?;
+        fs_err::create_dir_all(folder)?;
     }
     lote_client::identity::private_file::write_with_mode(path, content, mode)
 }
