@@ -288,7 +288,7 @@ async fn add(
 
     let is_https = client.batch_endpoint.starts_with("https:");
     let authority = common.data_dir.join(CA_FILE);
-    let authority = is_https.then(|| Ok(fs_err::read(&authority)?)).transpose()?;
+    let authority = is_https.then(|| fs_err::read(&authority)).transpose()?;
 
     // Create the folder before the account, because the cluster returns the key only once.
     std::fs::create_dir_all(folder.parent().unwrap_or(folder))
