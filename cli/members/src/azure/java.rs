@@ -13,7 +13,7 @@ use sha1::{Digest, Sha1};
 use std::ffi::{OsStr, OsString};
 use std::net::SocketAddr;
 use std::path::Path;
-use std::{env, fs};
+use std::env;
 
 /// Every command gets the options in this variable, so that a script can pass them to Java.
 const OFFER_VARIABLE: &str = "LOTE_JAVA_OPTIONS";

@@ -12,7 +12,7 @@ use lote_shared::clock;
 use lote_terminal::note;
 use lote_types::model::MemberRole;
 use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process};
-use std::fs::{self, File};
+use std::fs::File;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};

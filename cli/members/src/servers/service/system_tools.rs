@@ -3,7 +3,7 @@
 use anyhow::{Context, bail, ensure};
 use lote_shared::clock;
 use lote_shared::user_database::UserDatabase;
-use std::fs::{self, File};
+use std::fs::File;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::process::Command;
