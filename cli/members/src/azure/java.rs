@@ -10,10 +10,10 @@ use lote_shared::ca_bundle;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use sha1::{Digest, Sha1};
+use std::env;
 use std::ffi::{OsStr, OsString};
 use std::net::SocketAddr;
 use std::path::Path;
-use std::env;
 
 /// Every command gets the options in this variable, so that a script can pass them to Java.
 const OFFER_VARIABLE: &str = "LOTE_JAVA_OPTIONS";
