@@ -19,16 +19,16 @@ mod task_downloads;
 pub(crate) mod write_from_cache;
 
 use self::progress::Fault;
+use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 use futures::future::BoxFuture;
 use lote_shared::chunks::Manifest;
 use lote_types::model::Producer;
-use rand::Rng;
 use std::fs::File;
 use std::io;
-use std::os::fd::AsRawFd;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::task::JoinError;
 
 /// Why a transfer failed. The variants determine the task's failure code.
 #[derive(Debug, thiserror::Error)]
@@ -62,6 +62,12 @@ pub enum Error {
     Write(io::Error),
     #[error("the local file cannot be read: {0}")]
     Read(io::Error),
+}
+
+impl From<JoinError> for Error {
+    fn from(error: JoinError) -> Error {
+        Error::Broken(error.to_string())
+    }
 }
 
 impl Error {
@@ -182,38 +188,17 @@ pub trait UploadSink: Send + Sync {
     /// Uploads `file` as blob `name` of the container, replacing any existing blob. Returns the
     /// number of bytes once the store confirms that they are durable. The cluster's own storage
     /// accepts the upload only while `producer` is the task's latest attempt.
-    fn upload<'a>(
-        &'a self,
-        container: &'a str,
-        name: &'a str,
-        file: &'a Path,
-        headers: &'a [(String, String)],
-        producer: Option<Producer>,
-    ) -> BoxFuture<'a, Result<u64, Error>>;
-
-    /// Like [`UploadSink::upload`], for the whole of an open file, whatever its offset.
     ///
-    /// The worker uploads only in this way, because it opens a task's file with the rights of the
-    /// task's user. A sink should not open the file again, as this default has to: an NFS server
-    /// with `root_squash` would refuse that.
-    fn upload_open<'a>(
+    /// The whole file is sent, whatever its offset. It was opened with the rights of the task's
+    /// user, so a sink must not open it again: an NFS server with `root_squash` would refuse that.
+    fn upload<'a>(
         &'a self,
         container: &'a str,
         name: &'a str,
         file: Arc<File>,
         headers: &'a [(String, String)],
         producer: Option<Producer>,
-    ) -> BoxFuture<'a, Result<u64, Error>> {
-        Box::pin(async move {
-            let path = PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()));
-            self.upload(container, name, &path, headers, producer).await
-        })
-    }
-}
-
-async fn open_for_upload(path: &Path) -> Result<Arc<File>, Error> {
-    let file = tokio::fs::File::open(path).await.map_err(Error::Read)?;
-    Ok(Arc::new(file.into_std().await))
+    ) -> BoxFuture<'a, Result<u64, Error>>;
 }
 
 /// The retry count and back-off for transient faults. The count does not limit an attempt's inputs
@@ -221,15 +206,15 @@ async fn open_for_upload(path: &Path) -> Result<Arc<File>, Error> {
 #[derive(Debug, Clone, Copy)]
 pub struct Retries {
     pub count: u32,
-    /// The delay before the first retry. It doubles each time, plus up to 50% jitter.
+    /// The delay before the first retry. It doubles each time, and jitter may double it again.
     pub first_delay: Duration,
     /// How long the cluster's own storage may be unavailable, and an attempt's transfers may make
     /// no progress. A coordinator's restart, election or full disk should not fail a task.
     pub patience: Duration,
 }
 
-/// The maximum delay between retries.
-const DELAY_MAX: Duration = Duration::from_secs(10);
+/// The maximum delay between retries, before its jitter.
+const DELAY_MAX: Duration = Duration::from_millis(7_500);
 
 impl Default for Retries {
     fn default() -> Self {
@@ -267,22 +252,22 @@ where
 
 /// The growing pauses between the tries of one transfer.
 struct Backoff {
-    delay: Duration,
+    pauses: ExponentialBackoff,
     waited: Duration,
 }
 
 impl Backoff {
     fn new(first_delay: Duration) -> Backoff {
-        Backoff { delay: first_delay, waited: Duration::ZERO }
+        let pauses =
+            ExponentialBuilder::new().with_min_delay(first_delay).with_max_delay(DELAY_MAX);
+        Backoff { pauses: pauses.with_jitter().without_max_times().build(), waited: Duration::ZERO }
     }
 
     async fn pause(&mut self, error: &Error) {
         tracing::debug!(%error, "a file transfer failed; trying again after a pause");
-        let pause = self.delay + self.delay.mul_f64(rand::rng().random_range(0.0..0.5));
+        let pause = self.pauses.next().unwrap_or(DELAY_MAX);
         tokio::time::sleep(pause).await;
-
         self.waited += pause;
-        self.delay = (self.delay * 2).min(DELAY_MAX);
     }
 }
 
@@ -345,6 +330,6 @@ mod tests {
             async { Err(Error::Away("gone".into())) }
         });
         assert!(away.await.is_err());
-        assert!((9..=11).contains(&count), "{count}");
+        assert!((9..=12).contains(&count), "{count}");
     }
 }

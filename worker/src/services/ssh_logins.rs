@@ -10,7 +10,8 @@ use crate::users::permissions::acting_as;
 use lote_keeper::protocol::wire::UnixCredentials;
 use lote_shared::user_database::{UserDatabase, UserEntry, local_groups};
 use lote_types::model::Timestamp;
-use lote_types::protocol::files::{Error, LoginChange, LoginCredentials};
+use lote_types::protocol::files::Error;
+use lote_types::protocol::logins::{LoginChange, LoginCredentials};
 use parking_lot::Mutex;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -285,11 +286,9 @@ fn set_credentials(entry: &PasswdEntry, terms: &LoginCredentials) -> io::Result<
 
 /// Kills a user's processes, and deletes the user and their files.
 fn remove_user(account: &PasswdEntry) -> io::Result<()> {
-    for entry in fs::read_dir("/proc")?.flatten() {
-        let process = entry.file_name().to_str().and_then(|name| name.parse().ok());
-        let process = process.and_then(rustix::process::Pid::from_raw);
-        if let Some(process) = process
-            .filter(|_| entry.metadata().is_ok_and(|metadata| metadata.uid() == account.user))
+    for process in procfs::process::all_processes().map_err(io::Error::other)?.flatten() {
+        if process.uid().is_ok_and(|user| user == account.user)
+            && let Some(process) = rustix::process::Pid::from_raw(process.pid)
         {
             let _ = rustix::process::kill_process(process, rustix::process::Signal::KILL);
         }
