@@ -125,7 +125,9 @@ fn describe_action(action: &Action) -> Option<(&'static str, String)> {
         Action::JobTerminate { job, .. } => ("cancel job", job.to_string()),
         Action::JobDelete { job, .. } => ("delete job", job.to_string()),
         Action::TaskPut { job, .. } => ("change tasks", job.to_string()),
-        Action::TaskTerminate { job, .. } => ("cancel tasks", job.to_string()),
+        Action::TaskTerminate { job, .. } | Action::TasksTerminate { job, .. } => {
+            ("cancel tasks", job.to_string())
+        }
         Action::TaskReactivate { job, .. } | Action::TaskRequeue { job, .. } => {
             ("retry tasks", job.to_string())
         }

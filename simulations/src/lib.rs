@@ -21,6 +21,7 @@ pub mod client;
 pub mod coordinator;
 pub mod copies;
 mod dense_map;
+mod executors;
 pub mod faults;
 pub mod host;
 pub mod html;

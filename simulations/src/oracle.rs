@@ -4,6 +4,7 @@
 //! oracle also checks properties that need a global view: which processes really ran, and which
 //! writes were acknowledged.
 
+mod borrowed_calls_run_alone;
 mod borrowers_give_way;
 mod busy_tasks_stay;
 mod deletions_leave_no_rows;
@@ -37,6 +38,7 @@ use std::fmt;
 
 pub use reads_are_linearizable::TaskTally;
 
+use borrowed_calls_run_alone::CallChecker;
 use borrowers_give_way::BorrowerChecker;
 use busy_tasks_stay::IdleChecker;
 use deletions_leave_no_rows::RowChecker;
@@ -87,6 +89,7 @@ pub struct Oracle {
     pub whole_gangs: GangChecker,
     pub restarts: RestartChecker,
     pub(crate) writers: WriterChecker,
+    pub(crate) calls: CallChecker,
     shares: FairShareChecker,
     overdue_jobs: OverdueJobChecker,
     borrowers: BorrowerChecker,
@@ -152,11 +155,31 @@ impl Oracle {
         let result = self.writers.check_start(attempt, |other| self.live.is_running(other));
         self.record_result(at_ms, "real_folders_have_one_writer", result);
 
+        let result =
+            self.calls.check_start(attempt.task, None, |other| self.live.is_running(other));
+        self.record_result(at_ms, "borrowed_calls_run_alone", result);
+
         let result = self.dependencies.check_start(attempt.task);
         self.record_result(at_ms, "dependencies_run_in_order", result);
 
         let result = self.gangs.check_start(attempt, |other| self.live.is_running(other));
         self.record_result(at_ms, "gangs_start_together", result);
+    }
+
+    /// Records that a warm attempt begins the call of a task that it has borrowed.
+    pub(crate) fn call_began(&mut self, at_ms: u64, task: TaskKey, borrower: AttemptRef) {
+        let result = self.calls.check_start(task, Some(borrower), |it| self.live.is_running(it));
+        self.record_result(at_ms, "borrowed_calls_run_alone", result);
+
+        if self.live.has_process(task) {
+            let message = format!("{borrower} runs the call of task {task}, which has a process");
+            self.violated(at_ms, "borrowed_calls_run_alone", message);
+        }
+    }
+
+    /// Whether the attempt has a live process that is not frozen.
+    pub(crate) fn is_running(&self, attempt: AttemptRef) -> bool {
+        self.live.is_running(attempt)
     }
 
     /// Records the dependencies that a client requests for a task.
@@ -190,6 +213,7 @@ impl Oracle {
         self.record_result(at_ms, "one_live_attempt_per_task", result);
 
         if self.live.is_running(attempt) {
+            self.record_result(at_ms, "borrowed_calls_run_alone", self.calls.check_thaw(attempt));
             let result = self.writers.check_thaw(attempt);
             self.record_result(at_ms, "real_folders_have_one_writer", result);
         }
@@ -295,6 +319,9 @@ impl Oracle {
                 self.record_result(at_ms, "busy_tasks_stay", self.pauses.check_task(task));
                 self.record_result(at_ms, "disks_fail_no_task", disks_fail_no_task::check(task));
 
+                let result = self.calls.check_result(cluster, task);
+                self.record_result(at_ms, "borrowed_calls_run_alone", result);
+
                 // Only a workflow has results.
                 if self.rows.is_some() {
                     let result = self.retries.check_task(task);
@@ -305,7 +332,7 @@ impl Oracle {
                 self.record_result(at_ms, "outputs_are_the_last_attempts", result);
             }
 
-            let result = self.results.check_task(key, cluster.task(key));
+            let result = self.results.check_task(cluster, key);
             self.record_result(at_ms, "results_are_true", result);
         }
 

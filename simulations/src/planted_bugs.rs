@@ -100,6 +100,8 @@ bugs! { Sabotage:
     WaitForNoHost in "outages",
     /// A task in a real folder starts again after the pool's waiting time.
     RestartOnTimer in "real-folders",
+    /// A borrowed task returns to the queue while its call still runs.
+    ReturnRunningCall in "warm-tasks",
     /// The setting that forbids a job to run twice is ignored.
     RunTwice in "outages",
     /// The exit code of a multi-node task is accepted without checking the task's other nodes.

@@ -240,6 +240,9 @@ pub struct JobScenario {
     /// Whether the job comes from `lote` or Slurm's commands rather than from Azure's interface.
     #[serde(default)]
     pub native: bool,
+    /// Whether running tasks borrow waiting ones and do their work, as for `lote.Executor`.
+    #[serde(default)]
+    pub warm_tasks: bool,
 }
 
 impl JobScenario {
@@ -587,6 +590,7 @@ impl Scenario {
             ("job.priority", job.priority != 0),
             ("job.ranks", job.ranks > 0),
             ("job.runs_once", job.runs_once),
+            ("job.warm_tasks", job.warm_tasks),
             ("more_jobs", !self.more_jobs.is_empty()),
         ];
         if let Some((name, _)) = unsupported.into_iter().find(|(_, is_set)| *is_set) {

@@ -4,6 +4,7 @@
 use crate::SimulationOptions;
 use crate::client::{self, SimulatedClients};
 use crate::coordinator::{self, PeerMessage, SharedClusterState, SimulatedCoordinator, Waiter};
+use crate::executors::{self, Executors};
 use crate::faults::{self, InjectedFault};
 use crate::host::{self, SimulatedHost};
 use crate::link_bandwidth::{PieceArrival, SimulatedLinks};
@@ -72,6 +73,8 @@ pub enum SimulationEvent {
     },
     Client(client::ClientTimer),
     User(UserEvent),
+    /// The programs with warm tasks look at their jobs.
+    Executors,
     /// A command of the workflow's user or of a worker reaches a coordinator.
     Request {
         coordinator: u32,
@@ -195,6 +198,7 @@ pub struct Simulation {
     clients: SimulatedClients,
     /// In a workflow, this user sends the requests instead of `clients`.
     user: Option<WorkflowUser>,
+    executors: Executors,
     /// The number of tasks for the report, once they have been counted.
     tasks: Option<u64>,
     finished_at_ms: Option<u64>,
@@ -245,6 +249,9 @@ impl Simulation {
                 world.queue.at(1, SimulationEvent::Client(client::ClientTimer::Next { reads }));
             }
         }
+        if scenario.jobs().any(|job| job.warm_tasks) {
+            world.queue.at(1, SimulationEvent::Executors);
+        }
         world.queue.at(scenario.checks.checkpoint_ms, SimulationEvent::Checkpoint);
         world.queue.at(0, SimulationEvent::Sample);
         for (at_ms, fault) in
@@ -256,12 +263,14 @@ impl Simulation {
         }
 
         let clients = SimulatedClients::new(scenario);
+        let executors = Executors::new(random, world.has_bug(Sabotage::ReturnRunningCall));
         Simulation {
             world,
             coordinators,
             hosts,
             clients,
             user,
+            executors,
             tasks: None,
             finished_at_ms: None,
             seen_entries: 0,
@@ -393,6 +402,7 @@ impl Simulation {
             }
             SimulationEvent::Client(timer) => clients.on_timer(world, coordinators, timer),
             SimulationEvent::User(event) => self.on_user_event(event),
+            SimulationEvent::Executors => self.poll_executors(),
             SimulationEvent::Request { coordinator, command, waiter } => {
                 self.on_request(coordinator, command, waiter)
             }
@@ -448,6 +458,28 @@ impl Simulation {
             self.finished_at_ms.get_or_insert(world.now_ms());
         } else if user.has_results() && self.tasks.is_none() {
             self.tasks = Some(self.summarize_tasks());
+        }
+    }
+
+    fn poll_executors(&mut self) {
+        let Simulation { world, coordinators, executors, .. } = self;
+        world.schedule_in(executors::POLL_INTERVAL_MS, SimulationEvent::Executors);
+
+        // The programs' reads are linearizable.
+        let state = newest_state(&world.book, coordinators);
+        let Some((_, cluster)) = state.filter(|(index, _)| *index >= world.oracle.newest_index())
+        else {
+            return;
+        };
+
+        for command in executors.poll(world.now_ms(), &world.scenario, cluster, &mut world.oracle) {
+            let request = SimulationEvent::Request {
+                coordinator: world.any_coordinator(),
+                command: Box::new(command),
+                waiter: Box::new(Waiter::Nobody),
+            };
+            let delay_ms = world.scenario.cluster.delay_ms.draw(&mut world.chance);
+            world.schedule_in(delay_ms, request);
         }
     }
 

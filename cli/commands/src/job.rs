@@ -6,6 +6,7 @@ pub mod cat;
 pub mod clean;
 pub(crate) mod history;
 pub mod list;
+pub mod python_calls;
 pub mod retention;
 pub mod retry;
 pub mod set;
@@ -132,6 +133,9 @@ pub enum JobCommand {
     /// Release held jobs. Releasing a job that is not held lets it start without waiting for its
     /// --after jobs or --begin time.
     Release(cancel_delete_hold::JobReleaseArguments),
+    /// The requests of `lote.Executor`.
+    #[command(hide = true)]
+    Calls(python_calls::CallsArguments),
 }
 
 pub fn main(command: JobCommand) -> anyhow::Result<ExitCode> {
@@ -161,6 +165,7 @@ pub fn main(command: JobCommand) -> anyhow::Result<ExitCode> {
                 return cancel_delete_hold::main(JobAction::Hold, &jobs).await;
             }
             JobCommand::Release(release) => return cancel_delete_hold::release(release).await,
+            JobCommand::Calls(calls) => python_calls::main(&calls).await?,
             JobCommand::Set(set) => set::main(&set).await?,
             JobCommand::Retention(retention) => retention::main(&retention).await?,
             JobCommand::Files { job, task, common } => {

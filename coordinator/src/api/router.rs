@@ -58,6 +58,7 @@ impl RouteState {
         pool_rules::service(config);
         arrays::service(config);
         retry::service(config);
+        native::job_control::cancel_tasks::service(config);
         start_conditions::service(config);
         slurm_options::service(config);
         native::job_control::change_resources::service(config);
@@ -75,6 +76,7 @@ impl RouteState {
         native::task_details::task_history::service(config);
         native::task_details::task_table::service(config);
         signals::service(config);
+        native::task_details::python_calls::service(config);
         native::file_storage::folder_probe::service(config);
         native::file_storage::folder_snapshots::service(config, self.sources.chunks.clone());
         logins::service(config, self.passes.clone());

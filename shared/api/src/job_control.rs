@@ -7,3 +7,4 @@ pub mod schedule;
 pub mod size_limits;
 pub mod slurm_options;
 pub mod submission;
+pub mod task_ranges;

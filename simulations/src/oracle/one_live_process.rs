@@ -102,6 +102,10 @@ impl LiveProcesses {
         self.find(attempt).is_some_and(|process| !process.is_frozen)
     }
 
+    pub fn has_process(&self, task: TaskKey) -> bool {
+        !self.processes(task).is_empty()
+    }
+
     /// How many processes there are.
     pub fn count(&self) -> u64 {
         self.count

@@ -2,7 +2,7 @@
 //! latest attempt. Only a client may reactivate or delete a task.
 
 use crate::dense_map::get_or_grow;
-use lote_core::state::{TaskPlace, TaskRecord};
+use lote_core::state::{Cluster, TaskPlace};
 use lote_types::model::{Attempt, AttemptRef, TaskKey, TaskResult};
 use smallvec::SmallVec;
 use std::collections::BTreeSet;
@@ -25,9 +25,9 @@ impl ResultChecker {
         get_or_grow(&mut self.exits, attempt.task.0 as usize).push((attempt.attempt, exit_code));
     }
 
-    /// Checks a task's changed record. `task` is `None` if the record was removed.
-    pub fn check_task(&mut self, key: TaskKey, task: Option<&TaskRecord>) -> Result<(), String> {
-        let Some(task) = task else {
+    /// Checks a task's changed or removed record.
+    pub fn check_task(&mut self, cluster: &Cluster, key: TaskKey) -> Result<(), String> {
+        let Some(task) = cluster.task(key) else {
             if self.deleted.contains(&key) {
                 return Ok(());
             }
@@ -63,6 +63,11 @@ impl ResultChecker {
         *completed = Some(attempt.attempt);
 
         let exits = std::mem::take(get_or_grow(&mut self.exits, key.0 as usize));
+        // A warm process exits with the code of a borrowed call, and a borrowed task has none.
+        if cluster.is_warm(attempt) || cluster.ran_in(key).is_some() {
+            return Ok(());
+        }
+
         let actual_code = exits
             .iter()
             .rfind(|(exited_attempt, _)| *exited_attempt == attempt.attempt)

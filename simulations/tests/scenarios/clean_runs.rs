@@ -43,5 +43,6 @@ clean! {
     slow_log: "slow-log" in 1..=6, 7..=30;
     storm: "storm" in 1..=8, 9..=40;
     successors: "successors" in 1..=1, 2..=2;
+    warm_tasks: "warm-tasks" in 1..=3, 4..=20;
     workflow: "workflow" in 1..=20, 21..=500;
 }

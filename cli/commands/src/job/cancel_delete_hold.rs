@@ -2,10 +2,11 @@
 //! outcome for each.
 
 use crate::job::list::{CONCURRENT_REQUESTS_MAX, JobListFilter, fetch_newest};
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use futures::{StreamExt, stream};
 use lote_api::actions::{self, JobDeletion, outcomes};
 use lote_api::errors::Code;
+use lote_api::job_control::task_ranges::TaskRanges;
 use lote_api::job_status::job_views::JobStatus;
 use lote_api::job_status::jobs::{JobSummary, LISTED_JOBS_MAX};
 use lote_api::routes;
@@ -21,6 +22,7 @@ use lote_jobs::sent_files;
 use lote_jobs::snapshot::cancelled_files;
 use lote_terminal::output::{self, OutputFormat};
 use lote_terminal::{note, outln};
+use lote_types::model::TaskId;
 use lote_types::spec::{DependencyTarget, StartChange};
 use serde_json::{Value, json};
 use std::process::ExitCode;
@@ -34,7 +36,8 @@ pub struct JobCancelArguments {
     /// Id of the job, @NUMBER or @last
     #[arg(required_unless_present_any = ["all", "mine"])]
     job: Option<String>,
-    /// Numbers or ids of the tasks to cancel in that job, or more jobs to cancel
+    /// Numbers, ranges such as `10-99` or ids of the tasks to cancel in that job, or more jobs to
+    /// cancel
     tasks: Vec<String>,
     /// Cancel all unfinished jobs
     #[arg(long, conflicts_with = "job")]
@@ -306,6 +309,10 @@ async fn apply_to_each(
 
 /// Whether a word after a job's id names one of its tasks rather than another job.
 async fn is_task(client: &Client, job: &str, argument: &str) -> anyhow::Result<bool> {
+    if is_only_ranges(argument) {
+        return Ok(true);
+    }
+
     let exists = |result: anyhow::Result<Value>| match result {
         Err(error) if has_any_code(&error, &[Code::TaskNotFound, Code::JobNotFound]) => Ok(false),
         exists => exists.map(|_| true),
@@ -320,13 +327,47 @@ async fn is_task(client: &Client, job: &str, argument: &str) -> anyhow::Result<b
         return Ok(true);
     }
 
-    if !exists(client.get(&format!("/jobs/{}", encode_segment(argument))).await)? {
-        bail!(
-            "`{argument}` is neither a task of the job `{job}` nor a job; `lote job tasks {job}` \
-             lists the tasks, and `lote queue` lists the jobs"
-        );
+    if exists(client.get(&format!("/jobs/{}", encode_segment(argument))).await)? {
+        return Ok(false);
     }
-    Ok(false)
+
+    ensure!(
+        as_ranges(argument).is_some(),
+        "`{argument}` is neither a task of the job `{job}` nor a job; `lote job tasks {job}` lists \
+         the tasks, and `lote queue` lists the jobs"
+    );
+    Ok(true)
+}
+
+/// Reads an argument that stands for several task numbers.
+fn as_ranges(argument: &str) -> Option<TaskRanges> {
+    if argument.contains(['-', ',']) { argument.parse().ok() } else { None }
+}
+
+/// Whether an argument is a list of ranges that cannot also be an id, as `1-9` can.
+fn is_only_ranges(argument: &str) -> bool {
+    TaskId::new(argument).is_err() && as_ranges(argument).is_some()
+}
+
+/// Cancels the task with this id, or else these ranges. Returns the number of open tasks among
+/// them.
+async fn cancel_task_or_ranges(
+    client: &Client,
+    latest: &LatestRuns,
+    job: &str,
+    argument: &str,
+) -> anyhow::Result<u64> {
+    let Some(ranges) = as_ranges(argument) else {
+        return Ok(actions::cancel_task(client, latest.run(argument), argument).await?.into());
+    };
+
+    if !is_only_ranges(argument) {
+        match actions::cancel_task(client, latest.run(argument), argument).await {
+            Err(error) if known_code(&error) == Some(Code::TaskNotFound) => {}
+            was_open => return Ok(was_open?.into()),
+        }
+    }
+    client.ask(routes::CANCEL_TASKS.at([job]).body(&ranges)?).await
 }
 
 async fn cancel_tasks(
@@ -336,19 +377,22 @@ async fn cancel_tasks(
     tasks: &[String],
 ) -> anyhow::Result<ExitCode> {
     let latest = &LatestRuns::fetch(client, job).await?;
-    let requests = stream::iter(tasks).map(|task| async move {
-        (task, actions::cancel_task(client, latest.run(task), task).await)
-    });
+    let requests = stream::iter(tasks)
+        .map(|task| async move { (task, cancel_task_or_ranges(client, latest, job, task).await) });
 
     let mut results = requests.buffered(CONCURRENT_REQUESTS_MAX);
     let mut ended = Vec::new();
+    let mut count = 0;
     let mut exit_code = ExitCode::SUCCESS;
     while let Some((task, result)) = results.next().await {
         match result {
-            Ok(was_open) => {
+            Ok(open) => {
                 ended.push(task);
-                if !was_open {
-                    note!("task {task} had already ended");
+                count += open as usize;
+                match (open, as_ranges(task)) {
+                    (0, Some(_)) => note!("none of the tasks {task} is waiting or running"),
+                    (0, None) => note!("task {task} had already ended"),
+                    _ => {}
                 }
             }
             Err(error) if known_code(&error) == Some(Code::TaskNotFound) => {
@@ -360,7 +404,7 @@ async fn cancel_tasks(
         }
     }
 
-    let text = outcomes::tasks_cancelled(ended.len(), &labels::label(job));
+    let text = outcomes::tasks_cancelled(count, &labels::label(job));
     output::print_result(output, &json!({ "cancelled": ended }), &text)?;
     Ok(exit_code)
 }

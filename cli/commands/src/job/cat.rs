@@ -101,8 +101,13 @@ pub async fn main(arguments: &CatArguments) -> anyhow::Result<()> {
     if is_latest_log && arguments.follow {
         report_earlier_attempts(&client, arguments, task).await;
     }
-    let printed =
-        TaskOutputSource { arguments, run: &run, task }.print(&client, &mut Output::Stdout).await;
+    let source = TaskOutputSource { arguments, run: &run, task };
+    let mut printed = source.print(&client, &mut Output::Stdout).await;
+    if printed.is_err()
+        && let Some(task) = &find_warm_task(&client, &run, task).await
+    {
+        printed = TaskOutputSource { task, ..source }.print(&client, &mut Output::Stdout).await;
+    }
 
     if is_latest_log && !arguments.follow {
         report_earlier_attempts(&client, arguments, task).await;
@@ -126,6 +131,13 @@ async fn default_task(client: &Client, job: &str) -> anyhow::Result<String> {
     let path = format!("/jobs/{}/tasks?$select=id&maxresults=2", encode_segment(job));
     let tasks: Vec<ResourceId> = client.fetch_list(&path, 2).await?;
     Ok(if let [only] = &tasks[..] { only.id.clone() } else { "1".to_owned() })
+}
+
+/// The warm task that ran this task's Python call, and so has its output. Tells the user about it.
+async fn find_warm_task(client: &Client, run: &str, task: &str) -> Option<String> {
+    let warm_task = client.ask(routes::INSPECT_TASK.at([run, task])).await.ok()?.ran_in?;
+    note!("the call of task {task} ran in task {warm_task}, which has the output of all its calls");
+    Some(warm_task)
 }
 
 /// Tells the user if the log that was printed is not the task's only one.

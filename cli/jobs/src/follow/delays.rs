@@ -1,6 +1,7 @@
 //! Notices what delays the running tasks of a followed job: a machine that has stopped responding,
 //! or storage that does not take their results.
 
+use lote_api::job_status::job_overview::SilentMachine;
 use lote_api::routes;
 use lote_api::task_details::resource_usage::WAITS_FOR_STORAGE_NOTE;
 use lote_client::Client;
@@ -8,7 +9,7 @@ use std::mem::replace;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How often to ask. A shorter silence, as when a worker restarts, is not reported.
+/// How often to ask.
 const INTERVAL_MS: u64 = 10_000;
 
 pub struct DelayWatch {
@@ -35,7 +36,7 @@ impl DelayWatch {
         };
 
         let mut delays = Vec::new();
-        let machine = overview.silent_machine.filter(|machine| machine.silent_ms >= INTERVAL_MS);
+        let machine = overview.silent_machine.filter(SilentMachine::is_worth_a_note);
         if !replace(&mut self.was_silent, machine.is_some()) {
             delays.extend(machine.map(|machine| machine.to_string()));
         }

@@ -78,17 +78,11 @@ pub async fn main(arguments: &ForwardArguments) -> anyhow::Result<()> {
     let ForwardArguments { job, ports: PortMapping { local, remote }, task, .. } = arguments;
     let client = Client::from_data_dir(&arguments.data_dir)?;
     let job = &reference::resolve_exact_or_name(&client, job).await?;
-    let path = routes::TASK_PORT.at([job, task, &remote.to_string()]).path();
-
     if arguments.stdio {
-        let mut input = spawn_stdin_reader();
-        let input = futures::stream::poll_fn(move |context| input.poll_recv(context));
-        let reader = StreamReader::new(input.map(|piece| Ok::<Bytes, io::Error>(piece.into())));
-        let relayed = relay(client.socket(&path).await?, reader, tokio::io::stdout()).await;
-        // The socket's errors have another type, and reading the input cannot fail.
-        return relayed.or_else(|error| Err(Output::record_failure(error.downcast()?).into()));
+        return relay_stdio(&client, job, task, *remote).await;
     }
 
+    let path = port_path(job, task, *remote);
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, *local)).await.with_context(|| {
         format!(
             "could not listen on local port {local} (to use another port, run `lote forward {job} \
@@ -113,6 +107,22 @@ pub async fn main(arguments: &ForwardArguments) -> anyhow::Result<()> {
             }
         });
     }
+}
+
+fn port_path(job: &str, task: &str, port: u16) -> String {
+    routes::TASK_PORT.at([job, task, &port.to_string()]).path()
+}
+
+/// Connects standard input and output to a port on a task's machine.
+pub async fn relay_stdio(client: &Client, job: &str, task: &str, port: u16) -> anyhow::Result<()> {
+    let mut input = spawn_stdin_reader();
+    let input = futures::stream::poll_fn(move |context| input.poll_recv(context));
+    let reader = StreamReader::new(input.map(|piece| Ok::<Bytes, io::Error>(piece.into())));
+
+    let socket = client.socket(&port_path(job, task, port)).await?;
+    let relayed = relay(socket, reader, tokio::io::stdout()).await;
+    // The socket's errors have another type, and reading the input cannot fail.
+    relayed.or_else(|error| Err(Output::record_failure(error.downcast()?).into()))
 }
 
 async fn serve(

@@ -7,17 +7,17 @@ use crate::invocation::{self, SlurmCommand, SlurmInvocation};
 use crate::selection::{JobSelection, StepId};
 use anyhow::{anyhow, bail, ensure};
 use lote_api::errors::Code;
+use lote_api::job_control::task_ranges::TaskRanges;
 use lote_api::job_status::job_filter::{QueueFilter, TaskDetail};
+use lote_api::routes;
 use lote_api::task_details::running_tasks::SignalRequest;
-use lote_client::jobs::latest_runs::LatestRuns;
 use lote_client::jobs::signal;
-use lote_client::{Client, encode_segment, has_any_code};
+use lote_client::{Client, has_any_code};
 use lote_jobs::snapshot::cancelled_files;
 use lote_jobs::submit::options::getopt::ValueKind::{Nothing, Value};
 use lote_jobs::submit::options::getopt::{OptionSpec, ignored, refused, works};
 use lote_terminal::errln;
 use lote_types::model::SignalTarget;
-use serde_json::json;
 use std::process::ExitCode;
 
 pub const COMMAND: SlurmCommand =
@@ -56,7 +56,7 @@ const OPTIONS: &[OptionSpec] = &[
 ];
 
 const KILL: u8 = 9;
-/// Maximum number of job numbers in the body of one request.
+/// Maximum number of job or task numbers in the body of one request.
 const NUMBERS_PER_REQUEST: usize = 50_000;
 
 pub fn main(arguments: &[String]) -> ExitCode {
@@ -197,15 +197,7 @@ async fn cancel(
 
 /// Whether the error says that the target has already ended, which counts as success.
 fn is_already_ended(error: &anyhow::Error) -> bool {
-    const ENDED_CODES: [Code; 6] = [
-        Code::JobNotFound,
-        Code::JobCompleted,
-        Code::JobBeingTerminated,
-        Code::JobBeingDeleted,
-        Code::TaskNotFound,
-        Code::TaskCompleted,
-    ];
-    has_any_code(error, &ENDED_CODES)
+    has_any_code(error, &[Code::JobNotFound, Code::JobBeingDeleted])
 }
 
 /// Asks the coordinator to cancel all jobs that match the filter.
@@ -234,13 +226,8 @@ async fn cancel_rows(client: &Client, rows: &[JobRow], selected: &[&JobRow]) -> 
             continue;
         }
 
-        let latest_runs = LatestRuns::fetch(client, &job.id).await?;
-        for row in tasks {
-            let RowScope::ArrayTask(index) = row.part else { continue };
-            let run = encode_segment(latest_runs.run(&index.to_string()));
-            ignore_already_ended(
-                client.post(&format!("/jobs/{run}/tasks/{index}/terminate"), &json!({})).await,
-            )?;
+        for tasks in tasks.chunks(NUMBERS_PER_REQUEST) {
+            cancel_array_tasks(client, &job.id, tasks).await?;
         }
     }
 
@@ -251,8 +238,14 @@ async fn cancel_rows(client: &Client, rows: &[JobRow], selected: &[&JobRow]) -> 
     Ok(())
 }
 
-fn ignore_already_ended(result: anyhow::Result<Vec<u8>>) -> anyhow::Result<()> {
-    match result {
+async fn cancel_array_tasks(client: &Client, job: &str, rows: &[&JobRow]) -> anyhow::Result<()> {
+    let index_of = |row: &&JobRow| match row.part {
+        RowScope::ArrayTask(index) => Some(index),
+        _ => None,
+    };
+    let ranges: TaskRanges = rows.iter().filter_map(index_of).collect();
+
+    match client.ask(routes::CANCEL_TASKS.at([job]).body(&ranges)?).await {
         Err(error) if !is_already_ended(&error) => Err(error),
         _ => Ok(()),
     }

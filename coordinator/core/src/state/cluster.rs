@@ -49,6 +49,7 @@ use super::reply::{RecordVersion, Refusal, RefusalCode};
 use super::tasks::RequestedConstraints;
 use super::tasks::task_events::TaskLifecycleEvent;
 use super::tasks::task_records::TaskRecords;
+use super::tasks::task_set::TaskBitSet;
 use super::{Command, Reply};
 use lote_types::model::{
     AccountId, Attempt, AttemptRef, HostKey, IdleQuestion, JobKey, NodeKey, PoolId, PoolKey,
@@ -213,6 +214,12 @@ pub struct Cluster {
     pub(super) idle_tasks: BTreeMap<TaskKey, IdleParts>,
     /// The attempt of each task that has given up its slots, and only stores its results.
     pub(super) storing: BTreeMap<TaskKey, Attempt>,
+    /// The latest attempt of each task that has declared itself warm.
+    pub(super) warm_attempts: BTreeMap<TaskKey, Attempt>,
+    /// An index of the tasks that each warm attempt has borrowed.
+    pub(super) loans: BTreeMap<(JobKey, AttemptRef), TaskBitSet>,
+    /// The warm task in which each borrowed task has ended.
+    pub(super) ran_in: BTreeMap<TaskKey, TaskKey>,
     /// When each job was free to start, if that was after its submission.
     pub(super) eligible_since: BTreeMap<JobKey, Timestamp>,
     /// The last job that was made before cluster version 12, once the cluster is at that version.
@@ -441,6 +448,8 @@ impl Cluster {
             Action::TaskTerminate { job, task, condition } => {
                 self.terminate_task(context, job, task, condition)
             }
+            Action::TasksTerminate { job, tasks } => self.terminate_tasks(context, job, tasks),
+            Action::Loans { borrower, change } => self.change_loans(context, *borrower, change),
             Action::TaskReactivate { job, task, condition } => {
                 self.reactivate_task(context, job, task, condition)
             }
@@ -566,6 +575,7 @@ impl Cluster {
             } else if let Some(task) = context.gangs.pop_first() {
                 self.settle_gang(context, task);
             } else if let Some(job) = context.jobs.pop_first() {
+                self.settle_loans(context, job);
                 self.settle_job(context, job);
             } else if let Some(schedule) = context.schedules.pop_first() {
                 self.settle_schedule(context, schedule);

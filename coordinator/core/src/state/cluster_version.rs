@@ -329,6 +329,8 @@ impl Action {
                 change: AccessChange::SuspendAll { .. } | AccessChange::Enable(_),
             }
             | Action::GiveUp { .. }
+            | Action::Loans { .. }
+            | Action::TasksTerminate { .. }
             | Action::OwnedTokenAdd { .. }
             | Action::OwnAccountSet { .. } => ClusterVersion::V19,
             #[cfg(debug_assertions)]

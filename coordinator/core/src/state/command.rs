@@ -28,6 +28,7 @@ use super::pools::autoscale::{PoolCounts, ScalingChange, ScalingRun};
 use super::records::ClusterSettings;
 use super::remotes::RemoteChange;
 use super::stored_formats;
+use super::tasks::warm_tasks::LoanChange;
 use crate::autoscale::Targets;
 use crate::state::stored_formats::since;
 use lote_types::model::{
@@ -133,6 +134,8 @@ pub enum CursorKey {
     /// Releasing the jobs that were held for a failed prolog on this host. Since cluster
     /// version 12.
     Holds(HostKey),
+    /// Ending the loans of a job's warm tasks that have ended. Since cluster version 19.
+    Loans(JobKey),
 }
 
 /// Every kind of state change. Add new variants only at the end; [`Action::since`] returns the
@@ -751,6 +754,16 @@ pub enum Action {
     /// These attempts count as dead, although their silent hosts have not confirmed that.
     GiveUp {
         attempts: Vec<AttemptRef>,
+    },
+    /// Lends waiting tasks to a warm task's attempt, or ends such loans.
+    Loans {
+        borrower: AttemptRef,
+        change: LoanChange,
+    },
+    /// Like [`Action::TaskTerminate`] for each of these tasks that exists and has not ended.
+    TasksTerminate {
+        job: JobId,
+        tasks: Vec<TaskId>,
     },
     /// A dummy command of the future release that upgrade tests simulate
     /// (`cluster_version::play_next_build`). Must stay the last variant.

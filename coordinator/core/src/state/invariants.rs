@@ -17,6 +17,7 @@ mod every_waiting_task_has_a_reason;
 mod fenced_attempts_change_nothing;
 mod gangs_are_whole;
 mod latest_runs_count;
+mod loans_have_live_borrowers;
 mod members_keep_their_numbers;
 mod one_live_attempt_per_task;
 mod preparations_come_first;
@@ -142,12 +143,13 @@ type TaskCheck =
     fn(&PreviousState, &Cluster, Option<&TaskSummary>, &TaskRecord) -> Result<(), String>;
 
 /// The invariants of single tasks, each with its name.
-const TASK_CHECKS: [(&str, TaskCheck); 5] = [
+const TASK_CHECKS: [(&str, TaskCheck); 6] = [
     ("start_conditions_are_kept", start_conditions_are_kept::check_task),
     ("dependencies_run_in_order", dependencies_run_in_order::check),
     ("completed_tasks_stay_completed", completed_tasks_stay_completed::check),
     ("fenced_attempts_change_nothing", fenced_attempts_change_nothing::check),
     ("time_never_runs_backwards", time_never_runs_backwards::check_task),
+    ("loans_have_live_borrowers", loans_have_live_borrowers::check),
 ];
 
 /// The invariants over all tasks, each with its name. They work on the task summaries.

@@ -718,6 +718,7 @@ impl Cluster {
         self.drop_cursor(context, CursorKey::Deliveries(key));
         self.delete_job_auto_pool(context, key);
         self.drop_cursor(context, CursorKey::Gates(key));
+        self.drop_cursor(context, CursorKey::Loans(key));
 
         self.set_awaited(context, key, Vec::new());
         self.unindex_follower(key);

@@ -433,6 +433,9 @@ impl Cluster {
                 return Some(WaitReason::Assigned { node });
             }
             TaskPlace::Preparing { node, .. } => return Some(WaitReason::Preparing { node }),
+            TaskPlace::Borrowed { task, .. } => {
+                return Some(WaitReason::Borrowed { by: self.task(task).map(|by| by.id.clone()) });
+            }
             TaskPlace::Waiting { until: Timestamp::MAX } => return Some(WaitReason::TooOld),
             _ if job.record.state != JobState::Active || job.record.cluster_hold().is_some() => {
                 return Some(self.inactive_wait_reason(&job.record));

@@ -9,6 +9,7 @@ pub(super) mod task_events;
 pub(super) mod task_records;
 pub mod task_set;
 pub(super) mod wait_reason;
+pub mod warm_tasks;
 
 use self::arrays::StoredTaskRows;
 use super::applying::apply_context::ApplyContext;
@@ -251,6 +252,24 @@ impl Cluster {
         Ok(CommandOutcome::Record(version))
     }
 
+    /// Like `terminate_task` for each task. Skips those that have ended or do not exist.
+    pub(super) fn terminate_tasks(
+        &mut self,
+        context: &mut ApplyContext,
+        job: &JobId,
+        tasks: &[TaskId],
+    ) -> Reply {
+        context.spend_all(tasks.len())?;
+        if self.find_job(context, job)?.record.state == JobState::Deleting {
+            return Err(RefusalCode::JobBeingDeleted.into());
+        }
+
+        for task in tasks {
+            let _ = self.terminate_task(context, job, task, &Precondition::default());
+        }
+        Ok(CommandOutcome::Done)
+    }
+
     pub(super) fn reactivate_task(
         &mut self,
         context: &mut ApplyContext,
@@ -276,6 +295,7 @@ impl Cluster {
         self.record_failed_attempt(context, key);
         self.remove_from_failure_group(context, context.account, job, key);
         self.uncount_failure(context, key);
+        self.forget_warm_facts(context, context.account, key);
 
         let version = self.next_version(context);
         let now = context.now;
@@ -382,6 +402,7 @@ impl Cluster {
         self.forget_gang(context, &task);
         self.forget_idle(context, task.account, key);
         self.forget_storing(context, task.account, key);
+        self.forget_warm_facts(context, task.account, key);
 
         if rows != StoredTaskRows::None {
             context.delete(keys::task(task.account, key));

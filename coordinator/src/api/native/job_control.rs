@@ -1,6 +1,7 @@
 //! The routes that submit, change, retry and delete jobs.
 
 pub mod arrays;
+pub mod cancel_tasks;
 pub mod change_resources;
 pub mod job_cleanup;
 pub mod retention;

@@ -1,5 +1,6 @@
 //! The routes for single tasks: their attempts, results and usage, and access to running ones.
 
+pub mod python_calls;
 pub mod resource_usage;
 pub mod signals;
 pub mod task_history;

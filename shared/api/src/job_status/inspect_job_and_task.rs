@@ -81,6 +81,9 @@ pub struct TaskDetails {
     pub requeues: u32,
     pub restarts: u32,
     pub restarted_because: Option<String>,
+    /// The warm task that ran this task's call, and so has its output.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ran_in: Option<String>,
     /// Why the task failed. Hidden from callers who may not read the job.
     pub failure: Option<String>,
     pub attempts: Vec<AttemptDetails>,

@@ -85,6 +85,14 @@ pub struct AwaitedMachine {
     pub worker: String,
 }
 
+impl SilentMachine {
+    /// Whether those who wait for the job get a note. A short silence, as when a worker restarts,
+    /// is not worth one.
+    pub fn is_worth_a_note(&self) -> bool {
+        self.silent_ms >= 10_000
+    }
+}
+
 impl fmt::Display for SilentMachine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = &self.name;

@@ -41,6 +41,7 @@ use crate::job_control::slurm_options::SlurmOptionChange;
 use crate::job_control::submission::{
     NextRun, StoreGrant, StoreRequest, Submission, SubmissionReceipt,
 };
+use crate::job_control::task_ranges::TaskRanges;
 use crate::job_status::events::{AuditEntries, EventPage};
 use crate::job_status::inspect_job_and_task::{JobDetails, TaskDetails};
 use crate::job_status::job_filter::{CancelRequest, CancelResponse};
@@ -57,6 +58,7 @@ use crate::stored_jobs::provenance::Provenance;
 use crate::stored_jobs::pruning::{PrunePlan, PruneRequest};
 use crate::stored_jobs::stage_setup::{SetupRequest, StageSetup};
 use crate::stored_jobs::{StampsPage, StampsRequest};
+use crate::task_details::python_calls::{CallStates, LoanRequest, Loans};
 use crate::task_details::resource_usage::{JobUse, MachineUse};
 use crate::task_details::running_tasks::{SignalRequest, SignalResponse};
 use crate::task_details::task_history::{JobHistory, TaskAttempt};
@@ -209,6 +211,9 @@ routes! {
     SET_SLURM_OPTION: Post "/lote/jobs/{job}/label", SlurmOptionChange => (), Repeatable;
     /// A request that names its jobs by number alone may be repeated.
     CANCEL_JOBS: Post "/lote/queue/cancel", CancelRequest => CancelResponse, Once;
+    /// Cancels the open tasks with these numbers, also in the job's retries. The answer is their
+    /// count.
+    CANCEL_TASKS: Post "/lote/jobs/{job}/cancel-tasks", TaskRanges => u64, Once;
     /// A job's number is never reused, so a repeated request cannot hit another job.
     CLEAN_JOBS: Post "/lote/clean-jobs", CleanRequest => CleanResponse, Repeatable;
     RELEASE_RESTORED: Post "/lote/restored/release", () => ReleasedJobs, Once;
@@ -241,4 +246,9 @@ routes! {
     TASK_TERMINAL: Get "/lote/jobs/{job}/tasks/{task}/terminal", () => ByteStream, Repeatable;
     TASK_GUEST: Get "/lote/jobs/{job}/tasks/{task}/guest", () => ByteStream, Repeatable;
     TASK_PORT: Get "/lote/jobs/{job}/tasks/{task}/ports/{port}", () => ByteStream, Repeatable;
+    CALL_STATES: Get "/lote/jobs/{job}/calls", () => CallStates, Repeatable;
+    CHANGE_LOANS: Post "/lote/jobs/{job}/tasks/{task}/loans", LoanRequest => Loans, Once;
+    /// The port on which an attempt of a Python call listens; `null` until it does.
+    CALL_PORT: Get "/lote/jobs/{job}/tasks/{task}/call-ports/{attempt}",
+        () => Option<u16>, Repeatable;
 }

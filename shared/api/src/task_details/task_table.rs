@@ -32,6 +32,9 @@ pub struct TaskRow {
     /// Whether the task has just ended, and its worker has not reported its usage yet.
     pub awaits_usage: bool,
     pub machine: Option<String>,
+    /// The warm task that ran this task's call, and so has its output.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ran_in: Option<String>,
     /// Whether the task's output is redirected to the user's own files.
     pub is_redirected: bool,
     /// Identifies the task's row, if it comes from a table in which its first cell was unique.

@@ -9,6 +9,7 @@ use lote_client::jobs::latest_runs;
 use lote_client::reporting::api_error;
 use lote_terminal::output::one_line;
 use lote_terminal::{Output, note};
+use std::collections::BTreeSet;
 use std::io::{self, BufWriter, Write};
 
 /// Maximum number of outputs that are prefetched.
@@ -32,12 +33,15 @@ pub(super) async fn print(client: &Client, arguments: &CatArguments) -> anyhow::
 
     if arguments.failed {
         // A task that was cancelled while it waited has no output.
-        rows.retain(|row| row.status == TaskStatus::Failed && row.run_ms.is_some());
+        rows.retain(|row| {
+            row.status == TaskStatus::Failed && (row.run_ms.is_some() || row.ran_in.is_some())
+        });
         if rows.is_empty() {
             note!("no task of this job failed while running, so there is no output to show");
         }
     }
 
+    let rows = with_warm_tasks(rows);
     let fetched = stream::iter(&rows)
         .map(|row| async move { (row, prefetch_output(client, arguments, row).await) });
     let mut fetched = fetched.buffered(PREFETCH_COUNT_MAX);
@@ -73,6 +77,19 @@ pub(super) async fn print(client: &Client, arguments: &CatArguments) -> anyhow::
         rows.len()
     );
     Ok(())
+}
+
+/// Lets one row for each warm task stand for all the calls that ran in it.
+fn with_warm_tasks(mut rows: Vec<TaskRow>) -> Vec<TaskRow> {
+    for row in &mut rows {
+        if let Some(warm_task) = row.ran_in.take() {
+            *row = TaskRow { id: warm_task, exit_code: None, ..std::mem::take(row) };
+        }
+    }
+
+    let mut seen = BTreeSet::new();
+    rows.retain(|row| seen.insert(row.id.clone()));
+    rows
 }
 
 /// Names a failed task above its output.

@@ -87,6 +87,8 @@ pub(in crate::state) enum CursorOperation {
     Gates,
     /// Releases jobs that the cluster holds.
     Holds,
+    /// Ends the loans of warm tasks that have ended.
+    Loans,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -208,6 +210,7 @@ impl Cluster {
                 self.recheck_gates_slice(context, job, &mut record.position)
             }
             (CursorKey::Holds(host), _) => self.release_held_slice(context, host),
+            (CursorKey::Loans(job), _) => self.end_orphaned_loans_slice(context, job),
             (CursorKey::Array(job), _) => {
                 self.add_array_segment(context, job, &mut record.position)
             }
@@ -242,7 +245,7 @@ impl Cluster {
             (CursorKey::Pool(pool), _) => {
                 context.pools.insert(pool);
             }
-            (CursorKey::Deliveries(_) | CursorKey::Holds(_), _) => {}
+            (CursorKey::Deliveries(_) | CursorKey::Holds(_) | CursorKey::Loans(_), _) => {}
             (CursorKey::Schedule(schedule), _) => {
                 context.schedules.insert(schedule);
             }

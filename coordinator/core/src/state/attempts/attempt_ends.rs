@@ -52,7 +52,7 @@ pub(in crate::state) enum AttemptVerdict {
 }
 
 /// The final result that is recorded when a task completes.
-pub(super) struct Completion {
+pub(in crate::state) struct Completion {
     pub at: Timestamp,
     pub exit_code: Option<i32>,
     pub failure: Option<FailureInfo>,
@@ -142,6 +142,7 @@ impl Cluster {
         started_at: Option<Timestamp>,
         end: &AttemptEnd,
     ) {
+        let end = &*self.end_of_own_work(key, end);
         if let Some(reason) = self.record_start_failure(context, key, node_key, &end.outcome) {
             self.record_past_attempt(
                 context,
@@ -355,7 +356,7 @@ impl Cluster {
     }
 
     /// Completes a task and applies the consequences to its job and its dependent tasks.
-    pub(super) fn complete(
+    pub(in crate::state) fn complete(
         &mut self,
         context: &mut ApplyContext,
         key: TaskKey,

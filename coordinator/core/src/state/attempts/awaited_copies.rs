@@ -76,7 +76,10 @@ impl Cluster {
             return false;
         };
 
-        let may_run_again = !matches!(task.place, TaskPlace::Completed { .. })
+        // A warm task may be doing the work of others, which runs again even if it was cancelled.
+        let has_open_work =
+            !matches!(task.place, TaskPlace::Completed { .. }) || self.is_warm(task.attempt_ref());
+        let may_run_again = has_open_work
             && matches!(job.state, JobState::Active | JobState::Disabling | JobState::Disabled);
         // Only a task's own command starts the user's programs. On the primary node they are its
         // children, and not those of subtask 0.

@@ -6,7 +6,7 @@ use crate::state::jobs::run_times::TaskTimes;
 use crate::state::records::{AwaitedEnd, JobTaskCounts, TaskPlace, TaskRecord};
 use crate::state::tasks::task_set::TaskBitSet;
 use lote_types::model::{
-    Attempt, EndCause, FailureInfo, JobKey, NodeKey, TaskKey, TaskResult, Timestamp,
+    Attempt, AttemptRef, EndCause, FailureInfo, JobKey, NodeKey, TaskKey, TaskResult, Timestamp,
 };
 
 /// The phase of an attempt that occupies a node.
@@ -38,6 +38,7 @@ pub(in crate::state) struct TaskIndexEntry {
     /// Whether the task waits for other tasks.
     pub dependent: bool,
     pub held: Option<(NodeKey, OccupancyPhase)>,
+    pub borrower: Option<AttemptRef>,
     /// Whether the attempt has given up its slots and its part of the machine. It does not take
     /// them again when it is cancelled.
     pub is_storing: bool,
@@ -60,6 +61,7 @@ impl TaskIndexEntry {
             has_started: task.started.is_some(),
             dependent: task.place == TaskPlace::Dependent,
             held: task.last_node.filter(|_| closing).map(|node| (node, OccupancyPhase::Closing)),
+            borrower: task.borrower(),
             is_storing,
             retry_at: None,
             failed_at: None,
@@ -69,7 +71,7 @@ impl TaskIndexEntry {
 
         match task.place {
             TaskPlace::Ready => entry.ready = !closing,
-            TaskPlace::Dependent => {}
+            TaskPlace::Dependent | TaskPlace::Borrowed { .. } => {}
             // A task that waits for ever has no deadline.
             TaskPlace::Waiting { until } => {
                 entry.retry_at = Some(until).filter(|until| *until < Timestamp::MAX)
@@ -293,6 +295,13 @@ impl Cluster {
                 && let Some(node) = self.nodes.get_mut(node)
             {
                 node.update_indexes(key, phase, entry.held_slots(), is_added, stays_on_node);
+            }
+            if let Some(borrower) = entry.borrower {
+                let loans = self.loans.entry((job, borrower)).or_default();
+                set_membership(loans, key, is_added);
+                if loans.is_empty() {
+                    self.loans.remove(&(job, borrower));
+                }
             }
             if let Some(retry_at) = entry.retry_at {
                 if is_added {

@@ -269,7 +269,7 @@ impl Cluster {
 
         let mut totals = UsageTotals::default();
         if let Some(after) = after
-            && run.was_assigned
+            && (run.was_assigned || self.ran_in.contains_key(&run.task))
             && is_completed(after)
             && !is_completed(before)
         {

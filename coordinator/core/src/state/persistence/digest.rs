@@ -76,6 +76,9 @@ impl Cluster {
             divisions,
             idle_tasks,
             storing,
+            warm_attempts,
+            loans,
+            ran_in,
             eligible_since,
             last_job_before_lending,
             subtasks,
@@ -139,6 +142,9 @@ impl Cluster {
         }
         if !storing.is_empty() {
             writer.add(storing);
+        }
+        if !warm_attempts.is_empty() || !ran_in.is_empty() {
+            writer.add((warm_attempts, loans, ran_in));
         }
         if let Some(job) = last_job_before_lending {
             writer.add((job, divisions, idle_tasks, eligible_since));

@@ -189,6 +189,14 @@ pub(in crate::state) fn storing(account: AccountId, task: TaskKey) -> RowKey {
     key(account, StoreTable::Storing, &task.0.to_be_bytes())
 }
 
+pub(in crate::state) fn warm_attempt(account: AccountId, task: TaskKey) -> RowKey {
+    key(account, StoreTable::WarmAttempt, &task.0.to_be_bytes())
+}
+
+pub(in crate::state) fn ran_in(account: AccountId, task: TaskKey) -> RowKey {
+    key(account, StoreTable::RanIn, &task.0.to_be_bytes())
+}
+
 pub fn eligible(account: AccountId, job: JobKey) -> RowKey {
     key(account, StoreTable::Eligible, &job.0.to_be_bytes())
 }
@@ -525,6 +533,7 @@ pub fn cursor(cursor: CursorKey) -> RowKey {
         CursorKey::Array(job) => (6, job.0),
         CursorKey::Gates(job) => (7, job.0),
         CursorKey::Holds(host) => (8, host.0),
+        CursorKey::Loans(job) => (9, job.0),
     };
 
     let mut rest = [tag; 5];

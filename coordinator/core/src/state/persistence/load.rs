@@ -342,6 +342,8 @@ impl Cluster {
             StoreTable::Division => _ = self.divisions.insert(row.task()?, row.decode()?),
             StoreTable::Idle => _ = self.idle_tasks.insert(row.task()?, row.decode()?),
             StoreTable::Storing => _ = self.storing.insert(row.task()?, row.decode()?),
+            StoreTable::WarmAttempt => _ = self.warm_attempts.insert(row.task()?, row.decode()?),
+            StoreTable::RanIn => _ = self.ran_in.insert(row.task()?, row.decode()?),
             StoreTable::GangEnd => _ = self.gang_ends.insert(row.task()?, row.decode()?),
             StoreTable::Restarts => _ = self.restarts.insert(row.task()?, row.decode()?),
             StoreTable::TaskMemory => {

@@ -45,6 +45,13 @@ pub enum TaskPlace {
         node: NodeKey,
         launched: bool,
     },
+    /// Lent to this attempt of a warm task, and shown as `active`. `exit_code` is set if the work
+    /// is done, and waits for the warm task's files. Since cluster version 19.
+    Borrowed {
+        task: TaskKey,
+        attempt: Attempt,
+        exit_code: Option<u8>,
+    },
 }
 
 impl TaskPlace {
@@ -54,6 +61,7 @@ impl TaskPlace {
             TaskPlace::Ready
             | TaskPlace::Waiting { .. }
             | TaskPlace::Dependent
+            | TaskPlace::Borrowed { .. }
             | TaskPlace::Assigned { .. } => TaskState::Active,
             TaskPlace::Preparing { .. } => TaskState::Preparing,
             TaskPlace::Coordinating { .. } | TaskPlace::Running { .. } => TaskState::Running,

@@ -7,7 +7,7 @@ use crate::state::people::user_limits::UserLimit;
 use crate::state::pools::blocked_workers::BlockedWorker;
 use crate::state::remotes::RemoteObstacle;
 use lote_types::model::{
-    JobState, Mib, NodeKey, PoolId, RemoteName, Resources, TaskState, Timestamp,
+    JobState, Mib, NodeKey, PoolId, RemoteName, Resources, TaskId, TaskState, Timestamp,
 };
 use std::fmt;
 
@@ -40,6 +40,10 @@ pub enum WaitReason {
     /// The task is assigned to a node, which will start it.
     Assigned {
         node: NodeKey,
+    },
+    /// A warm task has borrowed the task; `None` if that task has been deleted.
+    Borrowed {
+        by: Option<TaskId>,
     },
     NoPool {
         pool: PoolId,
@@ -212,6 +216,8 @@ impl fmt::Display for WaitReason {
             WaitReason::Dependency { on, state: Some(state) } => {
                 write!(f, "it depends on {on}, which is {}", state.as_str())
             }
+            WaitReason::Borrowed { by: Some(task) } => write!(f, "task {task} runs its call"),
+            WaitReason::Borrowed { by: None } => f.write_str("it is returning to the queue"),
             WaitReason::Submitting => f.write_str("its job is still being submitted"),
             WaitReason::TooOld => {
                 f.write_str("it was added more than 180 days ago, and is too old to start")

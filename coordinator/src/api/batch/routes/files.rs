@@ -55,7 +55,12 @@ pub struct FileLocation {
 /// Locates a task's files: the directory of its latest attempt.
 pub async fn locate_for_task(call: &BatchCall<'_>) -> Result<FileLocation, Error> {
     let find_task = |cluster: &Cluster| {
-        lookup::task(cluster, call.account, call.parameter(0), call.parameter(1))
+        let task = lookup::task(cluster, call.account, call.parameter(0), call.parameter(1))?;
+        match cluster.ran_in(task.record.key) {
+            None => Ok(task),
+            Some(warm_task) => Err(Error::new(Code::TaskFilesUnavailable)
+                .because(format!("The call ran in task {}, which has its output.", warm_task.id))),
+        }
     };
     let task = call.read(find_task).await??;
 

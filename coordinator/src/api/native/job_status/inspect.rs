@@ -326,6 +326,7 @@ fn describe_task(
         restarts: cluster.restart_count(task),
         restarted_because: cluster.restart_cause(task.key).map(|cause| cause.to_string()),
         failure: failure.map(|failure| format!("{}: {}", failure.code, failure.message)),
+        ran_in: cluster.ran_in(task.key).map(|warm_task| warm_task.id.to_string()),
         attempts_given: task.attempt.0,
         attempts: Vec::new(),
         input: None,
@@ -445,6 +446,7 @@ pub(in crate::api::native) fn latest_attempt(
             Some(AwaitedEnd::Closed),
         ) => "the node has not confirmed that the attempt has ended",
         (TaskPlace::Ready | TaskPlace::Waiting { .. } | TaskPlace::Dependent, _) => return None,
+        (TaskPlace::Borrowed { .. }, _) => return None,
         (TaskPlace::Assigned { .. } | TaskPlace::Preparing { launched: true, .. }, _) => {
             "assigned to the node, but not started yet"
         }

@@ -247,7 +247,7 @@ pub(in crate::api::native) fn awaited_copies_of(
 
 /// Only the leader knows when it last heard from a machine. Every coordinator answers this, so the
 /// times count from when the silence was recorded, which is up to half a lease later.
-fn silent_machine(
+pub(in crate::api::native) fn silent_machine(
     cluster: &Cluster,
     job: JobKey,
     configured_lease_ms: u64,

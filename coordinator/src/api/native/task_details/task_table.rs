@@ -121,7 +121,8 @@ pub fn build_page(
 
 fn task_row(cluster: &Cluster, task: &TaskRecord) -> TaskRow {
     let has_ended = task.state() == TaskState::Completed;
-    let node = task.last_node.filter(|_| task.state() != TaskState::Active);
+    let warm_task = cluster.ran_in(task.key);
+    let node = warm_task.unwrap_or(task).last_node.filter(|_| task.state() != TaskState::Active);
     TaskRow {
         id: task.id.to_string(),
         run: cluster.job(task.job).map(|run| run.id.to_string()).unwrap_or_default(),
@@ -133,6 +134,7 @@ fn task_row(cluster: &Cluster, task: &TaskRecord) -> TaskRow {
             .filter(|_| has_ended)
             .map(|(end, start)| end.since_ms(start)),
         machine: node.map(|node| inspect::machine_name(cluster, node)),
+        ran_in: warm_task.map(|warm_task| warm_task.id.to_string()),
         ..TaskRow::default()
     }
 }

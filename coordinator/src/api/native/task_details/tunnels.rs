@@ -235,6 +235,11 @@ fn tunnel_request(
         .place
         .and_then(|place| place.key)
         .filter(|_| !is_completed || matches!(target, TunnelTarget::Terminal { .. }));
+    // A node reports a start with a delay, during which the task may already listen.
+    let node = match (target, task.record.place) {
+        (TunnelTarget::Port(_), TaskPlace::Assigned { node, .. }) => Some(node),
+        _ => node,
+    };
     let node = node.ok_or_else(|| {
         let reason =
             if is_completed { "The task has ended." } else { "The task is not running yet." };

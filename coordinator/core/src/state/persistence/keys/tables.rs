@@ -137,6 +137,10 @@ pub enum StoreTable {
     FormerBlobEndpoints = 103,
     /// The attempts that have given up their slots, and only store their results.
     Storing = 104,
+    /// The attempts whose own work has succeeded, and that do the work of other tasks.
+    WarmAttempt = 120,
+    /// The warm task in which a borrowed task has ended.
+    RanIn = 121,
     // This table and the next six hold rows in the format of older releases. They are written only
     // below cluster version 10 (`stored_formats`).
     PoolCold = 4,
@@ -152,7 +156,7 @@ pub enum StoreTable {
 }
 
 impl StoreTable {
-    pub const ALL: [StoreTable; 83] = [
+    pub const ALL: [StoreTable; 85] = [
         StoreTable::Meta,
         StoreTable::Account,
         StoreTable::Host,
@@ -235,6 +239,8 @@ impl StoreTable {
         StoreTable::RemovedKeys,
         StoreTable::FormerBlobEndpoints,
         StoreTable::Storing,
+        StoreTable::WarmAttempt,
+        StoreTable::RanIn,
         StoreTable::Applied,
     ];
 
