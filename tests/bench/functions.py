@@ -1,6 +1,7 @@
-"""Calls of Python functions through `lote.Executor`, beside submitit on the same cluster and `ProcessPoolExecutor`.
+"""Calls of Python functions through `lote.Executor`, beside Dask, submitit on the same cluster and a process pool.
 
 The folder is shared. The contenders run in turns, and each time includes making the executor and shutting it down.
+Only Dask's cluster is started before its times are taken.
 """
 
 import argparse
@@ -16,8 +17,12 @@ from contextlib import ExitStack
 from functools import partial
 from queue import SimpleQueue
 
+import joblib
 import lote
+import lote.joblib
+import numpy
 import submitit
+from distributed import Client
 from lote_cluster import Cluster, binary
 
 CALLS = 100_000
@@ -25,6 +30,12 @@ CHUNKS = 20
 #: The most seconds that one call may add to a start of Python, and many calls to the process pool.
 ONE_GOAL_S = 0.3
 MANY_GOAL_S = 3
+
+SHORT_CALLS = 10_000
+DELAY_CALLS = 100
+WORKERS = 2
+#: How many times as fast as Dask each way should be.
+DASK_GOALS = {"map": 10, "submit": 7.5, "joblib": 7.5, "one more call": 10}
 
 
 def one_call(executor):
@@ -78,6 +89,65 @@ def compare(rounds: int) -> None:
         print(f"{name:26}{median:8.3f}{min(took[name]):8.3f}{max(took[name]):8.3f}{goal}")
 
 
+def with_numpy(number):
+    return float(numpy.arange(number % 100 + 1).sum())
+
+
+def short_calls_by_map():
+    with lote.Executor() as pool:
+        return list(pool.map(with_numpy, range(SHORT_CALLS)))
+
+
+def short_calls_by_submit():
+    with lote.Executor() as pool:
+        futures = [pool.submit(with_numpy, number) for number in range(SHORT_CALLS)]
+        return [future.result() for future in futures]
+
+
+def short_calls_by_joblib():
+    with lote.joblib.backend():
+        return joblib.Parallel()(joblib.delayed(with_numpy)(number) for number in range(SHORT_CALLS))
+
+
+def time_short_calls(run) -> float:
+    begun = time.perf_counter()
+    results = run()
+    took = time.perf_counter() - begun
+    assert results == list(map(with_numpy, range(SHORT_CALLS)))
+    return took
+
+
+def time_one_more_call(submit) -> float:
+    delays = []
+    for number in range(DELAY_CALLS):
+        begun = time.perf_counter()
+        submit(with_numpy, number).result()
+        delays.append(time.perf_counter() - begun)
+    return statistics.median(delays)
+
+
+def compare_with_dask(rounds: int) -> None:
+    """Dask runs apart, because its idle processes would slow down the others."""
+    with Client(n_workers=WORKERS, threads_per_worker=1, host="127.0.0.1", dashboard_address=None) as client:
+        dask_delay = time_one_more_call(partial(client.submit, pure=False))
+        dask_map = time_short_calls(lambda: client.gather(client.map(with_numpy, range(SHORT_CALLS), pure=False)))
+
+    took = defaultdict(list)
+    for _ in range(rounds):
+        took["map"].append(time_short_calls(short_calls_by_map))
+        took["submit"].append(time_short_calls(short_calls_by_submit))
+        took["joblib"].append(time_short_calls(short_calls_by_joblib))
+        with lote.Executor() as pool:
+            took["one more call"].append(time_one_more_call(pool.submit))
+
+    print(f"{SHORT_CALLS} calls with NumPy, {WORKERS} workers, {rounds} rounds, load {os.getloadavg()[0]:.1f}")
+    print(f"{'seconds':26}{'Lote':>8}{'Dask':>8}{'ratio':>8}{'goal':>8}")
+    for name, goal in DASK_GOALS.items():
+        own = statistics.median(took[name])
+        dask = dask_delay if name == "one more call" else dask_map
+        print(f"{name:26}{own:8.4f}{dask:8.4f}{dask / own:8.1f}{goal:8.1f}{'' if dask / own >= goal else ', missed'}")
+
+
 def show_bytes_sent() -> None:
     """Prints what `lote` reports of each snapshot. The jobs are held, so the files of earlier calls are still there."""
     notes = logging.handlers.QueueHandler(SimpleQueue())
@@ -100,13 +170,14 @@ def main():
     cluster = Cluster("functions", workers=1)
     try:
         cluster.start()
-        cluster.lote("pool", "create", "bench", "--machines", "--wait")
+        cluster.lote("pool", "create", "bench", "--nodes", "1", "--slots", str(WORKERS), "--wait")
         subprocess.run([binary(), "slurm", "install", cluster.home / "bin"], check=True, capture_output=True)
         os.environ["PATH"] = f"{cluster.home}/bin:{binary().parent}:{os.environ['PATH']}"
         os.environ["LOTE_DATA_DIR"] = str(cluster.data_dir)
         (cluster.home / "project").mkdir()
         os.chdir(cluster.home / "project")
 
+        compare_with_dask(rounds)
         compare(rounds)
         show_bytes_sent()
     finally:

@@ -38,7 +38,7 @@ _settings: dict[Cluster, dict] = {}
 if sdk_module.generation() == "py14":
     collect_ignore = ["test_sign_in.py"]
 else:
-    collect_ignore = ["test_data_libraries.py", "test_joblib_batches.py"]
+    collect_ignore = ["test_data_libraries.py", "test_joblib_backend.py"]
 
 
 def pytest_collection_modifyitems(config, items):

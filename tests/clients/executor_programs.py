@@ -57,7 +57,7 @@ RANDOM_NUMBERS = {
     "numpy-global-generator": Program(
         "from numpy.random import default_rng\nrng = default_rng(0)\ndef draw(seed): return rng.random()",
         COUNT_DRAWS,
-        warning="captures the random generator `rng`",
+        refusal="captures the random generator `rng`",
         remedy={"return rng.": "return default_rng(seed)."},
     ),
     "generator-of-an-object": Program(
@@ -67,9 +67,22 @@ RANDOM_NUMBERS = {
             def __init__(self): self.rng = random.Random(0)
             def draw(self, seed): return self.rng.random()
         """,
-        "print(pool.submit(Simulation().draw, 1).result())",
-        warning="captures the random generator of type `Random`",
+        "simulation = Simulation()\nprint([pool.submit(simulation.draw, seed).result() for seed in range(2)])",
+        refusal="captures the random generator of type `Random`",
         remedy={"self.rng = random.Random(0)": "pass", "return self.rng.": "return random.Random(seed)."},
+    ),
+    "captured-generators-that-differ-or-are-not-used": Program(
+        """
+        import random
+        class Simulation:
+            def __init__(self, seed): self.rng = random.Random(seed)
+            def draw(self): return self.rng.random()
+            def double(self, number): return 2 * number
+        """,
+        """
+        print([pool.submit(Simulation(seed).draw).result() for seed in range(2)])
+        print(list(pool.map(Simulation(7).double, range(3))))
+        """,
     ),
     "generator-of-a-module": Program(
         "from helper import draw",
@@ -358,8 +371,6 @@ SURROUNDINGS = {
     "command-line": Program(
         "import sys\nsys.argv.append('--fast')\ndef work(): return sys.argv[1:]",
         PRINT_WORK,
-        warning="seems to read the command line",
-        remedy={"work(): return sys.argv[1:]": "work(words): return words", "(work)": "(work, sys.argv[1:])"},
     ),
     "log-level": Program(
         """

@@ -149,7 +149,7 @@ DIFFERENT = {
         def draw(seed):
             return generator.random()
         with backend():
-            print(Parallel()([delayed(draw)(7)]))
+            print(len(Parallel()(delayed(draw)(seed) for seed in range(2))))
         """,
         message="Pass a different seed to each call",
         remedy={"generator.random()": "random.Random(seed).random()"},

@@ -47,7 +47,7 @@ def test_a_map_or_a_burst_of_submits_is_one_job_with_the_functions_name(cluster,
 
     # A busy machine can pause this test for more than 50 ms.
     monkeypatch.setattr("lote._driver._GATHER_S", 1)
-    with lote.Executor() as pool:
+    with lote.Executor(max_tasks_per_child=1) as pool:
         burst = [pool.submit(whereabouts, number) for number in range(2)]
         mapped = list(pool.map(whereabouts, range(3), chunksize=2))
 
@@ -69,10 +69,11 @@ def test_the_calls_of_an_executor_share_a_hash_seed_unless_the_user_sets_one(mon
             assert pool.submit(os.getenv, "PYTHONHASHSEED").result() == seed
 
 
-def test_keywords_are_the_options_of_job_submit():
+def test_keywords_are_the_options_of_job_submit(monkeypatch):
+    monkeypatch.setattr(sys, "argv", ["fit.py", "--fast"])
     with lote.Executor(env={"SEED": 7}, stdout=Path("{}.log"), priority=-5, hold=False, gpus=None) as pool:
         pool.submit(lambda: print(os.environ["SEED"], sys.argv[1:])).result()
-    assert Path("1.log").read_text() == "7 []\n"
+    assert Path("1.log").read_text() == "7 ['--fast']\n"
 
     with pytest.raises(ValueError, match="--gpu"):
         lote.Executor(gpu=1)
@@ -180,7 +181,7 @@ def test_the_job_is_deleted_between_two_looks(cluster, gate, second_gate):
         cluster.lote("job", "delete", job)
         wait_for("the deletion", lambda: not jobs_named(cluster, job))
 
-    with lote.Executor(name="to-delete") as pool:
+    with lote.Executor(name="to-delete", max_tasks_per_child=1) as pool:
         future = pool.submit(after, gate.words)
         job = await_job(cluster, "to-delete")
         # The executor takes no look during a callback.
@@ -254,7 +255,7 @@ def test_a_changed_pickle_is_not_loaded(cluster):
         for path in Path().glob(".lote-calls-*/private/*"):
             path.write_bytes(path.read_bytes().replace(b"right", b"wrong"))
         cluster.lote("job", "release", job)
-    with lote.Executor() as pool:
+    with lote.Executor(max_tasks_per_child=1) as pool:
         result = pool.submit(change_own_result)
 
     with promise(RIGHTS_ARE_KEPT):

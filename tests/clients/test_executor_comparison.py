@@ -22,7 +22,7 @@ Executor = functools.partial(concurrent.futures.ProcessPoolExecutor, 1)
 """
 LOTE = "from lote import Executor"
 #: A part of each kind of warning about a difference.
-WARNINGS = ("random generator", "only the global variables", "the command line", "you create the executor")
+WARNINGS = ("random generator", "only the global variables", "you create the executor")
 #: Every change is tested with these, and the long run with all.
 ONE_OF_EACH_KIND = (
     "random-imported-function",

@@ -1,6 +1,7 @@
 """A user's programs for `test_executor_across_machines.py`: `python function_calls.py NAME [WORD…]`. Each checks its own results."""
 
 import json
+import logging
 import os
 import socket
 import subprocess
@@ -38,6 +39,24 @@ def everyday(place):
         assert type(raised.exception()) is KeyError and "in <lambda>" in str(raised.exception().__cause__)
 
 
+def short_calls():
+    def mark(number):
+        Path(f"{number}.{os.urandom(4).hex()}-run").touch()
+        if number == 60:
+            raise KeyError(number)
+        if number == 80:
+            os._exit(9)
+        return os.environ["LOTE_ATTEMPT"]
+
+    with far_executor() as pool:
+        calls = [pool.submit(mark, number) for number in range(100)]
+
+    errors = {number: type(call.exception()) for number, call in enumerate(calls) if call.exception()}
+    assert errors == {60: KeyError, 80: lote.TaskError}, errors
+    assert len({call.result() for call in calls if not call.exception()}) < 50
+    assert all(len(list(Path().glob(f"{number}.*-run"))) == 1 for number in range(100) if number != 80)
+
+
 def earlier_arguments(*gate):
     def carried_bytes(_):
         return sum(path.stat().st_size for path in Path().glob(".lote-calls-*/private/*"))
@@ -62,6 +81,23 @@ def at_a_gate(*gate):
 
     with far_executor() as pool:
         assert list(pool.map(square, range(4))) == [0, 1, 4, 9]
+
+
+def many_at_a_gate(*gate):
+    def square(number):
+        if number in (100, 101):
+            subprocess.run(gate, check=True)
+        Path(f"{number}.done").touch()
+        return number * number
+
+    with far_executor() as pool:
+        for number, result in enumerate(pool.map(square, range(200))):
+            assert result == number * number and Path(f"{number}.done").exists()
+
+
+def logged_at_a_gate(*gate):
+    logging.basicConfig(filename="notes")
+    many_at_a_gate(*gate)
 
 
 def large():
@@ -95,9 +131,10 @@ def forest():
     def ask(*words):
         return json.loads(subprocess.check_output(["lote", "job", *words, "--output", "json"]))
 
-    def tasks_that_built_trees(name):
+    def count_tree_calls_and_processes(name):
         jobs = ask("list", "--name", name)["jobs"]
-        return sum(len(ask("tasks", job["id"])["tasks"]) for job in jobs) - fit_count
+        tasks = [task for job in jobs for task in ask("tasks", job["id"])["tasks"]]
+        return len(tasks) - fit_count, sum("nodeInfo" in task for task in tasks)
 
     def scores():
         search.fit(*data)
@@ -111,11 +148,12 @@ def forest():
 
     with lote.joblib.backend(label="fast", name="on-the-cluster"):
         assert scores() == local_scores
-    assert 0 < tasks_that_built_trees("on-the-cluster") <= 20
+    tree_calls, processes = count_tree_calls_and_processes("on-the-cluster")
+    assert processes < tree_calls / 4
 
     with lote.joblib.backend(label="fast", name="with-local-threads", local_threads=True):
         assert scores() == local_scores
-    assert tasks_that_built_trees("with-local-threads") == 0
+    assert count_tree_calls_and_processes("with-local-threads")[0] == 0
 
 
 def notebook():

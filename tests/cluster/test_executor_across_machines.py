@@ -118,6 +118,7 @@ def test_everyday_calls(site, small_environment, gate):
 
     apart = site.project("apart", small_environment)
     apart.run("everyday", "apart")
+    apart.run("short_calls")
     apart.run("earlier_arguments", *gate.words)
     assert not (apart.path / "lote-conflicts").exists()
     assert "would have produced in a shared folder" in apart.run("conflict")
@@ -128,7 +129,7 @@ def test_a_worker_is_killed_with_its_tasks(site, small_environment, gate, place)
     project = site.project(place, small_environment)
     worker = site.far_worker
     with ThreadPoolExecutor() as background:
-        program = background.submit(project.run, "at_a_gate", *gate.words)
+        program = background.submit(project.run, "many_at_a_gate", *gate.words)
         try:
             wait_for("the middle of the map", lambda: len(gate.waiting()) == 2, 60)
             tasks = [os.getpgid(process) for process in gate.waiting()]
@@ -140,6 +141,21 @@ def test_a_worker_is_killed_with_its_tasks(site, small_environment, gate, place)
             Process(worker.host, worker.command, worker.log, {"PATH": f"{site.folder}/bin:{os.environ['PATH']}"})
             wait_for("their second start", gate.waiting, 120)
         finally:
+            gate.open()
+    with promise(NOTHING_IS_LOST):
+        program.result()
+
+
+def test_calls_that_wait_for_a_silent_machine_name_the_remedy(person, small_environment, gate):
+    project = person.project("shared", small_environment)
+    with ThreadPoolExecutor() as background:
+        program = background.submit(project.run, "logged_at_a_gate", *gate.words)
+        try:
+            wait_for("the middle of the map", lambda: len(gate.waiting()) == 2, 60)
+            os.kill(person.far_worker.pid, signal.SIGSTOP)
+            wait_for("the note", lambda: " --lost " in (project.path / "notes").read_text(), 120)
+        finally:
+            os.kill(person.far_worker.pid, signal.SIGCONT)
             gate.open()
     with promise(NOTHING_IS_LOST):
         program.result()

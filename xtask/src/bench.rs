@@ -40,7 +40,7 @@ pub enum Bench {
     /// A project with a virtualenv to machines that lack it, beside `rsync -a`; needs root and
     /// rsync.
     Folder,
-    /// Calls of Python functions through `lote.Executor`, beside submitit and
+    /// Calls of Python functions through `lote.Executor`, beside Dask, submitit and
     /// `ProcessPoolExecutor`.
     Functions,
     /// Waits in generated logs of a GPU lab, with the settings for such a lab and without.

@@ -17,9 +17,9 @@ if sys.version_info < (3, 10):  # noqa: UP036
         + "; create an environment with a newer Python, for example with `uv venv --python 3.12` or conda"
     )
 
+from ._call import TaskError
 from ._cluster import Cluster, up
 from ._command import LoteError, program
 from ._executor import Executor
-from ._job import TaskError
 
 __all__ = ["Cluster", "Executor", "LoteError", "TaskError", "program", "up"]

@@ -7,6 +7,7 @@ import logging
 import os
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 import sysconfig
@@ -63,6 +64,10 @@ class Command:
             output.seek(0)
             return json.load(output)
 
+    def connect(self, job: str, task: int, attempt: int, stream: socket.socket) -> subprocess.Popen[bytes]:
+        """Starts a command that writes the port of a task to `stream`, and then connects the two."""
+        return self._start(["calls", job, "connect", str(task), str(attempt)], stream, stream, subprocess.DEVNULL)
+
     def submit(self, words: list[str], is_wanted: Callable[[], bool] = lambda: True) -> str:
         """Returns the output of `lote job submit`, and passes its notes on to the user."""
         with tempfile.TemporaryFile() as output:
@@ -107,16 +112,7 @@ class Command:
 
     def _run_process(self, words: list[str], output: IO[bytes], is_wanted: Callable[[], bool]) -> tuple[int, str]:
         """Returns the exit code and standard error. Interrupts the command when it is no longer wanted."""
-        with subprocess.Popen(
-            [self._program, "job", *words],
-            cwd=self.folder,
-            env=self._variables,
-            stdin=subprocess.DEVNULL,
-            stdout=output,
-            stderr=subprocess.PIPE,
-            # Ctrl-C must not end the command that cancels the tasks.
-            start_new_session=True,
-        ) as process:
+        with self._start(words, subprocess.DEVNULL, output, subprocess.PIPE) as process:
             while True:
                 try:
                     stderr = process.communicate(timeout=_CHECK_EVERY_S)[1].decode(errors="replace")
@@ -124,3 +120,15 @@ class Command:
                 except subprocess.TimeoutExpired:
                     if not is_wanted():
                         process.terminate()
+
+    def _start(self, words: list[str], stdin: Any, stdout: Any, stderr: int) -> subprocess.Popen[bytes]:
+        return subprocess.Popen(
+            [self._program, "job", *words],
+            cwd=self.folder,
+            env=self._variables,
+            stdin=stdin,
+            stdout=stdout,
+            stderr=stderr,
+            # Ctrl-C must not end the command that cancels the tasks.
+            start_new_session=True,
+        )

@@ -1,4 +1,4 @@
-"""The thread of an executor: gathers calls into jobs, and advances each job when it is due."""
+"""The thread of an executor: turns bursts of calls into jobs unless warm tasks take them, and advances each job."""
 
 from __future__ import annotations
 
@@ -9,40 +9,57 @@ import sys
 import threading
 import time
 import weakref
+from collections import deque
 from collections.abc import Callable, Iterable
-from concurrent.futures import CancelledError, Future
+from concurrent.futures import Future
 from dataclasses import dataclass, field
 from typing import Any
 
-from ._job import TASKS_MAX, Call, Job
+from ._call import Call
+from ._job import TASKS_MAX, Job
+from ._link import THREAD_NAME, Link
 
 _GATHER_S = 0.05
+#: How long calls wait for the tasks of an earlier job that has not found room yet. They may soon be warm.
+_BACKLOG_S = 10.0
 _PAUSE_MIN_S = 0.01
+_PAUSE_WITH_LINKS_S = 0.1
 _PAUSE_MAX_S = 1.0
 #: Each look starts a process, so many quiet jobs share this rate.
 _LOOKS_PER_S = 10
 
 
 @dataclass(eq=False)
-class _Batch:
-    """Calls that become one job at their first turn."""
+class _Burst:
+    """Calls without a task, which become one job. It is never empty."""
 
-    due: float
-    calls: list[Call] = field(default_factory=list)
-    job: Job | None = None
+    gathered_at: float
+    calls: deque[Call] = field(default_factory=deque)
+
+    def due(self, patience_s: float) -> float:
+        """When the calls become a job. That also ends those that were cancelled, so they do not wait."""
+        first = self.calls[0]
+        return max(self.gathered_at, first.made_at + patience_s if first.is_wanted() else 0)
 
 
 class Driver:
-    """Its thread runs only while there are open calls. No future is completed under its lock."""
+    """Its thread runs only while there are open calls or warm tasks. No future is completed under its lock."""
 
-    def __init__(self, make_job: Callable[[list[Call]], Job]) -> None:
+    def __init__(self, make_job: Callable[[Driver, list[Call]], Job]) -> None:
         self._make_job = make_job
         self._changed = threading.Condition()
-        self._batches: list[_Batch] = []
-        self._gathering: _Batch | None = None
-        self._open: dict[Future[Any], tuple[Call, _Batch]] = {}
+        self._bursts: deque[_Burst] = deque()
+        self._gathering: _Burst | None = None
+        #: The calls without a task that need a process of their own.
+        self._alone: list[Call] = []
+        #: When each job needs its next step.
+        self._due: dict[Job, float] = {}
+        self._open: dict[Future[Any], Call] = {}
+        self._has_cancellations = False
         self._thread: threading.Thread | None = None
         self._is_closed = False
+        #: Whether the program waits for the end of all tasks, so that no warm task should wait for further calls.
+        self._is_awaited = False
         _drivers.add(self)
 
     def add(self, calls: list[Call], *, gathers: bool) -> None:
@@ -51,28 +68,29 @@ class Driver:
             if self._is_closed:
                 raise RuntimeError("cannot schedule new futures after shutdown")
             if self._thread is None:
-                thread = threading.Thread(target=self._run, name="lote.Executor", daemon=True)
+                thread = threading.Thread(target=self._run, name=THREAD_NAME, daemon=True)
                 thread.start()
                 self._thread = thread
-            self._changed.notify_all()
 
-            batch = self._gathering if gathers else None
+            burst = self._gathering if gathers else None
             for call in calls:
                 if call.future.done():
                     continue
-                if batch is None or len(batch.calls) == TASKS_MAX:
-                    batch = _Batch(time.monotonic() + (_GATHER_S if gathers else 0))
-                    self._batches.append(batch)
-                batch.calls.append(call)
-                self._open[call.future] = (call, batch)
+                if burst is None or len(burst.calls) in (0, TASKS_MAX):
+                    burst = _Burst(time.monotonic() + (_GATHER_S if gathers else 0))
+                    self._bursts.append(burst)
+                    self._changed.notify_all()
+                burst.calls.append(call)
+                self._open[call.future] = call
                 call.future.add_done_callback(self._forget)
             if gathers:
-                self._gathering = batch
+                self._gathering = burst
 
     def close(self) -> list[Future[Any]]:
         """Refuses further calls, and returns the open ones."""
         with self._changed:
             self._is_closed = True
+            self._changed.notify_all()
             return list(self._open)
 
     def abort(self, futures: Iterable[Future[Any]]) -> None:
@@ -81,9 +99,8 @@ class Driver:
             future.cancel()
             with self._changed:
                 if future in self._open:
-                    call, batch = self._open[future]
-                    call.is_aborted = True
-                    self._hasten(batch)
+                    self._open[future].is_aborted = True
+                    self._note_cancellation()
 
     def wait(self) -> None:
         """Returns when all tasks have ended and their files are removed. Ctrl-C ends the tasks."""
@@ -94,65 +111,149 @@ class Driver:
             self._join()
             raise
 
+    def has_calls(self) -> bool:
+        return bool(self._bursts)
+
+    def take(self, count: int | None) -> list[Call]:
+        """Returns up to `count` of the oldest calls without a task, and leaves other warm tasks their share."""
+        with self._changed:
+            taken: list[Call] = []
+            while self._bursts and (count is None or not taken):
+                calls = self._bursts[0].calls
+                share = math.ceil(len(calls) / max(1, self.link_count()))
+                taken += [calls.popleft() for _ in range(min(count, share) if count else len(calls))]
+                if not calls:
+                    self._bursts.popleft()
+            return taken
+
+    def put_back(self, calls: list[Call]) -> None:
+        if not calls:
+            return
+        with self._changed:
+            self._alone += [call for call in calls if call.runs_alone]
+            if others := deque(call for call in calls if not call.runs_alone):
+                self._bursts.appendleft(_Burst(time.monotonic(), others))
+            self._changed.notify_all()
+
+    def await_calls(self, job: Job, link: Link, deadline: float) -> bool:
+        """Returns whether there is work for an idle warm task. It should rather make room for another job."""
+
+        def has_work() -> bool:
+            return bool(self._bursts or job.waiting)
+
+        def should_end() -> bool:
+            is_ending = self._is_closed or self._is_awaited or not link.is_open
+            return is_ending or any(other.waiting for other in self._due)
+
+        with self._changed:
+            self._changed.wait_for(lambda: has_work() or should_end(), deadline - time.monotonic())
+            return has_work()
+
+    def link_count(self) -> int:
+        return sum(link.is_open for job in list(self._due) for link in list(job.links.values()))
+
+    def wake(self) -> None:
+        with self._changed:
+            self._changed.notify_all()
+
+    def hasten(self, job: Job) -> None:
+        """The job's look precedes any new job. If it was cancelled, the calls that waited for its links fail too."""
+        with self._changed:
+            if job in self._due:
+                self._due[job] = 0
+                job.changed_at = time.monotonic()
+            self._changed.notify_all()
+
     def _join(self) -> None:
-        # A callback runs in the thread itself.
-        if self._thread is not threading.current_thread():
+        # A callback runs in one of the executor's own threads.
+        if threading.current_thread().name != THREAD_NAME:
             # Before Python 3.13, an interrupted `Thread.join` marks the thread as ended.
             with self._changed:
+                self._is_awaited = True
+                self._changed.notify_all()
                 self._changed.wait_for(lambda: self._thread is None)
 
     def _forget(self, future: Future[Any]) -> None:
         with self._changed:
-            _, batch = self._open.pop(future)
+            del self._open[future]
             if future.cancelled():
-                self._hasten(batch)
+                self._note_cancellation()
 
-    def _hasten(self, batch: _Batch) -> None:
-        batch.due = min(batch.due, time.monotonic() + _PAUSE_MIN_S)
-        self._changed.notify_all()
+    def _note_cancellation(self) -> None:
+        if not self._has_cancellations:
+            self._has_cancellations = True
+            self._changed.notify_all()
 
     def _run(self) -> None:
-        while batch := self._next_due():
+        while (step := self._next_step()) is not None:
+            job = (
+                step if isinstance(step, Job) else self._make_job(self, [call for call in step if _is_still_due(call)])
+            )
+            with self._changed:
+                self._due.setdefault(job, math.inf)
+
             began = time.monotonic()
-            job = batch.job = batch.job or self._job_of(batch)
-            goes_on = job.advance()
+            is_open = job.advance()
 
             with self._changed:
-                if goes_on:
-                    batch.due = min(batch.due, self._next_look(job, began))
+                if is_open:
+                    self._due[job] = min(self._due[job], self._next_look(job, began))
                 else:
-                    self._batches.remove(batch)
-
-    def _job_of(self, batch: _Batch) -> Job:
-        wanted = []
-        for call in batch.calls:
-            if call.is_wanted():
-                wanted.append(call)
-            else:
-                call.fail(CancelledError())
-        batch.calls.clear()
-        return self._make_job(wanted)
+                    del self._due[job]
+                self._changed.notify_all()
 
     def _next_look(self, job: Job, began: float) -> float:
         """A job gets fewer looks the longer it is quiet, and the longer a look takes."""
         now = time.monotonic()
-        pause = max(_PAUSE_MIN_S, now - began, (now - job.changed_at) / 5)
-        return now + min(pause, max(_PAUSE_MAX_S, len(self._batches) / _LOOKS_PER_S))
+        pause = _PAUSE_WITH_LINKS_S if job.is_followed_by_links() else _PAUSE_MIN_S
+        pause = max(pause, now - began, (now - job.changed_at) / 5)
+        return now + min(pause, max(_PAUSE_MAX_S, len(self._due) / _LOOKS_PER_S))
 
-    def _next_due(self) -> _Batch | None:
+    def _patience_s(self) -> float:
+        """A new job would gain nothing while warm tasks take the calls, or while earlier calls wait for room."""
+        patience_s = [link.patience_s for job in self._due for link in job.links.values()]
+        patience_s += [_BACKLOG_S for job in self._due if job.waiting and job.options.shares_warm_tasks]
+        return max(patience_s, default=0)
+
+    def _next_step(self) -> Job | list[Call] | None:
+        """Waits until a job needs a step, or calls need a job."""
         with self._changed:
-            while self._batches:
-                batch = min(self._batches, key=lambda batch: batch.due)
-                if batch.due <= time.monotonic():
-                    batch.due = math.inf
-                    if batch is self._gathering:
-                        self._gathering = None
-                    return batch
-                self._changed.wait(batch.due - time.monotonic())
+            while self._due or self._bursts or self._alone:
+                now = time.monotonic()
+                if self._has_cancellations:
+                    self._has_cancellations = False
+                    self._due = {job: min(due, now + _PAUSE_MIN_S) for job, due in self._due.items()}
+                if self._alone:
+                    alone, self._alone = self._alone[:TASKS_MAX], self._alone[TASKS_MAX:]
+                    return alone
+
+                job = min(self._due, key=self._due.__getitem__, default=None)
+                job_due = self._due[job] if job else math.inf
+                patience_s = self._patience_s()
+                dues = {burst: burst.due(patience_s) for burst in self._bursts}
+                burst = min(dues, key=dues.__getitem__, default=None)
+                burst_due = dues[burst] if burst else math.inf
+
+                if burst and burst_due <= min(now, job_due):
+                    self._bursts.remove(burst)
+                    calls = list(burst.calls)
+                    burst.calls.clear()
+                    return calls
+                if job and job_due <= now:
+                    self._due[job] = math.inf
+                    return job
+                self._changed.wait(min(job_due, burst_due) - now)
 
             self._thread = None
             self._changed.notify_all()
             return None
+
+
+def _is_still_due(call: Call) -> bool:
+    """Ends a call that is no longer wanted."""
+    if not call.is_wanted():
+        call.claim()
+    return call.is_wanted()
 
 
 _drivers: weakref.WeakSet[Driver] = weakref.WeakSet()

@@ -4,32 +4,31 @@ from __future__ import annotations
 
 import concurrent.futures
 import importlib.util
-import inspect
-import logging
 import os
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future
-from functools import cache, partial
+from functools import partial
 from itertools import islice
-from pickle import PicklingError
 from types import TracebackType
 from typing import Any, ParamSpec, TypeVar
 
 from . import _differences
+from ._call import Call
 from ._command import Command, LoteError
 from ._driver import Driver
-from ._job import Call, Job
+from ._job import Job
 from ._options import JobOptions, Option
-from ._pickles import Pickled, inputs_of, name_of, split
+from ._packer import Packer, Runner
+from ._pickles import inputs_of
 
 P = ParamSpec("P")
 T = TypeVar("T")
 
 
 class Executor(concurrent.futures.Executor):
-    """Runs each call as a task, in the current folder and Python environment.
+    """Runs calls as tasks, in the current folder and Python environment. Short calls share a task's process.
 
     The keywords are the options of `lote job submit`: `gpus=1`, `time_limit="2h"`, `preemptible=True`,
     `host=["n1", "n2"]`, `env={"SEED": 1}`, `with_="../data"`. Jobs have their function's name, unless `name` is given.
@@ -42,25 +41,21 @@ class Executor(concurrent.futures.Executor):
             raise LoteError("lote.Executor requires cloudpickle; run `pip install cloudpickle`")
 
         self._command = Command(data_dir)
-        self._driver = Driver(partial(Job, self._command, JobOptions(self._command, options), name=name))
+        self._driver = Driver(partial(Job, self._command, JobOptions(self._command, options), name))
+        self._generator_states: set[bytes] = set()
+        self._last_packer: Packer | None = None
         #: The variables at the executor's creation, until its first call.
         self._variables: dict[str, str] | None = dict(os.environ)
 
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
-        """Pickles the call at once. The calls of 50 ms make one job."""
+        """Pickles the call at once. The calls of 50 ms make one job, unless warm tasks take them."""
         self._check_surroundings()
 
-        call = Call(name_of(fn))
-        try:
-            # One pickle keeps the objects that the function shares with its arguments identical.
-            whole = split((fn, args, kwargs), call.name, inputs_of(fn, args, kwargs))
-            call.carry(_split_function(call.name, _run_call, ()), whole)
-            # Another callable object may hold a whole call with its arguments, as joblib's batches do.
-            is_bound = isinstance(fn, partial) or inspect.isroutine(fn)
-            self._warn(_differences.of_call(call.name, whole, fn if is_bound else None))
-        except PicklingError as error:
-            call.fail(error)
-
+        packer = self._last_packer
+        if packer is None or not packer.is_current_for(fn):
+            packer = self._packer(_run_call, fn)
+        call = packer.pack((args, kwargs), inputs_of(fn, args, kwargs))
+        self._last_packer = packer if packer.is_reusable() else None
         self._driver.add([call], gathers=True)
         return call.future
 
@@ -122,26 +117,15 @@ class Executor(concurrent.futures.Executor):
             # Ctrl-C, which asyncio turns into its `CancelledError`.
             self.terminate()
 
+    def _packer(self, runner: Runner, function: object, *, is_shared: bool = False) -> Packer:
+        return Packer(self._command, self._generator_states, runner, function, is_shared=is_shared)
+
     def _chunks(self, function: Callable[..., object], rows: Iterator[tuple[Any, ...]], size: int) -> Iterator[Call]:
-        name = name_of(function)
-
-        # A closure can hold a whole data set, so it is pickled once.
-        @cache
-        def shared() -> Pickled:
-            pickled = _split_function(name, partial(_run_chunk, function), inputs_of(function, (), {}))
-            self._warn(_differences.of_call(name, pickled, function))
-            return pickled
-
+        packer = self._packer(_run_chunk, function, is_shared=True)
         while chunk := list(islice(rows, size)):
-            call = Call(name)
-            try:
-                suspects = (suspect for row in chunk for suspect in inputs_of(None, row, {}))
-                arguments = split(chunk, name, suspects, known=shared().definitions)
-                call.carry(shared(), arguments)
-                self._warn(_differences.of_call(name, arguments, None))
-            except PicklingError as error:
-                call.fail(error)
-                # The map's iterator ends at this error, so later results would never be read.
+            call = packer.pack(chunk, (suspect for row in chunk for suspect in inputs_of(None, row, {})))
+            # The map's iterator ends at an error, so later results would never be read.
+            if not call.pickles:
                 rows = iter(())
             yield call
 
@@ -150,20 +134,12 @@ class Executor(concurrent.futures.Executor):
         variables = self._variables
         self._variables = None
         if variables is not None:
-            self._warn(_differences.of_surroundings(self._command.folder, variables))
-
-    def _warn(self, warnings: Iterable[str]) -> None:
-        for warning in warnings:
-            self._command.warn(warning)
+            for warning in _differences.of_surroundings(self._command.folder, variables):
+                self._command.warn(warning)
 
 
-def _split_function(name: str, function: Callable[[Any], object], suspects: Iterable[tuple[str, object]]) -> Pickled:
-    """Pickles the function that a task applies to its other pickle, and the settings for it."""
-    return split((name, logging.getLogger().level, function), name, suspects)
-
-
-def _run_call(call: tuple[Callable[..., T], tuple[Any, ...], dict[str, Any]]) -> T:
-    function, args, kwargs = call
+def _run_call(function: Callable[..., T], arguments: tuple[tuple[Any, ...], dict[str, Any]]) -> T:
+    args, kwargs = arguments
     return function(*args, **kwargs)
 
 

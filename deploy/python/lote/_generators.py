@@ -2,10 +2,18 @@
 
 from __future__ import annotations
 
+import hashlib
 import importlib
+import os
+import pickle
 import random
 import sys
+from collections.abc import Callable
 from typing import Any
+
+from ._command import LoteError
+
+SEED_REMEDY = "Pass a different seed to each call, and create the generator inside the function"
 
 #: The modules whose functions, such as `seed`, are methods of one global generator.
 _GLOBAL_MODULES = ("random", "numpy.random")
@@ -35,6 +43,27 @@ def has_own_state(value: object) -> bool:
 
 
 def reseed_global_ones() -> None:
-    """Undoes the seeds that modules set when they are imported, which would be the same for each call."""
-    for module in global_ones().values():
-        global_one(module).seed()
+    """Undoes the seeds that modules and earlier calls have set. Seeding without an argument takes much longer."""
+    random.seed(int.from_bytes(os.urandom(16), "big"))
+    if "numpy.random" in sys.modules:
+        sys.modules["numpy.random"].seed(sys.modules["numpy"].frombuffer(os.urandom(16), "u4"))
+
+
+def state_of(generator: object) -> bytes:
+    return hashlib.sha256(pickle.dumps(generator)).digest()
+
+
+def refuse_draws(
+    name: str, repeated: list[tuple[str, object]], function: Callable[..., Any], /, *args: Any, **kwargs: Any
+) -> Any:
+    """Calls a function that has captured generators in the same state as an earlier call. It must not use them."""
+    states = [state_of(generator) for _, generator in repeated]
+    result = function(*args, **kwargs)
+
+    for (label, generator), state in zip(repeated, states, strict=True):
+        if state_of(generator) != state:
+            raise LoteError(
+                f"`{name}` captures the random generator {label}. Each call gets a copy of its state, so this call "
+                f"drew the same numbers as another. {SEED_REMEDY}"
+            )
+    return result

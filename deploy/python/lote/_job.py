@@ -7,119 +7,155 @@ import re
 import secrets
 import sys
 import time
-from concurrent.futures import CancelledError, Future
+from concurrent.futures import CancelledError
 from contextlib import suppress
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
+from ._call import Call, TaskError
 from ._command import Command, LoteError
-from ._files import PREFIX, CallFiles
-from ._messages import JOB_NOT_FOUND, NO_SNAPSHOT
+from ._files import PREFIX, RAISED_EXIT_CODE, CallFiles, Manifest, Outcome, StoredCall
+from ._link import Link
+from ._messages import JOB_NOT_FOUND
 from ._options import JobOptions
-from ._pickles import Part, Pickled, load_exception, script_spares
+from ._pickles import load_exception, part_of, script_spares
+from ._ranges import format_ranges, parse_ranges
+
+if TYPE_CHECKING:
+    from ._driver import Driver
 
 #: `lote job tasks` lists no more.
 TASKS_MAX = 10_000
-#: A task exits with this code after it has written an exception. Python itself uses 1 and 2.
-RAISED_EXIT_CODE = 3
-#: Each cancelled task is a request, so one step takes only those that would start first.
-_CANCELS_MAX = 200
+#: Each link has a process and a connection of the user's quota.
+_LINKS_MAX = 64
 _NAME_MAX = 40
 _EXPLAIN_AFTER_S = 5
-_ENDED_STATES = ("terminating", "completed", "deleting")
 
-
-class TaskError(LoteError):
-    """A task ended without a result or an exception: it exceeded a limit, crashed, or was cancelled by a command."""
-
-
-class Call:
-    """The work of one task. Only the executor's thread starts and completes it."""
-
-    def __init__(self, name: str) -> None:
-        self.name = name
-        self.future: Future[Any] = Future()
-        #: The function and its arguments, until they are written.
-        self.pickles: list[list[Part]] = []
-        #: Keeps alive the classes and functions to which the outcome may refer.
-        self._definitions: list[list[object]] = []
-        #: Whether the task has to end even if it runs. A future that runs cannot be cancelled.
-        self.is_aborted = False
-        self._has_started = False
-
-    def carry(self, function: Pickled, arguments: Pickled) -> None:
-        self.pickles = [function.parts, arguments.parts]
-        self._definitions = [function.definitions, arguments.definitions]
-
-    def is_wanted(self) -> bool:
-        return not (self.is_aborted or self.future.cancelled())
-
-    def start(self) -> bool:
-        """Returns whether the future still takes an outcome."""
-        if not self._has_started:
-            self._has_started = True
-            self.future.set_running_or_notify_cancel()
-        return not self.future.done()
-
-    def fail(self, error: BaseException) -> None:
-        if self.start():
-            self.future.set_exception(CancelledError() if self.is_aborted else error)
+#: A task's number, and the number of one of its attempts.
+_Attempt = tuple[int, int]
 
 
 class Job:
-    def __init__(self, command: Command, options: JobOptions, calls: list[Call], name: str | None) -> None:
-        self._command = command
-        self._options = options
+    """The executor's thread advances the job. The threads of its links settle calls too, and use the public members."""
+
+    def __init__(self, command: Command, options: JobOptions, name: str | None, driver: Driver, calls: list[Call]):
+        self.command = command
+        self.options = options
+        self.driver = driver
         self._name = name or "+".join(dict.fromkeys(call.name for call in calls))[:_NAME_MAX]
         stem = re.sub(r"[^\w-]", "-", self._name, flags=re.ASCII).strip("-")[:_NAME_MAX]
-        self._id = f"{stem or 'call'}-{secrets.token_hex(4)}"
-        self._files = CallFiles(command.folder / f"{PREFIX}{self._id}")
+        self.id = f"{stem or 'call'}-{secrets.token_hex(4)}"
+        self.files = CallFiles(command.folder / f"{PREFIX}{self.id}")
 
-        #: The calls whose tasks have not ended, by task id.
-        self._open = {str(number): call for number, call in enumerate(calls, 1)}
-        self._cancelled: set[str] = set()
-        #: Keeps alive the script's spares, to which an outcome may refer.
-        self._spare_definitions: list[object] = []
-        self._is_submitted = False
-        self._counts: list[int] = []
+        #: The calls whose tasks have not ended.
+        self.open = dict(enumerate(calls, 1))
+        #: The tasks whose calls were ever sent to a warm task.
+        self.sent: set[int] = set()
+        #: The tasks that no warm task may run, because one has their call or it needs a process of its own.
+        self.reserved = {number for number, call in self.open.items() if call.runs_alone}
+        #: The reserved tasks that the cluster has offered.
+        self.refused = set(self.reserved)
+        self.links: dict[_Attempt, Link] = {}
+        #: How many tasks wait for room, and how many are on nodes.
+        self.waiting = len(calls)
+        self.attempt_count = 0
+        #: Whether a warm task has borrowed a task, which shows that there was too little room for all.
+        self.has_lent = False
+        self.is_cancelling = False
         self.changed_at = time.monotonic()
+
+        self._stored: list[StoredCall] = []
+        #: Keeps alive the script's spares, to which an outcome may refer.
+        self._spare_definitions: set[object] = set()
+        self._attempts: dict[_Attempt, str] = {}
+        #: The links whose attempts have left their nodes, and whether their calls are settled.
+        self._ended_links: dict[Link, bool] = {}
+        self._cancelled: set[int] = set()
+        self._has_snapshot = self._has_silent_machine = False
 
     def advance(self) -> bool:
         """Takes the next step, and returns whether another is needed."""
         try:
-            if self._is_submitted:
+            if self._stored:
                 self._look_patiently()
-            elif self._open:
+            elif self.open:
                 self._submit()
         except BaseException as error:  # noqa: BLE001, as no future may be left waiting
             self._fail_all(error)
             # Even a submission that failed may have made the job.
             with suppress(LoteError, OSError):
-                self._command.job("cancel", self._id)
+                self.command.job("cancel", self.id)
 
-        if not self._open:
-            self._files.remove()
-        return bool(self._open)
+        if not self.open and not self.links:
+            self.files.remove()
+        return bool(self.open or self.links)
+
+    def is_followed_by_links(self) -> bool:
+        """Whether the end of each task on a node would end a connection."""
+        return 0 < self.attempt_count <= sum(link.is_connected for link in self.links.values())
+
+    def pickle_spares(self) -> bytes:
+        spares, definitions = script_spares()
+        self._spare_definitions.update(definitions)
+        return spares
+
+    def settle(self, call: Call, task: int, outcome: Outcome) -> None:
+        """Completes a future with the outcome of its call in this task."""
+        if not call.claim():
+            return
+
+        number, has_raised, content = outcome
+        try:
+            if content is None:
+                content = self.files.read_outcome(number, has_raised)
+                # A warm task's own result stays until the task ends, to keep a later attempt from repeating the call.
+                if number != task:
+                    self.files.remove_outcome(number, has_raised)
+            if has_raised:
+                call.fail(load_exception(content, self._place(call, task)))
+            else:
+                call.succeed(pickle.loads(content))
+        except Exception as cause:  # noqa: BLE001, as loading a pickle can raise anything
+            error = TaskError(f"{self._place(call, task)} left no result that can be loaded: {cause}")
+            error.__cause__ = cause
+            call.fail(error)
+
+    def _place(self, call: Call, task: int) -> str:
+        return f"`{call.name}` (task {task} of job {self.id})"
+
+    def _all_calls(self) -> list[Call]:
+        sent = [call for link in self.links.values() for call in list(link.unanswered.values())]
+        return [*self.open.values(), *sent]
 
     def _is_wanted(self) -> bool:
-        return any(call.is_wanted() for call in self._open.values())
+        return any(call.is_wanted() for call in self._all_calls())
 
     def _fail_all(self, error: BaseException) -> None:
-        for call in self._open.values():
+        self.is_cancelling = True
+        for link in self.links.values():
+            link.close()
+
+        for call in self._all_calls():
             call.fail(error)
-        self._open.clear()
+        self.open.clear()
+        self.links.clear()
 
     def _submit(self) -> None:
-        spares, self._spare_definitions = script_spares()
-        manifest = self._files.create([[[spares], *call.pickles] for call in self._open.values()])
-        for call in self._open.values():
-            call.pickles = []
+        self.files.create()
+        stored = self.files.store_calls([call.pickles for call in self.open.values()])
+        for call in self.open.values():
+            call.pickles = ()
 
-        options = [*self._options.words(self._id, self._name), f"--array=1-{len(self._open)}"]
-        task = [sys.executable, "-u", "-m", "lote._task", self._files.folder.name, manifest, "{}"]
-        with self._files.exposed():
-            self._command.submit([*options, "--", *task], self._is_wanted)
-        self._is_submitted = True
+        spares = self.files.store_part(part_of(self.pickle_spares()))
+        rules = self.options.keeps_tasks_warm, self.options.has_retries, self.options.limits_memory
+        manifest = self.files.write_manifest(Manifest(self.files.key, stored, spares, *rules))
+
+        options = [*self.options.words(self.id, self._name), f"--array=1-{len(self.open)}"]
+        task = [sys.executable, "-u", "-m", "lote._task", self.files.folder.name, manifest, "{}"]
+        with self.files.exposed():
+            self.command.submit([*options, "--", *task], self._is_wanted)
+        self._stored = stored
         self.changed_at = time.monotonic()
+        self.driver.hasten(self)
 
     def _look_patiently(self) -> None:
         """Tasks outlive an outage of the cluster, so their futures do too."""
@@ -127,105 +163,174 @@ class Job:
             self._look()
         except LoteError as error:
             if error.code == JOB_NOT_FOUND:
-                self._fail_all(TaskError(f"job {self._id} was deleted"))
+                self._fail_with_later_calls(TaskError(f"job {self.id} was deleted"), list(self.links.values()))
             elif self._is_wanted():
-                self._command.warn(f"still waiting for job {self._id}: {error}")
+                self.command.warn(f"still waiting for job {self.id}: {error}")
             else:
-                self._command.warn(
-                    f"job {self._id} may still be running (run `lote cancel {self._id}` to stop it), "
+                self.command.warn(
+                    f"job {self.id} may still be running (run `lote cancel {self.id}` to stop it), "
                     f"but its state could not be checked: {error}"
                 )
                 self._fail_all(error)
 
     def _look(self) -> None:
-        # The job is read before its tasks, because it may end with its last task at any moment.
-        job = self._command.job("show", self._id)
-        has_ended = job["state"] in _ENDED_STATES
-        if not has_ended:
-            self._cancel_unwanted()
+        states = self.command.job("calls", self.id, "states")
+        succeeded = parse_ranges(states["succeeded"])
+        failed = parse_ranges(states["failed"])
+        self._has_snapshot = states["hasSnapshot"]
+        self.waiting = states["waiting"]
 
-        counts = [job[state] for state in ("active", "running", "succeeded", "failed")]
-        if has_ended or counts != self._counts:
-            self._read_tasks(has_ended)
-            self._counts = counts
-            self.changed_at = time.monotonic()
-        elif job["waiting"] and not job["running"] and time.monotonic() - self.changed_at > _EXPLAIN_AFTER_S:
-            waiting = job["waiting"][0]
-            self._command.warn(f"`{self._name}` is waiting ({waiting['forEver'] or waiting['because']})")
+        self._follow_attempts({(found["task"], found["attempt"]): found["phase"] for found in states["attempts"]})
+        interrupted = [link for link in self.links.values() if link.task not in succeeded]
+        for attempt, link in list(self.links.items()):
+            if attempt not in self._attempts and (link.task in succeeded or not states["hasEnded"]):
+                self._end_link(link, link.task in succeeded)
+        self._complete_tasks(succeeded, failed)
 
-        if has_ended:
-            self._fail_all(
-                TaskError(f"job {self._id} was ended before this call finished; run `lote show {self._id}` to see why")
-            )
-
-    def _cancel_unwanted(self) -> None:
-        tasks = [task for task, call in self._open.items() if not call.is_wanted() and task not in self._cancelled]
-        if not tasks:
+        if states["hasEnded"]:
+            reason = f"job {self.id} was ended before this call finished; run `lote show {self.id}` to see why"
+            self._fail_with_later_calls(TaskError(reason), interrupted)
             return
 
-        if self._is_wanted():
-            tasks = tasks[:_CANCELS_MAX]
-            self._command.job("cancel", self._id, *tasks)
-        else:
-            self._command.job("cancel", self._id)
-        self._cancelled.update(tasks)
-        self.changed_at = time.monotonic()
+        self._drop_links()
+        self._cancel_unwanted()
+        self._explain_delays(states["silentMachine"])
 
-    def _read_tasks(self, has_ended: bool) -> None:
-        tasks = [task for task in self._command.job("tasks", self._id)["tasks"] if task["id"] in self._open]
-        for task in tasks:
-            if task["state"] == "running":
-                self._open[task["id"]].start()
+    def _fail_with_later_calls(self, error: TaskError, interrupted: list[Link]) -> None:
+        """The calls that wait for a job's warm tasks have no job of their own that the user could cancel."""
+        if not self.is_cancelling and any(link.has_run_later_calls for link in interrupted):
+            for call in self.driver.take(None):
+                call.fail(error)
+        self._fail_all(error)
 
-        completed = [task for task in tasks if task["state"] == "completed"]
-        if completed or has_ended:
+    def _follow_attempts(self, attempts: dict[_Attempt, str]) -> None:
+        if attempts != self._attempts:
+            self.changed_at = time.monotonic()
+        self._attempts = attempts
+        self.attempt_count = sum(phase != "prefetched" for phase in attempts.values())
+
+        for (task, number), phase in attempts.items():
+            if phase == "running" and task in self.open:
+                self.open[task].start()
+
+            is_new = phase in ("starting", "running") and (task, number) not in self.links
+            if is_new and self.options.keeps_tasks_warm and self.driver.link_count() < _LINKS_MAX:
+                # Some versions of Python start no thread while they exit.
+                with suppress(RuntimeError):
+                    self.links[task, number] = Link(self, task, number)
+
+    def _end_link(self, link: Link, has_succeeded: bool) -> None:
+        if self._ended_links.get(link):
+            return
+
+        link.close()
+        # The task may have succeeded between two parts of the cluster's answer.
+        is_certain = has_succeeded or not link.is_in_snapshot or link in self._ended_links
+        self._ended_links[link] = False
+        if is_certain:
+            if link.is_in_snapshot and has_succeeded and (link.finished or link.unanswered):
+                self._await_files()
+            link.finish(has_journal=has_succeeded or not link.is_in_snapshot)
+            self._ended_links[link] = True
+
+    def _drop_links(self) -> None:
+        """A journal is needed until all the tasks in it have ended."""
+        for attempt, link in list(self.links.items()):
+            if self._ended_links.get(link) and link.finished.isdisjoint(self.open):
+                self.files.remove_journal(link.name)
+                del self.links[attempt], self._ended_links[link]
+
+    def _complete_tasks(self, succeeded: set[int], failed: set[int]) -> None:
+        # A journal that has not been read yet may have the outcome of an ended task.
+        if not all(self._ended_links.values()):
+            return
+
+        ended = sorted((succeeded | failed) & self.open.keys())
+        wanted = [number for number in ended if self.open[number].is_wanted()]
+        if wanted:
+            self.changed_at = time.monotonic()
             self._await_files()
-        for task in sorted(completed, key=lambda task: task["stateTransitionTime"]):
-            self._complete(task["id"], task["executionInfo"])
-            del self._open[task["id"]]
+        has_failures = not failed.isdisjoint(wanted)
+        failures = self.command.job("tasks", self.id, "--state=failed")["tasks"] if has_failures else []
+        executions = {int(task["id"]): task["executionInfo"] for task in failures}
+
+        for number in ended:
+            call = self.open[number]
+            if not call.is_wanted():
+                call.fail(CancelledError())
+            elif number in succeeded:
+                self._complete_success(number)
+            elif number in executions:
+                self._complete_failure(number, executions[number])
+            else:
+                # The task has been reactivated since.
+                continue
+
+            del self.open[number]
+            if number not in self.sent or call.runs_alone:
+                self.files.remove_outcome(number, False)
+
+    def _complete_success(self, number: int) -> None:
+        call = self.open[number]
+        if number in self.sent and not self.files.has_outcome(number, False):
+            # The outcome was lost with a warm task's machine.
+            call.pickles = self.files.fetch_call(self._stored[number - 1])
+            call.runs_alone = True
+            self.driver.put_back([call])
+        else:
+            self.settle(call, number, (number, False, None))
+
+    def _complete_failure(self, number: int, execution: dict[str, Any]) -> None:
+        call = self.open[number]
+        place = self._place(call, number)
+        failure = execution["failureInfo"]
+        if failure["code"] != "FailureExitCode":
+            call.fail(TaskError(f"{place} failed: {failure['message']} ({failure['code']})"))
+        elif execution["exitCode"] == RAISED_EXIT_CODE and self.files.has_outcome(number, True):
+            self.settle(call, number, (number, True, None))
+        else:
+            last_errors = self.command.last_errors(self.id, str(number))
+            call.fail(TaskError(f"{place} failed with exit code {execution['exitCode']}\n{last_errors}".strip()))
+
+    def _cancel_unwanted(self) -> None:
+        unwanted = {number for number, call in self.open.items() if call.is_aborted or call.future.cancelled()}
+        if tasks := unwanted - self._cancelled:
+            if not self._is_wanted():
+                # A link may have taken a call just before this stops it.
+                self.is_cancelling = True
+                self.is_cancelling = not self._is_wanted()
+            self.command.job("cancel", self.id, *([] if self.is_cancelling else [format_ranges(tasks)]))
+            self._cancelled = unwanted
+            self.changed_at = time.monotonic()
+
+        for link in self.links.values():
+            if not self.is_cancelling and link not in self._ended_links and link.runs_only_unwanted_calls():
+                link.close()
+                # The task may have ended by now, or its start may not be reported yet.
+                with suppress(LoteError):
+                    if link.runs_only_unwanted_calls():
+                        self.command.job("signal", self.id, "KILL", f"--task={link.task}")
+
+    def _explain_delays(self, silent_machine: str | None) -> None:
+        if silent_machine and not self._has_silent_machine:
+            self.command.warn(f"`{self._name}` is delayed: {silent_machine}")
+        self._has_silent_machine = silent_machine is not None
+
+        if "running" not in self._attempts.values() and time.monotonic() - self.changed_at > _EXPLAIN_AFTER_S:
+            for waiting in self.command.job("show", self.id)["waiting"][:1]:
+                self.command.warn(f"`{self._name}` is waiting ({waiting['forEver'] or waiting['because']})")
 
     def _await_files(self) -> None:
         """Returns when all files that ended tasks wrote in a snapshot are in the user's folder."""
-        try:
-            delivery = self._command.job("pull", self._id)
-        except LoteError as error:
-            if error.code == NO_SNAPSHOT:
-                return
-            raise
+        if not self._has_snapshot:
+            return
 
+        delivery = self.command.job("pull", self.id)
         tallies = [delivery[kind] for kind in ("conflicts", "from_home", "kept", "dropped")]
         # A notebook saves itself while its calls run, which is no news.
         remarks = set(delivery.get("remarks", ())) - {"changed_meanwhile"}
         if remarks or any(count for count, _ in tallies):
-            self._command.warn(
+            self.command.warn(
                 "the files in your folder may differ from what the calls would have produced in a shared folder; "
-                f"run `lote show {self._id}` for details"
+                f"run `lote show {self.id}` for details"
             )
-
-    def _complete(self, task: str, execution: dict[str, Any]) -> None:
-        call = self._open[task]
-        place = f"`{call.name}` (task {task} of job {self._id})"
-        if not call.is_wanted() or not call.start():
-            call.fail(CancelledError())
-            return
-
-        try:
-            if execution["result"] == "success":
-                call.future.set_result(pickle.loads(self._files.take_outcome(f"{task}.result")))
-            else:
-                call.fail(self._failure(task, execution, place))
-        except Exception as cause:  # noqa: BLE001, as loading a pickle can raise anything
-            error = TaskError(f"{place} left no result that can be loaded: {cause}")
-            error.__cause__ = cause
-            call.fail(error)
-
-    def _failure(self, task: str, execution: dict[str, Any], place: str) -> BaseException:
-        failure = execution["failureInfo"]
-        if failure["code"] != "FailureExitCode":
-            return TaskError(f"{place} failed: {failure['message']} ({failure['code']})")
-
-        if execution["exitCode"] == RAISED_EXIT_CODE:
-            with suppress(FileNotFoundError):
-                return load_exception(self._files.take_outcome(f"{task}.error"), place)
-        last_errors = self._command.last_errors(self._id, task)
-        return TaskError(f"{place} failed with exit code {execution['exitCode']}\n{last_errors}".strip())

@@ -6,7 +6,6 @@ import json
 from dataclasses import dataclass
 
 JOB_NOT_FOUND = "JobNotFound"
-NO_SNAPSHOT = "NoSnapshot"
 RESULTS_NEED_PULL = "ResultsNeedPull"
 
 

@@ -16,6 +16,8 @@ Value = str | int | os.PathLike[str] | timedelta
 Option = Value | Sequence[Value] | Mapping[str, Value] | None
 
 _HASH_SEED = "PYTHONHASHSEED"
+#: These options act on whole tasks, so with one of them each call needs its own.
+_FOR_EACH_TASK = ("hold", "max_failures", "no_requeue", "notify", "signal", "stderr", "stdout", "store")
 
 _REFUSED = {
     "tasks are created by `submit` and `map`": "array each colsep header table null shell stdin",
@@ -23,9 +25,7 @@ _REFUSED = {
     "calls run in your folder; use `with_` to send other folders too": "here cwd image file folder input",
     "results are returned through futures": "wait collect output dry_run help",
     "the cluster decides how many calls run at once; use `max_parallel` to set a limit for each job": "max_workers",
-    "each call runs in its own process; do any set-up in the function": (
-        "initializer initargs max_tasks_per_child mp_context"
-    ),
+    "the cluster starts the processes; do any set-up in the function": "initializer initargs mp_context",
 }
 
 
@@ -33,6 +33,17 @@ class JobOptions:
     """The options that all jobs of an executor share."""
 
     def __init__(self, command: Command, keywords: Mapping[str, Option]) -> None:
+        keywords = dict(keywords)
+        calls_per_task = keywords.pop("max_tasks_per_child", None)
+        if calls_per_task not in (None, 1):
+            raise ValueError("max_tasks_per_child must be 1, which gives each call a process of its own, or None")
+
+        self.keeps_tasks_warm = calls_per_task is None and not any(map(keywords.get, _FOR_EACH_TASK))
+        #: Whether a warm task may run the calls of later bursts. They would escape the limit of their own job.
+        self.shares_warm_tasks = self.keeps_tasks_warm and not keywords.get("max_parallel")
+        self.has_retries = str(keywords.get("retries") or 0) != "0"
+        self.limits_memory = bool(keywords.get("memory"))
+
         self._words = ["--here", "--env=PYTHONPATH"] if "PYTHONPATH" in os.environ else ["--here"]
         self._words += _hash_seed_words(keywords.get("env_file"))
         for keyword, value in keywords.items():

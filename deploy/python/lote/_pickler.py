@@ -24,6 +24,8 @@ _SPARE_BYTES_MAX = 128 * 1024
 _ALL_SPARES_BYTES_MAX = 2 * 1024 * 1024
 #: The length of cloudpickle's reduction of a class or function that travels by value.
 _BY_VALUE_LENGTH = 6
+#: Every pickle refers to functions of these, which are not the user's.
+_OWN_MODULES = ("lote._", "cloudpickle.")
 _CachedFunction = type(functools.cache(abs))
 
 BufferCallback = Callable[[pickle.PickleBuffer], bool]
@@ -92,7 +94,7 @@ class CallPickler(Pickler):
             return _shared_memory.reduce(value)
 
         reduction = super().reducer_override(value)
-        if kind is FunctionType and reduction is NotImplemented:
+        if kind is FunctionType and reduction is NotImplemented and not str(value.__module__).startswith(_OWN_MODULES):
             self.imported_functions.append(value)
         if not _is_copied_definition(value, reduction):
             return reduction

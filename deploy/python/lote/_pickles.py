@@ -13,29 +13,40 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from types import FunctionType
+from typing import TYPE_CHECKING, NoReturn
 
 from . import _generators, _script
 from ._command import LoteError
 
+if TYPE_CHECKING:
+    from ._pickler import CallPickler
+
+#: A part of this size gets a file, which all calls that have the same part share.
+_FILE_BYTES_MIN = 2 * 1024
 #: An array of this size becomes a part of its own, which all calls that use the array share.
 _SHARED_BYTES_MIN = 64 * 1024
 
 
-@dataclass
-class Part:
-    """A pickle, or the content of a large array in it."""
-
+@dataclass(eq=False)
+class LargePart:
     digest: str
     content: bytes
 
 
-_parts: weakref.WeakValueDictionary[str, Part] = weakref.WeakValueDictionary()
+#: A pickle, or the content of a large array in it.
+Part = bytes | LargePart
+#: The parts of each pickle of a call.
+Pickles = tuple[tuple[Part, ...], ...]
+
+_parts: weakref.WeakValueDictionary[str, LargePart] = weakref.WeakValueDictionary()
 
 
 def part_of(content: bytes | memoryview) -> Part:
     """Copies the content, unless a call that has not been sent yet holds the same."""
+    if len(content) < _FILE_BYTES_MIN:
+        return bytes(content)
     digest = hashlib.sha256(content).hexdigest()
-    return _parts.get(digest) or _parts.setdefault(digest, Part(digest, bytes(content)))
+    return _parts.get(digest) or _parts.setdefault(digest, LargePart(digest, bytes(content)))
 
 
 @dataclass
@@ -43,7 +54,7 @@ class Pickled:
     """A value on its way to a task, and what it contains."""
 
     #: The pickle, followed by its large arrays.
-    parts: list[Part]
+    parts: tuple[Part, ...]
     #: The classes and functions to which an outcome may refer. They have to exist until it is loaded.
     definitions: list[object]
     copied_functions: list[FunctionType]
@@ -53,6 +64,9 @@ class Pickled:
 
 def split(value: object, name: str, suspects: Iterable[tuple[str, object]], known: Iterable[object] = ()) -> Pickled:
     """`known` has the definitions of the call's earlier pickles. An error names the first suspect that is at fault."""
+    if plain := _dumps_plain(value):
+        return Pickled((part_of(plain),), [], [], [], [])
+
     from ._pickler import CallPickler
 
     arrays = []
@@ -72,7 +86,7 @@ def split(value: object, name: str, suspects: Iterable[tuple[str, object]], know
         raise pickle.PicklingError(f"{culprit} of `{name}` cannot be sent: {error}") from error
 
     return Pickled(
-        [part_of(file.getvalue()), *arrays],
+        (part_of(file.getvalue()), *arrays),
         pickler.definitions,
         pickler.copied_functions,
         pickler.imported_functions,
@@ -80,20 +94,27 @@ def split(value: object, name: str, suspects: Iterable[tuple[str, object]], know
     )
 
 
-def script_spares() -> tuple[Part, list[object]]:
+def script_spares() -> tuple[bytes, list[object]]:
     """Returns the pickle of the script's spares, and the definitions in them."""
     from ._pickler import pickle_spares
 
     spares, definitions = pickle_spares()
-    return part_of(pickle.dumps(spares)), definitions
+    return pickle.dumps(spares), definitions
+
+
+def survey(value: object) -> CallPickler:
+    """Finds out what a pickle of this value contains. It is left to `split` to report errors."""
+    from ._pickler import CallPickler
+
+    pickler = CallPickler(io.BytesIO(), keeps_inline=lambda _: False)
+    with suppress(Exception):
+        pickler.dump(value)
+    return pickler
 
 
 def generators_in(value: object) -> list[object]:
     """Returns the random generators whose state a pickle of this value copies."""
-    from ._pickler import CallPickler
-
-    pickler = CallPickler(io.BytesIO(), keeps_inline=lambda _: False)
-    pickler.dump(value)
+    pickler = survey(value)
 
     # NumPy's generators keep their state in another one, which the user has not named.
     inner = {id(getattr(generator, "_bit_generator", None)) for generator in pickler.copied_generators}
@@ -102,11 +123,30 @@ def generators_in(value: object) -> list[object]:
 
 def dumps(outcome: object) -> bytes:
     """Pickles a result or an exception for the caller."""
+    if plain := _dumps_plain(outcome):
+        return plain
+
     from ._pickler import Pickler
 
     file = io.BytesIO()
     Pickler(file, _script.received).dump(outcome)
     return file.getvalue()
+
+
+class _PlainPickler(pickle.Pickler):
+    def reducer_override(self, _value: object) -> NoReturn:
+        raise pickle.PicklingError
+
+
+def _dumps_plain(value: object) -> bytes | None:
+    """Pickles a value that has only built-in types, for which setting up Lote's pickler would take most of the time."""
+    file = io.BytesIO()
+    buffers: list[pickle.PickleBuffer] = []
+    try:
+        _PlainPickler(file, 5, buffer_callback=buffers.append).dump(value)
+    except (pickle.PicklingError, RecursionError):
+        return None
+    return None if buffers else file.getvalue()
 
 
 def _can_pickle(value: object) -> bool:

@@ -15,7 +15,7 @@ import secrets
 import sys
 import threading
 import weakref
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from importlib.machinery import ModuleSpec
 from types import ModuleType
 from typing import Any
@@ -31,6 +31,8 @@ _loading = threading.RLock()
 
 #: The definitions that this task has got from its caller.
 received: list[object] = []
+#: The variables that spares have brought during the current call.
+_from_spares: set[str] = set()
 
 
 def variables() -> dict[str, Any]:
@@ -52,11 +54,11 @@ def token_of(definition: object) -> str:
     return token
 
 
-def replace_main(spares: Spares) -> None:
+def replace_main(spares: Callable[[], Spares]) -> None:
     """Gives this task an empty `__main__`, which loads spares on demand."""
 
     def load_spare(name: str) -> object:
-        spare = spares.get(name)
+        spare = None if name.startswith("__") else spares().get(name)
         if spare is None:
             raise AttributeError(f"module '__main__' has no attribute {name!r}")
         if isinstance(spare, str):
@@ -64,23 +66,33 @@ def replace_main(spares: Spares) -> None:
                 f"`{name}` of your script was not sent with this call, because {spare}. "
                 f"Refer to `{name}` directly in the called function, or move it into a module"
             )
-        return load(spare)
+
+        definition, brought = load(spare, (), list(variables()))
+        _from_spares.update(brought)
+        return definition
 
     main = ModuleType("__main__")
     vars(main).update(__getattr__=load_spare, __spec__=ModuleSpec("__main__", None))
     sys.modules["__main__"] = main
 
 
-def load(content: bytes | bytearray, buffers: Sequence[bytearray] = ()) -> Any:
-    """Loads a pickle from the caller. Each pickle brings global variables, and the first copy of each stays."""
+def forget_spares() -> None:
+    """The script may have changed before the next call."""
+    while _from_spares:
+        variables().pop(_from_spares.pop(), None)
+
+
+def load(content: Any, buffers: Sequence[Any], kept: Collection[str]) -> tuple[Any, set[str]]:
+    """Loads a pickle from the caller, and names the global variables that it has set. Those in `kept` stay."""
     with _loading:
         earlier = dict(variables())
         try:
-            return pickle.loads(content, buffers=buffers)
+            value = pickle.loads(content, buffers=buffers)
         finally:
-            for name, value in earlier.items():
-                if not name.startswith("__"):
-                    variables()[name] = value
+            variables().update({name: earlier[name] for name in kept if name in earlier and not name.startswith("__")})
+
+        changed = (name for name, item in list(variables().items()) if name not in earlier or item is not earlier[name])
+        return value, {name for name in changed if not name.startswith("__")}
 
 
 # Pickles call the following functions when they are loaded.
@@ -124,5 +136,5 @@ def define(
         received.append(definition)
 
     if is_top_level:
-        variables().setdefault(qualname, definition)
+        variables()[qualname] = definition
     return definition

@@ -17,6 +17,10 @@ from ._command import LoteError
 _watched: list[tuple[Any, str, bytes]] = []
 
 
+class PrivateMap(mmap.mmap):
+    """A task's own view of an argument's file. Writing to it changes no file."""
+
+
 def is_writable_array(value: Any) -> bool:
     """Whether writing to this value changes a file or shared memory."""
     array_type = getattr(sys.modules.get("numpy"), "ndarray", None)
@@ -25,7 +29,7 @@ def is_writable_array(value: Any) -> bool:
 
     owner = _owning_array(value)
     memory = owner.base.obj if isinstance(owner.base, memoryview) else owner.base
-    is_copy_on_write = getattr(owner, "mode", None) == "c"
+    is_copy_on_write = getattr(owner, "mode", None) == "c" or isinstance(memory, PrivateMap)
     return isinstance(memory, mmap.mmap) and not is_copy_on_write
 
 
@@ -43,6 +47,13 @@ def refuse_writes(function_name: str) -> None:
                 f"`{function_name}` wrote to {description}, but a call has only a copy of it. "
                 "Return the values, and store them in the calling program"
             )
+
+
+def forget_copies() -> bool:
+    """Returns whether the call had any."""
+    had_copies = bool(_watched)
+    _watched.clear()
+    return had_copies
 
 
 @dataclass

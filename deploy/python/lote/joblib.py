@@ -10,29 +10,35 @@ The import also registers the name, for `joblib.parallel_config("lote", cores=2)
 
 from __future__ import annotations
 
+import itertools
+import logging
 import os
+import threading
+import time
 from collections.abc import Callable, Mapping
-from concurrent.futures import Future, wait
-from contextlib import AbstractContextManager
+from concurrent.futures import CancelledError, Future, InvalidStateError, wait
+from contextlib import AbstractContextManager, suppress
+from functools import partial
+from queue import SimpleQueue
 from typing import Any, NoReturn
 
 import joblib
 from joblib.parallel import FallbackToBackend, ParallelBackendBase, ThreadingBackend, get_active_backend
 
-from ._batch_sender import BatchSender
+from ._call import Call
 from ._command import LoteError
 from ._executor import Executor
 from ._options import Option
-from ._pickles import name_of
+from ._pickles import LargePart, inputs_of, name_of
 
 __all__ = ["backend"]
 
 #: The meaning of `n_jobs=-1`. Some estimators cut their work into this many calls, so it cannot be unlimited.
 _ALL_JOBS = 64
-#: A call whose task has run for this time is long, even if Python and its imports were slow to start.
-_PATIENCE_S = 10
-#: The same for calls that prefer threads, which are usually short.
-_THREADS_PATIENCE_S = 30
+#: joblib keeps `2 * n_jobs` batches open. Together they should hold this much work, and fit in memory.
+_READ_AHEAD_S = 2
+_BATCH_CALLS_MAX = 1_000
+_BATCH_BYTES_MAX = 4 * 1024 * 1024
 #: OpenBLAS, MKL, BLIS and NumExpr also follow the first of these.
 _THREAD_VARIABLES = ("OMP_NUM_THREADS", "NUMBA_NUM_THREADS")
 #: What `Parallel` passes to every backend. The user's own keywords for a backend come with them.
@@ -91,8 +97,6 @@ class _BlockBackend(_ClusterBackend):
         # The later value of a variable counts.
         options["env"] = [_thread_limits(options), options.get("env")]
         self.executor = Executor(**options)
-        #: The functions whose calls have turned out to be long, so that their next run needs no sample.
-        self.long_functions: set[str] = set()
 
     def configure(self, n_jobs: int, parallel: Any, prefer: str | None = None, **keywords: object) -> int:
         active_backend, block_n_jobs = get_active_backend()
@@ -114,7 +118,7 @@ class _BlockBackend(_ClusterBackend):
                 "lote.joblib.backend, and do any set-up in the called function"
             )
 
-        raise FallbackToBackend(LoteBackend(self, _THREADS_PATIENCE_S if prefer == "threads" else _PATIENCE_S))
+        raise FallbackToBackend(LoteBackend(self))
 
     def apply_async(self, func: Any, callback: _Callback) -> NoReturn:
         """Before joblib 1.5, every backend has to define this method."""
@@ -125,47 +129,75 @@ class _BlockBackend(_ClusterBackend):
 
 
 class LoteBackend(_ClusterBackend):
-    """The backend of one `Parallel`. joblib prints the name of this class."""
+    """The backend of one `Parallel`. joblib prints the name of this class.
 
-    def __init__(self, block: _BlockBackend, patience_s: float) -> None:
+    Each of joblib's calls is a call of the executor. An automatic batch only tells joblib how far to read ahead.
+    """
+
+    def __init__(self, block: _BlockBackend) -> None:
         super().__init__(nesting_level=block.nesting_level)
-        self._block = block
-        self._patience_s = patience_s
-        self._sender: BatchSender | None = None
-        #: The open tasks that were submitted without the sender.
-        self._direct_tasks: set[Future[Any]] = set()
+        self._executor = block.executor
+        self._open: set[Future[Any]] = set()
+        self._began = 0.0
+        self._ended_count = 0
+        #: The large parts of the last batch, and how much each call added to those of the batch before.
+        self._last_parts: set[LargePart] = set()
+        self._call_bytes = 1
 
     def configure(self, n_jobs: int, parallel: Any, **_keywords: object) -> int:
         self._parallel = parallel
-        return self.effective_n_jobs(n_jobs)
+        self._n_jobs = self.effective_n_jobs(n_jobs)
+        return self._n_jobs
 
     def start_call(self) -> None:
-        # A timeout is meant for one call, which must not wait for a sample or for the rest of its batch.
-        if self._parallel.batch_size == "auto" and self._parallel.timeout is None:
-            self._sender = BatchSender(
-                self._block.executor, self.get_nested_backend(), self._patience_s, self._block.long_functions
-            )
-        else:
-            self._sender = None
+        self._began = time.monotonic()
+        self._ended_count = 0
+        self._is_aborted = False
+
+        # joblib reads the user's input in its callbacks, which may block. So they must not run in the executor.
+        self._callbacks: SimpleQueue[Callable[[], object] | None] = SimpleQueue()
+        threading.Thread(target=_run_callbacks, args=[self._callbacks], name="lote.joblib", daemon=True).start()
 
     def stop_call(self) -> None:
-        if self._sender is not None:
-            self._sender.stop()
+        self._callbacks.put(None)
 
     def compute_batch_size(self) -> int:
-        return 1 if self._sender is None else self._sender.order_size
+        # A timeout is meant for one call.
+        if self._parallel.timeout is not None:
+            return 1
+
+        calls_ahead = _READ_AHEAD_S * self._ended_count / (time.monotonic() - self._began)
+        return max(
+            1, min(int(calls_ahead / (2 * self._n_jobs)), _BATCH_CALLS_MAX, _BATCH_BYTES_MAX // self._call_bytes)
+        )
 
     def submit(self, func: Any, callback: _Callback) -> Future[Any]:
-        if self._sender is not None:
-            return self._sender.submit(func.items, callback)
+        is_automatic = self._parallel.batch_size == "auto"
+        calls = self._pack_each(func.items) if is_automatic else [self._pack_together(func)]
+        futures = [call.future for call in calls]
 
-        # joblib wraps the user's calls in a batch, which has no name.
-        func.__name__ = name_of(func.items[0][0])
-        future = self._block.executor.submit(func)
-        self._direct_tasks.add(future)
-        future.add_done_callback(self._direct_tasks.discard)
-        future.add_done_callback(callback)
-        return future
+        batch: Future[Any] = Future()
+        callbacks = self._callbacks
+        batch.add_done_callback(lambda _: callbacks.put(partial(callback, batch)))
+        ended_counts = itertools.count(1)
+
+        def note_end(future: Future[Any]) -> None:
+            self._open.discard(future)
+            self._ended_count += 1
+            error = CancelledError() if future.cancelled() else future.exception()
+            with suppress(InvalidStateError):
+                if error is not None:
+                    batch.set_exception(error)
+                elif next(ended_counts) == len(futures):
+                    batch.set_result([each.result() for each in futures] if is_automatic else future.result())
+
+        self._open.update(futures)
+        for future in futures:
+            future.add_done_callback(note_end)
+        self._executor._driver.add(calls, gathers=True)
+        if self._is_aborted:
+            self._executor._driver.abort(futures)
+        return batch
 
     #: The method's name before joblib 1.5.
     apply_async = submit
@@ -174,10 +206,51 @@ class LoteBackend(_ClusterBackend):
         return out.result()
 
     def abort_everything(self, ensure_ready: bool = True) -> None:
-        """Ends the tasks of this `Parallel`, and leaves the others of the block alone."""
-        tasks = list(self._direct_tasks) if self._sender is None else self._sender.stop()
-        self._block.executor._driver.abort(tasks)
-        wait(tasks)
+        """Ends the calls of this `Parallel`, and leaves the others of the block alone."""
+        self._is_aborted = True
+        futures = list(self._open)
+        self._executor._driver.abort(futures)
+        wait(futures)
+
+    def _pack_each(self, items: list[tuple[Any, tuple[Any, ...], dict[str, Any]]]) -> list[Call]:
+        runner = partial(_run_nested, self.get_nested_backend())
+        calls = []
+        for _, group in itertools.groupby(items, key=lambda item: id(item[0])):
+            rows = list(group)
+            packer = self._executor._packer(runner, rows[0][0])
+            # Libraries pass the methods of estimators, whose generators are meant to be copied.
+            packer.checks_object = False
+            calls += [packer.pack((args, kwargs), inputs_of(function, args, kwargs)) for function, args, kwargs in rows]
+
+        parts = {part for call in calls for pickled in call.pickles for part in pickled if isinstance(part, LargePart)}
+        self._call_bytes = 1 + sum(len(part.content) for part in parts - self._last_parts) // len(calls)
+        self._last_parts = parts
+        return calls
+
+    def _pack_together(self, batch: Any) -> Call:
+        packer = self._executor._packer(_run_batch, batch)
+        packer.name = name_of(batch.items[0][0])
+        packer.checks_object = False
+        return packer.pack(None, ())
+
+
+def _run_callbacks(callbacks: SimpleQueue[Callable[[], object] | None]) -> None:
+    for callback in iter(callbacks.get, None):
+        try:
+            callback()
+        except Exception:
+            logging.getLogger("lote").exception("lote: a callback of joblib has failed")
+
+
+def _run_nested(backend: tuple[Any, int | None], function: Any, arguments: tuple[Any, Any]) -> object:
+    """Runs a call with the backend and `n_jobs` for calls that use joblib themselves."""
+    args, kwargs = arguments
+    with joblib.parallel_config(backend[0], n_jobs=backend[1]):
+        return function(*args, **kwargs)
+
+
+def _run_batch(batch: Callable[[], object], _arguments: None) -> object:
+    return batch()
 
 
 joblib.register_parallel_backend("lote", _BlockBackend)

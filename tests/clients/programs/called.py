@@ -1,7 +1,9 @@
 """Functions for the tests of executors. They are apart from the tests, so that a task need not import pytest."""
 
+import os
 import subprocess
 import threading
+from pathlib import Path
 
 
 class Diverged(Exception):
@@ -12,6 +14,30 @@ class DivergedAt(Exception):
     def __init__(self, step, loss):
         super().__init__(f"loss {loss} at step {step}")
         self.step = step
+
+
+class Tally:
+    total = 0
+
+    def add(self, number):
+        self.total += number
+        return self.total
+
+
+def counted(number, action=None):
+    """Leaves a file for each run, and returns the process."""
+    Path(f"{number}.{os.urandom(4).hex()}-run").touch()
+    print("call", number)
+    if action:
+        action()
+    return os.environ["LOTE_ATTEMPT"]
+
+
+def leave_traces():
+    import programs.sets_a_variable  # noqa: F401
+
+    os.environ["TRACE"] = "left"
+    os.chdir("/")
 
 
 def throw(kind, *args):

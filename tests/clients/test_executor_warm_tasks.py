@@ -1,0 +1,243 @@
+"""Short calls of `lote.Executor` share the processes of warm tasks, and each still has its own outcome."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import socket
+import subprocess
+import sys
+import threading
+from collections import Counter
+from concurrent import futures
+from functools import partial
+from pathlib import Path
+
+import lote
+import pytest
+from executor_project import cluster_for_calls, enter_project
+from harness.promises import NOTHING_IS_LOST, RIGHTS_ARE_KEPT, promise
+from lote._channel import Channel
+from lote._ranges import format_ranges, parse_ranges
+from lote_cluster import wait_for
+from programs.called import Tally, after, counted, leave_traces
+
+pytestmark = pytest.mark.once
+cluster = pytest.fixture(cluster_for_calls, scope="module", name="cluster")
+
+CALLS = 300
+#: Far enough into a job that a warm task gets this call.
+MIDDLE = 200
+
+
+@pytest.fixture(autouse=True)
+def project(cluster, tmp_path, monkeypatch):
+    enter_project(cluster, tmp_path, monkeypatch)
+    # A busy machine must not split a burst, or end an idle task.
+    monkeypatch.setattr("lote._driver._GATHER_S", 0.5)
+    monkeypatch.setattr("lote._link._IDLE_S", 4)
+
+
+def runs() -> Counter[int]:
+    return Counter(int(path.stem) for path in Path().glob("*.*-run"))
+
+
+def repeated() -> set[int]:
+    return {number for number, count in runs().items() if count > 1}
+
+
+def job_named(cluster, name: str) -> dict:
+    def find():
+        return json.loads(cluster.lote("job", "list", "--name", name, "--output", "json"))["jobs"]
+
+    return json.loads(cluster.lote("job", "show", wait_for(f"the job {name}", find)[-1]["id"], "--output", "json"))
+
+
+def warm_up(pool) -> int:
+    """Returns the process of a task that waits for further calls."""
+    return wait_for(
+        "a warm task", lambda: (found := pool.submit(os.getpid).result()) == pool.submit(os.getpid).result() and found
+    )
+
+
+def submit_all(pool, special: dict) -> list[futures.Future]:
+    return [pool.submit(counted, number, special.get(number)) for number in range(CALLS)]
+
+
+def test_ranges_are_read_as_they_are_written():
+    for numbers, text in [(set(), ""), ({7}, "7"), ({1, 2, 3, 9, 11, 12}, "1-3,9,11-12")]:
+        assert (format_ranges(numbers), parse_ranges(text)) == (text, numbers)
+
+
+def test_a_map_of_short_calls_takes_few_processes_and_ends_as_a_successful_job(cluster):
+    with lote.Executor(name="short") as pool:
+        processes = []
+        for number, process in enumerate(pool.map(counted, range(CALLS))):
+            assert list(Path().glob(f"{number}.*-run"))
+            processes.append(process)
+
+    assert runs() == Counter(range(CALLS))
+    assert len(set(processes)) < CALLS / 4
+    assert not list(Path().glob(".lote-calls-*"))
+
+    job = job_named(cluster, "short")
+    assert (job["succeeded"], job["failed"], job["active"]) == (CALLS, 0, 0)
+    assert f"call {MIDDLE}\n" in cluster.lote("logs", job["job"], str(MIDDLE + 1))
+    assert sorted(cluster.lote("logs", job["job"], "--all").splitlines()) == sorted(f"call {n}" for n in range(CALLS))
+
+
+def test_an_exception_a_crash_and_a_long_call_affect_only_their_own_futures(gate):
+    special = {
+        MIDDLE: partial(divmod, 1, 0),
+        MIDDLE + 20: partial(os._exit, 9),
+        MIDDLE + 40: partial(after, gate.words),
+    }
+    with lote.Executor() as pool:
+        calls = submit_all(pool, special)
+        assert not futures.wait(calls[: MIDDLE + 40] + calls[MIDDLE + 41 :], 60).not_done
+        gate.open()
+
+    errors = {number: type(call.exception()) for number, call in enumerate(calls) if call.exception()}
+    assert errors == {MIDDLE: ZeroDivisionError, MIDDLE + 20: lote.TaskError}
+    assert len(runs()) == CALLS and repeated() <= {MIDDLE + 20}
+
+
+def test_only_the_call_that_raises_is_retried():
+    with lote.Executor(retries=1) as pool:
+        calls = submit_all(pool, {MIDDLE: partial(divmod, 1, 0)})
+    assert [number for number, call in enumerate(calls) if call.exception()] == [MIDDLE]
+    assert repeated() == {MIDDLE}
+
+
+def test_a_later_call_sees_only_modules_and_the_scripts_variables_of_earlier_calls():
+    with lote.Executor() as pool:
+        process = warm_up(pool)
+        pool.submit(leave_traces).result()
+        seen = pool.submit(lambda: (os.getpid(), os.getcwd(), os.getenv("TRACE"), os.getenv("SET_BY_AN_IMPORT")))
+        assert seen.result() == (process, os.getcwd(), None, "yes")
+        assert set(pool.map(Tally().add, [1] * 50)) == {1}
+
+
+SCRIPT_THAT_CHANGES = """
+import lote, pickle
+RATE = MODEL = None
+def model():
+    global MODEL
+    MODEL = MODEL or print("loaded", file=open("loads", "a")) or 1
+    return MODEL
+def rate(): return RATE
+def scaled(factor): return lambda: factor * RATE
+
+with lote.Executor() as pool:
+    for RATE in (1, 2, 3):
+        print(pool.submit(rate).result(), pool.submit(scaled(10)).result())
+    class Late: pass
+    print(pool.submit(lambda saved: type(pickle.loads(saved)).__name__, pickle.dumps(Late())).result())
+    print(sum(pool.submit(model).result() for _ in range(40)), len(open("loads").readlines()) < 20)
+"""
+
+
+def test_a_warm_task_keeps_a_model_but_follows_changes_of_the_script():
+    Path("script.py").write_text(SCRIPT_THAT_CHANGES)
+    printed = subprocess.check_output([sys.executable, "script.py"], text=True)
+    assert printed == "1 10\n2 20\n3 30\nLate\n40 True\n"
+
+
+def test_no_cancelled_call_runs(gate):
+    with lote.Executor(max_parallel=1) as pool:
+        calls = submit_all(pool, {5: partial(after, gate.words)})
+        wait_for("the long call", gate.waiting)
+        cancelled = {number for number, call in enumerate(calls) if number % 2 and call.cancel()}
+        assert not futures.wait([calls[number] for number in cancelled], 60).not_done
+        gate.open()
+    assert cancelled and runs() == Counter(set(range(CALLS)) - cancelled)
+
+
+def test_a_later_call_ends_with_its_warm_tasks_job_or_with_the_executor(cluster, gate):
+    with lote.Executor(name="cancelled-while-warm") as pool:
+        warm_up(pool)
+        job = pool.submit(os.getenv, "AZ_BATCH_JOB_ID").result()
+        call = pool.submit(after, gate.words)
+        wait_for("the call", gate.waiting)
+        cluster.lote("cancel", job)
+        assert isinstance(call.exception(), lote.TaskError)
+        wait_for("its end", lambda: not gate.waiting())
+
+        warm_up(pool)
+        call = pool.submit(after, gate.words)
+        wait_for("the second call", gate.waiting)
+        pool.terminate()
+    assert isinstance(call.exception(), futures.CancelledError)
+    wait_for("its end", lambda: not gate.waiting())
+
+
+def test_a_restarted_cluster_loses_no_result_and_repeats_no_finished_call(own_cluster, gate):
+    cluster = own_cluster("warm-outage", workers=1)
+    cluster.start()
+    with lote.Executor(data_dir=cluster.data_dir, max_parallel=1) as pool:
+        calls = submit_all(pool, {MIDDLE: partial(after, gate.words)})
+        wait_for("the long call", gate.waiting)
+        cluster.stop()
+        gate.open()
+        cluster.start()
+
+    with promise(NOTHING_IS_LOST):
+        assert all(call.result() for call in calls)
+    assert len(runs()) == CALLS and repeated() <= {MIDDLE}
+
+
+def test_a_broken_connection_loses_no_result_and_repeats_no_call(gate):
+    with lote.Executor(max_parallel=1) as pool:
+        calls = submit_all(pool, {MIDDLE: partial(after, gate.words)})
+        wait_for("the long call", gate.waiting)
+        for link in [link for job in list(pool._driver._due) for link in job.links.values()]:
+            link.close()
+        gate.open()
+
+    with promise(NOTHING_IS_LOST):
+        assert all(call.result() for call in calls)
+    assert runs() == Counter(range(CALLS))
+
+
+def test_borrowed_tasks_run_after_their_program_has_died(cluster, gate):
+    program = f"""
+import lote
+from programs.called import after, counted
+from functools import partial
+with lote.Executor(name="orphaned", max_parallel=1) as pool:
+    pool.map(counted, range(12), [None] * 8 + [partial(after, {gate.words})] + [None] * 3)
+"""
+    with subprocess.Popen([sys.executable, "-c", program]) as python:
+        wait_for("the long call", gate.waiting)
+        python.send_signal(signal.SIGKILL)
+    gate.open()
+
+    wait_for("the end of the job", lambda: job_named(cluster, "orphaned")["succeeded"] == 12, 60)
+    assert runs() == Counter(range(12))
+
+
+def test_a_connection_without_the_jobs_key_gets_nothing():
+    def authenticate_task():
+        with pytest.raises(ConnectionError):
+            Channel(task_end).authenticate("the job's key", 7, is_task=True)
+        refusals.append("task")
+
+    refusals = []
+    task_end, other_end = socket.socketpair()
+    with task_end, other_end, promise(RIGHTS_ARE_KEPT):
+        task = threading.Thread(target=authenticate_task)
+        task.start()
+        with pytest.raises(ConnectionError):
+            Channel(other_end).authenticate("another key", 7, is_task=False)
+        task.join()
+        assert refusals == ["task"]
+
+
+def test_ranges_of_tasks_are_cancelled_with_one_command(cluster):
+    cluster.lote("submit", "--id", "ranges", "--hold", "--array", "0001-3000", "true")
+    assert "cancelling 2490 of the tasks" in cluster.lote("cancel", "ranges", "11-2500")
+    assert "cancelling 12 of the tasks" in cluster.lote("cancel", "ranges", "1-20,2999-4000")
+
+    job = json.loads(cluster.lote("job", "show", "ranges", "--output", "json"))
+    assert (job["active"], job["failed"]) == (498, 2502)
