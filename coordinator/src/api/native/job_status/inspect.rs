@@ -222,6 +222,7 @@ fn describe_task(
         restarts: cluster.restart_count(task),
         restarted_because: cluster.restart_cause(task.key).map(|cause| cause.to_string()),
         failure: failure.map(|failure| format!("{}: {}", failure.code, failure.message)),
+        ran_in: cluster.ran_in(task.key).map(|warm_task| warm_task.id.to_string()),
         attempts_given: task.attempt.0,
         attempts: Vec::new(),
         input: None,

@@ -118,6 +118,7 @@ pub(in crate::api::native) fn latest_attempt(
             Some(AwaitedEnd::Closed),
         ) => "the node has not confirmed that the attempt has ended",
         (TaskPlace::Ready | TaskPlace::Waiting { .. } | TaskPlace::Dependent, _) => return None,
+        (TaskPlace::Borrowed { .. }, _) => return None,
         (TaskPlace::Assigned { .. } | TaskPlace::Preparing { launched: true, .. }, _) => {
             "assigned to the node, but not started yet"
         }
