@@ -15,6 +15,7 @@ pub(crate) mod health;
 pub mod pipeline;
 pub(crate) mod private_containers;
 pub(crate) mod problem;
+pub(crate) mod read_lists;
 pub(crate) mod recipes;
 pub(crate) mod report;
 pub(crate) mod secret;
@@ -141,5 +142,6 @@ pub(crate) fn is_edited(name: &str, blob: &BlobRecord) -> bool {
 pub(crate) fn result_file(name: &str, blob: &BlobRecord) -> Option<ResultFile> {
     let stamp = stamp_of(blob)?;
     let bytes = blob.content.length;
-    Some(ResultFile { name: name.to_owned(), bytes, serial: blob.version.etag, stamp })
+    let reads = StampExtras::find(&blob.metadata).reads;
+    Some(ResultFile { name: name.to_owned(), bytes, serial: blob.version.etag, stamp, reads })
 }

@@ -394,9 +394,9 @@ def test_two_folders_that_begin_one_name_at_once_never_get_each_others_results(u
                 assert [path.read_text().strip() for path in folder.glob("out/in/*")] == [folder.name] * 4
 
 
-def test_a_stage_keeps_its_locale_and_notices_its_programs(ann):
+def test_an_unobserved_stage_keeps_its_locale_and_notices_its_programs(ann):
     ann("lote up --detach")
-    stage = "lote make numbers --array 1-%d --store-in ./out --store {} 'echo $LANG >{}'"
+    stage = "lote make numbers --no-observe --array 1-%d --store-in ./out --store {} 'echo $LANG >{}'"
     ann(f"LANG=C {stage % 1}")
     assert "locale of its earlier tasks" in ann(f"LANG=POSIX {stage % 2}")
     assert ann("cat out/1 out/2").split() == ["C", "C"]
@@ -409,7 +409,7 @@ def test_a_stage_keeps_its_locale_and_notices_its_programs(ann):
 
     # The tool replaces itself while it runs, as a `git checkout` might.
     ann("""printf '#!/bin/sh\\ntouch $1; if rm %s/switch; then echo >>$0; fi\\n' ~ >tool; chmod +x tool""")
-    changing = 'lote make changing --store o "$PWD/tool o"'
+    changing = 'lote make changing --no-observe --store o "$PWD/tool o"'
     assert "tool` has changed while" in ann(f"cp tool original; touch ~/switch; {changing}", 1)
     assert "1 to run" in ann(f"cp original tool; {changing}")
     assert re.search("the program `.*/tool`", ann(f"echo >>tool; {changing}"))
@@ -609,7 +609,7 @@ def test_the_stages_of_version_17_run_nothing_after_the_upgrade(own_cluster, tmp
     cluster.stop()
     cluster.start()
     wait_for("version 18", lambda: json.loads(cluster.lote("status", "--output=json"))["version"]["cluster"] >= 18)
-    assert all(", 0 to run" in user(stage) for stage in (LOUD, BOOK))
+    assert all(", 0 to run" in user(stage.replace(" --store ", " --no-observe --store ", 1)) for stage in (LOUD, BOOK))
 
     user("storage rm lote:texts@@/a")
     assert make_book(user) == "B\n"

@@ -52,4 +52,4 @@ def test_no_stage_of_the_last_release_runs_again(own_cluster, tmp_path, monkeypa
     shutil.rmtree(user.folder / "config")
     user.person = Person(cluster, tmp_path, user.folder.name, user.id)
     for stage in STAGES:
-        assert " 0 to run" in user(stage.replace(" --store ", " --dry-run --store ", 1)), stage
+        assert " 0 to run" in user(stage.replace(" --store ", " --dry-run --no-observe --store ", 1)), stage

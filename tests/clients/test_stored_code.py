@@ -32,10 +32,11 @@ def program():
         yield path
 
 
-def test_a_retry_with_a_changed_program_is_not_current(lab, user, program):
+def test_an_unobserved_retry_with_a_changed_program_is_not_current(lab, user, program):
     user.upload("in@@", {"a": "good", "b": "odd"})
     program.write_text('#!/bin/sh\ngrep -q good "$1" && echo old >"$1.out"\n')
-    job = f"submit --id work@@ --resume --wait --each lote:in@@/ --store {{}}.out --store-in lote:out@@ {program} {{}}"
+    job = "submit --id work@@ --no-observe --resume --wait --each lote:in@@/ --store {}.out --store-in lote:out@@"
+    job += f" {program} {{}}"
 
     as_user = ["env", f"XDG_CONFIG_HOME={user.folder / 'config'}", binary()]
     with Terminal(lab, *job.replace("@@", str(user.id)).split(), program=as_user, size=(24, 200)) as terminal:
@@ -51,23 +52,23 @@ def test_a_retry_with_a_changed_program_is_not_current(lab, user, program):
     assert user.files("all@@") == {"all": "new\nnew\n"}
 
 
-def test_a_stage_is_not_current_if_its_program_changes_while_it_runs(user, program):
+def test_an_unobserved_stage_is_not_current_if_its_program_changes_while_it_runs(user, program):
     newer = program.with_name("newer")
     newer.write_text('#!/bin/sh\necho new >"$1.out"\n')
     newer.chmod(0o755)
     program.write_text(f'#!/bin/sh\necho old >"$1.out"; mv {newer} {program}\n')
     program.parent.chmod(0o777)
 
-    stage = f"make work@@ --array 1-2 --max-parallel 1 --store {{}}.out '{program} {{}}'"
+    stage = f"make work@@ --no-observe --array 1-2 --max-parallel 1 --store {{}}.out '{program} {{}}'"
     assert f"`{program}` has changed while" in user(stage, 1)
     user(stage)
     assert user.files("work@@") == {"1.out": "new\n", "2.out": "new\n"}
 
 
-def test_a_stage_is_not_current_if_its_program_is_deleted_while_it_runs(user, program):
+def test_an_unobserved_stage_is_not_current_if_its_program_is_deleted_while_it_runs(user, program):
     program.write_text(f"#!/bin/sh\necho old >out; rm {program}\n")
     program.parent.chmod(0o777)
-    assert f"`{program}` has changed while" in user(f"make work@@ --store out {program}", 1)
+    assert f"`{program}` has changed while" in user(f"make work@@ --no-observe --store out {program}", 1)
 
 
 def test_the_retry_of_a_flaky_task_is_silent(user, program):
@@ -88,30 +89,21 @@ def write_script(user, line: str) -> None:
     script.chmod(0o755)
 
 
-def test_a_wider_array_warns_about_the_old_shards(user):
+def test_a_wider_array_runs_the_old_shards_again(user):
     user.upload("in@@", {"numbers": "1\n2\n3\n4\n"})
     job = "submit --id shards@@ --resume --wait --input lote:in@@/ --store {}.part --store-in lote:out@@"
 
-    write_script(user, 'echo "one of $SLURM_ARRAY_TASK_COUNT tasks"\ntouch $SLURM_ARRAY_TASK_ID.part')
-    assert "warning" not in user(f"{job} --array 0 ./shard.sh") + user(f"{job} --array 0-1 ./shard.sh")
-    assert user.show("lote:out@@/0.part")["state"] == "current"
-
     write_script(user, 'awk "NR % $SLURM_ARRAY_TASK_COUNT == $SLURM_ARRAY_TASK_ID" numbers >$SLURM_ARRAY_TASK_ID.part')
-    assert "warning" not in user(f"{job} --array 0-1 ./shard.sh")
-    for options in ["--dry-run", "", ""]:
-        said = user(f"{job} {options} --array 0-3 ./shard.sh")
-        assert "different for 2 of its tasks" in said, said
-    assert "--as-is" in user(MERGE, 1)
-    assert [user.show(f"lote:out@@/{shard}.part")["state"] for shard in (0, 3)] == ["outdated", "current"]
-
-    advice = re.search("`(--env LOTE_DIVISION=.*?)`", said)[1]
-    assert "warning" not in user(f"{job} {advice} --array 0-3 ./shard.sh") + user(MERGE)
+    user(f"{job} --array 0-1 ./shard.sh")
+    said = user(f"{job} --array 0-3 ./shard.sh")
+    assert "4 to run" in said and "SLURM_ARRAY_TASK_COUNT has changed" in said, said
+    assert "warning" not in said + user(MERGE)
     assert user.files("all@@") == {"all": "1\n2\n3\n4\n"}
 
 
 def test_a_trial_with_another_variable_does_not_hide_the_old_shards(user):
     write_script(user, "echo $SLURM_ARRAY_TASK_COUNT >$SLURM_ARRAY_TASK_ID.part")
-    job = "submit --id shards@@ --resume --wait --store {}.part --store-in lote:out@@"
+    job = "submit --id shards@@ --no-observe --resume --wait --store {}.part --store-in lote:out@@"
     user(f"{job} --array 0-1 ./shard.sh")
     user(f"{job} --array 0 --env DEBUG=1 ./shard.sh")
     assert "different for 1 of its tasks" in user(f"{job} --array 0-3 ./shard.sh")

@@ -56,7 +56,7 @@ def test_results_of_a_local_run_are_stored_or_named(project):
 
     build = f"{SUBMIT} --id build --store-in lote:built --shell 'test -e ref/a || touch ref/a ref/b; touch ref/c'"
     assert "only if a task writes them: ref/a, ref/b" in project(f"{build} --store '*/?' --dry-run")
-    assert re.search(r"warning: .*add to \.loteignore: `/ref/\*`", project(f"{build} --store ref/"))
+    assert "only if a task writes them: ref/a, ref/b" in project(f"{build} --store ref/")
     assert "stored 3 files" in project(f"echo '/ref/*' >.loteignore; {build} --store ref/")
 
 
@@ -74,7 +74,7 @@ def test_healthy_projects_get_no_warning(project):
     for name, files in HEALTHY_LAYOUTS.items():
         for path in (project.path.parent / name / file for file in files.split()):
             path.parent.mkdir(parents=True, exist_ok=True)
-            path.write_text("[tool.uv.workspace]\n" if name == "uv-workspace" else "")
+            path.touch()
         assert "warning" not in project(f"cd ../{name}; {SUBMIT} --dry-run {job}"), name
 
 
@@ -93,41 +93,9 @@ def test_a_folder_that_the_user_may_not_enter_is_named_and_its_stored_files_stay
     assert project("cat ../names").split() == ["names", "version"]
 
 
-def test_the_advice_about_files_can_be_pasted(project):
-    count = f"{COUNT} --shell 'wc -l <{{}} >out/{{.}}.count'"
-    assert "warning" not in project(f"mkdir out; {count}")
-
-    said = project(f"lote storage cp lote:counts .; cp ../data/a.txt .; {count} --dry-run")
-    lines = re.findall(r"`(/.*?)`", re.search(r"add to \.loteignore: (.*)", said)[1])
-    assert lines == ["/a.txt", "/out/*"], said
-    (project.path / ".loteignore").write_text("\n".join(lines))
-    said = project(f"echo edited >version; {count}")
-    assert "3 to run" in said and "warning" not in said, said
-
+def test_skipped_hidden_files_are_named(project):
     image = "--shell 'mkdir image; touch image/0 image/.zarray'"
     tree = f"lote submit -n --id tree --resume --wait --store-in lote:trees {image} --store"
     assert "hidden files, 1 of them in" in project(f"{tree} 'image/**'")
     said = project(f"{tree} image/")
     assert "stored 2 files" in said and "warning" not in said, said
-
-
-def test_the_advice_about_code_can_be_pasted(project):
-    project("mkdir src ../other; echo 'N = 1' >src/own.py; echo 'N = 2' >../other/far.py")
-    project("echo 'import own, far; print(own.N + far.N)' >run.py")
-
-    def follow_advice(variables: str, options: str, expected: str) -> str:
-        said = project(f"{variables}; {SUBMIT} --id sum --store sum --store-in lote:sums --dry-run {options}")
-        [advice] = re.findall(r"warning: .*; add `(.*)`", said)
-        assert advice == expected, said
-        return f"{advice} {options}"
-
-    variables = "export PYTHONPATH=$PWD/src:$(dirname $PWD)/other"
-    options = follow_advice(variables, "--shell '/usr/bin/python3 run.py >sum'", "--env PYTHONPATH")
-    options = follow_advice(variables, options, f"--with {project.path.parent}/other")
-    project("touch pyproject.toml; echo '[tool.uv.workspace]' >../pyproject.toml")
-    options = follow_advice(variables, options, f"--with {project.path.parent}")
-
-    job = f"{variables}; {SUBMIT} --id sum --store sum --store-in lote:sums {options}"
-    assert "warning" not in project(job)
-    assert "1 to run" in project(f"echo 'N = 40' >../other/far.py; {job}")
-    assert project("lote storage cp lote:sums/sum ~/sum >/dev/null; cat ~/sum") == "41\n"

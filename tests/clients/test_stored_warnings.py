@@ -1,8 +1,6 @@
-"""A stored job says which local files it neither sends nor compares, and when its inputs are copied too often."""
+"""A stored job says when its inputs are copied too often."""
 
 from __future__ import annotations
-
-import venv
 
 import pytest
 import stored_job_user
@@ -12,40 +10,6 @@ pytestmark = pytest.mark.once
 
 lab = stored_job_user.lab
 user = stored_job_user.user
-
-
-def test_a_resume_names_the_paths_that_it_does_not_compare(user):
-    user.upload("in@@", {"a": "text"})
-    script = user.folder / "count.awk"
-    script.write_text("old")
-    job = (
-        f"submit --id named@@ --resume --wait --each lote:in@@/ --store out --env TOOLS={user.folder} "
-        "--shell 'echo {} $TOOLS/count.awk /tmp /etc/passwd >out'"
-    )
-    assert "warning" not in user(job)
-    assert f"without comparing `{script}`, which".replace(str(user.id), "@@") in user(job)
-
-    advised = f"{job} --file {script}"
-    assert "warning" not in user(advised) + user(advised)
-    script.write_text("new")
-    assert "1 to run" in user(advised)
-
-
-def test_a_submission_names_the_code_that_stays_behind(user):
-    user.upload("in@@", {"a": "text", "ref": "text"})
-    venv.create(user.folder / ".venv", symlinks=True)
-    (user.folder / "predict.py").write_text("import os, features")
-    (user.folder / "features.py").write_text("from units import metre")
-    for name in ["units.py", "unrelated.py", "model", "ref", "a.out"]:
-        (user.folder / name).touch()
-    job = "submit --dry-run --input lote:in@@/ref --store '*.out'"
-    words = "predict.py --model=model ref a.out"
-
-    said = user(f"{job} .venv/bin/python {words}")
-    assert "the Python environment `.venv` is not sent" in said
-    assert "imports `features.py`, `units.py`, which" in said
-    assert "names `model`, which" in said
-    assert "warning" not in user(f"{job} --file features.py units.py model -- /usr/bin/python3 {words}")
 
 
 def test_the_check_of_earlier_stages_ends_at_a_plain_job(user):

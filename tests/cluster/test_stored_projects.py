@@ -43,18 +43,18 @@ STEPS = [
     ("test -d lib/__pycache__", 0, "left out of the project: __pycache__, merged, photos, scores;"),
     ("find . ~/source -name __pycache__ -prune -exec rm -r {} +", 0, ""),
     ("date | tee run.log >nohup.out", 0, "nohup.out, run.log"),
-    ("touch predict.py model; mkdir empty", 0, ""),
+    ("touch predict.py model", 0, ""),
     ("cp predict.py predict.py~; touch .predict.py.swp; mkdir .idea; touch .idea/x", 0, ".idea"),
     ("lote storage cp ./plugins lote:backup", 0, ""),
     ("PATH=$PATH:/opt/another-login", 0, ""),
     ("echo 4 >photos/4.jpg; lote storage cp ./photos lote:photos", 1, "new: 1"),
-    ("echo N = 22 >lib/features.py", 4, "project: lib/features.py\n"),
-    ("echo 3 >model", 4, "project: model\n"),
-    ("echo 5 >plugins/b", 4, "plugins/b (new); if tasks do not read the new files"),
-    ("rm plugins/a", 4, "project: plugins/a (removed)\n"),
-    ("echo N = 66 >~/source/editable.py", 4, "project: ~/source/editable.py\n"),
-    ("echo N = 77 | tee .venv/lib/*/site-packages/installed.py", 4, "site-packages/installed.py\n"),
-    ("echo text >README", 4, "as in `/README`"),
+    ("echo N = 22 >lib/features.py", 4, "`lib/features.py` has changed"),
+    ("echo 3 >model", 4, "`model` has changed"),
+    ("echo 5 >plugins/b", 4, "`plugins/b` has appeared"),
+    ("rm plugins/a", 4, "`plugins/a` has been removed"),
+    ("echo N = 66 >~/source/editable.py", 4, "`~/source/editable.py` has changed"),
+    ("echo N = 77 | tee .venv/lib/*/site-packages/installed.py", 4, "site-packages/installed.py` has changed"),
+    ("echo text >README", 0, "`README` has appeared"),
     ("echo text >notes; echo /notes >>.loteignore", 0, ""),
     ("true", 0, ""),
 ]
@@ -72,7 +72,6 @@ def test_each_resume_runs_what_has_changed_and_equals_a_local_run(anna):
     subprocess.run([*pip, "install", "-q", "--no-compile", "numpy"], check=True)
     subprocess.run(["chown", "-Rh", f"--reference={anna.project}", anna.project], check=True)
 
-    assert "add to .loteignore: `/photos/*`" in anna(f"{SUBMIT} --dry-run {SCORES}")
     anna("printf '/photos\\n/scores\\n/merged\\n' >.loteignore")
 
     places = itertools.cycle(machines(anna))
@@ -80,7 +79,8 @@ def test_each_resume_runs_what_has_changed_and_equals_a_local_run(anna):
         submit = f"{SUBMIT} {next(places)}"
         said = anna(f". .venv/bin/activate; {change}; {submit} {SCORES}; {submit} {MERGE}; {LOCAL_RUN}")
 
-        expected = [] if tasks is None else [str(tasks), str(min(tasks, 1))]
+        # The merge lists the project, so any new name there concerns it.
+        expected = [] if tasks is None else [str(tasks), str(int(tasks > 0 or "README" in change))]
         assert re.findall(r"(\d+) to run", said) == expected, f"{change}: {said}"
         assert words in said and "warning" not in said, f"{change}: {said}"
 
@@ -102,7 +102,7 @@ def test_tasks_see_only_the_project_and_change_nothing_in_it(anna, folder):
     assert "1 to run (new: 1)" in anna(f"echo 3,4 >>rows.csv; {job}")
     assert "0 to run" in anna(f"touch lib/a; {job}")
     assert "resume-2" not in anna("lote job list --output json")
-    assert "changed in the project: lib/a\n" in anna(f"echo two >lib/a; {job} --dry-run")
+    assert "`lib/a` has changed" in anna(f"echo two >lib/a; {job} --dry-run")
     assert "state: current" in anna("lote show lote:out1/3/a")
 
     single = f"lote submit --wait {place} --store-in lote:single --store out"
@@ -110,8 +110,6 @@ def test_tasks_see_only_the_project_and_change_nothing_in_it(anna, folder):
     assert "the input `lib/a` differs" in anna(
         f"lote storage cp ./gone lote:clash/lib/a; {single} --with . --input lote:clash/ touch out", 1
     )
-    assert "`.hidden/x`, which the project leaves out" in anna(f"{single} --with . --dry-run cp .hidden/x out")
-    assert "`lib/a`, which tasks will not find" in anna(f"{single} --with lib --dry-run cp lib/a out")
     for option in ["--sync .", "--bring never", "--folder lib", "--image x", "--stdout x", "--here"]:
         assert option.split()[0] in anna(f"{single} --with . {option} true", 1)
     anna(f'{single} --with lib --shell "test ! -e gone && mv $PWD/lib/a out"; test -e lib/a')
@@ -120,7 +118,7 @@ def test_tasks_see_only_the_project_and_change_nothing_in_it(anna, folder):
     wait_for("the stages' removal", lambda: not any(list(folder.rglob(pattern)) for pattern in leftovers))
 
 
-def test_code_outside_a_project_is_sent_or_named(person):
+def test_code_outside_a_project_is_sent(person):
     person("""
         /usr/bin/python3 -m venv --without-pip .venv; mkdir ~/egg ~/listed ~/linked ~/sourced ~/logs
         touch ~/sourced/settings; echo old | tee ~/egg/code >~/logs/access.log
@@ -128,10 +126,9 @@ def test_code_outside_a_project_is_sent_or_named(person):
         cd .venv/lib/*/site-packages; printf '%s\\n.' ~/egg >e.egg-link; echo ~/listed >a.pth; ln -s ~/linked .
     """)
     job = f"{SUBMIT} --with ~/logs --id outside --store out --store-in lote:outside sh run.sh"
-    said = person(job)
-    assert "imports from ~/linked, ~/listed, which" in said and "/sourced/settings`, which" in said, said
+    person(job)
 
-    assert "changed in the project: ~/egg/code" in person(f"echo new >~/egg/code; {job}")
+    assert "`~/egg/code` has changed" in person(f"echo new >~/egg/code; {job}")
     person("lote storage cp lote:outside/out ~/outside")
     assert person("cat ~/outside") == "new\nold\n"
 

@@ -12,6 +12,7 @@
 //!
 //! * [`directories`], [`mounts`], [`packages`]: the directories, shares and application packages.
 //! * [`fetch`], [`unpack`], [`sent_files`]: download the input files, unpack them and check hashes.
+//! * [`read_lists`]: stores the lists of what the tasks of stored jobs have read.
 //! * [`stamped_inputs`]: checks that the inputs of a stored job have not changed since its launch.
 //! * [`redirect_output`]: redirects the output to files of the task's user.
 //! * [`upload`], [`pattern`]: upload the output files that match a pattern.
@@ -44,6 +45,7 @@ mod keeper_keys;
 pub(crate) mod mounts;
 pub mod packages;
 mod process_setup;
+pub(crate) mod read_lists;
 pub(crate) mod redirect_output;
 mod registry_auth;
 mod sent_files;

@@ -1,5 +1,6 @@
 //! The context that a host's actors share. It holds no state of a node or an attempt.
 
+use crate::attempt::read_lists::ReadLists;
 use crate::azure_proxy::TaskProxies;
 use crate::disk::health::WorkerDisk;
 use crate::disk::layout::NodeLayout;
@@ -94,6 +95,7 @@ pub struct HostContext {
     pub hooks: Arc<HookRunner>,
     pub known_folders: KnownFolders,
     pub folders: Arc<SnapshotStore>,
+    pub(crate) read_lists: ReadLists,
     pub(crate) usage_recorder: UsageRecorder,
     pub(crate) temporary: Option<TemporaryHandle>,
     /// Whether tasks are held to the cores that they have reserved.

@@ -26,7 +26,8 @@
 //! * [`snapshots`]: runs tasks in a snapshot of their folder, and stores their changes.
 //! * [`transfer`]: downloads and uploads files, and shares their chunks with other workers.
 //! * [`terminals`]: the terminals of `lote shell`.
-//! * [`machine`]: cores, memory and GPUs, the clocks, the network address and the container runtime.
+//! * [`machine`]: cores, memory and GPUs, the clocks, the network address and the container
+//! runtime.
 //! * [`users`]: the users that tasks run as, and the ownership of files.
 //! * [`disk`]: the layout, the health and the free space of the data folder.
 //! * [`spans`]: keeps the ids of a node or an attempt on its log lines.
@@ -270,6 +271,7 @@ impl Worker {
         // The disk's health and its free space.
         let disk = startup::monitor_disk(&config.data_dir, is_local_cluster)?;
         let reclaimer = startup::start_reclaimer(&config, &store, disk.clone(), disk_bytes);
+        background.spawn(Arc::clone(&reclaimer).keep_disposing(is_local_cluster));
         background.spawn(disk_report::run(
             disk.monitor.clone(),
             network.clone(),

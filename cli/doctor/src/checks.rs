@@ -162,11 +162,26 @@ async fn check_machine(target: &CheckTarget<'_>, arguments: &DoctorArguments) {
         target.record(DoctorCheck::Write, writable_folders::check(target).await);
         target.record(DoctorCheck::Script, scripts::check(target).await);
         target.record(DoctorCheck::Snapshot, shared_folder::check_snapshot(target).await);
+        target.record(DoctorCheck::Observe, check_observation(target));
     }
 
     // GPUs come last, because a driver in trouble can take all the remaining time.
     if arguments.includes(Topic::Gpu) {
         gpu::check(target).await;
+    }
+}
+
+fn check_observation(target: &CheckTarget<'_>) -> CheckOutcome {
+    match &target.system.tracing_obstacle {
+        None => CheckOutcome::passed("`lote make` can observe which files a task reads"),
+        Some(reason) => CheckOutcome::warning(
+            format!(
+                "`lote make` cannot observe a task, because {reason}; it compares only what the \
+                 task was sent"
+            ),
+            "allow ptrace and seccomp: set `sysctl kernel.yama.ptrace_scope` to 1 or less, and run \
+             the worker outside any sandbox that forbids them",
+        ),
     }
 }
 

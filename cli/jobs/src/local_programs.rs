@@ -1,4 +1,4 @@
-//! The submitter's own programs that a stored job runs in place. A retry runs them as they are
+//! The submitter's own programs that an unobserved job runs in place. A retry runs them as they are
 //! today, under the stamp of the submission, so it compares them first. `lote make` compares them
 //! when its job has ended.
 

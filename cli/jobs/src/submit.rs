@@ -8,6 +8,7 @@ pub mod expansion;
 mod local_inputs;
 pub mod make;
 pub mod notify;
+mod observation;
 pub mod options;
 pub mod placement;
 mod prepare;
@@ -48,7 +49,9 @@ use lote_terminal::{note, say};
 use lote_types::model::{JobLabel, PackageReference};
 use lote_types::parse::array_ranges::TaskNumbers;
 use lote_types::parse::duration::Seconds;
+use observation::StageObserver;
 use options::list_options::ListArguments;
+use options::observe_options::ObserveArguments;
 use options::resources::ResourceArguments;
 use options::script_options::DirectiveUse;
 use options::start_conditions::AfterSpec;
@@ -92,7 +95,7 @@ pub struct SubmitArguments {
     #[arg(long)]
     id: Option<String>,
     /// Continue the job with this --id, and run only the tasks that are new, have changed or have
-    /// failed. With `lote:` paths, Lote compares inputs, programs and results; otherwise it
+    /// failed. With `lote:` paths, Lote compares what tasks read and store; otherwise it
     /// compares the commands, and refuses to keep tasks that had another script
     #[arg(long, requires = "id")]
     resume: bool,
@@ -104,6 +107,8 @@ pub struct SubmitArguments {
     /// repeated. With --resume, the job's own id keeps tasks that had another script or variable
     #[arg(long, value_name = "STAGE")]
     as_is: Vec<String>,
+    #[command(flatten)]
+    observe: ObserveArguments,
     /// Run one task for each number: `1-100`, `0-1000:10`, `20-25,3,7`, `0001-0100`. The number
     /// replaces `{}` in the command, and is also in LOTE_ARRAY_INDEX
     #[arg(long)]
@@ -239,13 +244,14 @@ pub async fn submit(mut arguments: SubmitArguments) -> anyhow::Result<ExitCode> 
         Some(id) if job.waits => EndedRuns::fetch(&client, id).await,
         _ => EndedRuns::default(),
     };
-    let CreatedJob { id, count, resume } = create(&client, &mut job).await?;
+    let CreatedJob { id, count, resume, observer } = create(&client, &mut job).await?;
     if job.waits {
         origin_record::CollectRecord::remember(&client, &id, &job.collect);
         let output = job.common.output;
         let exit_code =
             follow::progress::wait_and_prune(&client, &id, output, resume.as_ref(), &earlier_runs)
                 .await;
+        stored_job::warn_if_outdated(&client, &id, observer.filter(|_| count > 0)).await;
         collect::collect_files(&client, &id, &job.collect, Path::new("."), Some(started_at))
             .await?;
         return exit_code;
@@ -312,6 +318,8 @@ struct CreatedJob {
     /// The number of submitted tasks.
     count: u64,
     resume: Option<StoredResume>,
+    /// Set if the job's tasks are observed.
+    observer: Option<StageObserver>,
 }
 
 async fn create(client: &Client, job: &mut JobDescription) -> anyhow::Result<CreatedJob> {
@@ -331,7 +339,7 @@ async fn create(client: &Client, job: &mut JobDescription) -> anyhow::Result<Cre
             );
         }
         if task_set.tasks.count() == 0 {
-            return Ok(CreatedJob { id: id.to_owned(), count: 0, resume: None });
+            return Ok(CreatedJob { id: id.to_owned(), count: 0, resume: None, observer: None });
         }
     }
 
@@ -428,6 +436,6 @@ impl SentRun {
             );
         }
 
-        CreatedJob { id, count, resume: None }
+        CreatedJob { id, count, resume: None, observer: None }
     }
 }

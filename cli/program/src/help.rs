@@ -77,6 +77,8 @@ const OPTION_GROUPS: [(&str, &[&str]); 10] = [
             "resume",
             "prune",
             "as_is",
+            "ignore",
+            "no_observe",
         ],
     ),
     (

@@ -375,6 +375,10 @@ pub fn main(build: &'static str, manual: ManualFiles, slurm: ExternalSubcommands
 /// Runs the helper process of a worker that the first argument names, if it names one.
 fn run_worker_helper(argv: &[OsString]) -> Option<ExitCode> {
     let word = argv.get(1)?;
+    if word == lote_tracer::COMMAND {
+        return Some(lote_tracer::run(&argv[2..]));
+    }
+
     let has_succeeded = if word == lote_worker::users::user_process::COMMAND {
         // A worker starts this process for a user's files. It must stay free of threads and of the
         // worker's log.

@@ -205,7 +205,11 @@ impl MessageBuilder {
                 let has_old_start = engine.read(|cluster| {
                     stored_launch::has_old_start(cluster, node, task.member.is_some())
                 });
-                stored_launch::prepare(fingerprinter, &mut spec, has_old_start, url);
+                let lists = engine.read(|cluster| {
+                    let now = crate::clock::wall();
+                    store_urls::list_target(cluster, task.job, &self.0.blob, now, remote.is_some())
+                });
+                stored_launch::prepare(fingerprinter, &mut spec, has_old_start, lists, url);
             } else if spec.has_whole_inputs {
                 let storage =
                     StorageReader { engine, account: task.account, person: owner.clone() };

@@ -3,7 +3,11 @@
 use crate::auth::rights::Right;
 use crate::auth::store_grant::store_query;
 use crate::chunks::container_rights;
+use crate::stored_jobs::read_lists::ListFolder;
+use lote_api::stored_jobs::recipe::StageId;
 use lote_core::state::Cluster;
+use lote_shared::protocol_io::own_url;
+use lote_types::model::files::result_stamp::ListTarget;
 use lote_types::model::{AccountId, JobKey, StoreRules, Timestamp};
 use lote_types::spec::{GrantedStore, TaskSpec};
 
@@ -40,6 +44,36 @@ pub(super) fn renew(
             ));
         }
     }
+}
+
+/// Where the tasks of a job store the lists of what they read. Returns `None` if the job is not
+/// observed, or if its container of lists has been deleted.
+pub(super) fn list_target(
+    cluster: &Cluster,
+    job: JobKey,
+    blob_endpoint: &str,
+    now: Timestamp,
+    is_remote: bool,
+) -> Option<ListTarget> {
+    let job = cluster.job(job)?;
+    let stored = job.spec.stored.as_deref().filter(|stored| stored.results.is_some())?;
+    let observation = stored.observation?;
+
+    let owner = job.spec.owner();
+    let lists = ListFolder::of(cluster, job.account, owner.as_ref(), &StageId::of(stored))?;
+    cluster.blobs().container(job.account, &lists.folder.container).ok()?;
+    let store = GrantedStore { container: lists.folder.container, address: String::new(), owner };
+    let mut url = signed_url(cluster, job.account, &store, blob_endpoint, now)?;
+    own_url::mark(&mut url);
+
+    Some(ListTarget {
+        url,
+        prefix: lists.folder.prefix,
+        run: job.key.0.into(),
+        salt: lists.salt,
+        site: (!is_remote).then_some(lists.site),
+        sent: observation.sent,
+    })
 }
 
 /// Returns `None` if the owner has lost the right.

@@ -1,11 +1,11 @@
-//! Prepares the stored inputs of a task for its worker. This happens at each launch, so that a retry
-//! or a stored job that has waited is stamped with what it really reads.
+//! Prepares the stored inputs of a task for its worker. This happens at each launch, so that a
+//! retry or a stored job that has waited is stamped with what it really reads.
 
 use crate::api::native::job_control::submission::input_and_store::prefix_of_input;
 use crate::stored_jobs::StorageReader;
 use crate::stored_jobs::fingerprint::{Fingerprinter, input_path};
 use lote_core::state::Cluster;
-use lote_types::model::files::result_stamp::TaskStamp;
+use lote_types::model::files::result_stamp::{ListTarget, StampedInputs, TaskStamp};
 use lote_types::model::{NodeKey, ResourceSource, StoreRules};
 use lote_types::parse::shell;
 use lote_types::spec::TaskSpec;
@@ -18,6 +18,7 @@ pub(super) fn prepare(
     fingerprinter: &mut Fingerprinter<'_>,
     spec: &mut TaskSpec,
     has_old_start: bool,
+    lists: Option<ListTarget>,
     url: impl Fn(&str, &str) -> String,
 ) {
     // Only a fingerprint shows that the job's owner may read all inputs.
@@ -36,7 +37,8 @@ pub(super) fn prepare(
     let stamp = TaskStamp { job, value: spec.stored_value(), fingerprint: hash };
     let assignment = spec.assignment.get_or_insert_default();
     assignment.store_rules = StoreRules::Stamped(Box::new(stamp));
-    assignment.stamped_inputs = Some(Box::new(fingerprint.inputs));
+    let inputs = StampedInputs { lists: lists.map(Box::new), ..fingerprint.inputs };
+    assignment.stamped_inputs = Some(Box::new(inputs));
 
     // Fingerprints skip the containers of sent files, so those keep the usual check of rights.
     for file in &mut spec.resource_files {

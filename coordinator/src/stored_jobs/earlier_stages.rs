@@ -191,6 +191,10 @@ impl EarlierStages {
         let health = StageHealth::judge(reader, stage, &stage.verdict());
         self.is_incomplete |= health.is_incomplete;
         self.check.skipped.extend(health.skipped.clone());
+        let is_own = stage.recipe.owner == reader.storage.person;
+        if is_own && stage.outdated_lists.is_some() && !health.progress.is_open {
+            self.check.observed.push(link.stage.clone());
+        }
 
         let problems = awaited.select(&health);
         let may_run = link.is_awaited && awaited != AwaitedJobs::Nothing;

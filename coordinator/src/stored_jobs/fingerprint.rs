@@ -16,6 +16,7 @@ use lote_types::model::{
     AccountId, JobKey, Owner, PackageReference, ResourceFile, ResourceSource, Timestamp,
 };
 use lote_types::parse::shell;
+use lote_types::spec::folder_snapshot::ProjectMount;
 use lote_types::spec::stored_job::{InputPath, StoredFolder, StoredJob, is_folder};
 use lote_types::spec::{JobSpec, TaskSpec};
 use std::collections::{BTreeMap, BTreeSet};
@@ -132,6 +133,7 @@ impl<'a> Fingerprinter<'a> {
                 paths: hasher.hash_paths(&paths),
                 contents,
                 packages: packages.zips,
+                lists: None,
             },
         })
     }
@@ -142,6 +144,7 @@ impl<'a> Fingerprinter<'a> {
             digest,
             project,
             results,
+            observation,
             // Each task has its own part of these.
             command: _,
             each: _,
@@ -198,7 +201,14 @@ impl<'a> Fingerprinter<'a> {
         hasher.add(results.as_ref().map(StoredFolder::to_string).unwrap_or_default());
         hasher.add(entry.map_or("", |entry| entry.value.as_str()));
         hasher.add(image.map_or("", String::as_str));
-        if let Some(project) = project {
+        if observation.is_some() {
+            // The lists of what the tasks read cover the project's files.
+            hasher.add(match project.as_ref().map(|project| project.mount) {
+                None => "observed",
+                Some(ProjectMount::BeneathScratch) => "observed in a project",
+                Some(ProjectMount::Separate) => "observed with folders",
+            });
+        } else if let Some(project) = project {
             hasher.add_digest(project.digest);
         }
         // The variables of `--env NAME={}` precede the entry.

@@ -13,7 +13,7 @@ use crate::chunks::storage::FileStorage;
 use lote_api::stored_jobs::problems::Problem;
 use lote_api::stored_jobs::recipe::StageId;
 use lote_core::state::{Cluster, JobRecord, JobTaskCounts};
-use lote_types::model::{JobKey, JobState};
+use lote_types::model::{JobKey, JobState, Timestamp};
 use lote_types::spec::stored_job::{InputPath, StoredJob};
 
 /// The number of stages that a pipeline lists at most.
@@ -46,6 +46,8 @@ pub struct PipelineStage {
     /// Why its results differ from what its inputs would give today, or why that is unknown. The
     /// problem to fix first comes last.
     pub problems: Vec<Problem>,
+    /// When a client last compared the files that its tasks have read.
+    pub last_check: Option<Timestamp>,
     /// The positions of the stages that it builds on directly.
     pub earlier: Vec<usize>,
     /// Whether it builds on a stage that the caller may not read, or that is not listed.
@@ -234,6 +236,7 @@ fn judge_loaded(reader: &StageReader<'_>, stage: &Stage) -> JudgedStage {
         job,
         tasks: Some(tasks),
         problems,
+        last_check: stage.last_check,
         ..named(&StageId::of(&stage.recipe.job))
     };
     JudgedStage { summary, earlier: earlier_stages::direct_stages(reader, stage) }

@@ -4,7 +4,7 @@
 //! and which backups include. A blob is named `ACCOUNT/CONTAINER/JOB/FOLDER`, after its results.
 
 use super::private_containers::PrivateContainer;
-use super::{BATCH_BLOBS, StorageReader, stamp_of};
+use super::{BATCH_BLOBS, StorageReader, read_lists, stamp_of};
 use crate::api::error::{Code, Error};
 use crate::chunks::storage::FileStorage;
 use crate::engine::{Engine, Unavailable};
@@ -183,7 +183,7 @@ pub(crate) async fn save(
     }
 }
 
-/// Deletes the recipes whose jobs and results are gone, and the mirrors of their local inputs.
+/// Deletes the recipes whose jobs and results are gone, with their mirrors and lists.
 pub(crate) async fn sweep(engine: &Engine) -> Result<(), Unavailable> {
     let Some(operator) = engine.read(Cluster::operator) else { return Ok(()) };
 
@@ -200,8 +200,9 @@ pub(crate) async fn sweep(engine: &Engine) -> Result<(), Unavailable> {
             };
             // A refusal means that the job has just been submitted again.
             if engine.propose(operator, Action::Blob(Box::new(delete))).await?.is_ok() {
-                delete_mirrors(&StorageReader { engine, account, person: None }, &stage.job)
-                    .await?;
+                let storage = StorageReader { engine, account, person: None };
+                delete_mirrors(&storage, &stage.job).await?;
+                read_lists::delete(&storage, &stage).await?;
             }
         }
 

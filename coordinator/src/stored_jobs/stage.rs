@@ -3,6 +3,7 @@
 
 use super::fingerprint::{InputHasher, InputSources, ResolvedPackages};
 use super::problem::{Cause, StageProblem};
+use super::read_lists::ListFolder;
 use super::recipes::{self, SavedRecipe};
 use super::{StorageReader, stamp_of};
 use crate::api::batch::BatchCaller;
@@ -21,8 +22,8 @@ use lote_api::stored_jobs::state::{
 use lote_core::state::Cluster;
 use lote_shared::chunks::{ChunkStore, Manifest, read};
 use lote_shared::file_selection::FileSelection;
-use lote_types::model::PoolId;
-use lote_types::model::files::result_stamp::{Digest, Fingerprint};
+use lote_types::model::files::result_stamp::{Digest, Fingerprint, ListId};
+use lote_types::model::{PoolId, Timestamp};
 use lote_types::spec::stored_job::{InputPath, STORAGE_PREFIX, StoredFolder, StoredJob};
 use std::collections::BTreeSet;
 
@@ -34,6 +35,10 @@ pub(crate) struct Stage {
     pub results: StageResults,
     pub sources: InputSources,
     pub packages: ResolvedPackages,
+    /// `None` unless the job is observed.
+    pub outdated_lists: Option<BTreeSet<ListId>>,
+    /// The time of the saved check from which those come.
+    pub last_check: Option<Timestamp>,
 }
 
 impl Stage {
@@ -132,7 +137,7 @@ impl<'a> StageReader<'a> {
         }
 
         let results = self.results(&saved.recipe.job);
-        let stage = self.observe(saved.recipe, results).ok_or(Unchecked::NoRecipe)?;
+        let stage = self.observe(saved.recipe, results, None).ok_or(Unchecked::NoRecipe)?;
         Ok(Stage { serial: saved.serial, ..stage })
     }
 
@@ -207,8 +212,23 @@ impl<'a> StageReader<'a> {
         self.storage.engine.read(|cluster| InputHasher::new(self.storage.clone(), cluster, owner))
     }
 
-    /// Looks up today's inputs of a recipe. Returns `None` if the cluster has lost its secret.
-    pub fn observe(&self, recipe: Recipe, results: StageResults) -> Option<Stage> {
+    /// Looks up today's inputs of a recipe. `outdated_lists` replace those of the last saved check.
+    /// Returns `None` if the cluster has lost its secret.
+    pub fn observe(
+        &self,
+        recipe: Recipe,
+        mut results: StageResults,
+        outdated_lists: Option<&BTreeSet<ListId>>,
+    ) -> Option<Stage> {
+        let (outdated_lists, last_check) = match outdated_lists {
+            _ if recipe.job.observation.is_none() => (None, None),
+            Some(lists) => (Some(lists.clone()), None),
+            None => self.load_check(&recipe).map(|(lists, time)| (Some(lists), time))?,
+        };
+        if let Some(outdated) = &outdated_lists {
+            results.index.mark_changed_reads(outdated);
+        }
+
         let mut hasher = self.hasher(&recipe)?;
         hasher.sources = Some(InputSources::new());
 
@@ -242,7 +262,26 @@ impl<'a> StageReader<'a> {
         let old_start_node = old_start_node(&self.storage, &recipe.pool);
         let inputs = StageInputs { tasks, selection, old_start_node };
         let sources = hasher.sources.unwrap_or_default();
-        Some(Stage { recipe, serial: 0, inputs, results, sources, packages })
+        Some(Stage {
+            recipe,
+            serial: 0,
+            inputs,
+            results,
+            sources,
+            packages,
+            outdated_lists,
+            last_check,
+        })
+    }
+
+    /// The lists that the last check has found outdated, and its time if there was one.
+    fn load_check(&self, recipe: &Recipe) -> Option<(BTreeSet<ListId>, Option<Timestamp>)> {
+        let StorageReader { engine, account, .. } = self.storage;
+        let stage = StageId::of(&recipe.job);
+        let lists = engine
+            .read(|cluster| ListFolder::of(cluster, account, recipe.owner.as_ref(), &stage))?;
+        let (check, time) = lists.load_check(engine, self.chunks).unzip();
+        Some((check.unwrap_or_default().outdated, time))
     }
 
     /// Whether the job exists, and the latest run of each of its tasks has succeeded.

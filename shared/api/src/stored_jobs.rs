@@ -14,6 +14,7 @@ pub mod plan;
 pub mod problems;
 pub mod provenance;
 pub mod pruning;
+pub mod read_lists;
 pub mod recipe;
 pub mod results;
 pub mod resume;

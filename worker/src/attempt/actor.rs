@@ -21,6 +21,7 @@ mod launching;
 mod leftovers;
 mod log_ends;
 mod logging;
+mod observing;
 mod plan;
 mod preparing;
 mod reserve_resources;

@@ -19,7 +19,7 @@ use futures::stream::{self, StreamExt};
 use input_record::InputRecord;
 use lote_keeper::protocol::wire::UnixCredentials;
 use lote_shared::file_pattern::{FileMatch, FilePattern, SearchProblem, is_within};
-use lote_types::model::files::result_stamp::Digest;
+use lote_types::model::files::result_stamp::StampExtras;
 use lote_types::model::{FailureInfo, OutputFile, Producer, StoreRules};
 use rustix::fs::OFlags;
 use std::collections::{BTreeMap, BTreeSet};
@@ -114,10 +114,11 @@ pub async fn upload_all(
         PreparedUploads { matches, ..PreparedUploads::default() }
     });
 
-    upload_by_rules(sink, prepared, files, context, &StoreRules::Batch, None, retries).await
+    let extras = StampExtras::default();
+    upload_by_rules(sink, prepared, files, context, &StoreRules::Batch, extras, retries).await
 }
 
-/// Like [`upload_all`], for a task whose files may come from `--store`. `input_paths` goes into
+/// Like [`upload_all`], for a task whose files may come from `--store`. `extras` go into
 /// the stamps of a stored job.
 pub(crate) async fn upload_by_rules(
     sink: &dyn UploadSink,
@@ -125,19 +126,17 @@ pub(crate) async fn upload_by_rules(
     files: &[&OutputFile],
     context: &UploadContext,
     rules: &StoreRules,
-    input_paths: Option<Digest>,
+    extras: StampExtras,
     retries: Retries,
 ) -> Option<FailureInfo> {
     let stamp = match rules {
-        StoreRules::Stamped(task) => {
-            match store_rules::stamp(task, input_paths, files, &mut matches) {
-                Ok(header) => Some(header),
-                Err(failure) => {
-                    logs.log_error(&failure.message);
-                    return Some(failure);
-                }
+        StoreRules::Stamped(task) => match store_rules::stamp(task, extras, files, &mut matches) {
+            Ok(header) => Some(header),
+            Err(failure) => {
+                logs.log_error(&failure.message);
+                return Some(failure);
             }
-        }
+        },
         _ => None,
     };
 

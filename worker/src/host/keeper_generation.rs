@@ -11,6 +11,7 @@ use super::reboot::Rebooter;
 use super::stopping::stop_while_connecting;
 use super::{GenerationEnd, HostLoop, Supervisor, health_report};
 use crate::attempt::container::orphans;
+use crate::attempt::read_lists::ReadLists;
 use crate::azure_proxy::TaskProxies;
 use crate::context::{ClusterCaFile, HostContext};
 use crate::disk::runaway::DiskWatch;
@@ -212,6 +213,7 @@ impl Supervisor {
                 config.shares.clone(),
             ),
             folders: Arc::clone(&self.folders),
+            read_lists: ReadLists::new(config.serves_root),
             temporary: config.temporary.clone(),
             pins_cores: config.pins_cores(),
         }

@@ -7,6 +7,7 @@
 //! if the cluster confirms that it has the same bytes. [`ended_tasks`] knows which directories may
 //! be touched, and [`unchanged_file`] decides about a single file.
 
+mod disposal;
 mod ended_tasks;
 #[cfg(test)]
 mod tests;

@@ -2,14 +2,16 @@
 //! snapshot, but its stage holds nothing that has to be kept.
 
 use super::copied_up::ProjectBeneath;
+use super::lower_layer::read_index;
 use super::mounting::{self, TaskAccess, TreeWrites};
 use super::staging_folder::{Stage, StageRecord};
 use super::upper_layer::{LayerEntry, UpperLayer};
-use super::{SnapshotStore, blocking, remove};
+use super::{LAYOUTS_FOLDER, SnapshotStore, blocking, remove};
 use crate::disk::layout::TaskLayout;
 use crate::transfer::Retries;
 use crate::users::TaskUser;
 use lote_keeper::isolation::mounts::NamespacePlan;
+use lote_reads::project::ProjectFiles;
 use lote_shared::snapshots::index::{EntryContent, TreeIndex, as_path, split};
 use lote_types::spec::folder_snapshot::Snapshot;
 use std::collections::BTreeSet;
@@ -81,6 +83,20 @@ impl SnapshotStore {
             mounting::prepare(&stage, &record, writes, &access, self.all_boots())
         })
         .await
+    }
+
+    /// Reads what an attempt's project has, from the indexes of its unpacked trees. Blocking.
+    pub(crate) fn read_project(
+        &self,
+        stage: &Stage,
+        snapshot: &Snapshot,
+    ) -> io::Result<ProjectFiles> {
+        let mut trees = Vec::new();
+        for (tree, key) in snapshot.trees().zip(stage.layouts()?) {
+            let index = read_index(&self.root.join(LAYOUTS_FOLDER).join(key))?;
+            trees.push((PathBuf::from(&tree.path), index));
+        }
+        Ok(ProjectFiles { trees })
     }
 
     /// Blocking.

@@ -11,6 +11,8 @@ pub struct SystemProbeResult {
     pub clock_ms: u64,
     /// What keeps this machine's kernel from enforcing limits.
     pub cgroup_obstacle: Option<String>,
+    /// What keeps Lote from observing the files that tasks read.
+    pub tracing_obstacle: Option<String>,
 }
 
 pub fn probe() -> SystemProbeResult {
@@ -20,5 +22,6 @@ pub fn probe() -> SystemProbeResult {
         kernel: kernel.trim().to_owned(),
         clock_ms: clock::wall().0,
         cgroup_obstacle: memory_limit::cgroup_obstacle(),
+        tracing_obstacle: lote_tracer::find_obstacle(),
     }
 }

@@ -1,6 +1,7 @@
 //! Accounts for the results that a job has stored: where they are, how many tasks have stored any,
 //! and whether older files are among them.
 
+use crate::local_time::format_local;
 use indicatif::BinaryBytes;
 use lote_api::errors::Code;
 use lote_api::file_storage::job_files::{JobFiles, StoredResults, count_files};
@@ -108,6 +109,9 @@ pub fn describe(files: &JobFiles, job: &str) -> Vec<String> {
 
     if let Some(results) = &files.results {
         lines.push(format!("results: {}", summarize(results)));
+        if let Some(time) = files.last_check.map(format_local) {
+            lines.push(format!("local files that the tasks read: last checked {time}"));
+        }
         lines.extend(results.orphaned_message(job));
         lines.extend(results.outdated_message(job));
     }

@@ -48,15 +48,16 @@ pub struct HashCache<T = EntryContent> {
     used: BTreeMap<PathKey, (FileStamp, T)>,
 }
 
-fn cache_path(folder: &Path) -> Option<PathBuf> {
+/// The folder in which the user's programs keep their caches.
+pub fn cache_folder() -> Option<PathBuf> {
     let from_env =
         std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
-    let cache = from_env.or_else(|| Some(super::home_dir()?.join(".cache")))?;
-    Some(
-        cache
-            .join("lote/folders")
-            .join(blake3::hash(folder.as_os_str().as_bytes()).to_hex().as_str()),
-    )
+    from_env.or_else(|| Some(super::home_dir()?.join(".cache")))
+}
+
+fn cache_path(folder: &Path) -> Option<PathBuf> {
+    let name = blake3::hash(folder.as_os_str().as_bytes()).to_hex();
+    Some(cache_folder()?.join("lote/folders").join(name.as_str()))
 }
 
 /// Whether a hash cache exists for this folder, which shows that the user has sent the folder from
@@ -112,6 +113,19 @@ impl<T: Clone + PartialEq + Serialize + DeserializeOwned> HashCache<T> {
         HashCache { file, known: known.unwrap_or_default(), used: BTreeMap::new() }
     }
 
+    /// A cache that is never saved.
+    pub fn empty() -> HashCache<T> {
+        HashCache { file: None, known: BTreeMap::new(), used: BTreeMap::new() }
+    }
+
+    /// The hash that is known for a path, whatever its stamp was.
+    pub fn recall(&mut self, path: &Path) -> Option<T> {
+        let key = path_key(path);
+        let known = self.known.get(&key)?;
+        self.used.insert(key, known.clone());
+        Some(known.1.clone())
+    }
+
     pub fn get_or_read<E>(
         &mut self,
         path: &Path,
@@ -157,7 +171,7 @@ mod tests {
 
     #[test]
     fn a_hash_is_reused_only_for_the_same_path_and_stamp() {
-        let mut cache = HashCache { file: None, known: BTreeMap::new(), used: BTreeMap::new() };
+        let mut cache = HashCache::empty();
         let hash = |cache: &mut HashCache<u8>, path: &str, metadata: &Metadata, content: u8| {
             let hash = cache.get_or_read(Path::new(path), metadata, || io::Result::Ok(content));
             cache.known.append(&mut cache.used);

@@ -1,24 +1,21 @@
 //! Sends the project of a stored job: a snapshot of the folders of `--with`.
 //!
-//! The snapshot hides the real folders from the tasks, and the project's digest covers what is
-//! sent. So a resume notices every change that a task could see there.
+//! The snapshot hides the real folders from the tasks. The project's digest covers all that is
+//! sent, for the tasks that are not observed.
 
 mod compared_files;
 mod matched_files;
 mod mixed_inputs;
 mod notes;
-mod search_paths;
-mod stored_copies;
 #[cfg(test)]
 mod tests;
 
 use super::ignore_rules::ProjectRules;
 use super::placement::SnapshotPolicy;
-use super::python_environments::{ACTIVATION_VARIABLES, normalize, read_text};
+use super::python_environments::{ACTIVATION_VARIABLES, normalize};
 use super::take_snapshot::SnapshotListing;
 use super::{
-    SnapshotArguments, check_mounts, display_path, first_program, home_dir, host_names,
-    probe_hosts, upload, warnings,
+    SnapshotArguments, check_mounts, display_path, first_program, host_names, probe_hosts, upload,
 };
 use anyhow::Context;
 pub use compared_files::ComparedFiles;
@@ -29,7 +26,7 @@ use lote_terminal::note;
 use lote_types::model::files::result_stamp::{Digest, DigestHasher};
 use lote_types::spec::folder_snapshot::{ProjectMount, Snapshot};
 use lote_types::spec::stored_job::Project;
-use matched_files::MatchedFiles;
+pub(crate) use notes::short_path;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
@@ -84,21 +81,8 @@ impl ProjectListing {
     }
 
     /// Whether a task finds a local file or folder under this path.
-    pub fn shows(&self, path: &Path) -> bool {
+    fn shows(&self, path: &Path) -> bool {
         (path.is_absolute() || self.mount == ProjectMount::BeneathScratch) && self.has(path)
-    }
-
-    /// Whether a path is inside one of the folders, but is left out.
-    pub fn omits(&self, path: &Path) -> bool {
-        !self.has(path) && self.listing.covers(&normalize(path))
-    }
-
-    /// The existing paths outside the project that a script names, as `../NAME` or `~/NAME`.
-    pub(crate) fn outside_paths(&self, script: &Path) -> Vec<PathBuf> {
-        let current = normalize(Path::new("."));
-        let mut paths = warnings::named_paths(&read_text(script), &current, home_dir().as_deref());
-        paths.retain(|path| path.exists() && !self.listing.covers(path));
-        paths
     }
 
     /// Adds the variables that activate an environment, unless the user has passed them.
@@ -141,24 +125,18 @@ impl ProjectListing {
         }
 
         let activation = self.hash_activation(submission);
-        let path_warnings =
-            search_paths::warnings(&self, &submission.environment, |name| std::env::var(name).ok());
         let ProjectListing { listing, mount } = self;
         let left_out = notes::left_out(&listing);
         let mut warnings = listing.warnings(first_program(submission));
         warnings.extend(notes::warnings(&listing));
-        warnings.extend(search_paths::workspace_warning(&listing));
-        warnings.extend(path_warnings);
 
-        let mut matched = MatchedFiles::default();
+        let mut unwritten = None;
         if mount == ProjectMount::BeneathScratch {
             let files = notes::file_names(&listing.scans[0]).collect();
-            matched = MatchedFiles::find(&files, &matched_files::list_patterns(submission));
+            let patterns = matched_files::list_patterns(submission);
+            unwritten = matched_files::note(&matched_files::find(&files, &patterns));
             warnings.extend(mixed_inputs::warnings(client, &listing.scans[0], submission).await);
         }
-        let local_results = &matched.in_result_folders;
-        warnings.extend(stored_copies::warnings(client, &listing, submission, local_results).await);
-        let unwritten = matched.note_about_others();
 
         let roots: Vec<PathBuf> = listing.scans.iter().map(|scan| scan.root.clone()).collect();
         let (snapshot, indexes) = if submission.dry_run {

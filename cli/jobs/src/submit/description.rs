@@ -10,7 +10,9 @@ use super::expansion::command_source::CommandSource;
 use super::expansion::lists;
 use super::make::StageSettings;
 use super::notify;
+use super::observation::ObservedJob;
 use super::options::list_options::ListArguments;
+use super::options::observe_options::ObserveArguments;
 use super::options::output::OutputArguments;
 use super::options::remote_option::RemoteArguments;
 use super::options::resources::ResourceArguments;
@@ -25,6 +27,7 @@ use crate::sent_files::FileOptions;
 use crate::snapshot::SnapshotArguments;
 use anyhow::{bail, ensure};
 use lote_api::job_control::submission::Submission;
+use lote_api::stored_jobs::local_facts::Locale;
 use lote_api::stored_jobs::{checks, has_stored_paths};
 use lote_client::Client;
 use lote_client::common_options::ClientOptions;
@@ -54,6 +57,11 @@ pub struct JobDescription {
     pub(super) prunes: bool,
     /// The jobs whose results are accepted unchecked, in lower case.
     pub(super) as_is: Vec<String>,
+    pub(super) observe: ObserveArguments,
+    /// Set once the cluster has said that it can observe the stored job.
+    pub(super) observed: Option<ObservedJob>,
+    /// The locale that the stored job's earlier tasks have inherited.
+    pub(super) earlier_locale: Option<Locale>,
     /// Set by `lote make`.
     pub(super) stage: Option<StageSettings>,
     /// Set by `sbatch`, `srun` and `salloc`.
@@ -164,6 +172,9 @@ impl SubmitArguments {
             waits: self.wait,
             prunes: self.prune,
             as_is: self.as_is.iter().map(|stage| stage.to_ascii_lowercase()).collect(),
+            observe: self.observe,
+            observed: None,
+            earlier_locale: None,
             stage: None,
             slurm: None,
             pool: self.pool,
@@ -202,6 +213,11 @@ impl JobDescription {
                 !self.prunes,
                 "--prune works only in a stored job; write `lote:` before the path of --each, \
                  --input or --store-in"
+            );
+            ensure!(
+                !self.observe.is_any_given(),
+                "--ignore and --no-observe apply only to a stored job, because Lote does not \
+                 observe what other jobs read"
             );
             return Ok(());
         }

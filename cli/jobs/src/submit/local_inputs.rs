@@ -7,6 +7,7 @@ mod mirror;
 pub(super) use listing::check_below_current_folder;
 pub(super) use mirror::MirrorContents;
 
+use super::observation::ObservedJob;
 use super::resume::fetch_next_run;
 use super::stored_job::{EmptySelection, StoredSubmission};
 use super::{JobDescription, TasksToSubmit, generate_id};
@@ -104,12 +105,14 @@ impl Mirror {
         let stage = StageId { job: id.to_ascii_lowercase(), folder };
 
         let mut mirror = Mirror { job: id, stage, setup: None, update: None };
-        if job.stage.is_some() || job.inputs.has_local() {
-            mirror.setup = mirror.fetch_setup(client, false).await?;
+        let setup = mirror.fetch_setup(client, false).await?;
+        if let Some(setup) = &setup {
+            let is_observed = setup.can_observe && !job.observe.no_observe && !job.tasks.has_image;
+            job.observed =
+                is_observed.then_some(ObservedJob { was_unobserved: setup.was_unobserved });
+            job.earlier_locale.clone_from(&setup.locale);
         }
-        if let Some(stage) = &mut job.stage {
-            stage.locale = mirror.setup.as_ref().and_then(|setup| setup.locale.clone());
-        }
+        mirror.setup = setup.filter(|_| job.stage.is_some() || job.inputs.has_local());
 
         if job.inputs.has_local() {
             let setup = mirror.setup.as_ref().context(

@@ -31,7 +31,7 @@ use crate::follow::progress::INTERRUPTED_EXIT_CODE;
 use anyhow::ensure;
 use deliver::LocalFolder;
 use finish::SubmittedStage;
-use lote_api::stored_jobs::local_facts::{Locale, StageOrigin};
+use lote_api::stored_jobs::local_facts::StageOrigin;
 use lote_api::stored_jobs::plan::{RECIPE_TASKS_MAX, REQUEST_BYTES_MAX};
 use lote_api::stored_jobs::problems::{Problem, StageCheck};
 use lote_api::stored_jobs::submitting::PlannedJob;
@@ -45,8 +45,6 @@ use std::process::ExitCode;
 #[derive(Debug, Clone)]
 pub(super) struct StageSettings {
     pub origin: StageOrigin,
-    /// The locale that the stage's earlier tasks have inherited.
-    pub locale: Option<Locale>,
     /// Whether outdated results are set aside before their tasks have run.
     pub frees_names: bool,
     pub skips_failed: bool,
@@ -174,8 +172,7 @@ impl Stage<'_> {
         name_conflict: Option<Problem>,
     ) -> anyhow::Result<ExitCode> {
         let destination = SubmitDestination::find(self.client, job, None).await?;
-        let (mut planned, _) =
-            stored.plan(self.client, job, task_set.clone(), &destination).await?;
+        let mut planned = stored.plan(self.client, job, task_set.clone(), &destination).await?.job;
         dry_run::print_effects(&planned);
         if let Some(plan) = &planned.plan.moves {
             moves::print(&plan.moves, true);

@@ -4,6 +4,7 @@ pub(super) mod availability;
 pub mod env_file;
 pub mod getopt;
 pub(super) mod list_options;
+pub mod observe_options;
 pub mod output;
 pub(super) mod remote_option;
 pub mod resources;

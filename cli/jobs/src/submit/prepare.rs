@@ -24,10 +24,11 @@ use lote_client::local_cluster::personal_queue;
 use lote_client::{Client, encode_segment};
 use lote_terminal::note;
 use lote_terminal::output::one_line;
+use lote_types::model::files::result_stamp::DigestHasher;
 use lote_types::model::{EnvironmentSetting, RemoteChoice};
 use lote_types::parse::sweep_templates::SweepTemplates;
 use lote_types::spec::process::{FUNCTION_PREFIX, ProcessSettings};
-use lote_types::spec::stored_job::{StoredFolder, StoredJob};
+use lote_types::spec::stored_job::{Observation, StoredFolder, StoredJob};
 use serde_json::{Value, json};
 
 /// Where tasks run, and as whom.
@@ -122,7 +123,7 @@ impl SubmitDestination {
         };
         // The variables of this machine would replace the `PATH` of an image.
         let implies_variables = !job.tasks.has_image && exports_all;
-        if implies_variables && job.is_stored {
+        if implies_variables && job.is_stored && (job.observed.is_none() || job.settings.share) {
             place.export_path_by_default();
         } else if implies_variables {
             let is_implied = place.export_all_by_default();
@@ -227,12 +228,11 @@ impl PreparedJob {
         process.implied_variables = place.find_implied(&environment);
         let code = command_texts(job, command, &tasks);
         let local = if job.is_stored {
-            let values: Vec<&str> = list_entries(&tasks).iter().map(|entry| &*entry.name).collect();
-            local_digest::prepare(job, place, &code, &values, &mut environment, &mut program)?
+            local_digest::prepare(job, place, &code, &mut environment, &mut program)?
         } else {
             LocalDigest::default()
         };
-        let LocalDigest { digest, files: mut local_files, project } = local;
+        let LocalDigest { digest, programs, files: mut local_files, project } = local;
 
         local_files.facts.division =
             script_variables::add(&mut environment, job, destination, &id)?;
@@ -252,6 +252,7 @@ impl PreparedJob {
         let stored = job.is_stored.then(|| StoredJob {
             digest,
             results: results.clone(),
+            observation: job.observed.map(|_| Observation { sent: programs }),
             ..stored_job::from_options(job, &templates)
         });
         let mut submission = Submission {
@@ -271,12 +272,17 @@ impl PreparedJob {
             slurm.apply_to(&mut submission);
         }
         submission.unbuffer_python();
-        check(&submission, &code)?;
+        check(job, &submission, &code)?;
         program.files.check_ignored_inputs(&submission)?;
 
         if let Some(listing) = project {
             let (project, files) = listing.send(client, &submission).await?;
-            submission.stored.get_or_insert_default().project = Some(Box::new(project));
+            let stored = submission.stored.get_or_insert_default();
+            if let Some(Observation { sent }) = &mut stored.observation {
+                *sent =
+                    DigestHasher::default().add_digest(*sent).add_digest(project.digest).finish();
+            }
+            stored.project = Some(Box::new(project));
             local_files.project = Some(files);
         }
 
@@ -316,10 +322,12 @@ fn complete_settings(
 }
 
 /// Refuses a submission that cannot work, and prints the warnings about its files.
-fn check(submission: &Submission, code: &[String]) -> anyhow::Result<()> {
+fn check(job: &JobDescription, submission: &Submission, code: &[String]) -> anyhow::Result<()> {
     checks::check(submission).map_err(|reason| anyhow!(reason))?;
 
-    let is_set_here = |name: &str| std::env::var_os(name).is_some();
+    // An observed stage of `lote make` is refused if it lacks a variable.
+    let warns = job.stage.is_none() || job.observed.is_none();
+    let is_set_here = |name: &str| warns && std::env::var_os(name).is_some();
     for warning in file_warnings::check(submission, &code.join("\n"), is_set_here) {
         note!("warning: {}", one_line(&warning));
     }

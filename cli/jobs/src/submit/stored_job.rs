@@ -5,13 +5,12 @@ mod delivered_inputs;
 pub(super) mod local_digest;
 mod locale;
 mod named_paths;
-mod python_code;
 mod remote_cluster;
-mod unsent_files;
 
 use super::checks::common_inputs::note_large_copies;
 use super::expansion::lists;
 use super::local_inputs::StoredTasks;
+use super::observation::{CheckedStage, StageObserver, earlier_stages};
 use super::options::start_conditions::AfterSpec;
 use super::prepare::{PreparedJob, SubmitDestination};
 use super::send::UnconfirmedSubmission;
@@ -22,11 +21,13 @@ use crate::follow::stored_files;
 use crate::sent_files::origin_record::FileOrigins;
 use crate::snapshot::project::ComparedFiles;
 use anyhow::{Context, bail, ensure};
+use local_digest::LocalFiles;
 use locale::InheritedLocale;
 use lote_api::job_control::size_limits::LIST_TASKS_MAX;
-use lote_api::job_control::submission::{NextRun, warnings};
+use lote_api::job_control::submission::{NextRun, Submission, warnings};
 use lote_api::stored_jobs::local_facts::LocalFacts;
 use lote_api::stored_jobs::plan::{PlanRequest, SubmissionPlan};
+use lote_api::stored_jobs::problems::Problem;
 use lote_api::stored_jobs::pruning::PruneRequest;
 use lote_api::stored_jobs::recipe::StageId;
 use lote_api::stored_jobs::resume::{ResumePlan, RunReason};
@@ -117,10 +118,19 @@ pub(super) struct EmptySelection {
     reason: String,
 }
 
+/// The plan of a stored job, with what its submission needs from this machine.
+pub(super) struct LocalPlan {
+    pub job: PlannedJob,
+    /// Where the job's sent files come from.
+    origin: FileOrigins,
+    observed: Option<(StageObserver, CheckedStage)>,
+}
+
 /// A stored job that has been planned, but not submitted.
 pub(super) struct PendingJob {
     pub planned: PlannedJob,
     origin: FileOrigins,
+    observed: Option<(StageObserver, CheckedStage)>,
     destination: SubmitDestination,
 }
 
@@ -134,12 +144,13 @@ impl PendingJob {
     ) -> anyhow::Result<PendingJob> {
         let earlier_remotes = stored.next_run.as_ref().and_then(|run| run.remotes.as_ref());
         let destination = SubmitDestination::for_job(client, job, earlier_remotes).await?;
-        let (planned, origin) = stored.plan(client, job, task_set, &destination).await?;
-        Ok(PendingJob { planned, origin, destination })
+        let LocalPlan { job: planned, origin, observed } =
+            stored.plan(client, job, task_set, &destination).await?;
+        Ok(PendingJob { planned, origin, observed, destination })
     }
 
     pub async fn submit(self, client: &Client, job: &JobDescription) -> anyhow::Result<CreatedJob> {
-        let PendingJob { planned, origin, destination } = self;
+        let PendingJob { planned, origin, observed, destination } = self;
         let run = SentRun::new(&planned.selected, origin);
         let stage =
             StageId { job: run.job.to_ascii_lowercase(), folder: planned.results().cloned() };
@@ -156,6 +167,12 @@ impl PendingJob {
             );
             None
         });
+        let (observer, checked) = observed.unzip();
+        if let Some(checked) = checked
+            && let Err(error) = checked.save(client).await
+        {
+            note!("warning: the job was submitted, but Lote {}", format_error(&error));
+        }
         if let Some(warning) = folder_warning {
             note!("warning: {warning}");
         }
@@ -168,7 +185,7 @@ impl PendingJob {
         let pruning = job.prunes.then_some(Pruning { request, results_before });
         let resume = job.resumes.then_some(StoredResume { pruning, recipe_serial });
         let created = run.announce(client, job, &destination, &submitted.receipt).await;
-        Ok(CreatedJob { resume, ..created })
+        Ok(CreatedJob { resume, observer, ..created })
     }
 }
 
@@ -237,17 +254,19 @@ impl StoredSubmission {
         Ok(StoredSubmission { next_run, orphan_warnings: Vec::new(), unsent_changes: Vec::new() })
     }
 
-    /// Builds the job, has it planned, and shows the plan. Also returns where the job's sent files
-    /// come from.
+    /// Builds the job, has it planned, and shows the plan.
     pub async fn plan(
         self,
         client: &Client,
         job: &JobDescription,
         task_set: TasksToSubmit,
         destination: &SubmitDestination,
-    ) -> anyhow::Result<(PlannedJob, FileOrigins)> {
-        let PreparedJob { submission, origin, local_files, .. } =
+    ) -> anyhow::Result<LocalPlan> {
+        let PreparedJob { submission, origin, mut local_files, .. } =
             PreparedJob::build(client, job, task_set, destination).await?;
+        let observed = check_reads(client, job, destination, &submission, &mut local_files).await?;
+        let checked = observed.as_ref().map(|(_, checked)| checked);
+
         let id = submission.id.clone();
         let files = job.inputs.local_files.iter().chain(local_files.sent.keys());
         let delivered_stages = delivered_inputs::find_stages(client, job, files).await?;
@@ -265,10 +284,13 @@ impl StoredSubmission {
                 sets_aside: job.stage.is_some(),
                 frees_names: job.stage.as_ref().is_some_and(|stage| stage.frees_names),
                 delivered_stages,
+                outdated_lists: checked.map(CheckedStage::outdated_lists),
                 ..local_files.facts
             },
         };
-        let planned = self.fetch_plan(client, job, request, local_files.locale.as_ref()).await?;
+        let mut planned =
+            self.fetch_plan(client, job, request, local_files.locale.as_ref()).await?;
+        earlier_stages::complete(client, &mut planned.plan.check).await?;
 
         let plan = &planned.plan;
         if job.stage.is_none() {
@@ -295,13 +317,17 @@ impl StoredSubmission {
         if let Some((files, resume)) = local_files.project.as_ref().zip(plan.resume.as_ref()) {
             self.name_changed_files(client, files, resume).await;
         }
-
-        let keeps_results = plan.resume.as_ref().is_some_and(|resume| count_done(resume) > 0);
-        for warning in local_files.unsent.warnings(keeps_results) {
-            note!("warning: {}", one_line(&warning));
+        if let Some((checked, resume)) = checked.zip(plan.resume.as_ref()) {
+            if resume.reasons.contains(&Some(RunReason::ReadChanged)) {
+                checked.print_changes();
+            }
+            if resume.to_run() + resume.open == 0 {
+                checked.print_unobserved();
+            }
         }
+
         note_large_copies(client, &planned.selected).await;
-        Ok((planned, origin))
+        Ok(LocalPlan { job: planned, origin, observed })
     }
 
     /// Plans the job with the submitter's locale, unless it keeps tasks that had another one.
@@ -320,7 +346,7 @@ impl StoredSubmission {
         };
 
         if let Some(own) = locale
-            && let Some(earlier) = job.stage.as_ref().and_then(|stage| stage.locale.as_ref())
+            && let Some(earlier) = job.earlier_locale.as_ref()
             && *earlier != own.variables
         {
             let planned = plan(own.replace(request.clone(), earlier)).await?;
@@ -365,6 +391,53 @@ impl StoredSubmission {
         {
             note!("{}", one_line(&changes));
         }
+    }
+}
+
+/// For an observed job, compares what its earlier tasks have read.
+async fn check_reads(
+    client: &Client,
+    job: &JobDescription,
+    destination: &SubmitDestination,
+    submission: &Submission,
+    local_files: &mut LocalFiles,
+) -> anyhow::Result<Option<(StageObserver, CheckedStage)>> {
+    let Some(observed) = job.observed else { return Ok(None) };
+    let code = std::mem::take(&mut local_files.code);
+    let project = local_files.project.take().map(ComparedFiles::into_project).unwrap_or_default();
+    let observer = StageObserver::new(job, &destination.place, submission, code, project)?;
+    let Some(mut observer) = observer else { return Ok(None) };
+
+    let has_new_home = observed.was_unobserved && submission.process.implied_variables.home;
+    match observer.find_refusal(has_new_home) {
+        Some(reason) if job.settings.dry_run => {
+            note!("warning: the job would be refused now, because {reason}");
+        }
+        Some(reason) => bail!(PlanRefusal::Problem(reason)),
+        None => {}
+    }
+
+    let checked = observer.check(client).await?;
+    Ok(Some((observer, checked)))
+}
+
+/// Warns if the results of a job that has just ended are outdated already. Unlike with `lote make`,
+/// that does not decide the exit code.
+pub(super) async fn warn_if_outdated(client: &Client, job: &str, observer: Option<StageObserver>) {
+    let Some(mut observer) = observer else { return };
+    let check = async {
+        let checked = observer.check(client).await?;
+        checked.save(client).await.map(|()| checked)
+    };
+
+    match check.await {
+        Ok(checked) => {
+            checked.print_unobserved();
+            if let Some(Problem { message, remedy, .. }) = checked.find_problem(job) {
+                note!("warning: {}; {remedy}", one_line(&message));
+            }
+        }
+        Err(error) => note!("warning: {}", format_error(&error)),
     }
 }
 

@@ -297,6 +297,7 @@ fn stored_files(
         is_narrowed: _,
         has_pipefail: _,
         checks_at_launch: _,
+        observation: _,
         // A copy is checked again.
         as_is: _,
     } = stored;

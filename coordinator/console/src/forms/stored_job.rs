@@ -18,10 +18,11 @@ use lote_coordinator::api::native::job_control::submission::{plan, resume, store
 use lote_coordinator::api::native::task_details::task_table;
 use lote_coordinator::api::retries;
 use lote_coordinator::chunks::storage::FileStorage;
+use lote_core::state::cluster_version::ClusterVersion;
 use lote_core::state::{Action, Precondition};
 use lote_types::model::files::result_stamp::Fingerprint;
 use lote_types::model::{AFTER_VARIABLE, EnvironmentSetting, FILES_METADATA, JobId, TaskId};
-use lote_types::spec::stored_job::StoredFolder;
+use lote_types::spec::stored_job::{Observation, StoredFolder};
 use lote_types::spec::{JobSpec, TaskSpec};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -40,6 +41,13 @@ pub(super) async fn submit(
     }
 
     let cluster = OwnCluster::new(request);
+    if let Some(stored) = &mut submission.stored
+        && submission.image.is_none()
+        && cluster.api.engine.version() >= ClusterVersion::V19
+    {
+        stored.observation = Some(Observation::default());
+    }
+
     let next_run = if resumes { cluster.next_run(&submission.id).await? } else { None };
     if next_run.is_some()
         && let Some((job, task)) = cluster.last_submission(&submission.id)?
@@ -87,7 +95,15 @@ fn keep_recorded_digest(submission: &mut Submission, job: &JobSpec, task: &TaskS
     // What the command has inherited from its shell, the form inherits from the job.
     let mut environment = submission.environment.clone();
     let is_inherited = |setting: &&EnvironmentSetting| is_inherited_variable(&setting.name);
-    if task.implied_variables.path && !environment.iter().any(|setting| is_inherited(&setting)) {
+    if task.implied_variables.home {
+        let typed = by_name(&submission.environment);
+        let others = job.environment.iter().filter(|setting| {
+            setting.name != AFTER_VARIABLE && !typed.contains_key(setting.name.as_str())
+        });
+        environment.extend(others.cloned());
+    } else if task.implied_variables.path
+        && !environment.iter().any(|setting| is_inherited(&setting))
+    {
         environment.extend(job.environment.iter().filter(is_inherited).cloned());
     }
 
@@ -96,6 +112,7 @@ fn keep_recorded_digest(submission: &mut Submission, job: &JobSpec, task: &TaskS
         && by_name(&environment) == by_name(&job.environment)
     {
         stored.digest = recorded.digest;
+        stored.observation = recorded.observation;
         submission.environment = environment;
         submission.process.implied_variables = task.implied_variables;
     }

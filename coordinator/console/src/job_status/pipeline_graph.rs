@@ -3,7 +3,7 @@
 
 use super::graph_layout::{Cell, assign_cells};
 use crate::PageRequest;
-use crate::format::{count, counted, error_text, state, warning};
+use crate::format::{count, counted, error_text, state, timestamp, warning};
 use crate::page_url::link;
 use lote_coordinator::stored_jobs::pipeline;
 use lote_coordinator::stored_jobs::pipeline::{Pipeline, PipelineStage};
@@ -180,6 +180,12 @@ fn render_pipeline(pipeline: &Pipeline) -> Markup {
         } @else {
             (draw(&boxes))
             (render_table(&in_order, stages))
+        }
+        @if let Some(oldest) = stages.iter().filter_map(|stage| stage.last_check).min() {
+            p.note {
+                "The console cannot see the local files that tasks have read. Each stage's command \
+                 has checked them, the earliest at " (timestamp(oldest)) "."
+            }
         }
         @if pipeline.is_truncated {
             p.note { "The pipeline may have more stages. Open a stage to see its neighbours." }

@@ -5,6 +5,7 @@
 
 use crate::auth::pool_identity::RESERVED_PREFIX as PREFIX;
 use crate::stored_jobs::private_containers::PrivateContainer;
+use crate::stored_jobs::read_lists;
 use lote_core::state::blobs::BlobCatalog;
 pub use lote_core::state::blobs::owners::SNAPSHOTS;
 use lote_types::model::files::file::FILES_PREFIX;
@@ -39,7 +40,7 @@ pub(crate) fn applications_container(user: Option<u32>) -> String {
 pub fn is_internal(name: &str) -> bool {
     let [aside, mirror] =
         [PrivateContainer::Aside, PrivateContainer::Mirror].map(PrivateContainer::prefix);
-    [APPLICATIONS_CONTAINER, SNAPSHOTS, FILES_PREFIX, aside, mirror]
+    [APPLICATIONS_CONTAINER, SNAPSHOTS, FILES_PREFIX, aside, mirror, read_lists::CONTAINER_PREFIX]
         .iter()
         .any(|prefix| name.starts_with(prefix))
 }

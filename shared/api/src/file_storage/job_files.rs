@@ -2,6 +2,7 @@
 
 use crate::routes;
 use crate::stored_jobs::problems::StageCheck;
+use lote_types::model::Timestamp;
 use lote_types::model::files::result_stamp::Digest;
 use lote_types::parse::shell;
 use serde::{Deserialize, Serialize};
@@ -44,6 +45,9 @@ pub struct JobFiles {
     /// Set for a stored job, if its earlier stages were asked for.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub check: Option<StageCheck>,
+    /// When a client last compared the files that the job's tasks have read.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_check: Option<Timestamp>,
     /// For `lote make`, the names of the job's results that are not current.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub stale: BTreeSet<String>,

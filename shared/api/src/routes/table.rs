@@ -55,6 +55,8 @@ use crate::stored_jobs::aside::{AsideReport, MoveRequest};
 use crate::stored_jobs::plan::{PlanRequest, SubmissionPlan};
 use crate::stored_jobs::provenance::Provenance;
 use crate::stored_jobs::pruning::{PrunePlan, PruneRequest};
+use crate::stored_jobs::read_lists::{PartsRequest, StageLists};
+use crate::stored_jobs::recipe::StageId;
 use crate::stored_jobs::stage_setup::{SetupRequest, StageSetup};
 use crate::stored_jobs::{StampsPage, StampsRequest};
 use crate::task_details::resource_usage::{JobUse, MachineUse};
@@ -196,6 +198,9 @@ routes! {
     SAVE_RECIPE: Post "/lote/submissions/recipe", PlanRequest => Option<u64>, Repeatable;
     PLAN_PRUNING: Post "/lote/submissions/obsolete", PruneRequest => PrunePlan, Repeatable;
     SET_UP_STAGE: Post "/lote/submissions/stage", SetupRequest => Option<StageSetup>, Repeatable;
+    STAGE_LISTS: Post "/lote/submissions/lists", StageId => StageLists, Repeatable;
+    LIST_PARTS: Post "/lote/submissions/list-parts",
+        PartsRequest => Vec<Option<String>>, Repeatable;
     MOVE_RESULTS: Post "/lote/submissions/moves", MoveRequest => (), Repeatable;
     /// The answer is `null` if the stage cannot be judged.
     JUDGE_ASIDE: Post "/lote/submissions/aside", PruneRequest => Option<AsideReport>, Repeatable;

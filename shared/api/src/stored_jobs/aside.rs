@@ -267,7 +267,9 @@ fn find_current_run<'a>(
     today: Fingerprint,
 ) -> Option<ScatteredRun<'a>> {
     let candidates = stage.returnable.get(value)?;
-    let current = candidates.intact().filter(|file| file.stamp.task.fingerprint == today);
+    let current = candidates
+        .intact()
+        .filter(|file| file.stamp.task.fingerprint == today && !candidates.has_changed_reads(file));
     let stamp = &current.max_by_key(|file| file.serial)?.stamp;
     let is_of_run = |file: &&ResultFile| file.stamp.run == stamp.run;
 
@@ -302,7 +304,7 @@ pub fn find_replaced<'a>(stage: &Verdict<'_>, aside: &Verdict<'a>) -> Vec<&'a Re
     let is_replaced = |judged: &&JudgedFile<'a>| {
         let command = judged.file.stamp.task.fingerprint.command;
         let has_successor = names.contains(&(value_of(judged), judged.file.name.as_str()))
-            || commands.contains(&(value_of(judged), command));
+            || (commands.contains(&(value_of(judged), command)) && !judged.has_changed_reads);
         has_successor && judged.extras.seal.is_some() && judged.finding != Finding::Edited
     };
     aside.files.iter().filter(is_replaced).map(|judged| judged.file).collect()

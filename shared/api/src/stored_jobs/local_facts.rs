@@ -1,7 +1,7 @@
 //! What only the submitter's machine knows about a stored job, beyond its digest. No fingerprint
 //! covers it. The recipe keeps it, so that Lote can warn about changes that stamps miss.
 
-use lote_types::model::files::result_stamp::Digest;
+use lote_types::model::files::result_stamp::{Digest, ListId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,6 +36,9 @@ pub struct LocalFacts {
     /// The values of the tasks that `lote make --skip-failed` skips. It saves the recipe a second
     /// time for these, when the job has ended.
     pub skipped: BTreeSet<Digest>,
+    /// The lists that the client has found outdated. Without this, its last saved check counts.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub outdated_lists: Option<BTreeSet<ListId>>,
 }
 
 /// The values of `LANG`, `LANGUAGE` and the variables that begin with `LC_`.

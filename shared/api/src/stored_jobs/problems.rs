@@ -2,6 +2,7 @@
 //! its exit code from them. Since cluster version 17.
 
 use super::local_facts::StageOrigin;
+use super::recipe::StageId;
 use super::state::ResultState;
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +15,10 @@ pub struct StageCheck {
     /// The jobs of other users whose results cannot be checked. Those count as source data.
     pub unchecked: Vec<String>,
     pub skipped: Vec<SkippedInputs>,
+    /// The caller's earlier stages that are observed and have ended, the nearest first. Only the
+    /// client can see whether the files that they have read have changed since their last check.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub observed: Vec<StageId>,
 }
 
 /// The failed tasks without which a stage has gone on, because of `lote make --skip-failed`.

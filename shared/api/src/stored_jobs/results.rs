@@ -1,6 +1,6 @@
 //! The results of one stored job, grouped by the tasks that made them.
 
-use lote_types::model::files::result_stamp::{Digest, ResultStamp};
+use lote_types::model::files::result_stamp::{Digest, ListId, ResultStamp};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,6 +12,9 @@ pub struct ResultFile {
     /// A blob that was written later has a higher number.
     pub serial: u64,
     pub stamp: ResultStamp,
+    /// The list of what the file's task has read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reads: Option<ListId>,
 }
 
 /// The results of each value.
@@ -33,13 +36,31 @@ impl ResultIndex {
             results.lost.insert(serial);
         }
     }
+
+    /// For an observed job, records which runs have read something that has changed since. A run
+    /// without a list may have.
+    pub fn mark_changed_reads(&mut self, outdated: &BTreeSet<ListId>) {
+        let has_changed = |file: &&ResultFile| file.reads.is_none_or(|it| outdated.contains(&it));
+        for results in self.0.values_mut() {
+            results.changed_reads =
+                results.files.iter().filter(has_changed).map(|file| file.stamp.run).collect();
+        }
+    }
+
+    pub(super) fn has_changed_reads(&self, file: &ResultFile) -> bool {
+        self.get(file.stamp.task.value).is_some_and(|results| results.has_changed_reads(file))
+    }
 }
 
 impl Extend<ResultFile> for ResultIndex {
     fn extend<I: IntoIterator<Item = ResultFile>>(&mut self, files: I) {
         for file in files {
-            let empty =
-                || TaskResults { files: Vec::with_capacity(1), newest: 0, lost: BTreeSet::new() };
+            let empty = || TaskResults {
+                files: Vec::with_capacity(1),
+                newest: 0,
+                lost: BTreeSet::new(),
+                changed_reads: BTreeSet::new(),
+            };
             let results = self.0.entry(file.stamp.task.value).or_insert_with(empty);
 
             if results.files.get(results.newest).is_some_and(|newest| newest.serial < file.serial) {
@@ -58,6 +79,8 @@ pub struct TaskResults {
     newest: usize,
     /// The serials of the files whose content is lost.
     lost: BTreeSet<u64>,
+    /// The runs whose lists are outdated.
+    changed_reads: BTreeSet<Digest>,
 }
 
 impl TaskResults {
@@ -68,6 +91,10 @@ impl TaskResults {
 
     pub fn all(&self) -> &[ResultFile] {
         &self.files
+    }
+
+    pub(super) fn has_changed_reads(&self, file: &ResultFile) -> bool {
+        self.changed_reads.contains(&file.stamp.run)
     }
 
     /// The files that are not lost.

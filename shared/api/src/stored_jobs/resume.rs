@@ -22,6 +22,8 @@ pub enum RunReason {
     ApplicationChanged,
     /// Without results, nothing shows that the task is up to date.
     StoresNothing,
+    /// Something that the task has read has changed. Since version 19.
+    ReadChanged,
 }
 
 impl RunReason {
@@ -34,6 +36,7 @@ impl RunReason {
             RunReason::InputChanged => "input changed",
             RunReason::CommandChanged => "command, program or variable changed",
             RunReason::ApplicationChanged => "application changed",
+            RunReason::ReadChanged => "file or variable changed",
             RunReason::StoresNothing => "no --store",
         }
     }
@@ -200,7 +203,7 @@ mod tests {
     use super::*;
     use crate::job_control::submission::ResultUpload;
     use crate::stored_jobs::results::ResultFile;
-    use lote_types::model::files::result_stamp::{ResultStamp, TaskStamp};
+    use lote_types::model::files::result_stamp::{ListId, ResultStamp, TaskStamp};
     use lote_types::parse::file_templates::{FileTemplates, RowSource};
     use lote_types::parse::parallel_placeholders::{SweepEntry, SweepList};
 
@@ -229,7 +232,7 @@ mod tests {
     fn file(value: &str, fingerprint: Fingerprint, run: u64, files: u64) -> ResultFile {
         let task = TaskStamp { job: "job".to_owned(), value: Digest::of([value]), fingerprint };
         let stamp = ResultStamp { task, run: Digest(run), files };
-        ResultFile { name: value.to_owned(), bytes: 1, serial: run, stamp }
+        ResultFile { name: value.to_owned(), bytes: 1, serial: run, stamp, reads: None }
     }
 
     fn task(id: u64, value: &str, status: TaskStatus) -> TaskRow {
@@ -278,6 +281,29 @@ mod tests {
         ] {
             let tasks = Vec::from_iter(status.map(|status| task(1, "a", status)));
             assert_eq!(decide(&["a"], files, &tasks).unwrap().reasons, [expected]);
+        }
+    }
+
+    #[test]
+    fn of_runs_with_one_fingerprint_only_those_with_current_lists_count() {
+        let list = |number| ListId { common: Digest(0), own: Digest(number) };
+        for (lists, expected) in [
+            (vec![Some(list(2))], None),
+            (vec![Some(list(2)), Some(list(1))], None),
+            (vec![Some(list(1))], Some(RunReason::ReadChanged)),
+            (vec![None], Some(RunReason::ReadChanged)),
+        ] {
+            let files = (1..)
+                .zip(lists)
+                .map(|(run, reads)| ResultFile { reads, ..file("a", TODAY, run, 1) });
+            let mut results = ResultIndex::default();
+            results.extend(files);
+            results.mark_changed_reads(&[list(1)].into());
+
+            let evidence =
+                JobEvidence { fingerprints: &[Some(TODAY)], results: &results, tasks: &[] };
+            let plan = ResumePlan::decide(&submission(&["a"]), evidence).unwrap();
+            assert_eq!(plan.reasons, [expected]);
         }
     }
 

@@ -1,4 +1,4 @@
-//! What `lote make` has to know about a stage before it sends any file. Since cluster version 18.
+//! What a client has to know about a stage before it sends any file. Since cluster version 18.
 
 use super::local_facts::{Locale, StageOrigin};
 use super::recipe::StageId;
@@ -23,4 +23,8 @@ pub struct StageSetup {
     pub origin: Option<StageOrigin>,
     /// The locale that the stage's tasks have inherited.
     pub locale: Option<Locale>,
+    /// Whether the cluster observes what tasks read. It does since version 19.
+    pub can_observe: bool,
+    /// Whether the stage exists, and its last submission was not observed.
+    pub was_unobserved: bool,
 }

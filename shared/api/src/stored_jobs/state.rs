@@ -60,8 +60,8 @@ pub enum Finding {
     /// The task is not selected, for example because its row was removed.
     TaskRemoved,
     Current,
-    /// The task ran on a node whose start task had other versions of the applications. It is not run
-    /// again while the same could happen.
+    /// The task ran on a node whose start task had other versions of the applications. It is not
+    /// run again while the same could happen.
     OldStart,
     /// The task has to run.
     Outdated(RunReason),
@@ -170,7 +170,10 @@ impl StageResults {
                 file.stamp.task.fingerprint;
             Some((command, versions, packages, self.extras(file).input_paths?))
         };
-        command_of(one).is_some() && command_of(one) == command_of(other)
+        // What a run has read may have been its code.
+        command_of(one).is_some()
+            && command_of(one) == command_of(other)
+            && !self.index.has_changed_reads(one)
     }
 }
 
@@ -181,6 +184,7 @@ pub struct LatestRun<'a> {
     pub file: &'a ResultFile,
     /// Whether all of its files exist, and none is lost.
     pub is_complete: bool,
+    has_changed_reads: bool,
 }
 
 impl<'a> LatestRun<'a> {
@@ -195,6 +199,7 @@ impl<'a> LatestRun<'a> {
         let runs = results.all().iter().map(|file| LatestRun {
             file,
             is_complete: file_counts.get(&file.stamp.run) == Some(&file.stamp.files),
+            has_changed_reads: results.has_changed_reads(file),
         });
         runs.max_by_key(|run| (run.why_outdated(today).is_none(), run.file.serial))
     }
@@ -215,6 +220,8 @@ impl<'a> LatestRun<'a> {
             Some(RunReason::CommandChanged)
         } else if inputs != today.inputs {
             Some(RunReason::InputChanged)
+        } else if self.has_changed_reads {
+            Some(RunReason::ReadChanged)
         } else {
             (!self.is_complete).then_some(RunReason::MissingResult)
         }
@@ -251,6 +258,8 @@ impl Verdict<'_> {
 pub struct JudgedFile<'a> {
     pub file: &'a ResultFile,
     pub extras: StampExtras,
+    /// Whether something that the file's run has read has changed since.
+    pub has_changed_reads: bool,
     pub finding: Finding,
     /// `None` if the recipe does not list the file's task.
     pub task: Option<&'a RecipeTask>,
@@ -309,7 +318,15 @@ pub fn judge<'a>(
         for file in own.all() {
             let finding = judge_file(file, task_finding, latest_run, results);
             let extras = results.extras(file);
-            verdict.files.push(JudgedFile { file, extras, finding, task, latest_run });
+            let has_changed_reads = own.has_changed_reads(file);
+            verdict.files.push(JudgedFile {
+                file,
+                extras,
+                has_changed_reads,
+                finding,
+                task,
+                latest_run,
+            });
         }
     }
     verdict

@@ -133,7 +133,10 @@ impl PlannedJob {
 
         // As a dry run, the selection deletes nothing.
         let mut selected = Submission { dry_run: true, ..whole.clone() };
-        let (results, foreign_files) = selection::read_results(target, &mut selected).await?;
+        let (mut results, foreign_files) = selection::read_results(target, &mut selected).await?;
+        if let Some(outdated) = &request.local.outdated_lists {
+            results.mark_changed_reads(outdated);
+        }
         let mut plan = SubmissionPlan { foreign_files, ..SubmissionPlan::default() };
         if request.resumes {
             let next_run = request.next_run.clone();

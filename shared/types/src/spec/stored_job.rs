@@ -67,6 +67,17 @@ pub struct StoredJob {
     /// to wait for whole jobs. The coordinator sets it.
     #[serde(skip_serializing_if = "is_default")]
     pub checks_at_launch: bool,
+    /// Set if the job's results are compared by what its tasks read. Neither `digest` nor the
+    /// fingerprints then cover the project, the local programs and the inherited variables.
+    #[serde(skip_serializing_if = "is_default")]
+    pub observation: Option<Observation>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Observation {
+    /// Covers the project and the programs that the command names. A task that cannot be observed
+    /// is compared by this.
+    pub sent: Digest,
 }
 
 /// The local folders that a stored job's tasks see at their own paths. Nothing is copied back.
@@ -91,13 +102,17 @@ impl StoredJob {
             || self.inputs.iter().any(is_placed)
     }
 
-    /// The form in which submissions are compared: a project counts only by its digest, and the
-    /// rules of a launch do not count.
+    /// The form in which submissions are compared: a project counts only by its digest, or not at
+    /// all if the job is observed, and the rules of a launch do not count.
     #[must_use]
     pub fn without_trees(&self) -> StoredJob {
         let mut job = StoredJob { has_pipefail: false, checks_at_launch: false, ..self.clone() };
+        job.observation = job.observation.map(|_| Observation::default());
         if let Some(project) = &mut job.project {
             project.snapshot = Snapshot::default();
+            if job.observation.is_some() {
+                project.digest = Digest::default();
+            }
         }
         job
     }

@@ -112,7 +112,8 @@ pub fn is_suspended_with_sigterm(pid: u32) -> bool {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
     let field =
         |name| status.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default().trim();
-    field("State:").starts_with('T')
+    // A process that has a tracer is suspended in the state `t`.
+    field("State:").starts_with(['T', 't'])
         && u64::from_str_radix(field("ShdPnd:"), 16).is_ok_and(|mask| mask & SIGTERM_BIT != 0)
 }
 

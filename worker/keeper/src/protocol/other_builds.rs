@@ -26,6 +26,8 @@ const RESULT_PATTERNS_LEVEL: u32 = 7;
 const LOG_LIMIT_LEVEL: u32 = 7;
 /// The first level whose keepers bound the life of a task without a lease.
 const CUT_OFF_BOUNDS_LEVEL: u32 = 7;
+/// The first level whose keepers' program has the tracer of stored jobs.
+const TRACER_LEVEL: u32 = 8;
 
 /// The settings of a process that a keeper supports.
 #[derive(Debug, Clone, Copy, Default)]
@@ -69,6 +71,10 @@ impl KeeperFeatures {
 
     pub fn knows_cut_off_bounds(self) -> bool {
         self.level >= CUT_OFF_BOUNDS_LEVEL
+    }
+
+    pub fn has_tracer(self) -> bool {
+        self.level >= TRACER_LEVEL
     }
 
     /// Notes the feature that an event announces, if any.

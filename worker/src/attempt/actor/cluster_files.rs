@@ -9,7 +9,8 @@ use crate::transfer::cluster_copy::{ClusterCopy, TransferObserver};
 use crate::transfer::cluster_store::{ClusterStore, TransferTracker};
 use actix::{Context, Recipient};
 use futures::future::BoxFuture;
-use lote_types::model::{AttemptOutcome, AttemptRef};
+use lote_shared::clock::monotonic_ms;
+use lote_types::model::{AttemptOutcome, AttemptRef, TaskConstraints};
 use lote_types::protocol::host::AttemptRole;
 use parking_lot::Mutex;
 use std::io;
@@ -72,6 +73,15 @@ impl AttemptPlan {
         Some(TaskRecords { node_root, task_path })
     }
 
+    /// Whether the task is of a stored job, has succeeded, and was not asked to keep its files.
+    fn leaves_disposable_files(&self, outcome: &AttemptOutcome) -> bool {
+        let AttemptSubject::Task(work) = &self.subject else { return false };
+        matches!(outcome, AttemptOutcome::Exited { exit_code: 0, upload: None })
+            && self.subject.stamped_inputs().is_some()
+            && work.launch.retention_ms == TaskConstraints::LASTING_RETENTION.as_limit_ms()
+            && self.process().is_none_or(|process| process.collected.is_empty())
+    }
+
     /// Keeps the worker from removing files of this attempt in the name of an earlier one. Blocks.
     pub(super) fn erase_cluster_files(&self) -> io::Result<()> {
         self.task_records().map_or(Ok(()), |records| self.host.reclaimer.tasks.erase(&records))
@@ -132,14 +142,17 @@ impl AttemptActor {
         let tasks = Arc::clone(&self.host.reclaimer.tasks);
         let key = self.plan.key();
         let is_read_by_job = self.plan.subject.assignment().is_some_and(|task| task.is_read_by_job);
+        let is_disposable = self.plan.leaves_disposable_files(outcome);
         let record = move || {
             let marked = if is_read_by_job { records.mark_as_read_by_job() } else { Ok(()) };
-            if let Err(error) = marked.and_then(|()| tasks.add(records, &files)) {
+            if let Err(error) = marked.and_then(|()| tasks.add(records.clone(), &files)) {
                 tracing::warn!(
                     attempt = key,
                     %error,
                     "could not record a task's stored files, so they stay when the disk is low"
                 );
+            } else if is_disposable {
+                tasks.mark_disposable(&records, monotonic_ms());
             }
         };
         Some(async move { drop(crate::spans::spawn_blocking(record).await) })

@@ -104,10 +104,12 @@ impl AttemptActor {
         }));
     }
 
-    /// Returns the work that removes the attempt's marker, and its container's secrets and id.
+    /// Returns the work that removes the attempt's marker and trace, and its container's secrets
+    /// and id.
     fn remove_helper_files(&self) -> Option<impl Future<Output = ()> + use<>> {
         let secrets = self.plan.is_in_container().then(|| self.secrets_directory());
-        let mut files = Vec::from_iter(self.marker_path());
+        let mut files =
+            Vec::from_iter(self.marker_path().into_iter().chain(self.plan.trace_path()));
         if self.plan.is_in_container() && self.plan.role() != AttemptRole::Application {
             files.push(self.container_id_path());
         }

@@ -44,6 +44,7 @@ impl AttemptActor {
             actor.failed_step = findings.failed_step;
 
             let failure = actor.detect_launch_failure(failure);
+            let failure = actor.detect_tracer_exit(failure);
             actor.on_event(AttemptEvent::Examined(failure), ctx);
         }));
     }

@@ -93,6 +93,7 @@ impl AttemptActor {
             Some(container) => self.wrap_in_container(container, &mut spec)?,
             None => self.wrap_in_shell(&mut spec)?,
         }
+        self.wrap_in_tracer(&mut spec)?;
         Ok(spec)
     }
 

@@ -7,6 +7,7 @@ use crate::spans::spawn_blocking;
 use crate::transfer::Retries;
 use crate::users::TaskUsers;
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
+use lote_types::model::files::result_stamp::StampExtras;
 use lote_types::model::{AttemptOutcome, FailureCategory, FailureInfo, OutputFile, StoreRules};
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,6 +32,7 @@ impl AttemptActor {
 
         let retries = self.host.retries;
         let paths = self.plan.subject.stamped_inputs().map(|inputs| inputs.paths);
+        let store_list = self.store_read_list(store.clone());
         let has_project = self.has_project();
         let find = self.find_results(files.clone(), context.clone(), rules.clone());
         let found_small = self.await_small_results(ctx);
@@ -42,6 +44,11 @@ impl AttemptActor {
                 return Ok(Some(failure));
             }
 
+            let extras = match store_list.await {
+                Ok(reads) => StampExtras { input_paths: paths, reads, ..StampExtras::default() },
+                Err(failure) => return Ok(Some(failure)),
+            };
+
             let FoundResults { uploads, are_small, mounted } =
                 spawn_blocking(find).await.map_err(|join_error| join_error.to_string())?;
             if are_small && found_small.send(()).is_ok() {
@@ -50,7 +57,7 @@ impl AttemptActor {
 
             let files: Vec<&OutputFile> = files.iter().collect();
             let uploading =
-                upload::upload_by_rules(&store, uploads, &files, &context, &rules, paths, retries);
+                upload::upload_by_rules(&store, uploads, &files, &context, &rules, extras, retries);
             Ok(uploading.await.or(mounted.err()))
         };
         self.cancellable = Some(self.spawn_step(work, AttemptEvent::Uploaded, ctx));

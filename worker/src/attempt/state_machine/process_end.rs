@@ -31,6 +31,11 @@ pub enum ProcessEnd {
         why: String,
         survivors: u32,
     },
+    /// The process was killed by the end of its tracer, and has to run again.
+    Disturbed {
+        why: String,
+        survivors: u32,
+    },
     /// The task's container could not be created.
     NoContainer(FailureInfo),
     /// The keeper died, and the process with it.
@@ -91,7 +96,7 @@ impl AttemptMachine {
                 };
                 self.finish(outcome, survivors)
             }
-            ProcessEnd::NoRoom { why, survivors } => {
+            ProcessEnd::NoRoom { why, survivors } | ProcessEnd::Disturbed { why, survivors } => {
                 let outcome = match self.end_reason {
                     None | Some(EndReason::FillsDisk) => lost(why),
                     Some(reason) => reason.outcome(None),

@@ -201,7 +201,7 @@ fn find_skipped(
 /// files, and pass for complete.
 pub(super) fn stamp(
     task: &TaskStamp,
-    input_paths: Option<Digest>,
+    extras: StampExtras,
     files: &[&OutputFile],
     matches: &mut [OutputMatches],
 ) -> Result<(String, String), FailureInfo> {
@@ -225,7 +225,7 @@ pub(super) fn stamp(
     let covered = covered_paths(matches);
     let skipped = matches.iter().flat_map(|found| &found.skipped).map(PathBuf::as_path);
     let skipped = BTreeSet::from_iter(skipped).difference(&covered).count() as u64;
-    let extras = StampExtras { input_paths, skipped, seal: None };
+    let extras = StampExtras { skipped, ..extras };
 
     let run = Digest(rand::random());
     let stamp = ResultStamp { task: task.clone(), run, files: blobs.len() as u64 };

@@ -16,6 +16,7 @@ use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::SystemTime;
+use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 /// The pause before files that were open or not confirmed are tried again.
@@ -25,6 +26,8 @@ const RETRY_PAUSE_MS: u64 = 10_000;
 pub(crate) struct EndedTasks {
     pending: Mutex<BTreeMap<TaskRecords, PendingTask>>,
     added_count: AtomicU64,
+    /// Tells that a task has been marked as disposable.
+    pub(super) marked: Notify,
 }
 
 #[derive(Debug)]
@@ -38,6 +41,8 @@ struct PendingTask {
     file_count: Option<usize>,
     /// Whether the task's job may read the files, and is not known to have ended.
     is_read_by_job: bool,
+    /// Set if the files go even while the disk has room. It is the time of the task's end.
+    disposable_since_ms: Option<u64>,
     retry_at_ms: u64,
     retry_inputs_at_ms: u64,
 }
@@ -45,6 +50,9 @@ struct PendingTask {
 impl PendingTask {
     fn is_due(&self, stage: RemovalStage, now_ms: u64) -> bool {
         let is_in_stage = match stage {
+            RemovalStage::Disposable { ended_by_ms } => {
+                !self.is_read_by_job && self.disposable_since_ms.is_some_and(|ms| ms <= ended_by_ms)
+            }
             RemovalStage::Unused => !self.is_read_by_job,
             RemovalStage::InputsOfJobs => self.is_read_by_job && self.retry_inputs_at_ms <= now_ms,
             RemovalStage::Everything => true,
@@ -56,6 +64,10 @@ impl PendingTask {
 /// The groups of files, in the order in which a pass removes them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum RemovalStage {
+    /// The files that need not wait for a full disk, of the tasks that have ended by this time.
+    Disposable {
+        ended_by_ms: u64,
+    },
     /// The files that no job is expected to read.
     Unused,
     /// The inputs that an unfinished job may read.
@@ -101,11 +113,32 @@ impl EndedTasks {
             settled: BTreeSet::new(),
             file_count: None,
             is_read_by_job: records.is_read_by_job(),
+            disposable_since_ms: None,
             retry_at_ms: 0,
             retry_inputs_at_ms: 0,
         };
         pending.insert(records, task);
         Ok(())
+    }
+
+    /// Lets the files of an added task go although the disk has room. This is not saved.
+    pub fn mark_disposable(&self, records: &TaskRecords, now_ms: u64) {
+        if let Some(task) = self.pending.lock().get_mut(records) {
+            task.disposable_since_ms = Some(now_ms);
+            self.marked.notify_one();
+        }
+    }
+
+    /// When the last of the tasks ended whose files are still to be disposed of.
+    pub(super) fn last_disposable_ms(&self) -> Option<u64> {
+        self.pending.lock().values().filter_map(|task| task.disposable_since_ms).max()
+    }
+
+    /// Leaves the remaining files of a task until the disk is low.
+    pub(super) fn end_disposal(&self, task: &EndedTask) {
+        if let Some(mut pending) = self.lock(task) {
+            pending.disposable_since_ms = None;
+        }
     }
 
     /// Must be called before another attempt uses the directory. Blocking.
@@ -293,7 +326,9 @@ fn tasks_of_job<'a>(
 
 fn log_removal(task: &EndedTask, files: usize) {
     let directory = task.records.task_path.display();
-    if task.stage == RemovalStage::Unused {
+    if matches!(task.stage, RemovalStage::Disposable { .. }) {
+        tracing::debug!(%directory, files, "removed a successful task's copies of stored files");
+    } else if task.stage == RemovalStage::Unused {
         tracing::info!(%directory, files, "removed copies of stored files to free disk space");
     } else {
         tracing::warn!(

@@ -1,11 +1,12 @@
-//! The files of a project as a resume compares them: by path, content, executable bit and link
-//! target. Times and empty folders do not count.
+//! The files of a project as a job that is not observed compares them: by path, content, executable
+//! bit and link target. Times and empty folders do not count.
 
 use super::notes::{ignore_line, short_path};
 use crate::snapshot::abbreviated_list;
 use crate::snapshot::ignore_rules::{BYTECODE_FOLDER, IGNORE_FILE};
 use crate::snapshot::stored_snapshot::fetch_tree_index;
 use lote_client::Client;
+use lote_reads::project::ProjectFiles;
 use lote_shared::snapshots::index::{EntryContent, TreeEntry, TreeIndex, as_path, split};
 use lote_shared::snapshots::is_python_environment;
 use lote_types::model::files::result_stamp::{Digest, DigestHasher};
@@ -48,6 +49,10 @@ impl ComparedFiles {
             trees.push((PathBuf::from(&tree.path), index));
         }
         Ok(Some(ComparedFiles { trees }))
+    }
+
+    pub fn into_project(self) -> ProjectFiles {
+        ProjectFiles { trees: self.trees }
     }
 
     /// This goes into the stamps of results, so any change to it makes all projects run again.

@@ -15,50 +15,39 @@ const GENERAL_PATTERNS: [&str; 5] = ["", ".", "*", "**", "**/*"];
 /// Limits the work if each task has its own pattern, and all of them begin with the same text.
 const SIMILAR_PATTERNS_MAX: usize = 100;
 
-#[derive(Debug, Default)]
-pub(super) struct MatchedFiles<'p> {
-    /// The files in a folder that a pattern names. They are probably results of a local run.
-    pub in_result_folders: BTreeSet<&'p str>,
-    /// The files that a pattern such as `*.json` matches. They are often just settings.
-    pub others: BTreeSet<&'p str>,
+pub(super) fn find<'p>(
+    files: &BTreeSet<&'p str>,
+    patterns: &BTreeSet<String>,
+) -> BTreeSet<&'p str> {
+    let mut matched = BTreeSet::new();
+    let mut counts_by_start: BTreeMap<&str, usize> = BTreeMap::new();
+    for pattern in patterns.iter().map(|pattern| pattern.trim_start_matches("./")) {
+        let start = pattern.split(['*', '?', '[']).next().unwrap_or_default();
+        let count = counts_by_start.entry(start).or_default();
+        *count += 1;
+        if *count > SIMILAR_PATTERNS_MAX
+            || GENERAL_PATTERNS.contains(&pattern.trim_end_matches('/'))
+        {
+            continue;
+        }
+
+        // A task fails if it does not write a file that is named exactly, so that is left out.
+        let later = files.range::<str, _>((Bound::Excluded(start), Bound::Unbounded)).copied();
+        let candidates = later.take_while(|file| file.starts_with(start));
+        let with_contents = with_folder_contents(pattern);
+        matched.extend(candidates.filter(|file| matches_path(&with_contents, file)));
+    }
+    matched
 }
 
-impl<'p> MatchedFiles<'p> {
-    pub fn find(files: &BTreeSet<&'p str>, patterns: &BTreeSet<String>) -> MatchedFiles<'p> {
-        let mut matched = MatchedFiles::default();
-        let mut counts_by_start: BTreeMap<&str, usize> = BTreeMap::new();
-        for pattern in patterns.iter().map(|pattern| pattern.trim_start_matches("./")) {
-            let start = pattern.split(['*', '?', '[']).next().unwrap_or_default();
-            let count = counts_by_start.entry(start).or_default();
-            *count += 1;
-            if *count > SIMILAR_PATTERNS_MAX
-                || GENERAL_PATTERNS.contains(&pattern.trim_end_matches('/'))
-            {
-                continue;
-            }
-
-            let has_folder = start.contains('/') || literal_path(pattern).is_some();
-            let found =
-                if has_folder { &mut matched.in_result_folders } else { &mut matched.others };
-
-            // A task fails if it does not write a file that is named exactly, so that is left out.
-            let later = files.range::<str, _>((Bound::Excluded(start), Bound::Unbounded)).copied();
-            let candidates = later.take_while(|file| file.starts_with(start));
-            let with_contents = with_folder_contents(pattern);
-            found.extend(candidates.filter(|file| matches_path(&with_contents, file)));
-        }
-        matched
-    }
-
-    pub fn note_about_others(&self) -> Option<String> {
-        let names = abbreviated_list(self.others.iter().map(|name| (*name).to_owned()));
-        (!names.is_empty()).then(|| {
-            format!(
-                "--store saves these files of the project only if a task writes them: {names}; if \
-                 they are results of a local run, add them to {IGNORE_FILE}"
-            )
-        })
-    }
+pub(super) fn note(matched: &BTreeSet<&str>) -> Option<String> {
+    let names = abbreviated_list(matched.iter().map(|name| (*name).to_owned()));
+    (!names.is_empty()).then(|| {
+        format!(
+            "--store saves these files of the project only if a task writes them: {names}; if they \
+             are results of a local run, add them to {IGNORE_FILE}"
+        )
+    })
 }
 
 /// The patterns of all tasks, with their placeholders filled.
@@ -90,23 +79,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_in_a_named_folder_are_separate_from_other_matches() {
+    fn wildcards_and_folders_match_but_exact_names_do_not() {
         let files = ["a.o", "build.rs", "build/.gitkeep", "build/deep/a", "src/build/b"].into();
-        for (pattern, in_result_folders, others) in [
-            ("build", "build/deep/a", ""),
-            ("./build/", "build/deep/a", ""),
-            ("build/**", "build/deep/a", ""),
-            ("build/*.o", "", ""),
-            ("b*/", "", "build/deep/a"),
-            ("*.o", "", "a.o"),
-            ("a.o", "", ""),
-            ("*", "", ""),
-            ("./", "", ""),
+        for (pattern, expected) in [
+            ("build", "build/deep/a"),
+            ("./build/", "build/deep/a"),
+            ("build/**", "build/deep/a"),
+            ("build/*.o", ""),
+            ("b*/", "build/deep/a"),
+            ("*.o", "a.o"),
+            ("a.o", ""),
+            ("*", ""),
+            ("./", ""),
         ] {
-            let matched = MatchedFiles::find(&files, &[pattern.to_owned()].into());
-            let join = |files: BTreeSet<&str>| Vec::from_iter(files).join(" ");
-            assert_eq!(join(matched.in_result_folders), in_result_folders, "{pattern}");
-            assert_eq!(join(matched.others), others, "{pattern}");
+            let matched = find(&files, &[pattern.to_owned()].into());
+            assert_eq!(Vec::from_iter(matched).join(" "), expected, "{pattern}");
         }
     }
 }

@@ -3,14 +3,11 @@
 //! silently. Blocking.
 
 use crate::snapshot::ignore_rules::{BYTECODE_FOLDER, Exclusion, IGNORE_FILE};
-use crate::snapshot::python_environments::{
-    is_installation, list_folder, listed_folders, site_packages,
-};
+use crate::snapshot::python_environments::is_installation;
 use crate::snapshot::scan::FolderScan;
 use crate::snapshot::take_snapshot::SnapshotListing;
 use crate::snapshot::{abbreviated_list, display_path, first_names};
 use lote_shared::snapshots::index::{as_path, split};
-use lote_types::spec::folder_snapshot::is_sendable_folder;
 use std::collections::BTreeSet;
 use std::path::Path;
 
@@ -19,7 +16,7 @@ const LEFT_OUT_SHOWN_MAX: usize = 12;
 const TEMPLATE_ENDINGS: [&str; 4] = [".dist", ".example", ".sample", ".template"];
 
 /// A path relative to the current folder, if it is below it.
-pub(super) fn short_path(path: &Path) -> String {
+pub(crate) fn short_path(path: &Path) -> String {
     let current = std::env::current_dir().unwrap_or_default();
     display_path(path.strip_prefix(current).unwrap_or(path))
 }
@@ -34,7 +31,7 @@ pub(super) fn ignore_line(path: &Path) -> String {
     line
 }
 
-pub(super) fn outside_environments(listing: &SnapshotListing) -> impl Iterator<Item = &FolderScan> {
+fn outside_environments(listing: &SnapshotListing) -> impl Iterator<Item = &FolderScan> {
     listing.scans.iter().filter(|scan| !is_installation(&scan.root))
 }
 
@@ -57,17 +54,7 @@ pub(super) fn left_out(listing: &SnapshotListing) -> Option<String> {
 }
 
 pub(super) fn warnings(listing: &SnapshotListing) -> Vec<String> {
-    let mut warnings = Vec::from_iter(warn_about_outside_code(listing));
-    for scan in outside_environments(listing) {
-        warnings.extend(warn_about_secrets(scan));
-        warnings.extend(listing.outward_links(scan).map(|(links, _)| {
-            format!(
-                "the targets of these symbolic links are neither sent nor compared: {links}; \
-                 add their folders with --with"
-            )
-        }));
-    }
-    warnings
+    outside_environments(listing).filter_map(warn_about_secrets).collect()
 }
 
 fn may_hold_secrets(name: &[u8]) -> bool {
@@ -91,25 +78,4 @@ fn warn_about_secrets(scan: &FolderScan) -> Option<String> {
 pub(super) fn file_names(scan: &FolderScan) -> impl Iterator<Item = &str> {
     let files = scan.files.iter().filter(|(_, metadata)| !metadata.is_dir());
     files.filter_map(|(name, _)| std::str::from_utf8(name).ok())
-}
-
-/// Finds code that an environment imports from outside the project, through a link or a `.pth` file.
-fn warn_about_outside_code(listing: &SnapshotListing) -> Option<String> {
-    let mut paths = BTreeSet::new();
-    let package_folders = listing.scans.iter().flat_map(|scan| site_packages(&scan.root));
-    for entry in package_folders.flat_map(list_folder).filter(|entry| listing.has(entry)) {
-        paths.extend(entry.canonicalize());
-        if entry.extension().is_some_and(|extension| extension == "pth") {
-            paths.extend(listed_folders(&entry));
-        }
-    }
-
-    paths.retain(|path| is_sendable_folder(path) && !listing.covers(path));
-    (!paths.is_empty()).then(|| {
-        format!(
-            "the Python environment imports from {}, which Lote neither sends nor compares; add \
-             such folders with --with",
-            abbreviated_list(paths.iter().map(display_path))
-        )
-    })
 }

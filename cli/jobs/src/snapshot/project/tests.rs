@@ -1,7 +1,6 @@
 use super::*;
 use crate::snapshot::scan::{FolderScan, ScanPurpose};
 use lote_shared::snapshots::index::{EntryContent, TreeEntry, TreeIndex, as_path};
-use lote_types::model::EnvironmentSetting;
 use std::fs;
 
 fn folder_with(names: &str) -> tempfile::TempDir {
@@ -43,63 +42,11 @@ fn by_products_are_left_out_except_in_environments() {
 }
 
 #[test]
-fn copies_of_stored_files_get_lines_that_spare_code_and_folders() {
-    let stored = ["a.count", "b.count", "2025/a.jpg", "7.json"].map(str::to_owned).into();
-    for (files, expected) in [
-        ("fit.py src/data/load.py config.json a.jpg xa.count", ""),
-        ("a.count", "/a.count"),
-        ("out/a.count out/b.count out/.gitkeep", "/out/*"),
-        ("out/a.count out/plot.py", "/out/a.count"),
-        ("out/a.count out/logs/x", "/out/a.count"),
-        ("runs/1/a.count runs/2/a.count", "/runs/*/*"),
-        ("src/fit.py src/lib/x.py src/deep/photos/2025/a.jpg", "/src/deep/*/*/*"),
-        ("out[1]/7.json", r"/out\[1\]/*"),
-    ] {
-        let project = folder_with(files);
-        let scan = || FolderScan::new(project.path(), ScanPurpose::Snapshot).unwrap();
-        let before = scan();
-        let copies = stored_copies::find_copies(&before, &stored);
-        let lines = Vec::from_iter(stored_copies::ignore_lines(&before, &copies));
-        assert_eq!(lines.join(" "), expected, "{files}");
-
-        fs::write(project.path().join(".loteignore"), lines.join("\n")).unwrap();
-        let after = scan();
-        for name in before.files.keys().map(|name| std::str::from_utf8(name).unwrap()) {
-            let is_left_out = copies.contains(name) || name.ends_with(".gitkeep");
-            assert_eq!(after.files.contains_key(name.as_bytes()), !is_left_out, "{files}: {name}");
-        }
-    }
-}
-
-#[test]
 fn only_real_settings_count_as_secrets() {
     for (files, count) in [(".env.example .env.sample", 0), (".env", 1), ("a/.env.local", 1)] {
         let project = folder_with(files);
         let listing = SnapshotListing::without_environments(project.path()).unwrap();
         assert_eq!(notes::warnings(&listing).len(), count, "{files}");
-    }
-}
-
-#[test]
-fn search_paths_are_passed_and_sent_or_named() {
-    let base = folder_with("project/src/a.py other/b.py");
-    let at = |name: &str| format!("{}/{name}", base.path().display());
-    let listing = SnapshotListing::without_environments(Path::new(&at("project"))).unwrap();
-    let project = ProjectListing { listing, mount: ProjectMount::BeneathScratch };
-
-    for (value, is_passed, advice) in [
-        (at("project/src"), false, "`--env PYTHONPATH`".to_owned()),
-        (format!("/usr/lib::{}", at("project/src")), true, String::new()),
-        (at("other"), true, format!("`--with {}`", at("other"))),
-        (at("other"), false, String::new()),
-        (at("missing"), true, String::new()),
-    ] {
-        let setting = EnvironmentSetting { name: "PYTHONPATH".to_owned(), value: value.clone() };
-        let passed = Vec::from_iter(is_passed.then_some(setting));
-        let own_value = |name: &str| (name == "PYTHONPATH").then(|| value.clone());
-
-        let said = search_paths::warnings(&project, &passed, own_value).concat();
-        assert!(said.ends_with(&advice) && said.is_empty() == advice.is_empty(), "{value}: {said}");
     }
 }
 

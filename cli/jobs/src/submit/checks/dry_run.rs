@@ -28,7 +28,7 @@ pub async fn print(job: &mut JobDescription) -> anyhow::Result<ExitCode> {
         let client = client(&job.common)?;
         let StoredTasks { stored, task_set, .. } = StoredTasks::read(&client, job).await?;
         let destination = SubmitDestination::find(&client, job, None).await?;
-        let (planned, _) = stored.plan(&client, job, task_set.clone(), &destination).await?;
+        let planned = stored.plan(&client, job, task_set.clone(), &destination).await?.job;
         print_effects(&planned);
         return print_planned(job, task_set, planned);
     }

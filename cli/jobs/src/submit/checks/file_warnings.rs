@@ -132,7 +132,7 @@ pub(in crate::submit) fn is_from_submitter(name: &str, code: &str) -> bool {
     !is_from_node && !is_assigned
 }
 
-/// A stored job does not inherit the submitter's variables.
+/// Outside a personal queue, a stored job does not inherit the submitter's variables.
 fn check_variables(
     submission: &Submission,
     code: &str,
@@ -145,7 +145,7 @@ fn check_variables(
 
     let name = find_variables(code).into_iter().find(is_lacking)?;
     Some(format!(
-        "the command uses `${name}`, but a stored job does not inherit your variables; pass it \
+        "the command uses `${name}`, but this stored job does not inherit your variables; pass it \
          with --env {name}"
     ))
 }

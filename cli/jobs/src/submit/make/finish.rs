@@ -8,6 +8,7 @@ use crate::follow::pruning::{PruneOutcome, Pruning};
 use crate::follow::stored_files;
 use crate::local_programs;
 use crate::submit::local_inputs::MirrorContents;
+use crate::submit::observation::{StageObserver, earlier_stages};
 use crate::submit::stored_job::{PendingJob, save_recipe};
 use crate::submit::{CreatedJob, JobDescription};
 use anyhow::Context;
@@ -28,9 +29,6 @@ use lote_types::model::files::result_stamp::Digest;
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 
-const VARIABLES_NOTE: &str = "tasks do not get your variables, and HOME is their scratch folder; \
-                              pass those that they need, as in --env HOME";
-
 const UNCONFIRMED_REMEDY: &str = "check the inputs. If they are complete, repeat this command \
                                   without --prune, which sets these results aside";
 
@@ -45,8 +43,9 @@ pub(super) struct SubmittedStage {
     tasks: u64,
     /// The values of the tasks that this command waits for; `None` if any task may be among them.
     awaited: Option<BTreeSet<Digest>>,
-    /// Whether a failure should point out that the tasks lack the user's variables.
-    explains_variables: bool,
+    has_project: bool,
+    /// Set if the tasks are observed.
+    observer: Option<StageObserver>,
     /// With `--skip-failed`, the request that has saved the recipe.
     skipping: Option<PlanRequest>,
     /// Whether an earlier stage has skipped inputs, which tasks of this one may then lack.
@@ -85,7 +84,7 @@ impl SubmittedStage {
         let tasks = planned.selected.stored.as_ref().map_or(0, |stored| stored.values);
         let awaited =
             (open == 0).then(|| task_values(&planned.selected.tasks).into_iter().collect());
-        let CreatedJob { id, resume, .. } = pending.submit(client, job).await?;
+        let CreatedJob { id, resume, observer, .. } = pending.submit(client, job).await?;
 
         // No recipe has the serial 0, so a job whose recipe was not saved has a problem.
         let recipe_serial = resume.as_ref().and_then(|resume| resume.recipe_serial).unwrap_or(0);
@@ -96,7 +95,8 @@ impl SubmittedStage {
             moves,
             tasks,
             awaited,
-            explains_variables: !job.place.exports_all(),
+            has_project: job.snapshot.has_project(),
+            observer,
             skipping,
             follows_skips,
             unclaimed_mirror,
@@ -127,8 +127,10 @@ impl SubmittedStage {
             if let Some(hint) = shell_line::explain_missing_results(&ended.failures) {
                 note!("{hint}");
             }
-            if self.explains_variables && !ended.has_succeeded() {
-                note!("{VARIABLES_NOTE}");
+            if !self.has_project
+                && let Some(hint) = shell_line::explain_missing_files(&ended.failures)
+            {
+                note!("{hint}");
             }
         }
 
@@ -155,6 +157,7 @@ impl SubmittedStage {
         ended: EndedJob,
         local_folder: Option<&LocalFolder>,
     ) -> anyhow::Result<MakeOutcome> {
+        let changed_read = self.check_reads(client).await?;
         let has_skipped = self.skip_failed_tasks(client, &ended).await?;
         if let Some(plan) = self.moves.as_ref().filter(|_| !ended.has_succeeded() && !has_skipped) {
             moves::undo_for_failed_tasks(client, &self.request, plan).await?;
@@ -168,6 +171,10 @@ impl SubmittedStage {
             None => None,
         };
         let (mut check, stale) = self.check(client).await?;
+        earlier_stages::complete(client, &mut check).await?;
+        if let Some(problem) = changed_read {
+            self.name_cause(&mut check, problem);
+        }
         if self.moves.is_some() && pruned == Some(PruneOutcome::Unconfirmed) {
             self.advise_on_unconfirmed_pruning(&mut check);
         }
@@ -186,6 +193,27 @@ impl SubmittedStage {
             outcome.add_local_problem(&folder.path, problem);
         }
         Ok(outcome)
+    }
+
+    /// Compares what the tasks have read, and saves the verdict, on which the cluster's check
+    /// depends. Returns why tasks are outdated already.
+    async fn check_reads(&mut self, client: &Client) -> anyhow::Result<Option<Problem>> {
+        let is_needed = !self.is_unchanged();
+        let Some(observer) = self.observer.as_mut().filter(|_| is_needed) else { return Ok(None) };
+
+        let checked = observer.check(client).await?;
+        checked.save(client).await?;
+        checked.print_unobserved();
+        Ok(checked.find_problem(&self.request.stage.job))
+    }
+
+    /// The cluster knows that tasks are outdated, but not which file or variable has changed.
+    fn name_cause(&self, check: &mut StageCheck, cause: Problem) {
+        let job = &self.request.stage.job;
+        let mut problems = check.problems.iter_mut();
+        if let Some(due) = problems.find(|it| it.kind == ProblemKind::Outdated && it.job == *job) {
+            *due = cause;
+        }
     }
 
     /// Whether the problems concern only some tasks or files, so that the other files are current.
@@ -310,6 +338,7 @@ impl SubmittedStage {
 }
 
 /// Tasks run the submitter's programs in place, so some may have run another version than others.
+/// The cluster names those programs only for a job that is not observed.
 fn find_changed_program(job: &str, programs: BTreeMap<String, Option<Digest>>) -> Option<Problem> {
     // A program that was recorded and cannot be found now has changed too.
     let (program, _) = programs.into_iter().find(|(path, recorded)| {

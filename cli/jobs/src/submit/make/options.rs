@@ -98,7 +98,6 @@ impl MakeArguments {
             waits: true,
             stage: Some(StageSettings {
                 origin: current_origin()?,
-                locale: None,
                 frees_names: false,
                 skips_failed: skip_failed,
             }),

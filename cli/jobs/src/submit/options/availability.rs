@@ -32,7 +32,11 @@ const ABSENT_OPTIONS: [(&[&str], &[SubmittingCommand], Absence); 15] = [
     ),
     (&["max_parallel", "max_failures", "prune"], &[Run, Shell, Schedule], Hidden),
     (&["resume", "wait"], &[Run, Shell, Schedule, Make], Hidden),
-    (&["dry_run", "collect", "no_stdin", "as_is"], &[Shell, Schedule], Hidden),
+    (
+        &["dry_run", "collect", "no_stdin", "as_is", "no_observe", "ignore"],
+        &[Shell, Schedule],
+        Hidden,
+    ),
     (&["stdin", "retries"], &[Shell], Hidden),
     (
         &["image"],

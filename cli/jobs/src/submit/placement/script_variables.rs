@@ -38,10 +38,20 @@ pub(in crate::submit) fn add(
     destination: &SubmitDestination,
     id: &str,
 ) -> anyhow::Result<Option<Division>> {
-    let Some(script) = &job.script else { return Ok(None) };
+    let set_by_user = |environment: &BTreeMap<String, String>, name: &str| {
+        environment.get(name).is_some_and(|value| !destination.place.is_inherited(name, value))
+    };
+    let Some(script) = &job.script else {
+        for (name, value) in stored_array_variables(job) {
+            if !set_by_user(environment, name) {
+                environment.insert(name.to_owned(), value);
+            }
+        }
+        return Ok(None);
+    };
 
+    let always: BTreeSet<&str> = stored_array_variables(job).map(|(name, _)| name).collect();
     let mentioned: BTreeSet<&str> = find_mentions(&script.text).map(|(name, _)| name).collect();
-    let used = find_used_variables(&script.text);
     let mut used_values = BTreeMap::new();
     for (name, value) in slurm_variables(script, job, destination, id)? {
         let is_wanted = match script.kind {
@@ -52,11 +62,11 @@ pub(in crate::submit) fn add(
             }
         };
 
-        let is_set_by_user = environment
-            .get(name)
-            .is_some_and(|existing| !destination.place.is_inherited(name, existing));
-        if is_wanted && !is_set_by_user {
-            used_values.extend(used.contains(name).then(|| (name, value.clone())));
+        if (is_wanted || always.contains(name)) && !set_by_user(environment, name) {
+            // The lists of an observed job compare the bounds like other variables.
+            let is_compared = job.observed.is_some() && BOUND_VARIABLES.contains(&name);
+            used_values
+                .extend((mentioned.contains(name) && !is_compared).then(|| (name, value.clone())));
             environment.insert(name.to_owned(), value);
         }
     }
@@ -76,7 +86,7 @@ pub(in crate::submit) fn add(
     Ok(find_division(&used_values, job.tasks.array.is_none()))
 }
 
-/// `used_values` has the variables that the script both uses and gets from Lote.
+/// `used_values` has the variables that the script both names and gets from Lote.
 fn find_division(used_values: &BTreeMap<&str, String>, is_list: bool) -> Option<Division> {
     let bounds = Vec::from_iter(BOUND_VARIABLES.iter().filter_map(|name| used_values.get(name)));
     let uses_list_numbers = is_list && used_values.contains_key("SLURM_ARRAY_TASK_ID");
@@ -84,46 +94,18 @@ fn find_division(used_values: &BTreeMap<&str, String>, is_list: bool) -> Option<
         .then(|| Division { bounds: Digest::of(bounds), uses_list_numbers })
 }
 
-/// The Slurm variables on which a script's results may depend. Many scripts begin with a message
-/// such as "task 3 of 8", which divides no work.
-fn find_used_variables(script: &str) -> BTreeSet<&str> {
-    let mut used = BTreeSet::new();
-    let mut prints_to_log = true;
-    for line in script.lines().map(str::trim) {
-        if prints_to_log && is_plain_message(line) {
-            continue;
-        }
-
-        prints_to_log &= !may_redirect_later_lines(line);
-        used.extend(find_mentions(line).map(|(name, _)| name));
-    }
-    used
-}
-
-/// Whether a line begins a block, a function or a here-document, continues on the next line, or
-/// runs `exec`. The end of a block is not looked for, because that would need a shell's parser.
-fn may_redirect_later_lines(line: &str) -> bool {
-    const KEYWORDS: [&str; 7] = ["case", "do", "exec", "function", "then", "{", "("];
-    if line.starts_with('#') {
-        return false;
-    }
-
-    line.split([' ', '\t', ';']).any(|word| KEYWORDS.contains(&word))
-        || line.contains("()")
-        || line.contains("<<")
-        || line.ends_with(['(', '`', '|', '\\'])
-}
-
-/// Whether a line only prints text, without running or redirecting anything else.
-fn is_plain_message(line: &str) -> bool {
-    let command = line.trim_end_matches(">&2").replace("$(date)", "").replace("$(hostname)", "");
-
-    let prints = ["echo ", "printf '", "printf \""].iter().any(|start| command.starts_with(start));
-    let does_more = command.contains(['|', '&', ';', '>', '`'])
-        || command.contains("$(")
-        || command.contains(":=")
-        || command.ends_with('\\');
-    prints && !does_more
+/// Every task of a stored job's `--array` gets these, because any file that it reads may need them.
+fn stored_array_variables(job: &JobDescription) -> impl Iterator<Item = (&'static str, String)> {
+    let numbers = job.tasks.array.clone().filter(|_| job.is_stored);
+    numbers.into_iter().flat_map(|numbers| {
+        let array = ArrayRequest { numbers, max_parallel: None }.summary();
+        [
+            ("SLURM_ARRAY_TASK_ID", "$AZ_BATCH_TASK_ID".to_owned()),
+            ("SLURM_ARRAY_TASK_COUNT", array.count.to_string()),
+            ("SLURM_ARRAY_TASK_MIN", array.min.to_string()),
+            ("SLURM_ARRAY_TASK_MAX", array.max.to_string()),
+        ]
+    })
 }
 
 fn misleads_launchers(name: &str, job: &JobDescription) -> bool {
@@ -172,11 +154,6 @@ fn slurm_variables(
     Ok(variables::request_variables(&slurm_options, allocation))
 }
 
-/// Like [`find_mentions`], for the variables of an array.
-pub(in crate::submit) fn array_variables(script: &str) -> impl Iterator<Item = (&str, bool)> {
-    find_mentions(script).filter(|(name, _)| name.starts_with("SLURM_ARRAY_"))
-}
-
 /// The Slurm variables that a script names, each with whether a default follows it, as in
 /// `${SLURM_NTASKS:-1}`.
 fn find_mentions(script: &str) -> impl Iterator<Item = (&str, bool)> {
@@ -188,41 +165,4 @@ fn find_mentions(script: &str) -> impl Iterator<Item = (&str, bool)> {
         let (name, following) = rest.split_at(length);
         (name, following.starts_with([':', '-', '+']))
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_variable_that_is_only_logged_is_not_used() {
-        for (script, is_used) in [
-            ("echo \"task 1 of $COUNT\"\n./fit", false),
-            ("echo \"$(date): one of ${COUNT} on $(hostname)\" >&2\r\n", false),
-            ("printf 'one of %s\\n' $COUNT", false),
-            ("# What to do\nprintf \"one of %s\" $COUNT\nfor x in a; do ./fit; done", false),
-            ("echo one of $COUNT\n./fit $COUNT", true),
-            ("echo start; ./fit $COUNT", true),
-            ("echo start && ./fit $COUNT", true),
-            ("echo $COUNT | ./fit", true),
-            ("echo $COUNT >out", true),
-            ("echo $COUNT \\\n>out", true),
-            ("echo $(./fit $COUNT)", true),
-            ("echo `./fit $COUNT`", true),
-            ("printf -v shards %s $COUNT", true),
-            ("exec >out\necho $COUNT", true),
-            ("shards() {\n    echo $COUNT\n}", true),
-            ("shards(){\necho $COUNT\n}", true),
-            ("for x in a; do\necho $COUNT\ndone >out", true),
-            ("if true; then\necho $COUNT\nfi >out", true),
-            ("{\necho $COUNT\n} >out", true),
-            ("shards=$(\necho $COUNT\n)", true),
-            ("sh >out <<END\necho $COUNT\nEND", true),
-            ("# fit.py reads COUNT\n./fit.py", true),
-        ] {
-            let script = script.replace("COUNT", "SLURM_ARRAY_TASK_COUNT");
-            let used = find_used_variables(&script);
-            assert_eq!(used.contains("SLURM_ARRAY_TASK_COUNT"), is_used, "{script}");
-        }
-    }
 }

@@ -8,6 +8,7 @@ use lote_api::stored_jobs::local_facts::{form_digest, is_inherited_variable};
 use lote_client::batch_types::{self, BatchPool};
 use lote_client::identity::withhold_credentials;
 use lote_client::text_encoding;
+use lote_reads::variables;
 use lote_terminal::note;
 use lote_types::model::EnvironmentSetting;
 use lote_types::model::files::result_stamp::Digest;
@@ -106,8 +107,8 @@ impl PlaceArguments {
         self.is_export_implied
     }
 
-    /// Passes on only `PATH` and the locale, unless the user has chosen the variables. The other
-    /// variables change from one login to the next, and would make a stored job run again.
+    /// Passes on only `PATH` and the locale, unless the user has chosen the variables. This is for
+    /// a stored job that is shared, or that is not observed and would run again after each login.
     pub(in crate::submit) fn export_path_by_default(&mut self) {
         self.is_path_implied = !(self.export_all || self.no_export_all);
     }
@@ -145,8 +146,14 @@ impl PlaceArguments {
         self.variables.iter().any(|variable| variable.split('=').next() == Some(name))
     }
 
-    pub(in crate::submit) fn exports_all(&self) -> bool {
-        self.export_all
+    /// Whether the tasks get all variables, or the user has asked that they do not.
+    pub(in crate::submit) fn has_chosen_variables(&self) -> bool {
+        self.export_all || self.no_export_all
+    }
+
+    /// Whether the tasks get the locale without naming its variables.
+    pub(in crate::submit) fn inherits_locale(&self) -> bool {
+        self.export_all || self.is_path_implied
     }
 
     /// Whether a stored job gets `PATH` and the locale without asking for them.
@@ -262,7 +269,7 @@ impl PlaceArguments {
                 withhold_credentials::is_credential_variable(name, value, account_key)
             });
             for (name, value) in copied {
-                if self.skips_secrets && remote_secrets::is_secret(&name) {
+                if self.skips_secrets && variables::is_secret(&name) {
                     left_out.push(name);
                 } else {
                     environment.insert(name, value);

@@ -2,11 +2,11 @@
 //! files, and the local programs and scripts that the command names.
 //!
 //! The guess at those programs is frozen, including [`find_script`]: hashing more or fewer files
-//! would make unchanged jobs run again after an upgrade. [`UnsentFiles`] warns about the others.
+//! would make unchanged jobs run again after an upgrade. An observed job needs it only to send
+//! scripts, and for the tasks that cannot be observed.
 
-use super::locale::InheritedLocale;
+use super::locale::{self, InheritedLocale};
 use super::named_paths;
-use super::unsent_files::UnsentFiles;
 use crate::find_script::find_script;
 use crate::local_programs;
 use crate::sent_files::FileSource;
@@ -16,6 +16,7 @@ use crate::snapshot::python_environments::normalize;
 use crate::submit::JobDescription;
 use crate::submit::expansion::lists;
 use crate::submit::expansion::task_command::CommandWithFiles;
+use crate::submit::observation::OwnCode;
 use crate::submit::placement::workdir_and_env::PlaceArguments;
 use lote_api::stored_jobs::local_facts::LocalFacts;
 use lote_api::stored_jobs::recipe::SentFiles;
@@ -78,13 +79,13 @@ pub(in crate::submit) fn find_programs<'a>(
     programs.relative.into_iter().chain(programs.absolute).collect()
 }
 
-pub(super) fn find_in_search_path(program: &str, search_path: &str) -> Option<PathBuf> {
+fn find_in_search_path(program: &str, search_path: &str) -> Option<PathBuf> {
     let folders = search_path.split(':').map(Path::new).filter(|folder| folder.is_absolute());
     folders.map(|folder| folder.join(program)).find(|file| is_executable(file))
 }
 
-/// Splits a text roughly as a shell would, also inside quoted substitutions. The name of an existing
-/// file stays whole.
+/// Splits a text roughly as a shell would, also inside quoted substitutions. The name of an
+/// existing file stays whole.
 pub(super) fn split_words(text: &str) -> Vec<String> {
     if Path::new(text).is_file() {
         return vec![text.to_owned()];
@@ -105,42 +106,55 @@ pub(super) fn split_words(text: &str) -> Vec<String> {
 #[derive(Default)]
 pub(in crate::submit) struct LocalDigest {
     pub digest: Digest,
+    /// Covers the programs of an observed job, which `digest` leaves out.
+    pub programs: Digest,
     pub files: LocalFiles,
     /// It gets a digest of its own when it is sent.
     pub project: Option<ProjectListing>,
 }
 
-/// The local files that the digest covers, and those that it misses.
+/// What a stored job has from this machine.
 #[derive(Default)]
 pub(in crate::submit) struct LocalFiles {
     pub sent: SentFiles,
-    pub unsent: UnsentFiles,
+    pub code: OwnCode,
     pub project: Option<ComparedFiles>,
     pub facts: LocalFacts,
-    /// Only a stage of `lote make` has this.
+    /// Only a stage of `lote make` that is not observed has this.
     pub(super) locale: Option<InheritedLocale>,
 }
 
 /// Returns the job's digest. Adds the variables that the job inherits to those that the user has
-/// passed, and the programs that have to be sent to the other files. `values` are those of the
-/// tasks of a list. Blocks.
+/// passed, and the programs that have to be sent to the other files. Blocks.
 pub(in crate::submit) fn prepare(
     job: &JobDescription,
     place: &PlaceArguments,
     code: &[String],
-    values: &[&str],
     environment: &mut BTreeMap<String, String>,
     command: &mut CommandWithFiles,
 ) -> anyhow::Result<LocalDigest> {
+    let is_observed = job.observed.is_some();
+    let mut passed = environment.clone();
+    passed.retain(|name, value| !(is_observed && place.is_inherited(name, value)));
     let mut hasher = DigestHasher::default();
-    hasher.add_digest(Digest::of(environment.iter().flat_map(|(name, value)| [name, value])));
-    let form_digest = place.form_digest(environment);
+    hasher.add_digest(Digest::of(passed.iter().flat_map(|(name, value)| [name, value])));
+    let form_digest = place.form_digest(&passed);
+
     let locale = InheritedLocale::add_to(environment, place);
-    let locale = job.stage.as_ref().and(locale);
+    let locale = locale.filter(|_| job.stage.is_some() && !is_observed);
+    let inherited_locale = if is_observed {
+        locale::keep_if_missing(environment, place, job.earlier_locale.as_ref())
+    } else {
+        locale.as_ref().map(|locale| locale.variables.clone())
+    };
 
     let project = list_project(job, code, environment, command)?;
     if let Some(project) = &project {
         project.add_variables(environment);
+        if is_observed {
+            // After writing bytecode, Python lists the folder again, unlike any import.
+            environment.entry("PYTHONDONTWRITEBYTECODE".to_owned()).or_insert("1".to_owned());
+        }
     }
     let is_in_project = |path: &Path| project.as_ref().is_some_and(|project| project.has(path));
 
@@ -166,20 +180,26 @@ pub(in crate::submit) fn prepare(
     let has_local_code = project.is_some()
         || job.inputs.earlier_files().is_some()
         || !checksums.is_empty()
-        || !programs.absolute.is_empty();
+        || (!programs.absolute.is_empty() && !is_observed);
     let mut facts = LocalFacts {
         form_digest: (!has_local_code).then_some(form_digest),
-        locale: locale.as_ref().map(|locale| locale.variables.clone()),
+        locale: inherited_locale,
         ..LocalFacts::default()
     };
 
     // A container has the programs of its image.
+    let mut programs_hasher = DigestHasher::default();
     for program in programs.absolute.iter().filter(|_| !job.tasks.has_image) {
         if is_in_project(program) {
             continue;
         }
 
         let checksum = local_programs::checksum(program)?;
+        if is_observed {
+            programs_hasher.add(&checksum);
+            continue;
+        }
+
         hasher.add(&checksum);
         // Other machines rightly have other versions of the system's programs.
         let Some(path) = program.to_str() else { continue };
@@ -189,7 +209,7 @@ pub(in crate::submit) fn prepare(
             facts.system_programs.insert(path.to_owned(), Digest::of([checksum]));
         }
     }
-    if job.stage.is_some() && job.settings.dry_run {
+    if job.stage.is_some() && job.settings.dry_run && !is_observed {
         note_programs(job, &programs, search_path.is_some());
     }
 
@@ -197,16 +217,15 @@ pub(in crate::submit) fn prepare(
         FileSource::File(path) => Some(path),
         FileSource::Text(_) | FileSource::Sent(..) => None,
     });
-    let compared: Vec<&PathBuf> = sent_paths.chain(&programs.absolute).collect();
-    let mut unsent = UnsentFiles::find(job, code, environment, values, &compared, project.as_ref());
-    if let Some(project) = &project {
-        let named = programs.relative.iter().flat_map(|script| project.outside_paths(script));
-        unsent.outside_project.extend(named);
-    }
+    let code = OwnCode {
+        texts: code.to_vec(),
+        files: sent_paths.cloned().collect(),
+        passed_variables: passed.into_keys().collect(),
+    };
 
     let sent = checksums.into_iter().map(|(name, md5)| (name, Digest::of([md5]))).collect();
-    let files = LocalFiles { sent, unsent, project: None, facts, locale };
-    Ok(LocalDigest { digest: hasher.finish(), files, project })
+    let files = LocalFiles { sent, code, project: None, facts, locale };
+    Ok(LocalDigest { digest: hasher.finish(), programs: programs_hasher.finish(), files, project })
 }
 
 /// Names the programs that a stage compares, and those that a user may wrongly expect it to.

@@ -1,14 +1,39 @@
 //! Gives a stored job the submitter's `PATH` and locale.
 //!
-//! No stamp covers the locale, because cron and ssh would otherwise run a stage again. So that a
-//! stage still has the results of one locale, its new tasks get that of the tasks that it keeps.
+//! Unless the job is observed, no stamp covers the locale, because cron and ssh would otherwise run
+//! a stage again. So that a stage still has the results of one locale, its new tasks get that of
+//! the tasks that it keeps.
 
 use crate::submit::placement::workdir_and_env::PlaceArguments;
 use lote_api::stored_jobs::local_facts::Locale;
 use lote_api::stored_jobs::plan::PlanRequest;
+use lote_reads::variables::is_locale;
 use lote_terminal::note;
 use lote_types::model::EnvironmentSetting;
 use std::collections::{BTreeMap, BTreeSet};
+
+/// Gives an observed job its earlier locale if the submitter has none, as under cron. Returns the
+/// locale that the job then inherits.
+pub(super) fn keep_if_missing(
+    environment: &mut BTreeMap<String, String>,
+    place: &PlaceArguments,
+    earlier: Option<&Locale>,
+) -> Option<Locale> {
+    if !place.inherits_locale() {
+        return None;
+    }
+
+    let own = std::env::vars_os().filter_map(|(name, value)| {
+        let name = name.into_string().ok().filter(|name| is_locale(name))?;
+        Some((name, value.into_string().ok()?))
+    });
+    let own: Locale = own.collect();
+    let locale = earlier.filter(|_| own.is_empty()).cloned().unwrap_or(own);
+    for (name, value) in locale.clone() {
+        environment.entry(name).or_insert(value);
+    }
+    Some(locale)
+}
 
 /// The locale that a job has inherited from its submitter.
 #[derive(Debug)]

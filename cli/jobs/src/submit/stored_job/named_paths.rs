@@ -1,5 +1,5 @@
-//! Finds the words of a command that may be paths. Only warnings depend on this guess, so it may be
-//! improved, unlike that of [`super::local_digest`].
+//! Finds the words of a command that may be paths. A project leaves out the Python environments
+//! that none of them names.
 
 use super::local_digest::split_words;
 use std::collections::{BTreeMap, BTreeSet};

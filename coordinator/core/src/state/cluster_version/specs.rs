@@ -82,8 +82,9 @@ fn stored_job_since(stored: &StoredJob) -> ClusterVersion {
         as_is,
         has_pipefail,
         checks_at_launch,
+        observation,
     } = stored;
-    if !as_is.is_empty() || *has_pipefail || *checks_at_launch {
+    if !as_is.is_empty() || *has_pipefail || *checks_at_launch || observation.is_some() {
         return ClusterVersion::V19;
     }
     OLDEST

@@ -308,6 +308,7 @@ fn judge_results(
     let versions = BTreeSet::from_iter(made_with).into_iter().filter_map(|v| stage.versions(v));
     files.versions = BTreeSet::from_iter(versions.flatten().cloned()).into_iter().collect();
 
+    files.last_check = stage.last_check;
     let is_owner = stage.recipe.owner == storage.person;
     for (path, checksum) in &stage.recipe.programs {
         files.local_programs.insert(path.clone(), is_owner.then_some(*checksum));
@@ -358,7 +359,7 @@ fn check(
 
     problems.extend(earlier.problems);
     let skipped = earlier.skipped.into_iter().chain(health.skipped).collect();
-    StageCheck { problems, unchecked: earlier.unchecked, skipped }
+    StageCheck { problems, skipped, unchecked: earlier.unchecked, observed: earlier.observed }
 }
 
 /// Without a recipe, the inputs are unknown, and a task is selected unless the job has dropped it.

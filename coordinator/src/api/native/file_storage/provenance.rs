@@ -87,6 +87,11 @@ fn describe(reader: &StageReader<'_>, path: &str) -> Result<Provenance, Error> {
     provenance.warnings.extend(division::problem(&stage.recipe).map(String::from));
     provenance.warnings.extend(earlier.warnings());
     provenance.notes.extend(earlier.note);
+    provenance.notes.extend(
+        stage.last_check.map(|time| {
+            format!("the local files that its task has read were last checked at {time}")
+        }),
+    );
 
     if judged.finding == Finding::Current
         && division::has_other_share(&stage.recipe, judged.file.stamp.task.value)

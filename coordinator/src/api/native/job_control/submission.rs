@@ -14,6 +14,7 @@ mod node_systems;
 mod obsolete;
 mod old_runs;
 pub mod plan;
+mod read_lists;
 pub(crate) mod remotes;
 pub mod resume;
 pub mod schedule;
@@ -74,6 +75,8 @@ pub fn service(config: &mut web::ServiceConfig) {
     config.serve(routes::SAVE_RECIPE, RouteAccess::May(Right::Add), plan::post_recipe);
     config.serve(routes::PLAN_PRUNING, RouteAccess::May(Right::Add), obsolete::post);
     config.serve(routes::SET_UP_STAGE, RouteAccess::May(Right::Add), stage_setup::post);
+    config.serve(routes::STAGE_LISTS, RouteAccess::May(Right::Add), read_lists::post_lists);
+    config.serve(routes::LIST_PARTS, RouteAccess::May(Right::Add), read_lists::post_parts);
     config.serve(routes::MOVE_RESULTS, RouteAccess::May(Right::Add), moves::post);
     config.serve(routes::JUDGE_ASIDE, RouteAccess::May(Right::Add), obsolete::post_aside);
 }
@@ -228,6 +231,7 @@ async fn complete_specs<'a>(
     }
     if !submission.dry_run {
         stored::accept_project(api, caller, &mut specs.job).await?;
+        stored::prepare_observation(api, caller, &mut specs.job).await?;
     }
     // A notification stays on the cluster's own machines. In a snapshot it would wait for ever if
     // none of them can mount one.

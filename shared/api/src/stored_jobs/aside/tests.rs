@@ -40,8 +40,13 @@ impl TestStage {
         for marked in names.iter().filter(|name| !name.starts_with('?')) {
             self.last_serial += 1;
             let name = marked.trim_start_matches(['-', '!', '~']).to_owned();
-            let file =
-                ResultFile { name, bytes: 1, serial: self.last_serial, stamp: stamp.clone() };
+            let file = ResultFile {
+                name,
+                bytes: 1,
+                serial: self.last_serial,
+                stamp: stamp.clone(),
+                reads: None,
+            };
 
             let is_aside = marked.starts_with(['-', '~']);
             let place = if is_aside { &mut self.aside } else { &mut self.present };

@@ -5,7 +5,7 @@ pub const TODAY: Fingerprint =
     Fingerprint { command: Digest(1), inputs: Digest(1), versions: Digest(1), packages: Digest(1) };
 pub const OTHER_INPUT: Fingerprint = Fingerprint { inputs: Digest(2), ..TODAY };
 pub const SEALED: StampExtras =
-    StampExtras { input_paths: Some(Digest(1)), skipped: 0, seal: Some(Digest(1)) };
+    StampExtras { input_paths: Some(Digest(1)), skipped: 0, reads: None, seal: Some(Digest(1)) };
 
 /// Builds a job. Each file belongs to the task that was added last.
 #[derive(Default)]
@@ -44,7 +44,7 @@ impl TestStage {
         let task = TaskStamp { job: "job".to_owned(), value, fingerprint };
         let stamp = ResultStamp { task, run: Digest(serial), files };
 
-        let file = ResultFile { name: serial.to_string(), bytes: 1, serial, stamp };
+        let file = ResultFile { name: serial.to_string(), bytes: 1, serial, stamp, reads: None };
         self.results.add(file, extras, false);
         self
     }

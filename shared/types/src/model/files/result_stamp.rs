@@ -162,6 +162,30 @@ impl FromStr for Fingerprint {
     }
 }
 
+/// Names the list of what a run of a task has read, by the digests of the list's two parts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(into = "String", try_from = "String")]
+pub struct ListId {
+    pub common: Digest,
+    pub own: Digest,
+}
+stored_as_display!(ListId);
+
+impl fmt::Display for ListId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}{}", self.common, self.own)
+    }
+}
+
+impl FromStr for ListId {
+    type Err = InvalidStamp;
+
+    fn from_str(text: &str) -> Result<ListId, InvalidStamp> {
+        let (common, own) = text.split_at_checked(DIGEST_DIGITS).ok_or(InvalidStamp)?;
+        Ok(ListId { common: common.parse()?, own: own.parse()? })
+    }
+}
+
 /// The part of a stamp that the leader computes when it launches a task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskStamp {
@@ -231,6 +255,26 @@ pub struct StampedInputs {
     /// The digest of each package's zip, by `NAME:VERSION` in lower case. Since version 17.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub packages: BTreeMap<String, Digest>,
+    /// Set if the task is to be observed. Since version 19.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lists: Option<Box<ListTarget>>,
+}
+
+/// Where a worker stores the list of what a task has read, and what it adds to that list.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListTarget {
+    /// The signed URL of the container.
+    pub url: String,
+    /// Begins the names of the stage's lists.
+    pub prefix: String,
+    /// The number of the job's run.
+    pub run: u64,
+    /// Goes into the digests of variables.
+    pub salt: Digest,
+    /// A secret that no remote gets.
+    pub site: Option<Digest>,
+    /// See [`Observation::sent`](crate::spec::stored_job::Observation::sent).
+    pub sent: Digest,
 }
 
 /// The optional fields that follow a [`ResultStamp`], as `/NAME=VALUE`. Version 15 ignores them.
@@ -240,6 +284,8 @@ pub struct StampExtras {
     pub input_paths: Option<Digest>,
     /// The number of links and folders that matched a pattern, but were not stored.
     pub skipped: u64,
+    /// The list of what the task has read. Since version 19.
+    pub reads: Option<ListId>,
     /// The name and the content with which the task stored this file.
     pub seal: Option<Digest>,
 }
@@ -254,6 +300,7 @@ impl StampExtras {
             match field.split_once('=') {
                 Some(("paths", digest)) => extras.input_paths = digest.parse().ok(),
                 Some(("skipped", count)) => extras.skipped = count.parse().unwrap_or(0),
+                Some(("reads", list)) => extras.reads = list.parse().ok(),
                 Some(("seal", digest)) => extras.seal = digest.parse().ok(),
                 _ => {}
             }
@@ -275,12 +322,15 @@ impl StampExtras {
 
 impl fmt::Display for StampExtras {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let StampExtras { input_paths, skipped, seal } = self;
+        let StampExtras { input_paths, skipped, reads, seal } = self;
         if let Some(paths) = input_paths {
             write!(f, "/paths={paths}")?;
         }
         if *skipped > 0 {
             write!(f, "/skipped={skipped}")?;
+        }
+        if let Some(list) = reads {
+            write!(f, "/reads={list}")?;
         }
         seal.map_or(Ok(()), |seal| write!(f, "/seal={seal}"))
     }
@@ -301,7 +351,8 @@ mod tests {
         assert_eq!((stamp.task.value, stamp.run, stamp.files), (Digest(1), Digest(255), 3));
         assert_eq!(stamp.to_string(), text);
 
-        let added = "/paths=0000000000000002/skipped=4/seal=0000000000000005";
+        let added = "/paths=0000000000000002/skipped=4\
+                     /reads=00000000000000060000000000000007/seal=0000000000000005";
         let metadata = [(STAMP_METADATA.to_owned(), format!("{text}{added}/later=1"))];
         assert_eq!(ResultStamp::find(&metadata), Some(stamp));
         assert_eq!(StampExtras::find(&metadata).to_string(), added);

@@ -76,7 +76,8 @@ pub(super) fn build(reader: &StageReader<'_>, request: &PlanRequest) -> Result<D
     }
     list_unknown_results(reader, &mut recipe, &results);
 
-    let mut stage = reader.observe(recipe, results).ok_or(Code::InternalError)?;
+    let outdated_lists = request.local.outdated_lists.as_ref();
+    let mut stage = reader.observe(recipe, results, outdated_lists).ok_or(Code::InternalError)?;
     stage.recipe.job.is_narrowed = !sets_aside && leaves_out_unfinished_task(&stage);
     stage.recipe.versions.insert(stage.packages.versions, stage.packages.names.clone());
     for (task, inputs) in stage.recipe.tasks.iter_mut().zip(&stage.inputs.tasks) {

@@ -52,11 +52,14 @@ pub(super) fn plan(
     }
 
     // No stamp says which share of the work a task had.
-    let returnable = if newest.is_some() && recipe.division.is_none() {
+    let mut returnable = if newest.is_some() && recipe.division.is_none() {
         aside.read_returnable(reader, cutoff)
     } else {
         ResultIndex::default()
     };
+    if let Some(outdated) = &stage.outdated_lists {
+        returnable.mark_changed_reads(outdated);
+    }
     let unconfirmed = if request.prunes {
         obsolete::list_unconfirmed(reader, stage, verdict)
     } else {

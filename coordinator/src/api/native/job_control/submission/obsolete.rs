@@ -68,7 +68,7 @@ fn judge_aside(reader: &StageReader<'_>, request: &PruneRequest) -> Option<Aside
 
     let mut recipe = stage.recipe.clone();
     recipe.keep_listing(stage.recipe.tasks_aside());
-    let stage_aside = reader.observe(recipe, aside.read(reader))?;
+    let stage_aside = reader.observe(recipe, aside.read(reader), stage.outdated_lists.as_ref())?;
     let verdict_aside = stage_aside.verdict();
     let to_delete = |file: &ResultFile| ObsoleteFile {
         name: aside.blob_name(file.stamp.run, &file.name),

@@ -385,6 +385,15 @@ fn find_changed_program<'r>(old: &Recipe, new: &'r Recipe) -> Option<&'r str> {
 
 /// Says which part of the tasks' commands has changed since the last submission.
 fn describe_change(old: &Recipe, new: &Recipe, program: Option<&str>) -> Option<String> {
+    if old.job.observation.is_none() && new.job.observation.is_some() {
+        return Some(
+            "the tasks run once more, so that Lote can observe which files they read; \
+             --no-observe keeps the results that were made without that"
+                .to_owned(),
+        );
+    }
+
+    let is_observed = new.job.observation.is_some();
     let names: BTreeSet<&String> = old.sent_files.keys().chain(new.sent_files.keys()).collect();
     let has_changed = |name: &&String| old.sent_files.get(*name) != new.sent_files.get(*name);
     let changed: Vec<&str> = names.into_iter().filter(has_changed).map(String::as_str).collect();
@@ -396,6 +405,12 @@ fn describe_change(old: &Recipe, new: &Recipe, program: Option<&str>) -> Option<
         "the command".to_owned()
     } else if old.job.patterns != new.job.patterns {
         "--store".to_owned()
+    } else if old.job.observation.is_some() && !is_observed {
+        "--no-observe or --image".to_owned()
+    } else if is_observed && old.job.project != new.job.project {
+        "--with".to_owned()
+    } else if is_observed && old.job.digest != new.job.digest {
+        "a variable of --env or --env-file".to_owned()
     } else if old.job.project != new.job.project {
         "a file in the folders of --with, or the active virtualenv or conda environment; list \
          files that do not affect the results in .loteignore"

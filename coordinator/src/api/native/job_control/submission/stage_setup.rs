@@ -11,6 +11,7 @@ use crate::stored_jobs::stage::{StageReader, read_stages};
 use actix_web::web;
 use lote_api::stored_jobs::recipe::StageId;
 use lote_api::stored_jobs::stage_setup::{SetupRequest, StageSetup};
+use lote_core::state::cluster_version::ClusterVersion;
 use lote_types::spec::stored_job::StoredFolder;
 
 pub(super) async fn post(
@@ -45,11 +46,14 @@ fn describe(reader: &StageReader<'_>, stage: &StageId, mirror: String) -> StageS
         storage.engine.read(|cluster| cluster.job(saved.job).is_some())
             || storage.results(&saved.recipe.job).index.iter().next().is_some()
     };
-    let locale = own.as_ref().filter(exists).and_then(|saved| saved.recipe.locale.clone());
+    let recipe = own.as_ref().filter(exists).map(|saved| &saved.recipe);
+    let locale = recipe.and_then(|recipe| recipe.locale.clone());
+    let was_unobserved = recipe.is_some_and(|recipe| recipe.job.observation.is_none());
+    let can_observe = storage.engine.version() >= ClusterVersion::V19;
 
     let origin = name_claim::find_last_stage(storage, &stage.job).and_then(|(job, last_stage)| {
         let saved = if last_stage == *stage { own } else { load(&last_stage) };
         saved.filter(|saved| saved.job == job)?.recipe.origin
     });
-    StageSetup { mirror, mirrored_files, origin, locale }
+    StageSetup { mirror, mirrored_files, origin, locale, can_observe, was_unobserved }
 }

@@ -4,10 +4,10 @@
 use super::specs::SubmissionSpecs;
 use crate::api::batch::{BatchApi, BatchCaller, SignedJson};
 use crate::api::error::{Code, Error};
-use crate::api::native::file_storage::folder_snapshots;
+use crate::api::native::file_storage::{folder_snapshots, results_container};
 use crate::stored_jobs::fingerprint::Fingerprinter;
 use crate::stored_jobs::stage::{fingerprints_to_keep, old_start_node};
-use crate::stored_jobs::{StorageReader, is_edited, result_file, secret, stamp_of};
+use crate::stored_jobs::{StorageReader, is_edited, read_lists, result_file, secret, stamp_of};
 use actix_web::web;
 use lote_api::file_storage::job_files::{count_files, removal_line};
 use lote_api::job_control::submission::{SINGLE_TASKS_MAX, Submission};
@@ -34,6 +34,8 @@ use std::collections::{BTreeMap, BTreeSet};
 const CHECKED_TASKS_MAX: usize = 20_000;
 /// Maximum number of files that a refusal lists.
 const CONFLICTS_SHOWN_MAX: usize = 200;
+/// The first protocol whose workers store the lists of what tasks read.
+const OBSERVING_PROTOCOL: u32 = 19;
 /// Number of batches of blobs on a page of stamps.
 const PAGE_BATCHES: usize = 5;
 
@@ -90,6 +92,21 @@ pub(super) async fn accept_project(
     let trees = Snapshot { folder, others, interpreters, libc, ..Snapshot::default() };
     project.snapshot = folder_snapshots::accept(api, caller, &trees, None).await?;
     Ok(())
+}
+
+/// Gives an observed job a container for its lists, and workers that store them.
+pub(super) async fn prepare_observation(
+    api: &BatchApi,
+    caller: &BatchCaller,
+    job: &mut JobSpec,
+) -> Result<(), Error> {
+    if !job.stored.as_ref().is_some_and(|job| job.observation.is_some() && job.results.is_some()) {
+        return Ok(());
+    }
+
+    job.worker_protocol = job.worker_protocol.max(OBSERVING_PROTOCOL);
+    let container = read_lists::container_name(job.owner().as_ref());
+    results_container::open_private(api, caller, &container).await
 }
 
 /// Refuses the job if every task would lack an input, or if a task could not store a result.

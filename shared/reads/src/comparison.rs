@@ -1,0 +1,250 @@
+//! Decides which lists are outdated. It sees the machine only through [`LocalFiles`].
+//!
+//! Each part of a list is judged once, because many lists share it. [`paths`] compares its entries.
+//! Some differences count only if the task's code names them, which [`code`] finds out.
+
+mod code;
+mod paths;
+#[cfg(test)]
+mod tests;
+
+use crate::list::{Fact, FileContent, FileStamp, ListPart};
+use crate::project::ProjectFiles;
+use crate::{disk, variables};
+use code::{CodeSearch, Question, Suspects};
+use lote_shared::snapshots::index::as_path;
+use lote_types::model::files::result_stamp::{Digest, ListId};
+use paths::PathComparison;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+/// Why a list is outdated.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Change {
+    Changed(PathBuf),
+    Appeared(PathBuf),
+    Gone(PathBuf),
+    /// The user's folder has this file, but the task looked for it in vain.
+    Lacked(PathBuf),
+    Variable(String),
+    /// The user's own code names this variable, which tasks do not get.
+    Dropped(String),
+    /// `PATH` finds another program of this name.
+    Program(PathBuf),
+    /// The task was not observed, and the project or a program that the command names has changed.
+    Sent,
+    /// The list itself is missing or damaged.
+    Lost,
+}
+
+/// What a path has today. A link is not followed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Found {
+    Missing,
+    Folder,
+    Link(Vec<u8>),
+    File(FileStamp),
+    /// A special file, or a path that may not be looked at.
+    Other,
+}
+
+/// The submitter's machine. Nothing but regular files may be opened.
+pub trait LocalFiles {
+    fn look(&mut self, path: &Path) -> Found;
+
+    /// The names in a folder.
+    fn list(&mut self, folder: &Path) -> Option<Vec<Vec<u8>>>;
+
+    /// See [`disk::summarize`].
+    fn summarize(&mut self, folder: &Path) -> Option<Digest>;
+
+    /// See [`disk::find_program`].
+    fn find_program(&mut self, name: &Path, folders: &[PathBuf]) -> Option<PathBuf>;
+
+    fn content(&mut self, path: &Path) -> Option<FileContent>;
+
+    /// Notes the content of an unchanged file, if that is cheap, for
+    /// [`LocalFiles::is_only_touched`].
+    fn remember(&mut self, path: &Path);
+
+    /// Whether the file is known to have had today's content when it had this stamp.
+    fn is_only_touched(&mut self, path: &Path, earlier: FileStamp) -> bool;
+
+    /// The text in which names are searched. It is empty for a large file that is no code.
+    fn text(&mut self, path: &Path) -> Vec<u8>;
+
+    /// Whether Lote delivers results into this folder.
+    fn has_results(&mut self, folder: &Path) -> bool;
+}
+
+/// Where a stage is compared.
+#[derive(Debug, Default)]
+pub struct Surroundings {
+    /// The folder from which the stage is submitted.
+    pub folder: PathBuf,
+    /// The folders of `--with`.
+    pub roots: Vec<PathBuf>,
+    /// The paths of `--ignore`.
+    pub ignored: Vec<PathBuf>,
+    pub home: Option<PathBuf>,
+    pub cache_folder: Option<PathBuf>,
+    pub temporary_folders: Vec<PathBuf>,
+    /// See [`ListPart::site`].
+    pub site: Digest,
+    /// The ids by which workers know this machine.
+    pub machines: Vec<String>,
+}
+
+/// What only the command that submits a stage knows about it.
+#[derive(Debug, Default)]
+pub struct StageCommand {
+    /// The line, and the code among the common inputs.
+    pub texts: Vec<Vec<u8>>,
+    /// The local files that are sent with the job.
+    pub files: Vec<PathBuf>,
+    pub project: ProjectFiles,
+    pub variables: BTreeMap<String, Digest>,
+    /// The variables of `--ignore`, and those that the fingerprint covers.
+    pub ignored_variables: BTreeSet<String>,
+    /// The user's variables that the tasks do not get.
+    pub dropped_variables: BTreeSet<String>,
+    pub search_path: String,
+    /// See [`Blindness::sent`](crate::list::Blindness::sent).
+    pub sent: Digest,
+}
+
+#[derive(Debug, Default)]
+pub struct Comparison {
+    /// The outdated lists, each with one of its changes.
+    pub changes: BTreeMap<ListId, Change>,
+    /// Whether more [`StageCommand::texts`] could have revealed more changes.
+    pub has_searched_code: bool,
+}
+
+/// How far the paths of a part mean the same here as they did for its task.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    ThisMachine,
+    OtherMachine,
+    /// Its list must not make the client open a path outside the project.
+    Remote,
+}
+
+impl Origin {
+    fn of(part: &ListPart, surroundings: &Surroundings) -> Origin {
+        if part.site != Some(surroundings.site) {
+            Origin::Remote
+        } else if surroundings.machines.contains(&part.machine) {
+            Origin::ThisMachine
+        } else {
+            Origin::OtherMachine
+        }
+    }
+}
+
+/// What one part of a list shows by itself.
+#[derive(Default)]
+struct PartFindings {
+    change: Option<Change>,
+    /// These count if the code of the whole list names them.
+    suspects: Suspects,
+}
+
+/// Compares the lists of one stage with what exists today. `command` is `None` for an earlier
+/// stage, whose variables and project are unknown.
+pub fn compare(
+    lists: &[ListId],
+    parts: &BTreeMap<Digest, ListPart>,
+    surroundings: &Surroundings,
+    command: Option<&StageCommand>,
+    files: &mut dyn LocalFiles,
+) -> Comparison {
+    let entries = parts.values().flat_map(|part| &part.entries);
+    let written = entries.filter(|entry| entry.fact == Fact::Written).map(|it| it.path.as_slice());
+    let project = command.map(|command| &command.project);
+    let paths = PathComparison { surroundings, project, written: written.collect() };
+
+    let mut findings = BTreeMap::new();
+    for (digest, part) in parts {
+        findings.insert(*digest, paths.judge(part, files));
+    }
+    // Only a common part has variables.
+    let common_parts: BTreeSet<Digest> = lists.iter().map(|list| list.common).collect();
+    for (digest, found) in findings.iter_mut().filter(|(digest, _)| common_parts.contains(digest)) {
+        if let Some(command) = command {
+            judge_variables(&parts[digest], surroundings, command, files, found);
+        }
+    }
+
+    let mut search = CodeSearch::new(parts, &paths, command);
+    let mut changes = BTreeMap::new();
+    for list in lists {
+        let change = match (findings.get(&list.common), findings.get(&list.own)) {
+            (Some(common), Some(own)) => (own.change.clone().or_else(|| common.change.clone()))
+                .or_else(|| search.confirm(*list, list.own, &own.suspects, files))
+                .or_else(|| search.confirm(*list, list.common, &common.suspects, files)),
+            _ => Some(Change::Lost),
+        };
+        changes.extend(change.map(|change| (*list, change)));
+    }
+    Comparison { changes, has_searched_code: search.has_searched }
+}
+
+fn judge_variables(
+    part: &ListPart,
+    surroundings: &Surroundings,
+    command: &StageCommand,
+    files: &mut dyn LocalFiles,
+    findings: &mut PartFindings,
+) {
+    let PartFindings { change, suspects } = findings;
+    if part.blindness.as_ref().is_some_and(|blindness| blindness.sent != command.sent) {
+        change.get_or_insert(Change::Sent);
+    }
+
+    let names: BTreeSet<&String> = part.variables.keys().chain(command.variables.keys()).collect();
+    let differing = names.into_iter().filter(|name| {
+        part.variables.get(*name) != command.variables.get(*name)
+            && variables::may_count(name)
+            && !command.ignored_variables.contains(*name)
+    });
+    for name in differing {
+        let variable = Change::Variable(name.clone());
+        if name == "PATH" {
+            *change =
+                change.take().or_else(|| find_other_program(part, surroundings, command, files));
+        } else if variables::always_counts(name) || part.blindness.is_some() {
+            change.get_or_insert(variable);
+        } else {
+            suspects.add(Question::Variable, variables::word(name), variable.clone());
+            if let Some(word) = variables::first_word(name) {
+                suspects.add(Question::FirstWord, word, variable);
+            }
+        }
+    }
+
+    for name in &command.dropped_variables {
+        suspects.add(Question::OwnName, name, Change::Dropped(name.clone()));
+    }
+}
+
+fn find_other_program(
+    part: &ListPart,
+    surroundings: &Surroundings,
+    command: &StageCommand,
+    files: &mut dyn LocalFiles,
+) -> Option<Change> {
+    // Another machine has other programs, unless they were sent.
+    let is_here = Origin::of(part, surroundings) == Origin::ThisMachine;
+    let is_comparable =
+        |path: &Path| is_here || surroundings.roots.iter().any(|root| path.starts_with(root));
+    let mut folders = disk::search_folders(&command.search_path);
+    folders.retain(|folder| is_comparable(folder));
+
+    let mut commands = part.commands.iter().filter(|(name, _)| !name.contains(&b'/'));
+    let (name, _) = commands.find(|(name, earlier)| {
+        let earlier = earlier.as_deref().map(as_path).filter(|path| is_comparable(path));
+        files.find_program(as_path(name), &folders).as_deref() != earlier
+    })?;
+    Some(Change::Program(as_path(name).to_owned()))
+}

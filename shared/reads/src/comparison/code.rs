@@ -1,0 +1,200 @@
+//! Finds out whether a task's code names a variable, a module or an ending.
+
+use super::paths::{Location, PathComparison};
+use super::{Change, LocalFiles, Origin, StageCommand};
+use crate::list::{Entry, Fact, ListPart};
+use crate::words::{self, Edges};
+use lote_types::model::files::result_stamp::{Digest, ListId};
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+const PROGRAM_MAGIC: &[u8] = b"\x7fELF";
+
+/// Where a word is searched for, and how.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Question {
+    /// A variable, in all that the task has read.
+    Variable,
+    /// A module, in all Python code.
+    Module,
+    /// This and the following questions concern only the user's own code.
+    FirstWord,
+    OwnName,
+    /// A module, in the lines that import something.
+    OwnImport,
+    Ending,
+}
+
+/// The changes that count only if the code has their words.
+#[derive(Default)]
+pub(super) struct Suspects(BTreeMap<Question, BTreeMap<String, Change>>);
+
+impl Suspects {
+    pub fn add(&mut self, question: Question, word: &str, change: Change) {
+        self.0.entry(question).or_default().entry(word.to_owned()).or_insert(change);
+    }
+}
+
+/// One question about some words, with its answers so far.
+struct Search {
+    question: Question,
+    words: Vec<String>,
+    in_command: Option<String>,
+    by_part: BTreeMap<Digest, Option<String>>,
+    by_file: BTreeMap<PathBuf, Option<String>>,
+}
+
+pub(super) struct CodeSearch<'a> {
+    parts: &'a BTreeMap<Digest, ListPart>,
+    paths: &'a PathComparison<'a>,
+    command: Option<&'a StageCommand>,
+    /// Many parts have the same suspects, so these are few.
+    searches: Vec<Search>,
+    /// The position in `searches` of each question that a part has.
+    positions: BTreeMap<(Digest, Question), usize>,
+    pub has_searched: bool,
+}
+
+impl<'a> CodeSearch<'a> {
+    pub fn new(
+        parts: &'a BTreeMap<Digest, ListPart>,
+        paths: &'a PathComparison<'a>,
+        command: Option<&'a StageCommand>,
+    ) -> CodeSearch<'a> {
+        let positions = BTreeMap::new();
+        CodeSearch { parts, paths, command, searches: Vec::new(), positions, has_searched: false }
+    }
+
+    /// Returns a suspect of the part `source` that the code of the whole list names.
+    pub fn confirm(
+        &mut self,
+        list: ListId,
+        source: Digest,
+        suspects: &Suspects,
+        files: &mut dyn LocalFiles,
+    ) -> Option<Change> {
+        for (question, changes) in &suspects.0 {
+            let position = match self.positions.get(&(source, *question)) {
+                Some(position) => *position,
+                None => self.begin(*question, changes.keys().cloned().collect(), files),
+            };
+            self.positions.insert((source, *question), position);
+
+            let word = (self.searches[position].in_command.clone())
+                .or_else(|| self.search_part(position, list.own, files))
+                .or_else(|| self.search_part(position, list.common, files));
+            if let Some(word) = word {
+                return changes.get(&word).cloned();
+            }
+        }
+        None
+    }
+
+    /// Searches the command, unless that has been done. Returns the position of the search.
+    fn begin(
+        &mut self,
+        question: Question,
+        words: Vec<String>,
+        files: &mut dyn LocalFiles,
+    ) -> usize {
+        let is_same = |search: &Search| search.question == question && search.words == words;
+        if let Some(position) = self.searches.iter().position(is_same) {
+            return position;
+        }
+
+        let in_command = self.command.and_then(|command| {
+            let find = |text: &[u8]| question.find(text, &words, CodeKind::Own);
+            (command.texts.iter().find_map(|text| find(text)))
+                .or_else(|| command.files.iter().find_map(|path| find(&files.text(path))))
+        });
+        self.has_searched = true;
+        self.searches.push(Search {
+            question,
+            words,
+            in_command,
+            by_part: BTreeMap::new(),
+            by_file: BTreeMap::new(),
+        });
+        self.searches.len() - 1
+    }
+
+    fn search_part(
+        &mut self,
+        position: usize,
+        digest: Digest,
+        files: &mut dyn LocalFiles,
+    ) -> Option<String> {
+        let Search { question, words, by_part, by_file, .. } = &mut self.searches[position];
+        if let Some(known) = by_part.get(&digest) {
+            return known.clone();
+        }
+
+        let part = self.parts.get(&digest)?;
+        let origin = Origin::of(part, self.paths.surroundings);
+        let mut entries = part.entries.iter().filter(|entry| question.concerns(entry));
+        let found = entries.find_map(|entry| {
+            let Location::At(path) = self.paths.locate(entry, origin, files) else { return None };
+            let kind = CodeKind::of(entry);
+            let search = |path: &PathBuf| question.find(&files.text(Path::new(path)), words, kind);
+            by_file.entry(path).or_insert_with_key(search).clone()
+        });
+        by_part.insert(digest, found.clone());
+        found
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum CodeKind {
+    Own,
+    Library,
+    Other,
+}
+
+impl CodeKind {
+    fn of(entry: &Entry) -> CodeKind {
+        if entry.is_sent() && !entry.is_installed() {
+            CodeKind::Own
+        } else if entry.path.windows(3).any(|part| part == b".so") {
+            CodeKind::Library
+        } else {
+            CodeKind::Other
+        }
+    }
+}
+
+impl Question {
+    fn concerns(self, entry: &Entry) -> bool {
+        let is_file = matches!(entry.fact, Fact::Content(_) | Fact::File(_) | Fact::Library);
+        match self {
+            _ if !is_file => false,
+            Question::Variable => true,
+            // A script in `PATH` has no ending.
+            Question::Module => entry.path.ends_with(b".py") || !entry.is_installed(),
+            _ => CodeKind::of(entry) == CodeKind::Own,
+        }
+    }
+
+    fn find(self, text: &[u8], words: &[String], kind: CodeKind) -> Option<String> {
+        let is_compiled = text.starts_with(PROGRAM_MAGIC);
+        let edges = match (self, kind) {
+            (Question::Variable, CodeKind::Own) if is_compiled => Edges::Any,
+            (Question::Variable, CodeKind::Other) if is_compiled => Edges::Capitals,
+            (Question::Variable | Question::OwnName, _) => Edges::Identifier,
+            _ if is_compiled => return None,
+            (Question::Module | Question::OwnImport, _) => Edges::Identifier,
+            (Question::FirstWord, _) => Edges::Part,
+            (Question::Ending, _) => Edges::Pattern,
+        };
+
+        let words = Vec::from_iter(words.iter().map(String::as_str));
+        let found = if self == Question::OwnImport {
+            let lines = text.split(|byte| *byte == b'\n');
+            let mut imports =
+                lines.filter(|line| words::find(line, &["import"], Edges::Part).is_some());
+            imports.find_map(|line| words::find(line, &words, edges))
+        } else {
+            words::find(text, &words, edges)
+        };
+        found.map(str::to_owned)
+    }
+}

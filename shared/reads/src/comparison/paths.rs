@@ -1,0 +1,256 @@
+//! Compares the entries of a list with today's files.
+
+use super::code::Question;
+use super::{Change, Found, LocalFiles, Origin, PartFindings, Surroundings};
+use crate::list::{Entry, Fact, FileStamp, ListPart, Listing, Place, ending};
+use crate::project::ProjectFiles;
+use lote_shared::snapshots::index::as_path;
+use std::collections::BTreeSet;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Component, Path, PathBuf};
+
+const MODULE_ENDINGS: [&[u8]; 3] = [b".py", b".pyc", b".so"];
+
+pub(super) struct PathComparison<'a> {
+    pub surroundings: &'a Surroundings,
+    /// What is sent today; `None` if that is unknown.
+    pub project: Option<&'a ProjectFiles>,
+    /// The paths outside their folders that any task of the stage has written.
+    pub written: BTreeSet<&'a [u8]>,
+}
+
+/// Where an entry is on this machine.
+pub(super) enum Location {
+    At(PathBuf),
+    /// It is in a project, but not in today's.
+    Unreachable(PathBuf),
+    Elsewhere,
+}
+
+impl PathComparison<'_> {
+    /// Looks at all entries even after a change, so that the contents of the others are remembered.
+    pub fn judge(&self, part: &ListPart, files: &mut dyn LocalFiles) -> PartFindings {
+        let origin = Origin::of(part, self.surroundings);
+        let mut findings = PartFindings::default();
+
+        for entry in &part.entries {
+            if matches!(entry.fact, Fact::Library | Fact::Written) {
+                continue;
+            }
+            let change = match self.locate(entry, origin, files) {
+                Location::At(path) | Location::Unreachable(path) if !self.may_count(&path) => None,
+                Location::At(path) => self.judge_entry(entry, path, files, &mut findings),
+                Location::Unreachable(_) if entry.fact == Fact::Missing => None,
+                Location::Unreachable(path) => Some(Change::Changed(path)),
+                Location::Elsewhere => None,
+            };
+            findings.change = findings.change.take().or(change);
+        }
+        findings
+    }
+
+    pub fn locate(&self, entry: &Entry, origin: Origin, files: &mut dyn LocalFiles) -> Location {
+        let Surroundings { folder, roots, .. } = self.surroundings;
+        let listed = as_path(&entry.path);
+        if listed.components().any(|part| part == Component::ParentDir) {
+            return Location::Elsewhere;
+        }
+
+        let path = if entry.path.is_empty() { folder.clone() } else { folder.join(listed) };
+        let root = if listed.is_relative() {
+            Some(folder)
+        } else {
+            roots.iter().filter(|root| path.starts_with(root)).max()
+        };
+        if let Some(root) = root {
+            let mut parents =
+                path.ancestors().skip(1).take_while(|parent| parent.starts_with(root));
+            let leaves_project = origin == Origin::Remote
+                && parents.any(|parent| matches!(files.look(parent), Found::Link(_)));
+            return if leaves_project { Location::Unreachable(path) } else { Location::At(path) };
+        }
+
+        let is_here = match origin {
+            _ if entry.is_sent() => return Location::Unreachable(path),
+            Origin::ThisMachine => true,
+            Origin::OtherMachine if entry.place == Place::Network => {
+                path.parent().is_some_and(|parent| files.look(parent) == Found::Folder)
+            }
+            Origin::OtherMachine => entry.fact == Fact::Library,
+            Origin::Remote => false,
+        };
+        if is_here { Location::At(path) } else { Location::Elsewhere }
+    }
+
+    fn may_count(&self, path: &Path) -> bool {
+        !self.written.contains(path.as_os_str().as_bytes())
+            && !self.surroundings.ignored.iter().any(|ignored| path.starts_with(ignored))
+    }
+
+    fn judge_entry(
+        &self,
+        entry: &Entry,
+        path: PathBuf,
+        files: &mut dyn LocalFiles,
+        findings: &mut PartFindings,
+    ) -> Option<Change> {
+        let is_volatile = !entry.is_sent() && self.is_volatile(&path);
+        let is_unchanged = match (&entry.fact, files.look(&path)) {
+            (Fact::Missing | Fact::Folder | Fact::Listing(_), _) if is_volatile => true,
+            (Fact::Missing, Found::Missing | Found::Other) => true,
+            (Fact::Missing, _) if entry.is_sent() => return self.judge_new_file(path, files),
+            (Fact::Missing, _) => return Some(Change::Appeared(path)),
+
+            (Fact::ScratchListing(listing), found) => {
+                if found == Found::Folder {
+                    self.find_lacked_files(listing, &path, files, findings);
+                }
+                true
+            }
+            (Fact::Listing(listing), found) if found == Found::Folder || entry.is_sent() => {
+                return self.judge_listing(entry, listing, &path, files, findings);
+            }
+            (_, Found::Missing) => return Some(Change::Gone(path)),
+
+            (Fact::Folder, Found::Folder) => true,
+            (Fact::Summary(digest), Found::Folder) => files.summarize(&path) == Some(*digest),
+            (Fact::Link(earlier), Found::Link(target)) => *earlier == target,
+            (Fact::Content(content), Found::File(_)) => files.content(&path) == Some(*content),
+            (Fact::File(earlier), Found::File(stamp)) => {
+                if has_same_stamp(*earlier, stamp, is_volatile) {
+                    files.remember(&path);
+                    return None;
+                }
+                files.is_only_touched(&path, *earlier)
+            }
+            _ => false,
+        };
+        (!is_unchanged).then_some(Change::Changed(path))
+    }
+
+    /// Other programs keep adding names to caches and temporary folders. The user's own folder may
+    /// be in one of them, together with its data.
+    fn is_volatile(&self, path: &Path) -> bool {
+        let Surroundings { folder, cache_folder, temporary_folders, .. } = self.surroundings;
+        cache_folder.iter().chain(temporary_folders).any(|top| {
+            let Ok(below) = path.strip_prefix(top) else { return false };
+            let own = folder.strip_prefix(top).ok().map(|own| own.iter().next());
+            !own.is_some_and(|first| first.is_none() || first == below.iter().next())
+        })
+    }
+
+    /// Judges a file of the user's folder or project that the task has looked for in vain.
+    fn judge_new_file(&self, path: PathBuf, files: &mut dyn LocalFiles) -> Option<Change> {
+        if self.project.is_some_and(|project| project.fact(&path).is_some()) {
+            return Some(Change::Appeared(path));
+        }
+
+        let Surroundings { folder, home, .. } = self.surroundings;
+        let below = path.strip_prefix(folder).unwrap_or(&path);
+        // A task without the user's `HOME` looks for its settings in its own folder.
+        let is_setting =
+            home.as_ref() == Some(folder) && below.as_os_str().as_bytes().starts_with(b".");
+        let mut parts = path.ancestors().take(below.iter().count());
+        if is_setting || parts.any(|part| is_by_product(part, files)) {
+            return None;
+        }
+        Some(if self.project.is_some() { Change::Lacked(path) } else { Change::Appeared(path) })
+    }
+
+    fn judge_listing(
+        &self,
+        entry: &Entry,
+        listing: &Listing,
+        folder: &Path,
+        files: &mut dyn LocalFiles,
+        findings: &mut PartFindings,
+    ) -> Option<Change> {
+        let earlier: BTreeSet<&Vec<u8>> = listing.names.iter().collect();
+        let today = match self.project {
+            Some(project) if entry.is_sent() => project.names(folder),
+            _ if files.look(folder) == Found::Folder => files.list(folder).unwrap_or_default(),
+            _ => Vec::new(),
+        };
+        let today: BTreeSet<&Vec<u8>> = today.iter().collect();
+
+        for name in earlier.symmetric_difference(&today).filter(|name| !name.contains(&b'/')) {
+            let path = folder.join(as_path(name));
+            let is_new = today.contains(name);
+            // Only the stage's own command knows which new files its project leaves out.
+            let may_be_unsent = is_new && entry.is_sent() && self.project.is_none();
+            if may_be_unsent || !self.may_count(&path) || is_by_product(&path, files) {
+                continue;
+            }
+
+            let is_module = listing.is_import && is_new && is_python_module(&path, files);
+            let change = if is_new { Change::Appeared(path) } else { Change::Gone(path) };
+            if !listing.is_import || name.ends_with(b".pth") {
+                return Some(change);
+            }
+            // A module that is gone has an entry of its own if it was imported.
+            if is_module {
+                findings.suspects.add(Question::Module, &module_name(name), change);
+            }
+        }
+        None
+    }
+
+    /// Notes the user's files that a listing of the task's folder may have been meant to find.
+    fn find_lacked_files(
+        &self,
+        listing: &Listing,
+        folder: &Path,
+        files: &mut dyn LocalFiles,
+        findings: &mut PartFindings,
+    ) {
+        let has_seen = |name: &[u8]| listing.names.iter().any(|seen| seen == name);
+        for name in files.list(folder).unwrap_or_default() {
+            let (question, word) = match ending(&name) {
+                Some(b".py") if listing.is_import && !has_seen(&name) => {
+                    (Question::OwnImport, module_name(&name))
+                }
+                Some(ending) if !listing.is_import && !has_seen(ending) => {
+                    (Question::Ending, String::from_utf8_lossy(ending).into_owned())
+                }
+                _ => continue,
+            };
+
+            let path = folder.join(as_path(&name));
+            if self.may_count(&path) && !is_by_product_name(&name) {
+                findings.suspects.add(question, &word, Change::Lacked(path));
+            }
+        }
+    }
+}
+
+/// Package managers link the files of their caches, which changes the time of the last change.
+fn has_same_stamp(earlier: FileStamp, today: FileStamp, is_volatile: bool) -> bool {
+    let knows_change = earlier.changed_ns.is_some() && !is_volatile;
+    let changed_ns = if knows_change { today.changed_ns } else { earlier.changed_ns };
+    earlier == FileStamp { changed_ns, ..today }
+}
+
+fn is_by_product_name(name: &[u8]) -> bool {
+    matches!(name, b"__pycache__" | b".git" | b"nohup.out")
+        || name.starts_with(b".lote")
+        || name.ends_with(b"~")
+        || name.ends_with(b".swp")
+}
+
+fn is_by_product(path: &Path, files: &mut dyn LocalFiles) -> bool {
+    path.file_name().is_some_and(|name| is_by_product_name(name.as_bytes()))
+        || (files.look(path) == Found::Folder && files.has_results(path))
+}
+
+fn is_python_module(path: &Path, files: &mut dyn LocalFiles) -> bool {
+    let is_module = |name: &[u8]| ending(name).is_some_and(|end| MODULE_ENDINGS.contains(&end));
+    match files.look(path) {
+        Found::Folder => files.list(path).unwrap_or_default().iter().any(|name| is_module(name)),
+        Found::Link(_) => true,
+        _ => path.file_name().is_some_and(|name| is_module(name.as_bytes())),
+    }
+}
+
+fn module_name(name: &[u8]) -> String {
+    String::from_utf8_lossy(name.split(|byte| *byte == b'.').next().unwrap_or(name)).into_owned()
+}

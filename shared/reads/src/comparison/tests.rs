@@ -1,0 +1,270 @@
+use super::*;
+use crate::list::{Blindness, Entry, Listing, Place};
+use std::os::unix::ffi::OsStrExt;
+
+const SITE: Digest = Digest(7);
+const LIST: ListId = ListId { common: Digest(1), own: Digest(2) };
+
+/// Files by their paths. A text that begins with `->` is a link.
+#[derive(Default)]
+struct Machine {
+    files: BTreeMap<PathBuf, &'static str>,
+    touched: BTreeSet<PathBuf>,
+    accessed: BTreeSet<PathBuf>,
+}
+
+fn stamp_of(text: &str) -> FileStamp {
+    FileStamp { inode: Digest::of([text]).0, bytes: 0, modified_ns: 0, changed_ns: Some(0) }
+}
+
+fn content_of(text: &str) -> FileContent {
+    FileContent { hash: [Digest::of([text]).0 as u8; 32], is_program: false }
+}
+
+impl LocalFiles for Machine {
+    fn look(&mut self, path: &Path) -> Found {
+        self.accessed.insert(path.to_owned());
+        match self.files.get(path) {
+            Some(text) if text.starts_with("->") => Found::Link(text[2..].into()),
+            Some(text) => Found::File(stamp_of(text)),
+            None if self.files.keys().any(|file| file.starts_with(path)) => Found::Folder,
+            None => Found::Missing,
+        }
+    }
+
+    fn list(&mut self, folder: &Path) -> Option<Vec<Vec<u8>>> {
+        let below = self.files.keys().filter_map(|file| file.strip_prefix(folder).ok());
+        Some(below.filter_map(|path| Some(path.iter().next()?.as_bytes().to_vec())).collect())
+    }
+
+    fn summarize(&mut self, folder: &Path) -> Option<Digest> {
+        self.list(folder).map(Digest::of)
+    }
+
+    fn find_program(&mut self, name: &Path, folders: &[PathBuf]) -> Option<PathBuf> {
+        folders.iter().map(|folder| folder.join(name)).find(|path| self.files.contains_key(path))
+    }
+
+    fn content(&mut self, path: &Path) -> Option<FileContent> {
+        self.files.get(path).map(|text| content_of(text))
+    }
+
+    fn remember(&mut self, _: &Path) {}
+
+    fn is_only_touched(&mut self, path: &Path, _: FileStamp) -> bool {
+        self.touched.contains(path)
+    }
+
+    fn text(&mut self, path: &Path) -> Vec<u8> {
+        self.accessed.insert(path.to_owned());
+        self.files.get(path).copied().unwrap_or_default().into()
+    }
+
+    fn has_results(&mut self, folder: &Path) -> bool {
+        folder.ends_with("out")
+    }
+}
+
+struct Stage {
+    machine: Machine,
+    surroundings: Surroundings,
+    command: StageCommand,
+    common: ListPart,
+    own: ListPart,
+}
+
+impl Stage {
+    fn new(files: &[(&str, &'static str)], facts: &[(&str, Fact)]) -> Stage {
+        let to_entry = |(path, fact): &(&str, Fact)| {
+            let place = match path.split('/').nth(1) {
+                _ if !path.starts_with('/') => Place::Task,
+                Some("nfs") => Place::Network,
+                _ => Place::Machine,
+            };
+            Entry { path: path.as_bytes().to_vec(), place, fact: fact.clone() }
+        };
+        let common = ListPart { site: Some(SITE), machine: "here".into(), ..ListPart::default() };
+        let files = files.iter().map(|(path, text)| (PathBuf::from(path), *text)).collect();
+
+        Stage {
+            machine: Machine { files, ..Machine::default() },
+            surroundings: Surroundings {
+                folder: "/p".into(),
+                temporary_folders: vec!["/tmp".into()],
+                site: SITE,
+                machines: vec!["here".into()],
+                ..Surroundings::default()
+            },
+            command: StageCommand::default(),
+            own: ListPart { entries: facts.iter().map(to_entry).collect(), ..common.clone() },
+            common,
+        }
+    }
+
+    fn change(&mut self) -> Option<Change> {
+        let parts = [(LIST.common, self.common.clone()), (LIST.own, self.own.clone())].into();
+        let command = Some(&self.command);
+        let mut found = compare(&[LIST], &parts, &self.surroundings, command, &mut self.machine);
+        found.changes.remove(&LIST)
+    }
+}
+
+fn file(text: &str) -> Fact {
+    Fact::File(stamp_of(text))
+}
+
+fn names(names: &str, is_import: bool) -> Listing {
+    Listing { names: names.split_whitespace().map(Vec::from).collect(), is_import }
+}
+
+#[test]
+fn a_list_is_outdated_by_what_differs_from_it() {
+    let files = [
+        ("/d/a", "one"),
+        ("/d/link", "->a"),
+        ("/d/a~", ""),
+        ("/d/out/1", ""),
+        ("/p/fit.ini", "one"),
+        ("/p/.git/HEAD", ""),
+        ("/tmp/lock", ""),
+    ];
+    for (path, fact, expected) in [
+        ("/d/a", file("one"), None),
+        ("/d/a", file("two"), Some(Change::Changed("/d/a".into()))),
+        ("/d/b", file("one"), Some(Change::Gone("/d/b".into()))),
+        ("/d/a", Fact::Missing, Some(Change::Appeared("/d/a".into()))),
+        ("/d/link", Fact::Link("b".into()), Some(Change::Changed("/d/link".into()))),
+        ("/d", Fact::Listing(names("a link", false)), None),
+        ("/d", Fact::Listing(names("link", false)), Some(Change::Appeared("/d/a".into()))),
+        ("/d", Fact::Summary(Digest(0)), Some(Change::Changed("/d".into()))),
+        ("/tmp/lock", Fact::Missing, None),
+        ("fit.ini", Fact::Content(content_of("one")), None),
+        ("fit.ini", Fact::Content(content_of("two")), Some(Change::Changed("/p/fit.ini".into()))),
+        ("fit.ini", Fact::Missing, Some(Change::Lacked("/p/fit.ini".into()))),
+        (".git/HEAD", Fact::Missing, None),
+    ] {
+        assert_eq!(Stage::new(&files, &[(path, fact)]).change(), expected, "{path}");
+    }
+}
+
+#[test]
+fn touched_written_and_ignored_files_do_not_count() {
+    let files = [("/d/a", "two")];
+    let mut touched = Stage::new(&files, &[("/d/a", file("one"))]);
+    touched.machine.touched.insert("/d/a".into());
+    assert_eq!(touched.change(), None);
+
+    let mut ignored = Stage::new(&files, &[("/d/a", file("one"))]);
+    ignored.surroundings.ignored.push("/d".into());
+    assert_eq!(ignored.change(), None);
+
+    let facts = [("/d", Fact::Listing(names("", false))), ("/d/a", Fact::Written)];
+    assert_eq!(Stage::new(&files, &facts).change(), None);
+}
+
+#[test]
+fn an_import_counts_only_for_modules_that_the_code_names() {
+    let facts = [("/d", Fact::Listing(names("fit.py", true))), ("/d/fit.py", file("import fast"))];
+    for (new_file, counts) in
+        [("/d/plot.py", false), ("/d/fast.md", false), ("/d/fast/a.py", true), ("/d/a.pth", true)]
+    {
+        let files = [("/d/fit.py", "import fast"), (new_file, "")];
+        assert_eq!(Stage::new(&files, &facts).change().is_some(), counts, "{new_file}");
+    }
+}
+
+#[test]
+fn a_listing_of_a_scratch_folder_lacks_what_the_line_names() {
+    for (line, listing, is_lacked) in [
+        ("cat *.csv", names(".out", false), true),
+        ("cat *.csv", names(".csv", false), false),
+        ("cat *.out", names(".out", false), false),
+        ("try: import helper", names("", true), true),
+        ("import helper", names("helper.py", true), false),
+        ("print('helper')", names("", true), false),
+    ] {
+        let files = [("/p/a.csv", ""), ("/p/helper.py", "")];
+        let mut stage = Stage::new(&files, &[("", Fact::ScratchListing(listing))]);
+        stage.command.texts.push(line.into());
+        assert_eq!(matches!(stage.change(), Some(Change::Lacked(_))), is_lacked, "{line}");
+    }
+}
+
+#[test]
+fn a_variable_counts_if_the_code_names_it() {
+    let files = [("/usr/lib/x.so", "THREADS TERM app"), ("/p/a.py", "'MY_' + key, HF_TOKEN")];
+    let own = Fact::Content(content_of(files[1].1));
+    let facts = [("/usr/lib/x.so", Fact::Library), ("a.py", own)];
+    for (name, counts) in [
+        ("THREADS", true),
+        ("MY_RATE", true),
+        ("LC_ALL", true),
+        ("APP_RATE", false),
+        ("TERM", false),
+        ("HF_TOKEN", false),
+        ("PATH", false),
+    ] {
+        let mut stage = Stage::new(&files, &facts);
+        stage.command.variables.insert(name.to_owned(), Digest(1));
+        assert_eq!(stage.change().is_some(), counts, "{name}");
+
+        stage.command.ignored_variables.insert(name.to_owned());
+        assert_eq!(stage.change(), None, "{name}");
+    }
+}
+
+#[test]
+fn path_counts_if_it_finds_another_program() {
+    for (search_path, counts) in [("/new:/usr/bin", true), ("/other:/usr/bin", false)] {
+        let mut stage = Stage::new(&[("/usr/bin/tool", ""), ("/new/tool", "")], &[]);
+        stage.common.commands.insert("tool".into(), Some("/usr/bin/tool".into()));
+        stage.command.variables.insert("PATH".to_owned(), Digest(1));
+        stage.command.search_path = search_path.to_owned();
+        assert_eq!(stage.change().is_some(), counts, "{search_path}");
+    }
+}
+
+#[test]
+fn another_machine_shares_only_network_files() {
+    for (path, counts) in [("/d/a", false), ("/nfs/a", true), ("/nfs/unmounted/a", false)] {
+        let mut stage = Stage::new(&[("/d/a", "two"), ("/nfs/a", "two")], &[(path, file("one"))]);
+        stage.own.machine = "there".into();
+        assert_eq!(stage.change().is_some(), counts, "{path}");
+    }
+}
+
+#[test]
+fn a_list_from_a_remote_reaches_nothing_outside_the_project() {
+    let files = [("/secret/key", "WORD"), ("/p/link", "->/secret"), ("/p/link/key", "WORD")];
+    for path in ["/secret/key", "../secret/key", "link/key", "/p/../secret/key"] {
+        for fact in [file("WORD"), Fact::Library, Fact::Missing, Fact::Content(content_of(""))] {
+            let mut stage = Stage::new(&files, &[(path, fact)]);
+            stage.own.site = Some(Digest(8));
+            stage.surroundings.roots.push("/p".into());
+            stage.command.variables.insert("WORD".to_owned(), Digest(1));
+
+            assert!(!matches!(stage.change(), Some(Change::Variable(_))), "{path}");
+            assert!(!stage.machine.accessed.iter().any(|path| path.ends_with("key")), "{path}");
+        }
+    }
+}
+
+#[test]
+fn an_unobserved_task_is_compared_by_what_it_was_sent() {
+    let mut stage = Stage::new(&[], &[]);
+    stage.common.blindness = Some(Blindness { reason: String::new(), sent: Digest(0) });
+    assert_eq!(stage.change(), None);
+
+    stage.command.variables.insert("ANY".to_owned(), Digest(1));
+    assert_eq!(stage.change(), Some(Change::Variable("ANY".to_owned())));
+
+    stage.command.sent = Digest(1);
+    assert_eq!(stage.change(), Some(Change::Sent));
+}
+
+#[test]
+fn a_lost_list_causes_a_run() {
+    let surroundings = Surroundings::default();
+    let found = compare(&[LIST], &BTreeMap::new(), &surroundings, None, &mut Machine::default());
+    assert_eq!(found.changes[&LIST], Change::Lost);
+}

@@ -1,0 +1,139 @@
+//! The list of what one run of a task has read. It is a stored format, so its enums grow at the
+//! end. A list that cannot be decoded only makes its task run again.
+
+use lote_types::model::files::result_stamp::Digest;
+use lote_types::protocol::codec;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+const VERSION: u8 = 1;
+pub const BYTES_MAX: u64 = 128 << 20;
+
+/// These folders hold the packages of an environment, wherever they are.
+const PACKAGE_FOLDERS: [&[u8]; 3] = [b"site-packages", b"dist-packages", b"node_modules"];
+/// Outside a task's folder, these hold installed software too.
+const INSTALLATION_FOLDERS: [&[u8]; 3] = [b"bin", b"lib", b"lib64"];
+
+/// One of the two parts of a list. The common part has the installed software, which most tasks of
+/// a job share, so that it is stored only once.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListPart {
+    /// The secret that shows that the task has not run on a remote.
+    pub site: Option<Digest>,
+    /// Identifies the machine that the task ran on.
+    pub machine: String,
+    /// The digests of the job's variables. This and the next two members are in the common part.
+    pub variables: BTreeMap<String, Digest>,
+    /// The program that `PATH` gave for each name that the task looked up there.
+    pub commands: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
+    pub blindness: Option<Blindness>,
+    pub entries: Vec<Entry>,
+}
+
+/// Replaces the entries of a task that could not be observed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Blindness {
+    pub reason: String,
+    /// Covers the project, and the programs that the command names.
+    pub sent: Digest,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Entry {
+    /// It has no links in it, and is relative only for [`Place::Task`].
+    pub path: Vec<u8>,
+    pub place: Place,
+    pub fact: Fact,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Place {
+    /// The task's folder, which stands for the folder from which the job was submitted.
+    Task,
+    /// Another folder that was sent with `--with`.
+    Project,
+    Machine,
+    /// A network file system, which other machines may mount too.
+    Network,
+}
+
+/// What the task found at a path when it first looked.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Fact {
+    Missing,
+    Folder,
+    Link(Vec<u8>),
+    /// A file that was sent.
+    Content(FileContent),
+    /// A file that was read in place.
+    File(FileStamp),
+    /// Code of the system. It is not compared, but searched for the names of variables.
+    Library,
+    Listing(Listing),
+    /// A listing of a task's folder that has no project beneath it. It has only the endings of the
+    /// names, or the Python modules for an import, so that tasks with other inputs share the list.
+    ScratchListing(Listing),
+    /// Stands for all files of a folder, in a list that has too many paths.
+    Summary(Digest),
+    Written,
+    /// Something in the task's folder or project. The worker replaces this by what was sent.
+    Present,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FileContent {
+    pub hash: [u8; 32],
+    pub is_program: bool,
+}
+
+/// The metadata that changes whenever a file's content does.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FileStamp {
+    pub inode: u64,
+    pub bytes: u64,
+    pub modified_ns: i64,
+    /// `None` if the task itself has changed this time, by linking the file or setting its mode.
+    pub changed_ns: Option<i64>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Listing {
+    pub names: Vec<Vec<u8>>,
+    /// Whether only Python's import has listed the folder.
+    pub is_import: bool,
+}
+
+impl ListPart {
+    pub fn encode(&self) -> Result<Vec<u8>, codec::Error> {
+        codec::encode_within(VERSION, self, BYTES_MAX)
+    }
+
+    /// Returns `None` unless the bytes are those that the digest names.
+    pub fn decode(digest: Digest, bytes: &[u8]) -> Option<ListPart> {
+        if Digest::of([bytes]) != digest {
+            return None;
+        }
+        codec::decode(VERSION, bytes, BYTES_MAX).ok()
+    }
+}
+
+impl Entry {
+    pub fn is_sent(&self) -> bool {
+        matches!(self.place, Place::Task | Place::Project)
+    }
+
+    /// Whether the path belongs to installed software, and not to the user's own code or data.
+    pub fn is_installed(&self) -> bool {
+        let is_installation = |name: &[u8]| {
+            PACKAGE_FOLDERS.contains(&name)
+                || (self.place != Place::Task && INSTALLATION_FOLDERS.contains(&name))
+        };
+        self.fact == Fact::Library || self.path.split(|byte| *byte == b'/').any(is_installation)
+    }
+}
+
+/// The end of a file's name from its last dot, unless that is its first letter.
+pub fn ending(name: &[u8]) -> Option<&[u8]> {
+    let dot = name.iter().rposition(|byte| *byte == b'.').filter(|dot| *dot > 0)?;
+    Some(&name[dot..])
+}

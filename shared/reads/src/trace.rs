@@ -1,0 +1,164 @@
+//! What a tracer hands to its worker, and how the worker makes a list of it.
+
+use crate::list::{BYTES_MAX, Blindness, Entry, Fact, ListPart, Listing, Place, ending};
+use crate::project::ProjectFiles;
+use lote_shared::snapshots::index::as_path;
+use lote_types::model::files::result_stamp::Digest;
+use lote_types::protocol::codec;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A tracer outlives an upgrade of its worker, so later builds have to read this version too.
+const VERSION: u8 = 1;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Trace {
+    Observed {
+        entries: Vec<Entry>,
+        /// See [`ListPart::commands`].
+        commands: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
+    },
+    /// The task could not be observed, for this reason.
+    Blind(String),
+}
+
+/// What the worker knows about a task whose trace it reads.
+pub struct TracedTask<'a> {
+    /// The members of the common part that the tracer does not know.
+    pub header: ListPart,
+    /// See [`Blindness::sent`].
+    pub sent: Digest,
+    pub project: &'a ProjectFiles,
+    /// Whether the project's first tree is beneath the task's folder.
+    pub is_in_project: bool,
+}
+
+impl Trace {
+    /// A tracer overwrites its file in place, so the bytes begin with their length and digest.
+    pub fn encode(&self) -> Result<Vec<u8>, codec::Error> {
+        let body = codec::encode_within(VERSION, self, BYTES_MAX)?;
+        let length = (body.len() as u64).to_le_bytes();
+        Ok([&length[..], &Digest::of([&body]).0.to_le_bytes(), &body].concat())
+    }
+
+    /// Returns `None` if the tracer has not written all of it.
+    pub fn decode(bytes: &[u8]) -> Option<Trace> {
+        let (length, rest) = bytes.split_first_chunk()?;
+        let (digest, rest) = rest.split_first_chunk()?;
+        let body = rest.get(..usize::try_from(u64::from_le_bytes(*length)).ok()?)?;
+        if Digest::of([body]).0 != u64::from_le_bytes(*digest) {
+            return None;
+        }
+        codec::decode(VERSION, body, BYTES_MAX).ok()
+    }
+
+    /// Returns the common part of the task's list, and its own part.
+    pub fn into_parts(self, task: TracedTask<'_>) -> [ListPart; 2] {
+        let mut common = task.header.clone();
+        let mut own =
+            ListPart { site: common.site, machine: common.machine.clone(), ..ListPart::default() };
+
+        match self {
+            Trace::Blind(reason) => common.blindness = Some(Blindness { reason, sent: task.sent }),
+            Trace::Observed { entries, commands } => {
+                let entries = entries.into_iter().filter_map(|entry| task.complete(entry));
+                (common.entries, own.entries) = entries.partition(Entry::is_installed);
+                common.commands = commands;
+            }
+        }
+        [common, own]
+    }
+}
+
+impl TracedTask<'_> {
+    /// Fills in what was sent. Returns `None` for a declared input, which the fingerprint covers.
+    fn complete(&self, entry: Entry) -> Option<Entry> {
+        if !entry.is_sent() || entry.fact == Fact::Missing {
+            return Some(entry);
+        }
+        if entry.place == Place::Task && !self.is_in_project {
+            let Fact::Listing(listing) = &entry.fact else { return None };
+            return Some(Entry { fact: Fact::ScratchListing(generalize(listing)), ..entry });
+        }
+
+        let path = self.project.trees.first()?.0.join(as_path(&entry.path));
+        let fact = match entry.fact {
+            // The folder may be an input or the task's own, and the project may get it later.
+            Fact::Listing(listing) => {
+                Fact::Listing(Listing { names: self.project.names(&path), ..listing })
+            }
+            _ => self.project.fact(&path)?,
+        };
+        Some(Entry { fact, ..entry })
+    }
+}
+
+/// See [`Fact::ScratchListing`].
+fn generalize(listing: &Listing) -> Listing {
+    let names = listing.names.iter().map(Vec::as_slice);
+    let kept: BTreeSet<&[u8]> = if listing.is_import {
+        names.filter(|name| name.ends_with(b".py")).collect()
+    } else {
+        names.filter_map(ending).collect()
+    };
+    Listing { names: kept.into_iter().map(<[u8]>::to_vec).collect(), is_import: listing.is_import }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use lote_shared::snapshots::index::{EntryContent, TreeEntry, TreeIndex};
+
+    fn own_facts(project: &ProjectFiles, facts: &[(&str, Fact)]) -> Vec<Fact> {
+        let to_entry = |(path, fact): &(&str, Fact)| Entry {
+            path: path.as_bytes().to_vec(),
+            place: Place::Task,
+            fact: fact.clone(),
+        };
+        let entries = facts.iter().map(to_entry).collect();
+        let trace = Trace::Observed { entries, commands: BTreeMap::new() };
+
+        let is_in_project = !project.trees.is_empty();
+        let task =
+            TracedTask { header: ListPart::default(), sent: Digest(0), project, is_in_project };
+        let [_, own] = Trace::decode(&trace.encode().unwrap()).unwrap().into_parts(task);
+        own.entries.into_iter().map(|entry| entry.fact).collect()
+    }
+
+    fn listing(names: &str) -> Listing {
+        Listing { names: names.split(' ').map(Vec::from).collect(), is_import: false }
+    }
+
+    #[test]
+    fn inputs_leave_no_mark_in_a_list() {
+        let seen = [
+            ("7.csv", Fact::Present),
+            ("fit.py", Fact::Present),
+            ("", Fact::Listing(listing("7.csv fit.py"))),
+            ("local.ini", Fact::Missing),
+        ];
+        assert_eq!(
+            own_facts(&ProjectFiles::default(), &seen),
+            [Fact::ScratchListing(listing(".csv .py")), Fact::Missing]
+        );
+
+        let content = Some(EntryContent::Link { target: b"x".to_vec() });
+        let entries = vec![TreeEntry { path: b"fit.py".to_vec(), content, ..TreeEntry::default() }];
+        let trees = vec![("/p".into(), TreeIndex { entries, ..TreeIndex::default() })];
+        assert_eq!(
+            own_facts(&ProjectFiles { trees }, &seen),
+            [Fact::Link(b"x".to_vec()), Fact::Listing(listing("fit.py")), Fact::Missing]
+        );
+    }
+
+    #[test]
+    fn only_a_whole_trace_is_read() {
+        let trace = Trace::Blind("a reason".to_owned());
+        let mut bytes = trace.encode().unwrap();
+        assert_eq!(Trace::decode(&[&bytes[..], b"of a longer one"].concat()), Some(trace));
+        assert_eq!(Trace::decode(&bytes[..bytes.len() - 1]), None);
+
+        *bytes.last_mut().unwrap() ^= 1;
+        assert_eq!(Trace::decode(&bytes), None);
+    }
+}

@@ -1,0 +1,183 @@
+//! Runs the task of a stored job under the tracer, and stores the list of what it has read.
+
+use super::{AttemptActor, AttemptPlan, AttemptSubject};
+use crate::attempt::read_lists::EncodedPart;
+use crate::attempt::state_machine::ProcessEnd;
+use crate::node_files::open_below;
+use crate::transfer::cluster_store::ClusterStore;
+use lote_keeper::launch::user_setup::SetupStep;
+use lote_keeper::process::ProcessSpec;
+use lote_keeper::protocol::wire::ExitCause;
+use lote_reads::list::{BYTES_MAX, ListPart};
+use lote_reads::trace::{Trace, TracedTask};
+use lote_reads::variables;
+use lote_tracer::TraceSettings;
+use lote_types::model::FailureInfo;
+use lote_types::model::files::result_stamp::{ListId, ListTarget};
+use lote_types::spec::folder_snapshot::ProjectMount;
+use std::io::{self, ErrorKind, Read};
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+/// The file in the task's directory to which the tracer writes.
+const TRACE_FILE: &str = ".lote-reads";
+const SIGKILL_EXIT_CODE: i32 = 128 + libc::SIGKILL;
+const TRACER_ENDED: &str = "the task started a debugger or a set-user-ID program, or its tracer \
+                            was killed, so it has to start again unobserved; with --no-observe, \
+                            tasks start that way";
+
+impl AttemptPlan {
+    /// Returns `None` unless the task is observed.
+    fn list_target(&self) -> Option<&ListTarget> {
+        self.subject.stamped_inputs()?.lists.as_deref()
+    }
+
+    pub(super) fn trace_path(&self) -> Option<PathBuf> {
+        self.list_target().map(|_| self.directories.directory.join(TRACE_FILE))
+    }
+
+    fn is_in_project(&self) -> bool {
+        self.mounted().is_some_and(|it| it.project == Some(ProjectMount::BeneathScratch))
+    }
+
+    /// Why the task runs without the tracer.
+    fn tracing_obstacle(&self, target: &ListTarget) -> Option<&'static str> {
+        let may_others_run = |program: std::fs::Metadata| program.permissions().mode() & 5 == 5;
+        if !self.sees_machine_files() {
+            Some("its node has an operating system of its own")
+        } else if !self.host.keeper_features.has_tracer() {
+            Some("the task supervisor (keeper) on its machine is older than the worker")
+        } else if self.host.read_lists.is_untraceable(target.run) {
+            Some("the job starts a debugger or a set-user-ID program")
+        } else if self.credentials().is_some()
+            && !std::fs::metadata(lote_tracer::OWN_PROGRAM).is_ok_and(may_others_run)
+        {
+            Some("its user may not run the worker's program")
+        } else {
+            None
+        }
+    }
+
+    /// Returns the common and the own part of the task's list. Blocks.
+    fn read_list(&self, target: &ListTarget) -> io::Result<[EncodedPart; 2]> {
+        let trace = match self.read_trace() {
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                let reason = self.tracing_obstacle(target).unwrap_or("its tracer did not start");
+                Trace::Blind(reason.to_owned())
+            }
+            trace => trace?,
+        };
+        let project = match self.mounted() {
+            Some(mounted) => self.host.read_lists.project(&mounted.snapshot, || {
+                let snapshots = &self.host.folders;
+                snapshots.read_project(&snapshots.stage(&self.key()), &mounted.snapshot)
+            })?,
+            None => Arc::default(),
+        };
+
+        let mut header = ListPart {
+            site: target.site,
+            machine: self.host.read_lists.machine.clone(),
+            ..ListPart::default()
+        };
+        if let AttemptSubject::Task(work) = &self.subject {
+            let functions = self.process().into_iter().flat_map(|process| &process.functions);
+            for setting in work.job.environment.iter().chain(functions) {
+                let digest = variables::digest(target.salt, &setting.name, &setting.value);
+                header.variables.insert(setting.name.clone(), digest);
+            }
+        }
+
+        let is_in_project = self.is_in_project();
+        let task = TracedTask { header, sent: target.sent, project: &project, is_in_project };
+        let [common, own] = trace.into_parts(task);
+        Ok([EncodedPart::new(&common)?, EncodedPart::new(&own)?])
+    }
+
+    fn read_trace(&self) -> io::Result<Trace> {
+        let directory = &self.directories.directory;
+        let mut bytes = Vec::new();
+        let file = open_below(directory, &directory.join(TRACE_FILE))?;
+        file.take(2 * BYTES_MAX).read_to_end(&mut bytes)?;
+        Trace::decode(&bytes).ok_or_else(|| io::Error::other("its tracer has ended too early"))
+    }
+}
+
+impl AttemptActor {
+    pub(super) fn wrap_in_tracer(&self, spec: &mut ProcessSpec) -> Result<(), String> {
+        let plan = &self.plan;
+        let Some((target, output)) = plan.list_target().zip(plan.trace_path()) else {
+            return Ok(());
+        };
+        if plan.tracing_obstacle(target).is_some() {
+            return Ok(());
+        }
+
+        let trees = plan.mounted().into_iter().flat_map(|mounted| mounted.snapshot.trees());
+        let mut project_folders = Vec::from_iter(trees.map(|tree| PathBuf::from(&tree.path)));
+        let mut task_folders = vec![plan.directories.working()];
+        if plan.is_in_project() {
+            task_folders.push(project_folders.remove(0));
+        }
+
+        let user_and_host = format!("{} on {}", plan.user_name(), self.host.name);
+        let failure_mark = spec.setup.as_ref().and_then(|setup| setup.failure_mark.as_ref());
+        let settings = TraceSettings {
+            output,
+            task_folders,
+            project_folders,
+            worker_folder: Some(self.host.data_dir.clone()),
+            failure_message: format!("lote: this task runs as {user_and_host}, who cannot run"),
+            failure_mark: failure_mark.map(|path| (path.into(), SetupStep::Program as u8)),
+            falls_back_to_sh: spec.setup.as_ref().is_some_and(|setup| setup.falls_back_to_sh),
+        };
+
+        // Without a setup, the keeper explains a missing program.
+        if spec.setup.is_none() && spec.wrapped_program.is_none() {
+            spec.wrapped_program = Some(spec.arguments.first().cloned().unwrap_or_default());
+        }
+        spec.arguments.splice(..0, settings.prefix().map_err(|error| error.to_string())?);
+        Ok(())
+    }
+
+    /// Recognises a task that was killed because its tracer has ended. The job's other tasks would
+    /// fare the same, so they start unobserved too.
+    pub(super) fn detect_tracer_exit(&self, end: ProcessEnd) -> ProcessEnd {
+        let is_empty = |path: PathBuf| path.symlink_metadata().is_ok_and(|trace| trace.len() == 0);
+        if let ProcessEnd::Exited { exit_code, cause: ExitCause::Itself, survivors } = end
+            && exit_code == SIGKILL_EXIT_CODE
+            && let Some(target) = self.plan.list_target()
+            && self.plan.trace_path().is_some_and(is_empty)
+        {
+            self.host.read_lists.stop_tracing(target.run);
+            return ProcessEnd::Disturbed { why: TRACER_ENDED.to_owned(), survivors };
+        }
+        end
+    }
+
+    /// Returns the work that stores the task's list. It yields `None` unless the task is observed.
+    pub(super) fn store_read_list(
+        &self,
+        store: ClusterStore,
+    ) -> impl Future<Output = Result<Option<ListId>, FailureInfo>> + use<> {
+        let observed = self.plan.list_target().map(|target| (self.plan.clone(), target.clone()));
+        let failure = |error: &dyn std::error::Error| {
+            let message = format!("the list of what the task has read was not stored: {error}");
+            FailureInfo::server("FileUploadMiscError", message)
+        };
+
+        async move {
+            let Some((plan, target)) = observed else { return Ok(None) };
+            let host = Arc::clone(&plan.host);
+            let producer = plan.producer();
+
+            let read = move || plan.read_list(&target).map(|parts| (parts, target));
+            let read = crate::spans::spawn_blocking(read).await.map_err(|error| failure(&error))?;
+            let (parts, target) = read.map_err(|error| failure(&error))?;
+
+            let stored = host.read_lists.store(&store, &target, parts, producer, host.retries);
+            stored.await.map(Some).map_err(|error| failure(&error))
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! Sorts paths by whose files they are.
+
+use crate::TraceSettings;
+use std::os::unix::ffi::OsStringExt;
+use std::path::{Path, PathBuf};
+
+/// Each path takes the area of the first of these folders that it is in.
+const SYSTEM_AREAS: [(&str, Option<Area>); 23] = [
+    ("/dev/shm", Some(Area::Machine)),
+    ("/run/media", Some(Area::Machine)),
+    ("/usr/local", Some(Area::Machine)),
+    ("/dev", None),
+    ("/proc", None),
+    ("/sys", None),
+    ("/bin", Some(Area::System)),
+    ("/boot", Some(Area::System)),
+    ("/etc", Some(Area::System)),
+    ("/lib", Some(Area::System)),
+    ("/lib32", Some(Area::System)),
+    ("/lib64", Some(Area::System)),
+    ("/libx32", Some(Area::System)),
+    ("/run", Some(Area::System)),
+    ("/sbin", Some(Area::System)),
+    ("/usr", Some(Area::System)),
+    ("/var/cache", Some(Area::System)),
+    ("/var/db", Some(Area::System)),
+    ("/var/lib", Some(Area::System)),
+    ("/var/lock", Some(Area::System)),
+    ("/var/log", Some(Area::System)),
+    ("/var/run", Some(Area::System)),
+    ("/var/spool", Some(Area::System)),
+];
+const TEMPORARY_FOLDERS: [&str; 3] = ["/tmp", "/var/tmp", "/dev/shm"];
+/// Every Java process looks at the files of all others there.
+const JAVA_COUNTERS: &[u8] = b"/tmp/hsperfdata_";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Area {
+    Task,
+    Project,
+    /// Only the programs that a task executes there are compared.
+    System,
+    Machine,
+}
+
+pub struct Places {
+    task_folder: Option<Vec<u8>>,
+    /// The first folder that has a path decides its area. `None` leaves the path out.
+    areas: Vec<(Vec<u8>, Option<Area>)>,
+    temporary_folders: Vec<Vec<u8>>,
+    /// The folders of the task's `PATH`.
+    pub search_folders: Vec<PathBuf>,
+}
+
+impl Places {
+    /// Reads the task's variables. Blocks.
+    pub fn new(settings: &TraceSettings) -> Places {
+        let real = |path: &Path| {
+            path.canonicalize().unwrap_or_else(|_| path.to_owned()).into_os_string().into_vec()
+        };
+        let variable = |name| std::env::var_os(name).map(|folder| real(Path::new(&folder)));
+        let mut task_folders = settings.task_folders.iter().map(|folder| real(folder));
+        let task_folder = task_folders.next();
+
+        // The worker's folder has the task's, and may itself be in the project.
+        let mut areas = Vec::from_iter(settings.worker_folder.iter().map(|it| (real(it), None)));
+        areas.extend(task_folders.map(|folder| (folder, Some(Area::Task))));
+        areas.extend(settings.project_folders.iter().map(|it| (real(it), Some(Area::Project))));
+        // The home of a service's account may be below `/var/lib`.
+        let is_own_folder = |home: &Vec<u8>| home.iter().filter(|byte| **byte == b'/').count() > 2;
+        areas.extend(variable("HOME").filter(is_own_folder).map(|it| (it, Some(Area::Machine))));
+        areas.extend(SYSTEM_AREAS.map(|(folder, area)| (folder.into(), area)));
+
+        let temporary_folders = TEMPORARY_FOLDERS.map(Vec::from).into_iter();
+        let search_path = std::env::var("PATH").unwrap_or_default();
+        Places {
+            task_folder,
+            areas,
+            temporary_folders: temporary_folders.chain(variable("TMPDIR")).collect(),
+            search_folders: lote_reads::disk::search_folders(&search_path),
+        }
+    }
+
+    /// Returns the area of a path without links, and the path under which a list has it.
+    pub fn classify<'p>(&self, path: &'p [u8]) -> Option<(Area, &'p [u8])> {
+        let is_bytecode = path.split(|byte| *byte == b'/').any(|name| name == b"__pycache__");
+        if is_bytecode || path.starts_with(JAVA_COUNTERS) {
+            return None;
+        }
+        if let Some(relative) = self.task_folder.as_ref().and_then(|folder| below(path, folder)) {
+            return Some((Area::Task, relative));
+        }
+
+        let mut areas = self.areas.iter();
+        match areas.find_map(|(folder, area)| Some((*area, below(path, folder)?))) {
+            Some((Some(Area::Task), relative)) => Some((Area::Task, relative)),
+            Some((area, _)) => Some((area?, path)),
+            None => Some((Area::Machine, path)),
+        }
+    }
+
+    pub fn is_temporary(&self, path: &[u8]) -> bool {
+        self.temporary_folders.iter().any(|folder| below(path, folder).is_some())
+    }
+}
+
+fn below<'p>(path: &'p [u8], folder: &[u8]) -> Option<&'p [u8]> {
+    let rest = path.strip_prefix(folder)?;
+    if rest.is_empty() { Some(rest) } else { rest.strip_prefix(b"/") }
+}
