@@ -304,8 +304,8 @@ def test_an_unchanged_resume_runs_nothing_after_the_upgrade_from_version_15(own_
     cluster.start()
     wait_for("version 16", lambda: "left no recipe" in user("show copy@@"))
 
-    assert "lote storage rm " not in user(f"{COPY} --each lote:in@@/a --wait")
+    assert "lote storage rm " not in user(f"{COPY} --no-observe --each lote:in@@/a --wait")
     for job in jobs:
-        said = user(job)
+        said = user(job.replace("submit ", "submit --no-observe ", 1))
         assert ", 0 to run" in said and "warning" not in said, said
     assert user.show("lote:all@@/all")["state"] == "current"

@@ -38,13 +38,13 @@ def test_a_stage_equals_a_local_run_after_each_change(ann):
     ann(f"lote up --detach; echo old >~/data; mkdir fit; cd fit; cat >fit.py <<'END'\n{FIT}END")
     ann("cd fit; echo 'def scale(x): return 2 * x' >model.py; printf '[fit]\\nrate=5\\n' >config.ini")
     line = "/usr/bin/python3 -B fit.py ~/data"
-    stage = f"lote make fit --store r --store-in ../out '{line} >r'"
+    stage = f"lote make fit --store r --store-in ./out '{line} >r'"
     assert "--with ." in ann(f"cd fit; {stage}", 1)
 
     stage = stage.replace("--store r", "--with . --store r")
     ann(f"cd fit; {stage}")
     for change, cause in STEPS:
-        said = ann(f"cd fit; {change}; {stage} && {line} | cmp - ../out/r")
+        said = ann(f"cd fit; {change}; {stage} && {line} | cmp - out/r")
         assert (cause or "0 to run") in said, f"{change}: {said}"
     assert "last checked" in ann("lote show fit")
 

@@ -12,7 +12,6 @@ from lote_cluster import binary, wait_for
 pytestmark = [pytest.mark.once, pytest.mark.skipif(os.geteuid() != 0, reason="mounts projects")]
 
 SUBMIT = "lote submit -n --with . --resume --wait"
-COUNT = f"{SUBMIT} --id count --each lote:data/ --store 'out/{{.}}.count' --store-in lote:counts"
 #: The files of projects that get no warning, although their names resemble those of stored files.
 HEALTHY_LAYOUTS = {
     "data-science": "src/data/load.py src/models/fit.py data/.gitkeep models/.gitkeep requirements.txt",

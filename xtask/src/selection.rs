@@ -131,6 +131,8 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     "test_volume.py::test_a_merge_reads_all_parts",
     // This test submits 31 stages.
     "test_console_pipeline.py::test_a_large_pipeline",
+    // These tests each start a queue, and run a stage many times.
+    "test_observed_workloads.py",
     // This test submits a job more than 100 times.
     "test_current_results.py::test_a_job_is_resumed_every_night",
     // These tests each start a queue whose nodes are containers.
