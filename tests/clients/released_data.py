@@ -347,10 +347,10 @@ def write_sources_of_stamped_jobs(user: User) -> None:
     (user.folder / "rows.csv").write_text("name,file\nx,a\nx,b\ny,b\n")
 
 
-def submit_stamped_jobs(user: User) -> None:
+def submit_stamped_jobs(user: User, options: str = "") -> None:
     """Submits or resumes a stored job for each source of tasks."""
     for job in STAMPED_JOBS:
-        user.lote("submit --resume --wait --pool p --id", *shlex.split(job))
+        user.lote(f"submit {options} --resume --wait --pool p --id", *shlex.split(job))
 
 
 def record_stamped_jobs() -> None:

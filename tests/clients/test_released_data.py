@@ -72,6 +72,6 @@ def test_an_unchanged_resume_runs_nothing_in_a_folder_of_version_15(own_cluster)
 
     recorded = attempts()
     assert len(recorded) == 11
-    released_data.submit_stamped_jobs(user)
+    released_data.submit_stamped_jobs(user, "--no-observe")
     assert attempts() == recorded
     assert json.loads(user.lote("show lote:all/all --output json"))["state"] == "current"

@@ -218,7 +218,11 @@ impl MessageBuilder {
                     let checker = self.0.start_checker.get();
                     checker.map_or(Ok(()), |checker| checker.check(task.job, fingerprinter, spec))
                 };
-                stored_launch::prepare(fingerprinter, &mut spec, has_old_start, check, url);
+                let lists = engine.read(|cluster| {
+                    let now = crate::clock::wall();
+                    store_urls::list_target(cluster, task.job, &self.0.blob, now, remote.is_some())
+                });
+                stored_launch::prepare(fingerprinter, &mut spec, has_old_start, check, lists, url);
             } else if spec.has_whole_inputs {
                 let storage =
                     StorageReader { engine, account: task.account, person: owner.clone() };
