@@ -29,7 +29,7 @@ use futures::future::LocalBoxFuture;
 use libp2p::{Multiaddr, PeerId};
 use lote_core::state::accounts::access_tokens::Rights;
 use lote_core::state::{AdmissionRequest, CoordinatorEndpoints};
-use lote_shared::network::{self, IncomingStreams, Network, PeerRole, Protocol};
+use lote_shared::network::{self, IncomingStreams, Network, PeerRole};
 use lote_shared::protocol_io::members::Member;
 use lote_shared::sign_in::CoordinatorUrls;
 use lote_types::protocol::host::LeaderRedirect;
@@ -379,6 +379,7 @@ async fn accept_sessions(
                         .await
                 }
             }
+            drop(permit);
         });
     }
 }

@@ -376,7 +376,9 @@ class Bench:
             for build in self.builds_of_turn(turn):
                 with self.cluster(build, coordinators) as user:
                     user.lote("storage", "cp", inputs, "lote:inputs")
-                    user.lote("pool", "create", "bench", "--nodes=1", f"--size={NODE_SIZE}", f"--slots={slots}", "--wait")
+                    user.lote(
+                        "pool", "create", "bench", "--nodes=1", f"--size={NODE_SIZE}", f"--slots={slots}", "--wait"
+                    )
                     with self.figures.timing(step, build):
                         run_job(user)
 

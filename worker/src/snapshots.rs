@@ -37,7 +37,7 @@ mod uv_lock;
 
 pub(crate) use self::mounting::TaskAccess;
 pub(crate) use self::store_changes::NotStored;
-use crate::spans::blocking;
+pub use crate::spans::blocking;
 use crate::transfer::Retries;
 use crate::transfer::cluster_store::ClusterStore;
 use crate::users::TaskUser;

@@ -24,10 +24,7 @@ impl PageUrl {
 
     fn parse(path: &str, query: &str) -> PageUrl {
         let relative_path = path.strip_prefix(ROOT).unwrap_or_default();
-        let parts = relative_path
-            .split('/')
-            .filter(|part| !part.is_empty())
-            .map(|part| percent_decode(part));
+        let parts = relative_path.split('/').filter(|part| !part.is_empty()).map(percent_decode);
         PageUrl { parts: parts.collect(), query: query_pairs(query) }
     }
 

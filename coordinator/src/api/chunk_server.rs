@@ -170,28 +170,6 @@ impl<'a> ChunkServer<'a> {
         result.map_err(store_error)
     }
 
-    /// Stores chunks. If an upload begins with small files, their commits come next. Such files are
-    /// synced at once, so that the commits need no second blocking call.
-    async fn put(&mut self, chunks: Vec<ReceivedChunk>) -> Result<(), Error> {
-        let has_only_small_files = self.hold.is_none() || !self.durable_files.is_empty();
-        let added: Option<Vec<_>> = chunks.iter().map(ReceivedChunk::as_small_file).collect();
-        let files = added
-            .map(|added| [self.durable_files.as_slice(), &added].concat())
-            .filter(|files| has_only_small_files && files.len() <= BATCH_FILES_MAX);
-
-        let syncs_now = files.is_some();
-        let store = move |group: &mut ChunkWriteGroup| {
-            for ReceivedChunk { id, seal, bytes } in &chunks {
-                group.add_sealed(*id, seal, bytes)?;
-            }
-            if syncs_now { group.commit() } else { Ok(()) }
-        };
-        self.with_group(store).await?;
-
-        self.durable_files = files.unwrap_or_default();
-        Ok(())
-    }
-
     async fn have(&mut self, ids: Vec<ChunkId>) -> Result<DataResponse, Error> {
         if ids.len() > HAVE_MAX {
             return Err(Error::Invalid(format!(

@@ -216,7 +216,7 @@ async fn dispatch(
 
     let path = request.uri().path();
     let segments: Vec<String> =
-        path.trim_matches('/').split('/').map(|part| crate::auth::percent_decode(part)).collect();
+        path.trim_matches('/').split('/').map(crate::auth::percent_decode).collect();
 
     // Path keywords are compared ignoring case; resource names are passed on as written.
     let lower: Vec<String> = segments.iter().map(|part| part.to_ascii_lowercase()).collect();

@@ -23,7 +23,7 @@ pub mod recover;
 
 use self::disk_trait::Disks;
 use self::log::EntryId;
-use self::log::disk::{create_folder, sync_folder};
+use self::log::disk::create_folder;
 use super::apply::applied_position::Applied;
 use super::apply::applier::{self, StoreFactory};
 use super::apply::snapshot::{self, Snapshots};
@@ -34,7 +34,7 @@ use lote_core::state::cluster_version;
 use lote_core::state::cluster_version::ClusterVersion;
 use lote_shared::atomic_file;
 use std::fs::{self, File, TryLockError};
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 

@@ -171,7 +171,7 @@ fn to_actix_error(error: &Error) -> actix_web::Error {
 
 /// The job id in the path, if any.
 fn job_id_in_path(request: &HttpRequest) -> Option<String> {
-    request.match_info().get("job").map(|id| percent_decode(id))
+    request.match_info().get("job").map(percent_decode)
 }
 
 fn authorize(

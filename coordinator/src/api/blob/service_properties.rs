@@ -5,6 +5,7 @@ use super::body::BodyStream;
 use super::containers::xml_response;
 use super::error::{Code, Error};
 use super::request_context::BlobCall;
+use super::xml::parse_document;
 use actix_web::HttpResponse;
 use lote_core::state::blobs::BlobAction;
 use quick_xml::se::to_string_with_root;
@@ -173,7 +174,7 @@ fn section(name: &str, value: Option<&impl Serialize>) -> Option<Result<(String,
 }
 
 pub async fn set(call: &BlobCall<'_>, body: &mut BodyStream) -> Result<HttpResponse, Error> {
-    let properties = super::xml::parse_document::<Properties>(&body.read(BODY_MAX).await?)?;
+    let properties = parse_document::<Properties>(&body.read(BODY_MAX).await?)?;
     properties.check()?;
     call.propose(BlobAction::Service { parts: properties.sections()? }).await?;
     Ok(HttpResponse::Accepted().finish())
@@ -212,7 +213,7 @@ mod tests {
             </CorsRule></Cors>\
             <DefaultServiceVersion>2020-10-02</DefaultServiceVersion>\
             </StorageServiceProperties>";
-        let given = super::xml::parse_document::<Properties>(body.as_bytes()).unwrap();
+        let given = parse_document::<Properties>(body.as_bytes()).unwrap();
         given.check().unwrap();
         let sections = given.sections().unwrap();
         let expected = [
@@ -248,12 +249,12 @@ mod tests {
             ),
             (&rules, "6 CorsRules"),
         ] {
-            let given = super::xml::parse_document::<Properties>(
+            let given = parse_document::<Properties>(
                 format!("<{ROOT_ELEMENT}>{part}</{ROOT_ELEMENT}>").as_bytes(),
             )
             .unwrap();
             assert!(given.check().unwrap_err().detail.contains(reason), "{part}");
         }
-        assert!(super::xml::parse_document::<Properties>(b"no xml").is_err());
+        assert!(parse_document::<Properties>(b"no xml").is_err());
     }
 }

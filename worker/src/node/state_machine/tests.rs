@@ -13,7 +13,9 @@ use lote_types::model::{
     AccountId, Attempt, EnvironmentSetting, FailureInfo, NodeKey, TaskId, TaskKey, TaskResult,
     Timestamp, UserIdentity,
 };
-use lote_types::protocol::host::{AttemptEnd, SharedJobData, TaskChunk, TaskDirectory, TaskLaunch};
+use lote_types::protocol::host::{
+    AttemptEnd, AttemptRole, SharedJobData, TaskChunk, TaskDirectory, TaskLaunch,
+};
 use lote_types::spec::{StartTask, TaskSpec};
 
 const NODE: NodeKey = NodeKey(7);

@@ -1,5 +1,6 @@
 //! Blocking readers of stored content, which get the chunks that the cache lacks as they need them.
 
+use super::streams::Exchange;
 use super::{ClusterStore, StorageClient, convert_error};
 use crate::transfer::{Error, Retries, retrying};
 use lote_shared::chunks::fetch::upload::SealedChunk;
@@ -7,7 +8,6 @@ use lote_shared::chunks::file_trailer::Seal;
 use lote_shared::chunks::read::StoredFileReader;
 use lote_shared::chunks::store::RemoteChunkSource;
 use lote_shared::chunks::{ChunkId, ChunkStore, Manifest};
-use lote_shared::network::Protocol;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::fmt;
@@ -72,8 +72,7 @@ impl ClusterStore {
         let fetch =
             async move |client: &mut StorageClient| client.chunk(id).await.map_err(convert_error);
         // Take no stream permit: an upload that holds one may be waiting for this chunk.
-        self.with_client_on(self.open(&self.endpoints.peers(), &[Protocol::Data]).await, fetch)
-            .await
+        self.exchange(Exchange::Query, &self.endpoints.peers(), fetch).await.1
     }
 }
 

@@ -112,7 +112,7 @@ async fn with_job<T>(
     request: &HttpRequest,
     read: impl FnOnce(&Cluster, Option<&JobRecord>, Option<JobResults>) -> Option<T>,
 ) -> Result<T, Error> {
-    let name = |part| request.match_info().get(part).map(|name| percent_decode(name));
+    let name = |part| request.match_info().get(part).map(percent_decode);
 
     api.engine.linearize().await?;
     api.engine.read(|cluster| {
