@@ -65,16 +65,30 @@ fn with_line_feeds(text: &str) -> String {
     text.replace("\r\n", "\n").replace('\r', "\n")
 }
 
-/// Converts a script that was saved on Windows. A lone carriage return stays, because it may be an
-/// argument of `tr`. A script with binary data stays as it is.
+/// Converts a text whose lines end in lone carriage returns. Any other text stays as it is.
+pub fn convert_cr_line_ends(text: &str) -> String {
+    let has_cr_line_ends = !text.contains('\n') && text.trim_end().contains('\r');
+    if has_cr_line_ends { text.replace('\r', "\n") } else { text.to_owned() }
+}
+
+/// Converts the line ends of a script. Where line feeds end the lines, a lone carriage return
+/// stays, because it may be an argument of `tr`. A script with binary data stays as it is.
 pub fn normalize_script(bytes: Vec<u8>) -> Vec<u8> {
-    let text = transcode(&bytes);
+    let mut text = transcode(&bytes);
     if text.contains(&0) {
         return bytes;
     }
 
-    let ends_line = |index: usize| text[index..].starts_with(b"\r\n");
-    (0..text.len()).filter(|index| !ends_line(*index)).map(|index| text[index]).collect()
+    // `<<<"$(cat FILE)"` adds one line feed to a script that has none.
+    let inner = text.strip_suffix(b"\n").filter(|_| text.starts_with(b"#")).unwrap_or(&text);
+    let has_cr_line_ends = !inner.contains(&b'\n');
+
+    let is_crlf = |index: usize| text[index..].starts_with(b"\r\n");
+    text = (0..text.len()).filter(|index| !is_crlf(*index)).map(|index| text[index]).collect();
+    if has_cr_line_ends {
+        text.iter_mut().filter(|byte| **byte == b'\r').for_each(|byte| *byte = b'\n');
+    }
+    text
 }
 
 /// Whether the `#!` line ends in a carriage return, so that the kernel cannot find the interpreter.
@@ -108,6 +122,8 @@ mod tests {
             ("#!/bin/sh\ntr -d '\r'\n", "#!/bin/sh\ntr -d '\r'\n"),
             ("#!/bin/sh\r\ntr -d '\r'\r\n", "#!/bin/sh\ntr -d '\r'\n"),
             ("tr -d '\r'\n", "tr -d '\r'\n"),
+            ("#!/bin/sh\rtrue\n", "#!/bin/sh\ntrue\n"),
+            ("true\rtrue\r", "true\ntrue\n"),
             ("\u{feff}true\r\n", "true\n"),
             ("#!/bin/sh\nexit\n\0\r\n", "#!/bin/sh\nexit\n\0\r\n"),
         ] {

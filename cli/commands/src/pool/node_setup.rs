@@ -14,6 +14,7 @@ use lote_terminal::note;
 use lote_types::model::pools::pool::WHOLE_MACHINE;
 use lote_types::model::{AllocationState, NodeState};
 use serde_json::{Value, json};
+use std::convert::Infallible;
 
 /// The value that turns a setting off.
 const NONE: &str = "none";
@@ -36,7 +37,7 @@ pub(super) struct NodeSetupOptions {
     start: Option<String>,
     /// Set the number of nodes with this Azure autoscale formula, which runs after five seconds and
     /// then every five minutes; `none` turns this off
-    #[arg(long, value_name = "FORMULA")]
+    #[arg(long, value_name = "FORMULA", value_parser = parse_formula)]
     autoscale: Option<String>,
 }
 
@@ -150,7 +151,16 @@ impl NodeSetupOptions {
 fn parse_start_command(text: &str) -> anyhow::Result<String> {
     // `"$(cat FILE)"` removes the last line feed, but not the carriage return before it.
     let script = text.strip_suffix('\r').unwrap_or(text);
+    let is_one_line = script == text && !text.contains('\n') && !text.starts_with('#');
+    if is_one_line {
+        return Ok(text.to_owned());
+    }
     Ok(String::from_utf8(text_encoding::normalize_script(script.into()))?)
+}
+
+/// Converts the line ends, because only a line feed ends a comment in a formula.
+fn parse_formula(text: &str) -> Result<String, Infallible> {
+    Ok(text_encoding::convert_cr_line_ends(text))
 }
 
 /// A misspelled target is a variable like any other, so the cluster accepts such a formula.
@@ -219,6 +229,7 @@ mod tests {
     fn a_start_script_gets_unix_line_ends() {
         for (given, expected) in [
             ("\u{feff}cd a\r\nmkdir b\r", "cd a\nmkdir b"),
+            ("cd a\rmkdir b\r", "cd a\nmkdir b"),
             ("mkdir b\r", "mkdir b"),
             ("tr -d '\r' <a >b", "tr -d '\r' <a >b"),
         ] {
