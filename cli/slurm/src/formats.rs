@@ -2,6 +2,7 @@
 
 pub(super) mod accounting_table;
 pub(super) mod format_columns;
+pub(super) mod job_fields;
 pub(super) mod job_rows;
 pub(super) mod job_states;
 pub(super) mod json;

@@ -1,8 +1,8 @@
 //! `sacct`: the history of jobs. There is no accounting database, so it shows only the jobs that
 //! the cluster still keeps.
 
-use crate::commands::squeue::{ValueStyle, features, tres, uid};
 use crate::formats::accounting_table::{self, AccountingTable, ColumnWidths};
+use crate::formats::job_fields::{Field, ValueStyle, features, field_value, tres, uid};
 use crate::formats::job_rows::JobRow;
 use crate::formats::job_states::SlurmState;
 use crate::formats::step_rows::{self, CpuTime, JobStep};
@@ -337,9 +337,9 @@ fn job_cell(row: &JobRow, steps: &[JobStep], name: &str, style: &ValueStyle) -> 
         "Reason" => row.reason.text().to_owned(),
         "WorkDir" => slurm_options.work_dir.clone(),
         "SubmitLine" => slurm_options.command.clone(),
-        "StdIn" | "StdOut" | "StdErr" => {
-            crate::commands::squeue::field_value(row, &name.to_lowercase(), style)
-        }
+        "StdIn" => field_value(row, Field::Stdin, style),
+        "StdOut" => field_value(row, Field::Stdout, style),
+        "StdErr" => field_value(row, Field::Stderr, style),
         _ => shared_cell(row, name, row.elapsed(), row.cpus(), step_rows::cpu_time(row, steps)),
     }
 }

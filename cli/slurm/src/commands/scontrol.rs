@@ -3,10 +3,9 @@
 mod nodes;
 
 use crate::commands::scontrol_update;
-use crate::commands::squeue::{
-    MIN_JOB_AGE_MS, ValueStyle, features, fetch_jobs, field_value, includes_task, tres, uid,
-};
+use crate::commands::squeue::{MIN_JOB_AGE_MS, fetch_jobs, includes_task};
 use crate::formats::accounting_table::MemoryUnits;
+use crate::formats::job_fields::{Field, ValueStyle, features, field_value, tres, uid};
 use crate::formats::job_rows::{JobRow, RowScope};
 use crate::formats::times::{self, TimeFormat};
 use crate::formats::{json, step_rows};
@@ -396,24 +395,24 @@ fn id_and_name_line(row: &JobRow) -> FieldLine {
 fn owner_and_state_lines(row: &JobRow, style: &ValueStyle) -> Vec<FieldLine> {
     let job = &row.job;
     let slurm_options = &job.slurm_options;
-    let field = |name: &str| field_value(row, name, style);
+    let field = |field| field_value(row, field, style);
 
     vec![
         vec![
             ("UserId", format!("{}({})", job.user(), uid(row))),
-            ("GroupId", format!("{}({})", field("groupname"), slurm_options.gid)),
+            ("GroupId", format!("{}({})", field(Field::GroupName), slurm_options.gid)),
             ("MCS_label", "N/A".to_owned()),
         ],
         vec![
             ("Priority", (job.priority + 1_000).to_string()),
-            ("Nice", field("nice")),
+            ("Nice", field(Field::Nice)),
             ("Account", or_null(slurm_options.account.clone())),
             ("QOS", slurm_options.qos.clone().unwrap_or_else(|| "normal".to_owned())),
         ],
         vec![
             ("JobState", row.state.long_name().to_owned()),
             ("Reason", row.reason.text().to_owned()),
-            ("Dependency", field("dependency")),
+            ("Dependency", field(Field::Dependency)),
         ],
         vec![
             ("Requeue", u8::from(!job.runs_once).to_string()),
@@ -468,22 +467,22 @@ fn placement_lines(row: &JobRow) -> Vec<FieldLine> {
 
 fn resource_lines(row: &JobRow, style: &ValueStyle) -> Vec<FieldLine> {
     let slurm_options = &row.job.slurm_options;
-    let field = |name: &str| field_value(row, name, style);
+    let field = |field| field_value(row, field, style);
     let memory_key =
         if slurm_options.mem_per_cpu_mib.is_some() { "MinMemoryCPU" } else { "MinMemoryNode" };
 
     vec![
         vec![
             ("NumNodes", row.nodes().to_string()),
-            ("NumCPUs", field("numcpus")),
-            ("NumTasks", field("numtasks")),
+            ("NumCPUs", field(Field::NumCpus)),
+            ("NumTasks", field(Field::NumTasks)),
             ("CPUs/Task", slurm_options.cpus_per_task.unwrap_or(1).to_string()),
         ],
         vec![("ReqTRES", tres(row, style.units))],
         vec![("AllocTRES", or_null(row.task.started.map(|_| tres(row, style.units))))],
         vec![
             ("MinCPUsNode", slurm_options.cpus_per_task.unwrap_or(1).to_string()),
-            (memory_key, field("minmemory")),
+            (memory_key, field(Field::MinMemory)),
         ],
     ]
 }
@@ -498,7 +497,7 @@ fn command_lines(row: &JobRow, style: &ValueStyle) -> Vec<FieldLine> {
         vec![("WorkDir", slurm_options.work_dir.clone())],
         vec![("Comment", slurm_options.comment.clone().unwrap_or_default())],
         vec![("StdErr", row.expand_path(stderr))],
-        vec![("StdIn", field_value(row, "stdin", style))],
+        vec![("StdIn", field_value(row, Field::Stdin, style))],
         vec![("StdOut", row.expand_path(&slurm_options.stdout))],
     ]
 }

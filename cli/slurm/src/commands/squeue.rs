@@ -2,19 +2,17 @@
 
 mod step_table;
 
-use crate::formats::accounting_table::MemoryUnits;
 use crate::formats::format_columns::{self, FormatPiece};
+use crate::formats::job_fields::{Field, ValueStyle, field_value, sort_value};
 use crate::formats::job_rows::{FetchedJobs, JobRow};
 use crate::formats::job_states::SlurmState;
-use crate::formats::times::{self, TimeFormat};
-use crate::formats::{json, machine_as_node, step_rows, user_names};
+use crate::formats::{json, step_rows, user_names};
 use crate::invocation::{self, EarlyExit, SlurmCommand, SlurmInvocation};
 use crate::selection::{JobSelection, admits};
 use lote_api::job_status::job_filter::{JobQuery, TaskDetail};
 use lote_client::Client;
 use lote_jobs::submit::options::getopt::ValueKind::{Maybe, Nothing, Value};
 use lote_jobs::submit::options::getopt::{OptionSpec, ignored, refused, works};
-use lote_jobs::submit::options::slurm::dependency;
 use lote_shared::clock;
 use std::process::ExitCode;
 
@@ -91,118 +89,6 @@ const DEFAULT_FORMAT: &str = "%.18i %.9P %.8j %.8u %.2t %.10M %.6D %R";
 const START_FORMAT: &str = "%.18i %.9P %.8j %.8u %.2t %.19S %.6D %20Y %R";
 const LONG_FORMAT: &str = "%.18i %.9P %.8j %.8u %.8T %.10M %.9l %.6D %R";
 
-/// Each field's letter for `-o`, its names for `-O`, and its header.
-const FIELDS: &[(char, &[&str], &str)] = &[
-    ('i', &["jobarrayid", "stepid"], "JOBID"),
-    ('A', &["jobid"], "JOBID"),
-    ('F', &["arrayjobid"], "ARRAY_JOB_ID"),
-    ('K', &["arraytaskid"], "ARRAY_TASK_ID"),
-    ('t', &["statecompact"], "ST"),
-    ('T', &["state"], "STATE"),
-    ('j', &["name", "stepname"], "NAME"),
-    ('u', &["username"], "USER"),
-    ('U', &["userid"], "UID"),
-    ('g', &["groupname"], "GROUP"),
-    ('G', &["groupid"], "GROUP"),
-    ('P', &["partition"], "PARTITION"),
-    ('M', &["timeused"], "TIME"),
-    ('l', &["timelimit"], "TIME_LIMIT"),
-    ('L', &["timeleft"], "TIME_LEFT"),
-    ('S', &["starttime"], "START_TIME"),
-    ('V', &["submittime", "eligibletime", "accruetime"], "SUBMIT_TIME"),
-    ('e', &["endtime"], "END_TIME"),
-    ('D', &["numnodes"], "NODES"),
-    ('C', &["numcpus", "maxcpus"], "CPUS"),
-    ('m', &["minmemory"], "MIN_MEMORY"),
-    ('c', &["mincpus"], "MIN_CPUS"),
-    ('d', &["mintmpdisk"], "MIN_TMP_DISK"),
-    ('N', &["nodelist", "nodes"], "NODELIST"),
-    ('n', &["reqnodes"], "REQ_NODES"),
-    ('x', &["excnodes"], "EXC_NODES"),
-    ('B', &["batchhost"], "EXEC_HOST"),
-    ('r', &["reason"], "REASON"),
-    ('R', &["reasonlist"], "NODELIST(REASON)"),
-    ('a', &["account"], "ACCOUNT"),
-    ('q', &["qos"], "QOS"),
-    ('k', &["comment"], "COMMENT"),
-    ('w', &["wckey"], "WCKEY"),
-    ('Z', &["workdir"], "WORK_DIR"),
-    ('o', &["command"], "COMMAND"),
-    ('b', &["tres-per-node", "gres"], "TRES_PER_NODE"),
-    ('Q', &["prioritylong", "priority"], "PRIORITY"),
-    ('p', &["prioritynormalized"], "PRIORITY"),
-    ('E', &["dependency"], "DEPENDENCY"),
-    ('f', &["feature"], "FEATURES"),
-    ('W', &["licenses"], "LICENSES"),
-    ('h', &["oversubscribe"], "OVER_SUBSCRIBE"),
-    ('y', &["nice"], "NICE"),
-    ('Y', &["schednodes"], "SCHEDNODES"),
-    ('v', &["reservation"], "RESERVATION"),
-    ('z', &["sct"], "S:C:T"),
-    ('H', &["sockets"], "SOCKETS_PER_NODE"),
-    ('I', &["cores"], "CORES_PER_SOCKET"),
-    ('J', &["threads"], "THREADS_PER_CORE"),
-    ('O', &["contiguous"], "CONTIGUOUS"),
-    ('X', &["corespec"], "CORE_SPEC"),
-];
-
-/// The fields of `-O` that have no letter for `-o`.
-const NAME_ONLY_FIELDS: &[(&str, &str)] = &[
-    ("admin_comment", "ADMIN_COMMENT"),
-    ("allocnodes", "ALLOC_NODES"),
-    ("allocsid", "ALLOC_SID"),
-    ("cluster", "CLUSTER"),
-    ("cpus-per-task", "CPUS_PER_TASK"),
-    ("exit_code", "EXIT_CODE"),
-    ("ntpercore", "NTPERCORE"),
-    ("ntpernode", "NTPERNODE"),
-    ("ntpersocket", "NTPERSOCKET"),
-    ("numtasks", "TASKS"),
-    ("pendingtime", "PENDING_TIME"),
-    ("requeue", "REQUEUE"),
-    ("restartcnt", "RESTART_COUNT"),
-    ("stderr", "STDERR"),
-    ("stdout", "STDOUT"),
-    ("stdin", "STDIN"),
-    ("tres", "TRES_ALLOC"),
-    ("tres-alloc", "TRES_ALLOC"),
-    ("tres-per-job", "TRES_PER_JOB"),
-    ("tres-per-task", "TRES_PER_TASK"),
-];
-
-/// A field by its main name, with its header.
-type Field = (&'static str, &'static str);
-
-fn field_by_letter(letter: char) -> Option<Field> {
-    FIELDS
-        .iter()
-        .find(|(candidate, ..)| *candidate == letter)
-        .map(|(_, names, header)| (names[0], *header))
-}
-
-fn field_by_name(name: &str) -> Option<Field> {
-    let name = name.to_lowercase();
-    let lettered = FIELDS.iter().find(|(_, names, _)| names.contains(&name.as_str()));
-    let lettered = lettered.map(|(_, names, header)| (names[0], *header));
-    lettered.or_else(|| NAME_ONLY_FIELDS.iter().find(|(candidate, _)| *candidate == name).copied())
-}
-
-/// How times and amounts of memory are written.
-#[derive(Debug, Default)]
-pub struct ValueStyle {
-    pub time_format: TimeFormat,
-    pub units: MemoryUnits,
-}
-
-impl ValueStyle {
-    pub fn from_invocation(invocation: &SlurmInvocation) -> anyhow::Result<ValueStyle> {
-        Ok(ValueStyle {
-            time_format: TimeFormat::from_environment(),
-            units: MemoryUnits::from_invocation(invocation)?,
-        })
-    }
-}
-
 pub fn main(arguments: &[String]) -> ExitCode {
     invocation::finish(
         COMMAND
@@ -251,12 +137,12 @@ async fn list(mut invocation: SlurmInvocation) -> Result<String, EarlyExit> {
     let mut rows = fetch_rows(&client, &mut selection, &invocation).await.map_err(load_failure)?;
     rows.retain(|row| !invocation.has("notme") || me.as_deref() != Some(row.job.user()));
 
-    let field = |key: &str| key.parse().map_or_else(|_| field_by_name(key), field_by_letter);
+    let field = |key: &str| key.parse().map_or_else(|_| Field::by_name(key), Field::by_letter);
     format_columns::sort(
         &mut rows,
         invocation.get("sort").unwrap_or_default(),
         field,
-        |row, (name, _)| sort_value(row, name),
+        |row, field| sort_value(row, *field),
     )
     .map_err(|key| usage_failure(anyhow::anyhow!("Invalid sort specification: {key}")))?;
 
@@ -327,21 +213,6 @@ async fn fetch_rows(
     Ok(rows)
 }
 
-/// The value by which a field is sorted. Durations and amounts are sorted by their size, whatever
-/// their unit.
-fn sort_value(row: &JobRow, name: &str) -> String {
-    match name {
-        "timeused" => row.elapsed().to_string(),
-        "timelimit" => row.limit_s().unwrap_or(u64::MAX).to_string(),
-        "timeleft" => row.time_left_s().unwrap_or(u64::MAX).to_string(),
-        "starttime" => row.start().unwrap_or(u64::MAX).to_string(),
-        "endtime" => row.end().unwrap_or(u64::MAX).to_string(),
-        _ => {
-            field_value(row, name, &ValueStyle { units: MemoryUnits::Raw, ..ValueStyle::default() })
-        }
-    }
-}
-
 /// Whether a row includes the array task with this index.
 pub fn includes_task(row: &JobRow, index: &str) -> bool {
     let Some(row_indexes) = row.index() else { return index == "1" };
@@ -363,7 +234,7 @@ fn parse_format(invocation: &SlurmInvocation) -> Result<Vec<FormatPiece<Field>>,
         .ok()
         .filter(|_| !invocation.has("long") && !invocation.has("format"));
     if let Some(format) = invocation.get("Format").or(variable.as_deref()) {
-        return format_columns::parse_name_format(format, field_by_name).map_err(|name| {
+        return format_columns::parse_name_format(format, Field::by_name).map_err(|name| {
             EarlyExit::Failed(format!("squeue: error: Invalid job format specification: {name}"))
         });
     }
@@ -380,10 +251,11 @@ fn parse_format(invocation: &SlurmInvocation) -> Result<Vec<FormatPiece<Field>>,
     let variable = std::env::var("SQUEUE_FORMAT").ok().filter(|_| !invocation.has("long"));
     let format = invocation.get("format").or(variable.as_deref()).unwrap_or(default_format);
 
-    let all_fields: Vec<String> = FIELDS.iter().map(|(letter, ..)| format!("%{letter}")).collect();
+    let all_fields: Vec<String> =
+        Field::with_letters().map(|(_, letter)| format!("%{letter}")).collect();
     format_columns::parse_letter_format(
         &format.replace("%all", &all_fields.join("|")),
-        field_by_letter,
+        Field::by_letter,
     )
     .map_err(|letter| {
         EarlyExit::Failed(format!("squeue: error: Invalid job format specification: {letter}"))
@@ -398,145 +270,21 @@ fn render_table(
 ) -> String {
     let mut text = String::new();
     if has_header {
-        text += &format_columns::render_line(pieces, |(_, header)| (*header).to_owned());
+        text += &format_columns::render_line(pieces, |field| field.header().to_owned());
         text.push('\n');
     }
     for row in rows {
-        text += &format_columns::render_line(pieces, |(name, _)| field_value(row, name, style));
+        text += &format_columns::render_line(pieces, |field| field_value(row, *field, style));
         text.push('\n');
     }
     text
-}
-
-pub fn field_value(row: &JobRow, name: &str, style: &ValueStyle) -> String {
-    let job = &row.job;
-    let slurm_options = &row.job.slurm_options;
-    let none = || "(null)".to_owned();
-    let label = |label: &Option<String>| label.clone().unwrap_or_else(none);
-    let time =
-        |at: Option<u64>| at.map_or_else(|| "N/A".to_owned(), |at| style.time_format.format(at));
-    let gpus = |requested: Option<&str>| {
-        requested.map_or_else(|| "N/A".to_owned(), |requested| format!("gres/gpu:{requested}"))
-    };
-    let reason = || row.reason.text().to_owned();
-
-    match name {
-        "jobarrayid" => row.id(),
-        "jobid" => row.own_number().to_string(),
-        "arrayjobid" => job.number.to_string(),
-        "arraytaskid" => row.index().unwrap_or_else(|| "N/A".to_owned()),
-        "statecompact" => row.state.short_name().to_owned(),
-        "state" => row.state.long_name().to_owned(),
-        "name" => job.name.clone(),
-        "username" => job.user().to_owned(),
-        "userid" => uid(row).to_string(),
-        "groupname" => user_names::group_name(slurm_options.gid),
-        "groupid" => slurm_options.gid.to_string(),
-        "partition" => job.pool.clone(),
-        "timeused" => times::short(row.elapsed()),
-        "timelimit" => row.limit_s().map_or_else(|| "UNLIMITED".to_owned(), times::short),
-        "timeleft" if row.limit_s().is_some_and(|limit| row.elapsed() > limit) => {
-            "INVALID".to_owned()
-        }
-        "timeleft" => row.time_left_s().map_or_else(|| "UNLIMITED".to_owned(), times::short),
-        "starttime" => time(row.start()),
-        "submittime" => time(Some(job.created)),
-        "endtime" => time(row.end()),
-        "numnodes" => row.nodes().to_string(),
-        "numcpus" => row.cpus().to_string(),
-        "mincpus" | "cpus-per-task" => slurm_options.cpus_per_task.unwrap_or(1).to_string(),
-        "minmemory" => style.units.format_requested(
-            slurm_options.mem_per_cpu_mib.unwrap_or(job.memory_mib).saturating_mul(1_024),
-        ),
-        "nice" => slurm_options.rare().nice.to_string(),
-        "schednodes" | "reservation" => none(),
-        "sockets" | "cores" | "threads" => "*".to_owned(),
-        "sct" => "*:*:*".to_owned(),
-        "tres-per-job" => gpus(slurm_options.gpus_asked.as_deref()),
-        "tres-per-task" => gpus(slurm_options.rare().gpus_per_task.as_deref()),
-        "ntpernode" => slurm_options.ntasks_per_node.unwrap_or(0).to_string(),
-        "mintmpdisk" | "contiguous" => "0".to_owned(),
-        "nodelist" => row.host_list(),
-        "batchhost" => row.task.host.clone().unwrap_or_else(|| "n/a".to_owned()),
-        "reason" => reason(),
-        // The job's hosts, or the reason why it is not running.
-        "reasonlist" => match &row.task.host {
-            Some(_) if row.state != SlurmState::Pending => row.host_list(),
-            _ => format!("({})", reason()),
-        },
-        "account" => label(&slurm_options.account),
-        "qos" => slurm_options.qos.clone().unwrap_or_else(|| "normal".to_owned()),
-        "comment" => label(&slurm_options.comment),
-        "wckey" => label(&slurm_options.wckey),
-        "workdir" => slurm_options.work_dir.clone(),
-        "command" => slurm_options.command.clone(),
-        "tres-per-node" => {
-            if job.gpus > 0 {
-                format!("gres/{}", machine_as_node::gres(job.gpu_type.as_deref(), job.gpus))
-            } else {
-                "N/A".to_owned()
-            }
-        }
-        "prioritylong" => (job.priority + 1_000).to_string(),
-        "prioritynormalized" => format!("{:.6}", (job.priority + 1_000) as f64 / 2_000.0),
-        "dependency" => dependency::format_unmet(&job.start).unwrap_or_else(none),
-        "licenses" => {
-            if job.limits.is_empty() {
-                none()
-            } else {
-                job.limits.join(",")
-            }
-        }
-        "reqnodes" => job.hosts.as_ref().map_or_else(String::new, |hosts| hosts.names.join(",")),
-        "excnodes" => job.hosts.as_ref().map_or_else(String::new, |hosts| hosts.except.join(",")),
-        "feature" => features(row),
-        "oversubscribe" => if slurm_options.is_exclusive { "NO" } else { "OK" }.to_owned(),
-        "numtasks" => slurm_options.ntasks.unwrap_or(row.nodes()).to_string(),
-        "exit_code" => row.exit().shell_code().to_string(),
-        "pendingtime" => {
-            (row.task.started.unwrap_or(row.now).saturating_sub(job.created) / 1_000).to_string()
-        }
-        "requeue" => u8::from(!job.runs_once).to_string(),
-        "restartcnt" => row.task.requeues.to_string(),
-        "allocnodes" => slurm_options.submit_host.clone(),
-        "cluster" => "lote".to_owned(),
-        "stdout" => row.expand_path(&slurm_options.stdout),
-        "stderr" => row.expand_path(slurm_options.stderr.as_ref().unwrap_or(&slurm_options.stdout)),
-        "stdin" => row.expand_path(slurm_options.rare().stdin.as_deref().unwrap_or("/dev/null")),
-        "tres" | "tres-alloc" => tres(row, style.units),
-        _ => "N/A".to_owned(),
-    }
-}
-
-/// The job's constraints; `(null)` if it may run on any host.
-pub fn features(row: &JobRow) -> String {
-    let labels = row.job.hosts.as_ref().map(|hosts| hosts.labels.join("&"));
-    labels.filter(|labels| !labels.is_empty()).unwrap_or_else(|| "(null)".to_owned())
-}
-
-pub fn uid(row: &JobRow) -> u32 {
-    row.job.owner.as_deref().and_then(user_names::find_uid).unwrap_or(row.job.slurm_options.uid)
-}
-
-/// The job's resources in Slurm's TRES format: `cpu=2,mem=4G,node=1,billing=2,gres/gpu=1`.
-pub fn tres(row: &JobRow, units: MemoryUnits) -> String {
-    let cpus = row.cpus();
-    let nodes = row.nodes();
-    let gpus = row.total().gpus;
-    let memory = if row.memory_kib() > 0 {
-        format!("mem={},", units.format_requested(row.memory_kib()))
-    } else {
-        String::new()
-    };
-    let gpus = if gpus > 0 { format!(",gres/gpu={gpus}") } else { String::new() };
-    format!("cpu={cpus},{memory}node={nodes},billing={cpus}{gpus}")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::formats::job_rows::tests::{array, queue};
-    use dependency::parse_job_and_index;
+    use lote_jobs::submit::options::slurm::dependency::parse_job_and_index;
     use serde_json::json;
 
     /// Returns the output of `squeue` with these options for a sample array.

@@ -2,8 +2,8 @@
 //! order.
 
 use super::{FairShareUsage, HELP, VERSION};
-use crate::commands::squeue::{ValueStyle, field_value};
 use crate::formats::format_columns;
+use crate::formats::job_fields::{Field, ValueStyle, field_value};
 use crate::formats::job_rows::JobRow;
 use crate::formats::job_states::SlurmState;
 use crate::invocation::{self, SlurmCommand, SlurmInvocation};
@@ -45,17 +45,23 @@ pub const COMMAND: SlurmCommand = SlurmCommand {
 const DEFAULT_FORMAT: &str = "%.15i %9r %.10Y %.10F %.6N";
 const LONG_FORMAT: &str = "%.15i %9r %.8u %.10Y %.10F %.6N";
 
-/// The field's name in `squeue`, and its header.
-fn find_field(letter: char) -> Option<(&'static str, &'static str)> {
+#[derive(Debug, Clone, Copy)]
+enum Column {
+    OfJob(Field),
+    FairShare,
+}
+
+/// The column of a letter, and its header.
+fn find_field(letter: char) -> Option<(Column, &'static str)> {
     Some(match letter {
-        'i' => ("arrayjobid", "JOBID"),
-        'r' => ("partition", "PARTITION"),
-        'u' => ("username", "USER"),
-        'o' => ("account", "ACCOUNT"),
-        'Y' => ("prioritylong", "PRIORITY"),
-        'y' => ("prioritynormalized", "PRIORITY"),
-        'F' | 'f' => ("fairshare", "FAIRSHARE"),
-        'N' => ("nice", "NICE"),
+        'i' => (Column::OfJob(Field::ArrayJobId), "JOBID"),
+        'r' => (Column::OfJob(Field::Partition), "PARTITION"),
+        'u' => (Column::OfJob(Field::UserName), "USER"),
+        'o' => (Column::OfJob(Field::Account), "ACCOUNT"),
+        'Y' => (Column::OfJob(Field::Priority), "PRIORITY"),
+        'y' => (Column::OfJob(Field::PriorityNormalized), "PRIORITY"),
+        'F' | 'f' => (Column::FairShare, "FAIRSHARE"),
+        'N' => (Column::OfJob(Field::Nice), "NICE"),
         _ => return None,
     })
 }
@@ -81,9 +87,9 @@ async fn report(invocation: SlurmInvocation) -> anyhow::Result<String> {
     let mut rows = selection.select_rows(jobs, false);
     rows.dedup_by_key(|row| row.job.number);
 
-    let cell = |row: &JobRow, (name, _): &(&str, &str)| match *name {
-        "fairshare" => format!("{:.6}", shares.factor(row.job.owner.as_deref())),
-        name => field_value(row, name, &ValueStyle::default()),
+    let cell = |row: &JobRow, (column, _): &(Column, &str)| match *column {
+        Column::FairShare => format!("{:.6}", shares.factor(row.job.owner.as_deref())),
+        Column::OfJob(field) => field_value(row, field, &ValueStyle::default()),
     };
     format_columns::sort(
         &mut rows,

@@ -1,7 +1,7 @@
 //! `squeue --steps`: a line for each running step.
 
-use super::{Field, ValueStyle, field_value};
 use crate::formats::format_columns::{self, FormatPiece};
+use crate::formats::job_fields::{Field, ValueStyle, field_value};
 use crate::formats::job_rows::JobRow;
 use crate::formats::step_rows::JobStep;
 use crate::formats::times;
@@ -17,22 +17,22 @@ pub fn render(
 ) -> String {
     let mut text = String::new();
     if !invocation.has("noheader") {
-        text += &(format_columns::render_line(pieces, |(name, header)| {
-            if *name == "jobarrayid" { "STEPID" } else { header }.to_owned()
+        text += &(format_columns::render_line(pieces, |field| {
+            if *field == Field::FullId { "STEPID" } else { field.header() }.to_owned()
         }) + "\n");
     }
 
     for (row, step) in steps {
-        text += &format_columns::render_line(pieces, |(name, _)| match *name {
-            "jobarrayid" => step.full_id(row),
-            "name" => step.record.name.clone(),
-            "nodelist" | "reasonlist" => step.record.hosts.clone(),
-            "numcpus" => step.record.cpus.to_string(),
-            "numnodes" => step.record.nodes.to_string(),
-            "numtasks" => step.record.tasks.to_string(),
-            "starttime" => style.time_format.format(step.record.started),
-            "timeused" => times::short(step.elapsed(row.now)),
-            name => field_value(row, name, style),
+        text += &format_columns::render_line(pieces, |field| match *field {
+            Field::FullId => step.full_id(row),
+            Field::Name => step.record.name.clone(),
+            Field::NodeList | Field::ReasonList => step.record.hosts.clone(),
+            Field::NumCpus => step.record.cpus.to_string(),
+            Field::NumNodes => step.record.nodes.to_string(),
+            Field::NumTasks => step.record.tasks.to_string(),
+            Field::StartTime => style.time_format.format(step.record.started),
+            Field::TimeUsed => times::short(step.elapsed(row.now)),
+            field => field_value(row, field, style),
         });
         text.push('\n');
     }

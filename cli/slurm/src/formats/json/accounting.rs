@@ -2,6 +2,7 @@
 
 use super::jobs::{ArrayPosition, expanded_streams, field, memory_per_node};
 use super::{exit_code, merge, number, optional, plain_time, time, time_limit};
+use crate::formats::job_fields::Field;
 use crate::formats::job_rows::JobRow;
 use crate::formats::step_rows::{self, CpuTime, JobStep};
 use crate::hostlist;
@@ -51,15 +52,15 @@ fn identity(row: &JobRow) -> Value {
         },
         "name": row.job.name,
         "user": row.job.user(),
-        "group": field(row, "groupname"),
-        "cluster": field(row, "cluster"),
+        "group": field(row, Field::GroupName),
+        "cluster": field(row, Field::Cluster),
         "partition": row.job.pool,
-        "account": field(row, "account"),
-        "qos": field(row, "qos"),
-        "wckey": { "wckey": field(row, "wckey"), "flags": [] },
+        "account": field(row, Field::Account),
+        "qos": field(row, Field::Qos),
+        "wckey": { "wckey": field(row, Field::Wckey), "flags": [] },
         "comment": {
             "administrator": "",
-            "job": field(row, "comment"),
+            "job": field(row, Field::Comment),
             "system": row.system_comment().unwrap_or_default(),
         },
         "submit_line": row.job.slurm_options.command,
@@ -86,8 +87,8 @@ fn resources(row: &JobRow) -> Value {
     json!({
         "nodes": nodes,
         "allocation_nodes": row.hosts().len(),
-        "constraints": field(row, "feature"),
-        "licenses": field(row, "licenses"),
+        "constraints": field(row, Field::Feature),
+        "licenses": field(row, Field::Licenses),
         "required": {
             "CPUs": cpus,
             "memory_per_cpu": optional(row.job.slurm_options.mem_per_cpu_mib),

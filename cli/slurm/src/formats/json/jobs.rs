@@ -1,7 +1,7 @@
 //! Jobs and running steps as `squeue` and `scontrol show` print them.
 
 use super::{document, exit_code, merge, number, optional, text_or_empty, time, time_limit};
-use crate::commands::squeue::{ValueStyle, field_value, uid};
+use crate::formats::job_fields::{Field, ValueStyle, field_value, uid};
 use crate::formats::job_rows::{JobRow, RowScope};
 use crate::formats::machine_as_node::gres;
 use crate::formats::step_rows::JobStep;
@@ -21,8 +21,8 @@ fn job(row: &JobRow) -> Value {
 }
 
 /// A field of `squeue --Format`.
-pub(super) fn field(row: &JobRow, name: &str) -> String {
-    text_or_empty(field_value(row, name, &ValueStyle::default()))
+pub(super) fn field(row: &JobRow, field: Field) -> String {
+    text_or_empty(field_value(row, field, &ValueStyle::default()))
 }
 
 /// A row's position in its array. All fields are zero or empty for another job.
@@ -60,13 +60,13 @@ fn identity(row: &JobRow) -> Value {
         "name": row.job.name,
         "user_name": row.job.user(),
         "user_id": uid(row),
-        "group_name": field(row, "groupname"),
+        "group_name": field(row, Field::GroupName),
         "group_id": row.job.slurm_options.gid,
-        "cluster": field(row, "cluster"),
+        "cluster": field(row, Field::Cluster),
         "partition": row.job.pool,
-        "account": field(row, "account"),
-        "qos": field(row, "qos"),
-        "wckey": field(row, "wckey"),
+        "account": field(row, Field::Account),
+        "qos": field(row, Field::Qos),
+        "wckey": field(row, Field::Wckey),
         "comment": row.job.slurm_options.comment.as_deref().unwrap_or_default(),
         "allocating_node": row.job.slurm_options.submit_host,
     })
@@ -78,7 +78,7 @@ fn progress(row: &JobRow) -> Value {
         "state_reason": row.reason.text(),
         "system_comment": row.system_comment().unwrap_or_default(),
         "hold": row.is_held(),
-        "dependency": field(row, "dependency"),
+        "dependency": field(row, Field::Dependency),
         "priority": number(row.job.priority + PRIORITY_BASE),
         "nice": row.job.slurm_options.rare().nice,
         "requeue": !row.job.runs_once,
@@ -102,14 +102,14 @@ fn request(row: &JobRow) -> Value {
         "minimum_cpus_per_node": number(slurm_options.cpus_per_task.unwrap_or(1)),
         "memory_per_cpu": optional(slurm_options.mem_per_cpu_mib),
         "memory_per_node": memory_per_node(row),
-        "features": field(row, "feature"),
-        "licenses": field(row, "licenses"),
-        "required_nodes": field(row, "reqnodes"),
-        "excluded_nodes": field(row, "excnodes"),
-        "tres_per_job": field(row, "tres-per-job"),
-        "tres_per_node": field(row, "tres-per-node"),
-        "tres_per_task": field(row, "tres-per-task"),
-        "tres_req_str": field(row, "tres"),
+        "features": field(row, Field::Feature),
+        "licenses": field(row, Field::Licenses),
+        "required_nodes": field(row, Field::ReqNodes),
+        "excluded_nodes": field(row, Field::ExcNodes),
+        "tres_per_job": field(row, Field::TresPerJob),
+        "tres_per_node": field(row, Field::TresPerNode),
+        "tres_per_task": field(row, Field::TresPerTask),
+        "tres_req_str": field(row, Field::Tres),
     })
 }
 
@@ -139,7 +139,7 @@ fn allocation(row: &JobRow) -> Value {
         "nodes": row.host_list(),
         "batch_host": row.task.host.as_deref().unwrap_or_default(),
         "gres_detail": gpus,
-        "tres_alloc_str": if nodes.is_empty() { String::new() } else { field(row, "tres") },
+        "tres_alloc_str": if nodes.is_empty() { String::new() } else { field(row, Field::Tres) },
         "job_resources": {
             "select_type": ["CPU", "MEMORY"],
             "cpus": if nodes.is_empty() { 0 } else { row.cpus() },
@@ -153,17 +153,17 @@ fn files(row: &JobRow) -> Value {
     let paths = json!({
         "command": row.job.slurm_options.command,
         "current_working_directory": row.job.slurm_options.work_dir,
-        "standard_input": field(row, "stdin"),
-        "standard_output": field(row, "stdout"),
-        "standard_error": field(row, "stderr"),
+        "standard_input": field(row, Field::Stdin),
+        "standard_output": field(row, Field::Stdout),
+        "standard_error": field(row, Field::Stderr),
     });
     merge([paths, expanded_streams(row)])
 }
 
 pub(super) fn expanded_streams(row: &JobRow) -> Value {
-    ["stdin", "stdout", "stderr"]
+    [("stdin", Field::Stdin), ("stdout", Field::Stdout), ("stderr", Field::Stderr)]
         .into_iter()
-        .map(|name| (format!("{name}_expanded"), field(row, name)))
+        .map(|(name, stream)| (format!("{name}_expanded"), field(row, stream)))
         .collect()
 }
 
