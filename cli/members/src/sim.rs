@@ -7,6 +7,7 @@ mod replay;
 mod replay_figures;
 mod sacct;
 mod simulator;
+mod swf;
 
 use lote_terminal::sim_arguments::SimCommand;
 use lote_terminal::{outln, sim_scenarios};

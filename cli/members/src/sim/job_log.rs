@@ -2,9 +2,9 @@
 //! of `sacct -P`.
 
 use super::sacct::SacctColumns;
-use anyhow::{Context, bail, ensure};
+use super::swf;
+use anyhow::{Context, ensure};
 use lote_core::scheduling::job_log_replay::LoggedJob;
-use lote_types::model::Resources;
 
 /// The maximum time value in a log: a hundred years. A larger number is a mistake, and replaying it
 /// would never end.
@@ -25,10 +25,33 @@ pub struct JobLog {
     pub ignored: Vec<String>,
 }
 
-/// The names by which jobs in the Standard Workload Format can be selected, and the indexes of
-/// these fields.
-const SWF_COLUMNS: [(&str, usize); 5] =
-    [("user", 11), ("group", 12), ("executable", 13), ("queue", 14), ("partition", 15)];
+/// Only the output of `sacct` has a header line; it begins with a letter.
+enum LogFormat {
+    Sacct(SacctColumns),
+    StandardWorkload,
+}
+
+impl LogFormat {
+    fn find_column(&self, name: &str) -> Option<usize> {
+        match self {
+            LogFormat::Sacct(columns) => columns.find(&[name]),
+            LogFormat::StandardWorkload => swf::find_column(name),
+        }
+    }
+
+    /// Returns the fields of a line, and its job, if it is one.
+    fn parse_line<'a>(&self, line: &'a str) -> anyhow::Result<(Vec<&'a str>, Option<LoggedJob>)> {
+        let fields = match self {
+            LogFormat::Sacct(columns) => columns.split(line),
+            LogFormat::StandardWorkload => line.split_whitespace().collect(),
+        };
+        let job = match self {
+            LogFormat::Sacct(columns) => columns.parse_job(&fields)?,
+            LogFormat::StandardWorkload => swf::parse_job(&fields)?,
+        };
+        Ok((fields, job))
+    }
+}
 
 /// The values of `--preemptible` and `--interactive`.
 #[derive(Debug, Clone, Copy, Default)]
@@ -42,23 +65,13 @@ pub struct JobSelectors<'a> {
 struct JobLineFilter<'a>(Vec<Vec<(usize, &'a str)>>);
 
 impl<'a> JobLineFilter<'a> {
-    /// Parses lists like `JobName=sweep,User=ann`. Without `columns` the log is in the Standard
-    /// Workload Format.
-    fn parse(
-        lists: &'a [String],
-        columns: Option<&SacctColumns>,
-    ) -> anyhow::Result<JobLineFilter<'a>> {
+    /// Parses lists like `JobName=sweep,User=ann`.
+    fn parse(lists: &'a [String], format: &LogFormat) -> anyhow::Result<JobLineFilter<'a>> {
         let parse_condition = |text: &'a str| {
             let (name, value) = text.split_once('=').with_context(|| {
                 format!("`{text}` is not a valid job filter; write it like JobName=sweep")
             })?;
-            let index = match columns {
-                Some(columns) => columns.find(&[name]),
-                None => SWF_COLUMNS
-                    .iter()
-                    .find(|(known, _)| known.eq_ignore_ascii_case(name))
-                    .map(|(_, index)| *index),
-            };
+            let index = format.find_column(name);
             Ok((index.with_context(|| format!("the log has no column `{name}`"))?, value))
         };
 
@@ -88,28 +101,28 @@ impl JobLog {
             line.trim_start_matches([' ', '"']).starts_with(char::is_alphabetic)
         });
 
-        let columns = header.map(|(_, header)| SacctColumns::parse(header)).transpose()?;
-        let preemptible = JobLineFilter::parse(selectors.preemptible, columns.as_ref())?;
-        let interactive = JobLineFilter::parse(selectors.interactive, columns.as_ref())?;
-
-        let unread = columns.iter().flat_map(SacctColumns::unused);
-        let ignored = unread.filter(|(index, _)| {
-            !preemptible.uses_column(*index) && !interactive.uses_column(*index)
-        });
-        let mut log = JobLog {
-            ignored: ignored.map(|(_, name)| name.to_owned()).collect(),
-            ..JobLog::default()
+        let format = match header {
+            Some((_, header)) => LogFormat::Sacct(SacctColumns::parse(header)?),
+            None => LogFormat::StandardWorkload,
         };
+        let preemptible = JobLineFilter::parse(selectors.preemptible, &format)?;
+        let interactive = JobLineFilter::parse(selectors.interactive, &format)?;
+
+        let mut log = JobLog::default();
+        match &format {
+            LogFormat::Sacct(columns) => {
+                let selects =
+                    |index| preemptible.uses_column(index) || interactive.uses_column(index);
+                let ignored = columns.unused().filter(|(index, _)| !selects(*index));
+                log.ignored = ignored.map(|(_, name)| name.to_owned()).collect();
+            }
+            LogFormat::StandardWorkload => log.cores = swf::cluster_cores(text),
+        }
 
         for (number, line) in lines {
-            let fields = columns
-                .as_ref()
-                .map_or_else(|| line.split_whitespace().collect(), |columns| columns.split(line));
-            let job = match &columns {
-                Some(columns) => columns.parse_job(&fields),
-                None => log.parse_swf_line(line.trim(), &fields),
-            };
-            if let Some(job) = job.with_context(|| format!("line {number}"))? {
+            let (fields, job) =
+                format.parse_line(line).with_context(|| format!("line {number}"))?;
+            if let Some(job) = job {
                 log.add(LoggedJob {
                     is_preemptible: preemptible.matches(&fields),
                     is_interactive: interactive.matches(&fields),
@@ -144,69 +157,12 @@ impl JobLog {
             self.never_ran += 1;
         }
     }
-
-    /// Reads a line of the Standard Workload Format: 18 numbers, of which −1 means "unknown", or a
-    /// comment.
-    fn parse_swf_line(&mut self, line: &str, fields: &[&str]) -> anyhow::Result<Option<LoggedJob>> {
-        if let Some(comment) = line.strip_prefix(';') {
-            match comment
-                .split_once(':')
-                .map(|(name, value)| (name.trim(), value.trim().parse().ok()))
-            {
-                Some(("MaxProcs", cores)) => self.cores = cores.or(self.cores),
-                Some(("MaxNodes", nodes)) => self.cores = self.cores.or(nodes),
-                _ => {}
-            }
-            return Ok(None);
-        }
-
-        let [_, submit, _, run, allocated, _, _, requested, limit, kib_per_core, _, user, ..] =
-            fields[..]
-        else {
-            bail!(
-                "a job in the Standard Workload Format has 18 fields, and this line has {}; if \
-                 this is the output of `sacct -P`, include its header line",
-                fields.len()
-            );
-        };
-
-        let parse_number = |field: &str| {
-            let value = field.parse::<f64>().ok().filter(|value| *value < TIME_MAX_S);
-            value
-                .map(|value| value.max(0.0))
-                .with_context(|| format!("`{field}` is not a valid number for a job log"))
-        };
-        let parse_ms = |field: &str| parse_number(field).map(|seconds| (seconds * 1_000.0) as u64);
-
-        let cores = if parse_number(requested)? > 0.0 {
-            parse_number(requested)?
-        } else {
-            parse_number(allocated)?
-        };
-        let resources = Resources {
-            cores: cores as u32,
-            memory_mib: (parse_number(kib_per_core)? * cores / 1_024.0) as u64,
-            gpus: 0,
-        };
-        let limit_ms = Some(parse_ms(limit)?).filter(|ms| *ms > 0);
-
-        let is_instant = run.parse::<f64>() == Ok(0.0) && parse_number(allocated)? > 0.0;
-        let run_ms = if is_instant { SHORTEST_RUN_MS } else { parse_ms(run)? };
-
-        Ok(Some(LoggedJob {
-            user: user.to_owned(),
-            submit_ms: parse_ms(submit)?,
-            run_ms,
-            limit_ms,
-            resources,
-            ..LoggedJob::default()
-        }))
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use lote_types::model::Resources;
 
     fn read(text: &str) -> anyhow::Result<JobLog> {
         JobLog::parse(text, JobSelectors::default())
