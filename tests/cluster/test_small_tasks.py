@@ -173,10 +173,12 @@ def test_the_worker_and_the_keeper_of_the_last_release(one_slot, folder):
 @pytest.mark.parametrize("upgraded", ["w1", "c1", "c2 w1"])
 def test_results_are_stored_during_an_upgrade(one_slot, folder, monkeypatch, upgraded):
     """With two coordinators, every result is copied from one build to the other."""
+    released = unpack_release(LAST_RELEASE, folder)
     with monkeypatch.context() as before:
-        before.setenv("LOTE_BIN", str(unpack_release(LAST_RELEASE, folder)))
+        before.setenv("LOTE_BIN", str(released))
         rig = one_slot(coordinators=2, cores=CORES)
 
     for name in upgraded.split():
         rig.cluster.members[name].change_build(None)
+    monkeypatch.setenv("LOTE_BIN", str(released))
     SmallTasks(rig).check_each_ran_once()
