@@ -1,5 +1,9 @@
 //! A folder that exists only as a list. A worker delivers earlier results to it, to find the files
 //! with which a task starts. Pure.
+//!
+//! A *tree* is the job's snapshot, or a *result*: the changes of one attempt, its *author*. A
+//! *round* is a result that `--sync` sends while the attempt still runs. The *ledger* records which
+//! author wrote each path, and a version that loses a conflict is *kept aside*.
 
 use super::conflict_rule::{ExistingEntry, ModeChange, PathState, WriteAccess};
 use super::deliver::{ArrivingResult, DestinationFolder, EntryWithOffset, FileGrowth, deliver};
