@@ -131,8 +131,7 @@ pub fn python(steps: &mut Steps, generation: &str) -> Option<PathBuf> {
 /// is missing.
 pub fn environment(generation: &str) -> Result<PathBuf> {
     let requirements = root().join(format!("tests/clients/requirements/{generation}.txt"));
-    let pinned = fs::read_to_string(&requirements)
-        .with_context(|| format!("could not read {}", requirements.display()))?;
+    let pinned = fs_err::read_to_string(&requirements)?;
     let base = std::env::var("LOTE_PYTHON").unwrap_or_else(|_| "python3".to_owned());
     let version = python_version(&base)?;
 
@@ -146,8 +145,7 @@ pub fn environment(generation: &str) -> Result<PathBuf> {
     }
 
     if folder.exists() {
-        fs::remove_dir_all(&folder)
-            .with_context(|| format!("could not remove {}", folder.display()))?;
+        fs_err::remove_dir_all(&folder)?;
     }
     workspace::run(Command::new(&base).args(["-m", "venv"]).arg(&folder))
         .context("on Debian the package python3-venv is needed for this")?;
@@ -158,7 +156,7 @@ pub fn environment(generation: &str) -> Result<PathBuf> {
     workspace::run(Command::new(&python).args(pip).args(install).arg(&requirements))?;
     workspace::run(Command::new(&python).args(pip).arg("check"))?;
 
-    fs::write(&stamp, made_from).with_context(|| format!("could not write {}", stamp.display()))?;
+    fs_err::write(&stamp, made_from)?;
     Ok(python)
 }
 
@@ -320,6 +318,6 @@ fn javascript_packages() -> Result<PathBuf> {
         "--ignore-scripts",
         "--loglevel=error",
     ]))?;
-    fs::write(&stamp, pinned).with_context(|| format!("could not write {}", stamp.display()))?;
+    fs_err::write(&stamp, pinned)?;
     Ok(folder)
 }

@@ -42,8 +42,7 @@ fn save(file: &Path, text: &str) -> Result<()> {
 /// how many tests passed.
 pub fn save_nextest_results(profile: &str) -> Result<usize> {
     let source = target().join("nextest").join(profile).join("junit.xml");
-    let text = fs::read_to_string(&source)
-        .with_context(|| format!("could not read {}", source.display()))?;
+    let text = fs_err::read_to_string(&source)?;
     save(&results_path("unit"), &text)?;
     Ok(count_passed(&text))
 }
@@ -61,8 +60,7 @@ pub fn save_second_tries(run: &str, tests: &[String]) -> Result<()> {
 pub fn delete_results() -> Result<()> {
     let folder = target().join("conformance");
     if folder.exists() {
-        fs::remove_dir_all(&folder)
-            .with_context(|| format!("could not remove {}", folder.display()))?;
+        fs_err::remove_dir_all(&folder)?;
     }
     Ok(())
 }
@@ -70,8 +68,7 @@ pub fn delete_results() -> Result<()> {
 /// Regenerates the conformance page.
 pub fn write() -> Result<()> {
     let page = root().join(PAGE);
-    fs::write(&page, page_from_results()?)
-        .with_context(|| format!("could not write {}", page.display()))
+    Ok(fs_err::write(&page, page_from_results()?)?)
 }
 
 /// Fails if the conformance page does not match the test results.

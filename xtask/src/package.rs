@@ -261,8 +261,7 @@ fn write_container_context(folder: &Path, prefix: &Path) -> Result<()> {
 fn required_glibc(programs: &Path) -> Result<u32> {
     let newest = |name: &str| {
         let path = programs.join(name);
-        let program =
-            fs::read(&path).with_context(|| format!("could not read {}", path.display()))?;
+        let program = fs_err::read(&path)?;
         newest_glibc(&program)
             .with_context(|| format!("{name} asks for no version of the C library"))
     };
@@ -283,16 +282,16 @@ fn create_dir(folder: &Path) -> Result<()> {
 }
 
 fn remove_dir(folder: &Path) -> Result<()> {
-    fs::remove_dir_all(folder).with_context(|| format!("could not remove {}", folder.display()))
+    Ok(fs_err::remove_dir_all(folder)?)
 }
 
 fn read(path: &Path) -> Result<String> {
-    fs::read_to_string(path).with_context(|| format!("could not read {}", path.display()))
+    Ok(fs_err::read_to_string(path)?)
 }
 
 fn write(path: &Path, content: &[u8]) -> Result<()> {
     create_dir(path.parent().context("no folder")?)?;
-    fs::write(path, content).with_context(|| format!("could not write {}", path.display()))
+    Ok(fs_err::write(path, content)?)
 }
 
 /// Copies a file, sets its mode, and returns the new path.

@@ -138,7 +138,7 @@ impl Pytest {
         let report = scratch_path("report.json");
         let notes = scratch_path("notes.txt");
         for file in [&report, &notes] {
-            fs::write(file, "").with_context(|| format!("could not write {}", file.display()))?;
+            fs_err::write(file, "")?;
         }
 
         let mut command = isolation::isolated(Command::new(&self.python));
@@ -161,8 +161,7 @@ impl Pytest {
 impl PytestReport {
     /// Reads the report. The file is empty if pytest ended before it collected tests.
     fn read(file: &Path) -> Result<PytestReport> {
-        let text = fs::read_to_string(file)
-            .with_context(|| format!("could not read {}", file.display()))?;
+        let text = fs_err::read_to_string(file)?;
         if text.is_empty() { Ok(PytestReport::default()) } else { Ok(serde_json::from_str(&text)?) }
     }
 

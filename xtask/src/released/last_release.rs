@@ -4,7 +4,6 @@ use super::{commits, compat_dir, has_commit};
 use crate::steps::Steps;
 use crate::workspace::{self, cargo, root, target};
 use anyhow::{Context, Result, ensure};
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -30,10 +29,7 @@ fn packed_binary(folder: &Path, commit: &str) -> PathBuf {
 
 fn build(commit: &str, packed: &Path) -> Result<()> {
     let source = packed.with_file_name("source");
-    let remove_source = || {
-        fs::remove_dir_all(&source)
-            .with_context(|| format!("could not remove {}", source.display()))
-    };
+    let remove_source = || Ok(fs_err::remove_dir_all(&source)?);
     if source.exists() {
         remove_source()?;
     }
@@ -50,7 +46,6 @@ fn build(commit: &str, packed: &Path) -> Result<()> {
     // Cargo's output is a hard link, which xz accepts only with `--force`.
     let binary = source.join("target/release/lote");
     workspace::run(Command::new("xz").args(["--fast", "--force"]).arg(&binary))?;
-    fs::rename(binary.with_extension("xz"), packed)
-        .with_context(|| format!("could not write {}", packed.display()))?;
+    fs_err::rename(binary.with_extension("xz"), packed)?;
     remove_source()
 }

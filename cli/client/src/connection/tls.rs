@@ -72,7 +72,7 @@ pub fn http_client(ca_file: Option<&Path>) -> anyhow::Result<reqwest::ClientBuil
 }
 
 pub(crate) fn file_fingerprint(path: &Path) -> anyhow::Result<[u8; 32]> {
-    let pem = std::fs::read(path).with_context(|| format!("could not read {}", path.display()))?;
+    let pem = fs_err::read(path)?;
     pem_fingerprint(&pem).with_context(|| path.display().to_string())
 }
 

@@ -172,8 +172,7 @@ pub fn client_variables(
 
     if let Some(path) = &endpoints.ca_file {
         variables.push((CA_FILE_VARIABLE, path.display().to_string()));
-        let authority = std::fs::read_to_string(path)
-            .with_context(|| format!("could not read {}", path.display()))?;
+        let authority = fs_err::read_to_string(path)?;
         let trust_file = folder.join("trust.pem");
         ca_bundle::write(&trust_file, &authority)
             .with_context(|| format!("could not write {}", trust_file.display()))?;

@@ -360,8 +360,7 @@ fn cache_pass(socket: &Path, pass: &Pass) {
 
 fn write(file: &Path, pass: &Pass) -> anyhow::Result<()> {
     if let Some(folder) = file.parent() {
-        fs::create_dir_all(folder)
-            .with_context(|| format!("could not create {}", folder.display()))?;
+        fs_err::create_dir_all(folder)?;
     }
     write_private(file, &serde_json::to_vec_pretty(pass)?)
 }

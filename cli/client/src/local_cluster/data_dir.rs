@@ -212,11 +212,7 @@ impl EmbeddedAccount {
 /// Makes git ignore the folder, because it holds keys and is often created inside a project.
 pub fn write_gitignore(folder: &Path) -> anyhow::Result<()> {
     let file = folder.join(".gitignore");
-    if file.exists() {
-        Ok(())
-    } else {
-        fs::write(&file, "*\n").with_context(|| format!("could not write {}", file.display()))
-    }
+    if file.exists() { Ok(()) } else { Ok(fs_err::write(&file, "*\n")?) }
 }
 
 /// Whether a process runs on this data folder.

@@ -288,12 +288,7 @@ async fn add(
 
     let is_https = client.batch_endpoint.starts_with("https:");
     let authority = common.data_dir.join(CA_FILE);
-    let authority = is_https
-        .then(|| {
-            std::fs::read(&authority)
-                .with_context(|| format!("could not read {}", authority.display()))
-        })
-        .transpose()?;
+    let authority = is_https.then(|| fs_err::read(&authority)).transpose()?;
 
     // Create the folder before the account, because the cluster returns the key only once.
     std::fs::create_dir_all(folder.parent().unwrap_or(folder))
@@ -342,8 +337,7 @@ fn write_settings(
 
     let ca_file = authority.map(|_| folder.join(CA_FILE));
     if let Some((file, authority)) = ca_file.as_ref().zip(authority) {
-        std::fs::write(file, authority)
-            .with_context(|| format!("could not write {}", file.display()))?;
+        fs_err::write(file, authority)?;
     }
 
     let endpoints = ClientEndpoints {

@@ -143,7 +143,7 @@ async fn list_sources(
 }
 
 fn read_metadata(path: &Path) -> anyhow::Result<fs::Metadata> {
-    fs::metadata(path).with_context(|| format!("could not read {}", path.display()))
+    Ok(fs_err::metadata(path)?)
 }
 
 /// Saves what a pipe or a device delivers in a file without a name, since an upload reads it twice.

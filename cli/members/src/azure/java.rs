@@ -6,15 +6,14 @@
 mod own_authorities;
 
 use super::show_note;
-use anyhow::Context;
 use lote_shared::ca_bundle;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use sha1::{Digest, Sha1};
+use std::env;
 use std::ffi::{OsStr, OsString};
 use std::net::SocketAddr;
 use std::path::Path;
-use std::{env, fs};
 
 /// Every command gets the options in this variable, so that a script can pass them to Java.
 const OFFER_VARIABLE: &str = "LOTE_JAVA_OPTIONS";
@@ -59,8 +58,7 @@ pub(super) fn prepare(
     }
 
     let store = bundle.with_extension("jks");
-    fs::write(&store, encode_trust_store(&authorities)?)
-        .with_context(|| format!("could not write {}", store.display()))?;
+    fs_err::write(&store, encode_trust_store(&authorities)?)?;
 
     // A daemon of Gradle would outlive the proxy and the store, and break later builds.
     let options = format!(

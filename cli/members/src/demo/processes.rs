@@ -12,7 +12,7 @@ use lote_shared::clock;
 use lote_terminal::note;
 use lote_types::model::MemberRole;
 use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process};
-use std::fs::{self, File};
+use std::fs::File;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -63,7 +63,7 @@ impl MemberProcesses {
 
     pub fn read_log(&self, member: DemoMember) -> anyhow::Result<String> {
         let path = self.log_path(member);
-        fs::read_to_string(&path).with_context(|| format!("could not read {}", path.display()))
+        Ok(fs_err::read_to_string(&path)?)
     }
 
     /// Prepares `lote SUBCOMMAND` with the member's name and data folder.

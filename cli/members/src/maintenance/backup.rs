@@ -264,8 +264,7 @@ fn prepare_destination(folder: &Path) -> anyhow::Result<()> {
     let unfinished = folder.join(UNFINISHED_FILE);
     if !unfinished.exists() || folder.join(INFO_FILE).exists() {
         create_private_dir(folder)?;
-        let mut entries =
-            fs::read_dir(folder).with_context(|| format!("could not read {}", folder.display()))?;
+        let mut entries = fs_err::read_dir(folder)?;
         ensure!(
             entries.next().is_none(),
             "{} is not empty; choose another destination",
@@ -276,8 +275,7 @@ fn prepare_destination(folder: &Path) -> anyhow::Result<()> {
 
     for path in CLUSTER_FILES.into_iter().chain([SNAPSHOT_FILE]).map(|path| folder.join(path)) {
         if path.exists() {
-            fs::remove_file(&path)
-                .with_context(|| format!("could not remove {}", path.display()))?;
+            fs_err::remove_file(&path)?;
         }
     }
     Ok(())
@@ -294,14 +292,13 @@ pub(crate) fn hash_file(path: &Path) -> anyhow::Result<String> {
 /// Copies a small file, and makes the copy readable only by its owner.
 fn copy_file(name: &str, from: &Path, to: &Path) -> anyhow::Result<()> {
     let path = from.join(name);
-    let size =
-        fs::metadata(&path).with_context(|| format!("could not read {}", path.display()))?.len();
+    let size = fs_err::metadata(&path)?.len();
     ensure!(
         size <= FILE_BYTES_MAX,
         "{} has {size} bytes, which is too large for one of Lote's files",
         path.display()
     );
-    let content = fs::read(&path).with_context(|| format!("could not read {}", path.display()))?;
+    let content = fs_err::read(&path)?;
     lote_client::identity::private_file::write_private(&to.join(name), &content)
 }
 
@@ -413,8 +410,7 @@ async fn fill_backup(
     )?;
 
     let unfinished = folder.join(UNFINISHED_FILE);
-    fs::remove_file(&unfinished)
-        .with_context(|| format!("could not remove {}", unfinished.display()))?;
+    fs_err::remove_file(&unfinished)?;
     if info.is_complete() {
         record_in_cluster(client).await;
     }

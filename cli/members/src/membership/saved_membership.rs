@@ -212,7 +212,7 @@ pub(crate) fn read<T: DeserializeOwned>(data_dir: &Path, name: &str) -> anyhow::
         }
     }
 
-    let bytes = fs::read(&path).with_context(|| format!("could not read {}", path.display()))?;
+    let bytes = fs_err::read(&path)?;
     let value = serde_json::from_slice(&bytes).map_err(|error| {
         anyhow!(
             "{} is damaged, or was written for a different role (worker or coordinator): {error}; \

@@ -412,8 +412,7 @@ pub(crate) async fn join(
     let host = settings.advertise.clone().unwrap_or_else(|| settings.p2p_bind.ip().to_string());
 
     let coordinator_dir = data_dir.path().join("coordinator");
-    std::fs::create_dir_all(&coordinator_dir)
-        .with_context(|| format!("could not create {}", coordinator_dir.display()))?;
+    fs_err::create_dir_all(&coordinator_dir)?;
     let identity = PeerIdentity::load_or_create(&coordinator_dir.join("identity"))?;
 
     let joining_member = JoiningMember {

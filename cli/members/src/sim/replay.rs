@@ -160,8 +160,7 @@ pub fn main(
 
     let summary = ReplaySummary::new(&machines, &policy, &outcomes, skipped);
     if let Some(file) = &options.html {
-        std::fs::write(file, html_report::render(&summary, &outcomes))
-            .with_context(|| format!("could not write {}", file.display()))?;
+        fs_err::write(file, html_report::render(&summary, &outcomes))?;
     }
     output::print_result(options.output, &serde_json::to_value(&summary)?, &summary.render_text())?;
     Ok(ExitCode::SUCCESS)

@@ -44,7 +44,7 @@ fn run(arguments: &[String]) -> anyhow::Result<String> {
 }
 
 pub fn create_links(folder: &Path, program: &Path) -> anyhow::Result<()> {
-    fs::create_dir_all(folder).with_context(|| format!("could not create {}", folder.display()))?;
+    fs_err::create_dir_all(folder)?;
 
     let is_taken =
         |path: &Path| fs::symlink_metadata(path).is_ok_and(|metadata| !metadata.is_symlink());

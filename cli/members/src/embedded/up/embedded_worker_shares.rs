@@ -69,8 +69,7 @@ pub(super) fn prepare(
     let mut workers = Vec::new();
     for number in 0..settings.workers {
         let data_dir = worker_data_dir(folder.path(), number);
-        std::fs::create_dir_all(&data_dir)
-            .with_context(|| format!("could not create {}", data_dir.display()))?;
+        fs_err::create_dir_all(&data_dir)?;
 
         let identity = PeerIdentity::load_or_create(&data_dir.join("identity"))?;
         let admission = admission(worker_name(folder.path(), number)?, &identity);

@@ -3,7 +3,7 @@
 use anyhow::{Context, bail, ensure};
 use lote_shared::clock;
 use lote_shared::user_database::UserDatabase;
-use std::fs::{self, File};
+use std::fs::File;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::process::Command;
@@ -107,8 +107,7 @@ pub fn read_if_present(path: &Path) -> anyhow::Result<Option<String>> {
 
 pub fn write(path: &Path, content: &[u8], mode: u32) -> anyhow::Result<()> {
     if let Some(folder) = path.parent() {
-        fs::create_dir_all(folder)
-            .with_context(|| format!("could not create {}", folder.display()))?;
+        fs_err::create_dir_all(folder)?;
     }
     lote_client::identity::private_file::write_with_mode(path, content, mode)
 }
