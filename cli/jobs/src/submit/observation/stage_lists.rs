@@ -7,6 +7,7 @@ use lote_api::routes;
 use lote_api::stored_jobs::read_lists::{PARTS_MAX, PartsRequest, StageLists};
 use lote_api::stored_jobs::recipe::StageId;
 use lote_client::Client;
+use lote_client::connection::outage_retry::with_retries;
 use lote_reads::comparison::{Comparison, StageCommand, Surroundings, compare};
 use lote_reads::list::ListPart;
 use lote_types::model::files::result_stamp::Digest;
@@ -21,7 +22,8 @@ pub(super) struct FetchedLists {
 impl FetchedLists {
     pub async fn fetch(client: &Client, stage: &StageId) -> anyhow::Result<FetchedLists> {
         let fetch = async {
-            let lists: StageLists = client.ask_patiently(routes::STAGE_LISTS.body(stage)?).await?;
+            let request = routes::STAGE_LISTS.body(stage)?;
+            let lists: StageLists = with_retries(|| client.ask(request.clone())).await?;
             let digests = lists.used.keys().flat_map(|list| [list.common, list.own]);
             let parts = fetch_parts(client, stage, digests.collect()).await?;
             anyhow::Ok(FetchedLists { lists, parts })
@@ -59,7 +61,8 @@ async fn fetch_parts(
     while !remaining.is_empty() {
         let wanted = &remaining[..remaining.len().min(PARTS_MAX)];
         let request = PartsRequest { stage: stage.clone(), parts: wanted.to_vec() };
-        let texts = client.ask_patiently(routes::LIST_PARTS.body(&request)?).await?;
+        let request = routes::LIST_PARTS.body(&request)?;
+        let texts = with_retries(|| client.ask(request.clone())).await?;
         ensure!((1..=wanted.len()).contains(&texts.len()), "the cluster's answer is incomplete");
 
         remaining = &remaining[texts.len()..];
