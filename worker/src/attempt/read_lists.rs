@@ -111,7 +111,7 @@ impl ReadLists {
 
             let name = format!("{}{}", target.prefix, part.digest);
             let file = Arc::new(part.to_file().map_err(Error::Read)?);
-            let upload = || sink.upload_open(&target.url, &name, Arc::clone(&file), &[], producer);
+            let upload = || sink.upload(&target.url, &name, Arc::clone(&file), &[], producer);
             retrying(retries, upload).await?;
 
             let mut stored = self.stored.lock();

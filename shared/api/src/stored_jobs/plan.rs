@@ -16,7 +16,7 @@ use super::recipe::SentFiles;
 use super::resume::ResumePlan;
 use crate::job_control::submission::{Submission, SubmissionTasks, UnmatchedInput};
 use lote_types::model::files::result_stamp::Digest;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 /// A job with more tasks has no recipe, because the coordinator holds a recipe in memory.
 pub const RECIPE_TASKS_MAX: u64 = 250_000;
@@ -68,6 +68,7 @@ pub struct SubmissionPlan {
     /// Set if the submission changes nothing, so that the saved recipe stays.
     pub recipe_serial: Option<u64>,
     /// The problems that forbid the submission. `warnings` does not repeat them.
+    #[serde(deserialize_with = "default_if_null")]
     pub check: StageCheck,
     pub name_claim: Option<NameClaim>,
     pub warnings: Vec<String>,
@@ -98,4 +99,9 @@ impl SubmissionPlan {
         }
         submission
     }
+}
+
+/// A coordinator of version 18 checks only the stages of `lote make`, and sends `null` for others.
+fn default_if_null<'de, D: Deserializer<'de>>(deserializer: D) -> Result<StageCheck, D::Error> {
+    Ok(Option::deserialize(deserializer)?.unwrap_or_default())
 }
