@@ -25,7 +25,7 @@ KINDS = {
     "lines": PER_VALUE | {"many": "lines", "lines": "2\n1"},
     "files": EACH_FILE,
 }
-#: The form runs this line with `/bin/sh`, which the command hashes as a local program.
+#: The form runs this line with `/bin/sh`, which is a local program for the command.
 WITH_LOCAL_CODE = EACH_FILE | {"command": "cat {} > {}.out"}
 
 
@@ -93,11 +93,11 @@ def test_both_make_the_same_job_and_resume_the_other_ones(user, kind):
     assert made[0] == made[1]
 
 
-def test_local_code_runs_again_once_and_changed_variables_always(user):
+def test_both_keep_the_results_of_local_code_until_a_variable_changes(user):
     user.upload("in@@", {"1": "one"})
     form = JOB | WITH_LOCAL_CODE
     run_form(user, form)
-    assert "1 to run" in run_command(user, form)
+    assert "0 to run" in run_command(user, form)
 
     before = stamps(user)
     run_form(user, form)

@@ -6,6 +6,7 @@
 //!            stamps of the results ─┘              └─► the results that may be pruned
 //! ```
 
+pub mod array_variables;
 pub mod aside;
 pub mod checks;
 pub mod local_facts;

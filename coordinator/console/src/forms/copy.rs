@@ -7,6 +7,7 @@ use super::job::read_back;
 use super::new_job::{JobFormData, TaskValues};
 use crate::PageRequest;
 use lote_api::job_control::submission::{Notification, ResultUpload, Submission};
+use lote_api::stored_jobs::array_variables;
 use lote_coordinator::api::error::{Code, Error};
 use lote_coordinator::api::native::job_control::submission::input_and_store;
 use lote_coordinator::api::native::job_control::submission::specs::{
@@ -179,7 +180,7 @@ impl OriginalJob {
             .environment
             .iter()
             .chain(first.environment.iter().filter(|variable| !has_variable(job, variable)))
-            .filter(|variable| !is_per_task(variable) && !is_added(variable));
+            .filter(|variable| !is_per_task(variable) && !is_added(job, variable));
 
         let form = JobFormData {
             // Under another id, the copy of a stored job could replace none of its results.
@@ -393,14 +394,15 @@ fn makes_tasks(form: &JobFormData, job: &JobSpec, tasks: &[TaskSpec]) -> bool {
 /// The variables that a task has from its user.
 fn variables_of<'a>(job: &'a JobSpec, task: &'a TaskSpec) -> BTreeMap<&'a str, &'a str> {
     let all =
-        job.environment.iter().chain(&task.environment).filter(|variable| !is_added(variable));
+        job.environment.iter().chain(&task.environment).filter(|variable| !is_added(job, variable));
     let given = all.filter(|variable| !is_per_task(variable)).chain(own_variable(task));
     given.map(|variable| (variable.name.as_str(), variable.value.as_str())).collect()
 }
 
 /// Whether Lote adds this variable to a job by itself.
-fn is_added(variable: &EnvironmentSetting) -> bool {
+fn is_added(job: &JobSpec, variable: &EnvironmentSetting) -> bool {
     variable.name == AFTER_VARIABLE
+        || (job.stored.is_some() && array_variables::is_added(&variable.name, &variable.value))
         || (variable.name.as_str(), variable.value.as_str()) == Submission::UNBUFFERED_PYTHON
 }
 

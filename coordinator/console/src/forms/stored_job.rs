@@ -3,7 +3,8 @@
 
 use super::FormValues;
 use crate::PageRequest;
-use lote_api::job_control::submission::{Submission, SubmissionReceipt, warnings};
+use lote_api::job_control::submission::{Submission, SubmissionReceipt, SubmissionTasks, warnings};
+use lote_api::stored_jobs::array_variables;
 use lote_api::stored_jobs::local_facts::is_inherited_variable;
 use lote_api::stored_jobs::plan::{PlanRequest, SubmissionPlan};
 use lote_api::stored_jobs::pruning::ObsoleteFile;
@@ -50,6 +51,8 @@ pub(super) async fn submit(
     {
         stored.observation = Some(Observation::default());
     }
+
+    add_array_variables(&mut submission);
 
     let next_run = if resumes { cluster.next_run(&submission.id).await? } else { None };
     if next_run.is_some()
@@ -102,10 +105,9 @@ fn keep_recorded_digest(submission: &mut Submission, job: &JobSpec, task: &TaskS
     let mut environment = submission.environment.clone();
     let is_inherited = |setting: &&EnvironmentSetting| is_inherited_variable(&setting.name);
     if task.implied_variables.home {
-        let typed = by_name(&submission.environment);
-        let others = job.environment.iter().filter(|setting| {
-            setting.name != AFTER_VARIABLE && !typed.contains_key(setting.name.as_str())
-        });
+        let is_set = |name: &str| submission.environment.iter().any(|own| own.name == name);
+        let others = job.environment.iter();
+        let others = others.filter(|other| other.name != AFTER_VARIABLE && !is_set(&other.name));
         environment.extend(others.cloned());
     } else if task.implied_variables.path
         && !environment.iter().any(|setting| is_inherited(&setting))
@@ -124,9 +126,20 @@ fn keep_recorded_digest(submission: &mut Submission, job: &JobSpec, task: &TaskS
     }
 }
 
-/// The values of the variables, except the one that the cluster adds.
+fn add_array_variables(submission: &mut Submission) {
+    let SubmissionTasks::Numbers { ranges, .. } = &submission.tasks else { return };
+    for (name, value) in array_variables::of(ranges) {
+        if submission.environment.iter().all(|setting| setting.name != name) {
+            submission.environment.push(EnvironmentSetting { name: name.to_owned(), value });
+        }
+    }
+}
+
+/// The values of the variables, except those that Lote adds.
 fn by_name(environment: &[EnvironmentSetting]) -> BTreeMap<&str, &str> {
-    let settings = environment.iter().filter(|setting| setting.name != AFTER_VARIABLE);
+    let settings = environment.iter().filter(|setting| {
+        setting.name != AFTER_VARIABLE && !array_variables::is_added(&setting.name, &setting.value)
+    });
     settings.map(|setting| (setting.name.as_str(), setting.value.as_str())).collect()
 }
 

@@ -111,6 +111,7 @@ impl PathComparison<'_> {
                 return self.judge_listing(entry, listing, &path, files, findings);
             }
             (_, Found::Missing) => return Some(Change::Gone(path)),
+            (Fact::Content(_), _) if self.is_left_out(&path) => return Some(Change::Gone(path)),
 
             (Fact::Folder, Found::Folder) => true,
             (Fact::Summary(digest), Found::Folder) => files.summarize(&path) == Some(*digest),
@@ -126,6 +127,11 @@ impl PathComparison<'_> {
             _ => false,
         };
         (!is_unchanged).then_some(Change::Changed(path))
+    }
+
+    /// Whether today's project lacks the file, for example because of a new line in `.loteignore`.
+    fn is_left_out(&self, path: &Path) -> bool {
+        self.project.is_some_and(|sent| !sent.trees.is_empty() && sent.fact(path).is_none())
     }
 
     /// Other programs keep adding names to caches and temporary folders. The user's own folder may

@@ -118,6 +118,15 @@ fn names(names: &str, is_import: bool) -> Listing {
 }
 
 #[test]
+fn a_file_that_is_no_longer_sent_is_gone() {
+    let facts = [("fit.ini", Fact::Content(content_of("one")))];
+    let mut stage = Stage::new(&[("/p/fit.ini", "one")], &facts);
+    stage.command.project.trees.push(("/p".into(), Default::default()));
+
+    assert_eq!(stage.change(), Some(Change::Gone("/p/fit.ini".into())));
+}
+
+#[test]
 fn a_list_is_outdated_by_what_differs_from_it() {
     let files = [
         ("/d/a", "one"),

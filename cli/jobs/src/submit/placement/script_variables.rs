@@ -7,6 +7,7 @@ use crate::submit::JobDescription;
 use crate::submit::options::script_options::{ScriptKind, SubmittedScript};
 use crate::submit::options::slurm::ArrayRequest;
 use crate::submit::prepare::SubmitDestination;
+use lote_api::stored_jobs::array_variables;
 use lote_api::stored_jobs::local_facts::Division;
 use lote_terminal::note;
 use lote_types::model::files::result_stamp::Digest;
@@ -23,9 +24,6 @@ const ARRAY_VARIABLES: [&str; 5] = [
     "SLURM_ARRAY_TASK_MAX",
     "SLURM_ARRAY_TASK_MIN",
 ];
-/// A script that reads one of these may give each task a share that depends on the other tasks.
-const BOUND_VARIABLES: [&str; 3] =
-    ["SLURM_ARRAY_TASK_COUNT", "SLURM_ARRAY_TASK_MAX", "SLURM_ARRAY_TASK_MIN"];
 /// Scripts expect these to be missing unless their option was given.
 const OPTIONAL_VARIABLES: [&str; 3] =
     ["SLURM_ARRAY_TASK_ID", "SLURM_CPUS_PER_TASK", "SLURM_NTASKS"];
@@ -64,7 +62,7 @@ pub(in crate::submit) fn add(
 
         if (is_wanted || always.contains(name)) && !set_by_user(environment, name) {
             // The lists of an observed job compare the bounds like other variables.
-            let is_compared = job.observed.is_some() && BOUND_VARIABLES.contains(&name);
+            let is_compared = job.observed.is_some() && array_variables::BOUNDS.contains(&name);
             used_values
                 .extend((mentioned.contains(name) && !is_compared).then(|| (name, value.clone())));
             environment.insert(name.to_owned(), value);
@@ -88,24 +86,16 @@ pub(in crate::submit) fn add(
 
 /// `used_values` has the variables that the script both names and gets from Lote.
 fn find_division(used_values: &BTreeMap<&str, String>, is_list: bool) -> Option<Division> {
-    let bounds = Vec::from_iter(BOUND_VARIABLES.iter().filter_map(|name| used_values.get(name)));
+    let bounds =
+        Vec::from_iter(array_variables::BOUNDS.iter().filter_map(|name| used_values.get(name)));
     let uses_list_numbers = is_list && used_values.contains_key("SLURM_ARRAY_TASK_ID");
     (uses_list_numbers || !bounds.is_empty())
         .then(|| Division { bounds: Digest::of(bounds), uses_list_numbers })
 }
 
-/// Every task of a stored job's `--array` gets these, because any file that it reads may need them.
 fn stored_array_variables(job: &JobDescription) -> impl Iterator<Item = (&'static str, String)> {
-    let numbers = job.tasks.array.clone().filter(|_| job.is_stored);
-    numbers.into_iter().flat_map(|numbers| {
-        let array = ArrayRequest { numbers, max_parallel: None }.summary();
-        [
-            ("SLURM_ARRAY_TASK_ID", "$AZ_BATCH_TASK_ID".to_owned()),
-            ("SLURM_ARRAY_TASK_COUNT", array.count.to_string()),
-            ("SLURM_ARRAY_TASK_MIN", array.min.to_string()),
-            ("SLURM_ARRAY_TASK_MAX", array.max.to_string()),
-        ]
-    })
+    let numbers = job.tasks.array.iter().filter(|_| job.is_stored);
+    numbers.flat_map(|numbers| array_variables::of(numbers.ranges()))
 }
 
 fn misleads_launchers(name: &str, job: &JobDescription) -> bool {
