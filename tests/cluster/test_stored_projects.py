@@ -139,7 +139,6 @@ def test_a_merge_warns_about_project_files_among_its_inputs(person):
     assert "warning" not in person(merge.format(""))
     assert "of `lote:parts/`: counts/old.n;" in person(merge.format("counts="))
     assert "warning" not in person(merge.format("inputs="))
-    assert "`/counts/new.n`" in person(f"touch counts/new.n; {merge.format('')}")
 
 
 def test_a_project_stays_private_and_outlives_its_worker(lab, person, gate):

@@ -48,6 +48,8 @@ class CountedQueue:
     def __init__(self, cluster: Cluster):
         self.cluster = cluster
         self.jobs = 0
+        # The tracer's calls depend on the machine's libraries. The bench also counts a release that has no tracer.
+        self.unobserved = ["--no-observe"] if "--no-observe" in cluster.lote("submit", "--help") else []
         inputs = cluster.home / "inputs"
         inputs.mkdir()
         for number in range(TASKS):
@@ -67,6 +69,7 @@ class CountedQueue:
             command = [PROGRAM, "if=/dev/null", "status=none"]
         else:
             options = ["--each", "lote:inputs/", "--store", "{}.out", "--store-in", f"lote:results-{self.jobs}"]
+            options += self.unobserved
             # The job's number makes its results new to the storage.
             command = [PROGRAM, "if={}", "of={}.out", f"skip={self.jobs}", "status=none"]
 

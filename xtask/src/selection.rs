@@ -81,7 +81,7 @@ pub const CI_CLUSTER_TESTS: &[&str] = &[
     "test_stored_projects.py::test_tasks_see_only_the_project_and_change_nothing_in_it",
     "test_stored_projects.py::test_a_project_stays_private_and_outlives_its_worker",
     "test_stored_projects.py::test_a_file_that_a_task_only_opens_is_not_shared",
-    "test_stored_projects.py::test_code_outside_a_project_is_sent_or_named",
+    "test_stored_projects.py::test_code_outside_a_project_is_sent",
     "test_stored_projects.py::test_a_merge_warns_about_project_files_among_its_inputs",
     "test_stored_transfers.py::test_a_cancelled_download_does_not_block_the_tasks_that_share_it",
     "test_stored_transfers.py::test_users_see_that_the_time_went_to_transfers",
