@@ -41,7 +41,8 @@ class SmallTasks:
         # The second word is the number of inputs on the node, which includes those of waiting tasks.
         lock = f"exec 9>>{rig.folder}/lock$LOTE_SLOT; flock -n 9 || echo {{}} >>{self.overlaps}"
         script = f"{lock}; set -- ../../*/wd/???; echo {{}} $# >>{rig.log}; exec cp {{}} {{}}.out"
-        files = "--each lote:small/ --store {}.out --store-in lote:copies"
+        # Only short tasks are prepared, and an unoptimised tracer would make these too long.
+        files = "--no-observe --each lote:small/ --store {}.out --store-in lote:copies"
         rig.lote(f"submit -n --id j {files} {options} --shell {shlex.quote(script)}")
         wait_for("the first tasks", lambda: len(self.started()) >= EARLY, PATIENCE, interval=0.01)
 

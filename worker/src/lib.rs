@@ -27,7 +27,7 @@
 //! * [`transfer`]: downloads and uploads files, and shares their chunks with other workers.
 //! * [`terminals`]: the terminals of `lote shell`.
 //! * [`machine`]: cores, memory and GPUs, the clocks, the network address and the container
-//! runtime.
+//!   runtime.
 //! * [`users`]: the users that tasks run as, and the ownership of files.
 //! * [`disk`]: the layout, the health and the free space of the data folder.
 //! * [`spans`]: keeps the ids of a node or an attempt on its log lines.
