@@ -50,8 +50,9 @@ class SmallTasks:
         return self.rig.log.read_text().split()[::2]
 
     def was_any_prepared(self) -> bool:
+        """Otherwise a task sees only the inputs of the earlier ones, its own, and those of the other slots."""
         counts = self.rig.log.read_text().split()[1::2]
-        return any(int(count) > position + CORES for position, count in enumerate(counts, start=1))
+        return any(int(count) >= position + CORES for position, count in enumerate(counts, start=1))
 
     def check(self) -> None:
         self.rig.lote("wait j")
