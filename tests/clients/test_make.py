@@ -609,6 +609,7 @@ def test_the_stages_of_version_17_run_nothing_after_the_upgrade(own_cluster, tmp
     cluster.stop()
     cluster.start()
     wait_for("version 18", lambda: json.loads(cluster.lote("status", "--output=json"))["version"]["cluster"] >= 18)
+    user.person.sign_in(cluster)
     assert all(", 0 to run" in user(stage.replace(" --store ", " --no-observe --store ", 1)) for stage in (LOUD, BOOK))
 
     user("storage rm lote:texts@@/a")

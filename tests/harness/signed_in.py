@@ -18,9 +18,13 @@ class Person:
 
     def __init__(self, cluster, folder: Path, name: str, user: int):
         self.raw, self.folder = RawBatch(cluster.endpoints), folder / name
-        self.user = user
+        self.name, self.user = name, user
         (self.folder / "config").mkdir(parents=True)
-        made = self.raw.send("POST", "/lote/logins", body={"person": name, "user": user, "seconds": 3600}).expect(200)
+        self.sign_in(cluster)
+
+    def sign_in(self, cluster) -> None:
+        body = {"person": self.name, "user": self.user, "seconds": 3600}
+        made = self.raw.send("POST", "/lote/logins", body=body).expect(200)
         self.token = made.json()["token"]
         self.storage = RawBatch(cluster.endpoints)
         self.storage.address = self.storage.address._replace(netloc=cluster.endpoints.blob_url.split("/")[2])
