@@ -60,9 +60,12 @@ NAMED = [
     "--sync runs/ --bring always --here",
 ]
 #: These steer the command, and leave nothing in the job.
-OF_THE_COMMAND = "--dry-run --wait --collect --prune --no-stdin --no-export-all --data-dir --output --log --log-json"
-#: test_console_forms.py resumes a stored job under its id, and forms/copy.rs refuses a job with remotes.
-TESTED_ELSEWHERE = "--id --resume --remote"
+OF_THE_COMMAND = (
+    "--dry-run --wait --collect --prune --ignore --no-stdin --no-export-all --data-dir --output --log --log-json"
+)
+#: test_console_forms.py resumes a stored job under its id, test_front_ends.py one that is not observed, and
+#: forms/copy.rs refuses a job with remotes.
+TESTED_ELSEWHERE = "--id --resume --no-observe --remote"
 
 
 def test_every_option_has_a_case():
