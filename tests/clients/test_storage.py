@@ -226,7 +226,7 @@ def test_a_third_copy_waits_for_room_and_the_status_says_so(members, small_third
 
     subprocess.run(["mount", "-o", "remount,size=400m", small_third_disk], check=True)
     filler = small_third_disk / "filler"
-    subprocess.run(["fallocate", "-l", str(shutil.disk_usage(small_third_disk).free - 72 * MIB), filler], check=True)
+    subprocess.run(["fallocate", "-l", str(shutil.disk_usage(small_third_disk).free - 79 * MIB), filler], check=True)
     room = lambda: members.operate("storage", "status", at="c3")["coordinators"][0]["storage"]["spareBytes"]  # noqa: E731
     wait_for("the measurement", lambda: room() < 80 * MIB)
 
