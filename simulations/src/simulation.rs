@@ -476,7 +476,7 @@ impl Simulation {
             let request = SimulationEvent::Request {
                 coordinator: world.any_coordinator(),
                 command: Box::new(command),
-                waiter: Box::new(Waiter::Nobody),
+                waiter: Box::new(Waiter::Absent),
             };
             let delay_ms = world.scenario.cluster.delay_ms.draw(&mut world.chance);
             world.schedule_in(delay_ms, request);

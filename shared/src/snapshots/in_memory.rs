@@ -3,7 +3,7 @@
 //!
 //! A *tree* is the job's snapshot, or a *result*: the changes of one attempt, its *author*. A
 //! *round* is a result that `--sync` sends while the attempt still runs. The *ledger* records which
-//! author wrote each path, and a version that loses a conflict is *kept aside*.
+//! author wrote each path. A version that loses a conflict is saved as a *conflict copy*.
 
 use super::conflict_rule::{ExistingEntry, ModeChange, PathState, WriteAccess};
 use super::deliver::{ArrivingResult, DestinationFolder, EntryWithOffset, FileGrowth, deliver};

@@ -89,7 +89,7 @@ pub enum PoolWork {
 /// The recipient of a proposal's result.
 #[derive(Debug, Clone)]
 pub enum Waiter {
-    Nobody,
+    Absent,
     /// A client's request.
     Client(u64),
     /// A command of the workflow's user.
@@ -274,7 +274,7 @@ impl SimulatedCoordinator {
         let pool = pool.id.clone();
         let node = node.id.clone();
         let action = Action::NodeChange { pool, node, change: NodeChange::Reboot(option) };
-        self.propose(world, account, action, Waiter::Nobody);
+        self.propose(world, account, action, Waiter::Absent);
     }
 
     pub(super) fn set_leader_timer(&self, world: &mut World, delay_ms: u64, timer: LeaderTimer) {
@@ -341,7 +341,7 @@ impl SimulatedCoordinator {
         let Some(process) = &mut self.process else { return };
         let Some(leader) = &mut process.leader else { return };
 
-        if !matches!(waiter, Waiter::Nobody) {
+        if !matches!(waiter, Waiter::Absent) {
             leader.waiters.push_back((key, waiter));
         }
         process.pending_commands.push(Command { account, key, action });
@@ -350,7 +350,7 @@ impl SimulatedCoordinator {
 
     pub(super) fn answer(&mut self, world: &mut World, waiter: Waiter, reply: Reply) {
         match waiter {
-            Waiter::Nobody => {}
+            Waiter::Absent => {}
             Waiter::Client(request) => client_requests::answer_change(world, request, reply),
             Waiter::User(key) => {
                 let delay_ms = world.scenario.cluster.delay_ms.draw(&mut world.chance);
@@ -516,7 +516,7 @@ impl SimulatedCoordinator {
                 let mut actions = proposal.actions();
                 let last = actions.pop();
                 for action in actions {
-                    self.propose(world, keys::CLUSTER, action, Waiter::Nobody);
+                    self.propose(world, keys::CLUSTER, action, Waiter::Absent);
                 }
                 if let Some(action) = last {
                     self.propose(world, keys::CLUSTER, action, Waiter::Hosts(Box::new(proposal)));
@@ -622,7 +622,7 @@ impl SimulatedCoordinator {
                 .leader_mut()
                 .and_then(|(cluster, _)| crate::planted_bugs::assign_first_fit(cluster, pool))
         {
-            self.propose(world, account, action, Waiter::Nobody);
+            self.propose(world, account, action, Waiter::Absent);
         }
 
         for decision in decisions {
@@ -703,7 +703,7 @@ impl SimulatedCoordinator {
         }
 
         for action in actions {
-            self.propose(world, keys::CLUSTER, action, Waiter::Nobody);
+            self.propose(world, keys::CLUSTER, action, Waiter::Absent);
         }
         self.set_leader_timer(world, POLL_INTERVAL_MS, LeaderTimer::Formulas);
     }

@@ -125,7 +125,7 @@ impl SimulatedCoordinator {
 
         let peer = peer(connection.peer.into()).to_string();
         if cluster.host_by_peer(&peer).is_none() {
-            self.propose(world, keys::CLUSTER, admit_action(peer.clone()), Waiter::Nobody);
+            self.propose(world, keys::CLUSTER, admit_action(peer.clone()), Waiter::Absent);
         }
 
         self.drive_handshake(
@@ -383,7 +383,7 @@ impl SimulatedCoordinator {
 
         let last = actions.pop();
         for action in actions {
-            self.propose(world, account, action, Waiter::Nobody);
+            self.propose(world, account, action, Waiter::Absent);
         }
         if let Some(action) = last {
             self.propose(world, account, action, Waiter::Report(id, number));

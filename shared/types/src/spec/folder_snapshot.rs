@@ -58,7 +58,7 @@ pub struct Snapshot {
     /// The submitting user, as confirmed by a worker's signature. The coordinator sets this field,
     /// and ignores its value in a request.
     pub person: Option<Person>,
-    /// Tells the submitter's folder from another one that lies at its path later.
+    /// Distinguishes the submitter's folder from another one that later has the same path.
     #[serde(skip_serializing_if = "is_default")]
     pub identity: Option<FolderIdentity>,
     /// The patterns of `--sync`.

@@ -11,7 +11,7 @@ pub const COMMAND: SlurmCommand =
 const JOB_OPTION_NOTE: &str =
     "the same as for `sbatch`; applies only when `srun` creates a new job";
 
-/// An option that both commands treat alike. An unknown name stops the build.
+/// An option that works the same way as in `sbatch`. An unknown name is a compile error.
 const fn like_sbatch(name: &str) -> OptionSpec {
     let mut index = 0;
     while !sbatch::OPTIONS[index].name.eq_ignore_ascii_case(name) {
