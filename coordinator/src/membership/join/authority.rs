@@ -9,7 +9,7 @@ use lote_shared::ca_bundle::CLUSTER_AUTHORITY_NAME;
 use lote_types::model::Timestamp;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, date_time_ymd,
+    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, date_time_ymd,
 };
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -155,7 +155,8 @@ impl Authority {
         let authority_key = KeyPair::from_pem(&self.key).map_err(damaged)?;
         let issuer = Issuer::new(authority_parameters(now)?, authority_key);
 
-        let key = KeyPair::generate()?;
+        // This key signs each handshake, for which the default curve is much slower.
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let mut names = names.to_vec();
         names.sort();
         names.dedup();

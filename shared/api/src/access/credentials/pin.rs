@@ -24,7 +24,10 @@ struct PinnedAuthorityVerifier {
 /// Builds a TLS client configuration that trusts only servers certified by the authority with this
 /// fingerprint.
 pub fn client_config(fingerprint: [u8; 32]) -> Result<rustls::ClientConfig, Error> {
-    let provider = Arc::new(super::crypto_provider());
+    // Each command makes a handshake. If P-384 were offered, a coordinator would choose that, which
+    // takes 2 ms longer.
+    let kx_groups = vec![rustls::crypto::ring::kx_group::X25519];
+    let provider = Arc::new(CryptoProvider { kx_groups, ..super::crypto_provider() });
     let verifier = Arc::new(PinnedAuthorityVerifier { fingerprint, provider: provider.clone() });
     Ok(rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
