@@ -587,12 +587,3 @@ impl NodeLoad {
         }
     }
 }
-
-impl IndexedAccount {
-    /// Moves a job to the completed or the unfinished set of `jobs_by_end`.
-    pub fn update_jobs_by_end(&mut self, job: JobKey, state: JobState) {
-        let is_completed = state == JobState::Completed;
-        self.jobs_by_end[usize::from(!is_completed)].remove(&job);
-        self.jobs_by_end[usize::from(is_completed)].insert(job);
-    }
-}

@@ -12,6 +12,7 @@ mod eligible_time;
 mod failure_limit;
 pub(super) mod failures;
 pub(super) mod hosts_and_begin;
+pub(super) mod indexing;
 pub(super) mod job_dependencies;
 mod labels;
 mod managers;
@@ -33,18 +34,15 @@ pub(super) mod unfit_hosts;
 use super::applying::apply_context::ApplyContext;
 use super::applying::long_operations::{CursorOperation, CursorRecord};
 use super::applying::stored_message::StoredMessage;
-use super::cluster::{Cluster, LoadError, StateEvent};
+use super::cluster::{Cluster, StateEvent};
 use super::command::{CursorKey, Precondition};
-use super::index::{Deadline, IndexedJob};
+use super::index::IndexedJob;
 use super::people;
-use super::people::quotas::QueuedCounts;
 use super::persistence::keys;
 use super::persistence::spec_rows::JobRowChange;
 use super::records::JobRecord;
 use super::reply::{CommandOutcome, RecordVersion, Refusal, RefusalCode, Reply};
-use super::tasks::directory_cleanup;
 use crate::state::stored_formats::since;
-use hosts_and_begin::JobHostsAndStart;
 use lote_types::model::{
     AccountId, AllTasksAction, DisableTasks, ExitJobAction, JobId, JobKey, JobState, ScheduleId,
     ScheduleKey, TaskFailureAction, Timestamp,
@@ -65,13 +63,6 @@ const REASON_WALL_CLOCK: &str = "MaxWallClockTimeExpiry";
 const REASON_ALL_COMPLETE: &str = "AllTasksComplete";
 const REASON_TASK_FAILED: &str = "TaskFailed";
 
-/// Whether a job counts for the quota. A job that a schedule made does not; the schedule counts
-/// instead.
-pub(super) fn counts_as_active(record: &JobRecord) -> bool {
-    !matches!(record.state, JobState::Completed | JobState::Deleting)
-        && record.id.schedule().is_none()
-}
-
 /// Returns the refusal that most operations get if the job is terminating, completed or being
 /// deleted.
 fn check_not_ended(state: JobState) -> Result<(), Refusal> {
@@ -81,20 +72,6 @@ fn check_not_ended(state: JobState) -> Result<(), Refusal> {
         JobState::Deleting => Err(RefusalCode::JobBeingDeleted.into()),
         JobState::Active | JobState::Disabling | JobState::Disabled | JobState::Enabling => Ok(()),
     }
-}
-
-/// Returns the job's deadlines: its time limit, the end of its wait for tasks, the removal of its
-/// preparation directories, the time at which it is enabled automatically, and its begin time.
-fn deadlines(job: &IndexedJob) -> [Option<(Timestamp, Deadline)>; 5] {
-    let record = &job.record;
-    let enable_at = job.hosts_and_start.enable_at.filter(|_| record.state == JobState::Disabled);
-    [
-        record.deadline().map(|at| (at, Deadline::JobWallClock(record.key))),
-        record.empty_grace_until.map(|at| (at, Deadline::JobEmptyGrace(record.key))),
-        directory_cleanup::preparation_removal_deadline(record),
-        enable_at.map(|at| (at, Deadline::JobEnable(record.key))),
-        record.begins_at().map(|at| (at, Deadline::JobBegin(record.key))),
-    ]
 }
 
 impl JobRecord {
@@ -289,86 +266,24 @@ impl Cluster {
         (key, version)
     }
 
-    /// Enters a job into the indexes of its account.
-    pub(super) fn index_job(&mut self, mut job: Box<IndexedJob>) -> Result<(), LoadError> {
-        job.owner = people::owner_of(&job.record.spec);
-        job.hosts_and_start = JobHostsAndStart::from_spec(&job.record.spec);
-        let record = &job.record;
-
-        let account = self.accounts.get_mut(&record.account);
-        let account = account
-            .ok_or_else(|| LoadError::Inconsistent(format!("job {} has no account", record.key)))?;
-        account.jobs.insert(record.id.clone(), record.key);
-        account.update_queued_counts(&job.owner, QueuedCounts::default(), job.queued());
-        account.update_jobs_by_end(record.key, record.state);
-        account.search_index.update(record, &job.owner, None, Some(search_index::end_time(record)));
-
-        self.deadlines.extend(deadlines(&job).into_iter().flatten());
-        if let Some(schedule) = self.schedule_of(record.account, &record.id)
-            && let Some(schedule) = self.schedules.get_mut(&schedule)
-        {
-            schedule.jobs.insert(record.key);
-        }
-
-        let key = record.key;
-        self.element_numbers.insert(record);
-        self.jobs.insert(key, job);
-        self.index_follower(key);
-        self.index_retry(key);
-        Ok(())
-    }
-
-    /// Changes a job's record: writes the row and updates deadlines and quota. The caller must set
-    /// the new version.
+    /// Changes a job's record, writes its row and updates its indexes. The caller must set the new
+    /// version.
     pub(super) fn change_job(
         &mut self,
         context: &mut ApplyContext,
         key: JobKey,
         change: impl FnOnce(&mut JobRecord),
     ) {
-        let Some(job) = self.jobs.get_mut(&key) else { return };
-        let indexed_values = |job: &IndexedJob| (deadlines(job), job.queued(), job.record.state);
-        let before = indexed_values(job);
-        let previous_end = search_index::end_time(&job.record);
+        let Some(previous_state) = self.job(key).map(|record| record.state) else { return };
+        self.change_indexed_job(key, |job| {
+            change(&mut job.record);
+            job.store(context, JobRowChange::Record);
+        });
 
-        change(&mut job.record);
-        job.store(context, JobRowChange::Record);
-
-        let after = indexed_values(job);
-        let record = &job.record;
-        if before.0 != after.0 {
-            for deadline in before.0.into_iter().flatten() {
-                self.deadlines.remove(&deadline);
-            }
-            self.deadlines.extend(after.0.into_iter().flatten());
-        }
-
-        if before.1 != after.1
-            && let Some(account) = self.accounts.get_mut(&record.account)
-        {
-            account.update_queued_counts(&job.owner, before.1, after.1);
-        }
-        if previous_end != search_index::end_time(record)
-            && let Some(account) = self.accounts.get_mut(&record.account)
-        {
-            account.search_index.update(
-                record,
-                &job.owner,
-                Some(previous_end),
-                Some(search_index::end_time(record)),
-            );
-        }
-
-        if before.2 != after.2 {
-            if let Some(account) = self.accounts.get_mut(&record.account) {
-                account.update_jobs_by_end(key, after.2);
-            }
-            // A schedule runs one job at a time, so recheck it: this job's end may let the next job
-            // start.
-            let account = record.account;
-            let id = record.id.clone();
-            context.schedules.extend(self.schedule_of(account, &id));
-            if matches!(after.2, JobState::Completed | JobState::Deleting) {
+        if let Some(record) = self.job(key).filter(|record| record.state != previous_state) {
+            // A schedule runs one job at a time, so this job's end may let the next one start.
+            context.schedules.extend(self.schedule_of(record.account, &record.id));
+            if matches!(record.state, JobState::Completed | JobState::Deleting) {
                 self.notify_of_job_end(context, key);
             }
         }
@@ -570,8 +485,8 @@ impl Cluster {
 
     /// Ends a job whose wall clock ran out.
     fn terminate_if_expired(&mut self, context: &mut ApplyContext, key: JobKey) -> bool {
-        let Some(job) = self.jobs.get(&key) else { return false };
-        let is_expired = deadlines(job)[0].is_some_and(|(at, _)| at <= context.now);
+        let deadline = self.job(key).and_then(JobRecord::deadline);
+        let is_expired = deadline.is_some_and(|at| at <= context.now);
         if is_expired {
             self.begin_terminate(context, key, REASON_WALL_CLOCK, false);
         }
@@ -726,33 +641,9 @@ impl Cluster {
         self.cluster_holds.remove(&key);
         self.change_unfit_hosts(context, key, |unfit| *unfit = Default::default());
 
-        let Some(job) = self.jobs.remove(&key) else { return };
-        for deadline in deadlines(&job).into_iter().flatten() {
-            self.deadlines.remove(&deadline);
-        }
-
+        let Some(job) = self.unindex_job(key) else { return };
         let record = &job.record;
-        self.element_numbers.remove(record);
-        if let Some(account) = self.accounts.get_mut(&record.account) {
-            account.jobs.remove(&record.id);
-            for jobs in &mut account.jobs_by_end {
-                jobs.remove(&key);
-            }
-            account.search_index.update(
-                record,
-                &job.owner,
-                Some(search_index::end_time(record)),
-                None,
-            );
-            account.remove_from_queue(key, &job.owner, job.queued.as_deref().cloned());
-        }
-
-        if let Some(schedule) = self.schedule_of(record.account, &record.id) {
-            if let Some(schedule) = self.schedules.get_mut(&schedule) {
-                schedule.jobs.remove(&key);
-            }
-            context.schedules.insert(schedule);
-        }
+        context.schedules.extend(self.schedule_of(record.account, &record.id));
 
         job.delete_rows(context);
         job.delete_ready_since(context);

@@ -6,7 +6,7 @@ use super::super::cluster::Cluster;
 use super::super::index::{
     Deadline, ManagerTaskStatus, NodeCounts, NodeLoad, OccupancyPhase, VisibleTaskState,
 };
-use super::super::jobs::counts_as_active;
+use super::super::jobs::indexing::counts_as_active;
 use super::super::jobs::job_dependencies::Followers;
 use super::super::jobs::search_index::{JobSearchIndex, end_time};
 use super::super::records::{ChoreKind, ChorePlace, JobTaskCounts};

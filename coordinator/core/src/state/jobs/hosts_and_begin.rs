@@ -1,7 +1,6 @@
 //! Two optional job settings: the time at which a disabled job is enabled, and the hosts it may
 //! use. The spec stores both as JSON text.
 
-use super::deadlines;
 use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
 use crate::state::index::{IndexedJob, IndexedNode};
@@ -89,21 +88,15 @@ impl Cluster {
 
     /// Parses a job's host choice and start time again after its spec has changed.
     pub(super) fn refresh_hosts_and_start(&mut self, context: &mut ApplyContext, key: JobKey) {
-        let Some(job) = self.jobs.get_mut(&key) else { return };
+        let Some(job) = self.jobs.get(&key) else { return };
         let parsed = JobHostsAndStart::from_spec(&job.record.spec);
         if parsed == job.hosts_and_start {
             return;
         }
 
-        for deadline in deadlines(job).into_iter().flatten() {
-            self.deadlines.remove(&deadline);
-        }
-        job.hosts_and_start = parsed;
-        self.deadlines.extend(deadlines(job).into_iter().flatten());
-
-        let account = job.record.account;
-        let pool = job.record.spec.pool.clone();
-        context.dispatch.extend(self.pool_by_id(account, &pool).map(|pool| pool.key));
+        let pool = self.pool_by_id(job.record.account, &job.record.spec.pool);
+        context.dispatch.extend(pool.map(|pool| pool.key));
+        self.change_indexed_job(key, |job| job.hosts_and_start = parsed);
     }
 
     /// Clears the start time of a job that was enabled, so that it stays disabled if it is disabled

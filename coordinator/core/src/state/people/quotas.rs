@@ -92,7 +92,7 @@ impl IndexedJob {
     pub(in crate::state) fn queued(&self) -> QueuedCounts {
         let is_open = !matches!(self.record.state, JobState::Completed | JobState::Deleting);
         QueuedCounts {
-            jobs: crate::state::jobs::counts_as_active(&self.record).into(),
+            jobs: crate::state::jobs::indexing::counts_as_active(&self.record).into(),
             tasks: if is_open { self.record.counts.active } else { 0 },
         }
     }
