@@ -1,13 +1,16 @@
 //! The worker's requests on their way to the keeper.
 //!
-//! A task writes them in batches. A start is written by its caller if nothing waits before it,
-//! because a slot is empty until it arrives. No caller ever waits for the socket.
+//! Every request joins one backlog, of which [`RequestSocket::flush`] writes what the socket takes.
+//! A task calls it, so that requests share frames. A start calls it at once, because a slot is
+//! empty until the start arrives. No caller ever waits for the socket.
 
 use super::client::Error;
 use super::other_builds::KeeperFeatures;
 use super::wire::KeeperRequest;
 use parking_lot::Mutex;
+use rustix::io::Errno;
 use rustix::net::{SendFlags, send};
+use std::collections::VecDeque;
 use std::io;
 use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
@@ -15,30 +18,29 @@ use std::sync::Arc;
 use tokio::net::unix::pipe;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
-use tokio::sync::mpsc::error::TrySendError;
 
 pub(super) const REQUESTS_QUEUED_MAX: usize = 65_536;
 const REQUESTS_PER_FRAME_MAX: usize = 512;
 
 #[derive(Debug, Clone)]
 pub(super) struct RequestQueue {
-    requests: mpsc::Sender<Outgoing>,
     socket: Arc<RequestSocket>,
+    /// The writing task ends when all senders are gone, and it has written the backlog.
+    wake_writer: mpsc::Sender<()>,
 }
 
 #[derive(Debug)]
 struct RequestSocket {
     stream: UnixStream,
     features: KeeperFeatures,
-    /// The number of items that are queued or being written. The lock keeps requests in order.
-    unwritten_count: Mutex<usize>,
+    backlog: Mutex<Backlog>,
 }
 
-#[derive(Debug)]
-enum Outgoing {
-    Request(KeeperRequest),
-    /// What the socket did not take of a start. It is always first in the queue.
-    RestOfFrame(Vec<u8>),
+#[derive(Debug, Default)]
+struct Backlog {
+    /// What the socket has not yet taken of the latest frames. It precedes the requests.
+    unsent: VecDeque<u8>,
+    requests: VecDeque<KeeperRequest>,
 }
 
 /// Tells the keeper to close the connection, however the writing task ends.
@@ -53,85 +55,80 @@ impl Drop for ShutdownOnDrop {
 impl RequestQueue {
     /// Starts the writing task on `runtime`.
     pub fn start(stream: UnixStream, features: KeeperFeatures, runtime: &Handle) -> RequestQueue {
-        let (requests, queue) = mpsc::channel(REQUESTS_QUEUED_MAX);
-        let socket = Arc::new(RequestSocket { stream, features, unwritten_count: Mutex::new(0) });
-        runtime.spawn(write_queue(ShutdownOnDrop(Arc::clone(&socket)), queue));
-        RequestQueue { requests, socket }
+        let (wake_writer, wake_ups) = mpsc::channel(1);
+        let socket = Arc::new(RequestSocket { stream, features, backlog: Mutex::default() });
+        runtime.spawn(keep_writing(ShutdownOnDrop(Arc::clone(&socket)), wake_ups));
+        RequestQueue { socket, wake_writer }
     }
 
     pub fn is_closed(&self) -> bool {
-        self.requests.is_closed()
+        self.wake_writer.is_closed()
     }
 
     /// See [`KeeperLink::send`](super::client::KeeperLink::send).
     pub fn send(&self, request: KeeperRequest) -> Result<(), Error> {
-        let mut unwritten_count = self.socket.unwritten_count.lock();
-        let mut outgoing = Outgoing::Request(request);
+        let is_urgent = matches!(request, KeeperRequest::Start(_));
+        self.enqueue(request)?;
 
-        if let Outgoing::Request(start @ KeeperRequest::Start(_)) = &outgoing
-            && *unwritten_count == 0
-            && let Ok(frames) = self.socket.features.encode(std::slice::from_ref(start))
-        {
-            // The writing task meets an error again, and reports it.
-            let sent_bytes = self.socket.send_some(&frames).unwrap_or(0);
-            if sent_bytes == frames.len() {
-                return Ok(());
-            }
-            outgoing = Outgoing::RestOfFrame(frames[sent_bytes..].to_vec());
+        // The writing task meets an error again, and reports it.
+        let is_written = is_urgent && self.socket.flush().unwrap_or(false);
+        if !is_written {
+            // A full channel already has a wake-up.
+            let _ = self.wake_writer.try_send(());
+        }
+        Ok(())
+    }
+
+    fn enqueue(&self, request: KeeperRequest) -> Result<(), Error> {
+        if self.is_closed() {
+            return Err(Error::Gone);
         }
 
-        let queued = self.requests.try_send(outgoing);
-        match queued {
-            Ok(()) => *unwritten_count += 1,
-            Err(TrySendError::Full(_)) => _ = self.socket.stream.shutdown(Shutdown::Both),
-            Err(TrySendError::Closed(_)) => {}
+        let requests = &mut self.socket.backlog.lock().requests;
+        if requests.len() >= REQUESTS_QUEUED_MAX {
+            let _ = self.socket.stream.shutdown(Shutdown::Both);
+            return Err(Error::Gone);
         }
-        queued.map_err(|_| Error::Gone)
+
+        requests.push_back(request);
+        Ok(())
     }
 }
 
 impl RequestSocket {
-    fn send_some(&self, bytes: &[u8]) -> io::Result<usize> {
-        Ok(send(&self.stream, bytes, SendFlags::DONTWAIT | SendFlags::NOSIGNAL)?)
-    }
+    /// Writes without waiting. Returns whether the backlog is empty now.
+    fn flush(&self) -> Result<bool, Error> {
+        let Backlog { unsent, requests } = &mut *self.backlog.lock();
+        while !unsent.is_empty() || !requests.is_empty() {
+            if unsent.is_empty() {
+                let count = requests.len().min(REQUESTS_PER_FRAME_MAX);
+                *unsent = self.features.encode(&requests.make_contiguous()[..count])?.into();
+                requests.drain(..count);
+            }
 
-    async fn send_all(&self, mut bytes: &[u8]) -> io::Result<()> {
-        while !bytes.is_empty() {
-            match self.send_some(bytes) {
-                Ok(count) => bytes = &bytes[count..],
-                // A socket that stayed registered would wake this thread whenever the keeper reads.
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    let socket = self.stream.try_clone()?.into();
-                    pipe::Sender::from_owned_fd_unchecked(socket)?.writable().await?;
-                }
-                Err(error) => return Err(error),
+            let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
+            match send(&self.stream, unsent.make_contiguous(), flags) {
+                Ok(count) => drop(unsent.drain(..count)),
+                Err(Errno::WOULDBLOCK) => return Ok(false),
+                Err(error) => return Err(io::Error::from(error).into()),
             }
         }
-        Ok(())
+        Ok(true)
     }
 
-    async fn write(&self, batch: Vec<Outgoing>) -> Result<(), Error> {
-        let count = batch.len();
-        let mut requests = Vec::new();
-        for outgoing in batch {
-            match outgoing {
-                Outgoing::Request(request) => requests.push(request),
-                Outgoing::RestOfFrame(bytes) => self.send_all(&bytes).await?,
-            }
+    async fn write_backlog(&self) -> Result<(), Error> {
+        while !self.flush()? {
+            // A socket that stayed registered would wake this thread whenever the keeper reads.
+            let socket = self.stream.try_clone()?.into();
+            pipe::Sender::from_owned_fd_unchecked(socket)?.writable().await?;
         }
-        if !requests.is_empty() {
-            self.send_all(&self.features.encode(&requests)?).await?;
-        }
-
-        *self.unwritten_count.lock() -= count;
         Ok(())
     }
 }
 
-async fn write_queue(socket: ShutdownOnDrop, mut queue: mpsc::Receiver<Outgoing>) {
-    let mut batch = Vec::new();
-    while queue.recv_many(&mut batch, REQUESTS_PER_FRAME_MAX).await > 0 {
-        match socket.0.write(std::mem::take(&mut batch)).await {
+async fn keep_writing(socket: ShutdownOnDrop, mut wake_ups: mpsc::Receiver<()>) {
+    while wake_ups.recv().await.is_some() {
+        match socket.0.write_backlog().await {
             Ok(()) => {}
             // The keeper has exited. The host learns of that from the events, and decides whether
             // it is a fault.
