@@ -251,9 +251,13 @@ impl HostLoop {
 
             let now = self.context.clock.now();
             let time = Timestamp(now.time.0.saturating_sub(now.ms.saturating_sub(started_ms)));
-            let end = exit.map(|exit| self.process_end(&exit));
-            let started = HostTime::new(started_ms, time);
-            adopted.entry(node).or_default().push((name, Adopted { subject, started, end }));
+            let attempt = Adopted {
+                subject,
+                started: HostTime::new(started_ms, time),
+                end: exit.as_ref().map(|exit| self.process_end(exit)),
+                ended_ms: exit.map(|exit| exit.ended_ms),
+            };
+            adopted.entry(node).or_default().push((name, attempt));
         }
 
         let keys = adopted

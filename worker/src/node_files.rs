@@ -28,7 +28,7 @@ pub(crate) mod usage_recorder;
 
 pub use packs::Packs;
 
-use crate::disk::layout::{NODE_DIRECTORIES, TASK_DEPTH, TaskLayout};
+use crate::disk::layout::{NODE_DIRECTORIES, TASK_DEPTH, TRACE_FILE, TaskLayout};
 use crate::disk::safe_open::open_beneath;
 use crate::machine::podman;
 use crate::snapshots::copied_up::CopyFinder;
@@ -356,6 +356,11 @@ impl NodeRoot {
         let Some((task, rest)) = split_task_path(path) else {
             return open(&self.directory, path, flags);
         };
+        // What a task has read stays private, even if its job is shared.
+        if Path::new(OsStr::from_bytes(rest)).ends_with(TRACE_FILE) {
+            return Err(Error::NotFound);
+        }
+
         let io_error = |error: io::Error| Error::Io(error.to_string());
         let layout = TaskLayout { directory: self.path.join(OsStr::from_bytes(task)) };
         // A task's symlinks must not reach another task's files.

@@ -31,6 +31,8 @@ pub(crate) const UNSTORED_FOLDER: &str = "unstored";
 pub(crate) const TASK_DEPTH: usize = 4;
 /// The name of [`TaskLayout::project_link`].
 pub(crate) const PROJECT_LINK: &str = "project";
+/// The file in a task's directory to which its tracer writes.
+pub(crate) const TRACE_FILE: &str = ".lote-reads";
 
 /// The directories of one node.
 #[derive(Debug, Clone, PartialEq, Eq)]

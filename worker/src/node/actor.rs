@@ -123,6 +123,8 @@ pub struct Adopted {
     pub started: HostTime,
     /// How the process ended, if it has.
     pub end: Option<ProcessEnd>,
+    /// When it ended, on the boot clock.
+    pub ended_ms: Option<u64>,
 }
 
 pub struct NodeActor {
@@ -399,7 +401,7 @@ impl NodeActor {
     }
 
     fn adopt(&mut self, adopted: Vec<Adopted>, ctx: &mut Context<Self>) {
-        for Adopted { subject, started, end } in adopted {
+        for Adopted { subject, started, end, ended_ms } in adopted {
             let Some(plan) = self.plan(subject.clone()) else { continue };
             let actor = AttemptActor::adopt(plan, started, recipients(ctx), end.as_ref()).start();
             if let Some(end) = end {
@@ -409,6 +411,9 @@ impl NodeActor {
             match subject {
                 AttemptSubject::Task(work) => {
                     self.machine.on_adopted(&work, started);
+                    if let Some(ended_ms) = ended_ms {
+                        self.machine.on_unseen_end(work.launch.attempt, ended_ms);
+                    }
                     self.packages.add(work.launch.attempt, &work.launch.spec.resource_files);
                     self.attempts.insert(work.launch.attempt, actor);
                 }

@@ -71,6 +71,8 @@ struct RunningAttempt {
     /// The slots that it holds now.
     slots: u16,
     started: HostTime,
+    /// When its process ended, on the boot clock, if no worker ran at that time.
+    unseen_end_ms: Option<u64>,
     retention_ms: Option<u64>,
     directory: DirectoryName,
     /// The task that owns the directory.

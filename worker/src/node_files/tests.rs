@@ -278,3 +278,21 @@ fn a_large_directory_is_read_once() {
         "who begins again sees all"
     );
 }
+
+#[test]
+fn the_trace_of_a_task_is_not_served() {
+    let tree = Tree::new();
+    let task = "workitems/j/job-1/t";
+    let directory = tree.root().join(task);
+    std::fs::create_dir_all(&directory).unwrap();
+    for name in [TRACE_FILE, "stdout.txt"] {
+        std::fs::write(directory.join(name), "text").unwrap();
+    }
+
+    let read = |name: &str| tree.read(&format!("{task}/{name}"), 0, None);
+    assert_eq!(read("stdout.txt").unwrap(), "text");
+    for name in [TRACE_FILE, &format!("./{TRACE_FILE}")] {
+        assert!(matches!(read(name), Err(Error::NotFound)), "{name}");
+    }
+    assert!(open_below(&directory, &directory.join(TRACE_FILE)).is_ok());
+}

@@ -185,7 +185,11 @@ pub fn resume(thread: pid_t, event: Event) {
         Event::Exited => wait(libc::P_PID, thread, libc::WEXITED).map(drop),
         Event::Suspended => request(PTRACE_LISTEN, thread, 0),
         Event::Signal(signal) => request(PTRACE_CONT, thread, signal),
-        Event::Call | Event::Executed | Event::Other => request(PTRACE_CONT, thread, 0),
+        // A thread that executes a program takes its process's id. The kernel refuses requests for
+        // that id until the stop has been consumed.
+        Event::Executed => wait(libc::P_PID, thread, libc::WSTOPPED | libc::WNOHANG)
+            .and_then(|_| request(PTRACE_CONT, thread, 0)),
+        Event::Call | Event::Other => request(PTRACE_CONT, thread, 0),
     };
 }
 

@@ -11,6 +11,7 @@ pub(super) const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl AttemptActor {
     pub(super) fn examine(&mut self, end: ProcessEnd, ctx: &mut Context<Self>) {
+        let end = self.discount_tracer_memory(end);
         match self.stop_disk_watch(&end) {
             Some(explained) => self.examine_leftovers(explained, ctx),
             None if end.needs_diagnosis() => self.diagnose(end, ctx),

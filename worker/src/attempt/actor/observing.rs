@@ -3,6 +3,7 @@
 use super::{AttemptActor, AttemptPlan, AttemptSubject};
 use crate::attempt::read_lists::EncodedPart;
 use crate::attempt::state_machine::ProcessEnd;
+use crate::disk::layout::TRACE_FILE;
 use crate::node_files::open_below;
 use crate::transfer::cluster_store::ClusterStore;
 use lote_keeper::launch::user_setup::SetupStep;
@@ -20,8 +21,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// The file in the task's directory to which the tracer writes.
-const TRACE_FILE: &str = ".lote-reads";
+/// The tracer is one of the task's processes, so the memory limit is raised by this much.
+const TRACER_MEMORY_MIB: u64 = 8;
 const SIGKILL_EXIT_CODE: i32 = 128 + libc::SIGKILL;
 const TRACER_ENDED: &str = "the task started a debugger or a set-user-ID program, or its tracer \
                             was killed, so it has to start again unobserved; with --no-observe, \
@@ -138,7 +139,20 @@ impl AttemptActor {
             spec.wrapped_program = Some(spec.arguments.first().cloned().unwrap_or_default());
         }
         spec.arguments.splice(..0, settings.prefix().map_err(|error| error.to_string())?);
+        spec.memory_mib = spec.memory_mib.map(|mib| mib + TRACER_MEMORY_MIB);
         Ok(())
+    }
+
+    /// Reports an exceeded memory limit as the user has set it, without the tracer's share.
+    pub(super) fn discount_tracer_memory(&self, mut end: ProcessEnd) -> ProcessEnd {
+        if let ProcessEnd::Exited { cause: ExitCause::Memory { used_mib, limit_mib }, .. } =
+            &mut end
+            && *limit_mib == self.memory_mib() + TRACER_MEMORY_MIB
+        {
+            *limit_mib -= TRACER_MEMORY_MIB;
+            *used_mib = used_mib.saturating_sub(TRACER_MEMORY_MIB);
+        }
+        end
     }
 
     /// Recognises a task that was killed because its tracer has ended. The job's other tasks would

@@ -38,7 +38,7 @@ impl AttemptActor {
         spec.denied_devices = self.denied_devices().unwrap_or_default();
     }
 
-    fn memory_mib(&self) -> u64 {
+    pub(super) fn memory_mib(&self) -> u64 {
         match &self.plan.subject {
             AttemptSubject::Task(work) => work.launch.grant.resources.memory_mib,
             AttemptSubject::Start { .. } => 0,

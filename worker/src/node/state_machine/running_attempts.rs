@@ -13,6 +13,7 @@ impl RunningAttempt {
         RunningAttempt {
             slots: work.launch.slots,
             started,
+            unseen_end_ms: None,
             retention_ms: work.launch.retention_ms,
             directory: work.directory_name(),
             owner: work.owner(),
@@ -38,6 +39,14 @@ impl NodeMachine {
         self.retention.forget(&running.directory);
         self.slots_held += u32::from(running.slots);
         self.running.insert(work.launch.attempt, running);
+    }
+
+    /// Records that an adopted attempt's process ended while no worker ran. The rest of that outage
+    /// is then neither the task's run time nor its owner's usage.
+    pub fn on_unseen_end(&mut self, attempt: AttemptRef, ended_ms: u64) {
+        if let Some(running) = self.running.get_mut(&attempt) {
+            running.unseen_end_ms = Some(ended_ms);
+        }
     }
 
     /// Records that an attempt's coordination command exited with 0; the processes that it started
@@ -100,7 +109,11 @@ impl NodeMachine {
         } else {
             let outcome = self.reboots.explain(outcome);
             let has_succeeded = outcome == AttemptOutcome::Exited { exit_code: 0, upload: None };
-            let end = AttemptEnd { at: ended.time.max(running.started.time), outcome };
+            let at = match running.unseen_end_ms {
+                Some(ms) => running.started.time.plus_ms(ms.saturating_sub(running.started.ms)),
+                None => ended.time.max(running.started.time),
+            };
+            let end = AttemptEnd { at, outcome };
             let started = (!running.is_start_deferred).then_some(running.started.time);
             let report = AttemptReport { attempt, started, end: Some(end) };
             if has_succeeded { self.report(report) } else { self.report_failure(now, report) }

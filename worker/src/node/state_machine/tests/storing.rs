@@ -146,3 +146,19 @@ fn a_restarted_worker_starts_nothing_in_a_slot_that_two_attempts_had() {
     bench.check_attempts(300, NodeMachine::on_time, &["report 1+ 2+"]);
     bench.has_stored(400, 2, &["start 3", "report 2=0"]);
 }
+
+#[test]
+fn a_task_that_ended_without_a_worker_reports_its_own_end() {
+    let mut bench = Bench::ready(1);
+    let job = Arc::new(SharedJobData { job_id: "j".into(), environment: vec![] });
+    let at = |ms| HostTime::new(ms, Timestamp(EPOCH + ms));
+    bench.machine.on_adopted(&AssignedAttempt { job, launch: launch(1, 1) }, at(100));
+    bench.machine.on_unseen_end(attempt(1), 2_100);
+
+    let effects = bench.machine.on_attempt_ended(at(90_000), attempt(1), exited(0), 0);
+    let end = effects.iter().find_map(|effect| match effect {
+        NodeEffect::Tell(HostMessage::Report { attempts, .. }) => attempts[0].end.as_ref(),
+        _ => None,
+    });
+    assert_eq!(end.unwrap().at, at(2_100).time);
+}
