@@ -26,7 +26,7 @@ use std::fs::{self, Metadata};
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// The subfolder for the versions that are kept aside.
+/// The subfolder for conflict copies.
 pub(crate) const CONFLICTS_FOLDER: &str = "lote-conflicts";
 /// Names that are not part of a snapshot.
 pub const PRIVATE_NAMES: [&str; 6] = [".aws", ".git", ".gnupg", ".lote", ".netrc", ".ssh"];

@@ -5,11 +5,11 @@
 //!
 //! | the file here is | the task's version |
 //! | --- | --- |
-//! | open for writing, or protected | is kept aside |
+//! | open for writing, or protected | is saved as a conflict copy |
 //! | as the task found it, or as this attempt delivered it | replaces it |
 //! | as an earlier attempt of the task delivered it | replaces it, and saves a conflict copy |
 //! | as an earlier job delivered it, and the result is a success, output or a round | the same |
-//! | anything else | is kept aside |
+//! | anything else | is saved as a conflict copy |
 
 use super::delivery_ledger::DeliveryRecord;
 use super::index::{EntryContent, TreeEntry};
@@ -49,11 +49,11 @@ pub enum DeliveryVerdict {
     Done,
     /// The path is created, replaced or removed.
     Apply,
-    /// Like `Apply`, after the version here is kept aside.
+    /// Like `Apply`, after the version here is saved as a conflict copy.
     Displace(Remark),
-    /// The version here stays, and the task's version is kept aside. A plain conflict has no
-    /// remark.
-    KeepAside(Option<Remark>),
+    /// The version here stays, and the task's version is saved as a conflict copy. A plain conflict
+    /// has no remark.
+    Conflict(Option<Remark>),
     /// The version here stays and gets the task's mode, because the task has not written the file.
     ModeOnly,
 }
@@ -99,10 +99,10 @@ impl PathCase<'_> {
                 return DeliveryVerdict::Done;
             }
             _ if self.origin.facts.kind == ResultKind::Late => {
-                return DeliveryVerdict::KeepAside(Some(Remark::Late));
+                return DeliveryVerdict::Conflict(Some(Remark::Late));
             }
             PathState::Nothing => return DeliveryVerdict::Apply,
-            PathState::Obstacle => return DeliveryVerdict::KeepAside(Some(Remark::Blocked)),
+            PathState::Obstacle => return DeliveryVerdict::Conflict(Some(Remark::Blocked)),
             PathState::Present(existing) => existing,
         };
 
@@ -110,7 +110,7 @@ impl PathCase<'_> {
         let is_newly_protected =
             existing.access == WriteAccess::OwnReadOnly && self.base_mode != Some(existing.mode);
         if existing.access == WriteAccess::Blocked || is_newly_protected {
-            return DeliveryVerdict::KeepAside(Some(Remark::Blocked));
+            return DeliveryVerdict::Conflict(Some(Remark::Blocked));
         }
 
         if self.has_seen(existing) {
@@ -123,7 +123,7 @@ impl PathCase<'_> {
         }
 
         if !self.supersedes() {
-            return DeliveryVerdict::KeepAside(None);
+            return DeliveryVerdict::Conflict(None);
         }
 
         let is_of_own_task =

@@ -36,9 +36,9 @@ pub trait DestinationFolder {
     /// bytes that both have must be equal.
     fn extend(&mut self, item: EntryWithOffset, from: u64) -> io::Result<Option<FileGrowth>>;
     /// Saves the task's version under `name` among the conflicts, and returns its path.
-    fn keep_aside(&mut self, name: &[u8], item: EntryWithOffset) -> io::Result<Vec<u8>>;
+    fn save_conflict_copy(&mut self, name: &[u8], item: EntryWithOffset) -> io::Result<Vec<u8>>;
     /// Saves the folder's version among the conflicts, and returns its path.
-    fn keep_older_aside(&mut self, path: &[u8]) -> io::Result<Option<Vec<u8>>>;
+    fn save_displaced_version(&mut self, path: &[u8]) -> io::Result<Option<Vec<u8>>>;
     /// Makes all that was written durable.
     fn sync(&mut self) -> io::Result<()>;
 }
@@ -147,11 +147,12 @@ impl<D: DestinationFolder> Deliverer<'_, D> {
         {
             match item.0.path.strip_prefix(&join(WITH_FOLDERS, b"")[..]) {
                 Some(path) => {
-                    let saved_at = self.folder.keep_aside(&join(b"with", path), *item)?;
+                    let saved_at = self.folder.save_conflict_copy(&join(b"with", path), *item)?;
                     self.report.note_remark(Remark::FromWith, &saved_at);
                 }
                 None => {
-                    let saved_at = self.folder.keep_aside(&join(b"home", &item.0.path), *item)?;
+                    let saved_at =
+                        self.folder.save_conflict_copy(&join(b"home", &item.0.path), *item)?;
                     self.report.note(DifferenceKind::FromHome, &saved_at);
                 }
             }
@@ -201,7 +202,7 @@ impl<D: DestinationFolder> Deliverer<'_, D> {
         }
 
         let is_delivered_folder = |change: &&PlannedChange| {
-            change.entry.is_folder() && !matches!(change.verdict, DeliveryVerdict::KeepAside(_))
+            change.entry.is_folder() && !matches!(change.verdict, DeliveryVerdict::Conflict(_))
         };
         let is_last = is_complete && !kind.is_interim();
         for change in changes.values().rev().filter(is_delivered_folder) {
@@ -293,7 +294,7 @@ impl<D: DestinationFolder> Deliverer<'_, D> {
             (DeliveryVerdict::Apply | DeliveryVerdict::Displace(_), _) => is_output,
             // Without a record, only the content shows that earlier pieces of this output wrote the
             // file.
-            (DeliveryVerdict::KeepAside(None), None) => is_output && !is_protected(&entry.path),
+            (DeliveryVerdict::Conflict(None), None) => is_output && !is_protected(&entry.path),
             _ => false,
         };
 
@@ -302,16 +303,16 @@ impl<D: DestinationFolder> Deliverer<'_, D> {
         Ok(may_grow && is_shorter && self.folder.extend((entry, change.offset), 0)?.is_some())
     }
 
-    /// Keeps the version here aside if the verdict asks for that. The inner error means that the
+    /// Saves the version here as a conflict copy if the verdict asks. The inner error means that the
     /// version here stays.
     fn displace_existing(
         &mut self,
         change: &PlannedChange,
     ) -> io::Result<Result<Displaced, Option<Remark>>> {
         Ok(match change.verdict {
-            DeliveryVerdict::KeepAside(remark) => Err(remark),
+            DeliveryVerdict::Conflict(remark) => Err(remark),
             DeliveryVerdict::Displace(remark) if !change.found.is_folder() => {
-                let saved_at = self.folder.keep_older_aside(&change.entry.path)?;
+                let saved_at = self.folder.save_displaced_version(&change.entry.path)?;
                 saved_at.map(|saved_at| Some((remark, saved_at))).ok_or(None)
             }
             _ => Ok(None),
@@ -339,7 +340,7 @@ impl<D: DestinationFolder> Deliverer<'_, D> {
             return Ok(());
         }
 
-        let saved_at = self.folder.keep_aside(&entry.path, (entry, change.offset))?;
+        let saved_at = self.folder.save_conflict_copy(&entry.path, (entry, change.offset))?;
         match remark {
             Some(remark) => self.report.note_remark(remark, &saved_at),
             None => {
@@ -447,7 +448,7 @@ impl<D: DestinationFolder> Deliverer<'_, D> {
     }
 }
 
-/// Why and where the previous version was kept aside.
+/// Why and where the previous version was saved as a conflict copy.
 type Displaced = Option<(Remark, Vec<u8>)>;
 
 /// The mode during the delivery, for which every folder is open to its owner.

@@ -31,7 +31,7 @@ pub struct DeliveryRecord {
     /// Whether a round of `--sync` created the path, so that a later delivery of the same attempt
     /// may undo that.
     pub is_of_round: bool,
-    /// Why and where the attempt kept the previous version aside. The attempt's last delivery
+    /// Why and where the attempt saved the previous version. The attempt's last delivery
     /// reports it.
     pub displaced: Option<(Remark, Vec<u8>)>,
     /// The time in the task's view, if a round delivered this version. Other deliveries keep none,

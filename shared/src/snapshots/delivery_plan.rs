@@ -146,7 +146,7 @@ impl<D: DestinationFolder> DeliveryPlanner<'_, D> {
             if ancestors_and_self(path)
                 .any(|ancestor| protected.contains(ancestor) || (is_unseen && is_private(ancestor)))
             {
-                change.verdict = DeliveryVerdict::KeepAside(None);
+                change.verdict = DeliveryVerdict::Conflict(None);
             }
         }
     }
@@ -266,7 +266,7 @@ impl<D: DestinationFolder> DeliveryPlanner<'_, D> {
 
             let mut verdicts =
                 group.iter().filter_map(|path| Some(self.changes.get(path)?.verdict));
-            let refusal = verdicts.find(|verdict| matches!(verdict, DeliveryVerdict::KeepAside(_)));
+            let refusal = verdicts.find(|verdict| matches!(verdict, DeliveryVerdict::Conflict(_)));
             let Some(refusal) = refusal else { continue };
             for path in &group {
                 self.changes.entry(path.clone()).and_modify(|change| change.verdict = refusal);
@@ -287,7 +287,7 @@ impl<D: DestinationFolder> DeliveryPlanner<'_, D> {
                 .found
                 .present()
                 .is_some_and(|file| matches!(file.content, EntryContent::File { length: 0, .. }));
-            if change.verdict == DeliveryVerdict::KeepAside(None) && is_empty {
+            if change.verdict == DeliveryVerdict::Conflict(None) && is_empty {
                 change.verdict = DeliveryVerdict::Apply;
             }
         } else if is_database_written {
@@ -316,7 +316,7 @@ impl<D: DestinationFolder> DeliveryPlanner<'_, D> {
 
         let change =
             self.plan_entry(TreeEntry { path: path.to_vec(), ..TreeEntry::default() }, 0)?;
-        if !matches!(change.verdict, DeliveryVerdict::KeepAside(_)) {
+        if !matches!(change.verdict, DeliveryVerdict::Conflict(_)) {
             self.changes.insert(path.to_vec(), PlannedChange { is_listed: false, ..change });
         }
         Ok(())

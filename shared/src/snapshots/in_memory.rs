@@ -28,8 +28,8 @@ pub struct LocatedEntry {
 #[derive(Debug, Clone, Default)]
 pub struct MemoryFolder {
     pub entries: BTreeMap<Vec<u8>, LocatedEntry>,
-    /// The versions that were kept aside.
-    pub aside: Vec<TreeEntry>,
+    /// The conflict copies.
+    pub conflict_copies: Vec<TreeEntry>,
     /// The number of the tree that is being delivered.
     tree: usize,
 }
@@ -124,7 +124,7 @@ impl SnapshotMerge {
         }
 
         self.changed.append(&mut self.ledger.take_changed());
-        self.folder.aside.clear();
+        self.folder.conflict_copies.clear();
         Ok(())
     }
 
@@ -233,13 +233,17 @@ impl DestinationFolder for MemoryFolder {
         Ok(None)
     }
 
-    fn keep_aside(&mut self, name: &[u8], (entry, _): EntryWithOffset) -> io::Result<Vec<u8>> {
-        self.aside.push(entry.clone());
+    fn save_conflict_copy(
+        &mut self,
+        name: &[u8],
+        (entry, _): EntryWithOffset,
+    ) -> io::Result<Vec<u8>> {
+        self.conflict_copies.push(entry.clone());
         Ok(name.to_vec())
     }
 
-    fn keep_older_aside(&mut self, path: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        self.aside.extend(self.entries.get(path).map(|located| located.entry.clone()));
+    fn save_displaced_version(&mut self, path: &[u8]) -> io::Result<Option<Vec<u8>>> {
+        self.conflict_copies.extend(self.entries.get(path).map(|located| located.entry.clone()));
         Ok(Some(path.to_vec()))
     }
 

@@ -263,7 +263,7 @@ impl History {
         let kept: BTreeSet<u64> = self
             .files()
             .into_values()
-            .chain(self.folder.aside.iter().map(TreeEntry::length))
+            .chain(self.folder.conflict_copies.iter().map(TreeEntry::length))
             .collect();
         self.wanted.difference(&kept).copied().collect()
     }

@@ -75,7 +75,7 @@ impl UsersFolder {
     /// The files, and after `|` the conflict copies.
     fn state(&self) -> String {
         let files = shown(self.folder.entries.values().map(|located| &located.entry));
-        format!("{files} | {}", shown(self.folder.aside.iter())).trim().to_owned()
+        format!("{files} | {}", shown(self.folder.conflict_copies.iter())).trim().to_owned()
     }
 }
 

@@ -173,7 +173,11 @@ fn played(script: &str) -> World {
 /// `expected` has the folder's files, and after `|` the conflict copies.
 fn check(script: &str, expected: &str) {
     let world = played(script);
-    let state = format!("{} | {}", shown(world.files().values()), shown(world.folder.aside.iter()));
+    let state = format!(
+        "{} | {}",
+        shown(world.files().values()),
+        shown(world.folder.conflict_copies.iter())
+    );
     assert_eq!(state.trim(), expected, "{script}");
 }
 
@@ -337,7 +341,7 @@ fn no_history_lacks_a_file_of_the_shared_folder() {
         let History { world, steps, shared, .. } = History::generate(seed);
         let files = world.files();
         for (path, expected) in &shared {
-            let copies = world.folder.aside.iter().filter(|copy| name(copy) == *path);
+            let copies = world.folder.conflict_copies.iter().filter(|copy| name(copy) == *path);
             let is_kept = copies.chain(files.get(*path)).any(|file| version(file) == *expected);
             assert!(is_kept, "seed {seed} lacks {path}: {}", steps.join(", "));
         }

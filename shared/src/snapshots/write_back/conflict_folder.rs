@@ -1,4 +1,4 @@
-//! The places for one task's versions that are kept aside: `lote-conflicts/JOB/TASK/`, which only
+//! The places for one task's conflict copies: `lote-conflicts/JOB/TASK/`, which only
 //! the job's owner can enter.
 
 use super::draft::DraftFile;

@@ -200,7 +200,7 @@ fn overwrite(
     mode: ModeChange,
 ) -> io::Result<()> {
     let current = file.metadata()?;
-    // Another link may be outside the folder, or keep this version aside.
+    // Another link may be outside the folder, or be a conflict copy.
     if !is_unchanged(&current, inspected) || current.nlink() > 1 {
         return Err(Errno::EXIST.into());
     }
@@ -259,7 +259,7 @@ impl<R: Read + Seek> DestinationFolder for DiskFolder<'_, R> {
         Ok(self.unless_obstructed(&item.0.path, extended)?.flatten())
     }
 
-    fn keep_aside(
+    fn save_conflict_copy(
         &mut self,
         name: &[u8],
         item @ (entry, _): EntryWithOffset,
@@ -280,7 +280,7 @@ impl<R: Read + Seek> DestinationFolder for DiskFolder<'_, R> {
     }
 
     /// Makes a hard link, which needs no room and leaves the path in place until it is replaced.
-    fn keep_older_aside(&mut self, path: &[u8]) -> io::Result<Option<Vec<u8>>> {
+    fn save_displaced_version(&mut self, path: &[u8]) -> io::Result<Option<Vec<u8>>> {
         let (folder, name) = split(path);
         let Some(folder) = self.unless_obstructed(path, self.root.open_folder(folder))? else {
             return Ok(None);

@@ -47,17 +47,17 @@ stored_as_text!(Delivery);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Remark {
-    /// Versions that the task never saw were replaced, and kept aside.
+    /// Versions that the task never saw were replaced, and saved as conflict copies.
     Superseded,
-    /// Versions that a crashed attempt replaced or removed were kept aside.
+    /// Versions that a crashed attempt replaced or removed were saved as conflict copies.
     BeforeCrash,
-    /// The task's versions were kept aside, because the files are open or protected.
+    /// The task's versions became conflict copies, because the files are open or protected.
     Blocked,
     /// Files of an attempt were saved as conflict copies, because the task's next attempt started
     /// without them. They came [late](super::snapshot_results::ResultKind::Late), or the next
     /// attempt replaced them.
     Late,
-    /// Changes in folders of `--with`, or results in environments, were kept aside.
+    /// Changes in folders of `--with`, or results in environments, became conflict copies.
     FromWith,
     /// The user has edited files of the snapshot. In a round's own metadata: the task changed the
     /// files whenever a round read them, so the round has older versions of them, or none.
