@@ -22,6 +22,8 @@ pub fn find_script(command: &[String]) -> Option<&Path> {
         let script =
             words.find(|(previous, word)| !word.starts_with('-') && !takes_value(previous));
         script.map(|(_, word)| word)
+    } else if name == "uv" && arguments.first().is_some_and(|word| word == "run") {
+        arguments.iter().find(|word| word.ends_with(".py"))
     } else {
         Some(program).filter(|program| program.contains('/'))
     };
@@ -45,6 +47,7 @@ mod tests {
             ("./fit.py a", true),
             ("python3 -u -Wignore ./fit.py", true),
             ("python3 -W ignore -X dev ./fit.py", false),
+            ("uv run --with numpy ./fit.py", false),
         ] {
             let command: Vec<String> = line.split(' ').map(str::to_owned).collect();
             assert_eq!(find_script(&command), Some(Path::new("./fit.py")), "{line}");

@@ -30,6 +30,12 @@ pub(crate) struct ListFolder {
     pub site: Digest,
 }
 
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Unreadable {
+    Missing,
+    Damaged,
+}
+
 pub(crate) fn container_name(owner: Option<&Owner>) -> String {
     match owner {
         Some(owner) => format!("{CONTAINER_PREFIX}-{}", Digest::of([owner.tag()])),
@@ -69,18 +75,21 @@ impl ListFolder {
         format!("{}check-{}", self.folder.prefix, self.site)
     }
 
-    /// Reads a blob without checking the caller's rights. Returns `None` if it is lost. Blocks.
+    /// Reads a blob without checking the caller's rights, and returns its time too. Blocks.
     pub fn read(
         &self,
         engine: &Engine,
         chunks: &ChunkStore,
         name: &str,
-    ) -> Option<(Vec<u8>, Timestamp)> {
-        let (content, modified) = engine.read(|cluster| {
+    ) -> Result<(Vec<u8>, Timestamp), Unreadable> {
+        let found = engine.read(|cluster| {
             let blob = cluster.blobs().blob(self.account, &self.folder.container, name).ok()?;
             Some((blob.content, blob.version.modified))
-        })?;
-        Some((read::read_all(chunks, &content, BLOB_BYTES_MAX).ok()?, modified))
+        });
+        let (content, modified) = found.ok_or(Unreadable::Missing)?;
+
+        let bytes = read::read_all(chunks, &content, BLOB_BYTES_MAX);
+        Ok((bytes.map_err(|_| Unreadable::Damaged)?, modified))
     }
 
     /// The last verdict of a client, and its time. Blocks.
@@ -88,9 +97,9 @@ impl ListFolder {
         &self,
         engine: &Engine,
         chunks: &ChunkStore,
-    ) -> Option<(SavedCheck, Timestamp)> {
+    ) -> Result<(SavedCheck, Timestamp), Unreadable> {
         let (text, modified) = self.read(engine, chunks, &self.check_name())?;
-        Some((serde_json::from_slice(&text).ok()?, modified))
+        Ok((serde_json::from_slice(&text).map_err(|_| Unreadable::Damaged)?, modified))
     }
 }
 

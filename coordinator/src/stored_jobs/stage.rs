@@ -3,7 +3,7 @@
 
 use super::fingerprint::{InputHasher, InputSources, ResolvedPackages};
 use super::problem::{Cause, StageProblem};
-use super::read_lists::ListFolder;
+use super::read_lists::{ListFolder, Unreadable};
 use super::recipes::{self, SavedRecipe};
 use super::{StorageReader, stamp_of};
 use crate::api::batch::BatchCaller;
@@ -213,7 +213,7 @@ impl<'a> StageReader<'a> {
     }
 
     /// Looks up today's inputs of a recipe. `outdated_lists` replace those of the last saved check.
-    /// Returns `None` if the cluster has lost its secret.
+    /// Returns `None` if the cluster has lost that check, or its secret.
     pub fn observe(
         &self,
         recipe: Recipe,
@@ -280,8 +280,13 @@ impl<'a> StageReader<'a> {
         let stage = StageId::of(&recipe.job);
         let lists = engine
             .read(|cluster| ListFolder::of(cluster, account, recipe.owner.as_ref(), &stage))?;
-        let (check, time) = lists.load_check(engine, self.chunks).unzip();
-        Some((check.unwrap_or_default().outdated, time))
+
+        match lists.load_check(engine, self.chunks) {
+            Ok((check, time)) => Some((check.outdated, Some(time))),
+            Err(Unreadable::Missing) => Some((BTreeSet::new(), None)),
+            // The check may have found any list outdated.
+            Err(Unreadable::Damaged) => None,
+        }
     }
 
     /// Whether the job exists, and the latest run of each of its tasks has succeeded.

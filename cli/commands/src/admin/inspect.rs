@@ -155,7 +155,7 @@ async fn print_job(client: &Client, id: &str, output: OutputFormat) -> anyhow::R
     let mut lines = if stdout_is_terminal() {
         render_job_for_terminal(&job, &overview, &failure_rows, active_in_run)
     } else {
-        [render_job_counts(&job), render_waiting_tasks(&job, active_in_run)].concat()
+        [render_job_counts(&job, &failure_rows), render_waiting_tasks(&job, active_in_run)].concat()
     };
     if let Some(silence) = &overview.silent_machine
         && !stdout_is_terminal()
@@ -211,7 +211,7 @@ async fn fetch_failure_rows(
 /// The table that says why tasks have failed. A terminal needs none for a job of one task, because
 /// the overview has its exit code and its last error.
 fn render_failure_table(job: &JobDetails, rows: &[FailureSummary]) -> Option<String> {
-    let tasks: u64 = task_counts(job).iter().map(|(_, count)| count).sum();
+    let tasks: u64 = task_counts(job, rows).iter().map(|(_, count)| count).sum();
     let is_in_overview = tasks == 1 && stdout_is_terminal();
     (!rows.is_empty() && !is_in_overview).then(|| failures::render_table(rows))
 }
@@ -321,14 +321,22 @@ fn is_over(job: &JobDetails) -> bool {
         .any(|ended| *state == ended)
 }
 
-fn task_counts(job: &JobDetails) -> [(&'static str, u64); 4] {
+fn task_counts(job: &JobDetails, failure_rows: &[FailureSummary]) -> Vec<(&'static str, u64)> {
+    // The cluster counts cancelled tasks as failed ones.
+    let cancelled = failure_rows.iter().filter(|row| row.end_cause == Some(EndCause::Cancelled));
+    let cancelled: u64 = cancelled.map(|row| row.count).sum();
     let active = if is_over(job) { TaskStatus::NotRun } else { TaskStatus::Waiting };
-    [
+
+    let mut counts = vec![
         (active.word(), job.counts.active),
         ("running", job.counts.running),
         (TaskStatus::Done.word(), job.counts.succeeded),
-        ("failed", job.counts.failed),
-    ]
+        ("failed", job.counts.failed.saturating_sub(cancelled)),
+    ];
+    if cancelled > 0 {
+        counts.push(("cancelled", cancelled));
+    }
+    counts
 }
 
 fn render_job_for_terminal(
@@ -346,14 +354,7 @@ fn render_job_for_terminal(
     );
     pairs.push(("state", state_label(job)));
 
-    // The cluster counts cancelled tasks as failed ones.
-    let cancelled = failure_rows.iter().filter(|row| row.end_cause == Some(EndCause::Cancelled));
-    let cancelled: u64 = cancelled.map(|row| row.count).sum();
-    let [active, running, done, (label, failed)] = task_counts(job);
-    let failed = (label, failed.saturating_sub(cancelled));
-
-    let counts = [active, running, done, failed, ("cancelled", cancelled)];
-    let counts = counts.into_iter().filter(|(_, count)| *count > 0);
+    let counts = task_counts(job, failure_rows).into_iter().filter(|(_, count)| *count > 0);
     if counts.clone().map(|(_, count)| count).sum::<u64>() > 1 {
         let counts: Vec<String> = counts.map(|(label, count)| format!("{count} {label}")).collect();
         pairs.push(("tasks", counts.join(", ")));
@@ -373,7 +374,7 @@ fn render_job_for_terminal(
     lines
 }
 
-fn render_job_counts(job: &JobDetails) -> Vec<String> {
+fn render_job_counts(job: &JobDetails, failure_rows: &[FailureSummary]) -> Vec<String> {
     let mut pairs = vec![
         ("job", one_line(&job.job)),
         ("state", state_label(job)),
@@ -381,7 +382,8 @@ fn render_job_counts(job: &JobDetails) -> Vec<String> {
         ("priority", job.priority.to_string()),
     ];
     pairs.extend(remotes_pair(job));
-    pairs.extend(task_counts(job).map(|(label, count)| (label, count.to_string())));
+    let counts = task_counts(job, failure_rows).into_iter();
+    pairs.extend(counts.map(|(label, count)| (label, count.to_string())));
     align_pairs(&pairs)
 }
 

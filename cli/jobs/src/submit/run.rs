@@ -67,28 +67,29 @@ pub async fn main(mut arguments: SubmitArguments) -> anyhow::Result<ExitCode> {
     let id = job.id.as_deref().unwrap_or_default();
     CollectRecord::remember(&client, id, &job.collect).await;
     collect::collect_files(&client, id, &job.collect, Path::new("."), Some(started_at)).await?;
+
     let exit_code = task_exit_code(&task);
-    if job.settings.retries != 0 && has_reached_time_limit(&task)? {
-        note!("the task reached its time limit; {}", follow::failures::time_limit_advice(id));
-    }
     let has_failed = !exit_code.as_ref().is_ok_and(|code| *code == ExitCode::SUCCESS);
-    if job.is_stored
-        && batch_types::read::<BatchTask>(&task)?.execution_info.exit_code
-            == Some(CLOSED_PIPE_EXIT_CODE.into())
-    {
-        note!("{}", follow::failures::CLOSED_PIPE_HINT);
-    }
+    explain_end(&job, id, &batch_types::read(&task)?);
     let lacks_results =
         !job.store.is_empty() && follow::stored_files::report(&client, id, has_failed).await;
     follow::usage_summary::print(&client, id).await;
     follow::full_disk::explain(&client, id, &task).await;
+
     if lacks_results && !has_failed { Ok(ExitCode::FAILURE) } else { exit_code }
 }
 
-fn has_reached_time_limit(task: &Value) -> anyhow::Result<bool> {
-    let info = batch_types::read::<BatchTask>(task)?.execution_info;
+fn explain_end(job: &JobDescription, id: &str, task: &BatchTask) {
+    let info = &task.execution_info;
     let message = info.failure_message().unwrap_or_default();
-    Ok(EndCause::from_failure(info.failure_code(), message) == Some(EndCause::TimeLimit))
+    let cause = EndCause::from_failure(info.failure_code(), message);
+
+    if job.settings.retries != 0 && cause == Some(EndCause::TimeLimit) {
+        note!("the task reached its time limit; {}", follow::failures::time_limit_advice(id));
+    }
+    if job.is_stored && info.exit_code == Some(CLOSED_PIPE_EXIT_CODE.into()) {
+        note!("{}", follow::failures::CLOSED_PIPE_HINT);
+    }
 }
 
 /// Creates the job, and prints its task's output until the task ends. Returns the task, or the exit
@@ -151,42 +152,10 @@ pub async fn submit_and_await_start(
 
     // Catch signals from here on, because there may be a job to cancel.
     let mut interrupts = Interrupts::listen()?;
-    let query =
-        QueueFilter { ids: vec![id.clone()], ..QueueFilter::default() }.with(TaskDetail::Open);
     let started = async {
         create(client, job).await?;
-
-        if let Some(patience) = job.slurm.as_ref().and_then(|slurm| slurm.patience)
-            && tokio::time::timeout(patience, follow::task::wait_until_started(client, &id, "1"))
-                .await
-                .is_err()
-            && client
-                .jobs(query.clone())
-                .await?
-                .into_jobs()
-                .any(|listed| !listed.waiting.is_empty() && listed.starting.is_empty())
-        {
-            cancel_job(client, &id).await?;
-            bail!(NotStartedInTime(patience));
-        }
-
-        if job.settings.terminal.is_some() || job.slurm.is_some() {
-            follow::task::wait_until_started(client, &id, "1").await?;
-        }
-
-        // Wait for the real start: a multi-node task counts as running while its machines are still
-        // connecting.
-        if job
-            .slurm
-            .as_ref()
-            .is_some_and(|slurm| slurm.order.nodes > 1 || slurm.divisible.is_some())
-            || job.wants.ranks.is_some()
-        {
-            client.jobs_once_started(query, |_, _| true).await?;
-        }
-        Ok(())
+        await_start(client, job, &id).await
     };
-
     tokio::select! {
         started = started => started?,
         code = interrupts.next() => {
@@ -195,4 +164,33 @@ pub async fn submit_and_await_start(
         }
     }
     Ok(ControlFlow::Continue((id, interrupts)))
+}
+
+async fn await_start(client: &Client, job: &JobDescription, id: &str) -> anyhow::Result<()> {
+    let slurm = job.slurm.as_ref();
+    let started = || follow::task::wait_until_started(client, id, "1");
+    let ids = vec![id.to_owned()];
+    let query = QueueFilter { ids, ..QueueFilter::default() }.with(TaskDetail::Open);
+
+    if let Some(patience) = slurm.and_then(|slurm| slurm.patience)
+        && tokio::time::timeout(patience, started()).await.is_err()
+    {
+        let mut jobs = client.jobs(query.clone()).await?.into_jobs();
+        if jobs.any(|listed| !listed.waiting.is_empty() && listed.starting.is_empty()) {
+            cancel_job(client, id).await?;
+            bail!(NotStartedInTime(patience));
+        }
+    }
+
+    if job.settings.terminal.is_some() || slurm.is_some() {
+        started().await?;
+    }
+
+    // A multi-node task counts as running while its machines are still connecting.
+    let may_span_machines = job.wants.ranks.is_some()
+        || slurm.is_some_and(|slurm| slurm.order.nodes > 1 || slurm.divisible.is_some());
+    if may_span_machines {
+        client.jobs_once_started(query, |_, _| true).await?;
+    }
+    Ok(())
 }

@@ -105,3 +105,14 @@ impl SubmissionPlan {
 fn default_if_null<'de, D: Deserializer<'de>>(deserializer: D) -> Result<StageCheck, D::Error> {
     Ok(Option::deserialize(deserializer)?.unwrap_or_default())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_plan_of_version_18_may_have_no_check() {
+        let plan: SubmissionPlan = serde_json::from_str(r#"{"check": null}"#).unwrap();
+        assert!(plan.check.problems.is_empty());
+    }
+}

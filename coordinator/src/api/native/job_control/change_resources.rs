@@ -34,6 +34,8 @@ const TASK_BATCH_SIZE: usize = 256;
 const RECALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a job stays paused if the coordinator is lost while it changes the job's size.
 const PAUSE_MS: u64 = 60_000;
+/// Few programs run in this much memory, so the user has probably left out a unit.
+const TINY_MEMORY_MIB: u64 = 16;
 
 /// Registers the route; call this before registering any catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
@@ -76,6 +78,12 @@ pub async fn change(
 
     let mut warnings =
         resize(api, caller.account, job, |spec| slurm_changes(&request.needs, spec)).await?;
+    if let Some(mib @ 1..=TINY_MEMORY_MIB) = request.needs.memory_mib {
+        warnings.push(format!(
+            "each task now has only {mib} MiB of memory; if you meant gigabytes, write {mib}G"
+        ));
+    }
+
     let mut deadline_warning = None;
     if let Some(time_limit) = time_limit {
         time_limit.apply(&api.engine, caller.account).await?;

@@ -95,6 +95,28 @@ pub fn job_overview(
     Ok(overview)
 }
 
+/// The commands of a job's first `limit` tasks, if the caller may read them. Reads their specs from
+/// disk.
+pub fn task_commands(
+    engine: &Engine,
+    caller: &BatchCaller,
+    key: JobKey,
+    limit: usize,
+) -> Result<Vec<String>, Error> {
+    let tasks: Vec<TaskKey> = engine.read(|cluster| {
+        let parts = retries::parts(cluster, key);
+        let readable = parts.filter(|part| caller.may_read(cluster, part.id.as_str()));
+        let tasks = readable.flat_map(|part| cluster.tasks_of(part.key, None));
+        tasks.map(|task| task.key).take(limit).collect()
+    });
+
+    let mut commands = Vec::new();
+    for task in tasks {
+        commands.extend(engine.task_spec(caller.account, task)?.as_ref().map(command_text));
+    }
+    Ok(commands)
+}
+
 /// The job's name or id; `None` for an id such as `job-9fe937c9`, which tells a person nothing.
 pub fn display_name<'a>(
     cluster: &'a Cluster,

@@ -77,7 +77,7 @@ fn describe(reader: &StageReader<'_>, stage: &StageId) -> Result<StageLists, Err
     }
     Ok(StageLists {
         used,
-        check: lists.load_check(storage.engine, reader.chunks).map(|(check, _)| check),
+        check: lists.load_check(storage.engine, reader.chunks).ok().map(|(check, _)| check),
         check_name: lists.check_name(),
         container: lists.folder.container,
         unused: unused.into_iter().map(|(name, etag)| ObsoleteFile { name, etag }).collect(),
@@ -112,7 +112,7 @@ fn read_parts(
 
     for part in &request.parts {
         let found = lists.read(reader.storage.engine, reader.chunks, &lists.part_name(*part));
-        let text = found.map(|(bytes, _)| BASE64_STANDARD.encode(bytes));
+        let text = found.ok().map(|(bytes, _)| BASE64_STANDARD.encode(bytes));
         answer_bytes += text.as_ref().map_or(0, String::len);
         parts.push(text);
         if answer_bytes >= ANSWER_BYTES_MAX {
