@@ -109,6 +109,11 @@ def test_a_waiting_job_is_changed_cancelled_and_deleted(farm, page):
     assert assert_same(farm, clicked, typed, "disabled")["priority"] == 7
     assert "100 MiB" in page.inner_text("#progress"), "the page shows the result of its own action"
 
+    page.get_by_text("Time limit and resources").click()
+    page.get_by_label("Memory").fill("4")
+    assert "write 4G" in press(page, "Change")
+    farm.lote("job", "set", typed, "--memory", "4")
+
     assert "is being cancelled" in press(page, "Cancel …")
     farm.lote("cancel", typed)
     assert_same(farm, clicked, typed, "completed")
@@ -132,6 +137,7 @@ def test_cancelled_tasks_are_retried_only_after_a_question(farm, page, gate):
     expect(page.locator("#failures h2")).to_have_text("Why 1 task failed")
     shown = in_terminal([str(binary()), "show", typed, "--data-dir", str(farm.data_dir)], 60, 200)
     assert "1 failed, 1 cancelled" in "\n".join(shown)
+    assert "failed 1 cancelled 1" in " ".join(farm.lote("show", typed).split())
 
     gate.open()
     press(page, "Retry 2 tasks …")
@@ -287,3 +293,94 @@ def test_a_drain_and_its_end(farm, page):
     expect(settled(page, "/cluster").locator("#hosts")).to_contain_text("drain planned for")
     press(page, "Cancel the drain")
     assert worker() == by_command[-1]
+
+
+def test_a_schedule_is_paused_resumed_ended_and_deleted(farm, page, tmp_path):
+    schedules = clicked, typed = "clicked", "typed"
+    for schedule in schedules:
+        times = ["--every", "1d", "--start-after", "2099-01-01T00:00Z"]
+        (tmp_path / schedule).write_text(schedule)
+        task = ["--file", str(tmp_path / schedule), "--shell", "true"]
+        farm.lote("schedule", "create", schedule, "--pool", "farm", *times, *task)
+    assert farm.lote("storage", "ls").count("lote-files-") == 2
+
+    def states() -> list[str]:
+        listed = farm.lote("schedule", "list", "--output", "json")
+        return [schedule["state"] for schedule in json.loads(listed)["schedules"]]
+
+    steps = [("Pause", "disable", "disabled"), ("Resume", "enable", "active"), ("End …", "end", "completed")]
+    for button, command, expected in steps:
+        press(settled(page, f"/schedules/{clicked}"), button)
+        farm.lote("schedule", command, typed)
+        wait_for(f"both are {expected}", lambda expected=expected: states() == [expected] * 2)
+
+    press(page, "Delete …")
+    farm.lote("schedule", "delete", typed)
+    wait_for("both are gone", lambda: not states())
+    assert "lote-files-" not in farm.lote("storage", "ls")
+
+
+def test_files_folders_and_containers_are_deleted(farm, page, tmp_path):
+    (tmp_path / "old").mkdir()
+    for name in ("a", "ab", "old/a", "older"):
+        (tmp_path / name).write_text("text")
+    containers = clicked, typed = "clicked", "typed"
+    for container in containers:
+        farm.lote("storage", "cp", str(tmp_path), f"lote:{container}")
+
+    def files(container: str) -> list[str]:
+        return [file["name"] for file in json.loads(farm.lote("storage", "ls", container, "--output", "json"))]
+
+    for name, remaining in [("a", ["ab", "old/", "older"]), ("old/", ["ab", "older"])]:
+        press(settled(page, f"/storage?container={clicked}&delete=yes&name={name}"), "Delete")
+        farm.lote("storage", "rm", "--yes", f"lote:{typed}/{name}")
+        assert files(clicked) == files(typed) == remaining
+
+    press(settled(page, f"/storage?container={clicked}&delete=yes"), "Delete")
+    farm.lote("storage", "rm", "--yes", f"lote:{typed}")
+    assert not set(containers) & set(farm.lote("storage", "ls").split())
+
+
+def test_tokens_the_versions_hold_and_the_number_of_copies(members, visit):
+    members.found()
+    members.lote = lambda *arguments: members.ok(*arguments, "--data-dir", str(members.data("c1")))
+    page = visit(link(members))
+    page.on("dialog", lambda dialog: dialog.accept())
+
+    def tokens() -> list[dict]:
+        return [token for token in members.operate("token", "list")["tokens"] if token["state"] == "valid"]
+
+    def state() -> tuple:
+        is_held = bool(members.operate("status")["version"]["heldSince"])
+        terms = [(token["role"], token["usesLeft"]) for token in tokens()]
+        return terms, is_held, members.operate("storage", "status")["copiesWanted"]
+
+    commands = {
+        "Create": lambda: members.lote("token", "create"),
+        "Revoke": lambda: members.lote("token", "revoke", tokens()[0]["id"]),
+        "Hold": lambda: members.lote("upgrade", "hold"),
+        "Release …": lambda: members.lote("upgrade", "release"),
+    }
+    by_command = []
+    for command in commands.values():
+        command()
+        by_command.append(state())
+
+    for button, expected in zip(commands, by_command, strict=True):
+        press(settled(page, "/cluster"), button)
+        assert state() == expected, button
+
+    settled(page, "/storage").get_by_label("Copies of each file").fill("3")
+    press(page, "Set")
+    clicked = state()
+    members.lote("storage", "copies", "1")
+    assert state() != clicked
+    members.lote("storage", "copies", "3")
+    assert state() == clicked
+
+
+def test_the_search_finds_a_job_by_the_command_of_a_later_task(farm, page):
+    submit = [binary(), "submit", "--data-dir", farm.data_dir, "--pool", "farm", "--id", "sweep", "--hold"]
+    subprocess.run([*submit, "echo", "size", "{}", ":::", "4", "301"], stdin=subprocess.DEVNULL, check=True)
+    for query, count in [("size 4", 1), ("size 301", 1), ("size {}", 1), ("size 5", 0)]:
+        expect(settled(page, f"/find?q={query}").locator("main a[href$='/jobs/sweep']")).to_have_count(count)

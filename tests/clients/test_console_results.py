@@ -217,12 +217,14 @@ def test_a_pool_shows_its_jobs_and_why_it_is_short(farm, visit):
     assert not faults(page)
 
 
-def test_an_input_that_a_task_has_replaced_is_a_result(farm, visit, tmp_path):
-    for name in ("h.txt", "same.txt"):
+def test_an_input_that_a_task_has_changed_is_a_result(farm, visit, tmp_path):
+    for name in ("h.txt", "edited.txt", "same.txt"):
         (tmp_path / name).write_text("hello")
     farm.lote("storage", "cp", str(tmp_path), "lote:inbox")
-    submit(farm, "upper", "1-1", "tr a-z A-Z <h.txt >t && mv t h.txt", "--input", "inbox", "--wait")
+    script = "printf H 1<>edited.txt; tr a-z A-Z <h.txt >t && mv t h.txt"
+    submit(farm, "upper", "1-1", script, "--input", "inbox", "--wait")
 
     page = settled(visit(link(farm)), "/jobs/upper?view=results")
     playwright.expect(page.locator("#results")).to_contain_text("h.txt")
+    playwright.expect(page.locator("#results")).to_contain_text("edited.txt")
     assert "same.txt" not in page.inner_text("#results")

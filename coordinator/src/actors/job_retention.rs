@@ -7,7 +7,7 @@ use crate::{clock, clock_steps};
 use lote_core::state::blobs::BlobAction;
 use lote_core::state::{Action, Cluster, JobRecord};
 use lote_types::model::files::file::FILES_PREFIX;
-use lote_types::model::{AccountId, FILES_METADATA, JobId, JobState, MetadataItem};
+use lote_types::model::{AccountId, FILES_METADATA, JobId, JobState, MetadataItem, ScheduleState};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::time::Duration;
@@ -139,6 +139,7 @@ async fn containers_in_use(engine: &Engine, account: AccountId) -> BTreeSet<Stri
     let mut in_use: BTreeSet<String> = engine.read(|cluster| {
         let schedules = cluster.schedules(account, None);
         schedules
+            .filter(|schedule| schedule.state != ScheduleState::Deleting)
             .filter_map(|schedule| files_container(&schedule.spec.job.metadata))
             .map(str::to_owned)
             .collect()

@@ -9,10 +9,12 @@
 
 mod folder;
 pub mod gallery;
+mod input_files;
 pub mod preview;
 pub mod stored_folder_zip;
 pub mod zip;
 
+use self::input_files::InputFiles;
 use crate::page_url::{encode, encode_path};
 use crate::task_details::task_files::TaskFileEntry;
 use crate::task_details::{log_redaction, task_files};
@@ -209,21 +211,6 @@ impl RunSpan {
     }
 }
 
-/// A file as a task gets it.
-struct InputFile {
-    length: u64,
-    mode: Option<u32>,
-}
-
-impl InputFile {
-    /// Whether a task has left the file as it was. A new file under the same name has another mode,
-    /// but a change in place is seen only if it changes the length.
-    fn matches(&self, file: &TaskFileEntry) -> bool {
-        let modes = self.mode.zip(file.on_disk);
-        self.length == file.length && modes.is_none_or(|(given, (_, mode))| given == mode & 0o777)
-    }
-}
-
 /// Finds the result files of the tasks of a job and its retries.
 pub struct ResultFinder<'a> {
     request: &'a PageRequest,
@@ -233,8 +220,8 @@ pub struct ResultFinder<'a> {
     /// Two sample tasks of the job. If a task stores into the same folder as a sample, all tasks
     /// share that folder.
     sample_tasks: Vec<TaskId>,
-    /// Caches the input files by their names, keyed by the tasks' `resourceFiles`.
-    input_cache: Mutex<BTreeMap<String, Arc<BTreeMap<String, InputFile>>>>,
+    /// Caches the input files, keyed by the tasks' `resourceFiles`.
+    input_cache: Mutex<BTreeMap<String, Arc<InputFiles>>>,
 }
 
 impl<'a> ResultFinder<'a> {
@@ -289,11 +276,6 @@ impl<'a> ResultFinder<'a> {
             Ok((files, has_more)) => {
                 let spec = self.spec(run, task).await?;
                 let inputs = self.input_files(&spec["resourceFiles"]);
-                let is_input = |file: &TaskFileEntry| {
-                    let name = file.name.strip_prefix(WORKING_DIR).unwrap_or(&file.name);
-                    inputs.get(name).is_some_and(|input| input.matches(file))
-                };
-
                 let location = ResultLocation::Task { job: run.to_owned(), task: task.to_owned() };
                 let to_result = |file: TaskFileEntry| ResultFile {
                     location: location.clone(),
@@ -301,8 +283,8 @@ impl<'a> ResultFinder<'a> {
                     length: file.length,
                     on_disk: file.on_disk,
                 };
-                let files =
-                    files.into_iter().filter(|file| !is_input(file)).map(to_result).collect();
+                let files = files.into_iter().map(to_result).collect();
+                let files = inputs.remove_unchanged(self.request, files).await;
                 Ok(TaskResults { files, has_more, ..TaskResults::default() })
             }
             Err(error) => {
@@ -314,46 +296,13 @@ impl<'a> ResultFinder<'a> {
         }
     }
 
-    /// Returns the input files from the account's own storage, by their names.
-    fn input_files(&self, files: &Value) -> Arc<BTreeMap<String, InputFile>> {
-        let key = files.to_string();
+    fn input_files(&self, resource_files: &Value) -> Arc<InputFiles> {
+        let key = resource_files.to_string();
         if let Some(cached) = self.input_cache.lock().get(&key) {
             return Arc::clone(cached);
         }
 
-        let mut inputs = BTreeMap::new();
-        for file in files.as_array().into_iter().flatten() {
-            let text = |name: &str| file[name].as_str().unwrap_or_default();
-            let target_path = text("filePath").trim_matches('/');
-            let mode = u32::from_str_radix(text("fileMode"), 8).ok();
-            let url = text("storageContainerUrl");
-            let container = match text("autoStorageContainerName") {
-                "" => own_container(self.request, url),
-                name => Some(name.to_owned()),
-            };
-
-            let folder =
-                if target_path.is_empty() { String::new() } else { format!("{target_path}/") };
-            let blobs = container.map(|container| {
-                list_stored_blobs(self.request, &container, text("blobPrefix"), None).blobs
-            });
-            for (name, length) in blobs.into_iter().flatten() {
-                inputs.insert(format!("{folder}{name}"), InputFile { length, mode });
-            }
-
-            let blob = self.request.console.status.inputs.resolve_url(text("httpUrl"));
-            let length = blob.and_then(|(account, container, name)| {
-                let own = (account == self.request.visitor.caller.account).then_some(container)?;
-                list_stored_blobs(self.request, &own, &name, None)
-                    .blobs
-                    .into_iter()
-                    .find(|(found, _)| *found == name)
-            });
-            let input = length.map(|(_, length)| InputFile { length, mode });
-            inputs.extend(input.map(|input| (target_path.to_owned(), input)));
-        }
-
-        let inputs = Arc::new(inputs);
+        let inputs = Arc::new(InputFiles::of(self.request, resource_files));
         self.input_cache.lock().insert(key, Arc::clone(&inputs));
         inputs
     }

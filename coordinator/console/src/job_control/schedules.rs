@@ -7,13 +7,15 @@ use crate::job_status::specs::SpecRedaction;
 use crate::job_status::{job_labels, jobs};
 use crate::layout::{FormAction, HtmlPage, button};
 use crate::page_url::link;
+use lote_coordinator::actors::job_retention::delete_unused_containers;
 use lote_coordinator::api::batch::access::AccessProperties;
 use lote_coordinator::api::batch::operations::Operation;
 use lote_coordinator::api::error::{Code, Error};
 use lote_coordinator::auth::rights::{Right, is_allowed};
 use lote_core::state::JobRecord;
 use lote_types::format::duration;
-use lote_types::model::{JobId, Span, Timestamp};
+use lote_types::model::files::file::FILES_PREFIX;
+use lote_types::model::{FILES_METADATA, JobId, Span, Timestamp};
 use lote_types::parse::duration::Seconds;
 use maud::{Markup, html};
 use serde_json::{Value, json};
@@ -228,13 +230,29 @@ pub async fn perform_action(
             Operation::ScheduleTerminate,
             "The schedule is ending, and its running job is being cancelled.",
         ),
-        "schedule-delete" => {
-            request.perform(Operation::ScheduleDelete, &[schedule], &Value::Null).await?;
-            return ActionOutcome::redirect("The schedule is being deleted.", link(&["schedules"]));
-        }
+        "schedule-delete" => return delete(request, schedule).await,
         _ => return Err(Code::InvalidRequestBody.into()),
     };
 
     request.perform(operation, &[schedule], &json!({})).await?;
     ActionOutcome::message(message)
+}
+
+/// Deletes a schedule with the files that were sent with it.
+async fn delete(request: &PageRequest, id: &str) -> Result<ActionOutcome, Error> {
+    let schedule = request.perform(Operation::ScheduleGet, &[id], &Value::Null).await?;
+    let metadata = schedule["jobSpecification"]["metadata"].as_array().into_iter().flatten();
+    let named = metadata.filter(|item| item["name"] == FILES_METADATA);
+
+    // Metadata can name any container.
+    let is_own_upload = |name: &&str| {
+        name.starts_with(FILES_PREFIX) && request.has_container_right(Right::Change, name)
+    };
+    let containers = named.map(|item| text(&item["value"])).filter(is_own_upload);
+    let containers = containers.map(str::to_owned).collect();
+
+    request.perform(Operation::ScheduleDelete, &[id], &Value::Null).await?;
+    let account = request.visitor.caller.account;
+    delete_unused_containers(&request.console.api.engine, account, containers).await?;
+    ActionOutcome::redirect("The schedule is being deleted.", link(&["schedules"]))
 }

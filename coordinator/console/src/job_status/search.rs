@@ -2,6 +2,7 @@
 
 use crate::PageRequest;
 use crate::capacity::nodes::for_each_node;
+use crate::job_status::specs::SpecRedaction;
 use crate::job_status::{job_labels, job_overview};
 use crate::layout::HtmlPage;
 use crate::page_url::{PageUrl, link};
@@ -9,16 +10,21 @@ use crate::task_details::task_inputs;
 use lote_api::job_status::job_overview::JobOverview;
 use lote_api::wording;
 use lote_coordinator::api::error::Error;
+use lote_coordinator::api::native::job_status::job_overview::task_commands;
 use lote_coordinator::api::native::job_status::jobs::{JobListOrder, find};
 use lote_coordinator::api::native::job_status::{job_names, job_search};
 use lote_core::state::{Cluster, JobRecord};
 use lote_types::model::{JobId, JobKey, PoolKey, TaskId};
 use maud::html;
+use std::cell::Cell;
 use std::cmp::Reverse;
 use std::ops::ControlFlow;
 
 /// Maximum number of hits of each kind.
 const HITS_MAX: usize = 50;
+/// Each task's command is read from disk, so a search covers only this many of the newest jobs.
+const SEARCHED_TASKS_MAX: usize = 20_000;
+const TASKS_PER_JOB_MAX: usize = 1_000;
 /// Maximum length of a command in a hit, in characters.
 const COMMAND_CHARS_MAX: usize = 100;
 
@@ -53,20 +59,24 @@ fn task_hit(request: &PageRequest, (job, task): (JobId, TaskId)) -> (String, Str
 async fn search_job_texts(request: &PageRequest, query: &str) -> Result<Vec<JobKey>, Error> {
     let engine = &request.console.api.engine;
     let is_listed = |cluster: &Cluster, job: &JobRecord| !cluster.is_part_of_another(job);
-    // The list shows a sweep's command with its placeholders, and its page also the first task's.
-    let shown_command = |job| {
+    let caller = &request.visitor.caller;
+    let tasks_left = Cell::new(SEARCHED_TASKS_MAX);
+
+    let shown_commands = |job| {
+        let limit = tasks_left.get().min(TASKS_PER_JOB_MAX);
+        let mut commands = task_commands(engine, caller, job, limit)?;
+        tasks_left.set(tasks_left.get() - commands.len());
+
+        let redaction = SpecRedaction::for_job(request, job);
+        for command in &mut commands {
+            *command = redaction.redact(command).into_owned();
+        }
+        // The list shows a sweep's command with its placeholders.
         let JobOverview { command, command_template, .. } = job_overview::read(request, job);
-        Ok(Some(command_template.into_iter().chain(command).collect::<Vec<_>>().join("\n")))
+        commands.extend(command_template.into_iter().chain(command));
+        Ok(Some(commands.join("\n")))
     };
-    job_search::search(
-        engine,
-        &request.visitor.caller,
-        query,
-        is_listed,
-        shown_command,
-        HITS_MAX + 1,
-    )
-    .await
+    job_search::search(engine, caller, query, is_listed, shown_commands, HITS_MAX + 1).await
 }
 
 /// Whether `query` is the job's number or id, or a part of its owner's name.
