@@ -336,13 +336,6 @@ class Bench:
         step = f"run {count} tasks of a stored job in two slots (coordinators: {coordinators})"
         self.small_tasks(step, count, submit, coordinators=coordinators)
 
-    def make_stage(self, count: int) -> None:
-        def make(user: User) -> None:
-            line = " ".join([shutil.which("dd"), *STORED_ARGUMENTS])
-            user.lote("make", "swap", "--pool", "bench", "--each", "lote:inputs/", "--store", "{.}.out", line)
-
-        self.small_tasks(f"run {count} tasks of `lote make` in two slots", count, make, shell=True)
-
     def unstored_jobs(self, count: int, slots: int, coordinators: int) -> None:
         def through_azure(user: User) -> None:
             user.add_azure_tasks(count)
@@ -364,12 +357,9 @@ class Bench:
         *,
         slots: int = 2,
         coordinators: int = 1,
-        shell: bool = False,
     ) -> None:
-        """Times a job over `lote:inputs`, beside `xargs` with or without a shell for each command."""
+        """Times a job over `lote:inputs`, beside `xargs`."""
         command = [shutil.which("dd"), *TASK_ARGUMENTS]
-        if shell:
-            command = [shutil.which("bash"), "-c", " ".join(command)]
 
         for turn in range(self.turns):
             inputs = self.new_inputs(count)
@@ -383,7 +373,7 @@ class Bench:
                         run_job(user)
 
             numbers = "\n".join(str(number) for number in range(1, count + 1))
-            with self.figures.timing(step, f"xargs -P{slots} bash -c" if shell else f"xargs -P{slots}"):
+            with self.figures.timing(step, f"xargs -P{slots}"):
                 run("xargs", f"-P{slots}", "-I{}", *command, cwd=inputs, input=numbers, env={})
 
     def print_costs(self) -> None:
@@ -506,8 +496,7 @@ def run_part(bench: Bench, part: str, arguments: argparse.Namespace) -> None:
         for coordinators in (1, 3):
             bench.stored_job(arguments.tasks, coordinators)
     elif part == "other-clients":
-        print("the same tasks from `lote make`, from Azure's API, and without `lote:` paths")
-        bench.make_stage(arguments.tasks)
+        print("the same tasks from Azure's API, and without `lote:` paths")
         for slots, coordinators in SMALL_CLUSTERS:
             bench.unstored_jobs(arguments.tasks, slots, coordinators)
     elif part == "costs":

@@ -74,6 +74,9 @@ pub enum Bench {
     Replays,
     /// Applying an entry while a snapshot is built, and without.
     Snapshot,
+    /// Small, computing and unchanged stages of `lote make`, beside another build, GNU make and
+    /// Snakemake.
+    Stages,
     /// How long the store takes to open after 10 GB were written through it, beside a fresh one.
     StoreAge,
     /// Simulated seconds for one of the CPU's, with faults; a million tasks and ten thousand nodes.
@@ -126,6 +129,7 @@ impl Bench {
             Bench::Project => Some("project.py"),
             Bench::Remote => Some("remote.py"),
             Bench::Replays => Some("replays.py"),
+            Bench::Stages => Some("stages.py"),
             Bench::Transfer => Some("transfer.py"),
             Bench::Volume => Some("volume.py"),
             Bench::Workflow => Some("workflow.py"),
