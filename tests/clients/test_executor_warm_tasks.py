@@ -103,6 +103,20 @@ def test_an_exception_a_crash_and_a_long_call_affect_only_their_own_futures(gate
     assert len(runs()) == CALLS and repeated() <= {MIDDLE + 20}
 
 
+def test_an_exceeded_limit_affects_only_its_own_future():
+    with lote.Executor(memory="100M") as pool:
+        calls = submit_all(pool, {MIDDLE: lambda: (b"x" * 2**28, signal.pause())})
+    assert [number for number, call in enumerate(calls) if call.exception()] == [MIDDLE]
+    assert "memory" in str(calls[MIDDLE].exception()) and repeated() <= {MIDDLE}
+
+
+def test_an_idle_executor_frees_its_slots(cluster):
+    with lote.Executor(name="idle") as pool:
+        warm_up(pool)
+        wait_for("the end of its task", lambda: job_named(cluster, "idle")["running"] == 0)
+        assert pool.submit(abs, -1).result() == 1
+
+
 def test_only_the_call_that_raises_is_retried():
     with lote.Executor(retries=1) as pool:
         calls = submit_all(pool, {MIDDLE: partial(divmod, 1, 0)})

@@ -58,8 +58,9 @@ def test_ordinary_accidents_stay_inside_their_task(tmp_path):
     print(said)
     results = dict(re.findall(r"RESULT (\w+): ?(.*)", said))
     assert " kernel" in results.pop("hosts")
-    for name in ("memory", "shm"):
+    for name in ("memory", "shm", "observed"):
         assert "over its 100 MiB of memory" in results.pop(name)
+    assert "`data` has changed" in results.pop("yama")
     assert re.fullmatch(r"2 max \d+", results.pop("plain"))
     expected = {"taskset": "1", "next": "fits", "moved": "1", "back": "0-1", "daemon": ""}
     assert results == expected | {"restarted": "1", "survived": "sleep"}

@@ -2,9 +2,19 @@
 
 from __future__ import annotations
 
+import json
+import re
+import shlex
+import shutil
+import sys
+import zipfile
+from pathlib import Path
+
 import pytest
 import stored_job_user
 from harness import workstation
+from harness.promises import RIGHTS_ARE_KEPT, promise
+from lote_cluster import wait_for
 
 pytestmark = pytest.mark.once
 
@@ -82,6 +92,107 @@ def test_the_tracer_changes_neither_exit_codes_nor_signals(ann):
             ann(f"lote run -n {option} --store-in lote:codes --store out --shell '{line}'", code)
 
 
+THREADS = """import os, threading
+threads = [threading.Thread(target=os.stat, args=["/"]) for _ in range(20)]
+[thread.start() for thread in threads]
+threading.Thread(target=os.execlp, args=["sh", "sh", "-c", "exit 7"]).start()
+threading.Event().wait()
+"""
+# Each case has options, a line, its exit code, and a part of what the command prints.
+BEHAVIOURS = {
+    "threads": ("", f"python3 -c {shlex.quote(THREADS)}", 7, ""),
+    "agent": ("", "eval $(ssh-agent); ssh-add -l || :", 0, "no identities"),
+    "set-user-id": ("", "/run/bin/privileged -u", 0, "0\n"),
+    "memory": ("--memory 50M", "python3 -c 'import signal; kept = b\"x\" * 2**27; signal.pause()'", 137, "50 MiB"),
+    "time": ("--time-limit 1s", "tail -f /dev/null", 143, "time"),
+}
+
+
+@pytest.mark.parametrize("name", BEHAVIOURS)
+def test_a_task_behaves_the_same_with_and_without_the_tracer(ann, name):
+    options, line, code, printed = BEHAVIOURS[name]
+    ann.as_root("install -m 4755 /usr/bin/id /run/bin/privileged")
+    ann("lote up --detach")
+
+    for observing in ["--store-in lote:observed", "--store-in lote:plain --no-observe"]:
+        command = f"lote run -n {observing} {options} --store r"
+        assert printed in ann(f"{command} --shell {shlex.quote(f'touch r; {line}')}", code)
+
+
+def test_an_observed_task_is_cancelled_gracefully_and_outlives_its_worker(ann):
+    line = "trap 'echo $0 >>~/stopped' TERM; echo $0 >>~/started; cat ~/data >r; cat ~/$0 & wait"
+    ann("lote up --detach; echo old >~/data; mkfifo ~/first ~/second")
+    submit = "lote submit -n --resume --store r --id %s --store-in lote:%s -- bash -c %s %s"
+    first, second = (submit % (job, job, shlex.quote(line), job) for job in ("first", "second"))
+
+    ann(first)
+    wait_for("the first task", lambda: ann("cat ~/started 2>&- || :"))
+    ann("lote cancel first")
+    wait_for("its handler", lambda: ann("cat ~/stopped 2>&- || :"))
+
+    ann(second)
+    wait_for("the second task", lambda: "second" in ann("cat ~/started"))
+    queue = json.loads((ann.home / workstation.QUEUE / "process.json").read_text())["id"]
+    ann(f"kill -KILL {queue}; tail --pid {queue} -f /dev/null; lote up --detach; echo >~/second; lote wait second")
+    assert ann("cat ~/started").split() == ["first", "second"]
+    assert "0 to run" in ann(second)
+    assert "data` has changed" in ann(f"echo new >~/data; {second.replace('--resume', '--resume --dry-run')}")
+
+
+def test_a_machine_that_forbids_tracing_runs_its_stages_unobserved(ann):
+    # A process can have only one tracer.
+    ann("strace -qqf -e trace=none -o /dev/null lote up --detach >~/log 2>&1 &")
+    wait_for("the queue", lambda: "lote down" in ann("cat ~/log"))
+
+    stage = "lote make plain --with . --store r --store-in ./out 'cat settings >r'"
+    assert "does not allow ptrace" in ann(f"echo 1 >settings; {stage}")
+    assert "0 to run" in ann(stage)
+    assert ann(f"echo 2 >settings; {stage} >&- 2>&-; cat out/r") == "2\n"
+
+
+def test_parallel_tasks_of_uv_with_a_cold_cache_become_current(ann):
+    uv = Path(sys.executable).with_name("uv")
+    if not uv.exists():
+        pytest.skip("needs uv")
+    shutil.copy(uv, ann.home)
+    with zipfile.ZipFile(ann.home / "units-1-py3-none-any.whl", "w") as wheel:
+        wheel.writestr("units.py", "FACTOR = 3")
+        wheel.writestr("units-1.dist-info/METADATA", "Metadata-Version: 2.1\nName: units\nVersion: 1\n")
+        wheel.writestr("units-1.dist-info/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n")
+        wheel.writestr("units-1.dist-info/RECORD", "")
+
+    ann("lote up --detach; echo 'import units; print(units.FACTOR)' >fit.py")
+    line = "~/uv run --offline --no-project --with ~/units-1-py3-none-any.whl fit.py >{}.r"
+    stage = f"lote make fits --array 1-4 --store {{}}.r --store-in ./out '{line}'"
+    assert "could not observe" not in ann(stage)
+    assert "0 to run" in ann(stage)
+    assert ann("cat out/*.r").split() == ["3"] * 4
+
+
+def test_a_stage_with_an_application_stays_current_in_a_new_pool(ann):
+    ann("lote up --detach; mkdir tool; echo 'cat $AZ_BATCH_NODE_SHARED_DIR/table' >tool/run")
+    ann("lote app package add tool 1 tool --default")
+    create = "lote pool create %s --nodes 1 --app tool --start 'echo 1 >$AZ_BATCH_NODE_SHARED_DIR/table' --wait"
+    stage = "lote make looked-up --pool %s --store r 'sh $AZ_BATCH_APP_PACKAGE_tool/run >r'"
+
+    ann(f"{create % 'first'}; {stage % 'first'}; lote pool delete first")
+    assert "0 to run" in ann(f"{create % 'second'}; {stage % 'second'}")
+
+
+def test_a_stage_whose_check_is_damaged_is_not_called_current(ann):
+    stage = "lote make checked --store r 'touch r'"
+    ann(f"lote up --detach; {stage}")
+    check = ann("lote storage cp lote:lote-reads lists >/dev/null 2>&1; cd lists; echo */check-*").strip()
+
+    def state() -> str:
+        return json.loads(ann("lote show lote:checked/r --output json 2>/dev/null"))["state"]
+
+    assert state() == "current"
+    ann(f"echo damaged >check; lote storage cp check lote:lote-reads/{check}")
+    assert state() == "unknown"
+    assert "0 to run" in ann(stage) and state() == "current"
+
+
 def test_a_task_that_mounts_is_compared_by_what_it_was_sent(ann):
     ann("lote up --detach")
     stage = "lote make mounts --store r 'unshare -rm true; touch r'"
@@ -94,3 +205,17 @@ def test_in_a_lab_a_named_variable_has_to_be_passed_or_ignored(user):
     assert user.start_shell(stage % "").wait(120) == 1
     assert user.start_shell(stage % "--env SEED").wait(120) == 0
     assert user.files("seed@@") == {"r": "7\n"}
+
+
+def test_in_a_lab_another_user_learns_nothing_from_the_lists_of_a_shared_stage(lab, user, tmp_path_factory):
+    other = stored_job_user.User(lab, tmp_path_factory.mktemp("other"))
+    user("make open@@ --share --store r 'name=/tmp/private; test -e $name-plan || touch r'")
+    containers = re.findall(r"lote-reads-\w+", lab.lote("storage", "ls"))
+    job = f"open{user.id}"
+
+    with promise(RIGHTS_ARE_KEPT):
+        assert containers and "lote-reads" not in other("storage ls")
+        for container in containers:
+            other(f"storage ls {container}", 1)
+        for line in (f"show {job}", f"show {job} --output json", f"inspect task {job} 1 --output json"):
+            assert "private-plan" not in other(line)

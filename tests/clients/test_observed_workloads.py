@@ -5,103 +5,93 @@ from __future__ import annotations
 import os
 import random
 import shlex
-import shutil
-from dataclasses import dataclass
 
 import pytest
 from harness import workstation
+from lote_cluster import wait_for
+from stage_workloads import WORKLOADS
 
 pytestmark = [pytest.mark.once, pytest.mark.timeout(600)]
 
 ann = workstation.ann
 
 SEEDS = range(20 if os.environ.get("LOTE_SLOW") == "1" else 1)
-UNRELATED = ["echo more >>README.md", "echo 'x = 1' >plot.py", "touch *"]
+IN_CI = ["bash", "gcc-make", "python"]
 
-
-@dataclass
-class Workload:
-    #: The program without which the workload is skipped.
-    tool: str
-    setup: str
-    line: str
-    #: Each of these changes the line's output.
-    edits: list[str]
-    #: Whether the line lists the project, so that a new file there runs it again.
-    lists_project: bool = False
-
-
-WORKLOADS = {
-    "bash": Workload(
-        "bash",
-        "mkdir parts; echo a >parts/1; echo 'greet() { echo hi; }' >lib.sh; echo '. ./lib.sh; greet; cat parts/*' >go",
-        "bash go",
-        ["sed -i s/hi/ho/ lib.sh", "echo b >parts/2", "rm parts/1"],
-    ),
-    "python-glob": Workload(
-        "python3",
-        "mkdir ~/data; echo 'import glob, sys; print(sorted(glob.glob(sys.argv[1] + \"/*.csv\")))' >all.py",
-        "python3 -B all.py ~/data",
-        ["touch ~/data/a.csv", "mv ~/data/a.csv ~/data/b.csv"],
-    ),
-    "link": Workload(
-        "cat",
-        "mkdir ~/v1 ~/v2; echo 1 >~/v1/ref; echo 2 >~/v2/ref; ln -s v1 ~/latest",
-        "cat ~/latest/ref",
-        ["echo 3 >~/v1/ref", "ln -sfn v2 ~/latest"],
-    ),
-    "gcc": Workload(
-        "gcc",
-        "mkdir inc; echo '#define K 1' >inc/k.h; printf '#include \"k.h\"\\nK\\n' >sim.c",
-        "gcc -E -P -Iinc sim.c",
-        ["sed -i s/1/2/ inc/k.h", "echo '#define K 7' >k.h"],
-    ),
-    "make": Workload(
-        "make",
-        "echo 'K = 1' >settings.mk; printf 'include settings.mk\\n-include local.mk\\nall: ; @echo $(K)\\n' >Makefile",
-        "make -s",
-        ["echo 'K = 2' >settings.mk", "echo 'K = 3' >local.mk"],
-        lists_project=True,
-    ),
-    "node": Workload(
-        "node",
-        "mkdir lib; echo 'exports.k = 1' >lib/index.js; echo 'console.log(require(\"./lib\").k)' >a.js",
-        "node a.js",
-        ["sed -i s/1/2/ lib/index.js", "echo 'exports.k = 5' >lib.js"],
-    ),
-    "sqlite3": Workload(
-        "sqlite3",
-        "sqlite3 ~/d.db 'create table t(x); insert into t values (1), (2)'; echo 'select sum(x) from t;' >q.sql",
-        "sqlite3 ~/d.db <q.sql",
-        ["sqlite3 ~/d.db 'insert into t values (4)'", "sed -i s/sum/max/ q.sql"],
-    ),
-    "R": Workload(
-        "Rscript",
-        "echo 'k <- 1' >lib.R; echo 'source(\"lib.R\"); cat(k, pi)' >m.R",
-        "Rscript m.R",
-        ["sed -i s/1/2/ lib.R", "echo 'options(digits=3)' >.Rprofile"],
-    ),
+SESSION = "LANG=C.UTF-8 TERM=xterm-256color SHELL=/bin/bash DISPLAY=:0 EDITOR=vi SSH_AUTH_SOCK=/tmp/a XDG_SESSION_ID=3"
+COMMON_FILES = {"README.md": "Notes", "run.sh": "# lote make", "best.py": "best = 1"}
+GIT = "git -c user.name=Ann -c user.email=ann@localhost"
+REPOSITORY = (
+    f"git init -qb empty; {GIT} commit -qm 0 --allow-empty; git checkout -qb main; git add .; {GIT} commit -qm 1"
+)
+UNRELATED = {
+    "edited notes": "echo more >>README.md",
+    "edited pipeline": "echo '# more' >>run.sh",
+    "edited script": "echo 'best = 2' >>best.py",
+    "commit": f"{GIT} commit -qam 2",
+    "checkout": "git checkout -q empty; git checkout -q main",
+    "touch": "find . ~/data -type f -exec touch {} +",
+    "new script": "echo 'x = 1' >chart.py",
+    "new notes": "echo new >NOTES.md; mkdir pictures; echo 1 >pictures/a.png",
+    "new package": "mkdir -p ~/site/unused-1.dist-info; touch ~/site/unused.py ~/site/unused-1.dist-info/METADATA",
+    "emptied cache": "rm -rf ~/.cache/matplotlib ~/.cache/fontconfig",
+    "new terminal": "export TERM=tmux TMUX=/tmp/t TMUX_PANE=%1 XDG_SESSION_ID=9 SSH_CONNECTION=a KITTY_PID=4 WINDOWID=5",
+    "cron": "unset LANG TERM DISPLAY EDITOR SSH_AUTH_SOCK XDG_SESSION_ID; SHELL=/bin/sh",
+    "other variables": "export SEED=7 EPOCHS=3 SAMPLE=b REGION=eu",
 }
 
 
-def make_and_compare(ann, line: str, before: str = ":") -> str:
-    """Runs the line as a stage and in a shell, and returns what Lote says."""
-    stage = f"lote make work --with . --store r --store-in ./out {shlex.quote(f'{line} >r')}"
-    return ann(f"{before}; {stage}; {line} | cmp - out/r")
+def stage(line: str, options: str = "") -> str:
+    return f"lote make work {options} --with . --store r --store-in ./out {shlex.quote(f'{{ {line}; }} >r')}"
 
 
-@pytest.mark.parametrize("name", WORKLOADS)
-def test_a_workload_runs_again_only_after_a_change_that_concerns_it(ann, name):
+def make_and_compare(ann, line: str, before: str) -> str:
+    """Runs the line as a stage, and in a copy of the project. Returns what Lote says."""
+    locally = f"rm -rf ~/copy; cp -a . ~/copy; cd ~/copy; {{ {line}; }} | cmp - out/r"
+    return ann(f"{before}; {stage(line)}; {locally}")
+
+
+def check_workload(ann, name: str) -> None:
     workload = WORKLOADS[name]
-    if not shutil.which(workload.tool, path="/usr/bin:/bin"):
-        pytest.skip(f"needs {workload.tool}")
-    ann(f"lote up --detach; {workload.setup}")
-    make_and_compare(ann, workload.line)
+    if "lacking" in ann(f"bash -ec {shlex.quote(workload.probe)} >/dev/null 2>&1 || echo lacking"):
+        pytest.skip(f"needs `{workload.probe}`")
+
+    for path, text in (COMMON_FILES | workload.files).items():
+        ann(f"mkdir -p $(dirname {path}); echo {shlex.quote(text)} >{path}")
+    ann(f"lote up --detach; mkdir ~/bin ~/data; ({workload.setup}); {REPOSITORY}")
+    session = f"export {SESSION} PATH=~/env/bin:~/bin:$PATH"
+    make_and_compare(ann, workload.line, session)
+
+    # Lote does not trust the hash of a file that may still change within the same second.
+    wait_for("older data", lambda: not ann("find ~/data -newerct '3 seconds ago'"), interval=0.5)
+    needless = {}
+    for change, edit in UNRELATED.items():
+        said = ann(f"{session}; {edit}; {stage(workload.line, '--dry-run')}")
+        if ", 0 to run" not in said:
+            needless[change] = said
+            make_and_compare(ann, workload.line, session)
 
     for edit in workload.edits:
-        assert ", 1 to run" in make_and_compare(ann, workload.line, edit), edit
-    for edit in [] if workload.lists_project else UNRELATED:
-        assert ", 0 to run" in make_and_compare(ann, workload.line, edit), edit
+        result = ann("cat out/r")
+        assert ", 1 to run" in make_and_compare(ann, workload.line, f"{session}; {edit}"), edit
+        assert ann("cat out/r") != result, edit
+        if edit.startswith("export"):
+            session += f"; {edit}"
+    assert set(needless) <= workload.needless, needless
+
+
+@pytest.mark.parametrize("name", IN_CI)
+def test_a_common_workload_runs_again_only_after_a_change_that_concerns_it(ann, name):
+    check_workload(ann, name)
+
+
+@pytest.mark.parametrize("name", sorted(set(WORKLOADS) - set(IN_CI)))
+def test_the_other_workloads(ann, name):
+    check_workload(ann, name)
+
+
+def test_few_runs_are_needless():
+    assert sum(len(workload.needless) for workload in WORKLOADS.values()) <= 15
 
 
 @pytest.mark.parametrize("seed", SEEDS)

@@ -240,6 +240,28 @@ def test_an_orderly_stop_ends_tasks_and_the_next_start_runs_them_again(own_clust
 
 
 @pytest.mark.once
+def test_a_task_that_ends_while_the_service_is_away_keeps_its_own_end(own_cluster, tmp_path, gate):
+    cluster = own_cluster("ended-away", ports=free_ports())
+    cluster.start()
+    cluster.lote("pool", "create", "p", "--nodes", "1", "--wait")
+    cluster.lote("submit", "--id", "away", "--shell", f"echo $$ >{tmp_path}/pid; {gate.wait}")
+    wait_for("the task", gate.waiting)
+    process = Path("/proc", (tmp_path / "pid").read_text().strip())
+
+    cluster.kill()
+    gate.open()
+    wait_for("its end", lambda: not process.exists())
+    restarted = time.time()
+    cluster.start()
+    cluster.lote("wait", "away")
+
+    task = sdk_module.load(cluster.endpoints).get_task("away", "1")
+    ended = task.execution_info.end_time.timestamp()
+    # The cluster's clock differs a little from this one, so the end only has to be nearer to the earlier event.
+    assert ended - restarted < task.state_transition_time.timestamp() - ended
+    cluster.stop()
+
+
 def test_tasks_run_on_while_the_service_is_away(own_cluster, tmp_path, gate):
     """A killed `lote up` finds its running tasks again; they are neither ended nor started a second time."""
     cluster = own_cluster("away", ports=free_ports())

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import shutil
+import os
+import random
 from dataclasses import dataclass
 from pathlib import Path
 
-import cloudpickle
 import pytest
+import remote_calls
 from lote_cluster import wait_for
-from manual import PROJECT
 from rig import names
 from rig.network import Network
 from rig.remote_site import RemoteSite, Workstation
@@ -20,6 +20,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
 #: The host names of the two sides.
 LOCAL = "workstation"
 REMOTE = "login"
+SEEDS = range(20 if os.environ.get("LOTE_SLOW") == "1" else 1)
 
 
 @dataclass(frozen=True)
@@ -123,11 +124,24 @@ def test_slurms_commands_name_a_remote_as_a_cluster(project):
 
 
 def test_python_calls_run_on_a_remote(project):
-    for package in (PROJECT / "deploy/python/lote", Path(cloudpickle.__file__).parent):
-        shutil.copytree(package, project.path / "packages" / package.name)
+    assert remote_calls.run(project.path, "gpu1", project.run) == {REMOTE}
 
-    program = "import lote, socket; print(lote.Executor(remote=['gpu1']).submit(socket.gethostname).result())"
-    assert project.run(f'PYTHONPATH=$PWD/packages python3 -c "{program}"').strip() == REMOTE
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_stage_on_a_remote_equals_a_fresh_local_run_after_any_edits(project, seed):
+    chance = random.Random(seed)
+    project.write("fit.py", "import os, model; print(model.K, os.getenv('STEPS'), *open('settings'))")
+    project.run("echo K = 0 | tee model.py >settings")
+    line = "python3 -B fit.py"
+    stage = f"lote make fit-{seed} --remote gpu1 --with . --store r --store-in ./out '{line} >r' 2>&1"
+
+    for _ in range(4):
+        # Few values, so that some edits undo earlier ones.
+        value = chance.randrange(3)
+        edits = [f"echo K = {value} >{path}" for path in ("model.py", "settings", "unrelated")]
+        chosen = "; ".join(chance.sample([*edits, f"export STEPS={value}"], 2))
+        said = project.run(f"{chosen}; {stage}; {line} | cmp - out/r; echo new >>notes; {stage}")
+        assert "could not observe" not in said and ", 0 to run" in said, said
 
 
 def test_a_schedule_reaches_a_remote_through_lote_run(project):

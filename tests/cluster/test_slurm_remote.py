@@ -8,6 +8,7 @@ import signal
 from pathlib import Path
 
 import pytest
+import remote_calls
 import slurm_trials
 from harness.promises import NOTHING_IS_LOST, promise
 from lote_cluster import wait_for
@@ -64,6 +65,11 @@ def test_the_commands_of_the_manual(queue):
     queue.workstation.type(add)
     queue.run(f"{sweep}\n{training}\nlote wait --all")
     wait_for("all results", lambda: len(list(queue.project.glob("*.ckpt"))) == 101, PATIENCE)
+
+
+def test_python_calls_run_in_allocations(queue):
+    queue.add_remote("-- -c 2")
+    assert remote_calls.run(queue.project, queue.name, queue.run) <= {"n1", "n2"}
 
 
 def test_options_that_cannot_work_are_refused_and_nothing_stays(queue):

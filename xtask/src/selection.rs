@@ -132,7 +132,8 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     // This test submits 31 stages.
     "test_console_pipeline.py::test_a_large_pipeline",
     // These tests each start a queue, and run a stage many times.
-    "test_observed_workloads.py",
+    "test_observed_workloads.py::test_the_other_workloads",
+    "test_observed_workloads.py::test_a_stage_equals_a_fresh_run",
     // This test submits a job more than 100 times.
     "test_current_results.py::test_a_job_is_resumed_every_night",
     // These tests each start a queue whose nodes are containers.
@@ -248,6 +249,8 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     "test_console_actions.py::test_the_cluster",
     "test_console_buttons.py::test_one_task_one_group",
     "test_console_buttons.py::test_two_users",
+    "test_console_buttons.py::test_files",
+    "test_console_buttons.py::test_tokens",
     "test_console_pipeline.py::test_five_stages",
 ];
 

@@ -14,6 +14,7 @@ tell hosts lote host list
 tell taskset run 'taskset 3 nproc' --cores 1
 tell memory run 'dd if=/dev/zero of=/dev/null bs=300M count=1' --memory 100M
 tell shm run 'dd if=/dev/zero of=/dev/shm/a bs=1M count=300; sleep 600' --memory 100M
+tell observed run 'dd if=/dev/zero of=/dev/null bs=300M count=1' --memory 100M --store r --store-in lote:observed
 tell next run 'dd if=/dev/zero of=/dev/null bs=60M count=1 2>/dev/null && echo fits' --memory 100M
 tell plain run "nproc; cat $group/memory.max $group/pids.max"
 
@@ -34,5 +35,13 @@ systemctl restart lote
 soon '[ -e /data/lote.env ]'
 tell restarted run 'taskset 3 nproc' --cores 1
 tell survived cat "/proc/$plain/comm"
+
+# With Yama's scope 1, an ordinary user may trace only descendants, and processes that allow it.
+echo 1 >/proc/sys/kernel/yama/ptrace_scope
+echo ann:x:1000:1000::/home/ann:/bin/sh >>/etc/passwd
+mkdir -p /home/ann; chown 1000 /home/ann
+stage="lote submit -n --id fit --resume --wait --store r --store-in lote:fit -- cp /home/ann/data r"
+tell yama su - ann -c "export LOTE_DATA_DIR=/home/ann/queue; lote up --detach; echo 1 >data; $stage; echo 2 >data; $stage"
+
 cat /data/*/*/keeper/keeper.log
 echo o >/proc/sysrq-trigger
