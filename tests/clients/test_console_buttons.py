@@ -320,6 +320,20 @@ def test_a_schedule_is_paused_resumed_ended_and_deleted(farm, page, tmp_path):
     assert "lote-files-" not in farm.lote("storage", "ls")
 
 
+def test_deleting_a_schedule_removes_only_the_uploads_of_its_owner(lab, people, visit):
+    anna, ben = people
+    anna.store("PUT", "/lote-files-hers?restype=container").expect(201)
+    job = {"poolInfo": {"poolId": "slots"}, "metadata": [{"name": "lote-files", "value": "lote-files-hers"}]}
+    plan = {"schedule": {"doNotRunUntil": "2099-01-01T00:00:00Z"}, "jobSpecification": job}
+    page = visit(link(lab))
+    page.on("dialog", lambda dialog: dialog.accept())
+
+    for owner, remains in [(ben, True), (anna, False)]:
+        owner.send("POST", "/jobschedules", {"id": owner.name, **plan}).expect(201)
+        press(settled(page, f"/schedules/{owner.name}"), "Delete …")
+        assert ("lote-files-hers" in lab.lote("storage", "ls")) == remains
+
+
 def test_files_folders_and_containers_are_deleted(farm, page, tmp_path):
     (tmp_path / "old").mkdir()
     for name in ("a", "ab", "old/a", "older"):

@@ -262,6 +262,7 @@ def test_a_task_that_ends_while_the_service_is_away_keeps_its_own_end(own_cluste
     cluster.stop()
 
 
+@pytest.mark.once
 def test_tasks_run_on_while_the_service_is_away(own_cluster, tmp_path, gate):
     """A killed `lote up` finds its running tasks again; they are neither ended nor started a second time."""
     cluster = own_cluster("away", ports=free_ports())

@@ -8,6 +8,7 @@ use lote_core::state::blobs::BlobAction;
 use lote_core::state::{Action, Cluster, JobRecord};
 use lote_types::model::files::file::FILES_PREFIX;
 use lote_types::model::{AccountId, FILES_METADATA, JobId, JobState, MetadataItem, ScheduleState};
+use lote_types::spec::JobSpec;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::time::Duration;
@@ -60,16 +61,20 @@ pub async fn run(engine: Engine, mut stop: watch::Receiver<bool>) {
     }
 }
 
-fn job_files_container(job: &JobRecord) -> Option<&str> {
-    files_container(&job.spec.metadata)
+/// The container with the files that the job's owner uploaded for it.
+pub fn uploaded_container<'a>(cluster: &Cluster, job: &'a JobRecord) -> Option<&'a str> {
+    uploaded_container_of_spec(cluster, job.account, &job.spec)
 }
 
-/// The container with the files that the job's owner uploaded for it. The owner is checked because
-/// a job's metadata can name any container.
-pub fn uploaded_container<'a>(cluster: &Cluster, job: &'a JobRecord) -> Option<&'a str> {
-    let name = job_files_container(job).filter(|name| name.starts_with(FILES_PREFIX))?;
-    let container = cluster.blobs().container(job.account, name).ok()?;
-    (container.owner() == cluster.exact_owner(job.key)).then_some(name)
+/// The owner is checked because a job's metadata can name any container.
+pub fn uploaded_container_of_spec<'a>(
+    cluster: &Cluster,
+    account: AccountId,
+    spec: &'a JobSpec,
+) -> Option<&'a str> {
+    let name = files_container(&spec.metadata).filter(|name| name.starts_with(FILES_PREFIX))?;
+    let container = cluster.blobs().container(account, name).ok()?;
+    (container.owner() == spec.owner()).then_some(name)
 }
 
 /// The container with the files that were sent with a job.
@@ -151,7 +156,7 @@ async fn containers_in_use(engine: &Engine, account: AccountId) -> BTreeSet<Stri
             for job in cluster.newest_jobs(account, are_over, cursor) {
                 cursor = Some(job.key);
                 if job.state != JobState::Deleting {
-                    in_use.extend(job_files_container(job).map(str::to_owned));
+                    in_use.extend(files_container(&job.spec.metadata).map(str::to_owned));
                 }
                 if budget.is_over() {
                     return ControlFlow::Continue(());

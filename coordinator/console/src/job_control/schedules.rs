@@ -7,15 +7,16 @@ use crate::job_status::specs::SpecRedaction;
 use crate::job_status::{job_labels, jobs};
 use crate::layout::{FormAction, HtmlPage, button};
 use crate::page_url::link;
-use lote_coordinator::actors::job_retention::delete_unused_containers;
+use lote_coordinator::actors::job_retention::{
+    delete_unused_containers, uploaded_container_of_spec,
+};
 use lote_coordinator::api::batch::access::AccessProperties;
 use lote_coordinator::api::batch::operations::Operation;
 use lote_coordinator::api::error::{Code, Error};
 use lote_coordinator::auth::rights::{Right, is_allowed};
 use lote_core::state::JobRecord;
 use lote_types::format::duration;
-use lote_types::model::files::file::FILES_PREFIX;
-use lote_types::model::{FILES_METADATA, JobId, Span, Timestamp};
+use lote_types::model::{JobId, ScheduleId, Span, Timestamp};
 use lote_types::parse::duration::Seconds;
 use maud::{Markup, html};
 use serde_json::{Value, json};
@@ -240,19 +241,15 @@ pub async fn perform_action(
 
 /// Deletes a schedule with the files that were sent with it.
 async fn delete(request: &PageRequest, id: &str) -> Result<ActionOutcome, Error> {
-    let schedule = request.perform(Operation::ScheduleGet, &[id], &Value::Null).await?;
-    let metadata = schedule["jobSpecification"]["metadata"].as_array().into_iter().flatten();
-    let named = metadata.filter(|item| item["name"] == FILES_METADATA);
-
-    // Metadata can name any container.
-    let is_own_upload = |name: &&str| {
-        name.starts_with(FILES_PREFIX) && request.has_container_right(Right::Change, name)
-    };
-    let containers = named.map(|item| text(&item["value"])).filter(is_own_upload);
-    let containers = containers.map(str::to_owned).collect();
+    let engine = &request.console.api.engine;
+    let account = request.visitor.caller.account;
+    let container = engine.read(|cluster| {
+        let key = cluster.schedule_by_id(account, &ScheduleId::new(id).ok()?)?;
+        let job = &cluster.schedule(key)?.spec.job;
+        uploaded_container_of_spec(cluster, account, job).map(str::to_owned)
+    });
 
     request.perform(Operation::ScheduleDelete, &[id], &Value::Null).await?;
-    let account = request.visitor.caller.account;
-    delete_unused_containers(&request.console.api.engine, account, containers).await?;
+    delete_unused_containers(engine, account, container.into_iter().collect()).await?;
     ActionOutcome::redirect("The schedule is being deleted.", link(&["schedules"]))
 }
