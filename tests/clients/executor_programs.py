@@ -84,6 +84,23 @@ RANDOM_NUMBERS = {
         print(list(pool.map(Simulation(7).double, range(3))))
         """,
     ),
+    "captured-generators-that-each-call-seeds": Program(
+        """
+        import numpy, random
+        plain, legacy = random.Random(0), numpy.random.RandomState(0)
+        def draw(seed):
+            plain.seed(seed)
+            legacy.seed(seed)
+            return plain.random(), legacy.rand(), legacy
+        """,
+        "print([(a, b, type(c), c.rand()) for a, b, c in pool.map(draw, [2, 1, 0])])",
+    ),
+    "captured-generator-that-is-seeded-too-late": Program(
+        "import numpy\nrng = numpy.random.RandomState(0)\ndef draw(seed): return rng.seed(rng.randint(99)) or rng.rand()",
+        COUNT_DRAWS,
+        refusal="captures the random generator `rng`",
+        remedy={"rng.randint(99)": "seed"},
+    ),
     "generator-of-a-module": Program(
         "from helper import draw",
         COUNT_DRAWS,

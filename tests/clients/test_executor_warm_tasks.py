@@ -13,6 +13,7 @@ from collections import Counter
 from concurrent import futures
 from functools import partial
 from pathlib import Path
+from textwrap import dedent
 
 import lote
 import pytest
@@ -21,7 +22,7 @@ from harness.promises import NOTHING_IS_LOST, RIGHTS_ARE_KEPT, promise
 from lote._channel import Channel
 from lote._ranges import format_ranges, parse_ranges
 from lote_cluster import wait_for
-from programs.called import Tally, after, counted, leave_traces
+from programs.called import Tally, after, change_and_restore, counted, surroundings
 
 pytestmark = pytest.mark.once
 cluster = pytest.fixture(cluster_for_calls, scope="module", name="cluster")
@@ -127,20 +128,127 @@ def test_only_the_call_that_raises_is_retried():
 def test_a_later_call_sees_only_modules_and_the_scripts_variables_of_earlier_calls():
     with lote.Executor() as pool:
         process = warm_up(pool)
-        pool.submit(leave_traces).result()
+        pool.submit(change_and_restore).result()
         seen = pool.submit(lambda: (os.getpid(), os.getcwd(), os.getenv("TRACE"), os.getenv("SET_BY_AN_IMPORT")))
         assert seen.result() == (process, os.getcwd(), None, "yes")
         assert set(pool.map(Tally().add, [1] * 50)) == {1}
 
 
+def test_a_set_up_that_runs_once_holds_for_the_calls_that_ask_for_it_and_for_no_others():
+    """Issue 173: the folder and the variable were restored, but the cache stayed."""
+    Path("work").mkdir()
+    needs = [True, True, False, False, True, True, False]
+    with lote.Executor(max_parallel=1) as pool:
+        seen = list(pool.map(surroundings, needs))
+    assert seen == [(f"{Path.cwd()}/work", "exact") if need else (os.getcwd(), None) for need in needs]
+
+
+#: `run` does what an executor and one warm task do with a call. The task is a process of its own, without a cluster.
+ONE_TASK = """
+import functools, logging, os, pickle, subprocess, sys, types
+from lote._executor import _run_call
+from lote._packer import Packer
+task = subprocess.Popen([sys.executable, "-c", '''
+import pickle, sys, types
+from lote._caller import Caller
+def serve(caller, pickle, sys):
+    while sys.stdin.buffer.peek():
+        pickle.dump((*caller.run(pickle.load(sys.stdin.buffer)), caller.is_spent), sys.stdout.buffer)
+        sys.stdout.flush()
+serve(Caller(types.SimpleNamespace(read_part=lambda part: getattr(part, "content", part)), b""), pickle, sys)
+'''], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+def run(function, *args):
+    call = Packer(None, set(), _run_call, function, is_shared=False).pack((args, {}), ())
+    pickle.dump(call.pickles, task.stdin)
+    task.stdin.flush()
+    has_raised, content, is_spent = pickle.load(task.stdout)
+    assert not has_raised
+    print("spent" if is_spent else pickle.loads(content), end=" ")
+"""
+CACHED_RATE = "@functools.cache\ndef table(): return RATE\n"
+CACHED_SET_UP = """
+MODE = None
+@functools.cache
+def set_up():
+    global MODE
+    MODE = "exact"
+def call(_=None): return set_up() or MODE
+"""
+#: Each program, and what it prints.
+CALLS_OF_ONE_TASK = {
+    "folder": ("run(os.chdir, '/')", "spent"),
+    "deleted-folder": ("os.mkdir('d'); run(lambda: (os.chdir('d'), os.rmdir('../d')))", "spent"),
+    "variable": ("run(lambda: os.environ.update(MODE='exact'))", "spent"),
+    "removed-variable": ("run(lambda: os.unsetenv('PATH'))", "spent"),
+    "same-variable": ("run(lambda: os.environ.update(PATH=os.environ['PATH']))", "None"),
+    "command-line": ("run(lambda: sys.argv.append('--fast'))", "spent"),
+    "path-and-level": (
+        """
+        run(lambda: sys.path.append("lib") or logging.getLogger().setLevel(5))
+        sys.path.append("new")
+        run(lambda: (sys.path[-2:], logging.getLogger().level))
+        """,
+        "None (['new', 'lib'], 5)",
+    ),
+    "cache": (f"{CACHED_RATE}for RATE in (1, 2): run(lambda: table())", "1 2"),
+    "cache-of-an-argument": (f"{CACHED_RATE}for RATE in (1, 2): run(lambda f: f(), table)", "1 2"),
+    "cache-that-is-current": (
+        f"{CACHED_RATE}for RATE in (1, 1): run(lambda: table() and table.cache_info().hits)",
+        "0 1",
+    ),
+    "cached-method": (
+        """
+        class Model:
+            @staticmethod
+            @functools.cache
+            def table(): return RATE
+        for RATE in (1, 2): run(Model().table)
+        """,
+        "1 2",
+    ),
+    "cached-set-up": (f"{CACHED_SET_UP}run(call); run(lambda: call())", "exact exact"),
+    "cached-set-up-and-an-argument": (
+        f"{CACHED_SET_UP}mode = lambda: MODE\nrun(mode); run(call, mode); run(call, mode)",
+        "None exact exact",
+    ),
+    "deleted-attribute": (
+        """
+        class Model: rate = 1
+        def rate(model): return getattr(model, "rate", None)
+        run(rate, Model()); del Model.rate; run(rate, Model())
+        """,
+        "1 None",
+    ),
+    "class-of-an-argument": (
+        """
+        class Model: pass
+        KINDS = set()
+        def count(model): return KINDS.add(type(model)) or len(KINDS)
+        run(count, Model()); run(count, Model())
+        """,
+        "1 1",
+    ),
+}
+
+
+@pytest.mark.parametrize("name", CALLS_OF_ONE_TASK)
+def test_what_passes_from_one_call_to_the_next(name):
+    """Issue 173: a cache and what it depends on stay together, or go together."""
+    program, expected = CALLS_OF_ONE_TASK[name]
+    Path("script.py").write_text(ONE_TASK + dedent(program))
+    assert subprocess.check_output([sys.executable, "script.py"], text=True).strip() == expected
+
+
 SCRIPT_THAT_CHANGES = """
-import lote, pickle
+import functools, lote, pickle
 RATE = MODEL = None
 def model():
     global MODEL
     MODEL = MODEL or print("loaded", file=open("loads", "a")) or 1
     return MODEL
-def rate(): return RATE
+@functools.cache
+def table(): return RATE
+def rate(): return table()
 def scaled(factor): return lambda: factor * RATE
 
 with lote.Executor() as pool:

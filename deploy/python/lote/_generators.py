@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import hashlib
 import importlib
 import os
@@ -18,6 +19,8 @@ SEED_REMEDY = "Pass a different seed to each call, and create the generator insi
 #: The modules whose functions, such as `seed`, are methods of one global generator.
 _GLOBAL_MODULES = ("random", "numpy.random")
 _TYPE_NAMES = {"numpy.random": ("Generator", "RandomState", "BitGenerator"), "torch": ("Generator",)}
+#: The methods that give a generator a state which does not depend on its earlier one.
+_SEEDING_METHODS = ("seed", "manual_seed", "setstate", "set_state")
 
 
 def types() -> tuple[type, ...]:
@@ -53,17 +56,64 @@ def state_of(generator: object) -> bytes:
     return hashlib.sha256(pickle.dumps(generator)).digest()
 
 
+def reduce_watchable(generator: Any) -> Any:
+    """Pickles a generator so that `_Watch` can replace the methods of its copy, which a type written in C forbids."""
+    kind = type(generator)
+    if hasattr(generator, "__dict__") or not any(hasattr(kind, method) for method in _SEEDING_METHODS):
+        return NotImplemented
+
+    _create, args, state = generator.__reduce__()
+    if hasattr(generator, "_bit_generator"):
+        args = (generator._bit_generator,)
+    return _create_watchable, (kind, args), state
+
+
+def _create_watchable(kind: type, args: tuple[object, ...]) -> object:
+    return _subclass_of(kind)(*args)
+
+
+@functools.cache
+def _subclass_of(kind: type) -> type:
+    return type(kind.__name__, (kind,), {})
+
+
 def refuse_draws(
     name: str, repeated: list[tuple[str, object]], function: Callable[..., Any], /, *args: Any, **kwargs: Any
 ) -> Any:
-    """Calls a function that has captured generators in the same state as an earlier call. It must not use them."""
-    states = [state_of(generator) for _, generator in repeated]
+    """Calls a function that has captured generators in the same state as an earlier call. It has to seed them first."""
+    watches = [(label, _Watch(generator)) for label, generator in repeated]
     result = function(*args, **kwargs)
 
-    for (label, generator), state in zip(repeated, states, strict=True):
-        if state_of(generator) != state:
+    for label, watch in watches:
+        watch.end()
+        if watch.has_drawn_from_captured_state():
             raise LoteError(
                 f"`{name}` captures the random generator {label}. Each call gets a copy of its state, so this call "
                 f"drew the same numbers as another. {SEED_REMEDY}"
             )
     return result
+
+
+class _Watch:
+    """Notes the state that a generator has when it is first seeded."""
+
+    def __init__(self, generator: object) -> None:
+        self._generator = generator
+        self._captured_state = state_of(generator)
+        self._state_before_seeding: bytes | None = None
+
+        self._methods = [method for method in _SEEDING_METHODS if hasattr(generator, method)]
+        for method in self._methods:
+            setattr(generator, method, functools.partial(self._seed, getattr(generator, method)))
+
+    def end(self) -> None:
+        while self._methods:
+            delattr(self._generator, self._methods.pop())
+
+    def has_drawn_from_captured_state(self) -> bool:
+        return self._captured_state not in (self._state_before_seeding, state_of(self._generator))
+
+    def _seed(self, method: Callable[..., object], /, *args: object, **kwargs: object) -> object:
+        self.end()
+        self._state_before_seeding = self._state_before_seeding or state_of(self._generator)
+        return method(*args, **kwargs)

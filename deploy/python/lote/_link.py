@@ -207,7 +207,7 @@ class Link:
         answered = 0
         busy_s = 0.0
         while self.unanswered:
-            outcomes, given_back, seconds, is_full = self._receive_report()
+            outcomes, given_back, seconds, is_spent = self._receive_report()
             self._release(given_back)
             for outcome in outcomes:
                 self._take_outcome(outcome)
@@ -216,7 +216,7 @@ class Link:
 
             answered += len(outcomes)
             busy_s += seconds
-            if is_full:
+            if is_spent:
                 self._retires_at = 0
 
         self._channel.stream.settimeout(_SHORT_CALL_S)

@@ -83,7 +83,8 @@ class Packer:
         if repeated := self._repeated_generators(shared, own):
             # The generators that are watched have to be the function's own, so all go into one pickle.
             watched = partial(_generators.refuse_draws, self.name, repeated, self._function)
-            return [shared[0], self._split((self._runner, None, [])), self._split((watched, arguments))]
+            own = self._split((watched, arguments), watched_generators=[generator for _, generator in repeated])
+            return [shared[0], self._split((self._runner, None, [])), own]
         return [*shared, own]
 
     @cached_property
@@ -127,9 +128,13 @@ class Packer:
             self._module_count = len(sys.modules)
 
     def _split(
-        self, value: object, suspects: Iterable[tuple[str, object]] = (), earlier: Iterable[Pickled] = ()
+        self,
+        value: object,
+        suspects: Iterable[tuple[str, object]] = (),
+        earlier: Iterable[Pickled] = (),
+        watched_generators: Iterable[object] = (),
     ) -> Pickled:
-        pickled = split(value, self.name, suspects, _definitions_in(earlier))
+        pickled = split(value, self.name, suspects, _definitions_in(earlier), watched_generators)
         for warning in _differences.of_call(self.name, pickled):
             self._command.warn(warning)
         return pickled

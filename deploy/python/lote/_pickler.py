@@ -26,7 +26,6 @@ _ALL_SPARES_BYTES_MAX = 2 * 1024 * 1024
 _BY_VALUE_LENGTH = 6
 #: Every pickle refers to functions of these, which are not the user's.
 _OWN_MODULES = ("lote._", "cloudpickle.")
-_CachedFunction = type(functools.cache(abs))
 
 BufferCallback = Callable[[pickle.PickleBuffer], bool]
 
@@ -48,7 +47,7 @@ class Pickler(cloudpickle.CloudPickler):  # type: ignore[misc]  # cloudpickle ha
             return _script.by_token, (_script.token_of(value),)
 
         kind = type(value)
-        if kind is _CachedFunction and not _is_importable(value):
+        if kind is _script.CachedFunction and not _is_importable(value):
             attributes = {name: item for name, item in vars(value).items() if name != "cache_parameters"}
             return _cached_function, (value.__wrapped__, value.cache_parameters()), attributes
         if kind is functools.cached_property:
@@ -66,7 +65,11 @@ class CallPickler(Pickler):
     """Pickles what travels from the caller to a task, and notes what it has met."""
 
     def __init__(
-        self, file: io.BytesIO, known: Iterable[object] = (), keeps_inline: BufferCallback | None = None
+        self,
+        file: io.BytesIO,
+        known: Iterable[object] = (),
+        keeps_inline: BufferCallback | None = None,
+        watched_generators: Iterable[object] = (),
     ) -> None:
         super().__init__(file, known, keeps_inline)
         #: The classes and functions that have got a token.
@@ -77,6 +80,7 @@ class CallPickler(Pickler):
 
         self._generator_types = _generators.types()
         self._global_generators = _generators.global_ones()
+        self._watched_generators = {id(generator) for generator in watched_generators}
         # cloudpickle would give the functions of each pickle globals of their own.
         self.globals_ref[id(_script.variables())] = _ScriptGlobals()
 
@@ -86,6 +90,8 @@ class CallPickler(Pickler):
             if id(value) in self._global_generators:
                 return _generators.global_one, (self._global_generators[id(value)],)
             self.copied_generators.append(value)
+            if id(value) in self._watched_generators:
+                return _generators.reduce_watchable(value)
         elif kind is object:
             for name, variable in list(_script.variables().items()):
                 if variable is value:
@@ -102,6 +108,9 @@ class CallPickler(Pickler):
         is_top_level = _script.top_level_name(value) is not None
         if kind is FunctionType:
             self.copied_functions.append(value)
+            if value.__globals__ is _script.variables():
+                create, args, state, *_, set_state = reduction
+                reduction = create, args, (set_state, state), None, None, _script.fill_function
             # A call may change the variables of a closure, so a result gets a copy of it.
             if not is_top_level:
                 return reduction
@@ -109,8 +118,8 @@ class CallPickler(Pickler):
         self.definitions.append(value)
         create, args, *content = reduction
         _keep_slots(value, create, args)
-        token = _script.token_of(value)
-        return _script.define, (token, value.__module__, value.__qualname__, is_top_level, create, args), *content
+        identity = _script.token_of(value), value.__module__, value.__qualname__, is_top_level
+        return _script.define, (*identity, tuple(vars(value)), create, args), *content
 
 
 class _SparePickler(CallPickler):
@@ -177,7 +186,7 @@ class _ScriptGlobals(dict[str, Any]):
 
 
 def _is_definition(value: object) -> bool:
-    return issubclass(type(value), (type, FunctionType, _CachedFunction))
+    return issubclass(type(value), (type, FunctionType, _script.CachedFunction))
 
 
 def _is_copied_definition(value: object, reduction: Any) -> bool:

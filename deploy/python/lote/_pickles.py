@@ -62,7 +62,13 @@ class Pickled:
     copied_generators: list[object]
 
 
-def split(value: object, name: str, suspects: Iterable[tuple[str, object]], known: Iterable[object] = ()) -> Pickled:
+def split(
+    value: object,
+    name: str,
+    suspects: Iterable[tuple[str, object]],
+    known: Iterable[object],
+    watched_generators: Iterable[object],
+) -> Pickled:
     """`known` has the definitions of the call's earlier pickles. An error names the first suspect that is at fault."""
     if plain := _dumps_plain(value):
         return Pickled((part_of(plain),), [], [], [], [])
@@ -78,7 +84,7 @@ def split(value: object, name: str, suspects: Iterable[tuple[str, object]], know
         return False
 
     file = io.BytesIO()
-    pickler = CallPickler(file, known, keeps_inline)
+    pickler = CallPickler(file, known, keeps_inline, watched_generators)
     try:
         pickler.dump(value)
     except Exception as error:
@@ -129,7 +135,7 @@ def dumps(outcome: object) -> bytes:
     from ._pickler import Pickler
 
     file = io.BytesIO()
-    Pickler(file, _script.received).dump(outcome)
+    Pickler(file, _script.received.values()).dump(outcome)
     return file.getvalue()
 
 

@@ -6,16 +6,21 @@ which are loaded only if something asks the module for them.
 
 Each such definition has a token, by which a result refers to it. Loading a copy of a class would overwrite the
 methods of the caller's own class.
+
+A pickle that brings a definition again also resets the global variables that it uses. So the definition has to lose
+what earlier calls have left in it, above all a cache.
 """
 
 from __future__ import annotations
 
+import functools
 import pickle
 import secrets
 import sys
 import threading
 import weakref
 from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass, field
 from importlib.machinery import ModuleSpec
 from types import ModuleType
 from typing import Any
@@ -24,13 +29,25 @@ from ._command import LoteError
 
 #: The pickle of each class and function of the script, or the reason why it has none.
 Spares = Mapping[str, bytes | str]
+CachedFunction = type(functools.cache(abs))
+
+
+@dataclass
+class _Load:
+    """What a pickle has brought so far."""
+
+    variables: set[str] = field(default_factory=set)
+    tokens: set[str] = field(default_factory=set)
+
 
 _definitions: weakref.WeakValueDictionary[str, Any] = weakref.WeakValueDictionary()
 _tokens: weakref.WeakKeyDictionary[Any, str] = weakref.WeakKeyDictionary()
 _loading = threading.RLock()
+#: The pickles that are being loaded. One may need a spare.
+_loads: list[_Load] = []
 
-#: The definitions that this task has got from its caller.
-received: list[object] = []
+#: The definitions that this task has got from its caller, by their tokens.
+received: dict[str, object] = {}
 #: The variables that spares have brought during the current call.
 _from_spares: set[str] = set()
 
@@ -86,13 +103,13 @@ def load(content: Any, buffers: Sequence[Any], kept: Collection[str]) -> tuple[A
     """Loads a pickle from the caller, and names the global variables that it has set. Those in `kept` stay."""
     with _loading:
         earlier = dict(variables())
+        _loads.append(_Load())
         try:
             value = pickle.loads(content, buffers=buffers)
         finally:
+            brought = _loads.pop().variables
             variables().update({name: earlier[name] for name in kept if name in earlier and not name.startswith("__")})
-
-        changed = (name for name, item in list(variables().items()) if name not in earlier or item is not earlier[name])
-        return value, {name for name in changed if not name.startswith("__")}
+        return value, {name for name in brought.difference(kept) if not name.startswith("__")}
 
 
 # Pickles call the following functions when they are loaded.
@@ -121,20 +138,42 @@ def function_globals(module_attributes: Mapping[str, Any]) -> dict[str, Any]:
     return variables()
 
 
+def fill_function(function: object, content: tuple[Callable[[object, Any], None], Any]) -> None:
+    """Lets cloudpickle fill a function of the script, which also sets the global variables that it uses."""
+    set_state, state = content
+    _attributes, slots = state
+    _loads[-1].variables.update(slots["__globals__"])
+    set_state(function, state)
+
+
 def define(
-    token: str, module: str, qualname: str, is_top_level: bool, create: Callable[..., Any], args: tuple[Any, ...]
+    token: str,
+    module: str,
+    qualname: str,
+    is_top_level: bool,
+    attributes: Collection[str],
+    create: Callable[..., Any],
+    args: tuple[Any, ...],
 ) -> object:
     """Creates a class or function, still without its content, so that this content can refer to it."""
     definition = _definitions.get(token)
-    if definition is None:
+    # The pickle of a recursive cached function defines it twice.
+    is_outdated = token not in _loads[-1].tokens
+    _loads[-1].tokens.add(token)
+
+    if definition is None or (is_outdated and type(definition) is CachedFunction):
         definition = create(*args)
         # cloudpickle drops the outer part of a nested class's name, and its old versions some classes' modules.
         definition.__module__ = module
         definition.__qualname__ = qualname
-        _definitions[token] = definition
+        _definitions[token] = received[token] = definition
         _tokens[definition] = token
-        received.append(definition)
+    elif is_outdated:
+        # A class keeps its identity, because modules and global variables may still hold its objects.
+        for name in vars(definition).keys() - {*attributes, "__dict__", "__weakref__"}:
+            delattr(definition, name)
 
     if is_top_level:
         variables()[qualname] = definition
+        _loads[-1].variables.add(qualname)
     return definition

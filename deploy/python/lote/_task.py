@@ -59,6 +59,8 @@ def main(folder: str, digest: str, task: str) -> None:
     del content
     if has_raised:
         sys.exit(RAISED_EXIT_CODE)
+    if caller.is_spent:
+        return
 
     with suppress(OSError):
         if listener and (channel := _accept(listener, files.key, began + _CONNECT_S)):
@@ -126,7 +128,7 @@ class _WarmTask:
         self._unstarted: deque[tuple[int, StoredCall | None]] = deque()
         self._unsent: list[Outcome] = []
         self._busy_s = 0.0
-        self._is_full = False
+        self._is_spent = False
 
     def serve(self) -> None:
         chunk = self._channel.receive()
@@ -146,7 +148,7 @@ class _WarmTask:
             timer.daemon = True
             timer.start()
 
-        while not self._is_full:
+        while not self._is_spent:
             with self._lock:
                 if not self._unstarted:
                     break
@@ -175,7 +177,8 @@ class _WarmTask:
         with self._lock:
             self._unsent.append(outcome)
             self._busy_s += time.monotonic() - began
-            self._is_full = self._manifest.limits_memory and _peak_kib() - self._first_peak_kib > _GROWTH_MAX_KIB
+            has_grown = self._manifest.limits_memory and _peak_kib() - self._first_peak_kib > _GROWTH_MAX_KIB
+            self._is_spent = has_grown or self._caller.is_spent
         # After a crash, this journal would arrive too late to keep the finished calls from running again.
         if _IS_IN_SNAPSHOT:
             self._report(gives_back=False)
@@ -187,7 +190,7 @@ class _WarmTask:
                 return
 
             try:
-                self._channel.send((self._unsent, given_back[::-1], self._busy_s, self._is_full))
+                self._channel.send((self._unsent, given_back[::-1], self._busy_s, self._is_spent))
             except OSError:
                 self._unstarted.clear()
                 self._channel.stream.close()

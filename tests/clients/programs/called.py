@@ -1,5 +1,6 @@
 """Functions for the tests of executors. They are apart from the tests, so that a task need not import pytest."""
 
+import functools
 import os
 import subprocess
 import threading
@@ -33,11 +34,26 @@ def counted(number, action=None):
     return os.environ["LOTE_ATTEMPT"]
 
 
-def leave_traces():
+def change_and_restore():
     import programs.sets_a_variable  # noqa: F401
 
-    os.environ["TRACE"] = "left"
+    folder = os.getcwd()
     os.chdir("/")
+    os.environ["TRACE"] = "left"
+    del os.environ["TRACE"]
+    os.chdir(folder)
+
+
+@functools.cache
+def set_up():
+    os.chdir("work")
+    os.environ["MODE"] = "exact"
+
+
+def surroundings(needs_set_up):
+    if needs_set_up:
+        set_up()
+    return os.getcwd(), os.getenv("MODE")
 
 
 def throw(kind, *args):
