@@ -65,6 +65,31 @@ def test_a_stage_that_lacked_a_file_is_not_current(ann):
     assert "looked for `config.ini`" in ann(stage % "", 1)
     assert "0 to run" in ann(stage % "--ignore config.ini")
 
+    assert "config.ini`" in ann("mkdir sub; cd sub; lote make above --store r 'cat ../config.ini >r || true'", 1)
+
+    ann("cd sub; lote make first --store a.n --store-in ./out 'echo 5 >a.n'")
+    stage = "cd sub; lote make sum --store r %s 'cat out/a.n >r || true'"
+    assert "--input ./FOLDER/" in ann(stage % "", 1)
+    ann(stage % "--input ./out/" + " && lote storage cp lote:sum/r r && grep 5 r")
+
+
+def test_a_stage_notices_edits_of_what_its_task_has_made(ann):
+    ann("lote up --detach; mkdir fit")
+    line = "mkdir -p ~/conf; [ -e ~/rate ] || echo 1 >~/rate; cat ~/rate ~/conf/* >r || true"
+    stage = f"cd fit; lote make fit --store r --store-in ./out '{line}'"
+    ann(stage)
+    assert "0 to run" in ann(stage)
+    assert "rate` has changed" in ann(f"echo 2 >~/rate; {stage}")
+    assert "bias` has appeared" in ann(f"echo 3 >~/conf/bias; {stage}")
+    assert ann("cat fit/out/r").split() == ["2", "3"]
+
+
+def test_a_variable_that_a_script_of_a_sweep_names_counts(ann):
+    ann("lote up --detach; mkdir scripts; echo 'echo $SEED' >scripts/a.sh")
+    stage = "lote make seeds --each scripts/ --store r 'sh {} >r'"
+    ann(f"SEED=1 {stage}")
+    assert "the variable SEED has changed" in ann(f"SEED=2 {stage}")
+
 
 def test_a_later_stage_notices_what_an_earlier_one_has_read(ann):
     ann("lote up --detach; echo old >~/data; lote make first --store a 'cat ~/data >a'")
@@ -137,6 +162,17 @@ def test_an_observed_task_is_cancelled_gracefully_and_outlives_its_worker(ann):
     assert ann("cat ~/started").split() == ["first", "second"]
     assert "0 to run" in ann(second)
     assert "data` has changed" in ann(f"echo new >~/data; {second.replace('--resume', '--resume --dry-run')}")
+
+
+def test_a_killed_tracer_neither_blinds_a_stage_nor_cuts_its_result(ann):
+    ann("lote up --detach; mkdir fit; echo old >~/data")
+    kill_tracer = "kill -KILL $(grep TracerPid /proc/self/status | cut -f2)"
+    stage = f"cd fit; lote make once --store r 'mkdir ~/killed && {kill_tracer}; cat ~/data >r'"
+    assert "could not observe" not in ann(stage)
+    assert "data` has changed" in ann(f"echo new >~/data; {stage}")
+
+    writer = f"(echo begun; while kill -0 $$; do :; done; {kill_tracer}; echo ended) >r &"
+    assert "its tracer has ended" in ann(f"cd fit; lote make cut --store r '{writer}'", 1)
 
 
 def test_a_machine_that_forbids_tracing_runs_its_stages_unobserved(ann):

@@ -7,8 +7,9 @@ mod code;
 mod paths;
 #[cfg(test)]
 mod tests;
+mod written;
 
-use crate::list::{Fact, FileContent, FileStamp, ListPart};
+use crate::list::{FileContent, FileStamp, ListPart};
 use crate::project::ProjectFiles;
 use crate::{disk, variables};
 use code::{CodeSearch, Question, Suspects};
@@ -33,6 +34,8 @@ pub enum Change {
     Program(PathBuf),
     /// The task was not observed, and the project or a program that the command names has changed.
     Sent,
+    /// The task was not observed, but may be now.
+    Unobserved,
     /// The list itself is missing or damaged.
     Lost,
 }
@@ -73,13 +76,15 @@ pub trait LocalFiles {
     /// The text in which names are searched. It is empty for a large file that is no code.
     fn text(&mut self, path: &Path) -> Vec<u8>;
 
-    /// Whether Lote delivers results into this folder.
-    fn has_results(&mut self, folder: &Path) -> bool;
+    /// The stage that delivers its results into this folder, in lower case.
+    fn delivering_stage(&mut self, folder: &Path) -> Option<String>;
 }
 
 /// Where a stage is compared.
 #[derive(Debug, Default)]
 pub struct Surroundings {
+    /// The stage's name, in lower case.
+    pub stage: String,
     /// The folder from which the stage is submitted.
     pub folder: PathBuf,
     /// The folders of `--with`.
@@ -93,6 +98,38 @@ pub struct Surroundings {
     pub site: Digest,
     /// The ids by which workers know this machine.
     pub machines: Vec<String>,
+}
+
+impl Surroundings {
+    /// Returns the rest of a path that is in one of these folders, which other programs use too.
+    /// The user's own folder may be in one of them, together with its data.
+    fn below_shared<'p>(
+        &self,
+        tops: impl IntoIterator<Item = impl AsRef<Path>>,
+        path: &'p Path,
+    ) -> Option<&'p Path> {
+        tops.into_iter().find_map(|top| {
+            let below = path.strip_prefix(&top).ok()?;
+            let own = self.folder.strip_prefix(&top).ok().map(|own| own.iter().next());
+            let is_own = own.is_some_and(|first| first.is_none() || first == below.iter().next());
+            (!is_own).then_some(below)
+        })
+    }
+
+    fn is_in_cache(&self, path: &Path) -> bool {
+        self.below_shared(&self.cache_folder, path).is_some()
+    }
+
+    /// How many names of the path follow a temporary folder; `None` if it is in none.
+    fn temporary_depth(&self, path: &Path) -> Option<usize> {
+        self.below_shared(&self.temporary_folders, path).map(|below| below.iter().count())
+    }
+
+    /// Whether the path is hidden in the home folder, where programs keep settings and state.
+    fn is_hidden_in_home(&self, path: &Path) -> bool {
+        let below = self.home.as_ref().and_then(|home| path.strip_prefix(home).ok());
+        below.is_some_and(|below| below.as_os_str().as_encoded_bytes().starts_with(b"."))
+    }
 }
 
 /// What only the command that submits a stage knows about it.
@@ -111,6 +148,8 @@ pub struct StageCommand {
     pub search_path: String,
     /// See [`Blindness::sent`](crate::list::Blindness::sent).
     pub sent: Digest,
+    /// Whether the command has run the outdated tasks already.
+    pub has_run: bool,
 }
 
 #[derive(Debug, Default)]
@@ -159,10 +198,9 @@ pub fn compare(
     command: Option<&StageCommand>,
     files: &mut dyn LocalFiles,
 ) -> Comparison {
-    let entries = parts.values().flat_map(|part| &part.entries);
-    let written = entries.filter(|entry| entry.fact == Fact::Written).map(|it| it.path.as_slice());
     let project = command.map(|command| &command.project);
-    let paths = PathComparison { surroundings, project, written: written.collect() };
+    let written = written::find_own_paths(parts, surroundings, files);
+    let paths = PathComparison { surroundings, project, written };
 
     let mut findings = BTreeMap::new();
     for (digest, part) in parts {
@@ -198,8 +236,12 @@ fn judge_variables(
     findings: &mut PartFindings,
 ) {
     let PartFindings { change, suspects } = findings;
-    if part.blindness.as_ref().is_some_and(|blindness| blindness.sent != command.sent) {
-        change.get_or_insert(Change::Sent);
+    if let Some(blindness) = &part.blindness {
+        if blindness.sent != command.sent {
+            change.get_or_insert(Change::Sent);
+        } else if blindness.is_temporary && !command.has_run {
+            change.get_or_insert(Change::Unobserved);
+        }
     }
 
     let names: BTreeSet<&String> = part.variables.keys().chain(command.variables.keys()).collect();
@@ -213,6 +255,8 @@ fn judge_variables(
         if name == "PATH" {
             *change =
                 change.take().or_else(|| find_other_program(part, surroundings, command, files));
+        } else if variables::may_describe_terminal(name) {
+            suspects.add(Question::UserVariable, name, variable);
         } else if variables::always_counts(name) || part.blindness.is_some() {
             change.get_or_insert(variable);
         } else {

@@ -36,11 +36,14 @@ pub struct Blindness {
     pub reason: String,
     /// Covers the project, and the programs that the command names.
     pub sent: Digest,
+    /// Whether the obstacle goes away by itself, so that the next command should try again.
+    pub is_temporary: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    /// It has no links in it, and is relative only for [`Place::Task`].
+    /// It has no links in it, and is relative only for [`Place::Task`]. Only a path that was
+    /// missing there may begin with `..`.
     pub path: Vec<u8>,
     pub place: Place,
     pub fact: Fact,
@@ -70,14 +73,16 @@ pub enum Fact {
     /// Code of the system. It is not compared, but searched for the names of variables.
     Library,
     Listing(Listing),
-    /// A listing of a task's folder that has no project beneath it. It has only the endings of the
-    /// names, or the Python modules for an import, so that tasks with other inputs share the list.
+    /// A listing of a task's folder, with its inputs. It has only the endings of the names, or the
+    /// Python modules for an import, so that tasks with other inputs share the list.
     ScratchListing(Listing),
     /// Stands for all files of a folder, in a list that has too many paths.
     Summary(Digest),
     Written,
     /// Something in the task's folder or project. The worker replaces this by what was sent.
     Present,
+    /// A file that the task has both read and written, as it has left it. `None` if it is gone.
+    Updated(Option<FileStamp>),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

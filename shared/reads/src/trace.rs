@@ -20,6 +20,10 @@ pub enum Trace {
     },
     /// The task could not be observed, for this reason.
     Blind(String),
+    /// Like [`Trace::Blind`], for a reason that goes away by itself.
+    BlindForNow(String),
+    /// The task would behave differently under the tracer, which has therefore killed it.
+    Conflict,
 }
 
 /// What the worker knows about a task whose trace it reads.
@@ -58,10 +62,17 @@ impl Trace {
         let mut own =
             ListPart { site: common.site, machine: common.machine.clone(), ..ListPart::default() };
 
+        let blind =
+            |reason, is_temporary| Some(Blindness { reason, sent: task.sent, is_temporary });
         match self {
-            Trace::Blind(reason) => common.blindness = Some(Blindness { reason, sent: task.sent }),
+            Trace::Blind(reason) => common.blindness = blind(reason, false),
+            Trace::BlindForNow(reason) => common.blindness = blind(reason, true),
+            Trace::Conflict => common.blindness = blind("it starts a debugger".to_owned(), false),
             Trace::Observed { entries, commands } => {
-                let entries = entries.into_iter().filter_map(|entry| task.complete(entry));
+                let entries = entries.into_iter().flat_map(|entry| {
+                    let generalized = task.generalize_listing(&entry);
+                    task.complete(entry).into_iter().chain(generalized)
+                });
                 (common.entries, own.entries) = entries.partition(Entry::is_installed);
                 common.commands = commands;
             }
@@ -77,8 +88,7 @@ impl TracedTask<'_> {
             return Some(entry);
         }
         if entry.place == Place::Task && !self.is_in_project {
-            let Fact::Listing(listing) = &entry.fact else { return None };
-            return Some(Entry { fact: Fact::ScratchListing(generalize(listing)), ..entry });
+            return None;
         }
 
         let path = self.project.trees.first()?.0.join(as_path(&entry.path));
@@ -91,17 +101,24 @@ impl TracedTask<'_> {
         };
         Some(Entry { fact, ..entry })
     }
-}
 
-/// See [`Fact::ScratchListing`].
-fn generalize(listing: &Listing) -> Listing {
-    let names = listing.names.iter().map(Vec::as_slice);
-    let kept: BTreeSet<&[u8]> = if listing.is_import {
-        names.filter(|name| name.ends_with(b".py")).collect()
-    } else {
-        names.filter_map(ending).collect()
-    };
-    Listing { names: kept.into_iter().map(<[u8]>::to_vec).collect(), is_import: listing.is_import }
+    /// See [`Fact::ScratchListing`]. A project needs it too, because it leaves some files out.
+    fn generalize_listing(&self, entry: &Entry) -> Option<Entry> {
+        let Fact::Listing(Listing { names, is_import }) = &entry.fact else { return None };
+        if entry.place != Place::Task || (*is_import && self.is_in_project) {
+            return None;
+        }
+
+        let names = names.iter().map(Vec::as_slice);
+        let kept: BTreeSet<&[u8]> = if *is_import {
+            names.filter(|name| name.ends_with(b".py")).collect()
+        } else {
+            names.filter_map(ending).collect()
+        };
+        let names = kept.into_iter().map(<[u8]>::to_vec).collect();
+        let fact = Fact::ScratchListing(Listing { names, is_import: *is_import });
+        Some(Entry { path: entry.path.clone(), place: entry.place, fact })
+    }
 }
 
 #[cfg(test)]
@@ -147,7 +164,12 @@ mod tests {
         let trees = vec![("/p".into(), TreeIndex { entries, ..TreeIndex::default() })];
         assert_eq!(
             own_facts(&ProjectFiles { trees }, &seen),
-            [Fact::Link(b"x".to_vec()), Fact::Listing(listing("fit.py")), Fact::Missing]
+            [
+                Fact::Link(b"x".to_vec()),
+                Fact::Listing(listing("fit.py")),
+                Fact::ScratchListing(listing(".csv .py")),
+                Fact::Missing
+            ]
         );
     }
 

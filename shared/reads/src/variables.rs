@@ -3,14 +3,12 @@
 use lote_types::model::files::result_stamp::Digest;
 
 /// These differ between two logins of the same user.
-const SESSION_NAMES: [&str; 24] = [
+const SESSION_NAMES: [&str; 21] = [
     "_",
     "COLORTERM",
-    "COLUMNS",
     "DISPLAY",
     "EDITOR",
     "HOSTNAME",
-    "LINES",
     "LOGNAME",
     "LS_COLORS",
     "MAIL",
@@ -26,7 +24,6 @@ const SESSION_NAMES: [&str; 24] = [
     "TMPDIR",
     "USER",
     "VISUAL",
-    "WINDOW",
     "XAUTHORITY",
 ];
 const SESSION_PREFIXES: [&str; 15] = [
@@ -46,7 +43,11 @@ const SESSION_PREFIXES: [&str; 15] = [
     "XDG_SESSION",
     "XDG_VT",
 ];
+/// Terminals set these, but users also choose them for their own parameters.
+const TERMINAL_NAMES: [&str; 3] = ["COLUMNS", "LINES", "WINDOW"];
 const SECRET_SUFFIXES: [&str; 5] = ["TOKEN", "SECRET", "PASSWORD", "API_KEY", "ACCESS_KEY"];
+/// These name the special tokens of a language model, as in `EOS_TOKEN`.
+const MODEL_TOKENS: [&str; 8] = ["BOS", "CLS", "EOS", "MASK", "PAD", "SEP", "STOP", "UNK"];
 
 /// The digest of a variable in a list. Only the job's owner and its workers know the salt.
 pub fn digest(salt: Digest, name: &str, value: &str) -> Digest {
@@ -55,7 +56,9 @@ pub fn digest(salt: Digest, name: &str, value: &str) -> Digest {
 
 pub fn is_secret(name: &str) -> bool {
     let name = name.to_ascii_uppercase();
-    SECRET_SUFFIXES.iter().any(|suffix| name.ends_with(suffix))
+    let kind = name.strip_suffix("_TOKEN").and_then(|start| start.rsplit('_').next());
+    let is_of_model = kind.is_some_and(|kind| MODEL_TOKENS.contains(&kind));
+    !is_of_model && SECRET_SUFFIXES.iter().any(|suffix| name.ends_with(suffix))
 }
 
 /// Whether another value of this variable may give other results.
@@ -70,6 +73,11 @@ pub fn may_count(name: &str) -> bool {
 
 pub fn is_locale(name: &str) -> bool {
     (matches!(name, "LANG" | "LANGUAGE") || name.starts_with("LC_")) && may_count(name)
+}
+
+/// Libraries read these only to lay out their messages.
+pub(crate) fn may_describe_terminal(name: &str) -> bool {
+    TERMINAL_NAMES.contains(&name)
 }
 
 /// The C library reads these for every program.
@@ -96,7 +104,7 @@ mod tests {
         for name in ["HF_TOKEN", "AWS_SECRET_ACCESS_KEY", "PGPASSWORD", "npm_authToken", "SECRET"] {
             assert!(is_secret(name), "{name}");
         }
-        for name in ["TOKENIZERS_PARALLELISM", "AWS_ACCESS_KEY_ID", "MAX_TOKENS", "PATH"] {
+        for name in ["TOKENIZERS_PARALLELISM", "AWS_ACCESS_KEY_ID", "MAX_TOKENS", "LM_EOS_TOKEN"] {
             assert!(!is_secret(name), "{name}");
         }
     }

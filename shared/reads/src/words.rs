@@ -55,9 +55,22 @@ pub fn find<'w>(text: &[u8], words: &[&'w str], edges: Edges) -> Option<&'w str>
     None
 }
 
+/// Finds one of these identifiers outside the lines that are comments in a script.
+pub fn find_in_statements<'w>(text: &[u8], words: &[&'w str]) -> Option<&'w str> {
+    let lines = text.split(|byte| *byte == b'\n');
+    let mut statements = lines.filter(|line| !line.trim_ascii_start().starts_with(b"#"));
+    statements.find_map(|line| find(line, words, Edges::Identifier))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_comment_is_no_statement() {
+        let script = b"  # Not in HOME.\necho $RATE";
+        assert_eq!(find_in_statements(script, &["HOME", "RATE"]), Some("RATE"));
+    }
 
     #[test]
     fn the_edges_decide() {

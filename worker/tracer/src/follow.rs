@@ -22,6 +22,7 @@ const LOOKS_BEFORE_IMPORT: u8 = 3;
 pub struct Follower {
     task: pid_t,
     recorder: Recorder,
+    /// The threads that have not exited.
     threads: BTreeMap<pid_t, RecentCalls>,
     /// Whether the filter keeps set-ID programs from privileges that they would otherwise get.
     loses_privileges: bool,
@@ -30,6 +31,8 @@ pub struct Follower {
     blindness: Option<&'static str>,
     /// Whether the task's first process has exited.
     has_ended: bool,
+    /// Whether the background processes have been asked to stop since then.
+    is_stopping: bool,
 }
 
 /// What a thread has done last, by which Python's import is recognised.
@@ -74,6 +77,7 @@ impl Follower {
             has_seen_call: false,
             blindness: None,
             has_ended: false,
+            is_stopping: false,
         }
     }
 
@@ -82,24 +86,29 @@ impl Follower {
         let mut saved = None;
         while let Some((thread, event)) = sys::next_event() {
             match self.on_event(thread, event) {
-                Err(Obstacle::Conflict) if !self.has_ended => return,
+                Err(Obstacle::Conflict) if !self.has_ended => {
+                    let _ = write_trace(output, &Trace::Conflict);
+                    return;
+                }
                 Err(Obstacle::Conflict) => self.blindness = Some("it starts a debugger"),
                 Err(Obstacle::Hidden(reason)) => _ = self.blindness.get_or_insert(reason),
                 Err(Obstacle::Harmless) | Ok(()) => {}
             }
 
-            // Any background process may be the last one, and the keeper may end it by a signal.
             let version = Some((self.recorder.version, self.blindness));
-            if self.has_ended
-                && matches!(event, Event::Exited | Event::Signal(_))
-                && saved != version
-            {
+            let is_over = self.has_ended && (self.threads.is_empty() || self.is_stopping);
+            if is_over && matches!(event, Event::Exited | Event::Signal(_)) && saved != version {
                 if write_trace(output, &self.trace()).is_err() {
                     return;
                 }
                 saved = version;
             }
             sys::resume(thread, event);
+        }
+
+        // A thread that executes a program gives up its id without an exit.
+        if saved.is_none() {
+            let _ = write_trace(output, &self.trace());
         }
     }
 
@@ -118,14 +127,17 @@ impl Follower {
             Event::Call => self.on_call(thread, &sys::read_call(thread)?)?,
             // This is the interpreter of a script.
             Event::Executed => {
-                self.threads.remove(&thread);
+                self.threads.insert(thread, RecentCalls::default());
                 self.recorder.read(thread, &read_link(thread, "exe")?, Access::Execute);
             }
             Event::Exited => {
                 self.threads.remove(&thread);
                 self.has_ended |= thread == self.task;
             }
-            Event::Signal(_) | Event::Suspended | Event::Other => {}
+            Event::Signal(signal) => self.is_stopping |= self.has_ended && signal == libc::SIGTERM,
+            // Each new thread begins with such a stop.
+            Event::Other => _ = self.threads.entry(thread).or_default(),
+            Event::Suspended => {}
         }
         Ok(())
     }
@@ -200,9 +212,13 @@ impl Follower {
         let access = if flags & libc::O_NOFOLLOW == 0 { Access::Look } else { Access::Link };
         let opens_content = flags & (libc::O_DIRECTORY | libc::O_PATH) == 0;
         let empties = opens_content && flags & libc::O_TRUNC != 0;
-        let is_missing = !empties && self.recorder.read(thread, &path, access);
-
         let only_writes = opens_content && flags & 0b11 == libc::O_WRONLY;
+        let is_missing = if opens_content && !empties && !only_writes {
+            self.recorder.read_content(thread, &path, access)
+        } else {
+            !empties && self.recorder.read(thread, &path, access)
+        };
+
         if empties || only_writes || (is_missing && flags & libc::O_CREAT != 0) {
             self.recorder.write(thread, &path, access);
         }

@@ -6,8 +6,9 @@
 //! ```
 //!
 //! The tracer is the task's sibling, so the keeper still gets the task's own signals and exit code.
-//! It writes a [`Trace`] before the keeper learns of the exit. Until then the file is empty, and
-//! the tracer's death kills the task. So an empty file always means that the task has to run again.
+//! It writes a [`Trace`] before the keeper learns of the last exit, or when the keeper stops the
+//! background processes. Until then the file is empty, and the tracer's death kills them all. So an
+//! empty file always means that the task has to run again.
 
 mod calls;
 mod follow;
@@ -16,6 +17,7 @@ mod recorder;
 mod sys;
 
 use lote_reads::trace::Trace;
+use rustix::fs::FallocateFlags;
 use serde::{Deserialize, Serialize};
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -35,6 +37,8 @@ pub const OWN_PROGRAM: &str = "/proc/self/exe";
 /// The exit codes of a shell for a program that cannot be executed, or does not exist.
 const CANNOT_RUN: u8 = 126;
 const NOT_FOUND: u8 = 127;
+/// Room for most traces, which is taken at the start in case the disk fills up.
+const RESERVED_BYTES: u64 = 256 << 10;
 
 /// A keeper outlives an upgrade, so its program may get these from a later worker.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -92,7 +96,9 @@ pub fn run(arguments: &[OsString]) -> ExitCode {
 }
 
 fn start_tracer(settings: &TraceSettings) -> io::Result<()> {
-    open_trace(&settings.output)?;
+    let output = open_trace(&settings.output)?;
+    let _ = rustix::fs::fallocate(output, FallocateFlags::KEEP_SIZE, 0, RESERVED_BYTES);
+
     let task = rustix::process::getpid().as_raw_nonzero().get();
     let loses_privileges =
         !rustix::process::geteuid().is_root() && !rustix::thread::no_new_privs()?;
@@ -145,8 +151,8 @@ pub fn find_obstacle() -> Option<String> {
     };
     match try_tracing() {
         Ok(Some(Trace::Observed { .. })) => None,
-        Ok(Some(Trace::Blind(reason))) => Some(reason),
-        Ok(None) => Some("the tracer was killed".to_owned()),
+        Ok(Some(Trace::Blind(reason) | Trace::BlindForNow(reason))) => Some(reason),
+        Ok(None | Some(Trace::Conflict)) => Some("the tracer was killed".to_owned()),
         Err(error) => Some(format!("the tracer could not be started: {error}")),
     }
 }

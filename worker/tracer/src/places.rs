@@ -1,6 +1,7 @@
 //! Sorts paths by whose files they are.
 
 use crate::TraceSettings;
+use lote_shared::snapshots::index::split;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
@@ -97,6 +98,20 @@ impl Places {
             Some((area, _)) => Some((area?, path)),
             None => Some((Area::Machine, path)),
         }
+    }
+
+    /// Returns a path next to the task's folder or its parent, as one that begins with `..`. The
+    /// task may have meant what is next to the user's folder.
+    pub fn near_task(&self, path: &[u8]) -> Option<Vec<u8>> {
+        let task_folder = self.task_folder.as_ref()?;
+        if below(path, task_folder).is_some() {
+            return None;
+        }
+
+        let (parent, _) = split(task_folder);
+        let (grandparent, _) = split(parent);
+        let levels = [(parent, "../"), (grandparent, "../../")];
+        levels.iter().find_map(|(top, start)| Some([start.as_bytes(), below(path, top)?].concat()))
     }
 
     pub fn is_temporary(&self, path: &[u8]) -> bool {

@@ -35,11 +35,19 @@ pub struct Recorder {
     facts: BTreeMap<Vec<u8>, (Place, Fact)>,
     listings: BTreeMap<Vec<u8>, (Place, Listing)>,
     summaries: BTreeMap<Vec<u8>, (Place, Fact)>,
-    /// Each has whether it is outside the task's folder and project.
-    written: BTreeMap<Vec<u8>, bool>,
+    written: BTreeMap<Vec<u8>, WrittenPath>,
+    /// The files among `facts` that the task has opened to read them.
+    opened: BTreeSet<Vec<u8>>,
     commands: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
     /// Grows whenever the trace may have changed.
     pub version: u64,
+}
+
+struct WrittenPath {
+    /// Whether it is outside the task's folder and project.
+    is_outside: bool,
+    /// What was there before the first write.
+    before: Found,
 }
 
 impl Recorder {
@@ -52,6 +60,7 @@ impl Recorder {
             listings: BTreeMap::new(),
             summaries: BTreeMap::new(),
             written: BTreeMap::new(),
+            opened: BTreeSet::new(),
             commands: BTreeMap::new(),
             version: 0,
         }
@@ -66,6 +75,20 @@ impl Recorder {
         is_missing
     }
 
+    /// Like [`Recorder::read`], for a file whose bytes the task may read.
+    pub fn read_content(&mut self, thread: pid_t, path: &[u8], access: Access) -> bool {
+        self.note_command(path);
+        let (real, found) = self.resolve(thread, path, access);
+        let is_missing = found == Found::Missing;
+        self.note(&real, found, access);
+
+        // A file that the task has overwritten without a look has no fact, and is no input.
+        if self.facts.contains_key(&real) && self.opened.insert(real) {
+            self.version += 1;
+        }
+        is_missing
+    }
+
     /// Notes a name that the task creates, empties or removes. The call may yet fail.
     pub fn write(&mut self, thread: pid_t, path: &[u8], access: Access) {
         let (real, found) = self.resolve(thread, path, access);
@@ -77,14 +100,19 @@ impl Recorder {
             }
         }
 
-        let Some((area, listed)) = self.places.classify(&real) else { return };
+        let Some((area, listed)) = self.places.classify(&real) else {
+            if let Some(near) = self.places.near_task(&real) {
+                self.version += u64::from(self.facts.remove(&near).is_some());
+            }
+            return;
+        };
         if area != Area::System && found != Found::Other && !self.written.contains_key(listed) {
             // `mkdir -p` of an empty folder must not hide what the user puts there later.
             let is_outside = area == Area::Machine;
             if found == Found::Folder && is_outside && !self.listings.contains_key(listed) {
                 return;
             }
-            self.written.insert(listed.to_vec(), is_outside);
+            self.written.insert(listed.to_vec(), WrittenPath { is_outside, before: found });
             self.version += 1;
         }
     }
@@ -113,8 +141,7 @@ impl Recorder {
     /// `folder` has no links in it.
     pub fn list(&mut self, folder: &[u8], is_import: bool) {
         let Some((area, listed)) = self.places.classify(folder) else { return };
-        let is_own = area == Area::Machine && self.is_own(area, listed);
-        if area == Area::System || is_own || !folder.starts_with(b"/") {
+        if area == Area::System || !folder.starts_with(b"/") {
             return;
         }
         if self.listings.get(listed).is_some_and(|(_, known)| is_import || !known.is_import) {
@@ -135,8 +162,7 @@ impl Recorder {
         };
 
         for (path, (place, fact)) in self.facts.iter().chain(&self.summaries) {
-            // A project's file may have been read before the task replaced it.
-            if *fact == Fact::Present || !self.written.contains_key(path) {
+            if self.is_input(path, fact) {
                 add(path, *place, fact.clone());
             }
         }
@@ -147,19 +173,61 @@ impl Recorder {
             // A file that the task makes later is not one that it lacks.
             if *place == Place::Task {
                 names.extend(self.written_names(path));
+            } else if path.starts_with(b"/")
+                && (self.has_written(path) || self.is_in_own_folder(path))
+            {
+                // What others add to the task's own folder later may be meant for it.
+                let Ok(last_names) = disk::list(as_path(path)) else { continue };
+                names = last_names;
             }
             add(path, *place, Fact::Listing(Listing { names, is_import }));
         }
 
-        let outside = self.written.iter().filter(|(_, is_outside)| **is_outside);
-        let is_gone = |path: &[u8]| as_path(path).symlink_metadata().is_err();
-        // Temporary names would give each task a list of its own.
-        let lasting =
-            outside.filter(|(path, _)| !(self.places.is_temporary(path) && is_gone(path)));
-        for (path, _) in lasting.take(self.paths_max) {
-            add(path, Place::Machine, Fact::Written);
+        let outside = self.written.iter().filter(|(_, written)| written.is_outside);
+        let outcomes = outside.filter_map(|(path, _)| Some((path, self.outcome_of_write(path)?)));
+        for (path, fact) in outcomes.take(self.paths_max) {
+            add(path, Place::Machine, fact);
         }
         Trace::Observed { entries, commands: self.commands.clone() }
+    }
+
+    /// Whether a fact is about the task's surroundings, and not about its own work.
+    fn is_input(&self, path: &[u8], fact: &Fact) -> bool {
+        match fact {
+            // A project's file may have been read before the task replaced it.
+            Fact::Present => true,
+            _ if self.has_written(path) => false,
+            Fact::Missing if self.is_in_own_folder(path) => {
+                let is_in_lasting_folder = parents(path)
+                    .filter(|parent| self.written.contains_key(*parent))
+                    .all(|parent| disk::look(as_path(parent)) == Found::Folder);
+                is_in_lasting_folder && disk::look(as_path(path)) == Found::Missing
+            }
+            _ => true,
+        }
+    }
+
+    /// A call that has failed, such as `mkdir` of a link, has written nothing.
+    fn has_written(&self, path: &[u8]) -> bool {
+        let Some(WrittenPath { is_outside, before }) = self.written.get(path) else { return false };
+        let was_used = match before {
+            Found::File(_) => self.opened.contains(path),
+            Found::Link(_) => self.facts.contains_key(path),
+            _ => false,
+        };
+        !(*is_outside && was_used && disk::look(as_path(path)) == *before)
+    }
+
+    fn outcome_of_write(&self, path: &[u8]) -> Option<Fact> {
+        let was_read = self.opened.contains(path);
+        match disk::look(as_path(path)) {
+            _ if !self.has_written(path) => None,
+            // Temporary names would give each task a list of its own.
+            Found::Missing if self.places.is_temporary(path) => None,
+            Found::Missing if was_read => Some(Fact::Updated(None)),
+            Found::File(stamp) if was_read => Some(Fact::Updated(Some(stamp))),
+            _ => Some(Fact::Written),
+        }
     }
 
     fn written_names(&self, folder: &[u8]) -> impl Iterator<Item = Vec<u8>> {
@@ -179,10 +247,22 @@ impl Recorder {
     }
 
     fn note(&mut self, real: &[u8], found: Found, access: Access) {
-        let Some((area, listed)) = self.places.classify(real) else { return };
-        let known = self.facts.get(listed).map(|(_, fact)| fact);
-        let is_new = known.is_none_or(|fact| *fact == Fact::Library && access == Access::Execute);
-        if !is_new || listed.is_empty() || self.is_own(area, listed) {
+        let Some((area, listed)) = self.places.classify(real) else {
+            return self.note_near_task(real, &found);
+        };
+        match (self.facts.get_mut(listed), &found) {
+            (None, _) => {}
+            (Some((_, Fact::Library)), _) if access == Access::Execute => {}
+            // The task may have read either version, so no file must match the stamp.
+            (Some((_, Fact::File(first))), Found::File(stamp))
+                if first.modified_ns != stamp.modified_ns && !self.written.contains_key(listed) =>
+            {
+                self.version += u64::from(std::mem::take(&mut first.inode) != 0);
+                return;
+            }
+            (Some(_), _) => return,
+        }
+        if listed.is_empty() || self.is_own(listed, &found) {
             return;
         }
 
@@ -210,6 +290,16 @@ impl Recorder {
         self.version += 1;
     }
 
+    fn note_near_task(&mut self, real: &[u8], found: &Found) {
+        if *found == Found::Missing
+            && self.facts.len() < self.paths_max
+            && let Some(near) = self.places.near_task(real)
+        {
+            self.facts.insert(near, (Place::Task, Fact::Missing));
+            self.version += 1;
+        }
+    }
+
     /// Records the whole folder of a path. Returns false if it cannot be listed.
     fn summarize(&mut self, path: &[u8], place: Place) -> bool {
         let (folder, _) = split(path);
@@ -221,10 +311,22 @@ impl Recorder {
         true
     }
 
-    /// A project may later supply files in a folder that the task has made, but a machine does not.
-    fn is_own(&self, area: Area, listed: &[u8]) -> bool {
-        self.written.contains_key(listed)
-            || (area == Area::Machine && parents(listed).any(|it| self.written.contains_key(it)))
+    /// Whether the task has made what it finds at this path.
+    fn is_own(&self, listed: &[u8], found: &Found) -> bool {
+        let may_be_supplied = *found == Found::Missing && self.facts.len() < self.paths_max;
+        match self.written.get(listed) {
+            Some(written) => {
+                !written.is_outside || *found == Found::Missing || written.before != *found
+            }
+            None => !may_be_supplied && self.is_in_own_folder(listed),
+        }
+    }
+
+    /// Whether the task has made a folder of the machine above this path.
+    fn is_in_own_folder(&self, listed: &[u8]) -> bool {
+        let is_own =
+            |written: &WrittenPath| written.is_outside && !matches!(written.before, Found::Link(_));
+        parents(listed).any(|parent| self.written.get(parent).is_some_and(is_own))
     }
 
     fn place(&mut self, area: Area, real: &[u8]) -> Place {

@@ -29,13 +29,14 @@ use lote_types::parse::parallel_placeholders::placeholders;
 use lote_types::spec::stored_job::{InputPath, is_folder};
 use stage_lists::FetchedLists;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
 const TEMPORARY_FOLDERS: [&str; 3] = ["/tmp", "/var/tmp", "/dev/shm"];
 /// The common inputs with these endings, or with none, are searched like the scripts that are sent.
-const CODE_ENDINGS: [&str; 18] = [
-    "R", "Rmd", "awk", "bash", "cfg", "conf", "ini", "jl", "js", "m", "pl", "pm", "py", "rb", "sh",
-    "toml", "yaml", "yml",
+const CODE_ENDINGS: [&str; 20] = [
+    "awk", "bash", "cfg", "conf", "ini", "jl", "js", "json", "m", "pl", "pm", "py", "r", "rb",
+    "rmd", "sh", "sql", "toml", "yaml", "yml",
 ];
 const CODE_INPUTS_MAX: usize = 100;
 const CODE_INPUT_BYTES_MAX: u64 = 1 << 20;
@@ -67,6 +68,8 @@ pub(super) struct StageObserver {
     environment: BTreeMap<String, String>,
     /// The inputs that all tasks get. It is emptied once their code has been fetched.
     common_inputs: Vec<String>,
+    /// The files of `--each`, until their code has been fetched.
+    each: Option<String>,
 }
 
 impl StageObserver {
@@ -91,12 +94,19 @@ impl StageObserver {
 
         // Only `lote make` promises the result that the user's own shell would give.
         let mut dropped_variables = BTreeSet::new();
-        if job.stage.is_some() && !place.has_chosen_variables() {
+        if job.stage.is_some() {
+            let is_dropped_unasked = |name: &str| {
+                if variables::is_secret(name) {
+                    place.skips_secrets || !place.has_chosen_variables()
+                } else {
+                    variables::may_count(name) && !place.has_chosen_variables()
+                }
+            };
             let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
             dropped_variables.extend(names.filter(|name| {
                 !environment.contains_key(name)
                     && !ignored_variables.contains(name)
-                    && variables::may_count(name)
+                    && is_dropped_unasked(name)
                     && is_from_submitter(name, &code.texts.join("\n"))
             }));
         }
@@ -119,9 +129,11 @@ impl StageObserver {
                 dropped_variables,
                 search_path: environment.get("PATH").cloned().unwrap_or_default(),
                 sent: observation.sent,
+                has_run: false,
             },
             environment,
             common_inputs: stored.inputs.iter().filter(is_common).cloned().collect(),
+            each: stored.each.clone(),
         }))
     }
 
@@ -138,18 +150,22 @@ impl StageObserver {
         let mut code = texts.iter().cloned().chain(files.iter().map(|path| disk.text(path)));
         code.find_map(|text| {
             // The C library's names are in every compiled program.
-            let is_script = !text.contains(&0);
-            let find = |words, edges| words::find(&text, words, edges).filter(|_| is_script);
+            if text.contains(&0) {
+                return None;
+            }
+
+            let find = |words, edges| words::find(&text, words, edges);
             if has_new_home
                 && find(&["HOME"], Edges::Identifier).or(find(&["~/"], Edges::Any)).is_some()
             {
                 return Some(explain::NEW_HOME.to_owned());
             }
-            find(&dropped, Edges::Identifier).map(explain::refuse_dropped_variable)
+            words::find_in_statements(&text, &dropped).map(explain::refuse_dropped_variable)
         })
     }
 
-    /// Fetches the stage's lists, and compares them with what exists now.
+    /// Fetches the stage's lists, and compares them with what exists now. The first check comes
+    /// before the run.
     pub async fn check(&mut self, client: &Client) -> anyhow::Result<CheckedStage> {
         let fetched = FetchedLists::fetch(client, &self.stage).await?;
         let salt = fetched.lists.salt;
@@ -157,12 +173,15 @@ impl StageObserver {
             (name.clone(), variables::digest(salt, name, value))
         };
         self.command.variables = self.environment.iter().map(digest_of).collect();
+        self.surroundings.stage.clone_from(&self.stage.job);
         self.surroundings.site = fetched.lists.site;
 
         let mut comparison = fetched.compare(&self.surroundings, Some(&self.command));
         if comparison.has_searched_code && self.fetch_input_code(client).await? {
             comparison = fetched.compare(&self.surroundings, Some(&self.command));
         }
+
+        self.command.has_run = true;
 
         let as_text = |path: &PathBuf| path.to_string_lossy().into_owned();
         let verdict = SavedCheck {
@@ -175,12 +194,18 @@ impl StageObserver {
         Ok(CheckedStage::new(fetched, comparison, verdict, has_project))
     }
 
-    /// Adds the scripts among the common inputs to the command. Returns whether there were any.
+    /// Adds the scripts among the inputs to the command. Returns whether there were any.
     async fn fetch_input_code(&mut self, client: &Client) -> anyhow::Result<bool> {
         let mut fetched_count = 0;
-        for input in std::mem::take(&mut self.common_inputs) {
-            let InputPath { container, name, .. } = InputPath::parse(&input);
-            if !is_folder(name) && !may_be_code(name) {
+        let common_inputs = std::mem::take(&mut self.common_inputs);
+        let each = self.each.take();
+        for input in common_inputs.iter().chain(&each) {
+            let InputPath { container, name, .. } = InputPath::parse(input);
+            let is_each = each.as_ref() == Some(input);
+            // The selection of `--each` is a prefix, or has wildcards.
+            let name =
+                if is_each { name.split(['*', '?', '[']).next().unwrap_or(name) } else { name };
+            if !is_each && !is_folder(name) && !may_be_code(name) {
                 continue;
             }
 
@@ -190,9 +215,12 @@ impl StageObserver {
                 listing => listing?,
             };
             for (blob, (bytes, _)) in blobs.unwrap_or_default() {
-                let is_input = is_folder(name) || blob == name;
-                let is_code = may_be_code(&blob) && bytes <= CODE_INPUT_BYTES_MAX;
-                if is_input && is_code && fetched_count < CODE_INPUTS_MAX {
+                let is_code = if is_each {
+                    is_script(&blob)
+                } else {
+                    (is_folder(name) || blob == name) && may_be_code(&blob)
+                };
+                if is_code && bytes <= CODE_INPUT_BYTES_MAX && fetched_count < CODE_INPUTS_MAX {
                     let mut text = Vec::new();
                     client.get_blob_range((container, &blob), 0..bytes, &mut text).await?;
                     self.command.texts.push(text);
@@ -206,10 +234,17 @@ impl StageObserver {
 
 fn may_be_code(name: &str) -> bool {
     let ending = Path::new(name).extension();
-    !is_folder(name) && ending.is_none_or(|ending| CODE_ENDINGS.iter().any(|code| ending == *code))
+    let is_code =
+        |ending: &OsStr| CODE_ENDINGS.iter().any(|code| ending.eq_ignore_ascii_case(code));
+    !is_folder(name) && ending.is_none_or(is_code)
 }
 
-/// The caller adds the stage's `site`. Blocks.
+/// A sweep's own files are data if they have no ending, or that of JSON.
+fn is_script(name: &str) -> bool {
+    may_be_code(name) && Path::new(name).extension().is_some_and(|ending| ending != "json")
+}
+
+/// The caller adds the stage's name and `site`. Blocks.
 fn describe_surroundings(
     folder: PathBuf,
     roots: Vec<PathBuf>,
@@ -220,6 +255,7 @@ fn describe_surroundings(
     let machine = machine_id::hash();
 
     Surroundings {
+        stage: String::new(),
         folder,
         roots,
         ignored,

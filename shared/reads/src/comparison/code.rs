@@ -15,6 +15,8 @@ const PROGRAM_MAGIC: &[u8] = b"\x7fELF";
 pub(super) enum Question {
     /// A variable, in all that the task has read.
     Variable,
+    /// A variable, in all but installed software.
+    UserVariable,
     /// A module, in all Python code.
     Module,
     /// This and the following questions concern only the user's own code.
@@ -168,6 +170,7 @@ impl Question {
         match self {
             _ if !is_file => false,
             Question::Variable => true,
+            Question::UserVariable => !entry.is_installed(),
             // A script in `PATH` has no ending.
             Question::Module => entry.path.ends_with(b".py") || !entry.is_installed(),
             _ => CodeKind::of(entry) == CodeKind::Own,
@@ -179,7 +182,9 @@ impl Question {
         let edges = match (self, kind) {
             (Question::Variable, CodeKind::Own) if is_compiled => Edges::Any,
             (Question::Variable, CodeKind::Other) if is_compiled => Edges::Capitals,
-            (Question::Variable | Question::OwnName, _) => Edges::Identifier,
+            (Question::Variable | Question::UserVariable | Question::OwnName, _) => {
+                Edges::Identifier
+            }
             _ if is_compiled => return None,
             (Question::Module | Question::OwnImport, _) => Edges::Identifier,
             (Question::FirstWord, _) => Edges::Part,
@@ -192,6 +197,8 @@ impl Question {
             let mut imports =
                 lines.filter(|line| words::find(line, &["import"], Edges::Part).is_some());
             imports.find_map(|line| words::find(line, &words, edges))
+        } else if self == Question::OwnName {
+            words::find_in_statements(text, &words)
         } else {
             words::find(text, &words, edges)
         };

@@ -15,7 +15,7 @@ pub(super) struct PathComparison<'a> {
     pub surroundings: &'a Surroundings,
     /// What is sent today; `None` if that is unknown.
     pub project: Option<&'a ProjectFiles>,
-    /// The paths outside their folders that any task of the stage has written.
+    /// The paths outside their folders that belong to the tasks of the stage.
     pub written: BTreeSet<&'a [u8]>,
 }
 
@@ -38,12 +38,17 @@ impl PathComparison<'_> {
                 continue;
             }
             let change = match self.locate(entry, origin, files) {
-                Location::At(path) | Location::Unreachable(path) if !self.may_count(&path) => None,
-                Location::At(path) => self.judge_entry(entry, path, files, &mut findings),
+                Location::At(path) | Location::Unreachable(path)
+                    if self.is_exempt(entry, &path) =>
+                {
+                    None
+                }
+                Location::At(path) => self.judge_entry(entry, path, origin, files, &mut findings),
                 Location::Unreachable(_) if entry.fact == Fact::Missing => None,
                 Location::Unreachable(path) => Some(Change::Changed(path)),
                 Location::Elsewhere => None,
             };
+            let change = change.or_else(|| self.judge_link_target(entry, part, origin, files));
             findings.change = findings.change.take().or(change);
         }
         findings
@@ -52,15 +57,23 @@ impl PathComparison<'_> {
     pub fn locate(&self, entry: &Entry, origin: Origin, files: &mut dyn LocalFiles) -> Location {
         let Surroundings { folder, roots, .. } = self.surroundings;
         let listed = as_path(&entry.path);
+        let is_missing = entry.fact == Fact::Missing;
         if listed.components().any(|part| part == Component::ParentDir) {
-            return Location::Elsewhere;
+            let is_above_task = is_missing && listed.is_relative() && origin != Origin::Remote;
+            return if is_above_task {
+                Location::At(join(folder, listed))
+            } else {
+                Location::Elsewhere
+            };
         }
 
-        let path = if entry.path.is_empty() { folder.clone() } else { folder.join(listed) };
+        let path = join(folder, listed);
         let root = if listed.is_relative() {
             Some(folder)
         } else {
-            roots.iter().filter(|root| path.starts_with(root)).max()
+            // On another machine, a task lacks the user's folder also under its absolute path.
+            let tops = roots.iter().chain(is_missing.then_some(folder));
+            tops.filter(|top| path.starts_with(top)).max()
         };
         if let Some(root) = root {
             let mut parents =
@@ -82,23 +95,65 @@ impl PathComparison<'_> {
         if is_here { Location::At(path) } else { Location::Elsewhere }
     }
 
+    fn is_ignored(&self, path: &Path) -> bool {
+        self.surroundings.ignored.iter().any(|ignored| path.starts_with(ignored))
+    }
+
+    fn is_written(&self, path: &Path) -> bool {
+        self.written.contains(path.as_os_str().as_bytes())
+    }
+
     fn may_count(&self, path: &Path) -> bool {
-        !self.written.contains(path.as_os_str().as_bytes())
-            && !self.surroundings.ignored.iter().any(|ignored| path.starts_with(ignored))
+        !self.is_written(path) && !self.is_ignored(path)
+    }
+
+    /// The user may add files to a folder that a task has made.
+    fn is_exempt(&self, entry: &Entry, path: &Path) -> bool {
+        self.is_ignored(path) || (self.is_written(path) && !matches!(entry.fact, Fact::Listing(_)))
+    }
+
+    /// Finds a link of the project whose target exists here, but not where the task ran.
+    fn judge_link_target(
+        &self,
+        entry: &Entry,
+        part: &ListPart,
+        origin: Origin,
+        files: &mut dyn LocalFiles,
+    ) -> Option<Change> {
+        let Fact::Link(target) = &entry.fact else { return None };
+        let link = join(&self.surroundings.folder, as_path(&entry.path));
+        // The target must be the user's own word, and not just that of a remote.
+        if origin == Origin::ThisMachine || self.project?.fact(&link).as_ref() != Some(&entry.fact)
+        {
+            return None;
+        }
+
+        let target = join(link.parent()?, as_path(target));
+        let below = part.entries.iter().filter(|it| as_path(&it.path).starts_with(&target));
+        let mut facts = below.map(|entry| &entry.fact).peekable();
+        let is_lacked = facts.peek().is_some()
+            && facts.all(|fact| *fact == Fact::Missing)
+            && self.may_count(&link)
+            && self.may_count(&target)
+            && files.look(&target) != Found::Missing;
+        is_lacked.then_some(Change::Lacked(target))
     }
 
     fn judge_entry(
         &self,
         entry: &Entry,
         path: PathBuf,
+        origin: Origin,
         files: &mut dyn LocalFiles,
         findings: &mut PartFindings,
     ) -> Option<Change> {
-        let is_volatile = !entry.is_sent() && self.is_volatile(&path);
+        let was_unreachable = origin != Origin::ThisMachine && entry.place == Place::Machine;
         let is_unchanged = match (&entry.fact, files.look(&path)) {
-            (Fact::Missing | Fact::Folder | Fact::Listing(_), _) if is_volatile => true,
+            _ if self.has_changing_names(entry, &path) => true,
             (Fact::Missing, Found::Missing | Found::Other) => true,
-            (Fact::Missing, _) if entry.is_sent() => return self.judge_new_file(path, files),
+            (Fact::Missing, _) if entry.is_sent() || was_unreachable => {
+                return self.judge_new_file(path, files);
+            }
             (Fact::Missing, _) => return Some(Change::Appeared(path)),
 
             (Fact::ScratchListing(listing), found) => {
@@ -110,6 +165,7 @@ impl PathComparison<'_> {
             (Fact::Listing(listing), found) if found == Found::Folder || entry.is_sent() => {
                 return self.judge_listing(entry, listing, &path, files, findings);
             }
+            (Fact::Listing(_), Found::Missing) if self.is_written(&path) => true,
             (_, Found::Missing) => return Some(Change::Gone(path)),
             (Fact::Content(_), _) if self.is_left_out(&path) => return Some(Change::Gone(path)),
 
@@ -118,7 +174,7 @@ impl PathComparison<'_> {
             (Fact::Link(earlier), Found::Link(target)) => *earlier == target,
             (Fact::Content(content), Found::File(_)) => files.content(&path) == Some(*content),
             (Fact::File(earlier), Found::File(stamp)) => {
-                if has_same_stamp(*earlier, stamp, is_volatile) {
+                if has_same_stamp(*earlier, stamp, self.is_volatile(&path)) {
                     files.remember(&path);
                     return None;
                 }
@@ -134,15 +190,29 @@ impl PathComparison<'_> {
         self.project.is_some_and(|sent| !sent.trees.is_empty() && sent.fact(path).is_none())
     }
 
-    /// Other programs keep adding names to caches and temporary folders. The user's own folder may
-    /// be in one of them, together with its data.
     fn is_volatile(&self, path: &Path) -> bool {
-        let Surroundings { folder, cache_folder, temporary_folders, .. } = self.surroundings;
-        cache_folder.iter().chain(temporary_folders).any(|top| {
-            let Ok(below) = path.strip_prefix(top) else { return false };
-            let own = folder.strip_prefix(top).ok().map(|own| own.iter().next());
-            !own.is_some_and(|first| first.is_none() || first == below.iter().next())
-        })
+        self.surroundings.is_in_cache(path) || self.surroundings.temporary_depth(path).is_some()
+    }
+
+    /// Other programs keep adding names to caches, and to the top of temporary folders. Further
+    /// down in those, users keep data.
+    fn has_changing_names(&self, entry: &Entry, path: &Path) -> bool {
+        let depth_max = match entry.fact {
+            _ if entry.is_sent() => return false,
+            Fact::Listing(_) => 0,
+            Fact::Missing => 1,
+            Fact::Folder => usize::MAX,
+            _ => return false,
+        };
+        self.surroundings.is_in_cache(path)
+            || self.surroundings.temporary_depth(path).is_some_and(|depth| depth <= depth_max)
+    }
+
+    /// The results of other stages are files like any others.
+    fn is_by_product(&self, path: &Path, files: &mut dyn LocalFiles) -> bool {
+        path.file_name().is_some_and(|name| is_by_product_name(name.as_bytes()))
+            || (files.look(path) == Found::Folder
+                && files.delivering_stage(path).as_ref() == Some(&self.surroundings.stage))
     }
 
     /// Judges a file of the user's folder or project that the task has looked for in vain.
@@ -153,11 +223,11 @@ impl PathComparison<'_> {
 
         let Surroundings { folder, home, .. } = self.surroundings;
         let below = path.strip_prefix(folder).unwrap_or(&path);
-        // A task without the user's `HOME` looks for its settings in its own folder.
-        let is_setting =
-            home.as_ref() == Some(folder) && below.as_os_str().as_bytes().starts_with(b".");
+        // A task without the user's `HOME` looks for its settings in and above its own folder.
+        let is_setting = self.surroundings.is_hidden_in_home(&path)
+            && (home.as_ref() == Some(folder) || !path.starts_with(folder));
         let mut parts = path.ancestors().take(below.iter().count());
-        if is_setting || parts.any(|part| is_by_product(part, files)) {
+        if is_setting || parts.any(|part| self.is_by_product(part, files)) {
             return None;
         }
         Some(if self.project.is_some() { Change::Lacked(path) } else { Change::Appeared(path) })
@@ -184,7 +254,10 @@ impl PathComparison<'_> {
             let is_new = today.contains(name);
             // Only the stage's own command knows which new files its project leaves out.
             let may_be_unsent = is_new && entry.is_sent() && self.project.is_none();
-            if may_be_unsent || !self.may_count(&path) || is_by_product(&path, files) {
+            // The temporary files of the stage's other tasks are in no list.
+            let may_be_temporary = !is_new && !entry.is_sent() && self.is_volatile(&path);
+            let is_exempt = !self.may_count(&path) || self.is_by_product(&path, files);
+            if may_be_unsent || may_be_temporary || is_exempt {
                 continue;
             }
 
@@ -229,8 +302,21 @@ impl PathComparison<'_> {
     }
 }
 
+/// Joins two paths that have no links in them, so that `..` removes a name.
+fn join(folder: &Path, path: &Path) -> PathBuf {
+    let mut joined = folder.to_owned();
+    for part in path.components() {
+        match part {
+            Component::ParentDir => _ = joined.pop(),
+            Component::CurDir => {}
+            part => joined.push(part),
+        }
+    }
+    joined
+}
+
 /// Package managers link the files of their caches, which changes the time of the last change.
-fn has_same_stamp(earlier: FileStamp, today: FileStamp, is_volatile: bool) -> bool {
+pub(super) fn has_same_stamp(earlier: FileStamp, today: FileStamp, is_volatile: bool) -> bool {
     let knows_change = earlier.changed_ns.is_some() && !is_volatile;
     let changed_ns = if knows_change { today.changed_ns } else { earlier.changed_ns };
     earlier == FileStamp { changed_ns, ..today }
@@ -241,11 +327,6 @@ fn is_by_product_name(name: &[u8]) -> bool {
         || name.starts_with(b".lote")
         || name.ends_with(b"~")
         || name.ends_with(b".swp")
-}
-
-fn is_by_product(path: &Path, files: &mut dyn LocalFiles) -> bool {
-    path.file_name().is_some_and(|name| is_by_product_name(name.as_bytes()))
-        || (files.look(path) == Found::Folder && files.has_results(path))
 }
 
 fn is_python_module(path: &Path, files: &mut dyn LocalFiles) -> bool {

@@ -1,5 +1,6 @@
 use super::*;
-use crate::list::{Blindness, Entry, Listing, Place};
+use crate::list::{Blindness, Entry, Fact, Listing, Place};
+use lote_shared::snapshots::index::{EntryContent, TreeEntry, TreeIndex};
 use std::os::unix::ffi::OsStrExt;
 
 const SITE: Digest = Digest(7);
@@ -14,7 +15,8 @@ struct Machine {
 }
 
 fn stamp_of(text: &str) -> FileStamp {
-    FileStamp { inode: Digest::of([text]).0, bytes: 0, modified_ns: 0, changed_ns: Some(0) }
+    let bytes = text.len() as u64;
+    FileStamp { inode: Digest::of([text]).0, bytes, modified_ns: 0, changed_ns: Some(0) }
 }
 
 fn content_of(text: &str) -> FileContent {
@@ -60,8 +62,8 @@ impl LocalFiles for Machine {
         self.files.get(path).copied().unwrap_or_default().into()
     }
 
-    fn has_results(&mut self, folder: &Path) -> bool {
-        folder.ends_with("out")
+    fn delivering_stage(&mut self, folder: &Path) -> Option<String> {
+        self.files.get(&folder.join(".lote-stage")).map(|stage| (*stage).to_owned())
     }
 }
 
@@ -89,7 +91,9 @@ impl Stage {
         Stage {
             machine: Machine { files, ..Machine::default() },
             surroundings: Surroundings {
+                stage: "fit".to_owned(),
                 folder: "/p".into(),
+                home: Some("/home".into()),
                 temporary_folders: vec!["/tmp".into()],
                 site: SITE,
                 machines: vec!["here".into()],
@@ -132,7 +136,11 @@ fn a_list_is_outdated_by_what_differs_from_it() {
         ("/d/a", "one"),
         ("/d/link", "->a"),
         ("/d/a~", ""),
-        ("/d/out/1", ""),
+        ("/d/out/.lote-stage", "fit"),
+        ("/p/earlier/.lote-stage", "prepare"),
+        ("/p/out/.lote-stage", "fit"),
+        ("/local.ini", ""),
+        ("/tmp/data/new", ""),
         ("/p/fit.ini", "one"),
         ("/p/.git/HEAD", ""),
         ("/tmp/lock", ""),
@@ -147,6 +155,16 @@ fn a_list_is_outdated_by_what_differs_from_it() {
         ("/d", Fact::Listing(names("link", false)), Some(Change::Appeared("/d/a".into()))),
         ("/d", Fact::Summary(Digest(0)), Some(Change::Changed("/d".into()))),
         ("/tmp/lock", Fact::Missing, None),
+        ("/tmp", Fact::Listing(names("", false)), None),
+        ("/tmp/data", Fact::Listing(names("new other", false)), None),
+        (
+            "/tmp/data",
+            Fact::Listing(names("", false)),
+            Some(Change::Appeared("/tmp/data/new".into())),
+        ),
+        ("out", Fact::Missing, None),
+        ("earlier", Fact::Missing, Some(Change::Lacked("/p/earlier".into()))),
+        ("../local.ini", Fact::Missing, Some(Change::Lacked("/local.ini".into()))),
         ("fit.ini", Fact::Content(content_of("one")), None),
         ("fit.ini", Fact::Content(content_of("two")), Some(Change::Changed("/p/fit.ini".into()))),
         ("fit.ini", Fact::Missing, Some(Change::Lacked("/p/fit.ini".into()))),
@@ -169,6 +187,48 @@ fn touched_written_and_ignored_files_do_not_count() {
 
     let facts = [("/d", Fact::Listing(names("", false))), ("/d/a", Fact::Written)];
     assert_eq!(Stage::new(&files, &facts).change(), None);
+}
+
+#[test]
+fn a_file_that_tasks_read_and_write_counts_if_somebody_else_edits_it() {
+    for (path, today, left, counts) in [
+        ("/d/settings", "edited", Some("default"), true),
+        ("/d/settings", "default", Some("default"), false),
+        ("/d/db-wal", "a commit", None, true),
+        ("/d/lock", "", None, false),
+        ("/home/.toolrc", "edited", Some("default"), true),
+        ("/home/.tool/history", "longer", Some("short"), false),
+    ] {
+        let facts = [(path, Fact::Updated(left.map(stamp_of)))];
+        assert_eq!(Stage::new(&[(path, today)], &facts).change().is_some(), counts, "{path}");
+    }
+}
+
+#[test]
+fn a_folder_that_a_task_has_made_can_get_files() {
+    let facts = [("/d", Fact::Written), ("/d", Fact::Listing(names("", false)))];
+    assert_eq!(Stage::new(&[], &facts).change(), None);
+    assert_eq!(Stage::new(&[("/d/a", "")], &facts).change(), Some(Change::Appeared("/d/a".into())));
+}
+
+#[test]
+fn a_remote_lacks_the_users_folder_and_the_targets_of_its_links() {
+    let files = [("/p/fit.ini", ""), ("/p/data", "->../d"), ("/d/a", "")];
+    let mut absolute = Stage::new(&files, &[("/p/fit.ini", Fact::Missing)]);
+    absolute.own.site = None;
+    assert_eq!(absolute.change(), Some(Change::Lacked("/p/fit.ini".into())));
+
+    let content = Some(EntryContent::Link { target: "../d".into() });
+    let entries = vec![TreeEntry { path: "data".into(), content, ..TreeEntry::default() }];
+    for (found, expected) in
+        [(Fact::Missing, Some(Change::Lacked("/d".into()))), (Fact::Folder, None)]
+    {
+        let mut linked = Stage::new(&files, &[("data", Fact::Link("../d".into())), ("/d", found)]);
+        linked.own.site = None;
+        let index = TreeIndex { entries: entries.clone(), ..TreeIndex::default() };
+        linked.command.project.trees.push(("/p".into(), index));
+        assert_eq!(linked.change(), expected);
+    }
 }
 
 #[test]
@@ -201,13 +261,16 @@ fn a_listing_of_a_scratch_folder_lacks_what_the_line_names() {
 
 #[test]
 fn a_variable_counts_if_the_code_names_it() {
-    let files = [("/usr/lib/x.so", "THREADS TERM app"), ("/p/a.py", "'MY_' + key, HF_TOKEN")];
+    let files =
+        [("/usr/lib/x.so", "THREADS TERM LINES app"), ("/p/a.py", "'MY_' + key, HF_TOKEN, WINDOW")];
     let own = Fact::Content(content_of(files[1].1));
     let facts = [("/usr/lib/x.so", Fact::Library), ("a.py", own)];
     for (name, counts) in [
         ("THREADS", true),
         ("MY_RATE", true),
         ("LC_ALL", true),
+        ("WINDOW", true),
+        ("LINES", false),
         ("APP_RATE", false),
         ("TERM", false),
         ("HF_TOKEN", false),
@@ -261,7 +324,8 @@ fn a_list_from_a_remote_reaches_nothing_outside_the_project() {
 #[test]
 fn an_unobserved_task_is_compared_by_what_it_was_sent() {
     let mut stage = Stage::new(&[], &[]);
-    stage.common.blindness = Some(Blindness { reason: String::new(), sent: Digest(0) });
+    stage.common.blindness =
+        Some(Blindness { reason: String::new(), sent: Digest(0), is_temporary: false });
     assert_eq!(stage.change(), None);
 
     stage.command.variables.insert("ANY".to_owned(), Digest(1));
@@ -269,6 +333,17 @@ fn an_unobserved_task_is_compared_by_what_it_was_sent() {
 
     stage.command.sent = Digest(1);
     assert_eq!(stage.change(), Some(Change::Sent));
+}
+
+#[test]
+fn a_task_that_was_unobserved_for_a_while_runs_once_in_the_next_command() {
+    let mut stage = Stage::new(&[], &[]);
+    stage.common.blindness =
+        Some(Blindness { reason: String::new(), sent: Digest(0), is_temporary: true });
+    assert_eq!(stage.change(), Some(Change::Unobserved));
+
+    stage.command.has_run = true;
+    assert_eq!(stage.change(), None);
 }
 
 #[test]

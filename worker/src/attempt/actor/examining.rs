@@ -30,7 +30,10 @@ impl AttemptActor {
             is_excused_by_overlap: self.is_excused_by_overlap(),
         };
 
-        let diagnosis = crate::spans::spawn_blocking(move || diagnose::examine(&sources));
+        let plan = self.plan.clone();
+        let end = failure.clone();
+        let examine = move || (diagnose::examine(&sources), plan.find_tracer_exit(&end));
+        let diagnosis = crate::spans::spawn_blocking(examine);
         let diagnosis = tokio::time::timeout(DIAGNOSIS_TIMEOUT, diagnosis);
         ctx.spawn(diagnosis.into_actor(self).map(move |result, actor, ctx| {
             // If the attempt has ended by now, its report must not get these findings.
@@ -38,14 +41,14 @@ impl AttemptActor {
                 return;
             }
 
-            let findings = result.ok().and_then(Result::ok).unwrap_or_default();
+            let (findings, tracer_exit) = result.ok().and_then(Result::ok).unwrap_or_default();
             let failure = actor.detect_container_failure(failure, findings.stderr_tail());
             let (failure, failure_line) = findings.apply_to(failure);
             actor.failure_line = failure_line;
             actor.failed_step = findings.failed_step;
 
             let failure = actor.detect_launch_failure(failure);
-            let failure = actor.detect_tracer_exit(failure);
+            let failure = actor.apply_tracer_exit(failure, tracer_exit);
             actor.on_event(AttemptEvent::Examined(failure), ctx);
         }));
     }

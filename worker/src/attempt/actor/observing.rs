@@ -24,9 +24,17 @@ use std::sync::Arc;
 /// The tracer is one of the task's processes, so the memory limit is raised by this much.
 const TRACER_MEMORY_MIB: u64 = 8;
 const SIGKILL_EXIT_CODE: i32 = 128 + libc::SIGKILL;
-const TRACER_ENDED: &str = "the task started a debugger or a set-user-ID program, or its tracer \
-                            was killed, so it has to start again unobserved; with --no-observe, \
-                            tasks start that way";
+const TRACER_CONFLICT: &str = "the task started a debugger or a set-user-ID program, so it has to \
+                               start again unobserved; with --no-observe, tasks start that way";
+const TRACER_KILLED: &str = "the process that observes the task (`lote observe`) was killed, and \
+                             the task with it; with --no-observe, tasks have no such process";
+
+/// Why a tracer has ended before its task, which was therefore killed.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum TracerExit {
+    Conflict,
+    Killed,
+}
 
 impl AttemptPlan {
     /// Returns `None` unless the task is observed.
@@ -42,19 +50,21 @@ impl AttemptPlan {
         self.mounted().is_some_and(|it| it.project == Some(ProjectMount::BeneathScratch))
     }
 
-    /// Why the task runs without the tracer.
-    fn tracing_obstacle(&self, target: &ListTarget) -> Option<&'static str> {
+    /// Returns the trace of a task that runs without the tracer, which says why.
+    fn tracing_obstacle(&self, target: &ListTarget) -> Option<Trace> {
+        let blind = |reason: &str| Some(Trace::Blind(reason.to_owned()));
         let may_others_run = |program: std::fs::Metadata| program.permissions().mode() & 5 == 5;
         if !self.sees_machine_files() {
-            Some("its node has an operating system of its own")
+            blind("its node has an operating system of its own")
         } else if !self.host.keeper_features.has_tracer() {
-            Some("the task supervisor (keeper) on its machine is older than the worker")
+            let reason = "the task supervisor (keeper) on its machine is older than the worker";
+            Some(Trace::BlindForNow(reason.to_owned()))
         } else if self.host.read_lists.is_untraceable(target.run) {
-            Some("the job starts a debugger or a set-user-ID program")
+            blind("the job starts a debugger or a set-user-ID program")
         } else if self.credentials().is_some()
             && !std::fs::metadata(lote_tracer::OWN_PROGRAM).is_ok_and(may_others_run)
         {
-            Some("its user may not run the worker's program")
+            blind("its user may not run the worker's program")
         } else {
             None
         }
@@ -64,8 +74,8 @@ impl AttemptPlan {
     fn read_list(&self, target: &ListTarget) -> io::Result<[EncodedPart; 2]> {
         let trace = match self.read_trace() {
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                let reason = self.tracing_obstacle(target).unwrap_or("its tracer did not start");
-                Trace::Blind(reason.to_owned())
+                let unexplained = || Trace::BlindForNow("its tracer did not start".to_owned());
+                self.tracing_obstacle(target).unwrap_or_else(unexplained)
             }
             trace => trace?,
         };
@@ -101,7 +111,23 @@ impl AttemptPlan {
         let mut bytes = Vec::new();
         let file = open_below(directory, &directory.join(TRACE_FILE))?;
         file.take(2 * BYTES_MAX).read_to_end(&mut bytes)?;
-        Trace::decode(&bytes).ok_or_else(|| io::Error::other("its tracer has ended too early"))
+        let ended_early =
+            || io::Error::new(ErrorKind::UnexpectedEof, "its tracer has ended too early");
+        Trace::decode(&bytes).ok_or_else(ended_early)
+    }
+
+    /// Recognises a task that was killed because its tracer has ended. Blocks.
+    pub(super) fn find_tracer_exit(&self, end: &ProcessEnd) -> Option<TracerExit> {
+        let ProcessEnd::Exited { exit_code: SIGKILL_EXIT_CODE, cause: ExitCause::Itself, .. } = end
+        else {
+            return None;
+        };
+
+        match self.list_target().map(|_| self.read_trace())? {
+            Ok(Trace::Conflict) => Some(TracerExit::Conflict),
+            Err(error) if error.kind() == ErrorKind::UnexpectedEof => Some(TracerExit::Killed),
+            _ => None,
+        }
     }
 }
 
@@ -155,19 +181,26 @@ impl AttemptActor {
         end
     }
 
-    /// Recognises a task that was killed because its tracer has ended. The job's other tasks would
-    /// fare the same, so they start unobserved too.
-    pub(super) fn detect_tracer_exit(&self, end: ProcessEnd) -> ProcessEnd {
-        let is_empty = |path: PathBuf| path.symlink_metadata().is_ok_and(|trace| trace.len() == 0);
-        if let ProcessEnd::Exited { exit_code, cause: ExitCause::Itself, survivors } = end
-            && exit_code == SIGKILL_EXIT_CODE
-            && let Some(target) = self.plan.list_target()
-            && self.plan.trace_path().is_some_and(is_empty)
-        {
-            self.host.read_lists.stop_tracing(target.run);
-            return ProcessEnd::Disturbed { why: TRACER_ENDED.to_owned(), survivors };
-        }
-        end
+    /// After a conflict, the job's other tasks would fare the same, so they start unobserved too.
+    pub(super) fn apply_tracer_exit(
+        &self,
+        end: ProcessEnd,
+        exit: Option<TracerExit>,
+    ) -> ProcessEnd {
+        let (ProcessEnd::Exited { survivors, .. }, Some(exit), Some(target)) =
+            (&end, exit, self.plan.list_target())
+        else {
+            return end;
+        };
+
+        let why = match exit {
+            TracerExit::Conflict => {
+                self.host.read_lists.stop_tracing(target.run);
+                TRACER_CONFLICT
+            }
+            TracerExit::Killed => TRACER_KILLED,
+        };
+        ProcessEnd::Disturbed { why: why.to_owned(), survivors: *survivors }
     }
 
     /// Returns the work that stores the task's list. It yields `None` unless the task is observed.

@@ -40,6 +40,11 @@ impl Task {
         self.recorder.write(1, &self.path(name), Access::Link);
     }
 
+    fn create(&mut self, name: &str) {
+        self.write(name);
+        fs::write(as_path(&self.path(name)), "the task's own").unwrap();
+    }
+
     fn entries(&self) -> String {
         let Trace::Observed { entries, .. } = self.recorder.trace() else { panic!("no entries") };
         let describe = |Entry { path, fact, .. }: &Entry| {
@@ -64,9 +69,65 @@ fn a_file_that_the_task_makes_is_none_that_it_reads() {
     let mut task = Task::new();
     for name in ["worker/wd/out", "v1/a"] {
         task.read(name);
-        task.write(name);
+        task.create(name);
     }
     assert_eq!(task.entries(), "~/v1/a:Written");
+}
+
+#[test]
+fn a_file_that_the_task_reads_and_writes_is_recorded_as_it_was_left() {
+    let mut task = Task::new();
+    task.read("settings");
+    for name in ["settings", "scratch"] {
+        task.create(name);
+        task.recorder.read_content(1, &task.path(name), Access::Look);
+    }
+    assert_eq!(task.entries(), "~/scratch:Written ~/settings:Updated");
+}
+
+#[test]
+fn a_write_that_fails_hides_nothing() {
+    let mut task = Task::new();
+    for name in ["latest", "v1/a"] {
+        task.write(name);
+    }
+    task.recorder.read_content(1, &task.path("latest/a"), Access::Look);
+    assert_eq!(task.entries(), "~/latest:Link ~/v1/a:File");
+}
+
+#[test]
+fn what_the_task_misses_in_its_own_folder_is_recorded_while_that_lasts() {
+    let mut task = Task::new();
+    task.write("new");
+    fs::create_dir(as_path(&task.path("new"))).unwrap();
+    task.read("new/rate");
+    task.recorder.list(&task.path("new"), false);
+    assert_eq!(task.entries(), "~/new/rate:Missing ~/new:Listing ~/new:Written");
+
+    fs::remove_dir(as_path(&task.path("new"))).unwrap();
+    assert!(!task.entries().contains("Missing") && !task.entries().contains("Listing"));
+}
+
+#[test]
+fn a_vain_look_above_the_tasks_folder_is_recorded() {
+    let mut task = Task::new();
+    for name in ["worker/wd/../local.ini", "worker/wd/../own"] {
+        task.read(name);
+    }
+    task.create("worker/own");
+    assert_eq!(task.entries(), "../local.ini:Missing");
+}
+
+#[test]
+fn a_file_that_changes_between_two_looks_matches_no_file() {
+    let mut task = Task::new();
+    task.read("v1/a");
+    let file = fs::File::options().write(true).open(as_path(&task.path("v1/a"))).unwrap();
+    file.set_modified(std::time::UNIX_EPOCH).unwrap();
+    task.read("v1/a");
+
+    let (_, fact) = &task.recorder.facts[&task.path("v1/a")];
+    assert!(matches!(fact, Fact::File(stamp) if stamp.inode == 0));
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! This machine's files, as a comparison sees them. Blocking.
 
-use crate::result_folder;
+use crate::result_folder::{self, DeliveryRecord};
 use crate::snapshot::hash_cache::HashCache;
 use lote_reads::comparison::{Found, LocalFiles};
 use lote_reads::disk;
@@ -26,6 +26,7 @@ pub(super) struct DiskFiles {
     cache: HashCache<FileContent>,
     found: BTreeMap<PathBuf, Found>,
     contents: BTreeMap<PathBuf, Option<FileContent>>,
+    stages: BTreeMap<PathBuf, Option<String>>,
     hashed_bytes: u64,
 }
 
@@ -37,7 +38,13 @@ impl DiskFiles {
 
     pub fn without_cache() -> DiskFiles {
         let cache = HashCache::empty();
-        DiskFiles { cache, found: BTreeMap::new(), contents: BTreeMap::new(), hashed_bytes: 0 }
+        DiskFiles {
+            cache,
+            found: BTreeMap::new(),
+            contents: BTreeMap::new(),
+            stages: BTreeMap::new(),
+            hashed_bytes: 0,
+        }
     }
 
     pub fn save(mut self) {
@@ -112,8 +119,12 @@ impl LocalFiles for DiskFiles {
         read_text(path).unwrap_or_default()
     }
 
-    fn has_results(&mut self, folder: &Path) -> bool {
-        result_folder::is_marked(folder)
+    fn delivering_stage(&mut self, folder: &Path) -> Option<String> {
+        let read = |folder: &PathBuf| {
+            let record = result_folder::is_marked(folder).then(|| DeliveryRecord::read(folder));
+            Some(record?.ok()?.stage.to_ascii_lowercase())
+        };
+        self.stages.entry(folder.to_owned()).or_insert_with_key(read).clone()
     }
 }
 

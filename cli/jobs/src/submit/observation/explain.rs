@@ -1,6 +1,7 @@
 //! The outcome of a comparison: what to save, and what to tell the user.
 
 use super::stage_lists::FetchedLists;
+use crate::result_folder;
 use crate::snapshot::project::short_path;
 use anyhow::Context;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -138,7 +139,7 @@ pub(super) fn to_problem(
         | Change::Lacked(path)
         | Change::Program(path) => Some(path.to_string_lossy().into_owned()),
         Change::Variable(name) | Change::Dropped(name) => Some(format!("${name}")),
-        Change::Sent | Change::Lost => None,
+        Change::Sent | Change::Unobserved | Change::Lost => None,
     };
     Problem { kind: ProblemKind::Outdated, job: job.to_owned(), count, example, message, remedy }
 }
@@ -161,14 +162,15 @@ pub(super) fn describe(change: &Change) -> String {
         }
         Change::Program(name) => format!("PATH finds another `{}`", name.display()),
         Change::Sent => "the project, or a program that the command names, has changed".to_owned(),
+        Change::Unobserved => "the last run could not be observed".to_owned(),
         Change::Lost => "the list of what a task has read is lost".to_owned(),
     }
 }
 
 fn advise(change: &Change, has_project: bool) -> String {
+    let current = std::env::current_dir().unwrap_or_default();
     let ignore = |path: &Path| {
-        let current = std::env::current_dir().unwrap_or_default();
-        let typed = path.strip_prefix(current).unwrap_or(path).to_string_lossy().into_owned();
+        let typed = path.strip_prefix(&current).unwrap_or(path).to_string_lossy().into_owned();
         shell::quote_on_one_line(&["--ignore".to_owned(), typed])
     };
     match change {
@@ -178,20 +180,30 @@ fn advise(change: &Change, has_project: bool) -> String {
             ignore(path)
         ),
         Change::Lacked(path) => {
-            let send = if has_project {
+            let send = if path.ancestors().any(result_folder::is_marked) {
+                "it is the result of another stage, so name its folder with `--input ./FOLDER/`"
+            } else if !has_project {
+                "send your folder with `--with .`"
+            } else if path.starts_with(&current) {
                 "send it with a line `!NAME` in .loteignore"
             } else {
-                "send your folder with `--with .`"
+                "send its folder with another `--with`"
             };
             format!("{send}, or add `{}` if the tasks do not need the file", ignore(path))
         }
+        // A task of a shared cluster usually may not write to its owner's home folder.
+        Change::Dropped(name) if name == "HOME" => "add `--ignore '$HOME'` if the task's scratch \
+            folder will do, or pass yours with `--env HOME`"
+            .to_owned(),
         Change::Dropped(name) => {
             format!(
                 "pass it with `--env {name}`, or add `--ignore '${name}'` if they do not need it"
             )
         }
-        Change::Variable(_) | Change::Program(_) | Change::Sent | Change::Lost => {
-            "repeat this command".to_owned()
-        }
+        Change::Variable(_)
+        | Change::Program(_)
+        | Change::Sent
+        | Change::Unobserved
+        | Change::Lost => "repeat this command".to_owned(),
     }
 }

@@ -66,7 +66,7 @@ pub struct PlaceArguments {
     skips_slurm_job: bool,
     /// Whether `--export-all` skips the variables that look like secrets.
     #[arg(skip)]
-    skips_secrets: bool,
+    pub(in crate::submit) skips_secrets: bool,
 }
 
 impl PlaceArguments {
