@@ -117,7 +117,8 @@ def test_the_operator_sees_limits_and_stops_an_account(cluster):
     assert json.loads(in_vfx("limit list --output json"))["limits"] == [{"name": "cores", "most": 0, "inUse": 1}]
     assert operator("limit", "list")[1] == "no limits\n"
 
-    assert "stay in the container" in in_vfx("job delete same")
+    in_vfx("job delete same")
+    assert "lote-files-" not in team("storage", "ls")[1]
     in_vfx("pool delete p")
     wait_for("the end of the team's pool", lambda: in_vfx("pool list") == "no pools\n")
     with promise(NOTHING_IS_LOST):

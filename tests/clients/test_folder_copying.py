@@ -69,7 +69,8 @@ def test_a_resume_warns_if_it_keeps_tasks_that_may_be_stale(project):
 
     assert submit("fit", f"{fit} b") == []
     assert submit("merge", merge) == ["that ran before the latest tasks of job `fit`"]
-    assert submit("fit", fit, "cp -r . ../copy; cd ../copy") == [f"that ran in another folder, `{project.path}`"]
+    said = project(f"cp -r . ../copy; cd ../copy; lote submit -n --id fit --resume {fit}", 1)
+    assert f"that ran in another folder, `{project.path}`; add `--as-is fit`" in said, said
     assert "before `fit.sh` was changed" in project(f"echo : >>fit.sh; lote submit -n --id fit --resume {fit}", 1)
     assert submit("fit", f"--as-is fit {fit}") == []
 
@@ -81,10 +82,28 @@ def test_a_resume_warns_if_it_keeps_tasks_that_may_be_stale(project):
     assert project("cat a.out") == "newer\n"
 
 
+def test_a_resume_accepts_a_program_that_its_tasks_have_built(project):
+    resume = "lote submit -n --id built --resume --wait --shell 'cp /bin/true m{} && ./m{}' ::: 1"
+    project(f"{resume} && {resume} 2")
+    assert "`./m1` was changed" in project(f"echo edited >m1; {resume} 2 3", 1)
+
+
 def test_a_retry_warns_if_it_mixes_two_versions_of_a_script(project):
     project("echo 'test $1 = a' >fit.sh; lote submit -n --id mixed --wait sh fit.sh {} ::: a b || true")
     assert "warning" not in project("lote retry mixed --wait || true")
     assert "submitted before `fit.sh` was changed" in project("echo true >fit.sh; lote retry mixed --wait")
+
+
+@pytest.mark.parametrize("again", ["retry check", "submit -n --id check --resume grep good {} ::: a b"])
+def test_a_skipped_job_gets_the_repaired_files_and_the_ignored_results(project, again):
+    project("echo good >a; echo bad >b; echo '*.pt' >.loteignore")
+    project("lote submit -n --id fit --hold -- cp a a.pt")
+    project("lote submit -n --id check --after fit grep good {} ::: a b")
+    project("lote submit -n --id total --after check --shell 'cat a.pt b >all'")
+    project("lote job release fit; lote wait fit; ! lote wait total")
+
+    project(f"echo good b >b; lote {again}; lote wait total")
+    assert project("cat all") == "good\ngood b\n"
 
 
 def test_a_job_that_names_ignored_files_is_refused(project):

@@ -146,6 +146,21 @@ def test_a_schedule_makes_jobs_for_its_owner(shared):
     anna.send("DELETE", "/jobschedules/nightly").expect(202)
 
 
+def test_a_shared_job_keeps_its_sent_folder_private(shared):
+    _, anna, ben = shared
+    (anna.folder / "p").mkdir()
+    (anna.folder / "p/code").touch(0o644)
+    (anna.folder / "p/.env").touch(0o600)
+    submit = ["submit", "-n", "--pool", "p", "--share", "--wait"]
+    assert anna(*submit, "--id", "open", "--folder", "p", "--", "touch", "made")[0] == 0
+    assert "wd/.env" in anna("job", "files", "open")[1]
+
+    with promise(RIGHTS_ARE_KEPT):
+        listing = ben("job", "files", "open")[1]
+        assert "wd/made" in listing and ".env" not in listing, listing
+        assert "private file p/.env" in anna(*submit, "--file", "p", "--", "true")[2]
+
+
 def test_containers_belong_to_people(shared):
     _, anna, ben = shared
     assert anna.store("PUT", "/hers?restype=container").status == 201

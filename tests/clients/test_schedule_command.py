@@ -67,7 +67,9 @@ def test_a_schedule_from_its_first_job_to_its_end(own, tmp_path):
         code, said = lote(own, "schedule", verb, "nightly")
         assert code == 0, said
         wait_for(f"it is {state}", lambda state=state: shown(own, "nightly")["state"] == state)
+    assert lote(own, "schedule", "create", "nightly", "--pool", "p", "--file", str(script), "--", "date")[0] == 1
     assert lote(own, "schedule", "delete", "nightly")[0] == 0
+    assert "lote-files-" not in lote(own, "storage", "ls")[1]
     wait_for("its deletion", lambda: lote(own, "schedule", "list") == (0, "no schedules\n"))
 
 
@@ -149,6 +151,28 @@ def test_the_route_keeps_owners_and_applies_a_request_once(machine, tmp_path):
     assert lote(machine, *replace, "--priority", "5", "--", "date")[0] == 0
     assert shown(machine, "hers")["jobSpecification"]["owner"] == "anna"
     assert anna(*replace, "--priority", "5", "--", "id")[0] == 0
+
+
+def test_a_deletion_removes_the_uploads_of_the_owner_and_no_others(machine, tmp_path):
+    anna, ben = (Person(machine, tmp_path, name, new_user_id()) for name in ("anna", "ben"))
+    (anna.folder / "data").touch()
+    create = ["schedule", "create", "hers", "--every", "1d"]
+    assert anna(*create, "--file", "data", "--", "true")[0] == 0
+    assert anna(*create, "--replace", "--", "true")[0] == 0
+    assert "lote-files-" in machine.lote("storage", "ls")
+    machine.lote("schedule", "delete", "hers")
+    assert "lote-files-" not in machine.lote("storage", "ls")
+
+    hers = "lote-files-hers"
+    anna.store("PUT", f"/{hers}?restype=container").expect(201)
+    job = {"poolInfo": {"poolId": "all"}, "metadata": [{"name": "lote-files", "value": hers}]}
+    ben.send("POST", "/jobs", {"id": "once", **job}).expect(201)
+    ben.send("POST", "/jobschedules", {"id": "his", "schedule": {}, "jobSpecification": job}).expect(201)
+    machine.lote("job", "delete", "once")
+    machine.lote("schedule", "delete", "his")
+    ben.send("POST", "/lote/schedules", {"id": "not valid", "job": {"key": "k", "sent": hers}}).expect(400)
+    with promise(RIGHTS_ARE_KEPT):
+        assert hers in machine.lote("storage", "ls")
 
 
 def test_a_notice_is_private_and_goes_with_its_schedule(machine, tmp_path, gate):

@@ -62,7 +62,10 @@ def test_results_of_a_local_run_are_stored_or_named(project):
 def test_a_merge_names_the_download_of_a_result_that_is_gone(project):
     project(f"{SUBMIT} --id count --each lote:data/ --store {{}}.n --store-in lote:counts --shell 'touch {{}}.n'")
     merge = f"{SUBMIT} --id merge --input lote:counts/ --store all --store-in lote:all --shell 'cat *.n >all'"
-    assert "for those of `lote:counts/`: gone.txt.n" in project(f"touch gone.txt.n; {merge}")
+    assert "with those of `lote:counts/`: gone.txt.n" in project(f"touch gone.txt.n; {merge}", 1)
+    script = merge.replace("cat *.n >all", "sh merge.sh")
+    assert "`*.n` would mix" in project(f"echo 'cat *.n >all' >merge.sh; {script}", 1)
+    assert "warning" not in project(f"echo '*.n' >.loteignore; {script}")
 
 
 def test_healthy_projects_get_no_warning(project):
@@ -92,9 +95,8 @@ def test_a_folder_that_the_user_may_not_enter_is_named_and_its_stored_files_stay
     assert project("cat ../names").split() == ["names", "version"]
 
 
-def test_skipped_hidden_files_are_named(project):
-    image = "--shell 'mkdir image; touch image/0 image/.zarray'"
-    tree = f"lote submit -n --id tree --resume --wait --store-in lote:trees {image} --store"
-    assert "hidden files, 1 of them in" in project(f"{tree} 'image/**'")
-    said = project(f"{tree} image/")
-    assert "stored 2 files" in said and "warning" not in said, said
+def test_hidden_files_below_a_folder_are_stored(project):
+    image = "--shell 'mkdir -p image/.meta; touch .cache image/0 image/.zarray image/.meta/a'"
+    for job, pattern in [("tree", "image/**"), ("all", "**")]:
+        said = project(f"lote submit -n --id {job} --wait --store-in lote:{job}-files {image} --store '{pattern}'")
+        assert "stored 3 files" in said and "warning" not in said, said

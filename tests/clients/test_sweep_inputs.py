@@ -151,6 +151,15 @@ def test_a_mistake_is_named(lote, tmp_path, line, first, said):
     assert said in note and bool(said) == bool(note), note
 
 
+@pytest.mark.parametrize("inputs", [[":::", "1", "2"], ["--array", "1-2"]])
+def test_tasks_may_not_overwrite_one_file_of_a_real_folder(lote, tmp_path, inputs):
+    code, _, said = lote("submit", "--wait", "--shell", "echo {} >all", *inputs)
+    assert code == 1 and "several tasks would replace `all`" in said and "warning" not in said, said
+
+    assert lote("submit", "--wait", "--shell", "echo {} >>all; echo {} >all{#}", *inputs)[0] == 0
+    assert sorted(files_in(tmp_path)) == ["all", "all1", "all2"]
+
+
 @pytest.mark.parametrize("count", [2, 101])
 def test_an_array_of_any_size_fills_and_escapes_placeholders(lote, count):
     command = ["sh", "-c", 'echo "$SEED" {1} {{}} {{3}}']

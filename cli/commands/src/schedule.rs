@@ -10,8 +10,8 @@ use lote_client::common_options::{
     ClientOptions, choose_wording, client, print_json_value, stdout_is_terminal,
 };
 use lote_client::{Client, encode_segment};
+use lote_jobs::local_time;
 use lote_jobs::submit::{self, SubmitArguments};
-use lote_jobs::{local_time, sent_files};
 use lote_terminal::output::{self, OutputFormat, TableColumn, one_line, or_dash};
 use lote_terminal::{note, outln};
 use lote_types::parse::duration::Seconds;
@@ -167,16 +167,7 @@ pub fn main(command: ScheduleCommand) -> anyhow::Result<ExitCode> {
                     .await?
             }
             ScheduleCommand::Delete(ScheduleIdArguments { schedule, common }) => {
-                let client = client(&common)?;
-                let details: BatchSchedule = client.fetch(&schedule_path(&schedule)).await?;
-                client.delete(&schedule_path(&schedule)).await?;
-
-                if let Some(container) = sent_files::job_container(&details.job_specification.json)
-                {
-                    let cleaned = sent_files::delete_container_if_unused(&client, container).await;
-                    cleaned
-                        .context("could not remove the files that were sent with the schedule")?;
-                }
+                client(&common)?.delete(&schedule_path(&schedule)).await?;
 
                 let text = format!("schedule {schedule} is being removed with its jobs");
                 output::print_result(common.output, &json!({ "deleting": schedule }), &text)?;
@@ -226,11 +217,6 @@ async fn create(arguments: ScheduleCreateArguments) -> anyhow::Result<()> {
     }
     for warning in &receipt.warnings {
         note!("{warning}");
-    }
-    if let Some(container) = &receipt.replaced_files {
-        sent_files::delete_container_if_unused(&client, container).await.context(
-            "could not remove the files that were sent with the schedule's previous command",
-        )?;
     }
 
     report_next_job(&client, &schedule, output).await

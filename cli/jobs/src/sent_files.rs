@@ -15,19 +15,18 @@ use anyhow::{Context, bail, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use indicatif::{ProgressBar, ProgressStyle};
 use lote_api::job_control::submission::Submission;
-use lote_client::batch_types::{BatchJob, BatchSchedule, WithJson};
 use lote_client::identity::env_file::ENV_FILE;
 use lote_client::{BlobFingerprint, Client, error_code};
 use lote_shared::snapshots::index;
 use lote_terminal::note;
 use lote_types::content::Md5Hasher;
-use lote_types::model::JobState;
 use lote_types::model::files::file::FILES_PREFIX as PREFIX;
 use lote_types::spec::process::{FileSums, SUMS_FILE, TREE_FILE};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
-use std::fs::File;
+use std::fs::{File, Metadata};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 
 /// The key of the job's metadata item that names the container.
@@ -77,11 +76,13 @@ pub struct FileSet {
     pub(super) by_name: BTreeMap<String, FileSource>,
     /// The listing of `--folder`.
     folder: Option<FolderScan>,
+    /// From each folder that has one, a file that is closed to other users, unlike its neighbours.
+    private_files: Vec<(ScanPurpose, PathBuf)>,
 }
 
 impl From<BTreeMap<String, FileSource>> for FileSet {
     fn from(by_name: BTreeMap<String, FileSource>) -> FileSet {
-        FileSet { by_name, folder: None }
+        FileSet { by_name, ..FileSet::default() }
     }
 }
 
@@ -115,6 +116,19 @@ impl FileSet {
     pub(crate) fn check_ignored_inputs(&self, submission: &Submission) -> anyhow::Result<()> {
         let Some(scan) = &self.folder else { return Ok(()) };
         ignored_inputs::check(submission, scan, |name| self.has(&name.to_string_lossy()))
+    }
+
+    /// Refuses to share a private file that is sent only because it is in a folder. Workers keep
+    /// the files of a tree (packed folder) from other users.
+    pub(crate) fn check_sharing(&self, sends_tree: bool) -> anyhow::Result<()> {
+        let is_in_tree = |purpose: &ScanPurpose| sends_tree && matches!(purpose, ScanPurpose::Copy);
+        let exposed = self.private_files.iter().find(|(purpose, _)| !is_in_tree(purpose));
+        let Some((_, path)) = exposed else { return Ok(()) };
+        bail!(
+            "--share would let other users read the private file {}; move it out of the folder \
+             that is sent, or leave out --share",
+            path.display()
+        )
     }
 
     /// Removes and returns the in-memory text with this name, so that it is not sent as a file.
@@ -162,6 +176,8 @@ impl FileSet {
         purpose: ScanPurpose,
     ) -> anyhow::Result<FolderScan> {
         let scan = FolderScan::new(folder, purpose)?;
+        self.private_files
+            .extend(find_private_file(&scan).map(|file| (purpose, folder.join(file))));
 
         let mut folders = Vec::new();
         for (relative, metadata) in &scan.files {
@@ -360,6 +376,16 @@ impl FileSet {
     }
 }
 
+/// If all files are private, that comes from the umask, and says nothing about any of them.
+fn find_private_file(scan: &FolderScan) -> Option<&Path> {
+    let is_private = |metadata: &Metadata| metadata.mode() & 0o044 == 0;
+    let files = || scan.files.iter().filter(|(_, metadata)| !metadata.is_dir());
+    if files().all(|(_, metadata)| is_private(metadata)) {
+        return None;
+    }
+    files().find(|(_, metadata)| is_private(metadata)).map(|(name, _)| index::as_path(name))
+}
+
 /// Creates the container for `hash` if it is missing; returns its name and its files.
 async fn open_container(
     client: &Client,
@@ -491,24 +517,6 @@ pub fn job_container(job: &Value) -> Option<&str> {
         .filter(|name| name.starts_with(PREFIX))
 }
 
-/// Removes a container if neither a job nor a schedule names it any more.
-pub async fn delete_container_if_unused(client: &Client, container: &str) -> anyhow::Result<()> {
-    let jobs: Vec<WithJson<BatchJob>> = client.fetch_list("/jobs", usize::MAX).await?;
-    let schedules: Vec<BatchSchedule> = client.fetch_list("/jobschedules", usize::MAX).await?;
-
-    let jobs = jobs.iter().filter(|job| job.state != JobState::Deleting);
-    let schedules = schedules.iter().filter(|schedule| schedule.state != "deleting");
-    let mut users = jobs.chain(schedules.map(|schedule| &schedule.job_specification));
-    if users.any(|job| job_container(&job.json) == Some(container)) {
-        return Ok(());
-    }
-
-    match client.delete_container(container).await {
-        Err(error) if lote_client::error_status(&error) != Some(404) => bail!(error),
-        _ => Ok(()),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -552,6 +560,31 @@ mod tests {
         assert_eq!(names(from_elsewhere), ["deep/b c", "tool"]);
         let missing = FileOptions { files: vec!["not/there".into()], ..FileOptions::default() };
         assert!(FileSet::from_options(&missing).unwrap_err().to_string().contains("not/there"));
+    }
+
+    #[test]
+    fn a_private_file_is_shared_only_by_name() {
+        use std::os::unix::fs::PermissionsExt;
+
+        let folder = tempfile::tempdir().unwrap();
+        let write = |name: &str, mode| {
+            let file = File::create(folder.path().join(name)).unwrap();
+            file.set_permissions(std::fs::Permissions::from_mode(mode)).unwrap();
+        };
+        let may_share = |options: &FileOptions, sends_tree| {
+            FileSet::from_options(options).unwrap().check_sharing(sends_tree).is_ok()
+        };
+        let contents = FileOptions { files: Vec::new(), folder: Some(folder.path().to_owned()) };
+        let named = |path: PathBuf| FileOptions { files: vec![path], folder: None };
+
+        write(".env", 0o600);
+        assert!(may_share(&contents, false));
+
+        write("code", 0o644);
+        assert!(!may_share(&contents, false));
+        assert!(may_share(&contents, true));
+        assert!(!may_share(&named(folder.path().to_owned()), true));
+        assert!(may_share(&named(folder.path().join(".env")), false));
     }
 
     #[test]

@@ -19,7 +19,7 @@ pub mod send;
 pub mod shell;
 mod stored_job;
 
-use self::checks::{common_inputs, dry_run};
+use self::checks::{common_inputs, dry_run, sweep_checks};
 use self::expansion::lists;
 pub use self::options::availability::SubmittingCommand;
 use self::options::{output, start_conditions};
@@ -343,6 +343,7 @@ async fn create(client: &Client, job: &mut JobDescription) -> anyhow::Result<Cre
         }
     }
 
+    let overwritten_file = task_set.overwritten_file.take();
     let earlier_remotes = resumed.as_ref().and_then(ResumedJob::remotes);
     let destination = SubmitDestination::for_job(client, job, earlier_remotes).await?;
     let PreparedJob { mut submission, origin, person, results, .. } =
@@ -355,6 +356,13 @@ async fn create(client: &Client, job: &mut JobDescription) -> anyhow::Result<Cre
             remote_option::check_before_snapshot(client, person.as_ref(), &mut submission).await?;
         }
         snapshot::choose_placement(client, &job.snapshot, person.as_ref(), &mut submission).await?;
+    }
+
+    // In a snapshot, each task has its own file, and a conflict fails the task.
+    if let Some((path, folder)) = overwritten_file.zip(submission.process.folder.as_ref())
+        && submission.snapshot.is_none()
+    {
+        sweep_checks::refuse_overwriting(&path, folder.as_ref())?;
     }
 
     if let Some(slurm) = job.slurm.as_ref() {

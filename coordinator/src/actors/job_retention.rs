@@ -7,7 +7,9 @@ use crate::{clock, clock_steps};
 use lote_core::state::blobs::BlobAction;
 use lote_core::state::{Action, Cluster, JobRecord};
 use lote_types::model::files::file::FILES_PREFIX;
-use lote_types::model::{AccountId, FILES_METADATA, JobId, JobState, MetadataItem, ScheduleState};
+use lote_types::model::{
+    AccountId, FILES_METADATA, JobId, JobKey, JobState, MetadataItem, ScheduleId, ScheduleState,
+};
 use lote_types::spec::JobSpec;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -78,7 +80,7 @@ pub fn uploaded_container_of_spec<'a>(
 }
 
 /// The container with the files that were sent with a job.
-pub(crate) fn files_container(metadata: &[MetadataItem]) -> Option<&str> {
+fn files_container(metadata: &[MetadataItem]) -> Option<&str> {
     metadata.iter().find(|item| item.name == FILES_METADATA).map(|item| item.value.as_str())
 }
 
@@ -120,6 +122,75 @@ pub(crate) async fn sweep(
     Ok(is_complete)
 }
 
+/// The containers that were uploaded for jobs or a schedule. They are looked up before those are
+/// deleted, and cleaned up afterwards.
+#[derive(Debug, Default)]
+pub(crate) struct Uploads {
+    containers: BTreeSet<String>,
+    /// A schedule's jobs are deleted gradually, and must not count as users of the containers.
+    leaving_jobs: BTreeSet<JobKey>,
+}
+
+impl Uploads {
+    pub(crate) fn of(container: Option<&str>) -> Uploads {
+        let containers = container.into_iter().map(str::to_owned).collect();
+        Uploads { containers, ..Uploads::default() }
+    }
+
+    /// Includes the uploads for the schedule's earlier commands, which only its jobs still name.
+    pub(crate) async fn of_schedule(
+        engine: &Engine,
+        account: AccountId,
+        id: &ScheduleId,
+    ) -> Uploads {
+        let mut uploads = Uploads::default();
+        let mut cursor = None;
+        let scan = engine.read_in_batches(|cluster, budget| {
+            let key = cluster.schedule_by_id(account, id);
+            let Some(schedule) = key.and_then(|key| cluster.schedule(key)) else {
+                return ControlFlow::Break(());
+            };
+            let current = uploaded_container_of_spec(cluster, account, &schedule.spec.job);
+            uploads.containers.extend(current.map(str::to_owned));
+
+            for job in cluster.jobs_of_schedule(schedule.key, cursor) {
+                cursor = Some(job.key);
+                if let Some(container) = uploaded_container(cluster, job) {
+                    uploads.containers.insert(container.to_owned());
+                    uploads.leaving_jobs.insert(job.key);
+                }
+                if budget.is_over() {
+                    return ControlFlow::Continue(());
+                }
+            }
+            ControlFlow::Break(())
+        });
+
+        scan.await;
+        uploads
+    }
+
+    /// Only logs a failure, because the outcome of the request that asked for this is settled.
+    pub(crate) async fn clean_up(self, engine: &Engine, account: AccountId) {
+        if let Err(error) = self.delete_unused(engine, account).await {
+            tracing::warn!(%error, "could not delete the files that were sent with a job");
+        }
+    }
+
+    async fn delete_unused(self, engine: &Engine, account: AccountId) -> Result<(), Unavailable> {
+        if self.containers.is_empty() {
+            return Ok(());
+        }
+
+        let in_use = containers_in_use(engine, account, &self.leaving_jobs).await;
+        for name in self.containers.into_iter().filter(|name| !in_use.contains(name)) {
+            let delete = BlobAction::ContainerDelete { name, condition: Default::default() };
+            let _ = engine.propose(account, Action::Blob(Box::new(delete))).await?;
+        }
+        Ok(())
+    }
+}
+
 /// Deletes the containers of deleted jobs, except those that are still in use: jobs with the same
 /// files share a container.
 pub async fn delete_unused_containers(
@@ -127,20 +198,15 @@ pub async fn delete_unused_containers(
     account: AccountId,
     containers: BTreeSet<String>,
 ) -> Result<(), Unavailable> {
-    if containers.is_empty() {
-        return Ok(());
-    }
-
-    let in_use = containers_in_use(engine, account).await;
-    for name in containers.into_iter().filter(|name| !in_use.contains(name)) {
-        let delete = BlobAction::ContainerDelete { name, condition: Default::default() };
-        let _ = engine.propose(account, Action::Blob(Box::new(delete))).await?;
-    }
-    Ok(())
+    Uploads { containers, ..Uploads::default() }.delete_unused(engine, account).await
 }
 
 /// Returns the storage containers that are still used by remaining jobs or by job schedules.
-async fn containers_in_use(engine: &Engine, account: AccountId) -> BTreeSet<String> {
+async fn containers_in_use(
+    engine: &Engine,
+    account: AccountId,
+    leaving_jobs: &BTreeSet<JobKey>,
+) -> BTreeSet<String> {
     let mut in_use: BTreeSet<String> = engine.read(|cluster| {
         let schedules = cluster.schedules(account, None);
         schedules
@@ -155,7 +221,7 @@ async fn containers_in_use(engine: &Engine, account: AccountId) -> BTreeSet<Stri
         let scan = engine.read_in_batches(|cluster, budget| {
             for job in cluster.newest_jobs(account, are_over, cursor) {
                 cursor = Some(job.key);
-                if job.state != JobState::Deleting {
+                if job.state != JobState::Deleting && !leaving_jobs.contains(&job.key) {
                     in_use.extend(files_container(&job.spec.metadata).map(str::to_owned));
                 }
                 if budget.is_over() {

@@ -125,9 +125,8 @@ impl StageReport<'_> {
         let mut current = self.verdict.files.iter().filter(|file| file.finding == Finding::Current);
         let judged = current.find(|judged| judged.extras.skipped > 0)?;
         Some(format!(
-            "--store has skipped folders or hidden files, {} of them in the task for `{}`. `*` \
-             matches only files, and `**` no hidden ones; write a folder as `FOLDER/`. An empty \
-             folder is stored only if you put a file into it",
+            "--store has skipped folders, {} of them in the task for `{}`. `*` matches only files; \
+             write a folder as `FOLDER/`. An empty folder is stored only if you put a file into it",
             judged.extras.skipped, judged.task?.name
         ))
     }

@@ -2,16 +2,17 @@
 //! handed to the task's user. Blocking.
 
 use super::fetch::local_failure;
+use crate::disk::layout::TaskLayout;
+use crate::snapshots::copied_up;
 use lote_shared::snapshots::archive;
 use lote_shared::snapshots::index::{EntryContent, as_path, invalid};
 use lote_types::model::FailureInfo;
 use lote_types::spec::process::TREE_FILE;
 use std::fs::{self, File};
 use std::io;
-use std::path::Path;
 
-pub fn unpack_archive(working_dir: &Path) -> Result<(), FailureInfo> {
-    extract(working_dir).map_err(|error| {
+pub fn unpack_archive(task: &TaskLayout) -> Result<(), FailureInfo> {
+    extract(task).map_err(|error| {
         local_failure(
             &error,
             "ResourceFileWriteFailed",
@@ -20,13 +21,13 @@ pub fn unpack_archive(working_dir: &Path) -> Result<(), FailureInfo> {
     })
 }
 
-fn extract(working_dir: &Path) -> io::Result<()> {
+fn extract(task: &TaskLayout) -> io::Result<()> {
+    let working_dir = task.working();
     let mut archive_file = match File::open(working_dir.join(TREE_FILE)) {
         // Nothing to unpack: the archive is missing if a retry has replaced all of its files.
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         opened => opened?,
     };
-    fs::remove_file(working_dir.join(TREE_FILE))?;
 
     let (index, _) = archive::open(&mut archive_file)?;
     for item @ (entry, _) in index.with_offsets() {
@@ -42,5 +43,9 @@ fn extract(working_dir: &Path) -> io::Result<()> {
             _ => return Err(invalid("the folder may contain only regular files and folders")),
         }
     }
-    Ok(())
+
+    // The archive keeps the files from other users until the list does.
+    let files = index.entries.iter().filter(|entry| !entry.is_folder());
+    copied_up::list_unpacked(task, files.map(|entry| entry.path.as_slice()))?;
+    fs::remove_file(working_dir.join(TREE_FILE))
 }

@@ -152,7 +152,7 @@ pub(crate) async fn upload_by_rules(
         }
         for path in skipped {
             logs.log_output(&format!(
-                "skipped `{}`, which is hidden or no regular file",
+                "skipped `{}`, which is not a regular file",
                 shortened(&path)
             ));
         }
@@ -329,7 +329,7 @@ struct OutputMatches {
     items: Vec<PlannedUpload>,
     /// Paths that match, or may match, but cannot be uploaded.
     obstacles: Vec<SearchProblem>,
-    /// The links, and in a stored job the folders and hidden files, that a pattern of `--store`
+    /// The links, and in a stored job the folders, that a pattern of `--store`
     /// seems to name, but that are not among the items.
     skipped: Vec<PathBuf>,
 }

@@ -9,12 +9,16 @@
 //! While the task runs, a link in its history folder leads to the unpacked project, so that the
 //! copies can be hidden. When it has ended, a durable list of the copies takes the link's place. If
 //! that fails, the link stays, and so the copies stay hidden.
+//!
+//! The files of `--folder` are hidden by the same list, as long as the task leaves them unchanged.
+//! Until they are listed, their archive is in the scratch folder, and hides all files there.
 
 use super::staging_folder::Stage;
 use super::upper_layer::{LayerEntry, UpperLayer, is_unreadable};
 use crate::disk::layout::TaskLayout;
 use lote_shared::atomic_file;
-use lote_shared::snapshots::index::{EntryContent, join};
+use lote_shared::snapshots::index::{EntryContent, as_path, join};
+use lote_types::spec::process::TREE_FILE;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File, Metadata};
@@ -43,9 +47,12 @@ pub(crate) struct CopyFinder {
 impl CopyFinder {
     /// Returns `None` if the task's scratch folder has no copies.
     pub fn copies_of(&self, task: &TaskLayout) -> io::Result<Option<TaskCopies>> {
-        // The link goes only after the list has been written, so it is looked up first.
+        // The link and the archive go only after the list has been written, so they are looked up
+        // first.
+        let has_archive = task.working().join(TREE_FILE).symlink_metadata().is_ok();
         let evidence = match ProjectBeneath::of(task)? {
             Some(project) => Some(CopyEvidence::Project(Box::new(project))),
+            None if has_archive => Some(CopyEvidence::Archive),
             None => self.list_of(task)?.map(CopyEvidence::List),
         };
         Ok(evidence.map(|evidence| TaskCopies { task: task.clone(), evidence }))
@@ -72,6 +79,7 @@ pub(crate) struct TaskCopies {
 
 enum CopyEvidence {
     Project(Box<ProjectBeneath>),
+    Archive,
     List(Arc<CopyList>),
 }
 
@@ -95,9 +103,26 @@ impl TaskCopies {
         let relative = relative.as_os_str().as_bytes();
         match &self.evidence {
             CopyEvidence::Project(project) => project.may_have(relative, &file),
+            CopyEvidence::Archive => Ok(true),
             CopyEvidence::List(list) => Ok(list.contains(&list_entry(relative, &file))),
         }
     }
+}
+
+/// Lists the files of `--folder`, before the task can enter its scratch folder.
+pub(crate) fn list_unpacked<'a>(
+    task: &TaskLayout,
+    paths: impl Iterator<Item = &'a [u8]>,
+) -> io::Result<()> {
+    let working_dir = task.working();
+    let mut copies = CopyList::new();
+    for path in paths {
+        copies.insert(list_entry(path, &working_dir.join(as_path(path)).symlink_metadata()?));
+    }
+
+    let list = task.project_copies();
+    DirBuilder::new().recursive(true).mode(0o700).create(list.with_file_name(""))?;
+    write_list(&list, &copies)
 }
 
 /// The time keeps a list from hiding what a later attempt writes under the same name.
@@ -304,6 +329,20 @@ mod tests {
 
         write(&started.task.working().join("db/copy"), "a later attempt's", false);
         assert_eq!(started.served(), NAMES);
+    }
+
+    #[test]
+    fn the_files_of_a_sent_folder_are_hidden_until_the_task_writes_them() {
+        let started = StartedTask::new();
+        let working_dir = started.task.working();
+        fs::remove_file(started.task.project_link()).unwrap();
+        write(&working_dir.join(TREE_FILE), "", false);
+        assert!(started.served().is_empty());
+
+        list_unpacked(&started.task, ["db/copy", "edited"].map(str::as_bytes).into_iter()).unwrap();
+        fs::remove_file(working_dir.join(TREE_FILE)).unwrap();
+        write(&working_dir.join("edited"), "by the task", false);
+        assert_eq!(started.served(), ["edited", "rewritten", "new"]);
     }
 
     #[test]

@@ -11,14 +11,12 @@ use lote_api::job_status::job_views::JobStatus;
 use lote_api::job_status::jobs::{JobSummary, LISTED_JOBS_MAX};
 use lote_api::routes;
 use lote_client::common_options::{ClientOptions, client};
-use lote_client::identity::selected_account;
 use lote_client::jobs::latest_runs::{self, LatestRuns};
 use lote_client::jobs::{labels, reference, start_conditions};
 use lote_client::reporting::api_error;
 use lote_client::reporting::error_report::CodedMessage;
 use lote_client::{Client, encode_segment, has_any_code, known_code};
 use lote_jobs::follow::stored_files;
-use lote_jobs::sent_files;
 use lote_jobs::snapshot::cancelled_files;
 use lote_terminal::output::{self, OutputFormat};
 use lote_terminal::{note, outln};
@@ -139,32 +137,15 @@ async fn delete_job(client: &Client, job: &str) -> anyhow::Result<()> {
 
 async fn delete_run(client: &Client, run: &str) -> anyhow::Result<()> {
     let path = format!("/jobs/{}", encode_segment(run));
-    let batch_job = client.get(&path).await.unwrap_or_default();
     let details = lote_client::jobs::details(client, run).await.ok();
     client.delete(&path).await?;
 
-    if let Some(container) = sent_files::job_container(&batch_job) {
-        remove_sent_files(client, container).await?;
-    }
     if let Some(JobSummary { results_wait: true, number, .. }) =
         details.and_then(|details| details.with_retries)
     {
         note!("{}", outcomes::results_remain(&labels::label(run), number));
     }
     Ok(())
-}
-
-async fn remove_sent_files(client: &Client, container: &str) -> anyhow::Result<()> {
-    if let Some(account) = selected_account::name() {
-        note!(
-            "the files that were sent with the job stay in the container `{container}`, because \
-             removing them needs a key of account `{account}`"
-        );
-        return Ok(());
-    }
-
-    let removed = sent_files::delete_container_if_unused(client, container).await;
-    removed.context("could not remove the files that were sent with the job")
 }
 
 pub async fn cancel(arguments: &JobCancelArguments) -> anyhow::Result<ExitCode> {

@@ -113,11 +113,13 @@ impl ProjectListing {
         hasher.finish()
     }
 
-    /// Uploads the folders, unless the submission is a dry run.
+    /// Uploads the folders, unless the submission is a dry run. `code` has the words and the shell
+    /// code that the tasks run.
     pub async fn send(
         self,
         client: &Client,
         submission: &Submission,
+        code: &[String],
     ) -> anyhow::Result<(Project, ComparedFiles)> {
         let probe = probe_hosts::query_for_job(client, submission).await?;
         if submission.remotes.is_none() {
@@ -135,7 +137,8 @@ impl ProjectListing {
             let files = notes::file_names(&listing.scans[0]).collect();
             let patterns = matched_files::list_patterns(submission);
             unwritten = matched_files::note(&matched_files::find(&files, &patterns));
-            warnings.extend(mixed_inputs::warnings(client, &listing.scans[0], submission).await);
+            warnings
+                .extend(mixed_inputs::check(client, &listing.scans[0], submission, code).await?);
         }
 
         let roots: Vec<PathBuf> = listing.scans.iter().map(|scan| scan.root.clone()).collect();

@@ -195,7 +195,7 @@ impl PreparedJob {
         destination: &SubmitDestination,
     ) -> anyhow::Result<PreparedJob> {
         let place = &destination.place;
-        let TasksToSubmit { mut tasks, templates } = task_set;
+        let TasksToSubmit { mut tasks, templates, .. } = task_set;
         let SweepTemplates { command, files, variables, .. } = &templates;
 
         let mut program = CommandWithFiles::new(job, command, place)?;
@@ -235,7 +235,7 @@ impl PreparedJob {
         let LocalDigest { digest, programs, files: mut local_files, project } = local;
 
         local_files.facts.division =
-            script_variables::add(&mut environment, job, destination, &id)?;
+            script_variables::add(&mut environment, job, destination, &id, &local_files)?;
         let settings =
             environment.into_iter().map(|(name, value)| EnvironmentSetting { name, value });
         let (functions, environment) =
@@ -274,9 +274,12 @@ impl PreparedJob {
         submission.unbuffer_python();
         check(job, &submission, &code)?;
         program.files.check_ignored_inputs(&submission)?;
+        if submission.share && !submission.dry_run {
+            program.files.check_sharing(destination.tree_container.is_some())?;
+        }
 
         if let Some(listing) = project {
-            let (project, files) = listing.send(client, &submission).await?;
+            let (project, files) = listing.send(client, &submission, &code).await?;
             let stored = submission.stored.get_or_insert_default();
             if let Some(Observation { sent }) = &mut stored.observation {
                 *sent =

@@ -112,7 +112,7 @@ impl AttemptPlan {
     /// Unpacks and records the inputs, and hands the directories to the task's user. Blocks.
     pub(super) fn finish_directories(&self) -> Result<(), FailureInfo> {
         if self.subject.has_tree() {
-            unpack::unpack_archive(&self.directories.working())?;
+            unpack::unpack_archive(&self.directories)?;
         }
         if self.subject.records_inputs() {
             InputRecord::write(&self.directories, self.subject.results()).map_err(|error| {

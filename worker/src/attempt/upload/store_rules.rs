@@ -33,7 +33,13 @@ pub(super) fn may_store_input(file: &OutputFile, relative: &str) -> bool {
     if !skips_inputs(file) {
         false
     } else if pattern.contains(['*', '?']) && !pattern.contains('$') && !pattern.ends_with('/') {
-        matches_path(pattern, relative)
+        let is_hidden = || {
+            let Some(hidden) = hidden_pattern(pattern, true) else { return false };
+            Path::new(relative)
+                .ancestors()
+                .any(|path| matches_path(&hidden, &path.to_string_lossy()))
+        };
+        matches_path(pattern, relative) || is_hidden()
     } else {
         let fixed_start = pattern.split(['*', '?', '[', '$']).next().unwrap_or_default();
         pattern == "." || relative.starts_with(fixed_start)
@@ -69,7 +75,18 @@ pub(super) fn find(
         matches.skipped = find_skipped(file, context, scope, inputs);
     }
 
-    if !matches!(rules, StoreRules::Stamped(_)) {
+    let is_stored_job = matches!(rules, StoreRules::Stamped(_));
+    if let Some(pattern) = hidden_pattern(&file.pattern, is_stored_job) {
+        let hidden = OutputFile { pattern: pattern.as_str().into(), ..file.clone() };
+        for scope in [SearchScope::Files, SearchScope::Folders] {
+            let found = find_in(&hidden, context, scope);
+            matches.items.extend(found.items);
+            matches.obstacles.extend(found.obstacles);
+            matches.skipped.extend(find_skipped(&hidden, context, scope, inputs));
+        }
+    }
+
+    if !is_stored_job {
         // A wildcard may match in other tasks only, and a folder that exists may be empty.
         let path = literal_path(file.pattern.trim_end_matches('/'));
         let root = context.pattern_root();
@@ -97,8 +114,6 @@ pub(super) fn find(
             matches.items.push(PlannedUpload { file: path, blob });
         }
     }
-
-    matches.skipped.extend(find_hidden(file, context, inputs));
     matches
 }
 
@@ -138,29 +153,17 @@ fn is_unchanged_input(inputs: &InputRecord, working_dir: &Path, path: &Path) -> 
     path.strip_prefix(working_dir).is_ok_and(|relative| inputs.has_unchanged(working_dir, relative))
 }
 
-/// Finds the hidden files that the task has made below the folder of `FOLDER/**`.
-fn find_hidden(file: &OutputFile, context: &UploadContext, inputs: &InputRecord) -> Vec<PathBuf> {
-    let Some(folder) = folder_of_tree(&file.pattern) else { return Vec::new() };
-    let working_dir = context.directories.working();
+/// The pattern for the hidden files and folders that `FOLDER/**` stores too. A bare `**` leaves out
+/// those of the working directory itself, where programs keep their caches. It takes none at all
+/// outside a stored job, whose folder may be the user's own.
+fn hidden_pattern(pattern: &str, is_stored_job: bool) -> Option<String> {
+    let pattern = pattern.trim_start_matches("./");
+    if ["**", "**/*"].contains(&pattern) {
+        return is_stored_job.then(|| "*/**/.*".to_owned());
+    }
 
-    let search = |pattern: &str, scope| {
-        let file = OutputFile { pattern: pattern.into(), ..file.clone() };
-        let found = find_in(&file, context, scope).items.into_iter();
-        BTreeSet::from_iter(found.map(|item| item.file))
-    };
-    let all = search(folder, SearchScope::Folders);
-    let visible = search(&file.pattern, SearchScope::Files);
-    all.difference(&visible)
-        .filter(|path| !is_unchanged_input(inputs, &working_dir, path))
-        .cloned()
-        .collect()
-}
-
-/// The folder whose whole content a pattern seems to name. The working directory does not count,
-/// because it is the task's home, where programs keep their hidden caches.
-fn folder_of_tree(pattern: &str) -> Option<&str> {
     let folder = pattern.strip_suffix("/**").or_else(|| pattern.strip_suffix("/**/*"))?;
-    (folder != ".").then_some(folder)
+    Some(format!("{folder}/**/.*"))
 }
 
 /// Finds the links that are not followed, the empty folders in a stored folder, and the new folders

@@ -1,5 +1,5 @@
 //! Finds the mistakes with which a sweep succeeds and gives wrong results, beyond those of
-//! [`SweepTemplates`]. Pure.
+//! [`SweepTemplates`]. Pure, except for [`refuse_overwriting`].
 //!
 //! A finding is a warning if it rests on a guess about another program's arguments.
 
@@ -16,9 +16,46 @@ use lote_types::parse::parallel_placeholders::{fill_path, fill_text, has_placeho
 use lote_types::parse::script::{ShellLine, find_shell_script};
 use lote_types::parse::sweep_templates::SweepTemplates;
 use std::collections::BTreeSet;
+use std::path::Path;
 
-/// Returns the warnings.
-pub fn check_list(job: &JobDescription, sweep: &Sweep) -> anyhow::Result<Vec<String>> {
+/// With one of these words in a script, a `>` may not run in each task, may lead to another folder,
+/// or may be meant to leave no content.
+const DOUBTFUL_WORDS: [&str; 14] = [
+    "if", "case", "while", "until", "test", "[", "[[", "||", "exit", "pushd", "flock", ":", "true",
+    "#",
+];
+
+#[derive(Debug, Default)]
+pub struct SweepFindings {
+    pub warnings: Vec<String>,
+    /// A file that several tasks certainly replace if they run in one folder.
+    pub overwritten_file: Option<String>,
+}
+
+/// A file that the `>` of several tasks names.
+struct SharedRedirection {
+    path: String,
+    is_certain: bool,
+}
+
+impl SweepFindings {
+    /// A dry run does not find out where the tasks run, so it can only warn.
+    fn new(
+        job: &JobDescription,
+        mut warnings: Vec<String>,
+        shared: Option<SharedRedirection>,
+    ) -> SweepFindings {
+        let Some(SharedRedirection { path, is_certain }) = shared else {
+            return SweepFindings { warnings, overwritten_file: None };
+        };
+        if !is_certain || job.settings.dry_run {
+            warnings.push(shared_redirection_warning(&path));
+        }
+        SweepFindings { warnings, overwritten_file: is_certain.then_some(path) }
+    }
+}
+
+pub fn check_list(job: &JobDescription, sweep: &Sweep) -> anyhow::Result<SweepFindings> {
     let tasks = &job.tasks;
     let rows = || (1..).zip(&sweep.list.entries);
     let mut outputs = replaced_outputs(&sweep.templates.output);
@@ -32,31 +69,43 @@ pub fn check_list(job: &JobDescription, sweep: &Sweep) -> anyhow::Result<Vec<Str
     warnings.extend(check_joined_values(tasks, sweep));
     warnings.extend(check_unused_values(tasks, sweep));
     warnings.extend(check_directives(tasks));
-
-    let shared = find_shared_redirection(job, sweep);
-    warnings.extend(shared.map(|path| shared_redirection_warning(&path)));
-    Ok(warnings)
+    Ok(SweepFindings::new(job, warnings, find_shared_redirection(job, sweep)))
 }
 
-/// Checks a range or a single task, and returns the warnings.
+/// Checks a range or a single task.
 pub fn check_without_list(
     job: &JobDescription,
     templates: &SweepTemplates,
     is_input_piped: bool,
-) -> anyhow::Result<Vec<String>> {
+) -> anyhow::Result<SweepFindings> {
     let tasks = &job.tasks;
     let mut warnings = placeholders::check_without_list(tasks, is_input_piped);
     warnings.extend(shell_syntax::check_range(tasks));
 
+    let mut shared = None;
     if tasks.array.as_ref().is_some_and(|numbers| numbers.count() > 1) {
         refuse_shared_output(replaced_outputs(&templates.output).next().map(str::to_owned))?;
 
-        let script = find_shell_script(&templates.command);
-        let files = script.map(|script| replaced_files(job, script)).unwrap_or_default();
-        let shared = files.iter().find(|path| !path.contains("{}"));
-        warnings.extend(shared.map(|path| shared_redirection_warning(path)));
+        let script = find_shell_script(&templates.command).unwrap_or_default();
+        let files = replaced_files(job, script).into_iter().filter(|path| !path.contains("{}"));
+        let redirections = files
+            .map(|path| SharedRedirection { is_certain: always_replaces(script, &path), path });
+        shared = redirections.min_by_key(|redirection| !redirection.is_certain);
     }
-    Ok(warnings)
+    Ok(SweepFindings::new(job, warnings, shared))
+}
+
+/// Refuses the [`SweepFindings::overwritten_file`] of tasks that all run in the real `folder`.
+pub fn refuse_overwriting(path: &str, folder: &Path) -> anyhow::Result<()> {
+    // A path elsewhere, as in `/tmp`, may be another file for each task.
+    let file = folder.join(path);
+    if !file.starts_with(folder) || file.metadata().is_ok_and(|metadata| !metadata.is_file()) {
+        return Ok(());
+    }
+    bail!(
+        "several tasks would replace `{path}` with `>`, and overwrite each other's output; give \
+         each task its own file, for example with `{{#}}` in its name, or append with `>>`"
+    )
 }
 
 /// The hint for a line of shell whose pipe would hide a crash.
@@ -141,19 +190,41 @@ fn check_directives(tasks: &TaskTemplate) -> Option<String> {
 }
 
 /// Finds a file that the `>` of several tasks replaces.
-fn find_shared_redirection(job: &JobDescription, sweep: &Sweep) -> Option<String> {
+fn find_shared_redirection(job: &JobDescription, sweep: &Sweep) -> Option<SharedRedirection> {
     let entries = &sweep.list.entries;
     if job.tasks.source == CommandSource::InputLines {
-        let lines = entries.iter().map(|values| values.join(" "));
-        let files = lines.flat_map(|line| BTreeSet::from_iter(replaced_files(job, &line)));
-        return find_duplicate(files);
+        let lines = || entries.iter().map(|values| values.join(" "));
+        let files_of = |line: &str| BTreeSet::from_iter(replaced_files(job, line));
+        let path = find_duplicate(lines().flat_map(|line| files_of(&line)))?;
+
+        let writers =
+            lines().filter(|line| files_of(line).contains(&path) && always_replaces(line, &path));
+        let is_certain = BTreeSet::from_iter(writers).len() > 1;
+        return Some(SharedRedirection { path, is_certain });
     }
 
     let script = find_shell_script(&sweep.list.command)?;
-    replaced_files(job, script).into_iter().find_map(|path| {
-        let rows = (1..).zip(entries);
-        find_duplicate(rows.map(|(number, values)| fill_text(&path, values, number)))
-    })
+    let redirections = replaced_files(job, script).into_iter().filter_map(|template| {
+        let rows = || (1..).zip(entries);
+        let path_of =
+            |(number, values): (usize, &Vec<String>)| fill_text(&template, values, number);
+        let path = find_duplicate(rows().map(path_of))?;
+
+        // A repeated input may well write the same output again.
+        let writers = rows().filter(|row| path_of(*row) == path).map(|(_, values)| values);
+        let is_certain =
+            always_replaces(script, &template) && BTreeSet::from_iter(writers).len() > 1;
+        Some(SharedRedirection { path, is_certain })
+    });
+    redirections.min_by_key(|redirection| !redirection.is_certain)
+}
+
+/// Whether each run of the script replaces this file, and leaves its output there.
+fn always_replaces(script: &str, path: &str) -> bool {
+    let words = || script.split([' ', '\t', ';', '&', '(', ')', '\n']);
+    let mentions = words().flat_map(|word| word.split(['<', '>', '|', '=']));
+    let is_used_again = mentions.filter(|word| word.trim_matches(['"', '\'']) == path).count() > 1;
+    !is_used_again && !script.contains("<<") && !words().any(|word| DOUBTFUL_WORDS.contains(&word))
 }
 
 /// `--each FILE` does not append its lines to the command.
@@ -205,4 +276,33 @@ fn shared_redirection_warning(path: &str) -> String {
         "several tasks write to `{path}`, and overwrite each other's output if they run in one \
          folder"
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_unconditional_redirection_certainly_replaces_a_file() {
+        for (script, expected) in [
+            ("echo {} >all", true),
+            ("fit {} && report {} > all", true),
+            ("[ {} = 1 ] && head -1 in >all", false),
+            ("fit {} || echo {} >all", false),
+            ("fit {} >all; mv all {}.out", false),
+            ("fit {}; : >all", false),
+            ("exec 9>all; flock 9; fit {}", false),
+        ] {
+            assert_eq!(always_replaces(script, "all"), expected, "{script}");
+        }
+    }
+
+    #[test]
+    fn only_a_regular_file_of_the_folder_is_refused() {
+        let folder = tempfile::tempdir().unwrap();
+        std::os::unix::fs::symlink("/dev/null", folder.path().join("sink")).unwrap();
+        let are_refused = ["all", "sink", "/elsewhere/all"]
+            .map(|path| refuse_overwriting(path, folder.path()).is_err());
+        assert_eq!(are_refused, [true, false, false]);
+    }
 }

@@ -28,6 +28,8 @@ pub(in crate::submit) struct TasksToSubmit {
     pub tasks: SubmissionTasks,
     /// They refer to columns by number, and the command lacks its `:::` lists.
     pub templates: SweepTemplates,
+    /// A file that several tasks certainly replace if they run in one folder.
+    pub overwritten_file: Option<String>,
 }
 
 /// A command with the values of its tasks. Its templates refer to columns by number.
@@ -60,23 +62,28 @@ impl TasksToSubmit {
             }
 
             sweep.check_values(job)?;
-            print_warnings(&sweep_checks::check_list(job, &sweep)?);
+            let findings = sweep_checks::check_list(job, &sweep)?;
+            print_warnings(&findings.warnings);
             print_pipefail_hint(job, Some(&sweep));
 
             let mut entries = sweep.entries(job)?;
             sweep.move_rows_into(&mut entries, job)?;
             let tasks = SubmissionTasks::List { first: 1, entries };
-            return Ok(TasksToSubmit { tasks, templates: sweep.templates });
+            let overwritten_file = findings.overwritten_file;
+            return Ok(TasksToSubmit { tasks, templates: sweep.templates, overwritten_file });
         }
 
         // Slurm's commands have no placeholders, and programs parse their output.
         let mut templates = typed_templates(job);
+        let mut overwritten_file = None;
         if job.slurm.is_none() {
             if let Some(numbers) = &job.tasks.array {
                 templates.prepare_for_numbers(numbers).map_err(|reason| anyhow!(reason))?;
             }
             let is_input_piped = stdin::detect() != stdin::StdinOwnership::None;
-            print_warnings(&sweep_checks::check_without_list(job, &templates, is_input_piped)?);
+            let findings = sweep_checks::check_without_list(job, &templates, is_input_piped)?;
+            print_warnings(&findings.warnings);
+            overwritten_file = findings.overwritten_file;
         }
         print_pipefail_hint(job, None);
 
@@ -87,7 +94,7 @@ impl TasksToSubmit {
             },
             None => SubmissionTasks::One,
         };
-        Ok(TasksToSubmit { tasks, templates })
+        Ok(TasksToSubmit { tasks, templates, overwritten_file })
     }
 
     /// The stored inputs of each task of a stored job, with their placeholders filled.
@@ -382,7 +389,7 @@ impl Sweep {
         let are_files = job.inputs.has_selection();
         self.templates
             .check_rows(&self.list.entries, rules, are_files)
-            .map_err(|reason| anyhow!(reason))
+            .map_err(|reason| anyhow!(column_names::restore_names(&reason, &self.names)))
     }
 
     /// `line` returns the line of shell for the values and the number of a task.

@@ -19,6 +19,7 @@ use lote_client::batch_types::{BatchJob, JobTaskCounts};
 use lote_client::jobs::latest_runs;
 use lote_client::reporting::api_error::format_error;
 use lote_client::{BlobFingerprint, Client, encode_segment, error_status, text_encoding};
+use lote_reads::variables::may_count;
 use lote_terminal::note;
 use lote_terminal::output::one_line;
 use lote_types::content::Md5Hasher;
@@ -35,8 +36,8 @@ use std::time::{Duration, UNIX_EPOCH};
 const ADVICE: &str = "to run all tasks again, choose another --id. `lote make` compares programs \
                       and stored inputs, and runs only the affected tasks again";
 
-/// Refuses to keep tasks that had another script, or another value of a variable that the command
-/// names. Returns warnings about lesser doubts. `templates` are those of the job.
+/// Refuses to keep tasks that had another folder or script, or another value of a variable that the
+/// command names. Returns warnings about lesser doubts. `templates` are those of the job.
 pub(super) async fn check(
     client: &Client,
     job: &JobDescription,
@@ -54,7 +55,6 @@ pub(super) async fn check(
         next_run.successes.iter().filter(|run| kept_runs.contains(run.id.as_str())).collect();
     let Some(started) = runs.iter().map(|run| run.started).min() else { return Ok(Vec::new()) };
 
-    let mut findings = Vec::new();
     let folder = normalize(job.place.cwd.as_deref().unwrap_or(Path::new(".")));
     let is_tasks_own = |program: &Path| {
         if program.is_absolute() {
@@ -64,13 +64,9 @@ pub(super) async fn check(
             folder == normalize(".".as_ref())
         }
     };
-    let other_folder = find_other_folder(&runs, &folder);
-    findings.extend(other_folder.map(|other| format!("that ran in another folder, `{other}`")));
-
-    // The times in a copy of the folder say nothing about the original.
-    let trusts_times = other_folder.is_none();
-    let program = find_changed_program(client, &runs, kept, is_tasks_own, trusts_times).await;
-    let change = if let Some(program) = program {
+    let change = if let Some(other) = find_other_folder(&runs, &folder) {
+        Some(format!("that ran in another folder, `{}`", one_line(other)))
+    } else if let Some(program) = find_changed_program(client, &runs, kept, is_tasks_own).await {
         Some(format!("that were submitted before `{}` was changed", program.display()))
     } else if has_other_script(client, job, &runs).await {
         Some("that ran another script".to_owned())
@@ -85,6 +81,7 @@ pub(super) async fn check(
         );
     }
 
+    let mut findings = Vec::new();
     // With `JOB:each`, a new task of that job concerns only one task of this one.
     for stage in job.after.iter().filter(|stage| stage.until != DependencyEvent::Each) {
         let id = &stage.id;
@@ -145,7 +142,7 @@ async fn find_changed_variable(
         templates.variables.iter().any(|own| own.name == name && own.value.contains(['{', '$']))
     };
     let mut names = find_variables(&code);
-    names.retain(|name| is_from_submitter(name, &code) && !is_per_task(name));
+    names.retain(|name| may_count(name) && is_from_submitter(name, &code) && !is_per_task(name));
     if names.is_empty() {
         return Ok(None);
     }
@@ -192,7 +189,7 @@ async fn find_newer_script(client: &Client, job: &str) -> anyhow::Result<Option<
     let tasks = client.ask(routes::TASK_TABLE.at([job])).await?.tasks;
     let kept: Vec<&TaskRow> = tasks.iter().filter(|task| task.status == TaskStatus::Done).collect();
     let is_tasks_own = |program: &Path| program.is_relative() || is_sendable_folder(program);
-    Ok(find_changed_program(client, &runs, &kept, is_tasks_own, true).await)
+    Ok(find_changed_program(client, &runs, &kept, is_tasks_own).await)
 }
 
 fn find_other_folder<'r>(runs: &[&'r SuccessfulRun], today: &Path) -> Option<&'r str> {
@@ -202,14 +199,13 @@ fn find_other_folder<'r>(runs: &[&'r SuccessfulRun], today: &Path) -> Option<&'r
 }
 
 /// Finds a script or program of the kept tasks that has changed since their run. Other files that
-/// a command names may be its outputs. With `trusts_times`, a program without a recorded checksum
-/// is judged by its time.
+/// a command names may be its outputs. A program without a recorded checksum is judged by its
+/// time.
 async fn find_changed_program(
     client: &Client,
     runs: &[&SuccessfulRun],
     kept: &[&TaskRow],
     is_tasks_own: impl Fn(&Path) -> bool,
-    trusts_times: bool,
 ) -> Option<PathBuf> {
     let search_path = std::env::var("PATH").ok();
     for run in runs {
@@ -222,8 +218,10 @@ async fn find_changed_program(
         }
 
         let record = ProgramRecord::load(client, &run.id).await;
+        // A program that the submission did not find was made by the tasks, or by earlier jobs.
+        let built = if record.is_from_here() { fetch_end(client, &run.id).await } else { None };
         let has_changed = |program: &PathBuf| {
-            let is_newer = || trusts_times && has_changed_since(program, run.created);
+            let is_newer = || has_changed_since(program, built.unwrap_or(run.created));
             record.differs(program).unwrap_or_else(is_newer)
         };
         if let Some(program) = programs.into_iter().find(has_changed) {
@@ -231,6 +229,15 @@ async fn find_changed_program(
         }
     }
     None
+}
+
+/// When a run ended, or the present time if it goes on.
+async fn fetch_end(client: &Client, run: &str) -> Option<Timestamp> {
+    let job: BatchJob = client.fetch(&format!("/jobs/{}", encode_segment(run))).await.ok()?;
+    match job.execution_info.end_time {
+        Some(end) => Timestamp::parse(&end),
+        None => Some(Timestamp(UNIX_EPOCH.elapsed().ok()?.as_millis().try_into().ok()?)),
+    }
 }
 
 fn has_changed_since(file: &Path, time: Timestamp) -> bool {

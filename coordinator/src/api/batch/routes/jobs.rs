@@ -4,6 +4,7 @@ use super::{
     changed_response, collect_page, created_response, expand_stats, field, page_response,
     partial_page_response, partial_resource_response, resource_response,
 };
+use crate::actors::job_retention::{Uploads, uploaded_container};
 use crate::api::batch::access::{AccessProperties, authorize_new_job, check_job};
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::http_response::BatchResponse;
@@ -244,7 +245,14 @@ pub async fn delete(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
     let force = call.query.boolean("force")?;
     let job = job_id_in_path(call)?;
     let condition = call.condition()?;
+    let find_uploads = |cluster: &Cluster| {
+        let record = cluster.job_by_id(call.account, &job);
+        Uploads::of(record.and_then(|record| uploaded_container(cluster, record)))
+    };
+    let uploads = call.read(find_uploads).await?;
+
     call.propose(Action::JobDelete { job, condition, force }).await?;
+    uploads.clean_up(&call.api.engine, call.account).await;
     Ok(BatchResponse::empty(202))
 }
 

@@ -4,6 +4,7 @@ use super::{
     changed_response, collect_page, created_response, expand_stats, field, partial_page_response,
     partial_resource_response,
 };
+use crate::actors::job_retention::Uploads;
 use crate::api::batch::access::{AccessProperties, authorize_new_job, keep_owner};
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::http_response::BatchResponse;
@@ -278,8 +279,14 @@ pub async fn terminate(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
 
 pub async fn delete(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
     let force = call.query.boolean("force")?;
+    let schedule = schedule_id_in_path(call)?;
+    let engine = &call.api.engine;
+    engine.linearize().await?;
+    let uploads = Uploads::of_schedule(engine, call.account, &schedule).await;
+
     change(call, if force { ScheduleOperation::Discard } else { ScheduleOperation::Delete })
         .await?;
+    uploads.clean_up(engine, call.account).await;
     Ok(BatchResponse::empty(202))
 }
 

@@ -5,7 +5,7 @@
 
 use super::template::{self, span_from_secs};
 use super::{check_image, check_key, input_and_store, propose_once, specs, warnings};
-use crate::actors::job_retention::files_container;
+use crate::actors::job_retention::{Uploads, uploaded_container_of_spec};
 use crate::api::batch::access::{self, AccessProperties};
 use crate::api::batch::requests::checks;
 use crate::api::batch::requests::schedule::PLACEHOLDER_ID;
@@ -21,6 +21,7 @@ use lote_api::job_control::schedule::{
 use lote_api::job_control::submission::{Notification, Submission};
 use lote_core::state::command::ScheduleOperation;
 use lote_core::state::{Action, Cluster, ClusterVersion, Precondition, ScheduleRecord};
+use lote_types::model::files::file::FILES_PREFIX;
 use lote_types::model::{AccountId, IfCutOff, Person, Recurrence, ScheduleId, Timestamp};
 use lote_types::spec::{JobSpec, ManagerTask, SchedulePatch, ScheduleSpec};
 use serde_json::Value;
@@ -31,7 +32,30 @@ pub(super) async fn post(
     SignedJson(body): SignedJson<Value>,
 ) -> Result<ScheduleReceipt, Error> {
     let (request, person) = VouchedRequest::open(body, &api, &caller)?;
-    submit(&api, &caller, &request, person.as_ref()).await
+    let outcome = submit(&api, &caller, &request, person.as_ref()).await;
+
+    // After any other error, the client repeats its request.
+    if outcome.as_ref().is_err_and(|error| matches!(error.status, 400 | 403 | 404 | 409)) {
+        let uploads =
+            api.engine.read(|cluster| Uploads::of(own_upload(cluster, &caller, &request)));
+        uploads.clean_up(&api.engine, caller.account).await;
+    }
+    outcome
+}
+
+/// The container that the caller has uploaded for this request, which can name any container.
+fn own_upload<'a>(
+    cluster: &Cluster,
+    caller: &BatchCaller,
+    request: &'a ScheduleSubmission,
+) -> Option<&'a str> {
+    let name = request.job.sent.as_deref().filter(|name| name.starts_with(FILES_PREFIX))?;
+    let owner = cluster.blobs().container(caller.account, name).ok()?.owner();
+    let is_own = match caller.who(cluster) {
+        Principal::Person(person) => owner == Some(person),
+        Principal::Operator | Principal::Account => owner.is_none(),
+    };
+    is_own.then_some(name)
 }
 
 /// Creates or replaces the schedule. `person` is the user whose identity a worker has confirmed;
@@ -92,7 +116,10 @@ pub async fn submit(
     propose_once(api, caller.account, key, action).await?;
 
     if let Some(old) = replaced {
-        receipt.replaced_files = files_container(&old.spec.job.metadata).map(str::to_owned);
+        let uploads = api.engine.read(|cluster| {
+            Uploads::of(uploaded_container_of_spec(cluster, caller.account, &old.spec.job))
+        });
+        uploads.clean_up(&api.engine, caller.account).await;
     } else if let Some((first, _)) =
         api.engine.read(|cluster| find_schedule(cluster, caller.account, &id)?.latest.clone())
     {
