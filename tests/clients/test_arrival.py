@@ -139,14 +139,30 @@ def test_a_resume_compares_the_content_of_a_script(user):
     assert "`fit.sh` was changed" in user(resume + "b c", 1)
 
 
-@pytest.mark.parametrize("directive", ["#PBS -J 1-2", "#PBS -t 1-2", "#$ -t 1-2", "#BSUB -J fit[1-2]"])
-def test_an_array_of_another_scheduler_is_refused_unless_the_job_is_one(user, directive):
-    user.write({"fit.sh": f"#!/bin/sh\n{directive}\necho part $PBS_ARRAY_INDEX\n"})
+def test_a_resume_accepts_a_renewed_token(user):
+    resume = "submit --id token@@ --resume --wait --env MY_TOKEN={} --shell 'echo $MY_TOKEN' ::: a"
+    user(resume.format("old"))
+    user(resume.format("new") + " b")
+
+
+@pytest.mark.parametrize(
+    ("directive", "variable"),
+    [
+        ("#PBS -J 1-2", "PBS_ARRAY_INDEX"),
+        ("#PBS -t 1-2%1", "PBS_ARRAYID"),
+        ("#$ -t 1-2", "SGE_TASK_ID"),
+        ("#BSUB -J fit[1-2]", "LSB_JOBINDEX"),
+    ],
+)
+def test_an_array_of_another_scheduler_is_refused_unless_the_job_is_one(user, directive, variable):
+    user.write({"fit.sh": f"#!/bin/sh\n{directive}\necho part ${variable}\n"})
     (user.folder / "fit.sh").chmod(0o755)
     for command in ["submit ./fit.sh", "run sh fit.sh", "make fit@@ --store out './fit.sh >out'"]:
-        assert f"`{directive}` on line 2" in user(command, 1)
+        said = user(command, 1)
+        assert f"`{directive}` on line 2" in said
 
-    user("submit --id fit@@ --wait --array 1-2 --env PBS_ARRAY_INDEX={} --file fit.sh -- ./fit.sh")
+    remedy = said.split("add `")[1].split("`")[0]
+    user(f"submit --id fit@@ --wait {remedy} --file fit.sh -- ./fit.sh")
     assert user("logs fit@@") == "part 1\npart 2\n"
 
 

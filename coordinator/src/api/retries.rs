@@ -26,6 +26,7 @@ use lote_core::state::command::{FirstTasks, JobWithTasks};
 use lote_core::state::{Action, Cluster, JobRecord, Precondition, RETRIES_MAX};
 use lote_types::model::{AllTasksAction, JobId, JobKey, Person, Span};
 use lote_types::spec::JobSpec;
+use lote_types::spec::folder_snapshot::{SentTree, Snapshot};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use task_selection::{RetryScope, TasksToRetry};
 
@@ -160,6 +161,43 @@ pub async fn retry(
     Ok(retried)
 }
 
+/// The snapshot of a skipped job with the folders that `newest` has too; `None` if that changes
+/// nothing. It keeps its time, so that its tasks still get the results that `.loteignore` names.
+fn with_newer_files(own: &Snapshot, newest: &Snapshot) -> Option<Snapshot> {
+    let user = |snapshot: &Snapshot| snapshot.person.as_ref().map(|person| person.user);
+    let is_same_folder = own.folder.path == newest.folder.path
+        && own.container == newest.container
+        && own.courier == newest.courier
+        && user(own) == user(newest);
+    if !is_same_folder || newest.taken <= own.taken {
+        return None;
+    }
+
+    let newer = |tree: &SentTree| {
+        newest.others.iter().find(|other| other.path == tree.path).unwrap_or(tree).clone()
+    };
+    let renewed = Snapshot {
+        folder: newest.folder.clone(),
+        others: own.others.iter().map(newer).collect(),
+        identity: newest.identity,
+        from_rounds: newest.from_rounds.clone(),
+        ..own.clone()
+    };
+    (renewed != *own).then_some(renewed)
+}
+
+/// The refusal to run tasks again that may still be writing on these silent machines.
+pub(crate) fn second_copy_refusal(job: &JobId, machines: &BTreeSet<String>) -> Error {
+    let machines = Vec::from_iter(machines.iter().map(String::as_str));
+    let reason = format!(
+        "The tasks may still be writing in their folder, because their machine stopped responding \
+         before they were ended. Wait until it returns. If it is off, run `lote retry {job} --lost \
+         {}`.",
+        machines.join(" --lost ")
+    );
+    Error::new(Code::OperationInvalidForCurrentState).because(reason)
+}
+
 /// One request for a retry.
 struct Retrier<'a> {
     api: &'a BatchApi,
@@ -222,9 +260,16 @@ impl Retrier<'_> {
         part: &JobRecord,
         scope: RetryScope<'_>,
     ) -> Result<RetryResponse, Error> {
+        let mut request = self.request.clone();
+        if let RetryScope::Skipped { .. } = scope {
+            let snapshots = part.spec.snapshot.as_deref().zip(request.snapshot.take());
+            request.snapshot = snapshots.and_then(|(own, newest)| with_newer_files(own, &newest));
+        }
+        let retrier = Retrier { request: &request, ..*self };
+
         let mut tries = 1;
         loop {
-            match self.try_run(original, part, scope).await {
+            match retrier.try_run(original, part, scope).await {
                 // The concurrent request may already retry the same tasks, so choose the tasks
                 // again.
                 Err(error)
@@ -326,15 +371,7 @@ impl Retrier<'_> {
             return Ok(());
         }
 
-        let machines = Vec::from_iter(selected.silent_machines.iter().map(String::as_str));
-        let reason = format!(
-            "The tasks may still be writing in their folder, because their machine stopped \
-             responding before they were ended. Wait until it returns. If it is off, run `lote \
-             retry {} --lost {}`.",
-            job.id,
-            machines.join(" --lost ")
-        );
-        Err(Error::new(Code::OperationInvalidForCurrentState).because(reason))
+        Err(second_copy_refusal(&job.id, &selected.silent_machines))
     }
 
     /// Refuses to run the commands of another person as the caller, unless the caller has asked for
@@ -445,9 +482,12 @@ impl Retrier<'_> {
     }
 
     /// Puts the owner's jobs back to waiting if they were skipped because of `job`, directly or
-    /// indirectly.
+    /// indirectly. They get the files of its latest run, which the user may have repaired.
     async fn revive_dependents(&self, job: &JobRecord, retried: &mut RetryResponse) {
-        let request = RetryRequest { user: self.request.user, ..RetryRequest::default() };
+        let snapshot = self.api.engine.read(|cluster| {
+            cluster.runs(job.first_run()).next_back()?.spec.snapshot.as_deref().cloned()
+        });
+        let request = RetryRequest { user: self.request.user, snapshot, ..RetryRequest::default() };
         let retrier = Retrier { request: &request, ..*self };
 
         let mut queue = VecDeque::from([job.first_run()]);

@@ -114,8 +114,8 @@ fn print_export_choice(choice: Option<bool>) {
 
     if exports_all {
         outln!(
-            "Jobs get all variables of the shell that submits them, except with `lote make` or \
-             `lote:` paths; `lote up --detach --no-export-all` turns that off."
+            "Jobs get all variables of the shell that submits them; `lote up --detach \
+             --no-export-all` turns that off."
         );
     } else {
         outln!(

@@ -147,7 +147,8 @@ pub(super) fn is_unsupported_form(inside: &str) -> bool {
         Some(("=", expression)) => expression.ends_with('='),
         // A comma belongs to a shell's `{a,b}` or to a regular expression, and a blank to code.
         _ if Placeholder::parse(inside).is_some() || modifier.contains([',', ' ']) => false,
-        Some(("%" | "#" | "/" | "^" | "+", _)) => true,
+        Some(("%" | "#" | "/" | "^", _)) => true,
+        Some(("+", rest)) => ["/", ".", "..", "..."].contains(&rest),
         Some((".", rest)) => rest.bytes().all(|byte| byte == b'.'),
         // Python's `{:.2f}` and `{:03d}` are no such forms.
         Some((":", rest)) => {
@@ -268,7 +269,7 @@ mod tests {
             assert!(is_unsupported_form(form), "{form}");
         }
 
-        for other in " 2/. # 1..3 2,3 .txt,.csv /a,/b :.2f 0:03d .name é -".split(' ') {
+        for other in " 2/. # 1..3 2,3 .txt,.csv /a,/b :.2f 0:03d .name é - ++c[$1]".split(' ') {
             assert!(!is_unsupported_form(other), "{other}");
         }
     }

@@ -31,12 +31,23 @@ impl<'a> ShellLine<'a> {
         self.0.iter().any(|token| token.is_placeholder)
     }
 
-    /// Whether a placeholder may be inside a here-document, where no quoting keeps a value as it
-    /// is.
-    fn has_placeholder_in_document(&self) -> bool {
+    /// The tokens after the first `<<`.
+    fn after_document_operator(&self) -> impl Iterator<Item = &ShellToken<'a>> {
         let runs = self.0.chunk_by(|one, next| one.is_operator("<") && next.is_operator("<"));
-        let after_operator = runs.skip_while(|run| run.len() != 2).flatten();
-        after_operator.skip_while(|token| token.text != "\n").any(|token| token.is_placeholder)
+        runs.skip_while(|run| run.len() != 2).skip(1).flatten()
+    }
+
+    /// The placeholders that may be inside a here-document, where no quoting keeps a value as it
+    /// is.
+    fn placeholders_in_document(&self) -> Vec<&'a str> {
+        let body = self.after_document_operator().skip_while(|token| token.text != "\n");
+        body.filter(|token| token.is_placeholder).map(|token| token.text).collect()
+    }
+
+    /// Whether the shell expands no variables in the here-document, as after `<<'EOF'`.
+    fn has_quoted_delimiter(&self) -> bool {
+        let first = self.after_document_operator().find(|token| !token.is_operator(" -"));
+        first.is_some_and(|token| token.text.starts_with(['\'', '"', '\\']))
     }
 
     /// Whether the line has a pipe outside of brackets, which hides the failure of the command
@@ -339,7 +350,8 @@ mod tests {
         for (line, expected) in
             [("cat <<E\n{}\nE", true), ("cat <<E >{}\nE", false), ("cat <<<a\nx {}", false)]
         {
-            assert_eq!(ShellLine::parse(line).has_placeholder_in_document(), expected, "{line}");
+            let found = ShellLine::parse(line).placeholders_in_document();
+            assert_eq!(found == ["{}"], expected, "{line}");
         }
     }
 

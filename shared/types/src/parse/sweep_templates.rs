@@ -2,11 +2,11 @@
 //! commands and the console share these rules. Errors are messages for the user.
 
 use super::array_ranges::TaskNumbers;
-use super::braces::{find_braced, replace_braced};
+use super::braces::{Braced, find_braced, replace_braced};
 use super::file_templates::FileTemplates;
 use super::parallel_placeholders::{
-    Placeholder, SweepEntry, column_index, fill_number, fill_text, has_escape, has_placeholder,
-    is_unsupported_form, placeholders,
+    Placeholder, SweepEntry, column_index, fill_number, fill_text, fill_with, has_escape,
+    has_placeholder, is_unsupported_form, placeholders,
 };
 use super::script::{ValueRules, program_name};
 use crate::model::{EnvironmentSetting, OutputTo};
@@ -118,6 +118,13 @@ impl SweepTemplates {
                 return Err(explain_missing_column(text, width, ""));
             }
         }
+
+        // With one value, `{}` says the same without doubt.
+        if width == 1 && self.texts().flat_map(find_braced).any(|braced| repeats_once(&braced)) {
+            return Err("`{1}` would be replaced, but seems to be part of a regular expression; \
+                        write `{{1}}` to pass this text to the command, or `{}` for the value"
+                .to_owned());
+        }
         Ok(())
     }
 
@@ -131,8 +138,9 @@ impl SweepTemplates {
         let text = Vec::from_iter(self.texts()).join(" ");
         let mut active =
             find_braced(&text).filter(|form| !form.is_escaped() && !form.is_after('$'));
-        let form =
-            active.find(|form| is_unsupported_form(form.inside)).map(|form| form.innermost());
+        let form = active
+            .find(|form| is_unsupported_form(form.inside) && !is_code(form.inside, &text))
+            .map(|form| form.innermost());
         if let Some(form) = form.or(has_perl_expression(&text).then_some("{= … =}")) {
             return Err(format!(
                 "Lote does not have GNU parallel's `{form}`; {}. To pass this text to the \
@@ -149,7 +157,7 @@ impl SweepTemplates {
         }
     }
 
-    /// An empty value would widen a path to a folder, or give it the name of another task's file.
+    /// Refuses an empty value that would widen a path, or leave it without a name.
     fn check_paths(&self, row: &[String]) -> Result<(), String> {
         const OMISSION: &str = ". To omit the input for such rows, begin it with `.=`, as in \
                                 --input '.=lote:reads/{r2}' or --input '.=./{r2}'";
@@ -157,11 +165,13 @@ impl SweepTemplates {
         let inputs = inputs.map(|input| ("--input", input.as_str(), OMISSION));
         let patterns = self.files.patterns.iter().map(|pattern| ("--store", pattern.as_str(), ""));
         // In these paths, `{}` is the task's number.
-        let output = self.output.paths().flat_map(|path| path.split("{}"));
-        let output = output.map(|part| ("--stdout or --stderr", part, ""));
+        let output: Vec<String> = self.output.paths().map(|path| path.replace("{}", "1")).collect();
+        let output = output.iter().map(|path| ("--stdout or --stderr", path.as_str(), ""));
 
         for (option, path, remedy) in inputs.chain(patterns).chain(output) {
-            if placeholders(path).any(|(_, used)| used.select(row, 1).concat().is_empty()) {
+            if placeholders(path).any(|(_, used)| used.select(row, 1).concat().is_empty())
+                && loses_name(path, row)
+            {
                 return Err(format!(
                     "the row `{}` has an empty value for a path of {option}; give it a value, or \
                      remove the row{remedy}",
@@ -206,6 +216,40 @@ fn refuse_escapes(path: &str) -> Result<(), String> {
     Ok(())
 }
 
+/// Whether an empty value is a whole name in the path, or its stem, or stands beside a wildcard.
+fn loses_name(path: &str, row: &[String]) -> bool {
+    let mark_empty = |value: String| if value.trim().is_empty() { "\0".to_owned() } else { value };
+    let filled = fill_with(path, row, 1, mark_empty);
+
+    filled.split('/').filter(|name| name.contains('\0')).any(|name| {
+        let stem = name.trim_start_matches('.').split('.').next().unwrap_or_default();
+        stem.trim_matches('\0').is_empty() || name.contains(['*', '?'])
+    })
+}
+
+/// Whether this is the `{1}` of a regular expression, as in `[0-9]{1}`.
+fn repeats_once(braced: &Braced<'_>) -> bool {
+    let before = braced.before;
+    let follows_class = ["]", "\\d", "\\s", "\\w"].iter().any(|class| before.ends_with(*class));
+    let follows_group = before.ends_with(')') && !before.contains("$(");
+    braced.text == "{1}" && (follows_class || follows_group)
+}
+
+/// Whether what looks like a form of GNU parallel is code of a program in `command`: a block of
+/// sed, as in `{/^#/d}`, or a field of Python's `format`, as in `{:10}`.
+fn is_code(inside: &str, command: &str) -> bool {
+    let Some((pattern, action)) = inside.strip_prefix('/').and_then(|rest| rest.split_once('/'))
+    else {
+        return inside.contains(':') && !inside.contains(":-") && command.contains(".format(");
+    };
+
+    let action = action.trim_start_matches('!');
+    let is_action = action.starts_with(|letter: char| letter.is_ascii_alphabetic())
+        && (action.len() == 1 || action[1..].starts_with([';', '/', '|']));
+    let mut words = command.split([' ', '\t', '\n', '|', ';', '(']);
+    !pattern.is_empty() && is_action && words.any(|word| program_name(word) == "sed")
+}
+
 /// An expression in Perl may have braces of its own.
 fn has_perl_expression(text: &str) -> bool {
     let Some((before, _)) = text.split_once("=}") else { return false };
@@ -239,6 +283,19 @@ mod tests {
     }
 
     #[test]
+    fn an_array_does_not_change_a_regular_expression() {
+        for (text, is_refused) in [
+            ("s/[0-9]{1}/X/", true),
+            ("(a|b){1}", true),
+            ("\\d{1}", true),
+            ("[0-9]{{1}} [ab]{} $(pwd){1} part{1}", false),
+        ] {
+            let prepared = templates(text).prepare_for_numbers(&"1-3".parse().unwrap());
+            assert_eq!(prepared.is_err_and(|why| why.contains("`{{1}}`")), is_refused, "{text}");
+        }
+    }
+
+    #[test]
     fn a_doubtful_template_is_refused() {
         let rows = [vec!["a".to_owned(), String::new(), "$AZ_BATCH_JOB_ID".to_owned()]];
         for (text, reason) in [
@@ -248,6 +305,13 @@ mod tests {
             ("{= s/\\d{1}// =}", "GNU parallel's `{= … =}`"),
             ("$PARALLEL_SEQ", "use `{#}`"),
             ("in/{2}", "empty value for a path of --store"),
+            ("{1}/{2/}.o", "empty value"),
+            ("{1}{2}*", "empty value"),
+            ("{1}{2}.o/all{2}", ""),
+            ("sed 1,2{/^#/d} {/a/s/b/c/} | awk {++c[$1]}", ""),
+            ("print('{:10}'.format(1))", ""),
+            ("sed 1d {/_1/_2}", "GNU parallel's `{/_1/_2}`"),
+            ("cat {/a/b}", "GNU parallel's `{/a/b}`"),
             ("{3}", "would expand"),
             ("{1} {{4}} {{%}} {{= a =}} ${4} ${#a} {word}", ""),
         ] {

@@ -5,6 +5,7 @@ use crate::submit::JobDescription;
 use crate::submit::options::script_options::SCRIPT_BYTES_MAX;
 use crate::submit::options::slurm::{find_foreign_array, parse_directives};
 use anyhow::bail;
+use lote_types::parse::array_ranges::TaskNumbers;
 use lote_types::parse::shell;
 use std::fs::File;
 use std::io::Read;
@@ -36,12 +37,32 @@ pub(in crate::submit) fn check(job: &JobDescription) -> anyhow::Result<()> {
         if let Some((number, directive)) = find_foreign_array(&text) {
             bail!(
                 "`{directive}` on line {number} of the script would be ignored, so only one part \
-                 would run; add --array RANGE, and pass each task's number in the script's \
-                 variable, as in --env 'PBS_ARRAY_INDEX={{}}'"
+                 would run; add `{}`",
+                equivalent_options(directive, &text)
             );
         }
     }
     Ok(())
+}
+
+/// The options that do what the array directive of another scheduler asks for.
+fn equivalent_options(directive: &str, script: &str) -> String {
+    let words: Vec<&str> = directive.split_whitespace().collect();
+    let (usual_variable, option) = match words.first().copied() {
+        Some("#$") => ("SGE_TASK_ID", "-t"),
+        Some("#BSUB") => ("LSB_JOBINDEX", "-J"),
+        _ if words.contains(&"-J") => ("PBS_ARRAY_INDEX", "-J"),
+        _ => ("PBS_ARRAYID", "-t"),
+    };
+    // The index may also be read by a program that the script starts.
+    let mut variables = INDEX_VARIABLES.to_vec();
+    variables.retain(|name| *name == usual_variable || script.contains(name));
+    let variables: String = variables.iter().map(|name| format!(" --env '{name}={{}}'")).collect();
+
+    let value = words.iter().skip_while(|word| **word != option).nth(1).unwrap_or(&"");
+    let range = value.rsplit('[').next().and_then(|rest| rest.split([']', '%']).next());
+    let range = range.filter(|range| range.parse::<TaskNumbers>().is_ok());
+    format!("--array {}{variables}", range.unwrap_or("RANGE"))
 }
 
 /// The beginnings of the scripts that the commands of a line of shell run.

@@ -140,6 +140,20 @@ pub fn replace_names_with_numbers(template: &str, names: &[String]) -> String {
     })
 }
 
+/// Gives the numbered placeholders in a message the names of their columns again.
+pub fn restore_names(message: &str, names: &[String]) -> String {
+    replace_braced(message, |braced| {
+        let Placeholder::Value(Some(column), modifier) = Placeholder::of(braced)? else {
+            return None;
+        };
+        let name = &names[column_index(column, names.len())?];
+        let is_usable =
+            !name.is_empty() && names.iter().filter(|other| *other == name).count() == 1;
+        let is_replaced = is_usable && !braced.is_escaped();
+        is_replaced.then(|| braced.with_inside(&format!("{name}{modifier}")))
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -156,6 +170,7 @@ mod tests {
         check_names(&template, Some(&names)).unwrap();
         let replaced = replace_names_with_numbers(&template, &names);
         assert_eq!(replaced.strip_prefix(code), Some(" {1/} {sample} {other} {{{2}}}"));
+        assert_eq!(restore_names("{1/} {2} {3} {{1}} {}", &names), "{sample/} {n} {3} {{1}} {}");
     }
 
     #[test]

@@ -227,7 +227,8 @@ pub fn read() -> anyhow::Result<Vec<u8>> {
 
     ensure!(
         bytes.len() as u64 <= INPUT_BYTES_MAX,
-        "standard input is larger than {} MiB; send a file with --file",
+        "standard input is larger than {} MiB; send a file with --file. `lote submit -n` ignores \
+         standard input",
         INPUT_BYTES_MAX >> 20
     );
     Ok(bytes)

@@ -6,9 +6,10 @@ use crate::local_programs;
 use crate::sent_files::origin_record::{load_for_run, save_for_run};
 use crate::submit::expansion::task_set::list_entries;
 use crate::submit::stored_job::local_digest::find_programs;
-use lote_api::job_control::submission::Submission;
+use lote_api::job_control::submission::{Submission, SubmissionTasks};
 use lote_client::Client;
 use lote_types::model::files::result_stamp::Digest;
+use lote_types::parse::parallel_placeholders::fill_number;
 use lote_types::spec::folder_snapshot::is_sendable_folder;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -31,10 +32,17 @@ impl ProgramRecord {
     /// Reads the user's own programs that the tasks name. Blocks.
     pub(in crate::submit) fn of(submission: &Submission) -> ProgramRecord {
         let entries = list_entries(&submission.tasks).iter().take(SEARCHED_TASKS_MAX);
-        let words = submission.command.iter().chain(entries.flat_map(|entry| &entry.command));
+        let mut words = submission.command.clone();
+        words.extend(entries.flat_map(|entry| entry.command.clone()));
+        if let SubmissionTasks::Numbers { ranges, width } = &submission.tasks {
+            for number in ranges.iter().flat_map(|range| range.numbers()).take(SEARCHED_TASKS_MAX) {
+                let id = format!("{number:0width$}", width = *width);
+                words.extend(submission.command.iter().map(|word| fill_number(word, &id)));
+            }
+        }
 
         let search_path = std::env::var("PATH").ok();
-        let mut programs = find_programs(words.map(String::as_str), search_path.as_deref());
+        let mut programs = find_programs(words.iter().map(String::as_str), search_path.as_deref());
         programs.retain(|program| program.is_relative() || is_sendable_folder(program));
         ProgramRecord::read(std::env::current_dir().unwrap_or_default(), programs)
     }
@@ -49,9 +57,15 @@ impl ProgramRecord {
     }
 
     pub(in crate::submit) async fn save(&self, client: &Client, run: &str) {
-        if !self.checksums.is_empty() {
+        if self.is_from_here() {
             save_for_run(client, run, RECORD_KIND, self).await;
         }
+    }
+
+    /// Whether the run was submitted on this machine, so that the record has the programs that
+    /// existed then.
+    pub(super) fn is_from_here(&self) -> bool {
+        !self.folder.as_os_str().is_empty()
     }
 
     /// The record is empty if the run was submitted elsewhere.

@@ -7,7 +7,7 @@
 
 use super::locale::{self, InheritedLocale};
 use super::named_paths;
-use crate::find_script::find_script;
+use crate::find_script::{find_filter_scripts, find_script};
 use crate::local_programs;
 use crate::sent_files::FileSource;
 use crate::snapshot::missing_program::is_executable;
@@ -57,6 +57,12 @@ impl LocalPrograms {
 
             for file in script.map(Path::to_owned).into_iter().chain(program) {
                 programs.add(file);
+            }
+            // A script with an absolute path would change the digest of a job that has worked.
+            for file in find_filter_scripts(&words[index..]) {
+                if file.is_relative() {
+                    programs.add(file.to_owned());
+                }
             }
         }
         programs

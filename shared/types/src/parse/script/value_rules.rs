@@ -20,7 +20,9 @@ const NESTED_SHELLS_MAX: usize = 8;
 pub struct ValueRules {
     /// Each placeholder with a place in which it stands.
     places: Vec<(String, Place)>,
-    has_here_document: bool,
+    /// The placeholders in or after a here-document, each once.
+    in_document: Vec<String>,
+    has_quoted_delimiter: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -114,7 +116,12 @@ impl ValueRules {
     }
 
     fn add_line(&mut self, line: &ShellLine<'_>, depth: usize) {
-        self.has_here_document |= line.has_placeholder_in_document();
+        for placeholder in line.placeholders_in_document() {
+            self.has_quoted_delimiter |= line.has_quoted_delimiter();
+            if !self.in_document.iter().any(|known| known == placeholder) {
+                self.in_document.push(placeholder.to_owned());
+            }
+        }
         for placeholder in line.evaluated_placeholders() {
             let has_decimal_prefix = placeholder.has_decimal_prefix;
             self.add(placeholder.text, Place::Arithmetic { has_decimal_prefix });
@@ -130,14 +137,37 @@ impl ValueRules {
     /// Checks the values of a list's tasks. With `are_files`, the first value of each is a file that
     /// Lote has selected. The error is a message for the user.
     pub fn check_list(&self, rows: &[Vec<String>], are_files: bool) -> Result<(), String> {
-        if self.has_here_document {
-            return Err(
-                "a value cannot be quoted in or after a here-document; begin the line with \
-                        `value={};`, and write $value there"
-                    .to_owned(),
-            );
+        if !self.in_document.is_empty() {
+            return Err(self.explain_document(rows.iter().any(|values| values.len() > 1)));
         }
         rows.iter().try_for_each(|values| self.check(values, are_files))
+    }
+
+    fn explain_document(&self, has_columns: bool) -> String {
+        let mut assignments = Vec::new();
+        let mut references = Vec::new();
+        for (index, text) in self.in_document.iter().enumerate() {
+            let name = if index == 0 { "value".to_owned() } else { format!("value{}", index + 1) };
+            let is_whole_row =
+                placeholders(text).any(|(_, used)| matches!(used, Placeholder::Value(None, _)));
+            let quote = if has_columns && is_whole_row { "\"" } else { "" };
+            assignments.push(format!("{name}={quote}{text}{quote};"));
+            references.push(format!("${{{name}}}"));
+        }
+
+        let mut remedy = format!(
+            "begin the line with `{}`, and write {} there",
+            assignments.join(" "),
+            references.join(" and ")
+        );
+        if self.has_quoted_delimiter {
+            remedy = format!(
+                "pass it as an argument, as in python3 - {} <<'EOF'. Or remove the quotes of the \
+                 delimiter, {remedy}",
+                self.in_document.join(" ")
+            );
+        }
+        format!("a value cannot be quoted in or after a here-document; {remedy}")
     }
 
     /// Checks a number of an array. It is safe even in a here-document.
@@ -193,14 +223,15 @@ impl Place {
         match self {
             Place::Quoted(quote) => format!(
                 "the value `{value}` would not stay text between the quotes of \
-                 {quote}{placeholder}{quote}; remove those quotes, or pass the value as an \
-                 argument of its own, as in python3 -c 'import sys; print(sys.argv[1])' \
-                 {placeholder}"
+                 {quote}{placeholder}{quote}; pass the value as an argument of its own, as in \
+                 python3 -c 'import sys; print(sys.argv[1])' {placeholder}, or remove those \
+                 quotes if the program does not need them"
             ),
             Place::ShellCode(_) => format!(
                 "the shell of `sh -c` or `ssh` would split or interpret the value `{value}`; pass \
                  it as an argument, as in sh -c 'COMMAND \"$1\"' sh {placeholder}, or for ssh, \
-                 write --shell 'ssh HOST COMMAND \"$(printf %q {placeholder})\"'"
+                 write --shell 'ssh HOST COMMAND \"$(printf %q {placeholder})\"'. To split the \
+                 value into words, write $1 without quotes; to run it, write eval \"$1\""
             ),
             Place::Arithmetic { .. } if is_number => format!(
                 "the shell would read the value `{value}` as an octal number, because of its \

@@ -14,6 +14,7 @@ fn refusal(command: &str, value: &str) -> String {
 fn a_value_is_refused_only_where_it_would_not_stay_text() {
     for (command, kept, refused, reason) in [
         ("sh -c 'wc -l {}'", "k=v,a#b", "a>notes", "split or interpret"),
+        ("sh -c 'train ./{}'", "a", "a --lr 0.1", "write $1 without quotes"),
         ("nice bash -o pipefail -ec 'cat \"{}\"'", "it's (1)", "$HOME", "split or interpret"),
         ("ssh -p 22 {} cat {/}", "a b/c", "a b", "split or interpret"),
         ("$ ssh host \"cat '{}'\" > out", "a b", "it's", "split or interpret"),
@@ -45,6 +46,19 @@ fn any_value_may_stand_where_nothing_parses_it() {
         "$ value={}; cat <<END\n$value\nEND",
     ] {
         assert_eq!(refusal(command, "-a 'b' \"$(c)\" \\\n"), "", "{command}");
+    }
+}
+
+#[test]
+fn the_remedy_for_a_here_document_keeps_each_value() {
+    for (line, remedy) in [
+        ("cat <<E\n{2} {1} {2}\nE", "`value={2}; value2={1};`, and write ${value} and ${value2}"),
+        ("cat <<E\n{}\nE", "; begin the line with `value=\"{}\";`"),
+        ("cat <<- 'E'\n{1}\nE", "python3 - {1} <<'EOF'. Or remove the quotes"),
+    ] {
+        let rows = [vec!["0.1".to_owned(), "7".to_owned()]];
+        let refusal = ValueRules::for_line(line).check_list(&rows, false).unwrap_err();
+        assert!(refusal.contains(remedy), "{refusal}");
     }
 }
 
