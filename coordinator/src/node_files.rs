@@ -20,6 +20,8 @@ pub use stored_log::StoredLog;
 use crate::actors::message_builder::MessageBuilder;
 use crate::actors::signed_urls::TaskIdentity;
 use crate::auth::{bearer, pool_identity};
+use crate::chunks::lost_files::KnownLosses;
+use crate::chunks::storage::FileStorage;
 use crate::engine::Engine;
 use crate::leadership::Leadership;
 use async_trait::async_trait;
@@ -72,6 +74,7 @@ pub struct HostFiles {
     builder: MessageBuilder,
     /// Holds the output that nodes have stored, and the files that they have removed.
     pub(crate) chunks: Option<ChunkStore>,
+    losses: Arc<KnownLosses>,
     recent_indexes: Arc<archived_files::RecentIndexes>,
     /// See [`NodeFileAccess::for_owner`].
     is_for_owner: bool,
@@ -91,6 +94,7 @@ impl HostFiles {
             leadership,
             builder,
             chunks: None,
+            losses: Arc::default(),
             recent_indexes: Arc::default(),
             is_for_owner: false,
             tunnels: Arc::default(),
@@ -98,8 +102,9 @@ impl HostFiles {
     }
 
     #[must_use]
-    pub(crate) fn with_stored_logs(self, chunks: ChunkStore) -> HostFiles {
-        HostFiles { chunks: Some(chunks), ..self }
+    pub(crate) fn with_stored_logs(self, storage: &FileStorage) -> HostFiles {
+        let losses = Arc::clone(&storage.losses);
+        HostFiles { chunks: Some(storage.chunks.clone()), losses, ..self }
     }
 
     /// Returns the leader, which has the hosts' sessions; `None` if this coordinator leads or knows
@@ -372,6 +377,18 @@ fn unexpected_response() -> Error {
     Error::Io("the host sent an unexpected response".to_owned())
 }
 
+/// Explains why stored output could not be read. [`Error::Refused`] means that it is lost.
+fn explain_failed_read(losses: &KnownLosses, error: &chunks::Error) -> Error {
+    if !error.lacking_chunk().is_some_and(|chunk| losses.confirm(chunk)) {
+        return Error::Io(error.to_string());
+    }
+
+    Error::Refused(
+        "The cluster's storage has lost its copy of the task's output (see `lote storage status`)."
+            .to_owned(),
+    )
+}
+
 #[async_trait]
 impl NodeFileAccess for HostFiles {
     async fn stat(&self, node: NodeKey, path: &str) -> Result<NodeFileProperties, Error> {
@@ -446,7 +463,9 @@ impl NodeFileAccess for HostFiles {
         let logs = self.engine.read(|cluster| cluster.stored_logs(attempt));
         let (chunks, logs) = self.chunks.clone().zip(logs).ok_or(Error::NotFound)?;
 
-        let loading = tokio::task::spawn_blocking(move || StoredLog::load(&chunks, logs, record));
+        let losses = Arc::clone(&self.losses);
+        let load = move || StoredLog::load(&chunks, &losses, logs, record);
+        let loading = tokio::task::spawn_blocking(load);
         loading.await.map_err(|error| Error::Io(error.to_string()))?
     }
 

@@ -19,6 +19,7 @@ def test_logs_and_wanted_files_outlive_their_worker(tmp_path):
         script = 'mkdir sub; touch empty; echo "try ${LOTE_RESTARTS:-0}" | tee sub/result; test -n "$LOTE_RESTARTS"'
         for job, options in (("kept", ["--keep"]), ("collected", ["--collect", "sub"]), ("plain", [])):
             assert lote("submit", "--id", job, *options, "--retries", "1", "--wait", "--shell", script)[0] == 0
+        assert lote("submit", "--id", "unread", "--wait", "--", "echo", "log")[0] == 0
 
         assert lote("host", "remove", "w1")[0] == 0
 
@@ -32,6 +33,13 @@ def test_logs_and_wanted_files_outlive_their_worker(tmp_path):
             assert (tmp_path / "kept/empty").read_text() == ""
         assert "lost" not in lote("show", "kept")[2]
         assert lote("job", "collect", "plain", "sub", "--to", "plain")[0] == 1
+
+        for chunk in (cluster.data_dir / "coordinator").glob("**/chunks/??/*"):
+            chunk.write_bytes(bytes(chunk.stat().st_size))
+        assert lote("storage", "verify")[0] == 1
+        assert "the stored logs of task 1 are lost" in lote("show", "plain")[2]
+        code, _, complaint = lote("logs", "unread")
+        assert code == 1 and "storage has lost" in complaint, complaint
 
 
 def test_a_pool_is_deleted_only_by_force_if_work_would_be_lost(tmp_path, gate):

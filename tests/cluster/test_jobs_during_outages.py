@@ -24,11 +24,11 @@ RESTARTED = "COMPLETED|1|restarted because its machine stopped answering"
 
 
 class Lab:
-    def __init__(self, cluster, folder: Path):
+    def __init__(self, cluster, folder: Path, size: tuple[str, ...] = ("--nodes", "2", "--size", "standard_d2s_v3")):
         self.cluster, self.folder = cluster, folder
         self.first = cluster.coordinators["c1"]
         wait_for("the workers", lambda: self.lote("host", "list").count("joined") == len(cluster.workers))
-        self.lote("pool", "create", "main", "--nodes", "2", "--size", "standard_d2s_v3", "--wait")
+        self.lote("pool", "create", "main", *size, "--wait")
         self.lote("pool", "set", "main", "--wait-for-machine", f"{WAIT}s")
 
     def lote(self, *words: str) -> str:
@@ -133,7 +133,14 @@ def test_a_worker_is_cut_off_for_more_than_the_wait(lab):
     lab.outlast_loss()
     assert len(lab.runs()) == 1
 
-    assert f"`lote host remove --force {host.name}`" in lab.lote("status")
+    forced = f"`lote host remove --force {host.name}`"
+    status = " ".join(lab.lote("status").split())
+    assert forced in status and f"`lote host remove {host.name}`" not in status
+    with pytest.raises(AssertionError, match=f"may still be writing .* {forced}"):
+        lab.lote("host", "remove", host.name)
+    with pytest.raises(AssertionError, match="still running .* `lote pool delete main --force`"):
+        lab.lote("pool", "delete", "main")
+
     awaited = lab.silent_machine()["awaited"]
     assert "restarting 1 of its tasks" in lab.lote("retry", f"@{awaited['job']}", "--lost", host.name)
     wait_for("the second run", lambda: len(lab.runs()) == 2)
@@ -158,6 +165,24 @@ def test_a_job_that_is_cancelled_on_a_lost_worker_is_retried_only_on_the_owners_
 
     lab.lote("retry", f"@{lab.job}", "--lost", host.name)
     wait_for("the second run", lambda: len(lab.runs()) == 2)
+
+
+def test_a_job_that_is_cancelled_on_a_lost_worker_is_not_resumed(lote_cluster, folder):
+    lab = Lab(lote_cluster(coordinators=1, workers=2, lease=LEASE), folder, size=("--machines",))
+    lab.lote("pool", "set", "main", "--wait-for-machine", "3s")
+    resume = ["submit", "--id", "count", "--resume", "--cwd", str(lab.folder), "--shell", COUNT, "--array"]
+    lab.lote(*resume, "1")
+    wait_for("the job", lambda: lab.runs() and "running" in lab.lote("job", "tasks", "count"))
+    (machine,) = json.loads(lab.lote("show", "count", "--output", "json"))["overview"]["machines"]
+    lab.cluster.network.cut(lab.cluster.workers[machine].host)
+    lab.outlast_loss()
+    lab.lote("cancel", "count")
+    wait_for("the cancellation", lambda: "running" not in lab.lote("job", "tasks", "count"))
+
+    with pytest.raises(AssertionError, match=f"may still be writing .* --lost {machine}`"):
+        lab.lote(*resume, "1-2")
+    lab.lote(*resume, "2")
+    assert "waiting" in lab.lote("job", "tasks", "count"), "another task of the job is accepted"
 
 
 def test_a_job_continues_when_its_lost_worker_returns(lab):

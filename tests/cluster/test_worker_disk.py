@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import signal
 import subprocess
@@ -107,16 +108,20 @@ def test_what_a_repaired_disk_has_lost_reaches_no_result(cluster, disk, folder, 
         assert (folder / "out").read_text() == "early\nmodel\n"
 
 
-def test_a_hung_disk_is_named_although_it_blocks_the_actors(cluster, disk):
+def test_a_hung_disk_is_named_although_it_blocks_the_actors(cluster, disk, gate):
     submit(cluster, "earlier", "true", "--wait")
+    submit(cluster, "held", gate.wait)
+    wait_for("the task", gate.waiting)
     disk.inject(Fault.HUNG)
     # The node's actor itself moves the task's directory aside.
     lote(cluster, "job", "delete", "earlier")
 
     wait_for_status(cluster, f"the disk of worker w1 does not respond, so it takes no tasks ({disk.folder}")
     assert 'name="w1",state="stalled"} 1' in page(cluster.coordinators["c1"], "/metrics")[1]
+    assert json.loads(lote(cluster, "show", "held", "--output", "json"))["overview"]["stalledMachine"] == "w1"
 
     disk.heal()
+    gate.open()
     submit(cluster, "later", "true", "--wait")
 
 

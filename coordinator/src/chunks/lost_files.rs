@@ -131,6 +131,16 @@ impl KnownLosses {
         *self.report.lock() = Arc::new(report);
     }
 
+    /// Whether a chunk that a read could not get is lost. Only a count can tell, so this starts one
+    /// if none has found the loss yet.
+    pub fn confirm(&self, id: ChunkId) -> bool {
+        let is_lost = self.get().chunks.contains(&id);
+        if !is_lost {
+            self.outdated.notify_one();
+        }
+        is_lost
+    }
+
     pub fn note_write(&self, contents: &[Manifest]) {
         let report = self.get();
         if !contents.iter().all(|content| report.is_intact(content)) {

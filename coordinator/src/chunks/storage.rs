@@ -10,7 +10,7 @@ use crate::replication::UploadSpaceCheck;
 use lote_core::state::Reply;
 use lote_core::state::blobs::BlobAction;
 use lote_shared::chunks::fetch::upload::SealedChunk;
-use lote_shared::chunks::{self, ChunkId, ChunkStore, Manifest};
+use lote_shared::chunks::{self, ChunkStore, Manifest};
 use lote_types::model::{AccountId, Producer, Timestamp};
 use std::sync::Arc;
 
@@ -208,16 +208,6 @@ impl FileStorage {
              `lote status` names them"
                 .to_owned()
         })
-    }
-
-    /// Whether a chunk that a read could not get is lost. Only a count can tell, so this starts one
-    /// if none has found the loss yet.
-    pub(crate) fn confirm_loss(&self, id: ChunkId) -> bool {
-        let is_lost = self.losses.get().chunks.contains(&id);
-        if !is_lost {
-            self.losses.outdated.notify_one();
-        }
-        is_lost
     }
 
     /// Whether every chunk of the content has as many copies now as the account asks for.

@@ -1,8 +1,8 @@
 //! The output of a task that its node has stored in the cluster, read like the files that the node
 //! had. What the node has not stored is [`Error::NodeUnavailable`].
 
-use super::HostFiles;
 use super::host_requests::{NodeFileContent, NodeFileListRequest};
+use super::{HostFiles, explain_failed_read};
 use futures::{StreamExt, TryStreamExt};
 use lote_core::state::jobs::results::ArchivedOutput;
 use lote_shared::chunks::{self, Manifest};
@@ -171,5 +171,6 @@ async fn read_whole(
 ) -> Result<Vec<u8>, Error> {
     let store = hosts.chunks.clone().ok_or(Error::NodeUnavailable)?;
     let pieces = chunks::read::stream(store, archive, start..start.saturating_add(length));
-    pieces.map_ok(Vec::from).try_concat().await.map_err(|error| Error::Io(error.to_string()))
+    let bytes = pieces.map_ok(Vec::from).try_concat().await;
+    bytes.map_err(|error| explain_failed_read(&hosts.losses, &error))
 }

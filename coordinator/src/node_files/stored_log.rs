@@ -3,7 +3,9 @@
 //! Offsets and the length are those of the whole log, so a client that followed the file on the
 //! worker continues where it stopped.
 
+use super::explain_failed_read;
 use super::host_requests::NodeFileContent;
+use crate::chunks::lost_files::KnownLosses;
 use bytes::Bytes;
 use futures::StreamExt;
 use lote_core::state::jobs::results::StoredLogs;
@@ -26,12 +28,13 @@ impl StoredLog {
     /// Reads one of an attempt's logs from the chunks. Blocking.
     pub(super) fn load(
         chunks: &ChunkStore,
+        losses: &KnownLosses,
         logs: StoredLogs,
         record: AttemptRecord,
     ) -> Result<StoredLog, Error> {
         let (end, range) = logs.ends.locate(record).ok_or(Error::NotFound)?;
         let content = read::read_all(chunks, &logs.content, 2 * LOG_END_BYTES_MAX)
-            .map_err(|error| Error::Io(error.to_string()))?;
+            .map_err(|error| explain_failed_read(losses, &error))?;
 
         let kept = content.get(range.start as usize..range.end as usize);
         let kept = kept.ok_or_else(|| {

@@ -96,8 +96,7 @@ impl Coordinator {
         let storage = StorageServices::start(&context, chunks, &health, &versions, leaving)?;
         scheduler.message_builder.use_storage(&storage.files);
         scheduler.serve_sessions(&context)?;
-        let files =
-            hosts::serve_nodes(&context, &scheduler.message_builder, &storage.files.chunks)?;
+        let files = hosts::serve_nodes(&context, &scheduler.message_builder, &storage.files)?;
         let passes = serve_sign_in(&context)?;
         storage.serve_transfers(&context, &scheduler.holdings)?;
 

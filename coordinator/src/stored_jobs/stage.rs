@@ -42,6 +42,13 @@ pub(crate) struct Stage {
 }
 
 impl Stage {
+    /// Whether no client has saved a check of what the job's results were made from, as with a job
+    /// from the console.
+    pub fn is_never_checked(&self) -> bool {
+        let job = &self.recipe.job;
+        job.observation.is_some() && job.results.is_some() && self.last_check.is_none()
+    }
+
     pub fn verdict(&self) -> Verdict<'_> {
         let mut verdict = judge(&self.recipe.tasks, &self.inputs, &self.results);
         // A job without `--store` lacks no result.
@@ -113,7 +120,7 @@ pub(crate) async fn read_stages<T: Send + 'static>(
 pub(crate) struct StageReader<'a> {
     pub storage: StorageReader<'a>,
     pub chunks: &'a ChunkStore,
-    pub(super) losses: &'a LossReport,
+    pub losses: &'a LossReport,
     pub caller: &'a BatchCaller,
 }
 

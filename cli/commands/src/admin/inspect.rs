@@ -157,10 +157,10 @@ async fn print_job(client: &Client, id: &str, output: OutputFormat) -> anyhow::R
     } else {
         [render_job_counts(&job, &failure_rows), render_waiting_tasks(&job, active_in_run)].concat()
     };
-    if let Some(silence) = &overview.silent_machine
+    if let Some(problem) = overview.machine_problem()
         && !stdout_is_terminal()
     {
-        note!("{silence}");
+        note!("{problem}");
     }
     if overview.has_reached_max_failures {
         lines.push(plain_sentence(&wording::failure_limit_reached(&job.job)));

@@ -1,5 +1,5 @@
 //! Notices what delays the running tasks of a followed job: a machine that has stopped responding,
-//! or storage that does not take their results.
+//! a disk that hangs, or storage that does not take their results.
 
 use lote_api::job_status::job_overview::SilentMachine;
 use lote_api::routes;
@@ -15,12 +15,18 @@ const INTERVAL_MS: u64 = 10_000;
 pub struct DelayWatch {
     asked_at: Instant,
     was_silent: bool,
+    was_stalled: bool,
     waited_for_storage: bool,
 }
 
 impl Default for DelayWatch {
     fn default() -> DelayWatch {
-        DelayWatch { asked_at: Instant::now(), was_silent: false, waited_for_storage: false }
+        DelayWatch {
+            asked_at: Instant::now(),
+            was_silent: false,
+            was_stalled: false,
+            waited_for_storage: false,
+        }
     }
 }
 
@@ -36,6 +42,10 @@ impl DelayWatch {
         };
 
         let mut delays = Vec::new();
+        if !replace(&mut self.was_stalled, overview.stalled_machine.is_some()) {
+            delays.extend(overview.stalled_disk_text());
+        }
+
         let machine = overview.silent_machine.filter(SilentMachine::is_worth_a_note);
         if !replace(&mut self.was_silent, machine.is_some()) {
             delays.extend(machine.map(|machine| machine.to_string()));

@@ -219,7 +219,7 @@ fn explain_failed_read(call: &BlobCall<'_>, error: &chunks::Error) -> Option<Err
 
     let chunk = error.lacking_chunk()?;
     tracing::error!(%error, "could not read a blob, so its download was refused");
-    if storage.confirm_loss(chunk) {
+    if storage.losses.confirm(chunk) {
         return Some(Error::new(Code::BlobLost).because("Upload it again, or delete it."));
     }
 

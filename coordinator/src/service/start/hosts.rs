@@ -5,11 +5,11 @@ use super::StartContext;
 use crate::actors::input_locator::InputLocator;
 use crate::actors::message_builder::MessageBuilder;
 use crate::actors::{LeaderActors, LeaderDependencies, saved_ends};
+use crate::chunks::storage::FileStorage;
 use crate::chunks::swarm::Holdings;
 use crate::node_files::{self, HostFiles};
 use crate::service::{Error, accept_sessions};
 use crate::{folder_snapshots, tunnels};
-use lote_shared::chunks::ChunkStore;
 use lote_shared::network::Protocol;
 use std::sync::Arc;
 
@@ -63,7 +63,7 @@ impl Scheduler {
 pub(super) fn serve_nodes(
     context: &StartContext,
     message_builder: &MessageBuilder,
-    chunks: &ChunkStore,
+    storage: &FileStorage,
 ) -> Result<Arc<HostFiles>, Error> {
     let StartContext { network, engine, leadership, background, .. } = context;
 
@@ -73,7 +73,7 @@ pub(super) fn serve_nodes(
         leadership.clone(),
         message_builder.clone(),
     );
-    let files = Arc::new(files.with_stored_logs(chunks.clone()));
+    let files = Arc::new(files.with_stored_logs(storage));
 
     let serving = node_files::serve(network.accept(Protocol::Files)?, Arc::clone(&files));
     background.spawn("forwarding files of nodes", serving);

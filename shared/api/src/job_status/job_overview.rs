@@ -56,6 +56,10 @@ pub struct JobOverview {
     /// not say.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub waits_for_storage: bool,
+    /// A machine whose disk does not respond, and that has tasks of the job. Lists of jobs do not
+    /// say.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stalled_machine: Option<String>,
 }
 
 /// A machine that has stopped responding while it runs tasks of a job.
@@ -135,6 +139,20 @@ impl JobOverview {
         }
     }
 
+    /// Explains that tasks wait for the disk of [`Self::stalled_machine`].
+    pub fn stalled_disk_text(&self) -> Option<String> {
+        let name = self.stalled_machine.as_ref()?;
+        Some(format!(
+            "the disk of {name} does not respond; its tasks may not finish until the disk works \
+             again (see `lote status`)"
+        ))
+    }
+
+    /// Explains why a machine delays the job's tasks.
+    pub fn machine_problem(&self) -> Option<String> {
+        self.silent_machine.as_ref().map(ToString::to_string).or_else(|| self.stalled_disk_text())
+    }
+
     fn max_failures_text(&self) -> Option<String> {
         let suffix = if self.has_reached_max_failures { " (reached)" } else { "" };
         self.max_failures.map(|max| format!("{max}{suffix}"))
@@ -147,7 +165,7 @@ impl JobOverview {
             ("folder", self.folder.clone()),
             ("resources", (!self.resources.is_nothing()).then(|| self.resources.to_string())),
             ("machine", self.machines_text()),
-            ("problem", self.silent_machine.as_ref().map(ToString::to_string)),
+            ("problem", self.machine_problem()),
             ("run time", self.run_ms.map(duration)),
             ("time limit", self.time_limit_ms.map(duration)),
             ("deadline", self.deadline_in_ms.map(|ms| format!("in {}", duration(ms)))),

@@ -280,8 +280,8 @@ impl fmt::Display for WaitReason {
                 f.write_str("no suitable machine can mount its folder; `lote host list` shows why")
             }
             WaitReason::OldWorkers => f.write_str(
-                "the workers of its pool are too old to support Slurm scripts, terminals and \
-                 warning signals; upgrade at least one of them (see `lote host list`)",
+                "the suitable workers run a version of Lote that is too old for its job; upgrade \
+                 at least one of them (see `lote host list`)",
             ),
             WaitReason::NoNodeForManager => f.write_str(
                 "it is a manager task that needs a node to itself, and no suitable node is empty",

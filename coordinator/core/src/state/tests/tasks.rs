@@ -350,3 +350,12 @@ fn affinity_names_a_node_or_nothing() {
     let b = w.task_with("j", add("b", "TVM:tvm-unknown"));
     assert_eq!((w.record(a).preferred_node(), w.record(b).preferred_node()), (Some(node), None));
 }
+
+#[test]
+fn a_task_that_needs_newer_workers_says_so() {
+    let (mut w, _) = one_node(1);
+    w.job_with(JobSpec { worker_protocol: u32::MAX, ..job_spec("new", "p") });
+    let task = w.task("new", "a");
+    let reason = w.cluster.explain_task(task).unwrap().to_string();
+    assert!(reason.contains("a version of Lote that is too old for its job"), "{reason}");
+}

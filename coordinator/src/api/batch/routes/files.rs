@@ -223,7 +223,7 @@ impl FileLocation {
         };
 
         let archived = files_for_caller(call).archived_files(self.node, attempt).await;
-        archived.and_then(answer).map_err(|error| self.to_api_error(error))
+        archived.and_then(answer).map_err(|error| self.stored_output_error(error))
     }
 
     /// The stored log `name`, for a request that the node has failed with `node_error`. Returns
@@ -242,8 +242,16 @@ impl FileLocation {
 
         call.api.files.stored_log(attempt, record).await.map_err(|error| match error {
             FileError::NotFound => node_error,
-            error => self.to_api_error(error),
+            error => self.stored_output_error(error),
         })
+    }
+
+    /// Converts an error of the cluster's copy of the output, which refuses only what it has lost.
+    fn stored_output_error(&self, error: FileError) -> Error {
+        match error {
+            FileError::Refused(loss) => Error::new(Code::TaskFilesUnavailable).because(loss),
+            error => self.to_api_error(error),
+        }
     }
 
     /// Converts `path` into a path relative to the node's root.

@@ -229,4 +229,12 @@ fn count_tasks(cluster: &Cluster, pool: &PoolRecord, plan: &mut PlannedRemoval) 
             }
         }
     }
+
+    // These may still be writing, and would start a second time in a new pool of the same name.
+    for (_, run) in cluster.awaited_copies().filter(|(host, _)| host.state == HostState::Lost) {
+        let node = run.node.and_then(|node| cluster.node(node));
+        if node.is_some_and(|node| node.pool == pool.key) {
+            plan.running_jobs.extend(cluster.job(run.job).map(|job| job.id.to_string()));
+        }
+    }
 }

@@ -498,11 +498,30 @@ async fn set_trust(
 
 /// Starts draining a worker. The host and the state machine finish the removal, even if no client
 /// waits for the result.
+/// Refuses to remove a silent worker whose tasks may still be writing, because they would start a
+/// second time.
+fn check_awaited_copies(cluster: &Cluster, peer: &str) -> Result<(), AdminError> {
+    if !cluster.awaited_copies().any(|(host, _)| host.peer == peer) {
+        return Ok(());
+    }
+
+    let name = cluster.unique_member_name(peer);
+    let message = format!(
+        "worker {name} does not respond, and its tasks may still be writing in their folders. Wait \
+         until it returns. If its machine is off, run `lote host remove --force {name}`"
+    );
+    Err(AdminError::with_code(Code::OperationInvalidForCurrentState, &message))
+}
+
 async fn remove_worker(
     admin: &AdminContext,
     peer: String,
     forced: bool,
 ) -> Result<MemberRemoval, AdminError> {
+    if !forced {
+        admin.engine.read(|cluster| check_awaited_copies(cluster, &peer))?;
+    }
+
     // Revoke the worker's join token if it is still valid; otherwise the worker could rejoin with
     // it. Temporary workers share theirs with the workers that are still to come.
     let token = admin.engine.read(|cluster| {

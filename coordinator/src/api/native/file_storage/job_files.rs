@@ -172,7 +172,7 @@ fn describe(reader: &StageReader<'_>, id: &str, query: &FilesQuery) -> Result<Jo
         files.results = results_by_task(storage, &job, task);
     }
     if let Some(task) = task.as_ref().filter(|_| query.stages && query.recipe.is_none()) {
-        files.notes.extend(lost_output::describe(engine, job.job, task));
+        files.notes.extend(lost_output::describe(engine, reader.losses, job.job, task));
     }
     Ok(files)
 }
@@ -323,6 +323,9 @@ fn judge_results(
         return Ok(());
     }
 
+    if stage.is_never_checked() {
+        files.notes.push("the local files that the tasks read were never checked".to_owned());
+    }
     files.notes.extend(report.pruning_note());
     files.notes.extend(report.skipped_inputs().map(|skipped| skipped.sentence()));
     if job.has_ended {

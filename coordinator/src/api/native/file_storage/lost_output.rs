@@ -1,6 +1,8 @@
-//! Names the tasks of a job whose output has gone with their nodes.
+//! Names the tasks of a job whose output has gone with their nodes, or from the cluster's storage.
 
+use crate::chunks::lost_files::LossReport;
 use crate::engine::Engine;
+use lote_core::state::{Cluster, TaskRecord};
 use lote_types::model::{JobKey, NodeKey, TaskId, TaskKey};
 use lote_types::protocol::output_archives::OutputPart;
 use lote_types::spec::TaskSpec;
@@ -11,7 +13,12 @@ const BATCH_TASKS: usize = 1_000;
 const NAMED_TASKS_MAX: usize = 5;
 
 /// Returns a sentence for each part that is lost. `first_task` stands for all tasks of the job.
-pub(super) fn describe(engine: &Engine, job: JobKey, first_task: &TaskSpec) -> Vec<String> {
+pub(super) fn describe(
+    engine: &Engine,
+    losses: &LossReport,
+    job: JobKey,
+    first_task: &TaskSpec,
+) -> Vec<String> {
     let process = first_task.process.as_ref();
     let parts = [
         (OutputPart::AllFiles, "files", true),
@@ -27,11 +34,18 @@ pub(super) fn describe(engine: &Engine, job: JobKey, first_task: &TaskSpec) -> V
     let mut sentences = Vec::new();
     for (part, noun, _) in parts.into_iter().filter(|(.., applies)| *applies) {
         let mut lost: Vec<TaskId> = Vec::new();
+        let mut damaged: Vec<TaskId> = Vec::new();
         for ((run, node), tasks) in &on_departed_nodes {
             for batch in tasks.chunks(BATCH_TASKS) {
                 engine.read(|cluster| {
                     let tasks = cluster.lost_output(*run, *node, part, batch);
                     lost.extend(tasks.into_iter().map(|task| task.id.clone()));
+
+                    for task in batch.iter().filter_map(|key| cluster.task(*key)) {
+                        if is_copy_damaged(cluster, losses, *node, task, part) {
+                            damaged.push(task.id.clone());
+                        }
+                    }
                 });
             }
         }
@@ -42,8 +56,36 @@ pub(super) fn describe(engine: &Engine, job: JobKey, first_task: &TaskSpec) -> V
                 name_tasks(&lost)
             ));
         }
+        if !damaged.is_empty() {
+            sentences.push(format!(
+                "the stored {noun} of {} are lost or damaged; see `lote storage status`",
+                name_tasks(&damaged)
+            ));
+        }
     }
     sentences
+}
+
+/// Whether the storage has lost a chunk of a file in which the node stored this part of the output.
+fn is_copy_damaged(
+    cluster: &Cluster,
+    losses: &LossReport,
+    node: NodeKey,
+    task: &TaskRecord,
+    part: OutputPart,
+) -> bool {
+    if losses.file_count == 0 {
+        return false;
+    }
+
+    let attempt = task.attempt_ref();
+    let mut output = cluster.archived_output(node, task.key);
+    output.retain(|archived| archived.part == part && archived.task.attempt == attempt);
+    if output.is_empty() && part == OutputPart::Logs {
+        return cluster.stored_logs(attempt).is_some_and(|logs| !losses.is_intact(&logs.content));
+    }
+
+    output.iter().any(|archived| !losses.is_intact(&archived.archive))
 }
 
 /// The sorted keys of the job's latest tasks whose node has left, by run and node.

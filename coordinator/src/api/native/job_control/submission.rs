@@ -136,6 +136,9 @@ async fn submit_over(
             .map(|resumes| resume::attach(cluster, caller, &resumes.job, &mut specs.job))
             .transpose()
     })?;
+    if let Some(job) = &resumed {
+        resume::check_silent_machines(&api.engine, job, submission).await?;
+    }
 
     let storage = stored::reader(api, caller);
     stored::check_storage(&storage, &specs, pruned)?;

@@ -4,6 +4,7 @@
 use crate::api::batch::{BatchApi, BatchCaller, RouteAccess, lookup};
 use crate::api::error::{Code, Error};
 use crate::api::native::TableRoutes;
+use crate::api::native::cluster::status::StatusSources;
 use crate::api::native::job_status::{inspect, queue};
 use crate::api::native::task_details::resource_usage::has_marked_task;
 use crate::api::retries;
@@ -18,6 +19,7 @@ use lote_types::model::{
     EndCause, FailureInfo, JobKey, TaskKey, TaskState, Timestamp, WAITED_FOR_STORAGE_PROPERTY,
 };
 use lote_types::parse::script;
+use lote_types::protocol::disk_health::DiskState;
 use lote_types::protocol::session::lost_after_ms;
 use lote_types::spec::{FailureLimit, TaskSpec};
 use std::collections::BTreeSet;
@@ -41,10 +43,16 @@ async fn get(
     caller: BatchCaller,
     job: web::Path<String>,
     api: web::Data<BatchApi>,
+    sources: web::Data<StatusSources>,
 ) -> Result<JobOverview, Error> {
     let key = api.engine.read(|cluster| lookup::job_key(cluster, caller.account, &job))?;
     let waits_for_storage = has_marked_task(&api.engine, key, WAITED_FOR_STORAGE_PROPERTY, 0);
-    Ok(JobOverview { waits_for_storage, ..with_silent_machine(&api, &caller, key)? })
+    let stalled_machine = api.engine.read(|cluster| stalled_machine(cluster, &sources, key));
+    Ok(JobOverview {
+        waits_for_storage,
+        stalled_machine,
+        ..with_silent_machine(&api, &caller, key)?
+    })
 }
 
 /// Like [`job_overview`], and also names a machine of the job that has stopped responding.
@@ -313,6 +321,21 @@ pub(in crate::api::native) fn silent_machine(
         restarts_tasks: !run.spec.faults.runs_once,
         awaited: None,
     })
+}
+
+/// The name of a machine whose disk hangs, and that has a task of the job.
+fn stalled_machine(cluster: &Cluster, sources: &StatusSources, job: JobKey) -> Option<String> {
+    let now = clock::monotonic();
+    let is_stalled = |host: &&HostRecord| {
+        let fault = sources.own.worker_disks().get(&host.peer, now);
+        fault.is_some_and(|fault| fault.state == DiskState::Stalled)
+    };
+
+    let runs = cluster.runs(job);
+    let tasks = runs.flat_map(|run| cluster.tasks_on_nodes(run.key, TaskKey::default()));
+    let nodes = tasks.take(EXAMINED_MAX).filter_map(|task| cluster.node(task.held_by()?));
+    let host = nodes.filter_map(|node| cluster.host(node.host)).find(is_stalled)?;
+    Some(host.name.clone())
 }
 
 fn last_failed<'a>(cluster: &'a Cluster, job: &JobRecord) -> Option<&'a TaskRecord> {

@@ -432,10 +432,11 @@ impl Diagnosis<'_> {
             let (verb, which) =
                 if inputs.lost_workers.len() == 1 { ("is", "it") } else { ("are", "the first") };
             let names = inputs.lost_workers.join(", ");
-            let text = format!(
-                "worker {names} {verb} lost (`lote host remove {first}` removes {which} \
-                 permanently)"
-            );
+            let mut text = format!("worker {names} {verb} lost");
+            // A worker for which tasks wait gets its own remedy below.
+            if !inputs.awaited_workers.contains(first) {
+                text += &format!(" (`lote host remove {first}` removes {which} permanently)");
+            }
             self.report(ProblemKind::LostWorker, false, text);
         }
         for worker in &inputs.blocked_workers {

@@ -9,14 +9,17 @@ use crate::api::batch::{BatchApi, BatchCaller, lookup};
 use crate::api::error::{Code, Error};
 use crate::api::native::task_details::task_table::task_status;
 use crate::api::retries::{self, RerunKind};
+use crate::engine::Engine;
 use actix_web::web;
-use lote_api::job_control::submission::{NextRun, SuccessfulRun};
+use lote_api::job_control::submission::{NextRun, Submission, SubmissionTasks, SuccessfulRun};
 use lote_api::task_details::task_table::TaskStatus;
-use lote_core::state::{Cluster, JobRecord, RETRIES_MAX};
+use lote_core::state::{Cluster, HostState, JobRecord, RETRIES_MAX};
 use lote_types::model::files::result_stamp::Digest;
-use lote_types::model::{EnvironmentSetting, FILES_METADATA, JobState, TaskKey};
+use lote_types::model::{EnvironmentSetting, FILES_METADATA, JobState, TaskId, TaskKey};
 use lote_types::spec::stored_job::StoredJob;
 use lote_types::spec::{JobSpec, TaskSpec};
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
 
 /// The properties that later runs inherit from the job's first run.
 const INHERITED_PROPERTIES: [&str; 2] = ["share", "keep"];
@@ -149,6 +152,59 @@ pub(super) fn changes_nothing(
     let recorded = |spec: &JobSpec| spec.stored.as_deref().map(StoredJob::without_trees);
     run.submission.tasks.count() == 0
         && recorded(&latest_part(cluster, job).spec) == recorded(&run.job)
+}
+
+/// Refuses to start a second copy of a task that may still be writing in its folder.
+///
+/// Only a submission's first request is checked, because a later refusal would leave a partial run.
+/// If more requests follow, they may have any of the job's tasks.
+pub(super) async fn check_silent_machines(
+    engine: &Engine,
+    job: &JobRecord,
+    submission: &Submission,
+) -> Result<(), Error> {
+    // Avoid the scan where it can find nothing. A stored job has no real folder.
+    let has_silent_host =
+        |cluster: &Cluster| cluster.present_hosts().any(|host| host.state != HostState::Joined);
+    if submission.continues || job.spec.stored.is_some() || !engine.read(has_silent_host) {
+        return Ok(());
+    }
+
+    let mut machines = BTreeSet::new();
+    let mut cursor: Option<TaskId> = None;
+    let scan = engine.read_in_batches(|cluster, budget| {
+        let after = cursor.take();
+        for task in cluster.latest_tasks(job.key, after.as_ref()) {
+            if let Some(host) = cluster.host_with_abandoned_copy(task)
+                && (submission.has_more || has_task(submission, &task.id))
+            {
+                machines.insert(host.name.clone());
+            }
+            if budget.is_over() {
+                cursor = Some(task.id.clone());
+                return ControlFlow::Continue(());
+            }
+        }
+        ControlFlow::Break(())
+    });
+    scan.await;
+
+    if machines.is_empty() { Ok(()) } else { Err(retries::second_copy_refusal(&job.id, &machines)) }
+}
+
+/// Whether a submission that resumes a job runs the task with this id.
+fn has_task(submission: &Submission, id: &TaskId) -> bool {
+    let Ok(number) = id.as_str().parse::<u64>() else { return false };
+    match &submission.tasks {
+        SubmissionTasks::One => number == 1,
+        SubmissionTasks::Numbers { ranges, .. } => ranges.iter().any(|range| {
+            (range.first..=range.last).contains(&number)
+                && (number - range.first).is_multiple_of(range.step)
+        }),
+        SubmissionTasks::List { .. } => {
+            submission.resumes.as_ref().is_some_and(|resume| resume.ids.contains(&number))
+        }
+    }
 }
 
 /// Makes `run` a part of the job `id`, and returns that job.
