@@ -3,6 +3,7 @@
 //! Each part of a list is judged once, because many lists share it. [`paths`] compares its entries.
 //! Some differences count only if the task's code names them, which [`code`] finds out.
 
+mod absent_data;
 mod code;
 mod paths;
 #[cfg(test)]

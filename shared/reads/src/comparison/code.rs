@@ -1,7 +1,7 @@
 //! Finds out whether a task's code names a variable, a module or an ending.
 
 use super::paths::{Location, PathComparison};
-use super::{Change, LocalFiles, Origin, StageCommand};
+use super::{Change, Found, LocalFiles, Origin, StageCommand};
 use crate::list::{Entry, Fact, ListPart};
 use crate::words::{self, Edges};
 use lote_types::model::files::result_stamp::{Digest, ListId};
@@ -85,8 +85,10 @@ impl<'a> CodeSearch<'a> {
             let word = (self.searches[position].in_command.clone())
                 .or_else(|| self.search_part(position, list.own, files))
                 .or_else(|| self.search_part(position, list.common, files));
-            if let Some(word) = word {
-                return changes.get(&word).cloned();
+            match word.and_then(|word| changes.get(&word)) {
+                Some(Change::Lacked(path)) if files.look(path) == Found::Missing => {}
+                Some(change) => return Some(change.clone()),
+                None => {}
             }
         }
         None

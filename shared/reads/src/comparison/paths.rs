@@ -48,8 +48,11 @@ impl PathComparison<'_> {
                 Location::Unreachable(path) => Some(Change::Changed(path)),
                 Location::Elsewhere => None,
             };
-            let change = change.or_else(|| self.judge_link_target(entry, part, origin, files));
             findings.change = findings.change.take().or(change);
+        }
+
+        if origin != Origin::ThisMachine {
+            self.find_absent_data(part, files, &mut findings);
         }
         findings
     }
@@ -103,40 +106,13 @@ impl PathComparison<'_> {
         self.written.contains(path.as_os_str().as_bytes())
     }
 
-    fn may_count(&self, path: &Path) -> bool {
+    pub fn may_count(&self, path: &Path) -> bool {
         !self.is_written(path) && !self.is_ignored(path)
     }
 
     /// The user may add files to a folder that a task has made.
     fn is_exempt(&self, entry: &Entry, path: &Path) -> bool {
         self.is_ignored(path) || (self.is_written(path) && !matches!(entry.fact, Fact::Listing(_)))
-    }
-
-    /// Finds a link of the project whose target exists here, but not where the task ran.
-    fn judge_link_target(
-        &self,
-        entry: &Entry,
-        part: &ListPart,
-        origin: Origin,
-        files: &mut dyn LocalFiles,
-    ) -> Option<Change> {
-        let Fact::Link(target) = &entry.fact else { return None };
-        let link = join(&self.surroundings.folder, as_path(&entry.path));
-        // The target must be the user's own word, and not just that of a remote.
-        if origin == Origin::ThisMachine || self.project?.fact(&link).as_ref() != Some(&entry.fact)
-        {
-            return None;
-        }
-
-        let target = join(link.parent()?, as_path(target));
-        let below = part.entries.iter().filter(|it| as_path(&it.path).starts_with(&target));
-        let mut facts = below.map(|entry| &entry.fact).peekable();
-        let is_lacked = facts.peek().is_some()
-            && facts.all(|fact| *fact == Fact::Missing)
-            && self.may_count(&link)
-            && self.may_count(&target)
-            && files.look(&target) != Found::Missing;
-        is_lacked.then_some(Change::Lacked(target))
     }
 
     fn judge_entry(
@@ -303,7 +279,7 @@ impl PathComparison<'_> {
 }
 
 /// Joins two paths that have no links in them, so that `..` removes a name.
-fn join(folder: &Path, path: &Path) -> PathBuf {
+pub(super) fn join(folder: &Path, path: &Path) -> PathBuf {
     let mut joined = folder.to_owned();
     for part in path.components() {
         match part {

@@ -232,6 +232,21 @@ fn a_remote_lacks_the_users_folder_and_the_targets_of_its_links() {
 }
 
 #[test]
+fn a_remote_lacks_what_the_line_names_next_to_the_users_folder() {
+    for (line, missing, is_lacked) in [
+        ("cat ../d/*", "/d", true),
+        ("cat ../d/a", "../d/a", true),
+        ("cat ../e/b", "/e/b", false),
+        ("cat a", "/d/a", false),
+    ] {
+        let mut stage = Stage::new(&[("/d/a", "")], &[(missing, Fact::Missing)]);
+        stage.own.site = None;
+        stage.command.texts.push(line.into());
+        assert_eq!(stage.change().is_some(), is_lacked, "{line}");
+    }
+}
+
+#[test]
 fn an_import_counts_only_for_modules_that_the_code_names() {
     let facts = [("/d", Fact::Listing(names("fit.py", true))), ("/d/fit.py", file("import fast"))];
     for (new_file, counts) in
