@@ -15,7 +15,7 @@
 //! `lote up` killed and stopped, and of a coordinator with a worker. The release itself reported
 //! index and hash, in a backup.
 
-mod version_18;
+mod version_19;
 
 use crate::engine::Engine;
 use crate::replication::apply::applier::{Applier, MemoryStoreFactory};
@@ -293,7 +293,7 @@ fn since_version_9() -> Vec<Command> {
 }
 
 async fn record(version: u32) {
-    record_history(&version_18::history(), &folder(version).join("new"));
+    record_history(&version_19::history(), &folder(version).join("new"));
 
     let scratch = tempfile::tempdir().unwrap();
     let (engine, replica) = open(ReplicationConfig::new(scratch.path())).await.unwrap();
@@ -390,7 +390,7 @@ async fn golden_logs_come_to_the_recorded_state() {
 #[test]
 fn the_history_of_the_newest_version_can_be_recorded() {
     let scratch = tempfile::tempdir().unwrap();
-    record_history(&version_18::history(), scratch.path());
+    record_history(&version_19::history(), scratch.path());
 }
 
 #[test]
