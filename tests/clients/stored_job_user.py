@@ -133,3 +133,14 @@ def lab():
 @pytest.fixture
 def user(lab, tmp_path):
     return User(lab, tmp_path)
+
+
+@pytest.fixture
+def program():
+    """The path of a program that tasks can run in place."""
+    with tempfile.TemporaryDirectory(prefix="lote-program-") as folder:
+        Path(folder).chmod(0o755)
+        path = Path(folder, "tool")
+        path.touch()
+        path.chmod(0o755)
+        yield path

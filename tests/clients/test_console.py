@@ -311,6 +311,13 @@ def test_every_page_says_that_there_is_no_majority_and_signing_out_fails(members
         settled(page, path)
         playwright.expect(warning.locator(f'a[href$="/lote/ui{path}"]')).to_have_count(2)
 
+    # The job may be created later, so another click has to use the same id.
+    settled(page, "/new/job")
+    page.get_by_label("Command").fill("true")
+    page.get_by_role("button", name="Create", exact=True).click()
+    playwright.expect(page.locator("#form .warning")).to_contain_text("may still take effect", timeout=60_000)
+    assert page.get_by_label("Job id").input_value().startswith("job-")
+
     page.locator("header summary").click()
     page.get_by_role("button", name="Sign out").click(timeout=60_000)
     playwright.expect(page.locator("h1")).to_have_text("Signing out failed", timeout=60_000)

@@ -47,6 +47,7 @@ NAMED = [
     "--notify true",
     "--table lines.txt --header",
     "--each-folder lote:data/",
+    "--each lote:data/ --shell 'cat {} | cat'",
     "--host a",
     "--not-host a",
     "--label fast",

@@ -15,6 +15,7 @@ pytestmark = pytest.mark.once
 
 lab = stored_job_user.lab
 user = stored_job_user.user
+program = stored_job_user.program
 
 JOB = {"id": "job@@", "resume": "on", "store_in": "lote:out@@", "variables": "B=1\nA=2"}
 PER_VALUE = {"inputs": "lote:in@@/{}", "store": "{}.out", "command": "cp {} {}.out"}
@@ -110,6 +111,53 @@ def test_both_keep_the_results_of_local_code_until_a_variable_changes(user):
 
     run_form(user, form | {"variables": "B=1"})
     assert stamps(user)["1.out"] != before["1.out"]
+
+
+def rerun_in_form(user: User, form: dict[str, str]) -> None:
+    page = user.post_job(form)
+    assert "all tasks would run again" in page, page
+    run_form(user, form | {"accepted": re.search(r'name="accepted" value="(.*?)"', page)[1]})
+
+
+@pytest.mark.parametrize("first", [run_form, run_command])
+def test_a_wider_array_in_the_form_runs_the_old_tasks_again(user, first):
+    form = JOB | {"many": "numbers", "store": "{}", "command": "echo $SLURM_ARRAY_TASK_COUNT >{}"}
+    first(user, form | {"numbers": "1-2"})
+    rerun_in_form(user, form | {"numbers": "1-3"})
+    assert user.files("out@@") == dict.fromkeys("123", "3\n")
+
+    before = stamps(user)
+    run_form(user, form | {"numbers": "1-3"})
+    assert stamps(user) == before
+
+
+def test_the_form_keeps_no_observe_but_not_the_digest_of_a_local_program(user, program):
+    form = JOB | {"many": "lines", "store": "{}", "command": f"{program} {{}}", "starts_like": "job@@"}
+    command = "submit --id job@@ --resume --wait --no-observe --env B=1 --env A=2 --store {} --store-in lote:out@@"
+    program.write_text('#!/bin/sh\necho old >"$1"\n')
+    user(f"{command} {form['command']} ::: a")
+
+    program.write_text('#!/bin/sh\necho new >"$1"\n')
+    rerun_in_form(user, form | {"lines": "a\nb"})
+
+    program.write_text('#!/bin/sh\necho old >"$1"\n')
+    assert "--no-observe" not in user(f"{command} {form['command']} ::: a b")
+    assert user.files("out@@") == {"a": "old\n", "b": "old\n"}
+
+
+def test_a_later_stage_checks_what_a_job_of_the_form_has_read(user, program):
+    form = JOB | {"store": "out", "command": f"{program} out"}
+    later = "make later@@ --input lote:out@@/ --store copy 'cp out copy'"
+    program.write_text('#!/bin/sh\necho old >"$1"\n')
+    run_form(user, form)
+    assert "never checked" in user("show job@@") and "never checked" in user.open_page("/jobs/job@@?view=graph")
+    user(later)
+
+    program.write_text('#!/bin/sh\necho newer >"$1"\n')
+    assert "job `job@@` is outdated" in user(later, 1)
+    run_command(user, form)
+    user(later)
+    assert user.files("later@@") == {"copy": "newer\n"} and "never checked" not in user("show job@@")
 
 
 def test_the_console_shows_the_warnings_of_the_command(user):

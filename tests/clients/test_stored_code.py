@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import re
-import tempfile
-from pathlib import Path
 
 import pytest
 import stored_job_user
@@ -15,21 +13,11 @@ pytestmark = pytest.mark.once
 
 lab = stored_job_user.lab
 user = stored_job_user.user
+program = stored_job_user.program
 
 MERGE = (
     "submit --id merge@@ --resume --wait --input lote:out@@/ --store all --store-in lote:all@@ --shell 'sort * >all'"
 )
-
-
-@pytest.fixture
-def program():
-    """The path of a program that tasks can run in place."""
-    with tempfile.TemporaryDirectory(prefix="lote-program-") as folder:
-        Path(folder).chmod(0o755)
-        path = Path(folder, "tool")
-        path.touch()
-        path.chmod(0o755)
-        yield path
 
 
 def test_an_unobserved_retry_with_a_changed_program_is_not_current(lab, user, program):
@@ -101,12 +89,16 @@ def test_a_wider_array_runs_the_old_shards_again(user):
     assert user.files("all@@") == {"all": "1\n2\n3\n4\n"}
 
 
-def test_a_trial_with_another_variable_does_not_hide_the_old_shards(user):
-    write_script(user, "echo $SLURM_ARRAY_TASK_COUNT >$SLURM_ARRAY_TASK_ID.part")
+SHARD = "echo $SLURM_ARRAY_TASK_COUNT >$SLURM_ARRAY_TASK_ID.part"
+
+
+@pytest.mark.parametrize("command", ["./shard.sh", "--shell 'true; ./shard.sh'", f"--shell '{SHARD}'"])
+def test_a_trial_with_another_variable_does_not_hide_the_old_shards(user, command):
+    write_script(user, SHARD)
     job = "submit --id shards@@ --no-observe --resume --wait --store {}.part --store-in lote:out@@"
-    user(f"{job} --array 0-1 ./shard.sh")
-    user(f"{job} --array 0 --env DEBUG=1 ./shard.sh")
-    assert "different for 1 of its tasks" in user(f"{job} --array 0-3 ./shard.sh")
+    user(f"{job} --array 0-1 {command}")
+    user(f"{job} --array 0 --env DEBUG=1 {command}")
+    assert "different for 1 of its tasks" in user(f"{job} --array 0-3 {command}")
 
 
 def test_a_list_warns_if_its_numbers_are_not_its_positions(user):

@@ -97,11 +97,7 @@ pub async fn handle_action(
         Err(error) => {
             let status =
                 StatusCode::from_u16(error.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-            let mut message = job_labels::reword(&request, &error_text(&error));
-            if error.code == Code::ServerBusy {
-                message += "\nThe action may still take effect. Check whether it was carried out \
-                            before you try again.";
-            }
+            let message = job_labels::reword(&request, &failure_text(&error));
             if is_script {
                 return with_security_headers(HttpResponse::build(status))
                     .json(json!({ "said": message }));
@@ -115,6 +111,16 @@ pub async fn handle_action(
             )
         }
     }
+}
+
+/// The message about an action or a form that has failed.
+pub fn failure_text(error: &Error) -> String {
+    let mut text = error_text(error);
+    if error.code == Code::ServerBusy {
+        text += "\nThe action may still take effect. Check whether it was carried out before you \
+                 try again.";
+    }
+    text
 }
 
 /// The message about a completed action, and the page to open next, if any.

@@ -17,7 +17,7 @@ mod pool;
 mod schedule;
 mod stored_job;
 
-use super::button_actions::is_same_origin;
+use super::button_actions::{failure_text, is_same_origin};
 use super::layout::{self, HtmlPage};
 use super::page_url::PageUrl;
 use super::{PageRequest, format, with_security_headers};
@@ -48,7 +48,11 @@ pub struct FormValues {
 impl FormValues {
     /// A field's trimmed value; empty if the field is missing.
     pub fn get(&self, name: &str) -> &str {
-        self.values.iter().find(|(field, _)| field == name).map_or("", |(_, value)| value.trim())
+        self.get_untrimmed(name).trim()
+    }
+
+    fn get_untrimmed(&self, name: &str) -> &str {
+        self.values.iter().find(|(field, _)| field == name).map_or("", |(_, value)| value)
     }
 
     pub fn set(&mut self, name: &str, value: impl ToString) {
@@ -143,7 +147,7 @@ impl TextField<'_> {
                     textarea id=(name) name=(name) rows=(rows)
                         aria-invalid=[invalid] aria-describedby=[described_by]
                     {
-                        "\n" (values.get(name))
+                        "\n" (values.get_untrimmed(name))
                     }
                 } @else {
                     input id=(name) name=(name) value=(values.get(name))
@@ -323,7 +327,7 @@ pub async fn submit(request: PageRequest, form: web::Form<Vec<(String, String)>>
                 .finish();
         }
         Ok(None) => {}
-        Err(error) => values.add_error(field_for_error(&error), format::error_text(&error)),
+        Err(error) => values.add_error(field_for_error(&error), failure_text(&error)),
     }
 
     let error_count = values.errors.len();

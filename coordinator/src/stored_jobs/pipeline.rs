@@ -48,6 +48,8 @@ pub struct PipelineStage {
     pub problems: Vec<Problem>,
     /// When a client last compared the files that its tasks have read.
     pub last_check: Option<Timestamp>,
+    /// Whether its tasks are observed, but no client has compared those files.
+    pub is_never_checked: bool,
     /// The positions of the stages that it builds on directly.
     pub earlier: Vec<usize>,
     /// Whether it builds on a stage that the caller may not read, or that is not listed.
@@ -69,6 +71,8 @@ pub struct StageTasks {
     pub selected: u64,
     /// The tasks that a resume would run.
     pub due: u64,
+    /// The failed tasks without which `lote make --skip-failed` has gone on.
+    pub skipped: u64,
 }
 
 /// Finds the pipeline of a job. It has no stages unless the job is a stored job that the caller may
@@ -221,6 +225,7 @@ fn judge_loaded(reader: &StageReader<'_>, stage: &Stage) -> JudgedStage {
     let tasks = StageTasks {
         selected: stage.recipe.selected().count() as u64,
         due: (verdict.due.len() + verdict.new_inputs.len()) as u64,
+        skipped: verdict.skipped.len() as u64,
     };
 
     // The jobs of `lote submit` may share a folder, so only `lote make` objects to foreign files.
@@ -237,6 +242,7 @@ fn judge_loaded(reader: &StageReader<'_>, stage: &Stage) -> JudgedStage {
         tasks: Some(tasks),
         problems,
         last_check: stage.last_check,
+        is_never_checked: stage.is_never_checked(),
         ..named(&StageId::of(&stage.recipe.job))
     };
     JudgedStage { summary, earlier: earlier_stages::direct_stages(reader, stage) }

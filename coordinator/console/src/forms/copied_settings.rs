@@ -27,6 +27,10 @@ pub struct CopiedSettings {
     pub kept: Submission,
     /// Whether the job has `pipefail`, and another shell than the form's own.
     pub has_pipefail: bool,
+    /// Whether it is a stored job whose tasks are not observed.
+    pub is_unobserved: bool,
+    /// Which of Slurm's variables for the count and the bounds of its array a plain job has.
+    pub array_bounds: BTreeSet<&'static str>,
     pub left_out: BTreeSet<&'static str>,
 }
 
@@ -41,6 +45,17 @@ pub struct CopyContext {
 }
 
 impl CopiedSettings {
+    pub fn empty(job: JobId) -> CopiedSettings {
+        CopiedSettings {
+            job,
+            kept: Submission::default(),
+            has_pipefail: false,
+            is_unobserved: false,
+            array_bounds: BTreeSet::new(),
+            left_out: BTreeSet::new(),
+        }
+    }
+
     /// Returns `None` if the form's fields describe the whole job.
     pub fn read(
         job: &JobSpec,
@@ -48,12 +63,7 @@ impl CopiedSettings {
         retention: Span,
         context: &CopyContext,
     ) -> Result<Option<CopiedSettings>, NotCopyable> {
-        let nothing = CopiedSettings {
-            job: job.id.clone(),
-            kept: Submission::default(),
-            has_pipefail: false,
-            left_out: BTreeSet::new(),
-        };
+        let nothing = CopiedSettings::empty(job.id.clone());
         let mut settings = nothing.clone();
         settings.read_job(job, context)?;
         settings.read_start(&context.start);
@@ -159,6 +169,7 @@ impl CopiedSettings {
         self.has_pipefail = stored.as_ref().is_some_and(|stored| {
             stored.has_pipefail && stored.command.first().is_some_and(|shell| shell != "/bin/sh")
         });
+        self.is_unobserved = stored.as_ref().is_some_and(|stored| stored.observation.is_none());
         self.kept.no_requeue = runs_once;
         self.kept.name.clone_from(display_name);
         self.kept.max_failures = failure_limit.map(|limit| limit.max);
@@ -264,6 +275,7 @@ impl CopiedSettings {
             ("--exclusive", request.is_exclusive),
             ("--preemptible", request.is_preemptible),
             ("--no-requeue", kept.no_requeue),
+            ("--no-observe", self.is_unobserved),
             ("--keep", kept.keep),
             ("--share", kept.share),
         ];

@@ -20,6 +20,7 @@ use lote_types::model::{
     AFTER_VARIABLE, ElevationLevel, EnvironmentSetting, JobId, TaskConstraints, TaskKey,
     UserIdentity,
 };
+use lote_types::parse::array_ranges::TaskNumbers;
 use lote_types::parse::shell;
 use lote_types::spec::stored_job::{InputPath, StoredJob};
 use lote_types::spec::{JobSpec, TaskSpec};
@@ -168,7 +169,11 @@ impl OriginalJob {
         };
         let words = match stored.filter(|stored| stored.each.is_some()) {
             // The form cannot quote values for another shell.
-            Some(stored) if has_foreign_shell(&stored.command) => return Err(NotCopyable::HasMore),
+            Some(stored) if has_foreign_shell(&stored.command) => {
+                return Err(NotCopyable::Unsupported(
+                    "--each with a line for bash or another shell than /bin/sh, as in `lote make`",
+                ));
+            }
             Some(stored) => stored.command.clone(),
             None => command_template(template).ok_or(NotCopyable::HasMore)?,
         };
@@ -182,7 +187,7 @@ impl OriginalJob {
             .chain(first.environment.iter().filter(|variable| !has_variable(job, variable)))
             .filter(|variable| !is_per_task(variable) && !is_added(job, variable));
 
-        let form = JobFormData {
+        let mut form = JobFormData {
             // Under another id, the copy of a stored job could replace none of its results.
             id: stored.map(|_| job.id.to_string()).unwrap_or_default(),
             resumes: stored.is_some(),
@@ -208,9 +213,27 @@ impl OriginalJob {
         let copy = read_back(&form).filter(|copy| has_same_templates(copy, &form));
         let has_one_template = self.array.is_some() || form.each.is_some();
         if copy.is_some_and(|copy| has_one_template || makes_tasks(&copy, job, tasks)) {
+            hide_array_bounds(&mut form, &job.id);
             Ok(form)
         } else {
             Err(NotCopyable::Differ)
+        }
+    }
+}
+
+/// Takes the variables that describe the job's array out of the form, so that they are computed
+/// from the numbers of the copy.
+fn hide_array_bounds(form: &mut JobFormData, job: &JobId) {
+    let TaskValues::Numbers(text) = &form.task_values else { return };
+    let Ok(numbers) = text.parse::<TaskNumbers>() else { return };
+
+    let [_task_number, bounds @ ..] = array_variables::of(numbers.ranges());
+    for (name, value) in bounds {
+        let bound = (name.to_owned(), value);
+        if form.variables.contains(&bound) {
+            form.variables.retain(|variable| *variable != bound);
+            let copied = form.copied.get_or_insert_with(|| CopiedSettings::empty(job.clone()));
+            copied.array_bounds.insert(name);
         }
     }
 }
@@ -379,6 +402,8 @@ fn makes_tasks(form: &JobFormData, job: &JobSpec, tasks: &[TaskSpec]) -> bool {
         return false;
     };
 
+    // A stored job has more variables from Lote.
+    let made_job = JobSpec { stored: job.stored.clone(), ..specs.job.clone() };
     let made: Vec<TaskSpec> = specs.single_tasks(true).map(|task| task.spec).collect();
     let patterns =
         |task: &TaskSpec| Vec::from_iter(task.output_files.iter().map(|file| file.pattern.clone()));
@@ -386,7 +411,7 @@ fn makes_tasks(form: &JobFormData, job: &JobSpec, tasks: &[TaskSpec]) -> bool {
         shell::split(&new.command_line) == shell::split(&old.command_line)
             && new.resource_files == old.resource_files
             && patterns(new) == patterns(old)
-            && variables_of(&specs.job, new) == variables_of(job, old)
+            && variables_of(&made_job, new) == variables_of(job, old)
     };
     made.len() == tasks.len() && made.iter().zip(tasks).all(is_same)
 }
@@ -478,17 +503,15 @@ mod tests {
             priority: 7,
             retries: 2,
             limit_s: Some(90),
-            variables: vec![("TEAM".to_owned(), "a b".to_owned())],
+            variables: vec![("TEAM".to_owned(), "a b ".to_owned())],
             copied: Some(CopiedSettings {
-                job: JobId::new("j").unwrap(),
                 kept: Submission { process, ..Submission::default() },
-                has_pipefail: false,
-                left_out: Default::default(),
+                ..CopiedSettings::empty(JobId::new("j").unwrap())
             }),
             ..form("x 1 {}", TaskValues::Numbers("3-4,10-11".to_owned()))
         };
         let options =
-            "--priority 7 --retries 2 --time-limit 1m30s --cwd /data --env 'TEAM=a b' -- x 1 {}";
+            "--priority 7 --retries 2 --time-limit 1m30s --cwd /data --env 'TEAM=a b ' -- x 1 {}";
         assert!(numbered.command().ends_with(options), "{}", numbered.command());
 
         let listed = JobFormData {
@@ -525,6 +548,24 @@ mod tests {
 
         let with_line_end = form("x {}", lines(&["a\nb"]));
         assert_eq!(copied(&with_line_end, |_| {}), Err(NotCopyable::Differ));
+    }
+
+    #[test]
+    fn a_copy_with_other_numbers_gets_their_count() {
+        let variable = |name: &str, value: &str| (name.to_owned(), value.to_owned());
+        let chosen_max = variable("SLURM_ARRAY_TASK_MAX", "9");
+        let original = JobFormData {
+            variables: vec![variable("SLURM_ARRAY_TASK_COUNT", "3"), chosen_max.clone()],
+            ..form("x", TaskValues::Numbers("1-3".to_owned()))
+        };
+
+        let mut copy = copied(&original, |_| {}).unwrap();
+        copy.task_values = TaskValues::Numbers("1-5".to_owned());
+
+        let settings = copy.submission("k", None).unwrap().environment.into_iter();
+        let of_slurm = settings.filter(|setting| setting.name.starts_with("SLURM_"));
+        let variables = Vec::from_iter(of_slurm.map(|setting| (setting.name, setting.value)));
+        assert_eq!(variables, [chosen_max, variable("SLURM_ARRAY_TASK_COUNT", "5")]);
     }
 
     #[test]

@@ -24,6 +24,8 @@ use lote_types::spec::stored_job::{STORAGE_PREFIX, StoredFolder, without_prefix}
 use maud::{Markup, html};
 
 const CONTAINER_CHOICES_MAX: usize = 200;
+/// A hidden field, which is set if the form was filled from a job.
+pub(super) const IS_COPY_FIELD: &str = "is_copy";
 
 /// An empty form with the pool that `lote submit` would choose.
 pub fn with_default_pool(request: &PageRequest) -> FormValues {
@@ -74,6 +76,7 @@ fn fill(values: &mut FormValues, job: &JobFormData) {
         if number == default { String::new() } else { number.to_string() }
     };
 
+    values.set(IS_COPY_FIELD, "on");
     values.set("pool", &job.pool);
     if let Some(copied) = &job.copied {
         values.set("starts_like", &copied.job);
@@ -228,14 +231,15 @@ pub fn parse_common_fields(values: &mut FormValues) -> JobFormData {
     }
 
     let mut variables = Vec::new();
-    for line in values.get("variables").to_owned().lines().filter(|line| !line.trim().is_empty()) {
+    let lines = values.get_untrimmed("variables").to_owned();
+    for line in lines.lines().filter(|line| !line.trim().is_empty()) {
         match line.split_once('=') {
             Some((name, _)) if name.trim().contains(char::is_whitespace) => {
                 let reason = format!("`{}` is not a valid variable name", name.trim());
                 values.add_error("variables", reason);
             }
             Some((name, value)) if !name.trim().is_empty() => {
-                variables.push((name.trim().to_owned(), value.trim_end().to_owned()));
+                variables.push((name.trim().to_owned(), value.to_owned()));
             }
             _ => values.add_error("variables", format!("`{line}` is not of the form NAME=VALUE")),
         }
@@ -426,6 +430,7 @@ pub fn fields(request: &PageRequest, values: &FormValues) -> Markup {
 
     html! {
         (command_fields(request, values))
+        input type="hidden" name=(IS_COPY_FIELD) value=(values.get(IS_COPY_FIELD));
         @if !values.get("starts_like").is_empty() {
             (field(
                 "starts_like",
@@ -571,22 +576,35 @@ pub async fn create(
     let code = new_submission.command.join("\n");
     values.warnings.extend(warnings::unused_versions(&new_submission.packages, &code));
 
-    let page = link(&["jobs", &id]);
-    if job.is_stored_job() {
+    let is_submitted = if job.is_stored_job() {
         new_submission.stored = Some(job.stored_job(folder));
-        let is_submitted = stored_job::submit(request, values, new_submission, job.resumes).await?;
-        return Ok(is_submitted.then_some(page));
-    }
+        stored_job::submit(request, values, new_submission, &job).await
+    } else {
+        submit_plain(request, values, new_submission).await
+    };
 
+    // The job may still be created. With the same id, another click cannot make a second one.
+    if is_submitted.as_ref().is_err_and(|error| error.code == Code::ServerBusy) {
+        values.set("id", &id);
+    }
+    Ok(is_submitted?.then(|| link(&["jobs", &id])))
+}
+
+/// Returns false if the job has warnings that the user has not accepted.
+async fn submit_plain(
+    request: &PageRequest,
+    values: &mut FormValues,
+    submission: Submission,
+) -> Result<bool, Error> {
     let caller = &request.visitor.caller;
-    let unmatched = unmatched_inputs::preview(&request.console.api, caller, &new_submission);
+    let unmatched = unmatched_inputs::preview(&request.console.api, caller, &submission);
     values.warnings.extend(warnings::unmatched_inputs(&unmatched, false));
     if !values.are_warnings_accepted() {
-        return Ok(None);
+        return Ok(false);
     }
 
-    stored_job::send(request, new_submission).await?;
-    Ok(Some(page))
+    stored_job::send(request, submission).await?;
+    Ok(true)
 }
 
 #[cfg(test)]

@@ -3,8 +3,8 @@
 
 use super::copied_settings::CopiedSettings;
 use lote_api::job_control::submission::{ResultUpload, Submission, SubmissionTasks};
-use lote_api::stored_jobs::has_stored_paths;
 use lote_api::stored_jobs::local_facts::form_digest;
+use lote_api::stored_jobs::{array_variables, has_stored_paths};
 use lote_coordinator::api::blob::reserved_containers::RESULTS;
 use lote_shared::file_selection::FileSelection;
 use lote_types::model::files::file::FILES_PREFIX;
@@ -69,7 +69,9 @@ impl JobFormData {
     }
 
     /// Adds the settings that a copy takes from its original job.
-    pub fn base_on(&mut self, copied: CopiedSettings) {
+    pub fn base_on(&mut self, mut copied: CopiedSettings) {
+        copied.is_unobserved &= self.is_stored_job();
+
         let TaskResources { resources, limits, .. } = std::mem::take(&mut self.request);
         let kept = copied.kept.request.clone().unwrap_or_default();
         self.request = TaskResources { resources, limits, ..kept };
@@ -306,6 +308,19 @@ impl JobFormData {
             ..self.copied.as_ref().map(|copied| copied.kept.clone()).unwrap_or_default()
         };
         submission.unbuffer_python();
+        self.add_array_variables(&mut submission);
         Ok(submission)
+    }
+
+    /// A stored job gets all of Slurm's array variables, and another job those of its original.
+    fn add_array_variables(&self, submission: &mut Submission) {
+        let SubmissionTasks::Numbers { ranges, .. } = &submission.tasks else { return };
+        for (name, value) in array_variables::of(ranges) {
+            let is_wanted = self.is_stored_job()
+                || self.copied.as_ref().is_some_and(|copied| copied.array_bounds.contains(name));
+            if is_wanted && submission.environment.iter().all(|setting| setting.name != name) {
+                submission.environment.push(EnvironmentSetting { name: name.to_owned(), value });
+            }
+        }
     }
 }

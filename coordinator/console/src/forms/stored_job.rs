@@ -2,8 +2,10 @@
 //! ([`lote_api::stored_jobs::submitting`]).
 
 use super::FormValues;
+use super::job::IS_COPY_FIELD;
+use super::new_job::JobFormData;
 use crate::PageRequest;
-use lote_api::job_control::submission::{Submission, SubmissionReceipt, SubmissionTasks, warnings};
+use lote_api::job_control::submission::{Submission, SubmissionReceipt, warnings};
 use lote_api::stored_jobs::array_variables;
 use lote_api::stored_jobs::local_facts::is_inherited_variable;
 use lote_api::stored_jobs::plan::{PlanRequest, SubmissionPlan};
@@ -14,6 +16,7 @@ use lote_api::stored_jobs::{StampsPage, StampsRequest, checks};
 use lote_api::task_details::task_table::TaskRow;
 use lote_coordinator::api::batch::{BatchApi, BatchCaller};
 use lote_coordinator::api::error::{Code, Error};
+use lote_coordinator::api::native::file_storage::job_files;
 use lote_coordinator::api::native::job_control::submission;
 use lote_coordinator::api::native::job_control::submission::{plan, resume, stored};
 use lote_coordinator::api::native::task_details::task_table;
@@ -21,7 +24,7 @@ use lote_coordinator::api::retries;
 use lote_coordinator::chunks::storage::FileStorage;
 use lote_core::state::cluster_version::ClusterVersion;
 use lote_core::state::{Action, Precondition};
-use lote_types::model::files::result_stamp::Fingerprint;
+use lote_types::model::files::result_stamp::{DigestHasher, Fingerprint};
 use lote_types::model::{AFTER_VARIABLE, EnvironmentSetting, FILES_METADATA, JobId, TaskId};
 use lote_types::spec::stored_job::{Observation, StoredFolder};
 use lote_types::spec::{JobSpec, TaskSpec};
@@ -37,7 +40,7 @@ pub(super) async fn submit(
     request: &PageRequest,
     values: &mut FormValues,
     mut submission: Submission,
-    resumes: bool,
+    form: &JobFormData,
 ) -> Result<bool, Error> {
     if let Err(reason) = checks::check(&submission) {
         values.add_error("", reason);
@@ -45,20 +48,29 @@ pub(super) async fn submit(
     }
 
     let cluster = OwnCluster::new(request);
+    let is_unobserved = form.copied.as_ref().is_some_and(|copied| copied.is_unobserved);
     if let Some(stored) = &mut submission.stored
         && submission.image.is_none()
+        && !is_unobserved
         && cluster.api.engine.version() >= ClusterVersion::V19
     {
         stored.observation = Some(Observation::default());
     }
 
-    add_array_variables(&mut submission);
-
+    let resumes = form.resumes;
     let next_run = if resumes { cluster.next_run(&submission.id).await? } else { None };
     if next_run.is_some()
         && let Some((job, task)) = cluster.last_submission(&submission.id)?
     {
-        keep_recorded_digest(&mut submission, &job, &task);
+        if has_other_bounds(&submission, &job) {
+            cover_bounds(&mut submission);
+            values.warnings.push(rerun_warning("their code depends on the array's numbers"));
+        } else if let Some(program) = cluster.compared_program(&submission.id, &job).await? {
+            values.warnings.push(rerun_warning(&format!("`{program}` has changed")));
+        } else {
+            let is_copy = !values.get(IS_COPY_FIELD).is_empty();
+            keep_recorded_digest(&mut submission, &job, &task, is_copy);
+        }
     }
 
     let whole = PlanRequest { submission, resumes, next_run, ..PlanRequest::default() };
@@ -91,25 +103,61 @@ pub(super) async fn send(
     OwnCluster::new(request).submit(submission).await
 }
 
+fn rerun_warning(unknown: &str) -> String {
+    format!(
+        "all tasks would run again, because the console cannot see whether {unknown}; a command \
+         in a terminal can check that, and keeps the results that are current"
+    )
+}
+
+/// Whether the tasks of the job were told another count or other bounds of their array.
+fn has_other_bounds(submission: &Submission, job: &JobSpec) -> bool {
+    bounds(&submission.environment).any(|own| {
+        bounds(&job.environment).any(|other| other.name == own.name && other.value != own.value)
+    })
+}
+
+/// Gives the submission a digest that no result of another array has.
+fn cover_bounds(submission: &mut Submission) {
+    let Some(stored) = &mut submission.stored else { return };
+    let mut hasher = DigestHasher::default();
+    hasher.add_digest(stored.digest);
+    for bound in bounds(&submission.environment) {
+        hasher.add(&bound.value);
+    }
+    stored.digest = hasher.finish();
+}
+
+fn bounds(environment: &[EnvironmentSetting]) -> impl Iterator<Item = &EnvironmentSetting> {
+    environment.iter().filter(|setting| array_variables::BOUNDS.contains(&setting.name.as_str()))
+}
+
 /// Gives a submission the digest of the job that it resumes, if both have the same command and
-/// variables. The console cannot hash the local programs that the command's digest covers, and
-/// another digest would run all tasks again. `task` is one of the job's tasks.
-fn keep_recorded_digest(submission: &mut Submission, job: &JobSpec, task: &TaskSpec) {
+/// variables. The command's digest differs from the form's, and another digest would run all tasks
+/// again. `task` is one of the job's tasks.
+fn keep_recorded_digest(
+    submission: &mut Submission,
+    job: &JobSpec,
+    task: &TaskSpec,
+    is_copy: bool,
+) {
     let (Some(stored), Some(recorded)) = (&mut submission.stored, &job.stored) else { return };
     let has_other_code = submission.sent.is_some()
         || job.metadata.iter().any(|item| item.name == FILES_METADATA)
         || recorded.project.is_some()
         || task.process.iter().any(|process| !process.functions.is_empty());
 
-    // What the command has inherited from its shell, the form inherits from the job.
+    // What the command has inherited from its shell, the form inherits from the job. A copy has
+    // shown all those variables, so the user has deleted any that it lacks.
     let mut environment = submission.environment.clone();
     let is_inherited = |setting: &&EnvironmentSetting| is_inherited_variable(&setting.name);
-    if task.implied_variables.home {
+    if !is_copy && task.implied_variables.home {
         let is_set = |name: &str| submission.environment.iter().any(|own| own.name == name);
         let others = job.environment.iter();
         let others = others.filter(|other| other.name != AFTER_VARIABLE && !is_set(&other.name));
         environment.extend(others.cloned());
-    } else if task.implied_variables.path
+    } else if !is_copy
+        && task.implied_variables.path
         && !environment.iter().any(|setting| is_inherited(&setting))
     {
         environment.extend(job.environment.iter().filter(is_inherited).cloned());
@@ -123,15 +171,6 @@ fn keep_recorded_digest(submission: &mut Submission, job: &JobSpec, task: &TaskS
         stored.observation = recorded.observation;
         submission.environment = environment;
         submission.process.implied_variables = task.implied_variables;
-    }
-}
-
-fn add_array_variables(submission: &mut Submission) {
-    let SubmissionTasks::Numbers { ranges, .. } = &submission.tasks else { return };
-    for (name, value) in array_variables::of(ranges) {
-        if submission.environment.iter().all(|setting| setting.name != name) {
-            submission.environment.push(EnvironmentSetting { name: name.to_owned(), value });
-        }
     }
 }
 
@@ -161,6 +200,16 @@ impl<'a> OwnCluster<'a> {
             Err(error) if error.code == Code::JobNotFound => Ok(None),
             found => Ok(Some(found?.id)),
         }
+    }
+
+    /// One of the user's own programs that the job's digest covers. `job` is its last submission.
+    async fn compared_program(&self, id: &str, job: &JobSpec) -> Result<Option<String>, Error> {
+        if job.stored.as_ref().is_none_or(|stored| stored.observation.is_some()) {
+            return Ok(None);
+        }
+
+        let files = job_files::find_with_stages(self.api, self.files, self.caller, id.to_owned());
+        Ok(files.await?.local_programs.into_keys().next())
     }
 
     /// The job as it was last submitted, and a task of the last submission that had any.
@@ -247,5 +296,37 @@ impl StoredJobCluster for OwnCluster<'_> {
             self.api.engine.propose(self.caller.account, delete).await??;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use lote_coordinator::api::native::job_control::submission::specs::SubmissionSpecs;
+    use lote_coordinator::auth::rights::Principal;
+
+    fn submission_with(names: &[&str]) -> Submission {
+        let form = JobFormData {
+            pool: "p".to_owned(),
+            words: vec!["x".to_owned()],
+            variables: names.iter().map(|name| ((*name).to_owned(), "5".to_owned())).collect(),
+            ..JobFormData::default()
+        };
+        Submission { stored: Some(form.stored_job(None)), ..form.submission("j", None).unwrap() }
+    }
+
+    #[test]
+    fn only_a_form_that_is_no_copy_inherits_the_variables_that_it_lacks() {
+        let original = submission_with(&["HOME", "RATE"]);
+        let mut specs = SubmissionSpecs::new(&original, &Principal::Operator, None).unwrap();
+        specs.task.spec.implied_variables.home = true;
+
+        for (is_copy, expected) in [(false, &original), (true, &submission_with(&["HOME"]))] {
+            let mut resume = submission_with(&["HOME"]);
+            keep_recorded_digest(&mut resume, &specs.job, &specs.task.spec, is_copy);
+
+            assert_eq!(by_name(&resume.environment), by_name(&expected.environment));
+            assert_eq!(resume.stored, expected.stored);
+        }
     }
 }

@@ -37,9 +37,10 @@ enum StageState {
 impl StageState {
     /// The state of a stage without regard to the listed earlier ones.
     fn of(stage: &PipelineStage) -> StageState {
+        let skipped = stage.tasks.map_or(0, |tasks| tasks.skipped);
         match &stage.job {
             Some(job) if !job.has_ended => StageState::Unfinished,
-            Some(job) if job.counts.failed > 0 => StageState::Failed,
+            Some(job) if job.counts.failed > skipped => StageState::Failed,
             _ if stage.tasks.is_none() => StageState::Unknown,
             _ if !stage.problems.is_empty() => StageState::Stale,
             _ if stage.has_unlisted_earlier_stage => StageState::AfterUnknown,
@@ -183,8 +184,14 @@ fn render_pipeline(pipeline: &Pipeline) -> Markup {
         }
         @if let Some(oldest) = stages.iter().filter_map(|stage| stage.last_check).min() {
             p.note {
-                "The console cannot see the local files that tasks have read. Each stage's command \
-                 has checked them, the earliest at " (timestamp(oldest)) "."
+                "The console cannot see the local files that tasks have read. The oldest check \
+                 by a stage's command was at " (timestamp(oldest)) "."
+            }
+        }
+        @for stage in stages.iter().filter(|stage| stage.is_never_checked) {
+            p.note {
+                "The local files that the tasks of " code { (stage.name) } " read were never \
+                 checked."
             }
         }
         @if pipeline.is_truncated {
@@ -329,7 +336,7 @@ fn render_table(in_order: &[&StageBox<'_>], stages: &[PipelineStage]) -> Markup 
 mod tests {
     use super::*;
     use lote_api::stored_jobs::problems::{Problem, ProblemKind};
-    use lote_coordinator::stored_jobs::pipeline::StageTasks;
+    use lote_coordinator::stored_jobs::pipeline::{StageJob, StageTasks};
 
     fn current(earlier: &[usize]) -> PipelineStage {
         let mut stage = PipelineStage::default();
@@ -352,6 +359,19 @@ mod tests {
 
         use StageState::{AfterStale, Current, Stale};
         assert_eq!(states_of(&stages), [AfterStale, AfterStale, Stale, Current]);
+    }
+
+    #[test]
+    fn a_skipped_task_does_not_fail_its_stage() {
+        let mut job = StageJob::default();
+        job.has_ended = true;
+        job.counts.failed = 1;
+        let mut stages = [current(&[1]), current(&[])];
+        stages[1].job = Some(job);
+        assert_eq!(states_of(&stages), [StageState::AfterStale, StageState::Failed]);
+
+        stages[1].tasks.as_mut().unwrap().skipped = 1;
+        assert_eq!(states_of(&stages), [StageState::Current; 2]);
     }
 
     #[test]

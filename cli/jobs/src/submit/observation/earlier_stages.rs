@@ -11,6 +11,9 @@ use lote_reads::comparison::Surroundings;
 use lote_shared::machine_id;
 use std::path::{Path, PathBuf};
 
+/// Stands for the user's folder if a stage was submitted from none.
+const NO_FOLDER: &str = "/nonexistent";
+
 /// Adds the problem of the earliest stage whose files have changed, unless there is one already.
 pub(in crate::submit) async fn complete(
     client: &Client,
@@ -26,18 +29,21 @@ pub(in crate::submit) async fn complete(
 
 async fn find_problem(client: &Client, stage: &StageId) -> anyhow::Result<Option<Problem>> {
     let fetched = FetchedLists::fetch(client, stage).await?;
-    let Some(SavedCheck { origin: Some(origin), roots, ignored, .. }) = &fetched.lists.check else {
-        return Ok(None);
-    };
-    // Only the place from which a stage was made has its files.
-    if origin.machine != machine_id::name() || !Path::new(&origin.folder).is_dir() {
+    let SavedCheck { origin, roots, ignored, .. } = fetched.lists.check.clone().unwrap_or_default();
+    // Only the place from which a stage was made has its files. A job from the console has no such
+    // place, but its tasks may have read files of this machine.
+    if let Some(origin) = &origin
+        && (origin.machine != machine_id::name() || !Path::new(&origin.folder).is_dir())
+    {
         return Ok(None);
     }
+    let folder = origin.as_ref().map_or(NO_FOLDER, |origin| origin.folder.as_str());
 
     let to_paths = |texts: &[String]| Vec::from_iter(texts.iter().map(PathBuf::from));
     let surroundings = Surroundings {
+        stage: stage.job.clone(),
         site: fetched.lists.site,
-        ..describe_surroundings(origin.folder.clone().into(), to_paths(roots), to_paths(ignored))
+        ..describe_surroundings(folder.into(), to_paths(&roots), to_paths(&ignored))
     };
     let changes =
         explain::count_tasks(fetched.compare(&surroundings, None).changes, &fetched.lists);
@@ -45,7 +51,11 @@ async fn find_problem(client: &Client, stage: &StageId) -> anyhow::Result<Option
     let job = &stage.job;
     Ok(changes.first().map(|(change, tasks)| {
         let message = format!("job `{job}` is outdated, because {}", explain::describe(change));
-        let remedy = format!("repeat the command that makes `{job}`");
+        let remedy = if origin.is_some() {
+            format!("repeat the command that makes `{job}`")
+        } else {
+            format!("run the command that the console's form shows for `{job}`, with --resume")
+        };
         explain::to_problem(job, change, *tasks, message, remedy)
     }))
 }

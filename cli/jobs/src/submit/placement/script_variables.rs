@@ -4,9 +4,10 @@
 //! that describe the machine are missing.
 
 use crate::submit::JobDescription;
-use crate::submit::options::script_options::{ScriptKind, SubmittedScript};
+use crate::submit::options::script_options::{SCRIPT_BYTES_MAX, ScriptKind, SubmittedScript};
 use crate::submit::options::slurm::ArrayRequest;
 use crate::submit::prepare::SubmitDestination;
+use crate::submit::stored_job::local_digest::LocalFiles;
 use lote_api::stored_jobs::array_variables;
 use lote_api::stored_jobs::local_facts::Division;
 use lote_terminal::note;
@@ -14,6 +15,9 @@ use lote_types::model::files::result_stamp::Digest;
 use lote_types::spec::slurm::variables::JobAllocation;
 use lote_types::spec::slurm::{SlurmJobOptions, variables};
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::Read;
+use std::path::{Path, PathBuf};
 
 /// A program without `#SBATCH` lines gets at most these, because it could otherwise assume that it
 /// runs under Slurm.
@@ -29,23 +33,28 @@ const OPTIONAL_VARIABLES: [&str; 3] =
     ["SLURM_ARRAY_TASK_ID", "SLURM_CPUS_PER_TASK", "SLURM_NTASKS"];
 
 /// Adds Slurm's variables to the environment of the job `id`, and tells the user about those that
-/// the script reads in vain. Returns how the script may divide its work by them.
+/// the script reads in vain. Returns how the job may divide its work by them. Blocks.
 pub(in crate::submit) fn add(
     environment: &mut BTreeMap<String, String>,
     job: &JobDescription,
     destination: &SubmitDestination,
     id: &str,
+    local_files: &LocalFiles,
 ) -> anyhow::Result<Option<Division>> {
     let set_by_user = |environment: &BTreeMap<String, String>, name: &str| {
         environment.get(name).is_some_and(|value| !destination.place.is_inherited(name, value))
     };
     let Some(script) = &job.script else {
-        for (name, value) in stored_array_variables(job) {
-            if !set_by_user(environment, name) {
-                environment.insert(name.to_owned(), value);
-            }
+        let mut values: BTreeMap<&str, String> = stored_array_variables(job).collect();
+        values.retain(|name, _| !set_by_user(environment, name));
+        environment.extend(values.iter().map(|(name, value)| ((*name).to_owned(), value.clone())));
+        if values.is_empty() || job.observed.is_some() {
+            return Ok(None);
         }
-        return Ok(None);
+
+        let named = find_named_bounds(local_files);
+        values.retain(|name, _| named.contains(*name));
+        return Ok(find_division(&values, false));
     };
 
     let always: BTreeSet<&str> = stored_array_variables(job).map(|(name, _)| name).collect();
@@ -82,6 +91,25 @@ pub(in crate::submit) fn add(
         );
     }
     Ok(find_division(&used_values, job.tasks.array.is_none()))
+}
+
+/// The bounds of the array that a job names in its command, its sent files or its own programs.
+fn find_named_bounds(local_files: &LocalFiles) -> BTreeSet<&'static str> {
+    let programs = local_files.facts.programs.keys().map(Path::new);
+    let files = local_files.code.files.iter().map(PathBuf::as_path).chain(programs);
+    let texts = local_files.code.texts.iter().cloned().chain(files.filter_map(read_start));
+
+    let mut named = BTreeSet::new();
+    for text in texts {
+        named.extend(array_variables::BOUNDS.into_iter().filter(|name| text.contains(*name)));
+    }
+    named
+}
+
+fn read_start(path: &Path) -> Option<String> {
+    let mut bytes = Vec::new();
+    File::open(path).ok()?.take(SCRIPT_BYTES_MAX).read_to_end(&mut bytes).ok()?;
+    Some(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 /// `used_values` has the variables that the script both names and gets from Lote.
