@@ -69,7 +69,7 @@ pub fn uploaded_container<'a>(cluster: &Cluster, job: &'a JobRecord) -> Option<&
 }
 
 /// The owner is checked because a job's metadata can name any container.
-pub fn uploaded_container_of_spec<'a>(
+pub(crate) fn uploaded_container_of_spec<'a>(
     cluster: &Cluster,
     account: AccountId,
     spec: &'a JobSpec,
@@ -193,7 +193,7 @@ impl Uploads {
 
 /// Deletes the containers of deleted jobs, except those that are still in use: jobs with the same
 /// files share a container.
-pub async fn delete_unused_containers(
+pub(crate) async fn delete_unused_containers(
     engine: &Engine,
     account: AccountId,
     containers: BTreeSet<String>,

@@ -6,7 +6,6 @@ use crate::job_control::task_selection;
 use crate::job_status::job_labels;
 use crate::page_url::link;
 use lote_api::actions::{self, ActionTarget, JobDeletion, outcomes};
-use lote_coordinator::actors::job_retention::{delete_unused_containers, uploaded_container};
 use lote_coordinator::api::batch::lookup;
 use lote_coordinator::api::batch::operations::Operation;
 use lote_coordinator::api::error::Error;
@@ -115,13 +114,12 @@ async fn delete_run(request: &PageRequest, run: &str) -> Result<Option<String>, 
     let account = request.visitor.caller.account;
     let found = engine.read(|cluster| {
         let run = cluster.job(lookup::job_key(cluster, account, run).ok()?)?;
-        Some((job_summary(cluster, run), uploaded_container(cluster, run).map(str::to_owned)))
+        Some(job_summary(cluster, run))
     });
     // The run has just been deleted.
-    let Some((summary, container)) = found else { return Ok(None) };
+    let Some(summary) = found else { return Ok(None) };
     let label = job_labels::label(request, run);
 
     request.perform(Operation::JobDelete, &[run], &Value::Null).await?;
-    delete_unused_containers(engine, account, container.into_iter().collect()).await?;
     Ok(summary.results_wait.then(|| outcomes::results_remain(&label, summary.number)))
 }

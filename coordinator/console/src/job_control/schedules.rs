@@ -7,16 +7,13 @@ use crate::job_status::specs::SpecRedaction;
 use crate::job_status::{job_labels, jobs};
 use crate::layout::{FormAction, HtmlPage, button};
 use crate::page_url::link;
-use lote_coordinator::actors::job_retention::{
-    delete_unused_containers, uploaded_container_of_spec,
-};
 use lote_coordinator::api::batch::access::AccessProperties;
 use lote_coordinator::api::batch::operations::Operation;
 use lote_coordinator::api::error::{Code, Error};
 use lote_coordinator::auth::rights::{Right, is_allowed};
 use lote_core::state::JobRecord;
 use lote_types::format::duration;
-use lote_types::model::{JobId, ScheduleId, Span, Timestamp};
+use lote_types::model::{JobId, Span, Timestamp};
 use lote_types::parse::duration::Seconds;
 use maud::{Markup, html};
 use serde_json::{Value, json};
@@ -231,25 +228,13 @@ pub async fn perform_action(
             Operation::ScheduleTerminate,
             "The schedule is ending, and its running job is being cancelled.",
         ),
-        "schedule-delete" => return delete(request, schedule).await,
+        "schedule-delete" => {
+            request.perform(Operation::ScheduleDelete, &[schedule], &Value::Null).await?;
+            return ActionOutcome::redirect("The schedule is being deleted.", link(&["schedules"]));
+        }
         _ => return Err(Code::InvalidRequestBody.into()),
     };
 
     request.perform(operation, &[schedule], &json!({})).await?;
     ActionOutcome::message(message)
-}
-
-/// Deletes a schedule with the files that were sent with it.
-async fn delete(request: &PageRequest, id: &str) -> Result<ActionOutcome, Error> {
-    let engine = &request.console.api.engine;
-    let account = request.visitor.caller.account;
-    let container = engine.read(|cluster| {
-        let key = cluster.schedule_by_id(account, &ScheduleId::new(id).ok()?)?;
-        let job = &cluster.schedule(key)?.spec.job;
-        uploaded_container_of_spec(cluster, account, job).map(str::to_owned)
-    });
-
-    request.perform(Operation::ScheduleDelete, &[id], &Value::Null).await?;
-    delete_unused_containers(engine, account, container.into_iter().collect()).await?;
-    ActionOutcome::redirect("The schedule is being deleted.", link(&["schedules"]))
 }
