@@ -100,7 +100,7 @@ INPUT_SOURCES = [
     same("parallel -a colours echo {} {.} {#}", "parallel --each colours echo {} {.} {#}"),
     same("parallel echo frame{} ::: {08..10}", "parallel --array 08-10 echo frame{}"),
     same("parallel echo ::: '$HOME' '*' \"it's\" 'a;b' '~'"),
-    warned("ls *.txt | parallel wc -l", ":::: -", "ls *.txt | parallel wc -l :::: -"),
+    documented("ls *.txt | parallel wc -l", "gives the data to one task", "ls *.txt | parallel wc -l :::: -"),
     warned("parallel echo {} < colours", ":::: -", "parallel echo {} :::: - < colours"),
     warned(
         "ls *.txt | parallel --shell 'sort {} > {.}.out'",
