@@ -22,8 +22,9 @@ const LOOKS_BEFORE_IMPORT: u8 = 3;
 pub struct Follower {
     task: pid_t,
     recorder: Recorder,
-    /// The threads that have not exited.
     threads: BTreeMap<pid_t, RecentCalls>,
+    /// Includes the threads that have not stopped yet.
+    thread_count: i64,
     /// Whether the filter keeps set-ID programs from privileges that they would otherwise get.
     loses_privileges: bool,
     has_seen_call: bool,
@@ -73,6 +74,7 @@ impl Follower {
             task,
             recorder: Recorder::new(places),
             threads: BTreeMap::new(),
+            thread_count: 1,
             loses_privileges,
             has_seen_call: false,
             blindness: None,
@@ -96,7 +98,7 @@ impl Follower {
             }
 
             let version = Some((self.recorder.version, self.blindness));
-            let is_over = self.has_ended && (self.threads.is_empty() || self.is_stopping);
+            let is_over = self.has_ended && (self.thread_count <= 0 || self.is_stopping);
             if is_over && matches!(event, Event::Exited | Event::Signal(_)) && saved != version {
                 if write_trace(output, &self.trace()).is_err() {
                     return;
@@ -127,17 +129,17 @@ impl Follower {
             Event::Call => self.on_call(thread, &sys::read_call(thread)?)?,
             // This is the interpreter of a script.
             Event::Executed => {
-                self.threads.insert(thread, RecentCalls::default());
+                self.threads.remove(&thread);
                 self.recorder.read(thread, &read_link(thread, "exe")?, Access::Execute);
             }
             Event::Exited => {
                 self.threads.remove(&thread);
+                self.thread_count -= 1;
                 self.has_ended |= thread == self.task;
             }
             Event::Signal(signal) => self.is_stopping |= self.has_ended && signal == libc::SIGTERM,
-            // Each new thread begins with such a stop.
-            Event::Other => _ = self.threads.entry(thread).or_default(),
-            Event::Suspended => {}
+            Event::Cloned => self.thread_count += 1,
+            Event::Suspended | Event::Other => {}
         }
         Ok(())
     }

@@ -24,6 +24,8 @@ const TITLE: &[u8] = b"lote observe";
 pub enum Event {
     Call,
     Executed,
+    /// It has started a thread or a process.
+    Cloned,
     Signal(i32),
     /// Its process was stopped by job control.
     Suspended,
@@ -172,6 +174,9 @@ pub fn next_event() -> Option<(pid_t, Event)> {
         (0, signal) => Event::Signal(signal),
         (libc::PTRACE_EVENT_SECCOMP, _) => Event::Call,
         (libc::PTRACE_EVENT_EXEC, _) => Event::Executed,
+        (libc::PTRACE_EVENT_FORK | libc::PTRACE_EVENT_VFORK | libc::PTRACE_EVENT_CLONE, _) => {
+            Event::Cloned
+        }
         (PTRACE_EVENT_STOP, signal) if signal != libc::SIGTRAP => Event::Suspended,
         _ => Event::Other,
     };
@@ -189,7 +194,7 @@ pub fn resume(thread: pid_t, event: Event) {
         // that id until the stop has been consumed.
         Event::Executed => wait(libc::P_PID, thread, libc::WSTOPPED | libc::WNOHANG)
             .and_then(|_| request(PTRACE_CONT, thread, 0)),
-        Event::Call | Event::Other => request(PTRACE_CONT, thread, 0),
+        Event::Call | Event::Cloned | Event::Other => request(PTRACE_CONT, thread, 0),
     };
 }
 
