@@ -248,9 +248,11 @@ SCENARIOS = {
         SIDE_BY_SIDE,
     ),
     "two-users-conflict": Scenario(
-        array("echo {} | tee anna{} >a") + "\nben: " + array("echo {} | tee ben{} >b"), "a b", ASIDE
+        array("echo {} | tee anna{} a") + "\nben: " + array("echo {} | tee ben{} b"), "a b", ASIDE
     ),
-    "closed-conflicts-folder": Scenario("ben: mkdir lote-conflicts\n" + array("echo {} >a"), "a", " lote-conflicts-"),
+    "closed-conflicts-folder": Scenario(
+        "ben: mkdir lote-conflicts\n" + array("echo {} | tee a"), "a", " lote-conflicts-"
+    ),
     "repository": Scenario(
         "mkdir .git; echo 1 >.git/a; run 'mkdir -p .git; echo 2 | tee .git/a .git/b'",
         ".git/*",

@@ -496,8 +496,6 @@ async fn set_trust(
     Ok(json!({ "peer": peer, "isTrusted": request.is_trusted }))
 }
 
-/// Starts draining a worker. The host and the state machine finish the removal, even if no client
-/// waits for the result.
 /// Refuses to remove a silent worker whose tasks may still be writing, because they would start a
 /// second time.
 fn check_awaited_copies(cluster: &Cluster, peer: &str) -> Result<(), AdminError> {
@@ -513,6 +511,8 @@ fn check_awaited_copies(cluster: &Cluster, peer: &str) -> Result<(), AdminError>
     Err(AdminError::with_code(Code::OperationInvalidForCurrentState, &message))
 }
 
+/// Starts draining a worker. The host and the state machine finish the removal, even if no client
+/// waits for the result.
 async fn remove_worker(
     admin: &AdminContext,
     peer: String,
