@@ -23,7 +23,7 @@ pub struct Follower {
     task: pid_t,
     recorder: Recorder,
     threads: BTreeMap<pid_t, RecentCalls>,
-    /// Includes the threads that have not stopped yet.
+    /// The live threads. Unlike `threads`, it includes new ones that have made no call yet.
     thread_count: i64,
     /// Whether the filter keeps set-ID programs from privileges that they would otherwise get.
     loses_privileges: bool,
@@ -108,7 +108,8 @@ impl Follower {
             sys::resume(thread, event);
         }
 
-        // A thread that executes a program gives up its id without an exit.
+        // `thread_count` stays too high after an `exec` in a thread other than the main one,
+        // because the kernel reports no exit for the main thread that it replaces.
         if saved.is_none() {
             let _ = write_trace(output, &self.trace());
         }

@@ -231,7 +231,7 @@ async fn find_changed_program(
     None
 }
 
-/// When a run ended, or the present time if it goes on.
+/// Returns the end time of a run, or the current time if it is still running.
 async fn fetch_end(client: &Client, run: &str) -> Option<Timestamp> {
     let job: BatchJob = client.fetch(&format!("/jobs/{}", encode_segment(run))).await.ok()?;
     match job.execution_info.end_time {
