@@ -8,6 +8,7 @@ mod code;
 mod paths;
 #[cfg(test)]
 mod tests;
+mod unsent_files;
 mod written;
 
 use crate::list::{FileContent, FileStamp, ListPart};
@@ -17,6 +18,7 @@ use code::{CodeSearch, Question, Suspects};
 use lote_shared::snapshots::index::as_path;
 use lote_types::model::files::result_stamp::{Digest, ListId};
 use paths::PathComparison;
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
@@ -201,7 +203,7 @@ pub fn compare(
 ) -> Comparison {
     let project = command.map(|command| &command.project);
     let written = written::find_own_paths(parts, surroundings, files);
-    let paths = PathComparison { surroundings, project, written };
+    let paths = PathComparison { surroundings, project, written, files_below: OnceCell::new() };
 
     let mut findings = BTreeMap::new();
     for (digest, part) in parts {

@@ -73,8 +73,9 @@ pub enum Fact {
     /// Code of the system. It is not compared, but searched for the names of variables.
     Library,
     Listing(Listing),
-    /// A listing of a task's folder, with its inputs. It has only the endings of the names, or the
-    /// Python modules for an import, so that tasks with other inputs share the list.
+    /// A listing of a task's folder, with its inputs. It has only the endings of the names, which
+    /// may be empty, or the Python modules for an import, so that tasks with other inputs share the
+    /// list.
     ScratchListing(Listing),
     /// Stands for all files of a folder, in a list that has too many paths.
     Summary(Digest),

@@ -113,7 +113,7 @@ impl TracedTask<'_> {
         let kept: BTreeSet<&[u8]> = if *is_import {
             names.filter(|name| name.ends_with(b".py")).collect()
         } else {
-            names.filter_map(ending).collect()
+            names.map(|name| ending(name).unwrap_or_default()).collect()
         };
         let names = kept.into_iter().map(<[u8]>::to_vec).collect();
         let fact = Fact::ScratchListing(Listing { names, is_import: *is_import });

@@ -11,6 +11,8 @@ pub enum Edges {
     Capitals,
     /// The word follows a wildcard or a quote, as an ending does in `*.csv`.
     Pattern,
+    /// The word is a whole argument or string, or the last name of a path in one.
+    Argument,
     Any,
 }
 
@@ -21,6 +23,9 @@ impl Edges {
             Edges::Part => |byte| byte.is_ascii_alphanumeric(),
             Edges::Capitals => |byte| byte.is_ascii_uppercase() || byte == b'_',
             Edges::Pattern => return b"*\"'".contains(&before) && !after.is_ascii_alphanumeric(),
+            Edges::Argument => {
+                return b"\0 \"'/".contains(&before) && b"\0 \"';)|>".contains(&after);
+            }
             Edges::Any => return true,
         };
         !joins(before) && !joins(after)
@@ -55,11 +60,11 @@ pub fn find<'w>(text: &[u8], words: &[&'w str], edges: Edges) -> Option<&'w str>
     None
 }
 
-/// Finds one of these identifiers outside the lines that are comments in a script.
-pub fn find_in_statements<'w>(text: &[u8], words: &[&'w str]) -> Option<&'w str> {
+/// Finds one of these words outside the lines that are comments in a script.
+pub fn find_in_statements<'w>(text: &[u8], words: &[&'w str], edges: Edges) -> Option<&'w str> {
     let lines = text.split(|byte| *byte == b'\n');
     let mut statements = lines.filter(|line| !line.trim_ascii_start().starts_with(b"#"));
-    statements.find_map(|line| find(line, words, Edges::Identifier))
+    statements.find_map(|line| find(line, words, edges))
 }
 
 #[cfg(test)]
@@ -69,7 +74,7 @@ mod tests {
     #[test]
     fn a_comment_is_no_statement() {
         let script = b"  # Not in HOME.\necho $RATE";
-        assert_eq!(find_in_statements(script, &["HOME", "RATE"]), Some("RATE"));
+        assert_eq!(find_in_statements(script, &["HOME", "RATE"], Edges::Identifier), Some("RATE"));
     }
 
     #[test]

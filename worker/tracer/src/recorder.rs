@@ -68,25 +68,28 @@ impl Recorder {
 
     /// Returns whether nothing is at the path.
     pub fn read(&mut self, thread: pid_t, path: &[u8], access: Access) -> bool {
-        self.note_command(path);
-        let (real, found) = self.resolve(thread, path, access);
-        let is_missing = found == Found::Missing;
-        self.note(&real, found, access);
+        let (_, is_missing) = self.look_up(thread, path, access);
         is_missing
     }
 
     /// Like [`Recorder::read`], for a file whose bytes the task may read.
     pub fn read_content(&mut self, thread: pid_t, path: &[u8], access: Access) -> bool {
-        self.note_command(path);
-        let (real, found) = self.resolve(thread, path, access);
-        let is_missing = found == Found::Missing;
-        self.note(&real, found, access);
+        let (real, is_missing) = self.look_up(thread, path, access);
 
         // A file that the task has overwritten without a look has no fact, and is no input.
         if self.facts.contains_key(&real) && self.opened.insert(real) {
             self.version += 1;
         }
         is_missing
+    }
+
+    /// Notes what is at the path. Returns the path without links, and whether nothing is there.
+    fn look_up(&mut self, thread: pid_t, path: &[u8], access: Access) -> (Vec<u8>, bool) {
+        self.note_command(path);
+        let (real, found) = self.resolve(thread, path, access);
+        let is_missing = found == Found::Missing;
+        self.note(&real, found, access);
+        (real, is_missing)
     }
 
     /// Notes a name that the task creates, empties or removes. The call may yet fail.

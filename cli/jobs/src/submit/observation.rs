@@ -160,7 +160,8 @@ impl StageObserver {
             {
                 return Some(explain::NEW_HOME.to_owned());
             }
-            words::find_in_statements(&text, &dropped).map(explain::refuse_dropped_variable)
+            words::find_in_statements(&text, &dropped, words::Edges::Identifier)
+                .map(explain::refuse_dropped_variable)
         })
     }
 

@@ -9,6 +9,9 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 const PROGRAM_MAGIC: &[u8] = b"\x7fELF";
+/// How the shell, Python and R search subfolders.
+const RECURSION_MARKS: [&str; 6] =
+    ["find .", "**/", "rglob(", "walk(", "recursive=", "recursive ="];
 
 /// Where a word is searched for, and how.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,6 +28,10 @@ pub(super) enum Question {
     /// A module, in the lines that import something.
     OwnImport,
     Ending,
+    /// An ending, in code that searches subfolders.
+    EndingBelow,
+    /// A whole pattern, such as `sample_*`.
+    Prefix,
 }
 
 /// The changes that count only if the code has their words.
@@ -191,6 +198,11 @@ impl Question {
             (Question::Module | Question::OwnImport, _) => Edges::Identifier,
             (Question::FirstWord, _) => Edges::Part,
             (Question::Ending, _) => Edges::Pattern,
+            (Question::EndingBelow, _) => {
+                words::find(text, &RECURSION_MARKS, Edges::Any)?;
+                Edges::Pattern
+            }
+            (Question::Prefix, _) => Edges::Argument,
         };
 
         let words = Vec::from_iter(words.iter().map(String::as_str));
@@ -199,8 +211,8 @@ impl Question {
             let mut imports =
                 lines.filter(|line| words::find(line, &["import"], Edges::Part).is_some());
             imports.find_map(|line| words::find(line, &words, edges))
-        } else if self == Question::OwnName {
-            words::find_in_statements(text, &words)
+        } else if matches!(self, Question::OwnName | Question::Prefix) {
+            words::find_in_statements(text, &words, edges)
         } else {
             words::find(text, &words, edges)
         };

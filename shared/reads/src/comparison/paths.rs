@@ -5,7 +5,8 @@ use super::{Change, Found, LocalFiles, Origin, PartFindings, Surroundings};
 use crate::list::{Entry, Fact, FileStamp, ListPart, Listing, Place, ending};
 use crate::project::ProjectFiles;
 use lote_shared::snapshots::index::as_path;
-use std::collections::BTreeSet;
+use std::cell::OnceCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 
@@ -17,6 +18,8 @@ pub(super) struct PathComparison<'a> {
     pub project: Option<&'a ProjectFiles>,
     /// The paths outside their folders that belong to the tasks of the stage.
     pub written: BTreeSet<&'a [u8]>,
+    /// A file of each ending in the subfolders of the user's folder, once a list has needed them.
+    pub files_below: OnceCell<BTreeMap<Vec<u8>, PathBuf>>,
 }
 
 /// Where an entry is on this machine.
@@ -51,6 +54,7 @@ impl PathComparison<'_> {
             findings.change = findings.change.take().or(change);
         }
 
+        self.find_unsent_files_below(part, files, &mut findings);
         if origin != Origin::ThisMachine {
             self.find_absent_data(part, files, &mut findings);
         }
@@ -134,7 +138,7 @@ impl PathComparison<'_> {
 
             (Fact::ScratchListing(listing), found) => {
                 if found == Found::Folder {
-                    self.find_lacked_files(listing, &path, files, findings);
+                    self.find_unsent_files(listing, &path, files, findings);
                 }
                 true
             }
@@ -249,33 +253,6 @@ impl PathComparison<'_> {
         }
         None
     }
-
-    /// Notes the user's files that a listing of the task's folder may have been meant to find.
-    fn find_lacked_files(
-        &self,
-        listing: &Listing,
-        folder: &Path,
-        files: &mut dyn LocalFiles,
-        findings: &mut PartFindings,
-    ) {
-        let has_seen = |name: &[u8]| listing.names.iter().any(|seen| seen == name);
-        for name in files.list(folder).unwrap_or_default() {
-            let (question, word) = match ending(&name) {
-                Some(b".py") if listing.is_import && !has_seen(&name) => {
-                    (Question::OwnImport, module_name(&name))
-                }
-                Some(ending) if !listing.is_import && !has_seen(ending) => {
-                    (Question::Ending, String::from_utf8_lossy(ending).into_owned())
-                }
-                _ => continue,
-            };
-
-            let path = folder.join(as_path(&name));
-            if self.may_count(&path) && !is_by_product_name(&name) {
-                findings.suspects.add(question, &word, Change::Lacked(path));
-            }
-        }
-    }
 }
 
 /// Joins two paths that have no links in them, so that `..` removes a name.
@@ -298,7 +275,7 @@ pub(super) fn has_same_stamp(earlier: FileStamp, today: FileStamp, is_volatile: 
     earlier == FileStamp { changed_ns, ..today }
 }
 
-fn is_by_product_name(name: &[u8]) -> bool {
+pub(super) fn is_by_product_name(name: &[u8]) -> bool {
     matches!(name, b"__pycache__" | b".git" | b"nohup.out")
         || name.starts_with(b".lote")
         || name.ends_with(b"~")
@@ -314,6 +291,6 @@ fn is_python_module(path: &Path, files: &mut dyn LocalFiles) -> bool {
     }
 }
 
-fn module_name(name: &[u8]) -> String {
+pub(super) fn module_name(name: &[u8]) -> String {
     String::from_utf8_lossy(name.split(|byte| *byte == b'.').next().unwrap_or(name)).into_owned()
 }

@@ -266,8 +266,25 @@ fn a_listing_of_a_scratch_folder_lacks_what_the_line_names() {
         ("try: import helper", names("", true), true),
         ("import helper", names("helper.py", true), false),
         ("print('helper')", names("", true), false),
+        ("glob('raw_sample_*')", names(".out", false), true),
+        ("cat raw* >all", names(".out", false), true),
+        ("cat raw_*", names(".dat", false), false),
+        ("cat raw_*.out", names(".out", false), false),
+        ("print(raw*2)", names(".out", false), false),
+        ("find . -name '*.tsv'", names(".out", false), true),
+        ("Path().rglob('*.tsv')", names(".out", false), true),
+        ("find . -name '*.tsv'", names(".tsv", false), false),
+        ("cat *.tsv", names(".out", false), false),
+        ("find . -name '*.sum'", names(".out", false), false),
     ] {
-        let files = [("/p/a.csv", ""), ("/p/helper.py", "")];
+        let files = [
+            ("/p/a.csv", ""),
+            ("/p/helper.py", ""),
+            ("/p/raw_sample_07.dat", ""),
+            ("/p/data/2025/b.tsv", ""),
+            ("/p/sums/.lote-stage", "sums"),
+            ("/p/sums/a.sum", ""),
+        ];
         let mut stage = Stage::new(&files, &[("", Fact::ScratchListing(listing))]);
         stage.command.texts.push(line.into());
         assert_eq!(matches!(stage.change(), Some(Change::Lacked(_))), is_lacked, "{line}");
