@@ -161,6 +161,8 @@ def test_a_job_that_is_cancelled_on_a_lost_worker_is_retried_only_on_the_owners_
 
     with pytest.raises(AssertionError, match=f"may still be writing .* --lost {host.name}`"):
         lab.lote("retry", f"@{lab.job}")
+    with pytest.raises(AssertionError, match=f"may still be writing .* --force {host.name}`"):
+        lab.lote("host", "remove", host.name)
     assert len(lab.runs()) == 1
 
     lab.lote("retry", f"@{lab.job}", "--lost", host.name)

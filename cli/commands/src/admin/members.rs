@@ -436,8 +436,7 @@ async fn set_trust(common: &ClientOptions, host: &str, is_trusted: bool) -> anyh
     output::print_result(common.output, &response.json()?, &text)
 }
 
-/// Waits while the host gives up its nodes, at most until its lease expires. The removal continues
-/// if the command is interrupted.
+/// Waits while the host gives up its nodes. The removal continues if the command is interrupted.
 async fn wait_until_gone(
     client: &Client,
     peer: &str,
@@ -446,18 +445,22 @@ async fn wait_until_gone(
     output: OutputFormat,
 ) -> anyhow::Result<()> {
     let mut last_reported = None;
-    let mut report = |nodes: Option<usize>| {
-        let nodes = nodes.unwrap_or(0);
-        if output == OutputFormat::Text && last_reported != Some(nodes) {
-            errln!("{}", outcomes::host_giving_up_nodes(host, nodes));
-            last_reported = Some(nodes);
+    let mut report = |nodes: Option<usize>, is_lost: bool| {
+        let progress = if is_lost {
+            outcomes::host_lost_during_removal(host)
+        } else {
+            outcomes::host_giving_up_nodes(host, nodes.unwrap_or(0))
+        };
+        if output == OutputFormat::Text && last_reported.as_ref() != Some(&progress) {
+            errln!("{progress}");
+            last_reported = Some(progress);
         }
     };
 
-    report(nodes);
+    report(nodes, false);
     wait_until(client, peer, host, |member| {
         member.is_none_or(|member| {
-            report(member.public.nodes);
+            report(member.public.nodes, member.public.state == Some(MemberState::Lost.into()));
             false
         })
     })

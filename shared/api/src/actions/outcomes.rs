@@ -122,6 +122,13 @@ pub fn host_giving_up_nodes(host: &str, nodes: usize) -> String {
     format!("{host} is draining, and will be removed once its nodes have stopped ({nodes} left)")
 }
 
+pub fn host_lost_during_removal(host: &str) -> String {
+    format!(
+        "{host} does not respond, and its tasks may still be writing in their folders; it will be \
+         removed when it returns. If its machine is off, run `lote host remove --force {host}`"
+    )
+}
+
 pub fn join_token_revoked(token: &str) -> String {
     format!(
         "token {token} has been revoked, so that the removed machine cannot use it to join again. \

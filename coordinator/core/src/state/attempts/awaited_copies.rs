@@ -8,7 +8,8 @@
 //! | --- | --- |
 //! | the host returns | its inventory or its new boot id, as for any host |
 //! | the time limit has passed | the leader, with [`Cluster::runs_to_give_up`] |
-//! | an operator removes the host or its pool, or the task will not run again | the same |
+//! | an operator removes the host by force or deletes its pool | the same |
+//! | the task will not run again | the same |
 //! | the owner says so | [`Cluster::give_up_runs`] |
 //! | the cluster forgets a temporary host | its keeper, which has ended the copy by then |
 //!
@@ -98,9 +99,9 @@ impl Cluster {
         may_run_again
             && may_be_writing
             && self.outlives_lease(key, node)
-            && self.node(node).is_some_and(|node| {
-                self.stays_member(node.host) && !self.is_pool_deleted(node.pool)
-            })
+            && self
+                .node(node)
+                .is_some_and(|node| self.is_member(node.host) && !self.is_pool_deleted(node.pool))
     }
 
     /// The silent host on which the last attempt of this ended task may still be writing.
@@ -117,7 +118,7 @@ impl Cluster {
         let wait_ms = pool.map_or(0, |pool| pool.spec.rules.wait_ms());
         let was_confirmed = task.ended?.plus_ms(wait_ms + LOSS_DELAY_MARGIN_MS) < host.changed;
 
-        (!was_confirmed && self.stays_member(host.key)).then_some(host)
+        (!was_confirmed && self.is_member(host.key)).then_some(host)
     }
 
     /// Whether a node of a lost host still has runs, and so must not be removed.
@@ -125,9 +126,9 @@ impl Cluster {
         self.version() >= since::AWAITED_COPIES && self.attempts_on(node).next().is_some()
     }
 
-    fn stays_member(&self, host: HostKey) -> bool {
-        let is_member = self.host(host).is_some_and(|host| self.member(&host.peer).is_some());
-        is_member && (!self.is_draining(host) || self.is_in_maintenance(host))
+    /// A host that is removed without force stays a member until its tasks have ended.
+    fn is_member(&self, host: HostKey) -> bool {
+        self.host(host).is_some_and(|host| self.member(&host.peer).is_some())
     }
 
     fn is_pool_deleted(&self, pool: PoolKey) -> bool {

@@ -4,7 +4,8 @@
 //! requeued, as for any node removed with `requeue` (`pools-and-nodes.md` §6.3), and the pools
 //! refill on other hosts. By wiping a node, the host confirms that nothing runs there. After the
 //! last node the state machine itself removes the member, so no caller has to stay alive until
-//! then. A host that does not answer loses its nodes when its lease expires, like any lost host.
+//! then. A host that does not answer is treated like any lost host: it loses its nodes when its
+//! lease expires, except those with tasks that may still be writing in real folders.
 //!
 //! A *forced* removal disconnects the member at once. Its tasks still wait for the lease to expire,
 //! as they may be running until then.

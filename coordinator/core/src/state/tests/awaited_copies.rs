@@ -46,6 +46,10 @@ impl Lost {
     }
 }
 
+fn remove(forced: bool) -> Action {
+    Action::HostDrain { peer: "peer-0".to_owned(), forced }
+}
+
 fn check_as_leader(w: &mut World) {
     let attempts = w.cluster.runs_to_give_up(w.now).collect();
     w.ok(Action::GiveUp { attempts });
@@ -82,11 +86,9 @@ fn the_copy_continues_if_its_machine_returns() {
 }
 
 #[test]
-fn a_reboot_a_removal_the_owner_or_a_cancellation_ends_the_wait() {
-    let remove = |forced| Action::HostDrain { peer: "peer-0".to_owned(), forced };
-    let events: [&dyn Fn(&mut Lost); 5] = [
+fn a_reboot_a_forced_removal_the_owner_or_a_cancellation_ends_the_wait() {
+    let events: [&dyn Fn(&mut Lost); 4] = [
         &|lost| rejoin(&mut lost.w, lost.host, 2),
-        &|lost| drop(lost.w.ok(remove(false))),
         &|lost| drop(lost.w.ok(remove(true))),
         &|lost| drop(lost.w.ok(Action::GiveUp { attempts: vec![lost.attempt] })),
         &|lost| drop(lost.w.terminate("j").unwrap()),
@@ -97,6 +99,25 @@ fn a_reboot_a_removal_the_owner_or_a_cancellation_ends_the_wait() {
         event(&mut lost);
         assert!(!lost.is_kept(), "event {number}");
     }
+}
+
+#[test]
+fn a_machine_that_is_lost_during_its_removal_is_awaited() {
+    let (mut w, nodes) = lab(1);
+    let node = nodes[0];
+    let host = w.node(node).host;
+    let task = task_of(&mut w, "ann", IN_REAL_FOLDER);
+    let attempt = w.run(node, task);
+
+    w.ok(remove(false));
+    w.ok(Action::HostLost { host });
+    let mut lost = Lost { w, host, node, attempt };
+    assert!(lost.is_kept());
+
+    lost.w.ok(remove(true));
+    assert!(!lost.is_kept());
+    assert_eq!(lost.w.record(task).place, TaskPlace::Ready);
+    assert!(lost.w.cluster.node(node).is_none());
 }
 
 #[test]

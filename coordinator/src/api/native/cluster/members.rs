@@ -28,10 +28,11 @@ use lote_api::states::{MemberState, Reported, TokenState};
 use lote_core::scheduling::{Forecast, free_capacity_by_host};
 use lote_core::state::members::worker_owners::{OwnedToken, WorkerOwner};
 use lote_core::state::persistence::keys;
-use lote_core::state::{Action, Cluster};
-use lote_types::model::{MemberRole, Timestamp, TokenId};
+use lote_core::state::{Action, Cluster, HostState};
+use lote_types::model::{JobKey, MemberRole, TaskId, Timestamp, TokenId};
 use rand::RngCore;
 use serde_json::{Value, json};
+use std::ops::ControlFlow;
 use std::time::Duration;
 
 const BODY_MAX: usize = 4 * 1024;
@@ -498,17 +499,46 @@ async fn set_trust(
 
 /// Refuses to remove a silent worker whose tasks may still be writing, because they would start a
 /// second time.
-fn check_awaited_copies(cluster: &Cluster, peer: &str) -> Result<(), AdminError> {
-    if !cluster.awaited_copies().any(|(host, _)| host.peer == peer) {
+async fn check_remaining_copies(engine: &Engine, peer: &str) -> Result<(), AdminError> {
+    let is_awaited = |cluster: &Cluster| cluster.awaited_copies().any(|(it, _)| it.peer == peer);
+    if !engine.read(is_awaited) && !has_abandoned_copy(engine, peer).await {
         return Ok(());
     }
 
-    let name = cluster.unique_member_name(peer);
+    let name = engine.read(|cluster| cluster.unique_member_name(peer));
     let message = format!(
         "worker {name} does not respond, and its tasks may still be writing in their folders. Wait \
          until it returns. If its machine is off, run `lote host remove --force {name}`"
     );
     Err(AdminError::with_code(Code::OperationInvalidForCurrentState, &message))
+}
+
+/// Whether a task has ended without this worker, so that a retry would start a second copy.
+async fn has_abandoned_copy(engine: &Engine, peer: &str) -> bool {
+    let mut searched_job = JobKey(0);
+    let mut cursor: Option<TaskId> = None;
+    let scan = engine.read_in_batches(|cluster, budget| {
+        if cluster.host_by_peer(peer).is_none_or(|host| host.state == HostState::Joined) {
+            return ControlFlow::Break(false);
+        }
+
+        for job in cluster.jobs_after(searched_job) {
+            let after = cursor.take();
+            for task in cluster.tasks_of(job.key, after.as_ref()) {
+                let host = cluster.host_with_abandoned_copy(task);
+                if host.is_some_and(|host| host.peer == peer) && !cluster.is_superseded(task) {
+                    return ControlFlow::Break(true);
+                }
+                if budget.is_over() {
+                    cursor = Some(task.id.clone());
+                    return ControlFlow::Continue(());
+                }
+            }
+            searched_job = job.key;
+        }
+        ControlFlow::Break(false)
+    });
+    scan.await
 }
 
 /// Starts draining a worker. The host and the state machine finish the removal, even if no client
@@ -519,7 +549,7 @@ async fn remove_worker(
     forced: bool,
 ) -> Result<MemberRemoval, AdminError> {
     if !forced {
-        admin.engine.read(|cluster| check_awaited_copies(cluster, &peer))?;
+        check_remaining_copies(&admin.engine, &peer).await?;
     }
 
     // Revoke the worker's join token if it is still valid; otherwise the worker could rejoin with

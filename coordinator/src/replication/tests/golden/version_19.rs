@@ -85,10 +85,14 @@ fn owners(w: &mut World) {
     assert!(w.cluster.is_own_account(team));
 }
 
-/// The task waits for its machine, until its owner says that the machine is off.
+/// The task waits for its machine, even for one that is being removed, until its owner says that
+/// the machine is off.
 fn lost_machine(w: &mut World) {
     let (node, attempt, _) = run_in_real_folder(w, "lost", 0);
-    w.ok(Action::HostLost { host: w.node(node).host });
+    let host = w.node(node).host;
+    let peer = w.cluster.host(host).unwrap().peer.clone();
+    w.ok(Action::HostDrain { peer, forced: false });
+    w.ok(Action::HostLost { host });
     assert!(w.record(attempt.task).held_by().is_some());
 
     w.ok(Action::GiveUp { attempts: vec![attempt] });
