@@ -88,7 +88,8 @@ impl ClusterVersion {
     /// Adds: `lote make` sets results aside, and takes local folders.
     /// A pool without a formula stores a sample only when its counts have changed.
     pub const V18: ClusterVersion = ClusterVersion(18);
-    /// The version under development.
+    /// Adds: a task in a real folder waits for its lost machine, workers with one owner, warm tasks,
+    /// observed stages, and access tokens that a restore suspends.
     pub const V19: ClusterVersion = ClusterVersion(19);
     /// The version of the simulated [next build](play_next_build). Tests recognise it by its
     /// behaviour: ETags go up by two, and it has one extra command.

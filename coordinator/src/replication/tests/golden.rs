@@ -51,7 +51,7 @@ use std::sync::Arc;
 const TOGETHER: usize = 5;
 const ENTRY_BYTES: usize = 1024 * 1024;
 /// The newest version that has a recorded log.
-const RECORDED: ClusterVersion = ClusterVersion::V18;
+const RECORDED: ClusterVersion = ClusterVersion::V19;
 /// Commits of the builds that users have, one on each line.
 const RELEASES: &str = include_str!("../../../../tests/released/commits.txt");
 
@@ -303,8 +303,9 @@ async fn record(version: u32) {
         key: IdempotencyKey(u128::MAX / 2),
         action: Action::VersionRaise { to: ClusterVersion(version), witnesses: Vec::new() },
     };
-    let mut commands = vec![raise];
-    commands.extend(random::commands(u64::from(version), 2_000));
+    propose_each(&engine, vec![raise]).await;
+
+    let mut commands = random::commands(u64::from(version), 2_000);
     commands.extend(files());
     commands.extend(arrays());
     for together in commands.chunks(TOGETHER) {
