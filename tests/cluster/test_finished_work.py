@@ -166,7 +166,8 @@ def test_a_temporary_worker_finishes_its_upload(temporary: OneSlot):
 def test_a_temporary_worker_keeps_the_result_that_it_cannot_store(temporary: OneSlot):
     task = FinishingTask(temporary, SMALL)
     task.hold_back_storage()
-    wait_for("the upload", lambda: list(temporary.worker.data_dir.rglob("fileuploadout.txt")), PATIENCE)
+    [trace] = temporary.worker.data_dir.rglob(".lote-reads")
+    wait_for("the end of the task", lambda: trace.stat().st_size, PATIENCE)
     terminate(temporary)
 
     assert wait_for_exit(temporary) == UNSENT_RESULTS

@@ -272,7 +272,7 @@ def test_jobs_that_stop_follow_a_new_lease(lab):
     worker = lab.submit()
     lab.cluster.network.cut(worker.host)
     cut = time.time()
-    assert "may still hold one of 1 h" in lab.lote("host", "lease", "2s")
+    assert "may still hold an earlier lease of 1 h" in lab.lote("host", "lease", "2s")
     wait_for("three of the old leases", lambda: lab.runs()[0][-1] > cut + 3 * LEASE + 2)
     lab.cluster.network.heal()
     assert lab.finish("cut off while the lease was shortened") == (1, "COMPLETED|0|")
