@@ -149,7 +149,7 @@ def forest():
     with lote.joblib.backend(label="fast", name="on-the-cluster"):
         assert scores() == local_scores
     tree_calls, processes = count_tree_calls_and_processes("on-the-cluster")
-    assert processes < tree_calls / 4
+    assert processes < tree_calls / 4, (processes, tree_calls)
 
     with lote.joblib.backend(label="fast", name="with-local-threads", local_threads=True):
         assert scores() == local_scores

@@ -216,7 +216,7 @@ def test_a_failing_prolog(network, folder):
 
     said = lab.type("anna", "lote doctor --only folder --host bad")[1].splitlines()
     assert "its prolog" in said[1]
-    assert said[2:] == ["0 passed, 0 failed, 0 with a warning, 5 skipped"]
+    assert said[2:] == ["0 passed, 0 failed, 0 with a warning, 6 skipped"]
 
 
 def test_a_driver_that_does_not_match_its_library(lab):
@@ -330,7 +330,7 @@ def test_a_second_card_a_released_worker_and_a_dead_machine(network, folder):
     report = Report(*lab.type("anna", "lote doctor --output json 2>/dev/null"))
 
     said = only_failure(report, "campus", "network.connections")
-    assert "n1 cannot connect to 192.0.2.7" in said
+    assert "n1, old cannot connect to 192.0.2.7" in said
     assert "--advertise" in said
     assert ("old", "folder.snapshot") in report.having("passed")
     assert "does not answer" in report.having("notMade")["dead", "tasks"]
