@@ -191,7 +191,8 @@ def test_a_task_that_slurm_kills_for_its_memory_costs_three_allocations(queue, g
     wait_for("the stop", lambda: queue.status()["needsAttention"], 6 * 60 + 2 * PATIENCE, interval=5)
     assert len(queue.allocations()) == 3
     assert re.search("stopped after 3 failures.*memory limit", queue.run("lote status", check=False))
-    assert "memory limit" in queue.run("lote show large")
+    # The task counts as running until the killed worker is found to be lost.
+    wait_for("the reason of the wait", lambda: "memory limit" in queue.run("lote show large"), PATIENCE)
 
 
 def test_a_job_script_writes_the_same_files_as_with_the_sites_sbatch(queue, start_up_files):

@@ -27,7 +27,7 @@ UNUSUAL_SIZES = {"070": 0, "071": 65_536, "072": 65_537, "073": 1_000_000}
 class SmallTasks:
     """A stored job whose tasks copy their inputs, and log their names."""
 
-    def __init__(self, rig: OneSlot, options: str = ""):
+    def __init__(self, rig: OneSlot, options: str = "", is_released_client: bool = False):
         self.rig = rig
         self.overlaps = rig.folder / "overlaps"
         self.inputs = {name: os.urandom(UNUSUAL_SIZES.get(name, 2_000)) for name in NAMES}
@@ -42,8 +42,9 @@ class SmallTasks:
         lock = f"exec 9>>{rig.folder}/lock$LOTE_SLOT; flock -n 9 || echo {{}} >>{self.overlaps}"
         script = f"{lock}; set -- ../../*/wd/???; echo {{}} $# >>{rig.log}; exec cp {{}} {{}}.out"
         # Only short tasks are prepared, and an unoptimised tracer would make these too long.
-        files = "--no-observe --each lote:small/ --store {}.out --store-in lote:copies"
-        rig.lote(f"submit -n --id j {files} {options} --shell {shlex.quote(script)}")
+        unobserved = "" if is_released_client else "--no-observe"
+        files = "--each lote:small/ --store {}.out --store-in lote:copies"
+        rig.lote(f"submit -n --id j {unobserved} {files} {options} --shell {shlex.quote(script)}")
         wait_for("the first tasks", lambda: len(self.started()) >= EARLY, PATIENCE, interval=0.01)
 
     def started(self) -> list[str]:
@@ -183,4 +184,4 @@ def test_results_are_stored_during_an_upgrade(one_slot, folder, monkeypatch, upg
     for name in upgraded.split():
         rig.cluster.members[name].change_build(None)
     monkeypatch.setenv("LOTE_BIN", str(released))
-    SmallTasks(rig).check_each_ran_once()
+    SmallTasks(rig, is_released_client=True).check_each_ran_once()
