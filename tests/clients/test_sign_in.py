@@ -69,7 +69,7 @@ def test_a_program_in_javascript_signs_in():
 def test_az_logs_in(az_variables):
     settings = [f"{name}={value}" for name, value in az_variables.items()]
     done = with_a_cluster("env", *settings, "sh", "-c", AZ_LOGIN)
-    assert (done.returncode, done.stdout) == (0, "lote\nlocal\n"), done.stderr
+    assert (done.returncode, done.stdout) == (0, "lote\nlote\n"), done.stderr
 
 
 @pytest.fixture
