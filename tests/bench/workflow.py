@@ -324,16 +324,18 @@ class Bench:
             with self.figures.timing(step, "this build"):
                 user.lote(*make)
 
-    def stored_job(self, count: int, coordinators: int) -> None:
+    def stored_job(self, count: int, coordinators: int, is_observed: bool) -> None:
         files = ["--each", "lote:inputs/", "--store", "{.}.out", "--store-in", "lote:outputs"]
         command = [shutil.which("dd"), *STORED_ARGUMENTS]
 
         def submit(user: User) -> None:
             # Earlier builds lack this option, and never observe their tasks.
-            unobserved = ["--no-observe"] if "--no-observe" in user.lote("submit", "--help") else []
-            user.lote("submit", "-n", "--wait", "--pool", "bench", *unobserved, *files, "--", *command)
+            has_option = not is_observed and "--no-observe" in user.lote("submit", "--help")
+            options = ["--no-observe"] if has_option else []
+            user.lote("submit", "-n", "--wait", "--pool", "bench", *options, *files, "--", *command)
 
-        step = f"run {count} tasks of a stored job in two slots (coordinators: {coordinators})"
+        kind = "observed" if is_observed else "unobserved"
+        step = f"run {count} {kind} tasks of a stored job in two slots (coordinators: {coordinators})"
         self.small_tasks(step, count, submit, coordinators=coordinators)
 
     def unstored_jobs(self, count: int, slots: int, coordinators: int) -> None:
@@ -493,8 +495,8 @@ def run_part(bench: Bench, part: str, arguments: argparse.Namespace) -> None:
         bench.resume(arguments.files, arguments.snakemake)
     elif part == "stored":
         print("a stored job with an input and a result for each task")
-        for coordinators in (1, 3):
-            bench.stored_job(arguments.tasks, coordinators)
+        for coordinators, is_observed in [(1, True), (3, True), (1, False)]:
+            bench.stored_job(arguments.tasks, coordinators, is_observed)
     elif part == "other-clients":
         print("the same tasks from Azure's API, and without `lote:` paths")
         for slots, coordinators in SMALL_CLUSTERS:
