@@ -134,7 +134,7 @@ def forest():
     def count_tree_calls_and_processes(name):
         jobs = ask("list", "--name", name)["jobs"]
         tasks = [task for job in jobs for task in ask("tasks", job["id"])["tasks"]]
-        return len(tasks) - fit_count, sum("nodeInfo" in task for task in tasks)
+        return len(tasks) - fit_count, sum("nodeId" in task["nodeInfo"] for task in tasks)
 
     def scores():
         search.fit(*data)

@@ -281,13 +281,14 @@ impl Leader {
             self.stream = None;
             return false;
         };
+        // The host may have closed the stream before an answer. The next turn then finds its end.
         match frame {
             SessionFrame::Message { number, message } => {
                 let new = self.session.inbox.accept(number).unwrap();
                 if self.acknowledges
                     && let Some(up_to) = self.session.inbox.durable(number).unwrap()
                 {
-                    stream.send(&SessionFrame::<LeaderMessage>::Ack { up_to }).await.unwrap();
+                    let _ = stream.send(&SessionFrame::<LeaderMessage>::Ack { up_to }).await;
                 }
                 if new == lote_types::protocol::session::AcceptOutcome::New {
                     self.take(message);
@@ -298,7 +299,7 @@ impl Leader {
                 self.pings += 1;
                 if self.renews {
                     let lease = LeaseRenewal { sent_ms, lease_ms: self.lease_ms, now: now() };
-                    stream.send(&SessionFrame::<LeaderMessage>::Lease(lease)).await.unwrap();
+                    let _ = stream.send(&SessionFrame::<LeaderMessage>::Lease(lease)).await;
                 }
             }
             SessionFrame::Lease(_) => panic!("a host grants no lease"),

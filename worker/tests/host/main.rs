@@ -497,6 +497,14 @@ async fn a_host_follows_the_leader_and_remembers_who_coordinates() {
     second.probe().await;
     second.until("it pings", |leader| leader.pings > pings).await;
 
+    // The list is saved in the background.
+    let list = rig.directory.path().join("data/coordinators");
+    let peer = second.network.peer().to_string();
+    eventually("the second coordinator is saved", || {
+        std::fs::read(&list).is_ok_and(|bytes| String::from_utf8_lossy(&bytes).contains(&peer))
+    })
+    .await;
+
     // The first coordinator is gone for good, and is the only one in the new worker's
     // configuration.
     rig.leader.network.shutdown().await;
