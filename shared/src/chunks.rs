@@ -20,8 +20,7 @@
 //!                                                     is found by skipping
 //! ```
 //!
-//! * [`hash_tree`]: computes and combines hashes; [`manifest`]: the type `Manifest`. Both come from
-//!   `lote-types`.
+//! * [`lote_types::content`]: computes and combines hashes, and has the type `Manifest`.
 //! * [`file_trailer`]: the trailer that makes a chunk file verifiable alone. Pure.
 //! * [`chunk_lists`]: list nodes and the builder that cuts a long list into them. Pure.
 //! * [`store`]: [`ChunkStore`], the folder on disk, and the group commit of new chunks.

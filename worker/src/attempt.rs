@@ -15,7 +15,7 @@
 //! * [`read_lists`]: stores the lists of what the tasks of stored jobs have read.
 //! * [`stamped_inputs`]: checks that the inputs of a stored job have not changed since its launch.
 //! * [`redirect_output`]: redirects the output to files of the task's user.
-//! * [`upload`], [`pattern`]: upload the output files that match a pattern.
+//! * [`upload`]: uploads the output files that match a pattern.
 //! * [`stall`]: when a transfer without progress is given up; pure.
 //! * [`transfer_timer`]: how long the attempt spends on its inputs and results; pure.
 //!

@@ -9,7 +9,6 @@
 //!   the dispatchers share both.
 //! * [`Allocator`]: grants and revokes nodes according to pool targets and host capacity, and ends
 //!   resizes.
-//! * [`size_catalogue`]: the host resources that each vmSize needs.
 //! * [`locality_rank`]: ranks nodes by how much of a task's input their hosts hold; [`locality`]:
 //!   passes that ranking to a dispatcher.
 //! * `input_index`: lets a machine pick the task of a stored job whose inputs it has, and tells it

@@ -88,7 +88,8 @@ struct KeeperState {
     terminals: BTreeMap<String, Arc<OwnedFd>>,
     connection: Option<Connection>,
     is_finished: bool,
-    /// The cores for attempts without reserved cores; see [`wire::KeeperRequest::ShareCores`].
+    /// The cores for attempts without reserved cores; see
+    /// [`protocol::wire::KeeperRequest::ShareCores`].
     shared_cores: Vec<u32>,
 }
 

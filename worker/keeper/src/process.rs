@@ -87,8 +87,7 @@ pub struct ProcessSpec {
     /// `supplementary_groups` and `no_new_privs` do not apply.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub system: Option<SystemEntry>,
-    /// The command for extra processes ([guests](super::guests)) in the attempt; `None` if they are
-    /// not allowed.
+    /// The command for extra processes (guests) in the attempt; `None` if they are not allowed.
     pub guest_command: Option<Vec<String>>,
 
     /// Whether background processes (a start task's services) keep running after the main process

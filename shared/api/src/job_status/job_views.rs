@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
-/// One page of the answer to a [`JobQuery`](crate::filter::JobQuery).
+/// One page of the answer to a [`JobQuery`](super::job_filter::JobQuery).
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct JobPage {

@@ -343,7 +343,7 @@ impl From<ResourceRequest> for TaskResources {
     }
 }
 
-/// Drops the fields that older releases cannot store: see [`TaskResources::is_released`].
+/// Drops the fields that older releases cannot store.
 impl From<TaskResources> for ResourceRequest {
     fn from(
         TaskResources { resources, memory_growth, limits, .. }: TaskResources,

@@ -1,5 +1,5 @@
 //! The error of the routes that administer the cluster. It names refusals of membership by their
-//! own codes, which the common [`Error`](crate::api::error::Error) lacks.
+//! own codes, which the common [`Error`] lacks.
 
 use crate::api::error::{Code, Error};
 use crate::engine::Unavailable;
