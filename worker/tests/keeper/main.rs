@@ -560,8 +560,9 @@ async fn the_keeper_ends_with_its_directory_or_when_abandoned() {
 #[tokio::test]
 async fn a_shutdown_is_announced_and_gives_each_task_its_own_grace() {
     let mut bench = Bench::new().await;
-    let script =
-        "trap 'until [ -e go ]; do sleep 0.01; done; exit 0' TERM; echo up; sleep 1000 & wait";
+    // A long sleep that starts just after the signal would outlive the shell.
+    let script = "trap 'until [ -e go ]; do sleep 0.01; done; exit 0' TERM; echo up; \
+                  while :; do sleep 0.05; done";
     for (key, grace_ms) in [("hasty", 0), ("patient", 60_000)] {
         let spawn = bench.request(key, &["sh", "-c", script], &[("PATH", "/usr/bin:/bin")]);
         bench.start(ProcessSpec { shutdown_grace_ms: Some(grace_ms), ..spawn });
