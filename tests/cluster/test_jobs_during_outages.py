@@ -8,6 +8,7 @@ import os
 import signal
 import subprocess
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -46,9 +47,9 @@ class Lab:
         assert done.returncode == 0, done.stdout + done.stderr
         return done.stdout
 
-    def submit(self, *options: str):
+    def submit(self, *options: str, script: str = COUNT):
         """Returns the worker on which the job runs."""
-        self.job = self.lote("slurm", "sbatch", "--parsable", "-o", "out", *options, "--wrap", COUNT).strip()
+        self.job = self.lote("slurm", "sbatch", "--parsable", "-o", "out", *options, "--wrap", script).strip()
         wait_for("the job", lambda: self.runs() and self.sacct("State") == "RUNNING")
         return self.cluster.workers[self.sacct("NodeList")]
 
@@ -167,6 +168,32 @@ def test_a_job_that_is_cancelled_on_a_lost_worker_is_retried_only_on_the_owners_
 
     lab.lote("retry", f"@{lab.job}", "--lost", host.name)
     wait_for("the second run", lambda: len(lab.runs()) == 2)
+
+
+def test_a_removal_that_has_begun_waits_for_the_copy_of_a_cancelled_job(lab):
+    lab = lab()
+    lab.lote("pool", "set", "main", "--wait-for-machine", "3s")
+    host = lab.submit(script=f"trap '' TERM; {COUNT}").host
+    with ThreadPoolExecutor() as threads:
+        removal = threads.submit(lab.lote, "host", "remove", host.name)
+        wait_for("the start of the removal", lambda: "draining" in lab.lote("host", "list"))
+        lab.cluster.network.cut(host)
+        try:
+            lab.outlast_loss()
+            lab.lote("cancel", f"@{lab.job}")
+            wait_for("the cancellation", lambda: lab.sacct("State").startswith("CANCELLED"))
+
+            with pytest.raises(AssertionError, match=f"may still be writing .* --lost {host.name}`"):
+                lab.lote("retry", f"@{lab.job}")
+            assert not removal.done(), removal.exception()
+        finally:
+            lab.cluster.network.heal()
+    removal.result()
+
+    lab.lote("retry", f"@{lab.job}")
+    wait_for("the second run", lambda: len(lab.runs()) == 2)
+    first, second = lab.runs()
+    assert first[-1] < second[0]
 
 
 def test_a_job_that_is_cancelled_on_a_lost_worker_is_not_resumed(lote_cluster, folder):

@@ -342,6 +342,7 @@ impl Cluster {
         pool.store(context, PoolRowChange::Status);
         context.event(StateEvent::PoolChanged(key));
         self.meta.last_etag = version.etag;
+        self.review_delayed_removals(context);
         self.start_pool_cursor(context, key, CursorOperation::PoolDelete);
         version
     }

@@ -14,7 +14,8 @@
 //! | the cluster forgets a temporary host | its keeper, which has ended the copy by then |
 //!
 //! A task that ends instead, because it is cancelled or must not restart, may leave its copy
-//! behind. A retry asks [`Cluster::host_with_abandoned_copy`] first.
+//! behind. A retry asks [`Cluster::host_with_abandoned_copy`] first, so the removal of that host
+//! waits.
 
 use super::{LatestRun, RunRecordKind};
 use crate::state::applying::apply_context::ApplyContext;
@@ -112,18 +113,41 @@ impl Cluster {
             return None;
         }
 
+        // A task that was being requeued, as during a removal, is not completed with its job.
+        let ended = task.ended.or(job.takes_tasks().is_err().then_some(task.state_changed))?;
+
         // The record does not say whether the host confirmed the end. It did if it answered for
         // long afterwards.
         let pool = self.pool_by_id(job.account, &job.spec.pool);
         let wait_ms = pool.map_or(0, |pool| pool.spec.rules.wait_ms());
-        let was_confirmed = task.ended?.plus_ms(wait_ms + LOSS_DELAY_MARGIN_MS) < host.changed;
+        let was_confirmed = ended.plus_ms(wait_ms + LOSS_DELAY_MARGIN_MS) < host.changed;
 
         (!was_confirmed && self.is_member(host.key)).then_some(host)
     }
 
-    /// Whether a node of a lost host still has runs, and so must not be removed.
+    /// Keeps a lost host in the cluster if this task, whose run there is about to be closed, may
+    /// leave its copy behind.
+    pub(super) fn keep_host_of_abandoned_copy(&mut self, context: &mut ApplyContext, key: TaskKey) {
+        let Some(run) = self.latest_run(key) else { return };
+        let Some(node) = run.node.and_then(|node| self.node(node)) else { return };
+
+        // An awaited copy is given up only when it is known to be dead.
+        let is_abandoned = self.version() >= since::AWAITED_COPIES
+            && self.job(run.job).is_some_and(must_not_overlap)
+            && self.outlives_lease(key, node.key)
+            && !self.is_awaited(&run);
+        if is_abandoned {
+            self.delay_removal(context, node.host);
+        }
+    }
+
+    /// Whether a node of a lost host must not be removed, because it may still have runs.
     pub(crate) fn keeps_runs(&self, node: NodeKey) -> bool {
-        self.version() >= since::AWAITED_COPIES && self.attempts_on(node).next().is_some()
+        let may_have_abandoned_copy = self.node(node).is_some_and(|node| {
+            self.leaves_on_return(node.host) && !self.is_pool_deleted(node.pool)
+        });
+        self.version() >= since::AWAITED_COPIES
+            && (self.attempts_on(node).next().is_some() || may_have_abandoned_copy)
     }
 
     /// A host that is removed without force stays a member until its tasks have ended.

@@ -216,6 +216,10 @@ impl Cluster {
         accepts_late_result: bool,
         cause: RestartCause,
     ) {
+        if cause == RestartCause::HostLost {
+            self.keep_host_of_abandoned_copy(context, key);
+        }
+
         let Some(task) = self.tasks.get(key) else { return };
         if task.ending == Some(AwaitedEnd::Closed) {
             self.change_task(context, key, |task| task.ending = None);

@@ -5,7 +5,7 @@
 //! refill on other hosts. By wiping a node, the host confirms that nothing runs there. After the
 //! last node the state machine itself removes the member, so no caller has to stay alive until
 //! then. A host that does not answer is treated like any lost host: it loses its nodes when its
-//! lease expires, except those with tasks that may still be writing in real folders.
+//! lease expires, unless its tasks may still be writing in real folders.
 //!
 //! A *forced* removal disconnects the member at once. Its tasks still wait for the lease to expire,
 //! as they may be running until then.
@@ -30,6 +30,9 @@ enum DrainGoal {
     /// The host is no longer a member.
     IsOut,
     Stays,
+    /// A task has ended without the host, which therefore keeps its nodes until it returns. If it
+    /// left now, a retry could not tell that the first copy may still be writing.
+    LeavesOnReturn,
 }
 
 /// A host that gets no new nodes, because it is being removed or is in maintenance.
@@ -48,6 +51,28 @@ impl Cluster {
     /// Whether the host gets no nodes, but stays a member.
     pub fn is_in_maintenance(&self, host: HostKey) -> bool {
         self.membership.draining.get(&host).is_some_and(|draining| draining.aim == DrainGoal::Stays)
+    }
+
+    pub(in crate::state) fn leaves_on_return(&self, host: HostKey) -> bool {
+        let draining = self.membership.draining.get(&host);
+        draining.is_some_and(|draining| draining.aim == DrainGoal::LeavesOnReturn)
+    }
+
+    /// Makes the host's removal, if one has begun, wait for its return or for force.
+    pub(in crate::state) fn delay_removal(&mut self, context: &mut ApplyContext, host: HostKey) {
+        if let Some(draining) = self.membership.draining.get_mut(&host)
+            && draining.aim == DrainGoal::Leaves
+        {
+            draining.aim = DrainGoal::LeavesOnReturn;
+            context.put(keys::draining(host), draining);
+        }
+    }
+
+    /// Has the nodes of delayed removals looked at again when the command ends. They are already
+    /// leaving, so nothing else would notice that they need not wait any longer.
+    pub(in crate::state) fn review_delayed_removals(&self, context: &mut ApplyContext) {
+        let hosts = self.membership.draining.keys().filter(|host| self.leaves_on_return(**host));
+        context.nodes.extend(hosts.flat_map(|host| self.nodes_on_host(*host)).map(|node| node.key));
     }
 
     /// Looks up a worker by peer id.
@@ -81,7 +106,7 @@ impl Cluster {
         }
 
         match (self.membership.draining.get(&key).map(|draining| draining.aim), begins) {
-            (Some(DrainGoal::Leaves | DrainGoal::IsOut), _) => {
+            (Some(DrainGoal::Leaves | DrainGoal::LeavesOnReturn | DrainGoal::IsOut), _) => {
                 return Err(refuse(Code::MemberLeaving, format!("`{name}` is being removed")));
             }
             (Some(DrainGoal::Stays), true) | (None, false) => return Ok(CommandOutcome::Done),
@@ -110,6 +135,7 @@ impl Cluster {
     fn drain_nodes(&mut self, context: &mut ApplyContext, key: HostKey, goal: DrainGoal) {
         self.take_reboot(context, key);
         self.clear_hook_faults(context, key);
+        self.review_delayed_removals(context);
 
         let draining = Draining { since: context.now, aim: goal };
         context.put(keys::draining(key), &draining);

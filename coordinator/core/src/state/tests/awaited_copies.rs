@@ -103,21 +103,75 @@ fn a_reboot_a_forced_removal_the_owner_or_a_cancellation_ends_the_wait() {
 
 #[test]
 fn a_machine_that_is_lost_during_its_removal_is_awaited() {
-    let (mut w, nodes) = lab(1);
-    let node = nodes[0];
-    let host = w.node(node).host;
-    let task = task_of(&mut w, "ann", IN_REAL_FOLDER);
-    let attempt = w.run(node, task);
-
-    w.ok(remove(false));
-    w.ok(Action::HostLost { host });
-    let mut lost = Lost { w, host, node, attempt };
+    let mut lost = lost_during_removal(IN_REAL_FOLDER, false);
     assert!(lost.is_kept());
 
     lost.w.ok(remove(true));
     assert!(!lost.is_kept());
-    assert_eq!(lost.w.record(task).place, TaskPlace::Ready);
-    assert!(lost.w.cluster.node(node).is_none());
+    assert_eq!(lost.w.record(lost.attempt.task).place, TaskPlace::Ready);
+    assert!(lost.w.cluster.node(lost.node).is_none());
+}
+
+/// A running task whose host goes silent after its removal has begun.
+fn lost_during_removal(faults: FaultRules, is_cancelled_early: bool) -> Lost {
+    let (mut w, nodes) = lab(1);
+    let node = nodes[0];
+    let host = w.node(node).host;
+    w.job_with(JobSpec { faults, ..job_spec("j", "p") });
+    let task = w.task_with("j", task_add("t"));
+    let attempt = w.run(node, task);
+
+    w.ok(remove(false));
+    if is_cancelled_early {
+        w.terminate("j").unwrap();
+    }
+    w.ok(Action::HostLost { host });
+    Lost { w, host, node, attempt }
+}
+
+#[test]
+fn a_removal_waits_for_the_copy_of_a_task_that_has_ended() {
+    let mut cancelled_late = lost_during_removal(IN_REAL_FOLDER, false);
+    cancelled_late.w.terminate("j").unwrap();
+    let cancelled_early = lost_during_removal(IN_REAL_FOLDER, true);
+    let failed = lost_during_removal(FaultRules { runs_once: true, ..IN_REAL_FOLDER }, false);
+
+    for (case, mut lost) in [cancelled_late, cancelled_early, failed].into_iter().enumerate() {
+        let has_copy =
+            |w: &World| w.cluster.host_with_abandoned_copy(w.record(lost.attempt.task)).is_some();
+        check_as_leader(&mut lost.w);
+        assert!(has_copy(&lost.w), "case {case}");
+
+        lost.w.ok(remove(true));
+        assert!(!has_copy(&lost.w) && lost.w.cluster.node(lost.node).is_none(), "case {case}");
+    }
+}
+
+#[test]
+fn a_delayed_removal_ends_when_the_machine_has_wiped_its_node() {
+    let mut lost = lost_during_removal(IN_REAL_FOLDER, true);
+    rejoin(&mut lost.w, lost.host, 1);
+    assert!(lost.w.cluster.member("peer-0").is_some());
+
+    lost.w.ok(Action::NodeGone { node: lost.node });
+    assert!(lost.w.cluster.member("peer-0").is_none());
+}
+
+#[test]
+fn a_delayed_removal_does_not_hold_up_the_deletion_of_a_pool() {
+    let mut lost = lost_during_removal(IN_REAL_FOLDER, true);
+    lost.w.ok(Action::PoolDelete { pool: pool_id("p"), condition: Precondition::default() });
+    assert!(lost.w.cluster.node(lost.node).is_none());
+}
+
+#[test]
+fn a_removal_does_not_wait_for_a_copy_that_is_dead_or_harmless() {
+    let harmless = lost_during_removal(FaultRules { may_overlap: true, ..IN_REAL_FOLDER }, true);
+    assert!(harmless.w.cluster.member("peer-0").is_none());
+
+    let mut dead = lost_during_removal(IN_REAL_FOLDER, false);
+    dead.w.ok(Action::GiveUp { attempts: vec![dead.attempt] });
+    assert!(dead.w.cluster.member("peer-0").is_none());
 }
 
 #[test]
