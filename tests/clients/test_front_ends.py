@@ -131,6 +131,14 @@ def test_a_wider_array_in_the_form_runs_the_old_tasks_again(user, first):
     assert stamps(user) == before
 
 
+def test_the_form_does_not_trust_the_results_of_a_deleted_array(user):
+    form = JOB | {"many": "numbers", "store": "{}", "command": "echo $SLURM_ARRAY_TASK_COUNT >{}"}
+    run_form(user, form | {"numbers": "1-2"})
+    user.delete_job("job@@")
+    rerun_in_form(user, form | {"numbers": "1-3"})
+    assert user.files("out@@") == dict.fromkeys("123", "3\n")
+
+
 def test_the_form_keeps_no_observe_but_not_the_digest_of_a_local_program(user, program):
     form = JOB | {"many": "lines", "store": "{}", "command": f"{program} {{}}", "starts_like": "job@@"}
     command = "submit --id job@@ --resume --wait --no-observe --env B=1 --env A=2 --store {} --store-in lote:out@@"

@@ -68,6 +68,29 @@ def test_a_merge_names_the_download_of_a_result_that_is_gone(project):
     assert "warning" not in project(f"echo '*.n' >.loteignore; {script}")
 
 
+@pytest.mark.parametrize(
+    ("download", "search"), [("gone.txt.n", 'ls | grep -F ".n"'), ("got/a.txt.n", 'find . -name "*.n" | sort')]
+)
+def test_a_merge_that_searches_its_folder_fails_if_it_reads_such_a_download(project, download, search):
+    project(f"{SUBMIT} --id count --each lote:data/ --store {{}}.n --store-in lote:counts --shell 'echo {{}} >{{}}.n'")
+    project(f"mkdir got; echo gone >{download}; echo '{search} | xargs cat >all' >merge.sh")
+    merge = "lote make merge --with . --input lote:counts/ --store all --store-in ../out 'sh merge.sh'"
+    assert f"took the project's file `{download}` for an input" in project(merge, 1)
+
+    project(f"echo {download.split('/')[0]} >.loteignore; {merge}")
+    assert project("cat ../out/all").split() == ["a.txt", "b.txt", "c.json"]
+
+    said = project(f"rm .loteignore; echo 'ls; cat ./a.txt.n {download} >all' >merge.sh; {merge}")
+    assert "warning" not in said and project("cat ../out/all").split() == ["a.txt", "gone"], said
+
+
+def test_an_unobserved_array_notices_the_bounds_that_a_helper_reads(project):
+    project("echo 'echo $SLURM_ARRAY_TASK_COUNT' >helper.sh; echo '. ./helper.sh >$SLURM_ARRAY_TASK_ID.n' >shard.sh")
+    shards = "lote make shards --no-observe --with . --store {}.n --array"
+    project(f"{shards} 1-2 'sh shard.sh'")
+    assert "different for 2 of its tasks" in project(f"{shards} 1-3 'sh shard.sh'", 1)
+
+
 def test_healthy_projects_get_no_warning(project):
     job = "--id work --input lote:data/ --store models/ --store '*.json' --store out/n.count --store-in lote:made"
     job += " --shell 'mkdir -p models out; touch models/best.pt scores.json out/n.count'"

@@ -5,6 +5,7 @@
 
 mod absent_data;
 mod code;
+mod look_alikes;
 mod paths;
 #[cfg(test)]
 mod tests;
@@ -15,6 +16,8 @@ use crate::list::{FileContent, FileStamp, ListPart};
 use crate::project::ProjectFiles;
 use crate::{disk, variables};
 use code::{CodeSearch, Question, Suspects};
+use look_alikes::LookAlikes;
+pub use look_alikes::Resemblance;
 use lote_shared::snapshots::index::as_path;
 use lote_types::model::files::result_stamp::{Digest, ListId};
 use paths::PathComparison;
@@ -30,6 +33,8 @@ pub enum Change {
     Gone(PathBuf),
     /// The user's folder has this file, but the task looked for it in vain.
     Lacked(PathBuf),
+    /// The task has taken this file of the project for one of its inputs.
+    Mixed(PathBuf),
     Variable(String),
     /// The user's own code names this variable, which tasks do not get.
     Dropped(String),
@@ -143,6 +148,8 @@ pub struct StageCommand {
     /// The local files that are sent with the job.
     pub files: Vec<PathBuf>,
     pub project: ProjectFiles,
+    /// The files of the project that resemble those of an input folder.
+    pub look_alikes: BTreeMap<PathBuf, Resemblance>,
     pub variables: BTreeMap<String, Digest>,
     /// The variables of `--ignore`, and those that the fingerprint covers.
     pub ignored_variables: BTreeSet<String>,
@@ -217,13 +224,15 @@ pub fn compare(
         }
     }
 
+    let look_alikes = LookAlikes::new(parts, &paths, command);
     let mut search = CodeSearch::new(parts, &paths, command);
     let mut changes = BTreeMap::new();
     for list in lists {
         let change = match (findings.get(&list.common), findings.get(&list.own)) {
             (Some(common), Some(own)) => (own.change.clone().or_else(|| common.change.clone()))
                 .or_else(|| search.confirm(*list, list.own, &own.suspects, files))
-                .or_else(|| search.confirm(*list, list.common, &common.suspects, files)),
+                .or_else(|| search.confirm(*list, list.common, &common.suspects, files))
+                .or_else(|| look_alikes.find_mixed(*list, &mut search, files)),
             _ => Some(Change::Lost),
         };
         changes.extend(change.map(|change| (*list, change)));

@@ -22,10 +22,14 @@ pub use compared_files::ComparedFiles;
 use lote_api::file_storage::submitter_folder::FolderProbeResults;
 use lote_api::job_control::submission::Submission;
 use lote_client::Client;
+use lote_reads::comparison::Resemblance;
+use lote_shared::snapshots::index::as_path;
+use lote_shared::snapshots::is_python_environment;
 use lote_terminal::note;
 use lote_types::model::files::result_stamp::{Digest, DigestHasher};
 use lote_types::spec::folder_snapshot::{ProjectMount, Snapshot};
 use lote_types::spec::stored_job::Project;
+use mixed_inputs::MixedInputs;
 pub(crate) use notes::short_path;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -33,6 +37,13 @@ use std::path::{Path, PathBuf};
 pub struct ProjectListing {
     listing: SnapshotListing,
     mount: ProjectMount,
+}
+
+pub struct SentProject {
+    pub project: Project,
+    pub files: ComparedFiles,
+    /// The files that the tasks may take for those of an input folder.
+    pub look_alikes: BTreeMap<PathBuf, Resemblance>,
 }
 
 impl ProjectListing {
@@ -80,6 +91,15 @@ impl ProjectListing {
         self.listing.has(&normalize(path))
     }
 
+    /// The regular files that are sent, apart from those of Python environments. Blocking.
+    pub fn own_files(&self) -> impl Iterator<Item = PathBuf> {
+        let own_scans = self.listing.scans.iter().filter(|scan| !is_python_environment(&scan.root));
+        own_scans.flat_map(|scan| {
+            let files = scan.files.iter().filter(|(_, metadata)| metadata.is_file());
+            files.map(|(name, _)| scan.root.join(as_path(name)))
+        })
+    }
+
     /// Whether a task finds a local file or folder under this path.
     fn shows(&self, path: &Path) -> bool {
         (path.is_absolute() || self.mount == ProjectMount::BeneathScratch) && self.has(path)
@@ -120,7 +140,7 @@ impl ProjectListing {
         client: &Client,
         submission: &Submission,
         code: &[String],
-    ) -> anyhow::Result<(Project, ComparedFiles)> {
+    ) -> anyhow::Result<SentProject> {
         let probe = probe_hosts::query_for_job(client, submission).await?;
         if submission.remotes.is_none() {
             check_hosts(&probe)?;
@@ -133,13 +153,14 @@ impl ProjectListing {
         warnings.extend(notes::warnings(&listing));
 
         let mut unwritten = None;
+        let mut mixed = MixedInputs::default();
         if mount == ProjectMount::BeneathScratch {
             let files = notes::file_names(&listing.scans[0]).collect();
             let patterns = matched_files::list_patterns(submission);
             unwritten = matched_files::note(&matched_files::find(&files, &patterns));
-            warnings
-                .extend(mixed_inputs::check(client, &listing.scans[0], submission, code).await?);
+            mixed = mixed_inputs::check(client, &listing.scans[0], submission, code).await?;
         }
+        warnings.extend(mixed.warnings);
 
         let roots: Vec<PathBuf> = listing.scans.iter().map(|scan| scan.root.clone()).collect();
         let (snapshot, indexes) = if submission.dry_run {
@@ -161,7 +182,8 @@ impl ProjectListing {
         let files = ComparedFiles { trees: roots.into_iter().zip(indexes).collect() };
         let digest =
             DigestHasher::default().add_digest(files.digest()).add_digest(activation).finish();
-        Ok((Project { snapshot, mount, digest }, files))
+        let project = Project { snapshot, mount, digest };
+        Ok(SentProject { project, files, look_alikes: mixed.look_alikes })
     }
 }
 

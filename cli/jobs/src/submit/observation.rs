@@ -19,7 +19,7 @@ use lote_api::stored_jobs::read_lists::SavedCheck;
 use lote_api::stored_jobs::recipe::StageId;
 use lote_client::Client;
 use lote_client::local_cluster::data_dir::home_dir;
-use lote_reads::comparison::{LocalFiles, StageCommand, Surroundings};
+use lote_reads::comparison::{LocalFiles, Resemblance, StageCommand, Surroundings};
 use lote_reads::project::ProjectFiles;
 use lote_reads::variables;
 use lote_reads::words::{self, Edges};
@@ -57,6 +57,8 @@ pub(super) struct OwnCode {
     pub files: Vec<PathBuf>,
     /// The variables that the job's digest covers.
     pub passed_variables: BTreeSet<String>,
+    /// See [`StageCommand::look_alikes`].
+    pub look_alikes: BTreeMap<PathBuf, Resemblance>,
 }
 
 /// Compares the lists of the stage that a command submits.
@@ -124,6 +126,7 @@ impl StageObserver {
                 texts: code.texts.into_iter().map(String::into_bytes).collect(),
                 files: code.files,
                 project,
+                look_alikes: code.look_alikes,
                 variables: BTreeMap::new(),
                 ignored_variables,
                 dropped_variables,
@@ -233,7 +236,7 @@ impl StageObserver {
     }
 }
 
-fn may_be_code(name: &str) -> bool {
+pub(super) fn may_be_code(name: &str) -> bool {
     let ending = Path::new(name).extension();
     let is_code =
         |ending: &OsStr| CODE_ENDINGS.iter().any(|code| ending.eq_ignore_ascii_case(code));

@@ -15,6 +15,7 @@ use super::{JobDescription, TasksToSubmit, generate_id, notify, stored_job};
 use crate::sent_files::FileSet;
 use crate::sent_files::origin_record::FileOrigins;
 use crate::snapshot;
+use crate::snapshot::project::SentProject;
 use anyhow::{Context, anyhow, ensure};
 use lote_api::job_control::submission::{Submission, SubmissionTasks};
 use lote_api::stored_jobs::checks;
@@ -232,10 +233,10 @@ impl PreparedJob {
         } else {
             LocalDigest::default()
         };
+        let division = script_variables::add(&mut environment, job, destination, &id, &local)?;
         let LocalDigest { digest, programs, files: mut local_files, project } = local;
+        local_files.facts.division = division;
 
-        local_files.facts.division =
-            script_variables::add(&mut environment, job, destination, &id, &local_files)?;
         let settings =
             environment.into_iter().map(|(name, value)| EnvironmentSetting { name, value });
         let (functions, environment) =
@@ -279,7 +280,8 @@ impl PreparedJob {
         }
 
         if let Some(listing) = project {
-            let (project, files) = listing.send(client, &submission, &code).await?;
+            let SentProject { project, files, look_alikes } =
+                listing.send(client, &submission, &code).await?;
             let stored = submission.stored.get_or_insert_default();
             if let Some(Observation { sent }) = &mut stored.observation {
                 *sent =
@@ -287,6 +289,7 @@ impl PreparedJob {
             }
             stored.project = Some(Box::new(project));
             local_files.project = Some(files);
+            local_files.code.look_alikes = look_alikes;
         }
 
         let origin = FileOrigins::of(&program.files);

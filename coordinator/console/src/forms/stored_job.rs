@@ -33,6 +33,7 @@ use std::sync::Arc;
 
 const NOTHING_TO_RUN: &str = "no task would run, because all are done, waiting or running. Other \
                               resources, limits or priorities do not make a task run again";
+const DEPENDS_ON_BOUNDS: &str = "their code depends on the array's numbers";
 
 /// Returns false if the job is not submitted, because `values` has got an error, or warnings that
 /// the user has not accepted.
@@ -64,7 +65,7 @@ pub(super) async fn submit(
     {
         if has_other_bounds(&submission, &job) {
             cover_bounds(&mut submission);
-            values.warnings.push(rerun_warning("their code depends on the array's numbers"));
+            values.warnings.push(rerun_warning(DEPENDS_ON_BOUNDS));
         } else if let Some(program) = cluster.compared_program(&submission.id, &job).await? {
             values.warnings.push(rerun_warning(&format!("`{program}` has changed")));
         } else {
@@ -73,8 +74,16 @@ pub(super) async fn submit(
         }
     }
 
-    let whole = PlanRequest { submission, resumes, next_run, ..PlanRequest::default() };
-    let planned = PlannedJob::new(&cluster, whole).await?;
+    let is_new_array = next_run.is_none() && bounds(&submission.environment).next().is_some();
+    let mut whole = PlanRequest { submission, resumes, next_run, ..PlanRequest::default() };
+    let mut planned = PlannedJob::new(&cluster, whole.clone()).await?;
+
+    // Results that have outlived their job may be those of another array.
+    if is_new_array && planned.selected.tasks.count() < whole.submission.tasks.count() {
+        cover_bounds(&mut whole.submission);
+        values.warnings.push(rerun_warning(DEPENDS_ON_BOUNDS));
+        planned = PlannedJob::new(&cluster, whole).await?;
+    }
 
     // The command prints these while it submits the job, but the form is gone by then.
     let trial = planned.check(&cluster).await?;

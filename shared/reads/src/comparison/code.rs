@@ -89,9 +89,7 @@ impl<'a> CodeSearch<'a> {
             };
             self.positions.insert((source, *question), position);
 
-            let word = (self.searches[position].in_command.clone())
-                .or_else(|| self.search_part(position, list.own, files))
-                .or_else(|| self.search_part(position, list.common, files));
+            let word = self.search_list(position, list, files);
             match word.and_then(|word| changes.get(&word)) {
                 Some(Change::Lacked(path)) if files.look(path) == Found::Missing => {}
                 Some(change) => return Some(change.clone()),
@@ -99,6 +97,29 @@ impl<'a> CodeSearch<'a> {
             }
         }
         None
+    }
+
+    /// Whether the code of the whole list has this word.
+    pub fn has_word(
+        &mut self,
+        list: ListId,
+        question: Question,
+        word: &str,
+        files: &mut dyn LocalFiles,
+    ) -> bool {
+        let position = self.begin(question, vec![word.to_owned()], files);
+        self.search_list(position, list, files).is_some()
+    }
+
+    fn search_list(
+        &mut self,
+        position: usize,
+        list: ListId,
+        files: &mut dyn LocalFiles,
+    ) -> Option<String> {
+        (self.searches[position].in_command.clone())
+            .or_else(|| self.search_part(position, list.own, files))
+            .or_else(|| self.search_part(position, list.common, files))
     }
 
     /// Searches the command, unless that has been done. Returns the position of the search.

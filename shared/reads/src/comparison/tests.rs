@@ -384,3 +384,27 @@ fn a_lost_list_causes_a_run() {
     let found = compare(&[LIST], &BTreeMap::new(), &surroundings, None, &mut Machine::default());
     assert_eq!(found.changes[&LIST], Change::Lost);
 }
+
+#[test]
+fn a_look_alike_is_mixed_only_if_a_search_for_inputs_has_found_it() {
+    for (script, resemblance, is_import, is_mixed) in [
+        ("listdir()", Resemblance::Folder, false, true),
+        ("listdir(); open('old.n')", Resemblance::Folder, false, false),
+        ("name.endswith('.n')", Resemblance::Ending, false, true),
+        ("open(name + '.n')", Resemblance::Ending, true, false),
+        ("tar cf all .", Resemblance::Ending, false, false),
+        ("rglob('*.n')", Resemblance::EndingBelow, false, true),
+        ("glob('*.n')", Resemblance::EndingBelow, false, false),
+    ] {
+        let facts = [
+            ("merge.py", Fact::Content(content_of(script))),
+            ("old.n", Fact::Content(content_of("1"))),
+            ("", Fact::ScratchListing(names(".n .py merge.py", is_import))),
+        ];
+        let mut stage = Stage::new(&[("/p/merge.py", script), ("/p/old.n", "1")], &facts);
+        stage.command.look_alikes.insert("/p/old.n".into(), resemblance);
+        stage.command.look_alikes.insert("/p/unread.n".into(), resemblance);
+
+        assert_eq!(stage.change(), is_mixed.then(|| Change::Mixed("/p/old.n".into())), "{script}");
+    }
+}

@@ -2,7 +2,7 @@
 //! it would a downloaded result whose input has been deleted since.
 //!
 //! The job is refused if one of its wildcards matches both kinds of files. Otherwise it is only a
-//! guess that the tasks confuse them, and gives a warning.
+//! guess that the tasks confuse them, which the lists of what they have read confirm or refute.
 
 use super::notes::file_names;
 use crate::snapshot::abbreviated_list;
@@ -12,11 +12,12 @@ use anyhow::bail;
 use lote_api::job_control::submission::Submission;
 use lote_client::Client;
 use lote_client::reporting::api_error::format_error;
+use lote_reads::comparison::Resemblance;
 use lote_shared::file_pattern::matches_path;
 use lote_types::spec::stored_job::{InputPath, STORAGE_PREFIX, is_folder};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// A larger file is data, and is not searched for wildcards.
 const SCRIPT_BYTES_MAX: u64 = 256 << 10;
@@ -24,19 +25,28 @@ const SCRIPT_BYTES_MAX: u64 = 256 << 10;
 /// The paths that an input's files get in the task's folder, and whether each is a result.
 type InputFiles = BTreeMap<String, bool>;
 
-/// Returns the warnings. `code` has the words and the shell code that the tasks run.
+#[derive(Default)]
+pub(super) struct MixedInputs {
+    /// The files that the tasks of an observed job may take for inputs.
+    pub look_alikes: BTreeMap<PathBuf, Resemblance>,
+    pub warnings: Vec<String>,
+}
+
+/// `code` has the words and the shell code that the tasks run.
 pub(super) async fn check(
     client: &Client,
     project: &FolderScan,
     submission: &Submission,
     code: &[String],
-) -> anyhow::Result<Vec<String>> {
+) -> anyhow::Result<MixedInputs> {
     let inputs = submission.stored.iter().flat_map(|job| &job.inputs);
     let folders = inputs.map(|text| InputPath::parse(text)).filter(|input| is_folder(input.name));
     let own_files: BTreeSet<&str> = file_names(project).collect();
     let scripts = read_scripts(project, code);
     let wildcards = find_wildcards(code.iter().chain(&scripts).map(String::as_str));
 
+    let is_observed = submission.stored.iter().any(|job| job.observation.is_some());
+    let mut look_alikes = BTreeMap::new();
     let mut warnings = Vec::new();
     for input in folders {
         let source = input.source();
@@ -68,7 +78,14 @@ pub(super) async fn check(
             );
         }
 
-        let names = find_similar(&own_files, &destination, &files);
+        let similar = find_similar(&own_files, &destination, &files);
+        if is_observed {
+            look_alikes.extend(similar.map(|(name, kind)| (project.root.join(name), kind)));
+            continue;
+        }
+
+        let likely = similar.filter(|(_, kind)| *kind != Resemblance::EndingBelow);
+        let names: Vec<&str> = likely.map(|(name, _)| name).collect();
         if !names.is_empty() {
             warnings.push(format!(
                 "tasks may take these files of the project for those of `{source}`: {}",
@@ -76,7 +93,7 @@ pub(super) async fn check(
             ));
         }
     }
-    Ok(warnings)
+    Ok(MixedInputs { look_alikes, warnings })
 }
 
 async fn list_files(client: &Client, input: InputPath<'_>) -> anyhow::Result<InputFiles> {
@@ -135,22 +152,30 @@ fn find_joined<'c, 'p>(
     None
 }
 
+/// A file with an input's name is that input, or else fails the task.
 fn find_similar<'p>(
     own_files: &BTreeSet<&'p str>,
     destination: &str,
     inputs: &InputFiles,
-) -> Vec<&'p str> {
-    let names = own_files.iter().copied();
-    if !destination.is_empty() {
-        return names.filter(|name| name.starts_with(destination)).collect();
-    }
-
-    // The inputs share the project's own folder, so a command picks them with a wildcard. Only
-    // results count, because users download those, and because uploaded texts would make every
-    // `requirements.txt` suspect.
+) -> impl Iterator<Item = (&'p str, Resemblance)> {
+    // Inputs that share the project's own folder are picked by their endings. Only results count,
+    // because users download those, and because uploaded texts would make every `requirements.txt`
+    // suspect.
     let results = inputs.iter().filter(|(_, is_result)| **is_result);
     let shapes: BTreeSet<_> = results.map(|(name, _)| shape(name)).collect();
-    names.filter(|name| shapes.contains(&shape(name))).collect()
+    let endings: BTreeSet<_> = shapes.iter().map(|(_, ending)| *ending).collect();
+
+    let others = own_files.iter().copied().filter(|name| !inputs.contains_key(*name));
+    others.filter_map(move |name| {
+        let resemblance = if !destination.is_empty() {
+            name.starts_with(destination).then_some(Resemblance::Folder)?
+        } else if shapes.contains(&shape(name)) {
+            Resemblance::Ending
+        } else {
+            endings.contains(&shape(name).1).then_some(Resemblance::EndingBelow)?
+        };
+        Some((name, resemblance))
+    })
 }
 
 /// What a wildcard such as `*/*.csv` requires of a path: its depth, and its extension or name.

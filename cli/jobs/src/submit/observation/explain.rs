@@ -103,7 +103,9 @@ impl CheckedStage {
     pub fn find_problem(&self, job: &str) -> Option<Problem> {
         let (change, tasks) = self.changes.first()?;
         let message = match change {
-            Change::Lacked(_) | Change::Dropped(_) | Change::Lost => describe(change),
+            Change::Lacked(_) | Change::Mixed(_) | Change::Dropped(_) | Change::Lost => {
+                describe(change)
+            }
             _ => format!("{} since a task of job `{job}` started", describe(change)),
         };
         Some(to_problem(job, change, *tasks, message, advise(change, self.has_project)))
@@ -137,6 +139,7 @@ pub(super) fn to_problem(
         | Change::Appeared(path)
         | Change::Gone(path)
         | Change::Lacked(path)
+        | Change::Mixed(path)
         | Change::Program(path) => Some(path.to_string_lossy().into_owned()),
         Change::Variable(name) | Change::Dropped(name) => Some(format!("${name}")),
         Change::Sent | Change::Unobserved | Change::Lost => None,
@@ -155,6 +158,9 @@ pub(super) fn describe(change: &Change) -> String {
         Change::Gone(path) => format!("`{}` has been removed", short_path(path)),
         Change::Lacked(path) => {
             format!("a task looked for `{}`, but was not sent your file", short_path(path))
+        }
+        Change::Mixed(path) => {
+            format!("a task took the project's file `{}` for an input", short_path(path))
         }
         Change::Variable(name) => format!("the variable {name} has changed"),
         Change::Dropped(name) => {
@@ -191,6 +197,10 @@ fn advise(change: &Change, has_project: bool) -> String {
             };
             format!("{send}, or add `{}` if the tasks do not need the file", ignore(path))
         }
+        Change::Mixed(_) => "add it to .loteignore, or its whole folder if that has only such \
+            files. If the tasks need it, name it in your code, or give the input a folder of its \
+            own with `--input FOLDER=lote:…`"
+            .to_owned(),
         // A task of a shared cluster usually may not write to its owner's home folder.
         Change::Dropped(name) if name == "HOME" => "add `--ignore '$HOME'` if the task's scratch \
             folder will do, or pass yours with `--env HOME`"

@@ -3,11 +3,13 @@
 //! The values come from the table that also serves `sbatch`. They are sent with the job, so those
 //! that describe the machine are missing.
 
+use crate::snapshot::project::ProjectListing;
 use crate::submit::JobDescription;
+use crate::submit::observation::may_be_code;
 use crate::submit::options::script_options::{SCRIPT_BYTES_MAX, ScriptKind, SubmittedScript};
 use crate::submit::options::slurm::ArrayRequest;
 use crate::submit::prepare::SubmitDestination;
-use crate::submit::stored_job::local_digest::LocalFiles;
+use crate::submit::stored_job::local_digest::{LocalDigest, LocalFiles};
 use lote_api::stored_jobs::array_variables;
 use lote_api::stored_jobs::local_facts::Division;
 use lote_terminal::note;
@@ -39,8 +41,12 @@ pub(in crate::submit) fn add(
     job: &JobDescription,
     destination: &SubmitDestination,
     id: &str,
-    local_files: &LocalFiles,
+    local: &LocalDigest,
 ) -> anyhow::Result<Option<Division>> {
+    // The lists of an observed job compare the bounds like other variables.
+    let compares_bounds = job.is_stored && job.observed.is_none() && job.tasks.array.is_some();
+    let named_bounds = if compares_bounds { find_named_bounds(local) } else { BTreeSet::new() };
+
     let set_by_user = |environment: &BTreeMap<String, String>, name: &str| {
         environment.get(name).is_some_and(|value| !destination.place.is_inherited(name, value))
     };
@@ -48,12 +54,8 @@ pub(in crate::submit) fn add(
         let mut values: BTreeMap<&str, String> = stored_array_variables(job).collect();
         values.retain(|name, _| !set_by_user(environment, name));
         environment.extend(values.iter().map(|(name, value)| ((*name).to_owned(), value.clone())));
-        if values.is_empty() || job.observed.is_some() {
-            return Ok(None);
-        }
 
-        let named = find_named_bounds(local_files);
-        values.retain(|name, _| named.contains(*name));
+        values.retain(|name, _| named_bounds.contains(*name));
         return Ok(find_division(&values, false));
     };
 
@@ -70,10 +72,10 @@ pub(in crate::submit) fn add(
         };
 
         if (is_wanted || always.contains(name)) && !set_by_user(environment, name) {
-            // The lists of an observed job compare the bounds like other variables.
-            let is_compared = job.observed.is_some() && array_variables::BOUNDS.contains(&name);
-            used_values
-                .extend((mentioned.contains(name) && !is_compared).then(|| (name, value.clone())));
+            let is_observed = job.observed.is_some() && array_variables::BOUNDS.contains(&name);
+            if named_bounds.contains(name) || (mentioned.contains(name) && !is_observed) {
+                used_values.insert(name, value.clone());
+            }
             environment.insert(name.to_owned(), value);
         }
     }
@@ -93,11 +95,16 @@ pub(in crate::submit) fn add(
     Ok(find_division(&used_values, job.tasks.array.is_none()))
 }
 
-/// The bounds of the array that a job names in its command, its sent files or its own programs.
-fn find_named_bounds(local_files: &LocalFiles) -> BTreeSet<&'static str> {
-    let programs = local_files.facts.programs.keys().map(Path::new);
-    let files = local_files.code.files.iter().map(PathBuf::as_path).chain(programs);
-    let texts = local_files.code.texts.iter().cloned().chain(files.filter_map(read_start));
+/// The bounds of the array that a job names in its command, its sent files, its own programs or
+/// the code of its project.
+fn find_named_bounds(local: &LocalDigest) -> BTreeSet<&'static str> {
+    let LocalFiles { code, facts, .. } = &local.files;
+    let programs = facts.programs.keys().map(PathBuf::from);
+    let project_files = local.project.iter().flat_map(ProjectListing::own_files);
+    let project_code = project_files.filter(|path| path.to_str().is_some_and(may_be_code));
+
+    let files = code.files.iter().cloned().chain(programs).chain(project_code);
+    let texts = code.texts.iter().cloned().chain(files.filter_map(|path| read_start(&path)));
 
     let mut named = BTreeSet::new();
     for text in texts {

@@ -227,6 +227,7 @@ pub(in crate::submit) fn prepare(
         texts: code.to_vec(),
         files: sent_paths.cloned().collect(),
         passed_variables: passed.into_keys().collect(),
+        ..OwnCode::default()
     };
 
     let sent = checksums.into_iter().map(|(name, md5)| (name, Digest::of([md5]))).collect();

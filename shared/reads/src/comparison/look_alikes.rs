@@ -1,0 +1,102 @@
+//! Finds the files of a project that a task has taken for inputs, as a merge does with the download
+//! of a result that no longer exists.
+//!
+//! The evidence is that the task has listed the file's folder and then read the file, although its
+//! code does not name it. Outside the input's own folder, the code must also search for its ending.
+
+use super::code::{CodeSearch, Question};
+use super::paths::{PathComparison, join};
+use super::{Change, LocalFiles, StageCommand};
+use crate::list::{Fact, ListPart, Listing};
+use lote_shared::snapshots::index::as_path;
+use lote_types::model::files::result_stamp::{Digest, ListId};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+
+/// What a file of the project has in common with the files of an input folder.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Resemblance {
+    /// It is in the subfolder that the input fills.
+    Folder,
+    /// The input shares the project's own folder, and has results with this ending at this depth.
+    Ending,
+    /// The same at another depth, where only a recursive search finds both.
+    EndingBelow,
+}
+
+/// What each part of a stage's lists says about the [`StageCommand::look_alikes`].
+#[derive(Default)]
+pub(super) struct LookAlikes(BTreeMap<Digest, PartEvidence>);
+
+#[derive(Default)]
+struct PartEvidence {
+    read_files: BTreeMap<PathBuf, Resemblance>,
+    has_listed_top: bool,
+    listed_folders: BTreeSet<PathBuf>,
+}
+
+impl LookAlikes {
+    pub fn new(
+        parts: &BTreeMap<Digest, ListPart>,
+        paths: &PathComparison<'_>,
+        command: Option<&StageCommand>,
+    ) -> LookAlikes {
+        let Some(command) = command.filter(|command| !command.look_alikes.is_empty()) else {
+            return LookAlikes::default();
+        };
+
+        let mut by_part = BTreeMap::new();
+        for (digest, part) in parts {
+            let mut evidence = PartEvidence::default();
+            for entry in part.entries.iter().filter(|entry| entry.is_sent()) {
+                let path = join(&paths.surroundings.folder, as_path(&entry.path));
+                match entry.fact {
+                    Fact::Content(_) if paths.may_count(&path) => {
+                        if let Some(resemblance) = command.look_alikes.get(&path) {
+                            evidence.read_files.insert(path, *resemblance);
+                        }
+                    }
+                    Fact::Listing(Listing { is_import: false, .. })
+                    | Fact::ScratchListing(Listing { is_import: false, .. }) => {
+                        evidence.has_listed_top |= path == paths.surroundings.folder;
+                        evidence.listed_folders.insert(path);
+                    }
+                    _ => {}
+                }
+            }
+            by_part.insert(*digest, evidence);
+        }
+        LookAlikes(by_part)
+    }
+
+    pub fn find_mixed(
+        &self,
+        list: ListId,
+        search: &mut CodeSearch<'_>,
+        files: &mut dyn LocalFiles,
+    ) -> Option<Change> {
+        let parts = [self.0.get(&list.common)?, self.0.get(&list.own)?];
+        let has_listed_top = parts.iter().any(|part| part.has_listed_top);
+
+        for (path, resemblance) in parts.iter().flat_map(|part| &part.read_files) {
+            let folder = path.parent()?;
+            if !parts.iter().any(|part| part.listed_folders.contains(folder)) {
+                continue;
+            }
+
+            let name = path.file_name()?.to_string_lossy();
+            let ending = name.rfind('.').map_or(&*name, |at| &name[at..]);
+            let mut has = |question, word| search.has_word(list, question, word, files);
+            let is_sought = match resemblance {
+                Resemblance::Folder => true,
+                Resemblance::Ending => has_listed_top && has(Question::Ending, ending),
+                Resemblance::EndingBelow => has_listed_top && has(Question::EndingBelow, ending),
+            };
+            // Python imports a module without its ending.
+            if is_sought && !has(Question::OwnName, name.trim_end_matches(".py")) {
+                return Some(Change::Mixed(path.clone()));
+            }
+        }
+        None
+    }
+}
