@@ -7,7 +7,6 @@ use lote_api::job_status::jobs::{FailureSummary, JobSummary};
 use lote_client::Client;
 use lote_client::jobs::{details, labels};
 use lote_types::model::FailureInfo;
-use lote_types::spec::{DependencyEvent, DependencyTarget};
 
 /// Bounds the requests that are made for one message.
 const STAGES_MAX: usize = 20;
@@ -37,13 +36,9 @@ async fn failed_predecessor(client: &Client, job: &str) -> Option<String> {
         return None;
     }
 
-    let start = job_details.start?;
-    for dependency in &start.after {
-        if dependency.until == DependencyEvent::Each
-            && let DependencyTarget::Id(id) = &dependency.on
-            && !fetch_groups_so_far(client, id.as_str()).await.ok()?.is_empty()
-        {
-            return Some(id.to_string());
+    for other in job_details.paired_jobs {
+        if !fetch_groups_so_far(client, &other).await.ok()?.is_empty() {
+            return Some(other);
         }
     }
     None

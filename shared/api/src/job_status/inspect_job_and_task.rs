@@ -35,6 +35,9 @@ pub struct JobDetails {
     /// The ended jobs that caused this job to be skipped, because they did not meet its
     /// dependencies.
     pub skipped_by: Option<Vec<JobSummary>>,
+    /// The jobs of `--after JOB:each`. Unlike `start`, this remains when the job has ended.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub paired_jobs: Vec<String>,
     pub with_retries: Option<JobSummary>,
     /// A sentence about the job's place in the fair-share order.
     pub turn: Option<String>,

@@ -26,6 +26,7 @@ use lote_core::state::query::WaitReason;
 use lote_core::state::{Cluster, JobRecord, PoolRecord, TaskPlace, TaskRecord};
 use lote_types::model::{JobId, JobState, NodeKey, PoolKey, ResizeError, TaskId, TaskKey};
 use lote_types::protocol::results_delivery::ResultsReport;
+use lote_types::spec::DependencyEvent;
 use serde_json::json;
 
 /// Maximum number of nodes listed as holding a task's input.
@@ -267,6 +268,7 @@ fn job_details(
         start: Some(cluster.start_conditions(job).into_owned()),
         results: results_report(cluster, caller, job),
         skipped_by: job.is_skipped().then(|| skipped_by(cluster, job)),
+        paired_jobs: paired_jobs(cluster, job),
         with_retries: Some(super::jobs::job_summary(cluster, job)),
         turn: explain_queue_position(cluster, job.key, clock::wall(), caller.person_name()),
     }
@@ -293,6 +295,12 @@ fn skipped_by(cluster: &Cluster, job: &JobRecord) -> Vec<JobSummary> {
         .filter(|other| other.takes_tasks().is_err())
         .map(|other| super::jobs::job_summary(cluster, other))
         .collect()
+}
+
+fn paired_jobs(cluster: &Cluster, job: &JobRecord) -> Vec<String> {
+    let dependencies = job.spec.start.iter().flat_map(|start| &start.after);
+    let per_task = dependencies.filter(|dependency| dependency.until == DependencyEvent::Each);
+    per_task.filter_map(|dependency| Some(cluster.job(dependency.found?)?.id.to_string())).collect()
 }
 
 /// Summarises the task's large input files in Lote's own storage, and how many of their bytes each
