@@ -161,6 +161,37 @@ def test_a_shared_job_keeps_its_sent_folder_private(shared):
         assert "private file p/.env" in anna(*submit, "--file", "p", "--", "true")[2]
 
 
+def test_a_job_with_a_private_file_cannot_be_shared_later(shared):
+    _, anna, ben = shared
+    (anna.folder / "p").mkdir()
+    (anna.folder / "p/code").touch(0o644)
+    (anna.folder / "p/.env").touch(0o600)
+    submit = ["submit", "-n", "--pool", "p", "--wait", "--resume", "--id"]
+    anna(*submit, "closed", "--file", "p", "--", "test", "-s", "p/code")
+    (anna.folder / "p/code").write_text("repaired")
+    assert anna("retry", "closed", "--wait")[0] == 0
+    assert anna(*submit, "public", "--share", "--file", "p/code", "--", "true")[0] == 0
+
+    with promise(RIGHTS_ARE_KEPT):
+        for run in ("closed", "closed-retry-1"):
+            assert "sent a private file" in anna("job", "set", run, "--share", "true")[2]
+            anna.send("PATCH", f"/jobs/{run}", {"share": True}).expect(409)
+            assert ben("job", "files", run)[0] == 1
+        assert "sent a private file" in anna(*submit, "public", "--file", "p", "--", "ls")[2]
+
+
+def test_a_retry_sends_no_file_that_has_become_private_to_a_shared_job(shared):
+    _, anna, _ = shared
+    (anna.folder / "p").mkdir()
+    (anna.folder / "p/key").touch(0o644)
+    anna("submit", "-n", "--pool", "p", "--wait", "--share", "--id", "opened", "--file", "p", "--", "false")
+
+    (anna.folder / "p/key").write_text("secret")
+    (anna.folder / "p/key").chmod(0o600)
+    with promise(RIGHTS_ARE_KEPT):
+        assert "sent a private file" in anna("retry", "opened")[2]
+
+
 def test_containers_belong_to_people(shared):
     _, anna, ben = shared
     assert anna.store("PUT", "/hers?restype=container").status == 201

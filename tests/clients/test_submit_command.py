@@ -179,6 +179,48 @@ def test_mended_files_run_again(lote, tmp_path):
     assert "does not know where the files" in lote("job", "retry", "lost", env=elsewhere)[2]
 
 
+@pytest.mark.parametrize("repair", ["retry", "resume", "stored"])
+def test_skipped_jobs_get_the_repaired_copies_of_their_files(lote, tmp_path, repair):
+    def submit(job: str, *options: str, line: str):
+        return lote("submit", "-n", "--id", f"{repair}-{job}", *options, "--file", "rate", "--shell", line)
+
+    def check(*options: str):
+        stored = ["--store", "out", "--store-in", "lote:repaired"] if repair == "stored" else []
+        return submit("check", "--resume", *stored, *options, line="grep good rate >out")
+
+    (tmp_path / "rate").write_text("bad\n")
+    check("--hold")
+    submit("middle", "--after", f"{repair}-check", line="cat rate")
+    submit("last", "--after", f"{repair}-middle", line="cat rate")
+    lote("job", "release", f"{repair}-check")
+    assert lote("wait", f"{repair}-last")[0] == 1
+
+    (tmp_path / "rate").write_text("good\n")
+    code, _, said = lote("retry", "retry-check") if repair == "retry" else check()
+    assert code == 0 and lote("wait", f"{repair}-last")[0] == 0, said
+    assert [lote("job", "cat", f"{repair}-{job}")[1] for job in ("middle", "last")] == ["good\n"] * 2
+
+
+def test_a_retry_requeues_all_parts_of_a_skipped_job_but_no_stored_job_with_old_files(lote, tmp_path):
+    (tmp_path / "rate").write_text("bad\n")
+    submit = ["submit", "-n", "--file", "rate", "--resume", "--id"]
+    lote(*submit, "first", "--hold", "--", "grep", "good", "rate")
+    for numbers in ("1", "1-2"):
+        lote(*submit, "parts", "--after", "first", "--array", numbers, "--", "cat", "rate")
+    stored = ["--store", "out", "--store-in", "lote:skipped", "--", "cp", "rate", "out"]
+    lote("submit", "-n", "--file", "rate", "--id", "stage", "--after", "first", *stored)
+    lote("job", "release", "first")
+    assert lote("wait", "parts")[0] == lote("wait", "stage")[0] == 1
+
+    (tmp_path / "rate").write_text("good\n")
+    said = lote("retry", "first")[2]
+    assert "is still skipped. Its files have changed, so submit it again with --resume" in said, said
+    assert lote("wait", "parts")[0] == 0
+    assert [lote("logs", "parts", task)[1] for task in "12"] == ["good\n"] * 2
+    assert lote(*submit, "stage", "--after", "first", "--wait", *stored)[0] == 0
+    assert lote("wait", "stage")[0] == 0
+
+
 def test_files_travel_once_and_go_with_their_last_job(own, lote, tmp_path):
     from blobs import Blobs
 

@@ -156,6 +156,10 @@ def test_tasks_may_not_overwrite_one_file_of_a_real_folder(lote, tmp_path, input
     code, _, said = lote("submit", "--wait", "--shell", "echo {} >all", *inputs)
     assert code == 1 and "several tasks would replace `all`" in said and "warning" not in said, said
 
+    temporary = ["--shell", "echo {} >all; mv all all{#} || exit 1"]
+    assert "several tasks would replace `all`" in lote("submit", "--wait", *temporary, *inputs)[2]
+    assert lote("submit", "--wait", "--max-parallel", "1", *temporary, *inputs)[0] == 0
+
     assert lote("submit", "--wait", "--shell", "echo {} >>all; echo {} >all{#}", *inputs)[0] == 0
     assert sorted(files_in(tmp_path)) == ["all", "all1", "all2"]
 

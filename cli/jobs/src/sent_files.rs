@@ -20,7 +20,7 @@ use lote_client::{BlobFingerprint, Client, error_code};
 use lote_shared::snapshots::index;
 use lote_terminal::note;
 use lote_types::content::Md5Hasher;
-use lote_types::model::files::file::FILES_PREFIX as PREFIX;
+use lote_types::model::files::file::{FILES_PREFIX, PRIVATE_FILES_PREFIX};
 use lote_types::spec::process::{FileSums, SUMS_FILE, TREE_FILE};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
@@ -78,6 +78,8 @@ pub struct FileSet {
     folder: Option<FolderScan>,
     /// From each folder that has one, a file that is closed to other users, unlike its neighbours.
     private_files: Vec<(ScanPurpose, PathBuf)>,
+    /// Whether these are new versions of a job's files, of which one was or has become private.
+    replaces_private_files: bool,
 }
 
 impl From<BTreeMap<String, FileSource>> for FileSet {
@@ -118,12 +120,17 @@ impl FileSet {
         ignored_inputs::check(submission, scan, |name| self.has(&name.to_string_lossy()))
     }
 
-    /// Refuses to share a private file that is sent only because it is in a folder. Workers keep
-    /// the files of a tree (packed folder) from other users.
-    pub(crate) fn check_sharing(&self, sends_tree: bool) -> anyhow::Result<()> {
+    /// A private file that is sent only because it is in a folder, and that the readers of a shared
+    /// job would see. Workers keep the files of a tree (packed folder) from them.
+    fn exposed_file(&self, sends_tree: bool) -> Option<&Path> {
         let is_in_tree = |purpose: &ScanPurpose| sends_tree && matches!(purpose, ScanPurpose::Copy);
-        let exposed = self.private_files.iter().find(|(purpose, _)| !is_in_tree(purpose));
-        let Some((_, path)) = exposed else { return Ok(()) };
+        let (_, path) = self.private_files.iter().find(|(purpose, _)| !is_in_tree(purpose))?;
+        Some(path)
+    }
+
+    /// Refuses to share a private file, before it is uploaded.
+    pub(crate) fn check_sharing(&self, sends_tree: bool) -> anyhow::Result<()> {
+        let Some(path) = self.exposed_file(sends_tree) else { return Ok(()) };
         bail!(
             "--share would let other users read the private file {}; move it out of the folder \
              that is sent, or leave out --share",
@@ -297,6 +304,8 @@ impl FileSet {
         client: &Client,
         tree: Option<(String, String)>,
     ) -> anyhow::Result<String> {
+        let is_private = self.replaces_private_files || self.exposed_file(tree.is_some()).is_some();
+        let prefix = if is_private { PRIVATE_FILES_PREFIX } else { FILES_PREFIX };
         let hashed = tokio::task::spawn_blocking(move || fingerprint_files(self.by_name)).await??;
 
         let mut hasher = blake3::Hasher::new();
@@ -312,11 +321,11 @@ impl FileSet {
         // containers.
         hasher.update(client.person().unwrap_or_default().as_bytes());
 
-        let (container, existing) = match open_container(client, hasher.finalize()).await {
+        let (container, existing) = match open_container(client, prefix, hasher.finalize()).await {
             // Use a random name if someone else owns this container, for example an earlier user
             // with the same name.
             Err(error) if error_code(&error) == "AuthorizationPermissionMismatch" => {
-                open_container(client, blake3::Hash::from_bytes(rand::random())).await?
+                open_container(client, prefix, blake3::Hash::from_bytes(rand::random())).await?
             }
             opened => opened?,
         };
@@ -376,9 +385,12 @@ impl FileSet {
     }
 }
 
+fn is_private(file: &Metadata) -> bool {
+    file.mode() & 0o044 == 0
+}
+
 /// If all files are private, that comes from the umask, and says nothing about any of them.
 fn find_private_file(scan: &FolderScan) -> Option<&Path> {
-    let is_private = |metadata: &Metadata| metadata.mode() & 0o044 == 0;
     let files = || scan.files.iter().filter(|(_, metadata)| !metadata.is_dir());
     if files().all(|(_, metadata)| is_private(metadata)) {
         return None;
@@ -389,9 +401,10 @@ fn find_private_file(scan: &FolderScan) -> Option<&Path> {
 /// Creates the container for `hash` if it is missing; returns its name and its files.
 async fn open_container(
     client: &Client,
+    prefix: &str,
     hash: blake3::Hash,
 ) -> anyhow::Result<(String, BTreeMap<String, BlobFingerprint>)> {
-    let container = format!("{PREFIX}{}", &hash.to_hex()[..24]);
+    let container = format!("{prefix}{}", &hash.to_hex()[..24]);
     client.ensure_container(&container).await?;
     let files = client.list_blobs(&container).await?;
     Ok((container, files))
@@ -496,7 +509,7 @@ async fn find_reusable_blobs(
 ) -> anyhow::Result<BTreeMap<BlobFingerprint, (String, String)>> {
     let mut known = BTreeMap::new();
     for container in client
-        .list_containers(PREFIX)
+        .list_containers(FILES_PREFIX)
         .await?
         .into_iter()
         .filter(|name| name != except)
@@ -514,7 +527,7 @@ pub fn job_container(job: &Value) -> Option<&str> {
     let items = job["metadata"].as_array()?;
     items.iter().find(|item| item["name"] == METADATA)?["value"]
         .as_str()
-        .filter(|name| name.starts_with(PREFIX))
+        .filter(|name| name.starts_with(FILES_PREFIX))
 }
 
 #[cfg(test)]

@@ -39,6 +39,7 @@ use expansion::task_set::TasksToSubmit;
 use lote_api::errors::Code;
 use lote_api::file_storage::applications::parse_reference;
 use lote_api::job_control::submission::{Submission, SubmissionReceipt};
+use lote_api::routes;
 use lote_client::common_options::{ClientOptions, client, print_json_value};
 use lote_client::jobs::labels;
 use lote_client::reporting::hints;
@@ -362,7 +363,12 @@ async fn create(client: &Client, job: &mut JobDescription) -> anyhow::Result<Cre
     if let Some((path, folder)) = overwritten_file.zip(submission.process.folder.as_ref())
         && submission.snapshot.is_none()
     {
-        sweep_checks::refuse_overwriting(&path, folder.as_ref())?;
+        let pools = client.ask(routes::LIST_POOL_RULES).await?;
+        let has_private_tmp = job.tasks.has_image
+            || pools.iter().any(|view| {
+                view.pool.eq_ignore_ascii_case(&destination.pool) && view.rules.private_tmp
+            });
+        sweep_checks::refuse_overwriting(&path, folder.as_ref(), has_private_tmp)?;
     }
 
     if let Some(slurm) = job.slurm.as_ref() {
@@ -371,7 +377,7 @@ async fn create(client: &Client, job: &mut JobDescription) -> anyhow::Result<Cre
 
     let mut folder_warning = None;
     if let Some(resumed) = resumed {
-        resumed.apply(&mut submission);
+        resumed.apply(client, &mut submission).await?;
     } else if let Some(folder) = &results
         && job.id.is_some()
     {

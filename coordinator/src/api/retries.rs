@@ -7,6 +7,7 @@
 
 mod clone_specs;
 mod corrected_rows;
+pub(crate) mod dependents;
 mod notification;
 mod stale_stages;
 mod task_selection;
@@ -26,8 +27,7 @@ use lote_core::state::command::{FirstTasks, JobWithTasks};
 use lote_core::state::{Action, Cluster, JobRecord, Precondition, RETRIES_MAX};
 use lote_types::model::{AllTasksAction, JobId, JobKey, Person, Span};
 use lote_types::spec::JobSpec;
-use lote_types::spec::folder_snapshot::{SentTree, Snapshot};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use task_selection::{RetryScope, TasksToRetry};
 
 /// A retry's id keeps at most this many characters of the job's id, because an id may have only 64.
@@ -35,8 +35,6 @@ const ID_PREFIX_CHARS_MAX: usize = 50;
 /// Maximum number of tries when a concurrent request takes the retry's id.
 const TRIES_MAX: u32 = 3;
 const CONCURRENT_REACTIVATIONS_MAX: usize = 64;
-/// Maximum number of skipped jobs that one request puts back to waiting.
-const DEPENDENTS_MAX: usize = 1_000;
 
 /// The kind of a job's later run. The kind is part of the run's id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -99,21 +97,6 @@ pub fn parts(cluster: &Cluster, job: JobKey) -> impl DoubleEndedIterator<Item = 
     cluster.runs(job).filter(move |run| run.key == job || run.spec.is_resumed)
 }
 
-/// Puts jobs back to waiting if they were skipped because of `job`, which is now resumed.
-pub(crate) async fn revive(
-    api: &BatchApi,
-    principal: &Principal,
-    job: &JobRecord,
-    person: Option<&Person>,
-) -> RetryResponse {
-    let request = RetryRequest::default();
-    let mut retried = RetryResponse::default();
-    Retrier { api, principal, request: &request, person, is_same_job: true }
-        .revive_dependents(job, &mut retried)
-        .await;
-    retried
-}
-
 /// Retries tasks of a job. `person` is the user whose identity a worker has confirmed.
 pub async fn retry(
     api: &BatchApi,
@@ -154,36 +137,18 @@ pub async fn retry(
         is_same_job: may_change && request.id.is_none(),
     };
     let mut retried = retrier.run(&job, RetryScope::Requested(&request.which)).await?;
-    if retrier.is_same_job && retried.tasks > 0 && !request.dry_run {
+    if !retrier.is_same_job || retried.tasks == 0 {
+        return Ok(retried);
+    }
+
+    if request.dry_run {
+        retried.dependent_containers =
+            api.engine.read(|cluster| dependents::sent_containers(cluster, &job));
+    } else {
         retrier.revive_dependents(&job, &mut retried).await;
         retried.warnings.extend(stale_stages::warnings(&api.engine, &job, &request.which).await);
     }
     Ok(retried)
-}
-
-/// The snapshot of a skipped job with the folders that `newest` has too; `None` if that changes
-/// nothing. It keeps its time, so that its tasks still get the results that `.loteignore` names.
-fn with_newer_files(own: &Snapshot, newest: &Snapshot) -> Option<Snapshot> {
-    let user = |snapshot: &Snapshot| snapshot.person.as_ref().map(|person| person.user);
-    let is_same_folder = own.folder.path == newest.folder.path
-        && own.container == newest.container
-        && own.courier == newest.courier
-        && user(own) == user(newest);
-    if !is_same_folder || newest.taken <= own.taken {
-        return None;
-    }
-
-    let newer = |tree: &SentTree| {
-        newest.others.iter().find(|other| other.path == tree.path).unwrap_or(tree).clone()
-    };
-    let renewed = Snapshot {
-        folder: newest.folder.clone(),
-        others: own.others.iter().map(newer).collect(),
-        identity: newest.identity,
-        from_rounds: newest.from_rounds.clone(),
-        ..own.clone()
-    };
-    (renewed != *own).then_some(renewed)
 }
 
 /// The refusal to run tasks again that may still be writing on these silent machines.
@@ -263,7 +228,9 @@ impl Retrier<'_> {
         let mut request = self.request.clone();
         if let RetryScope::Skipped { .. } = scope {
             let snapshots = part.spec.snapshot.as_deref().zip(request.snapshot.take());
-            request.snapshot = snapshots.and_then(|(own, newest)| with_newer_files(own, &newest));
+            request.snapshot =
+                snapshots.and_then(|(own, newest)| dependents::with_newer_files(own, &newest));
+            request.files = request.dependent_files.remove(part.id.as_str());
         }
         let retrier = Retrier { request: &request, ..*self };
 
@@ -479,73 +446,5 @@ impl Retrier<'_> {
                 .await;
         }
         added
-    }
-
-    /// Puts the owner's jobs back to waiting if they were skipped because of `job`, directly or
-    /// indirectly. They get the files of its latest run, which the user may have repaired.
-    async fn revive_dependents(&self, job: &JobRecord, retried: &mut RetryResponse) {
-        let snapshot = self.api.engine.read(|cluster| {
-            cluster.runs(job.first_run()).next_back()?.spec.snapshot.as_deref().cloned()
-        });
-        let request = RetryRequest { user: self.request.user, snapshot, ..RetryRequest::default() };
-        let retrier = Retrier { request: &request, ..*self };
-
-        let mut queue = VecDeque::from([job.first_run()]);
-        let mut revived = BTreeSet::new();
-        let mut still_skipped = BTreeMap::new();
-        while let Some(other) = queue.pop_front() {
-            for (first, run) in self.skipped_dependents(job, other) {
-                let scope = RetryScope::Skipped { run: &run, cause: job };
-                let result = match revived.len() {
-                    _ if revived.contains(&first.key) => continue,
-                    DEPENDENTS_MAX => {
-                        Err(format!("One retry can requeue at most {DEPENDENTS_MAX} jobs."))
-                    }
-                    // Do not revive a job that was skipped while its submitter was still adding
-                    // tasks.
-                    _ if run.is_skipped()
-                        && run.spec.on_all_tasks_complete == AllTasksAction::NoAction =>
-                    {
-                        Err("Some of its tasks may be missing; submit it again.".to_owned())
-                    }
-                    _ => retrier.run(&first, scope).await.map_err(|error| match error.code {
-                        Code::JobDependencyFailed => {
-                            format!("It also depends on a job that has failed ({}).", error.detail)
-                        }
-                        _ => error.text(),
-                    }),
-                };
-
-                match result {
-                    Ok(RetryResponse { tasks: 0, warnings, .. }) => {
-                        retried.warnings.extend(warnings)
-                    }
-                    Ok(RetryResponse { warnings, .. }) => {
-                        retried.warnings.extend(warnings);
-                        still_skipped.remove(&first.id);
-                        revived.insert(first.key);
-                        queue.push_back(run.first_run());
-                        retried.waiting_again.push(first.id.to_string());
-                    }
-                    Err(reason) => drop(still_skipped.insert(first.id, reason)),
-                }
-            }
-        }
-
-        retried.still_skipped =
-            still_skipped.into_iter().map(|(id, reason)| (id.to_string(), reason)).collect();
-    }
-
-    /// Returns the first and the latest run of each skipped job that depends on `other` and has the
-    /// same owner as `job`.
-    fn skipped_dependents(&self, job: &JobRecord, other: JobKey) -> Vec<(JobRecord, JobRecord)> {
-        self.api.engine.read(|cluster| {
-            let runs = cluster.skipped_followers(other).into_iter();
-            let runs = runs.map(|run| (cluster.job(run.first_run()).unwrap_or(run), run));
-            let same_owner = runs.filter(|(first, _)| {
-                cluster.exact_owner(first.key) == cluster.exact_owner(job.key)
-            });
-            same_owner.map(|(first, run)| (first.clone(), run.clone())).collect()
-        })
     }
 }

@@ -24,7 +24,7 @@ pub fn unpack_archive(task: &TaskLayout) -> Result<(), FailureInfo> {
 fn extract(task: &TaskLayout) -> io::Result<()> {
     let working_dir = task.working();
     let mut archive_file = match File::open(working_dir.join(TREE_FILE)) {
-        // Nothing to unpack: the archive is missing if a retry has replaced all of its files.
+        // An older client leaves the archive out if a retry has replaced all of its files.
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         opened => opened?,
     };

@@ -13,7 +13,7 @@ use lote_client::jobs::{labels, python_calls, reference};
 use lote_client::reporting::hints;
 use lote_client::{Client, encode_segment};
 use lote_jobs::follow::progress::INTERRUPTED_EXIT_CODE;
-use lote_jobs::sent_files::origin_record::{CollectRecord, FileChanges};
+use lote_jobs::sent_files::origin_record::{CollectRecord, FileChanges, renew_dependent_files};
 use lote_jobs::submit::expansion::table_rows;
 use lote_jobs::submit::{ProgramRecord, warn_about_newer_script};
 use lote_jobs::{follow, local_programs, sent_files};
@@ -131,7 +131,8 @@ pub async fn main(arguments: &RetryArguments) -> anyhow::Result<ExitCode> {
         warn_about_newer_script(&client, name).await;
     }
     let has_changed_programs = local_programs::warn_if_changed(&client, name).await;
-    let request = RetryRequest { has_changed_programs, ..request };
+    let dependent_files = renew_dependent_files(&client, &plan.dependent_containers).await?;
+    let request = RetryRequest { has_changed_programs, dependent_files, ..request };
     let RetryResponse { job, tasks, waiting_again, .. } = if plan.parts.is_empty() {
         retry_with_changed_files(&client, request, &plan).await?
     } else {

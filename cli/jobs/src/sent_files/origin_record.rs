@@ -6,18 +6,21 @@
 
 use crate::sent_files::collect::collect_files;
 use crate::sent_files::{
-    FileSet, FileSource, FingerprintedFiles, SentFile, fingerprint_files, list_sent_files,
+    FileSet, FileSource, FingerprintedFiles, SentFile, fingerprint_files, is_private,
+    list_sent_files,
 };
 use anyhow::{Context, anyhow};
-use lote_api::job_control::retry::NewFiles;
+use lote_api::job_control::retry::{DependentFiles, NewFiles};
 use lote_client::batch_types::BatchJob;
 use lote_client::{Client, encode_segment, text_encoding};
 use lote_shared::clock;
+use lote_terminal::note;
+use lote_types::model::files::file::PRIVATE_FILES_PREFIX;
 use lote_types::spec::process::{INPUT_FILE as INPUT, SCRIPT_FILE as SCRIPT, SUMS_FILE, TREE_FILE};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use shell_words::quote;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder, Metadata};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
@@ -37,6 +40,9 @@ pub struct FileOrigins {
     since: u64,
     /// The local paths, keyed by the names that tasks see.
     files: BTreeMap<String, PathBuf>,
+    /// The names of those that other users could read.
+    #[serde(default)]
+    public_files: BTreeSet<String>,
 }
 
 impl FileOrigins {
@@ -53,10 +59,12 @@ impl FileOrigins {
             Some((name.clone(), path?))
         };
 
-        FileOrigins {
-            since: clock::wall().0,
-            files: files.by_name.iter().filter_map(local_path).collect(),
-        }
+        let since = clock::wall().0;
+        let files: BTreeMap<_, _> = files.by_name.iter().filter_map(local_path).collect();
+        let is_public = |path: &Path| fs::metadata(path).is_ok_and(|file| !is_private(&file));
+        let public_files = files.iter().filter(|(_, path)| is_public(path));
+        let public_files = public_files.map(|(name, _)| name.clone()).collect();
+        FileOrigins { since, files, public_files }
     }
 
     /// Saves the record for a job whose files are in `container`. A failure only loses the record,
@@ -74,6 +82,11 @@ impl FileOrigins {
         let path = self.files.get(name)?;
         let metadata = fs::metadata(path).ok().filter(Metadata::is_file)?;
         Some((path, metadata))
+    }
+
+    fn has_become_private(&self, name: &str) -> bool {
+        self.public_files.contains(name)
+            && self.local_file(name).is_some_and(|(_, metadata)| is_private(&metadata))
     }
 
     fn is_known_unchanged(&self, metadata: &Metadata, sent: &SentFile) -> bool {
@@ -274,23 +287,39 @@ impl FileChanges {
                 format_names(self.changed.keys())
             ));
         }
+        notes.extend(self.note_on_old_copies());
+        notes
+    }
+
+    fn note_on_old_copies(&self) -> Option<String> {
         if self.origin.is_none() {
             let note = "this machine does not know where the files of the job came from, so the \
                         retry uses the copies that were originally sent; submit the job again to \
                         use changed files";
-            notes.push(note.to_owned());
-        } else if !self.missing.is_empty() {
-            notes.push(format!(
+            return Some(note.to_owned());
+        }
+
+        (!self.missing.is_empty()).then(|| {
+            format!(
                 "these files no longer exist on this machine, so the retry uses the copies that \
                  were originally sent: {}",
                 format_names(self.missing.iter())
-            ));
-        }
-        notes
+            )
+        })
+    }
+
+    /// Whether the files have a private one that the user has not chosen to send.
+    fn has_private_file(&self) -> bool {
+        let has_become_private = |name: &String| {
+            self.origin.as_ref().is_some_and(|origin| origin.has_become_private(name))
+        };
+        self.container.starts_with(PRIVATE_FILES_PREFIX)
+            || self.changed.keys().any(has_become_private)
     }
 
     /// Creates a new container with the changed and the unchanged files.
     pub async fn send(&mut self, client: &Client) -> anyhow::Result<NewFiles> {
+        let replaces_private_files = self.has_private_file();
         let is_checked = self.uploaded.contains_key(SUMS_FILE);
         let content = |(name, blob): (&String, &SentFile)| {
             // Hash the local files, because other users of the account can change the copies in the
@@ -320,7 +349,7 @@ impl FileChanges {
                 .map(|(name, (content, _))| (name, content)),
         );
 
-        let mut files = FileSet::from(files);
+        let mut files = FileSet { replaces_private_files, ..FileSet::from(files) };
         let sums = is_checked.then(|| files.add_sums()).transpose();
         let sums = sums.map_err(|error| {
             anyhow!(
@@ -330,7 +359,9 @@ impl FileChanges {
         })?;
 
         in_tree.iter().for_each(|name| _ = files.by_name.remove(*name));
-        let tree = (!in_tree.is_empty()).then(|| (self.container.clone(), TREE_FILE.to_owned()));
+        // Even a tree whose files have all changed tells the worker which of them to keep private.
+        let has_tree = self.uploaded.values().any(|sent| matches!(sent, SentFile::InTree(_)));
+        let tree = has_tree.then(|| (self.container.clone(), TREE_FILE.to_owned()));
         Ok(NewFiles {
             container: files
                 .send(client, tree)
@@ -346,6 +377,28 @@ impl FileChanges {
             origin.remember(client, job, container);
         }
     }
+}
+
+/// Sends the changed files of the skipped jobs that a retry or resume is about to requeue, so that
+/// they do not process its results with the code from before the repair.
+pub async fn renew_dependent_files(
+    client: &Client,
+    containers: &DependentFiles<String>,
+) -> anyhow::Result<DependentFiles<NewFiles>> {
+    let mut renewed = DependentFiles::new();
+    for (run, container) in containers {
+        let context = || format!("could not update the files of the skipped job `{run}`");
+        let mut changes = FileChanges::find(client, run, container).await.with_context(context)?;
+        if let Some(message) = changes.note_on_old_copies() {
+            note!("for the skipped job `{run}`, {message}");
+        }
+        if !changes.is_empty() {
+            let names = format_names(changes.changed.keys());
+            note!("these files of the skipped job `{run}` have changed: {names}");
+            renewed.insert(run.clone(), changes.send(client).await.with_context(context)?);
+        }
+    }
+    Ok(renewed)
 }
 
 fn format_names<'a>(names: impl ExactSizeIterator<Item = &'a String>) -> String {

@@ -12,6 +12,7 @@ pub use program_record::ProgramRecord;
 
 use super::expansion::task_set::list_entries;
 use super::{JobDescription, TasksToSubmit};
+use crate::sent_files::origin_record::renew_dependent_files;
 use anyhow::{Context, ensure};
 use earlier_stages::EarlierStage;
 use lote_api::errors::Code;
@@ -102,8 +103,20 @@ impl ResumedJob {
         &self.resume.ids
     }
 
-    pub(super) fn apply(self, submission: &mut Submission) {
-        (submission.id, submission.resumes) = (self.run.id, Some(self.resume));
+    /// Makes the submission a run of this job, and sends the changed files of its skipped
+    /// dependents.
+    pub(super) async fn apply(
+        self,
+        client: &Client,
+        submission: &mut Submission,
+    ) -> anyhow::Result<()> {
+        if !submission.dry_run {
+            submission.dependent_files =
+                renew_dependent_files(client, &self.run.dependent_containers).await?;
+        }
+        submission.id = self.run.id;
+        submission.resumes = Some(self.resume);
+        Ok(())
     }
 }
 

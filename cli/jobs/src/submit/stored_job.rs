@@ -18,11 +18,12 @@ use super::{CreatedJob, JobDescription, SentRun, TasksToSubmit, make};
 use crate::follow::progress::StoredResume;
 use crate::follow::pruning::Pruning;
 use crate::follow::stored_files;
-use crate::sent_files::origin_record::FileOrigins;
+use crate::sent_files::origin_record::{FileOrigins, renew_dependent_files};
 use crate::snapshot::project::ComparedFiles;
 use anyhow::{Context, bail, ensure};
 use local_digest::LocalFiles;
 use locale::InheritedLocale;
+use lote_api::job_control::retry::DependentFiles;
 use lote_api::job_control::size_limits::LIST_TASKS_MAX;
 use lote_api::job_control::submission::{NextRun, Submission, warnings};
 use lote_api::stored_jobs::local_facts::LocalFacts;
@@ -132,6 +133,7 @@ pub(super) struct PendingJob {
     origin: FileOrigins,
     observed: Option<(StageObserver, CheckedStage)>,
     destination: SubmitDestination,
+    dependent_containers: DependentFiles<String>,
 }
 
 impl PendingJob {
@@ -144,13 +146,22 @@ impl PendingJob {
     ) -> anyhow::Result<PendingJob> {
         let earlier_remotes = stored.next_run.as_ref().and_then(|run| run.remotes.as_ref());
         let destination = SubmitDestination::for_job(client, job, earlier_remotes).await?;
+        let dependent_containers =
+            stored.next_run.iter().flat_map(|run| run.dependent_containers.clone()).collect();
+
         let LocalPlan { job: planned, origin, observed } =
             stored.plan(client, job, task_set, &destination).await?;
-        Ok(PendingJob { planned, origin, observed, destination })
+        Ok(PendingJob { planned, origin, observed, destination, dependent_containers })
     }
 
     pub async fn submit(self, client: &Client, job: &JobDescription) -> anyhow::Result<CreatedJob> {
-        let PendingJob { planned, origin, observed, destination } = self;
+        let PendingJob { mut planned, origin, observed, destination, dependent_containers } = self;
+        // A narrowed run requeues no other job.
+        if !planned.selected.stored.iter().any(|stored| stored.is_narrowed) {
+            planned.selected.dependent_files =
+                renew_dependent_files(client, &dependent_containers).await?;
+        }
+
         let run = SentRun::new(&planned.selected, origin);
         let stage =
             StageId { job: run.job.to_ascii_lowercase(), folder: planned.results().cloned() };

@@ -10,7 +10,8 @@ use crate::auth::rights::{Principal, ResourceRef, Right, is_allowed, refusal_mes
 use lote_core::state::Cluster;
 use lote_core::state::accounts::access_tokens::Rights;
 use lote_core::state::people::SHARE_PROPERTY;
-use lote_types::model::{AccountId, JobId, Owner, ScheduleId};
+use lote_types::model::files::file::PRIVATE_FILES_PREFIX;
+use lote_types::model::{AccountId, FILES_METADATA, JobId, Owner, ScheduleId};
 use lote_types::spec::JobSpec;
 
 /// The properties of a job or schedule that access checks use.
@@ -95,10 +96,25 @@ pub(crate) fn authorize_new_job(principal: &Principal, spec: &mut JobSpec) -> Re
         Some(spec.priority),
         spec.auto_pool.is_some(),
     )?;
+    check_sharing(spec)?;
     if let Principal::Person(person) = principal {
         spec.set_owner(Some(person));
     }
     Ok(())
+}
+
+/// Refuses a shared job that was sent a private file, which its readers would find on the nodes.
+pub(crate) fn check_sharing(job: &JobSpec) -> Result<(), Error> {
+    let mut sent = job.metadata.iter().filter(|item| item.name == FILES_METADATA);
+    let has_private_file = sent.any(|item| item.value.starts_with(PRIVATE_FILES_PREFIX));
+    if !has_private_file || !AccessProperties::of(job).is_shared {
+        return Ok(());
+    }
+
+    let reason = "The job was sent a private file, which other users could read if the job were \
+                  shared. Move that file out of the folder that is sent, and submit the job with \
+                  a new id.";
+    Err(Error::new(Code::OperationInvalidForCurrentState).because(reason))
 }
 
 /// Checks that the caller may give a schedule this job. The owner is stored in the job that is
@@ -109,6 +125,7 @@ pub fn keep_owner(
     job: &mut JobSpec,
 ) -> Result<(), Error> {
     check_job(principal, schedule, Some(job.priority), job.auto_pool.is_some())?;
+    check_sharing(job)?;
     job.set_owner(schedule.owner.as_ref());
     Ok(())
 }

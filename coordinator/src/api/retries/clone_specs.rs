@@ -86,6 +86,8 @@ impl<'a> SpecCopier<'a> {
             for item in spec.metadata.iter_mut().filter(|item| item.name == FILES_METADATA) {
                 item.value.clone_from(&files.container);
             }
+            access::check_sharing(&spec)?;
+
             // The digest covers the sent files. Only a client can compute the true one, so the next
             // resume runs these tasks again.
             if let Some(stored) = &mut spec.stored {

@@ -266,7 +266,9 @@ async fn find_matching(
             }
             RetryScope::All => true,
             RetryScope::Requested(_) => has_failed(task) || never_ran,
-            RetryScope::Skipped { run, .. } if never_ran => run.is_skipped() && task.job == run.key,
+            RetryScope::Skipped { run, .. } if never_ran => {
+                cluster.job(task.job).is_some_and(|own| is_skipped_with(own, run))
+            }
             RetryScope::Skipped { run, .. } => {
                 // Leave out a task whose matching task in a dependency is still failed: the
                 // dependent task would be skipped again at once.
@@ -307,6 +309,16 @@ async fn find_matching(
     scan.await;
 
     tasks
+}
+
+/// Whether `run` was skipped for the same dependencies as `latest`, the last run of its job. Its
+/// tasks can then wait for those of `latest`.
+fn is_skipped_with(run: &JobRecord, latest: &JobRecord) -> bool {
+    let unmet = |run: &JobRecord| -> Vec<_> {
+        let dependencies = run.spec.start.iter().flat_map(|start| start.unmet());
+        dependencies.map(|it| (it.found, it.task.clone(), it.until)).collect()
+    };
+    run.is_skipped() && latest.is_skipped() && unmet(run) == unmet(latest)
 }
 
 fn group_into_units(tasks: &[TaskToRetry]) -> Vec<CopyUnit> {

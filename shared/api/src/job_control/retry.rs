@@ -7,7 +7,11 @@ use lote_types::spec::folder_snapshot::Snapshot;
 use lote_types::spec::process::FileSums;
 use lote_types::spec::table_row::TableVersion;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The sent files of the jobs that were skipped because of a job, by the ids of the runs that
+/// submitted them.
+pub type DependentFiles<T> = BTreeMap<String, T>;
 
 /// Asks for tasks of a job to run again; posted to `/lote/jobs/{job}/retry`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,6 +30,9 @@ pub struct RetryRequest {
     pub id: Option<String>,
     /// Files that have changed since the first run.
     pub files: Option<NewFiles>,
+    /// Those of [`RetryResponse::dependent_containers`] that have changed.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub dependent_files: DependentFiles<NewFiles>,
     /// Whether a local program of a stored job has changed since the submission. The retry's
     /// results are then not current.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -94,6 +101,9 @@ pub struct RetryResponse {
     /// Those of [`RetryRequest::lost_machines`] on which the tasks may have left a copy.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub silent_machines: BTreeSet<String>,
+    /// In a dry run, the files of the jobs that the retry would requeue.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub dependent_containers: DependentFiles<String>,
     /// The jobs that were skipped because this job failed, and that wait for it again.
     pub waiting_again: Vec<String>,
     /// The dependent jobs that stay skipped, each with the reason.

@@ -71,6 +71,7 @@ impl UnschedulableOption {
             id: _,
             has_output_per_entry: _,
             has_files_per_entry: _,
+            dependent_files: _,
             // Each job of the schedule gets these.
             name: _,
             pool: _,

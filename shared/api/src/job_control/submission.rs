@@ -2,6 +2,7 @@
 
 pub mod warnings;
 
+use crate::job_control::retry::{DependentFiles, NewFiles};
 use crate::routes;
 use lote_types::model::files::result_stamp::Digest;
 use lote_types::model::{
@@ -61,6 +62,9 @@ pub struct Submission {
     /// Adds the tasks to an earlier job. `id` must then be the id from [`NextRun`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub resumes: Option<ResumeTarget>,
+    /// Those of [`NextRun::dependent_containers`] that have changed.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub dependent_files: DependentFiles<NewFiles>,
 
     /// The container image in which the tasks run.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -145,6 +149,9 @@ pub struct NextRun {
     /// The runs in which a task has succeeded, the oldest first. Empty for a stored job.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub successes: Vec<SuccessfulRun>,
+    /// The files of the jobs that the run would requeue.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub dependent_containers: DependentFiles<String>,
 }
 
 /// Where and when a run of a job made results that a resume may keep.

@@ -18,12 +18,14 @@ use lote_types::parse::sweep_templates::SweepTemplates;
 use std::collections::BTreeSet;
 use std::path::Path;
 
-/// With one of these words in a script, a `>` may not run in each task, may lead to another folder,
-/// or may be meant to leave no content.
-const DOUBTFUL_WORDS: [&str; 14] = [
-    "if", "case", "while", "until", "test", "[", "[[", "||", "exit", "pushd", "flock", ":", "true",
-    "#",
-];
+/// After one of these words, a `>` may not run in each task, may lead to another folder, or may be
+/// guarded by a lock.
+const CONDITIONAL_WORDS: [&str; 13] =
+    ["if", "case", "test", "[", "[[", "||", "exit", "pushd", "#", "until", "!", "-C", "noclobber"];
+/// Without a value or a variable, these commands only mark that something has happened.
+const MARKER_COMMANDS: [&str; 5] = [":", "true", "echo", "printf", "date"];
+/// What a pool with `--private-tmp` gives each task for itself.
+const PRIVATE_FOLDERS: [&str; 2] = ["/tmp", "/dev/shm"];
 
 #[derive(Debug, Default)]
 pub struct SweepFindings {
@@ -88,23 +90,26 @@ pub fn check_without_list(
 
         let script = find_shell_script(&templates.command).unwrap_or_default();
         let files = replaced_files(job, script).into_iter().filter(|path| !path.contains("{}"));
-        let redirections = files
-            .map(|path| SharedRedirection { is_certain: always_replaces(script, &path), path });
+        let redirections = files.map(|path| SharedRedirection {
+            is_certain: always_collides(job, script, &path),
+            path,
+        });
         shared = redirections.min_by_key(|redirection| !redirection.is_certain);
     }
     Ok(SweepFindings::new(job, warnings, shared))
 }
 
 /// Refuses the [`SweepFindings::overwritten_file`] of tasks that all run in the real `folder`.
-pub fn refuse_overwriting(path: &str, folder: &Path) -> anyhow::Result<()> {
-    // A path elsewhere, as in `/tmp`, may be another file for each task.
+pub fn refuse_overwriting(path: &str, folder: &Path, has_private_tmp: bool) -> anyhow::Result<()> {
     let file = folder.join(path);
-    if !file.starts_with(folder) || file.metadata().is_ok_and(|metadata| !metadata.is_file()) {
+    let is_per_task = has_private_tmp && PRIVATE_FOLDERS.iter().any(|top| file.starts_with(top));
+    if is_per_task || file.metadata().is_ok_and(|metadata| !metadata.is_file()) {
         return Ok(());
     }
     bail!(
         "several tasks would replace `{path}` with `>`, and overwrite each other's output; give \
-         each task its own file, for example with `{{#}}` in its name, or append with `>>`"
+         each task its own file, for example with `{{#}}` in its name. To collect all \
+         output in one file, append with `>>`"
     )
 }
 
@@ -197,8 +202,8 @@ fn find_shared_redirection(job: &JobDescription, sweep: &Sweep) -> Option<Shared
         let files_of = |line: &str| BTreeSet::from_iter(replaced_files(job, line));
         let path = find_duplicate(lines().flat_map(|line| files_of(&line)))?;
 
-        let writers =
-            lines().filter(|line| files_of(line).contains(&path) && always_replaces(line, &path));
+        let writers = lines()
+            .filter(|line| files_of(line).contains(&path) && always_collides(job, line, &path));
         let is_certain = BTreeSet::from_iter(writers).len() > 1;
         return Some(SharedRedirection { path, is_certain });
     }
@@ -213,18 +218,63 @@ fn find_shared_redirection(job: &JobDescription, sweep: &Sweep) -> Option<Shared
         // A repeated input may well write the same output again.
         let writers = rows().filter(|row| path_of(*row) == path).map(|(_, values)| values);
         let is_certain =
-            always_replaces(script, &template) && BTreeSet::from_iter(writers).len() > 1;
+            always_collides(job, script, &template) && BTreeSet::from_iter(writers).len() > 1;
         Some(SharedRedirection { path, is_certain })
     });
     redirections.min_by_key(|redirection| !redirection.is_certain)
 }
 
-/// Whether each run of the script replaces this file, and leaves its output there.
-fn always_replaces(script: &str, path: &str) -> bool {
-    let words = || script.split([' ', '\t', ';', '&', '(', ')', '\n']);
-    let mentions = words().flat_map(|word| word.split(['<', '>', '|', '=']));
-    let is_used_again = mentions.filter(|word| word.trim_matches(['"', '\'']) == path).count() > 1;
-    !is_used_again && !script.contains("<<") && !words().any(|word| DOUBTFUL_WORDS.contains(&word))
+/// Whether two tasks that both run the script spoil each other's content of this file.
+fn always_collides(job: &JobDescription, script: &str, path: &str) -> bool {
+    match find_file_use(script, path) {
+        FileUse::Output => true,
+        FileUse::Temporary => job.settings.max_parallel != Some(1),
+        FileUse::Unknown => false,
+    }
+}
+
+/// What each run of a script does with a file that its `>` names.
+#[derive(Debug, PartialEq, Eq)]
+enum FileUse {
+    /// It leaves its output there.
+    Output,
+    /// Further commands follow, which may use the file.
+    Temporary,
+    Unknown,
+}
+
+fn find_file_use(script: &str, path: &str) -> FileUse {
+    let splits = script.match_indices('>').map(|(at, _)| (&script[..at], &script[at + 1..]));
+    let mut redirections = splits.filter(|(_, after)| {
+        let target = after.trim_start().split([' ', '\t', ';', '&', '|', ')', '>', '\n']).next();
+        target.is_some_and(|target| target.trim_matches(['"', '\'']) == path)
+    });
+    let Some((before, after)) = redirections.next() else { return FileUse::Unknown };
+
+    // A guard that fails its task lets all successful tasks through.
+    let statements = before.split([';', '\n']).filter(|text| !text.ends_with("|| exit 1"));
+    let is_conditional = statements.flat_map(words).any(|word| CONDITIONAL_WORDS.contains(&word));
+    let has_lock = words(script).any(|word| word == "flock");
+    if is_conditional || has_lock || before.contains("<<") || ends_with_marker(before) {
+        return FileUse::Unknown;
+    }
+
+    let after = after.trim_end_matches([' ', ';', '\n']);
+    let has_later_command = after.contains([';', '\n']) || after.contains("&&");
+    if has_later_command { FileUse::Temporary } else { FileUse::Output }
+}
+
+fn words(script: &str) -> impl Iterator<Item = &str> {
+    script.split([' ', '\t', ';', '&', '(', ')', '\n']).filter(|word| !word.is_empty())
+}
+
+/// Whether the last command of this text, which a `>` follows, prints nothing about its task.
+fn ends_with_marker(text: &str) -> bool {
+    // The `&` of `&>` ends no command.
+    let mut commands = text.strip_suffix('&').unwrap_or(text).rsplit([';', '&', '\n']);
+    let command = commands.next().unwrap_or_default();
+    !command.contains(['{', '$', '`', '|'])
+        && words(command).next().is_none_or(|program| MARKER_COMMANDS.contains(&program))
 }
 
 /// `--each FILE` does not append its lines to the command.
@@ -285,24 +335,34 @@ mod tests {
     #[test]
     fn only_an_unconditional_redirection_certainly_replaces_a_file() {
         for (script, expected) in [
-            ("echo {} >all", true),
-            ("fit {} && report {} > all", true),
-            ("[ {} = 1 ] && head -1 in >all", false),
-            ("fit {} || echo {} >all", false),
-            ("fit {} >all; mv all {}.out", false),
-            ("fit {}; : >all", false),
-            ("exec 9>all; flock 9; fit {}", false),
+            ("echo {} >all", FileUse::Output),
+            ("fit {} && report {} > all", FileUse::Output),
+            ("fit {} >all 2>&1 || exit 1", FileUse::Output),
+            ("fit {} &>all", FileUse::Output),
+            ("while read x; do fit $x; done <{} >all", FileUse::Output),
+            ("fit {} >all; mv all {}.out", FileUse::Temporary),
+            ("sort {} >'all' && uniq all >{}.out", FileUse::Temporary),
+            ("cat {} >all; ./fit", FileUse::Temporary),
+            ("test -s {} || exit 1; cat {} >all", FileUse::Output),
+            ("test -s {} || exit 0; cat {} >all", FileUse::Unknown),
+            ("fit {}; echo ok >all", FileUse::Unknown),
+            ("until mkdir lock; do :; done; fit {} >all; rmdir lock", FileUse::Unknown),
+            ("[ {} = 1 ] && head -1 in >all", FileUse::Unknown),
+            ("fit {} || echo {} >all", FileUse::Unknown),
+            ("fit {}; : >all", FileUse::Unknown),
+            ("fit {} && >all", FileUse::Unknown),
+            ("exec 9>all; flock 9; fit {}", FileUse::Unknown),
         ] {
-            assert_eq!(always_replaces(script, "all"), expected, "{script}");
+            assert_eq!(find_file_use(script, "all"), expected, "{script}");
         }
     }
 
     #[test]
-    fn only_a_regular_file_of_the_folder_is_refused() {
-        let folder = tempfile::tempdir().unwrap();
-        std::os::unix::fs::symlink("/dev/null", folder.path().join("sink")).unwrap();
-        let are_refused = ["all", "sink", "/elsewhere/all"]
-            .map(|path| refuse_overwriting(path, folder.path()).is_err());
-        assert_eq!(are_refused, [true, false, false]);
+    fn only_a_regular_file_that_the_tasks_share_is_refused() {
+        let is_refused = |path, has_private_tmp| {
+            refuse_overwriting(path, Path::new("/no/such/folder"), has_private_tmp).is_err()
+        };
+        assert!(is_refused("all", true) && is_refused("/tmp/no/such/file", false));
+        assert!(!is_refused("/dev/null", false) && !is_refused("/tmp/no/such/file", true));
     }
 }

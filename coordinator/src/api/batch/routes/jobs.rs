@@ -5,7 +5,7 @@ use super::{
     partial_page_response, partial_resource_response, resource_response,
 };
 use crate::actors::job_retention::{Uploads, uploaded_container};
-use crate::api::batch::access::{AccessProperties, authorize_new_job, check_job};
+use crate::api::batch::access::{AccessProperties, authorize_new_job, check_job, check_sharing};
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::http_response::BatchResponse;
 use crate::api::batch::json_writer::{ObjectWriter, Select};
@@ -192,6 +192,11 @@ async fn apply_patch(call: &BatchCall<'_>, patch: JobPatch) -> Result<BatchRespo
     }
 
     let job = job_id_in_path(call)?;
+    call.api.engine.read(|cluster| {
+        let record = cluster.job_by_id(call.account, &job);
+        record.map_or(Ok(()), |record| check_sharing(&record.spec.patched(&patch)))
+    })?;
+
     let condition = call.condition()?;
     let patch = Box::new(patch);
     let outcome = call.propose(Action::JobPatch { job, condition, patch }).await?;

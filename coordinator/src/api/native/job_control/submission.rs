@@ -137,6 +137,8 @@ async fn submit_over(
             .transpose()
     })?;
     if let Some(job) = &resumed {
+        // The run is shared if the job is.
+        batch::access::check_sharing(&specs.job)?;
         resume::check_silent_machines(&api.engine, job, submission).await?;
     }
 
@@ -268,7 +270,9 @@ async fn finish(
     let mut warnings = Vec::from_iter(warning.map(str::to_owned));
     let Some(job) = resumed else { return warnings };
     if !submission.stored.as_ref().is_some_and(|stored| stored.is_narrowed) {
-        warnings.extend(retries::revive(api, principal, &job, person).await.notes());
+        let files = &submission.dependent_files;
+        let revived = retries::dependents::revive(api, principal, &job, person, files).await;
+        warnings.extend(revived.notes());
     }
     if let Err(error) = old_runs::trim(&api.engine, &job).await {
         warnings.push(format!("the job's oldest run was not deleted. {}", error.text()));

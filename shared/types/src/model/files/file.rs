@@ -7,6 +7,9 @@ use serde::{Deserialize, Serialize};
 /// Name prefix of the containers that hold files sent with a job. Such a container is deleted with
 /// the last job that names it.
 pub const FILES_PREFIX: &str = "lote-files-";
+/// The same, if one of the files is private, so that no job with them may be shared. The name says
+/// so because it is all that retries, copies and schedules pass on.
+pub const PRIVATE_FILES_PREFIX: &str = "lote-files-private-";
 
 /// Maximum number of copies that an account may request.
 pub const COPIES_MAX: u8 = 9;
