@@ -9,16 +9,13 @@ use lote_types::protocol::host::{
     Greeting, HelloResponse, HostMessage, LeaderMessage, SessionFrame,
 };
 use lote_types::protocol::{content_transfer, coordinator_health, files, members, storage, swarm};
-use lote_types::stored_formats::host as released;
 use serde::{Serialize, de::DeserializeOwned};
 
-const READERS: [fn(&[u8]); 16] = [
+const READERS: [fn(&[u8]); 14] = [
     message::<Greeting>,
     message::<HelloResponse>,
     message::<SessionFrame<LeaderMessage>>,
     message::<SessionFrame<HostMessage>>,
-    message::<SessionFrame<released::LeaderMessage>>,
-    message::<SessionFrame<released::HostMessage>>,
     message::<content_transfer::DataRequest>,
     message::<content_transfer::DataResponse>,
     message::<files::NodeFileRequest>,
