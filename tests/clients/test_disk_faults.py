@@ -157,7 +157,7 @@ def test_a_users_package_does_not_close_the_machine(small_disk, tmp_path):
     with (small_disk.home / "filler").open("w") as filler:
         os.posix_fallocate(filler.fileno(), 0, shutil.disk_usage(small_disk.home).free - (60 << 20))
     assert job.succeeded(job.run("/bin/echo next", timeout=90)) == "next\n"
-    assert not installed.exists()
+    wait_for("the removal of the package", lambda: not installed.exists())
 
 
 def test_a_full_disk_is_named_and_can_be_emptied(small_disk, gate):

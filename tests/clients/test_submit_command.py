@@ -204,16 +204,16 @@ def test_skipped_jobs_get_the_repaired_copies_of_their_files(lote, tmp_path, rep
 def test_a_retry_requeues_all_parts_of_a_skipped_job_but_no_stored_job_with_old_files(lote, tmp_path):
     (tmp_path / "rate").write_text("bad\n")
     submit = ["submit", "-n", "--file", "rate", "--resume", "--id"]
-    lote(*submit, "first", "--hold", "--", "grep", "good", "rate")
+    lote(*submit, "source", "--hold", "--", "grep", "good", "rate")
     for numbers in ("1", "1-2"):
-        lote(*submit, "parts", "--after", "first", "--array", numbers, "--", "cat", "rate")
+        lote(*submit, "parts", "--after", "source", "--array", numbers, "--", "cat", "rate")
     stored = ["--store", "out", "--store-in", "lote:skipped", "--", "cp", "rate", "out"]
-    lote("submit", "-n", "--file", "rate", "--id", "stage", "--after", "first", *stored)
-    lote("job", "release", "first")
+    lote("submit", "-n", "--file", "rate", "--id", "stage", "--after", "source", *stored)
+    lote("job", "release", "source")
     assert lote("wait", "parts")[0] == lote("wait", "stage")[0] == 1
 
     (tmp_path / "rate").write_text("good\n")
-    said = lote("retry", "first")[2]
+    said = lote("retry", "source")[2]
     assert "is still skipped. Its files have changed, so submit it again with --resume" in said, said
     assert lote("wait", "parts")[0] == 0
     assert [lote("logs", "parts", task)[1] for task in "12"] == ["good\n"] * 2

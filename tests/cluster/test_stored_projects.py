@@ -135,10 +135,13 @@ def test_code_outside_a_project_is_sent(person):
 
 def test_a_merge_warns_about_project_files_among_its_inputs(person):
     person("mkdir counts; touch merge.sh old.n counts/old.n; lote storage cp ./old.n lote:parts/new.n")
-    merge = "lote submit --dry-run --with . --input {}lote:parts/ sh merge.sh"
+    merge = "lote submit --dry-run --no-observe --with . --input {}lote:parts/ sh merge.sh"
     assert "warning" not in person(merge.format(""))
     assert "of `lote:parts/`: counts/old.n;" in person(merge.format("counts="))
     assert "warning" not in person(merge.format("inputs="))
+
+    observed = "lote make listed --with . --input counts=lote:parts/ --store all 'grep -rc x counts >all || true'"
+    assert "took the project's file `counts/old.n` for an input" in person(f"! {observed}")
 
 
 def test_a_project_stays_private_and_outlives_its_worker(lab, person, gate):
