@@ -217,7 +217,7 @@ def test_a_retry_requeues_all_parts_of_a_skipped_job_but_no_stored_job_with_old_
     assert "is still skipped. Its files have changed, so submit it again with --resume" in said, said
     assert lote("wait", "parts")[0] == 0
     assert [lote("logs", "parts", task)[1] for task in "12"] == ["good\n"] * 2
-    assert lote(*submit, "stage", "--after", "first", "--wait", *stored)[0] == 0
+    assert lote(*submit, "stage", "--after", "source", "--wait", *stored)[0] == 0
     assert lote("wait", "stage")[0] == 0
 
 
