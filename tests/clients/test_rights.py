@@ -180,6 +180,22 @@ def test_a_job_with_a_private_file_cannot_be_shared_later(shared):
         assert "sent a private file" in anna(*submit, "public", "--file", "p", "--", "ls")[2]
 
 
+def test_a_schedule_with_a_private_file_cannot_share_its_jobs_later(shared):
+    _, anna, _ = shared
+    (anna.folder / "p").mkdir()
+    (anna.folder / "p/code").touch(0o644)
+    (anna.folder / "p/.env").touch(0o600)
+    code, _, said = anna("schedule", "create", "weekly", "--every", "7d", "--pool", "p", "--file", "p", "--", "true")
+    assert code == 0, said
+
+    job = anna.send("GET", "/jobschedules/weekly").json()["jobSpecification"]
+    anna.send("PATCH", "/jobschedules/weekly", {"jobSpecification": job}).expect(200)
+    with promise(RIGHTS_ARE_KEPT):
+        answer = anna.send("PATCH", "/jobschedules/weekly", {"jobSpecification": job | {"share": True}})
+        assert "sent a private file" in str(answer.expect(409).json())
+    anna.send("DELETE", "/jobschedules/weekly").expect(202)
+
+
 def test_a_retry_sends_no_file_that_has_become_private_to_a_shared_job(shared):
     _, anna, _ = shared
     (anna.folder / "p").mkdir()

@@ -192,10 +192,12 @@ async fn apply_patch(call: &BatchCall<'_>, patch: JobPatch) -> Result<BatchRespo
     }
 
     let job = job_id_in_path(call)?;
-    call.api.engine.read(|cluster| {
+    // The read catches up first, so that a coordinator which lags does not miss a new job.
+    call.read(|cluster| {
         let record = cluster.job_by_id(call.account, &job);
         record.map_or(Ok(()), |record| check_sharing(&record.spec.patched(&patch)))
-    })?;
+    })
+    .await??;
 
     let condition = call.condition()?;
     let patch = Box::new(patch);
