@@ -164,6 +164,25 @@ def test_tasks_may_not_overwrite_one_file_of_a_real_folder(lote, tmp_path, input
     assert sorted(files_in(tmp_path)) == ["all", "all1", "all2"]
 
 
+@pytest.mark.parametrize("inputs", [[":::", "1", "2"], ["--array", "1-2"]])
+def test_an_overwritten_file_is_found_behind_a_variable_or_a_fixed_folder(lote, tmp_path, inputs):
+    (tmp_path / "out").mkdir()
+    # A task that submits a sweep has its own values of these two variables of Lote.
+    variables = {"RESULTS": "out", "HOME": str(tmp_path), "LOTE_ARRAY_INDEX": "7", "LOTE_ENTRY": "7"}
+
+    def submit(line: str, *options: str):
+        return lote("submit", "--wait", "--export-all", *options, "--shell", line, *inputs, env=variables)
+
+    for line in ("echo {} >|out/all", 'echo {} >"$RESULTS"/all', "echo {} >$HOME/all", "cd out && echo {} >all"):
+        code, _, said = submit(line)
+        assert code == 1 and "several tasks would replace" in said, (line, said)
+
+    assert submit("RESULTS=out/a{}; echo {} >$RESULTS")[0] == 0
+    assert submit("echo {} >$RESULTS", "--env", "RESULTS=out/b{}")[0] == 0
+    assert submit("echo {} >$RESULTS/c$LOTE_ARRAY_INDEX$LOTE_ENTRY")[0] == 0
+    assert sorted(files_in(tmp_path / "out")) == ["a1", "a2", "b1", "b2", "c1", "c2"]
+
+
 @pytest.mark.parametrize("count", [2, 101])
 def test_an_array_of_any_size_fills_and_escapes_placeholders(lote, count):
     command = ["sh", "-c", 'echo "$SEED" {1} {{}} {{3}}']

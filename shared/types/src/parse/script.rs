@@ -98,8 +98,10 @@ impl<'a> ShellLine<'a> {
             .filter(|(_, token)| token.is_operator(">") && token.depth == 0)
         {
             let appends = self.0[..index].last().is_some_and(|before| before.is_operator(">"));
-            let rest = self.0[index + 1..].iter().skip_while(|token| token.is_operator(" "));
-            let word: String = rest
+            // `>|` replaces the file even if the shell's `noclobber` is set.
+            let word: String = self.0[index + 1..]
+                .iter()
+                .skip_while(|token| token.is_operator("| "))
                 .take_while(|token| !token.is_operator(" \t\n;&|<>()"))
                 .map(|token| token.text)
                 .collect();
@@ -344,8 +346,8 @@ mod tests {
 
     #[test]
     fn redirections_and_documents_are_found() {
-        let line = ShellLine::parse("grep '>' {} >'a b' 2>&1 >>log; x 2> {/.}.err >$OUT");
-        assert_eq!(line.replaced_files(), ["a b", "{/.}.err"]);
+        let line = ShellLine::parse("grep '>' {} >'a b' 2>&1 >>log; x 2> {/.}.err >$OUT >| c");
+        assert_eq!(line.replaced_files(), ["a b", "{/.}.err", "c"]);
 
         for (line, expected) in
             [("cat <<E\n{}\nE", true), ("cat <<E >{}\nE", false), ("cat <<<a\nx {}", false)]

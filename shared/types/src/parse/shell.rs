@@ -133,6 +133,23 @@ pub fn needs_shell(command: &str) -> bool {
     false
 }
 
+/// Replaces `$NAME` and `${NAME}`, regardless of quotes. Variables without a value stay.
+pub fn expand_variables<'a>(line: &str, value_of: impl Fn(&str) -> Option<&'a str>) -> String {
+    let mut pieces = line.split('$');
+    let mut expanded = pieces.next().unwrap_or_default().to_owned();
+
+    for piece in pieces {
+        let name_end = piece.find(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
+        let braced = piece.strip_prefix('{').and_then(|inner| inner.split_once('}'));
+        let (name, rest) = braced.unwrap_or(piece.split_at(name_end.unwrap_or(piece.len())));
+        match value_of(name) {
+            Some(value) => expanded.extend([value, rest]),
+            None => expanded.extend(["$", piece]),
+        }
+    }
+    expanded
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -2,6 +2,7 @@
 //! that none of them names.
 
 use super::local_digest::split_words;
+use lote_types::parse::shell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
@@ -18,9 +19,12 @@ pub(super) fn find(code: &[String], variables: &BTreeMap<String, String>) -> BTr
     let lines = code.iter().flat_map(|text| text.lines());
     let mut read = BTreeSet::new();
     let mut written = BTreeSet::new();
+    // The task's shell sets `PWD`.
+    let value_of = |name: &str| variables.get(name).filter(|_| name != "PWD").map(String::as_str);
 
     for line in lines.filter(|line| !line.trim_start().starts_with('#')) {
-        let line = expand_variables(line, variables).replace('>', &format!(" {REDIRECTION_MARK} "));
+        let line =
+            shell::expand_variables(line, value_of).replace('>', &format!(" {REDIRECTION_MARK} "));
         let mut is_target = false;
         for word in split_words(&line) {
             let words = if is_target { &mut written } else { &mut read };
@@ -46,24 +50,6 @@ fn fixed_part(path: &str) -> &str {
         Some((start, _)) => start.rsplit_once('/').map_or("", |(folder, _)| folder),
         None => path,
     }
-}
-
-/// Replaces `$NAME` and `${NAME}`. Unknown variables stay, and so does `PWD`, which the task's
-/// shell sets.
-fn expand_variables(line: &str, variables: &BTreeMap<String, String>) -> String {
-    let mut pieces = line.split('$');
-    let mut expanded = pieces.next().unwrap_or_default().to_owned();
-
-    for piece in pieces {
-        let name_end = piece.find(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
-        let braced = piece.strip_prefix('{').and_then(|inner| inner.split_once('}'));
-        let (name, rest) = braced.unwrap_or(piece.split_at(name_end.unwrap_or(piece.len())));
-        match variables.get(name) {
-            Some(value) if name != "PWD" => expanded.extend([value.as_str(), rest]),
-            _ => expanded.extend(["$", piece]),
-        }
-    }
-    expanded
 }
 
 #[cfg(test)]
