@@ -221,6 +221,36 @@ def test_a_retry_requeues_all_parts_of_a_skipped_job_but_no_stored_job_with_old_
     assert lote("wait", "stage")[0] == 0
 
 
+def test_a_skipped_job_is_not_requeued_with_the_old_copy_of_a_local_input(lote, tmp_path):
+    (tmp_path / "rate").write_text("old\n")
+    stage = ["--id", "reader", "--input", "./rate", "--store", "out", "--store-in", "lote:read", "cp", "rate", "out"]
+    lote("submit", "-n", "--id", "blocker", "--hold", "--", "false")
+    lote("submit", "-n", "--after", "blocker", *stage)
+    lote("job", "release", "blocker")
+    assert lote("wait", "reader")[0] == 1
+
+    (tmp_path / "rate").write_text("new\n")
+    said = lote("retry", "blocker", "--wait", cwd="/")[2]
+    assert "is still skipped. Its files have changed" in said and str(tmp_path / "rate") in said, said
+
+    # Only the content counts.
+    (tmp_path / "rate").write_text("old\n")
+    assert "had been skipped, and is waiting again" in lote("retry", "blocker", cwd="/")[2]
+
+
+def test_a_retry_is_refused_after_a_local_input_has_changed(lote, tmp_path):
+    (tmp_path / "in").mkdir()
+    (tmp_path / "in/rate").write_text("poor\n")
+    make = ["make", "graded", "--each", "in/", "--store", "out", "--store-in", "./made", "grep good {} >out"]
+    assert lote(*make)[0] == 1
+    assert lote("retry", "graded")[0] == 0 and lote("wait", "graded")[0] == 1
+
+    (tmp_path / "in/rate").write_text("good\n")
+    code, _, said = lote("retry", "graded", cwd="/")
+    assert code == 1 and "in/rate has changed" in said and "`lote make`" in said, said
+    assert lote(*make)[0] == 0 and (tmp_path / "made/out").read_text() == "good\n"
+
+
 def test_files_travel_once_and_go_with_their_last_job(own, lote, tmp_path):
     from blobs import Blobs
 

@@ -19,6 +19,8 @@ pub mod send;
 pub mod shell;
 mod stored_job;
 
+pub use local_inputs::find_changed_input;
+
 use self::checks::{common_inputs, dry_run, sweep_checks};
 use self::expansion::lists;
 pub use self::options::availability::SubmittingCommand;

@@ -20,9 +20,10 @@ use super::native::job_control::change_resources;
 use super::native::job_control::submission;
 use super::native::job_control::submission::{JobWriter, remotes};
 use crate::auth::rights::{Principal, ResourceRef, Right};
+use crate::stored_jobs::private_containers::mirror_of;
 use clone_specs::SpecCopier;
 use futures::{StreamExt, stream};
-use lote_api::job_control::retry::{RetryRequest, RetryResponse};
+use lote_api::job_control::retry::{DependentChange, RetryRequest, RetryResponse};
 use lote_core::state::command::{FirstTasks, JobWithTasks};
 use lote_core::state::{Action, Cluster, JobRecord, Precondition, RETRIES_MAX};
 use lote_types::model::{AllTasksAction, JobId, JobKey, Person, Span};
@@ -137,13 +138,18 @@ pub async fn retry(
         is_same_job: may_change && request.id.is_none(),
     };
     let mut retried = retrier.run(&job, RetryScope::Requested(&request.which)).await?;
+    if request.dry_run {
+        retried.inputs_container = api.engine.read(|cluster| {
+            parts(cluster, job.key).find_map(|part| mirror_of(&part.spec)).map(str::to_owned)
+        });
+    }
     if !retrier.is_same_job || retried.tasks == 0 {
         return Ok(retried);
     }
 
     if request.dry_run {
         retried.dependent_containers =
-            api.engine.read(|cluster| dependents::sent_containers(cluster, &job));
+            api.engine.read(|cluster| dependents::copied_files(cluster, &job));
     } else {
         retrier.revive_dependents(&job, &mut retried).await;
         retried.warnings.extend(stale_stages::warnings(&api.engine, &job, &request.which).await);
@@ -230,7 +236,10 @@ impl Retrier<'_> {
             let snapshots = part.spec.snapshot.as_deref().zip(request.snapshot.take());
             request.snapshot =
                 snapshots.and_then(|(own, newest)| dependents::with_newer_files(own, &newest));
-            request.files = request.dependent_files.remove(part.id.as_str());
+            request.files = match request.dependent_files.remove(part.id.as_str()) {
+                Some(DependentChange::Sent(files)) => Some(files),
+                Some(DependentChange::Inputs) | None => None,
+            };
         }
         let retrier = Retrier { request: &request, ..*self };
 

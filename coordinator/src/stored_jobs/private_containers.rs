@@ -4,6 +4,8 @@
 
 use lote_types::model::Owner;
 use lote_types::model::files::result_stamp::Digest;
+use lote_types::spec::JobSpec;
+use lote_types::spec::stored_job::InputPath;
 
 /// How much of the job's id a name repeats, for the people who list containers.
 const READABLE_CHARACTERS_MAX: usize = 24;
@@ -36,4 +38,12 @@ impl PrivateContainer {
             words.filter(|word| !word.is_empty()).flat_map(|word| [word, "-"]).collect();
         format!("{}{readable}{}", self.prefix(), Digest::of([job, owner]))
     }
+}
+
+/// The container with the copies of a job's local inputs, if it has any.
+pub(crate) fn mirror_of(job: &JobSpec) -> Option<&str> {
+    let stored = job.stored.as_ref()?;
+    let paths = stored.each.iter().chain(&stored.inputs);
+    let mut containers = paths.map(|path| InputPath::parse(path).container);
+    containers.find(|name| name.starts_with(PrivateContainer::Mirror.prefix()))
 }

@@ -9,8 +9,9 @@ use crate::sent_files::{
     FileSet, FileSource, FingerprintedFiles, SentFile, fingerprint_files, is_private,
     list_sent_files,
 };
+use crate::submit::find_changed_input;
 use anyhow::{Context, anyhow};
-use lote_api::job_control::retry::{DependentFiles, NewFiles};
+use lote_api::job_control::retry::{CopiedFiles, DependentChange, DependentFiles, NewFiles};
 use lote_client::batch_types::BatchJob;
 use lote_client::{Client, encode_segment, text_encoding};
 use lote_shared::clock;
@@ -169,6 +170,21 @@ pub(crate) async fn load_for_run<T: DeserializeOwned>(
 ) -> Option<T> {
     let name = name_for_run(client, run, kind).await?;
     read_record(&records_folder()?, &name)
+}
+
+/// Saves the record about a container that all runs of a job share. A failure only loses the
+/// record, so it is ignored.
+pub(crate) fn save_for_container(client: &Client, container: &str, record: &impl Serialize) {
+    if let Some(folder) = records_folder() {
+        write_record(record, &folder, &record_name(client, "", container));
+    }
+}
+
+pub(crate) fn load_for_container<T: DeserializeOwned>(
+    client: &Client,
+    container: &str,
+) -> Option<T> {
+    read_record(&records_folder()?, &record_name(client, "", container))
 }
 
 /// The name covers the time of the run's creation, because a later job may get the same id.
@@ -383,11 +399,20 @@ impl FileChanges {
 /// they do not process its results with the code from before the repair.
 pub async fn renew_dependent_files(
     client: &Client,
-    containers: &DependentFiles<String>,
-) -> anyhow::Result<DependentFiles<NewFiles>> {
+    containers: &DependentFiles<CopiedFiles>,
+) -> anyhow::Result<DependentFiles<DependentChange>> {
     let mut renewed = DependentFiles::new();
-    for (run, container) in containers {
+    for (run, CopiedFiles { sent, inputs }) in containers {
         let context = || format!("could not update the files of the skipped job `{run}`");
+        if let Some(mirror) = inputs
+            && let Some(path) = find_changed_input(client, mirror).await.with_context(context)?
+        {
+            note!("the input {} of the skipped job `{run}` has changed", path.display());
+            renewed.insert(run.clone(), DependentChange::Inputs);
+            continue;
+        }
+
+        let Some(container) = sent else { continue };
         let mut changes = FileChanges::find(client, run, container).await.with_context(context)?;
         if let Some(message) = changes.note_on_old_copies() {
             note!("for the skipped job `{run}`, {message}");
@@ -395,7 +420,8 @@ pub async fn renew_dependent_files(
         if !changes.is_empty() {
             let names = format_names(changes.changed.keys());
             note!("these files of the skipped job `{run}` have changed: {names}");
-            renewed.insert(run.clone(), changes.send(client).await.with_context(context)?);
+            let files = changes.send(client).await.with_context(context)?;
+            renewed.insert(run.clone(), DependentChange::Sent(files));
         }
     }
     Ok(renewed)

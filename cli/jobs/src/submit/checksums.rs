@@ -5,29 +5,40 @@ use crate::snapshot::hash_cache::HashCache;
 use indicatif::{ProgressBar, ProgressStyle};
 use lote_client::BlobFingerprint;
 use std::fs::Metadata;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// Small files that travel together share the syncs of the cluster's log.
 pub(super) const CONCURRENT_TRANSFERS_MAX: usize = 32;
 
-pub(super) struct Checksums(HashCache<(u64, [u8; 16])>);
+pub(super) struct Checksums {
+    cache: HashCache<(u64, [u8; 16])>,
+    /// The folder at which relative paths begin. It is empty for the current one.
+    base: PathBuf,
+}
 
 impl Checksums {
     /// Opens the cache for one kind of files of a stage that is made in the current folder.
     pub fn open(job: &str, kind: &str) -> std::io::Result<Checksums> {
+        let checksums = Checksums::open_in(&std::env::current_dir()?, job, kind);
+        Ok(Checksums { base: PathBuf::new(), ..checksums })
+    }
+
+    /// Like [`Checksums::open`], for a stage that was made in `folder`.
+    pub fn open_in(folder: &Path, job: &str, kind: &str) -> Checksums {
         // A cache is named by a path, and no real one has this character.
-        let name = std::env::current_dir()?.join(format!("\0{kind}/{job}"));
-        Ok(Checksums(HashCache::open(&name)))
+        let name = folder.join(format!("\0{kind}/{job}"));
+        Checksums { cache: HashCache::open(&name), base: folder.to_owned() }
     }
 
     pub fn of(&mut self, path: &Path, metadata: &Metadata) -> anyhow::Result<BlobFingerprint> {
-        let read = || fingerprint_file(path).map(|content| (content.length, content.md5));
-        let (length, md5) = self.0.get_or_read(path, metadata, read)?;
+        let read =
+            || fingerprint_file(&self.base.join(path)).map(|content| (content.length, content.md5));
+        let (length, md5) = self.cache.get_or_read(path, metadata, read)?;
         Ok(BlobFingerprint { length, md5 })
     }
 
     pub fn save(mut self) {
-        self.0.save();
+        self.cache.save();
     }
 }
 

@@ -1,9 +1,11 @@
 //! Reads the tasks of a stored job, and gives them its local inputs. These are copied to a private
 //! container of the job, its mirror, and are stored inputs from then on.
 
+mod changes;
 mod listing;
 mod mirror;
 
+pub use changes::find_changed_input;
 pub(super) use listing::check_below_current_folder;
 pub(super) use mirror::MirrorContents;
 
@@ -13,6 +15,7 @@ use super::stored_job::{EmptySelection, StoredSubmission};
 use super::{JobDescription, TasksToSubmit, generate_id};
 use crate::result_folder;
 use anyhow::{Context, anyhow, ensure};
+use changes::InputOrigin;
 use lote_api::errors::Code;
 use lote_api::file_storage::job_files::removal_line;
 use lote_api::routes;
@@ -31,6 +34,8 @@ use std::path::Path;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
+/// Names the cache of the inputs' checksums.
+const CHECKSUM_KIND: &str = "inputs";
 
 /// A stored job whose tasks are known, but whose local inputs are not uploaded yet.
 pub(super) struct StoredTasks {
@@ -192,7 +197,14 @@ impl Mirror {
     }
 
     pub async fn upload(&self, client: &Client) -> anyhow::Result<()> {
-        let Some(update) = self.pending_update() else { return Ok(()) };
+        let Some((setup, update)) = self.setup.as_ref().zip(self.update.as_ref()) else {
+            return Ok(());
+        };
+        InputOrigin::remember(client, &setup.mirror, &self.stage.job);
+        if update.is_empty() {
+            return Ok(());
+        }
+
         if update.removes_files() {
             self.await_open_tasks(client).await?;
         }

@@ -23,7 +23,7 @@ use crate::snapshot::project::ComparedFiles;
 use anyhow::{Context, bail, ensure};
 use local_digest::LocalFiles;
 use locale::InheritedLocale;
-use lote_api::job_control::retry::DependentFiles;
+use lote_api::job_control::retry::{CopiedFiles, DependentFiles};
 use lote_api::job_control::size_limits::LIST_TASKS_MAX;
 use lote_api::job_control::submission::{NextRun, Submission, warnings};
 use lote_api::stored_jobs::local_facts::LocalFacts;
@@ -133,7 +133,7 @@ pub(super) struct PendingJob {
     origin: FileOrigins,
     observed: Option<(StageObserver, CheckedStage)>,
     destination: SubmitDestination,
-    dependent_containers: DependentFiles<String>,
+    dependent_containers: DependentFiles<CopiedFiles>,
 }
 
 impl PendingJob {

@@ -6,7 +6,10 @@ use crate::actors::job_retention::uploaded_container;
 use crate::api::batch::BatchApi;
 use crate::api::error::Code;
 use crate::auth::rights::Principal;
-use lote_api::job_control::retry::{DependentFiles, NewFiles, RetryRequest, RetryResponse};
+use crate::stored_jobs::private_containers::mirror_of;
+use lote_api::job_control::retry::{
+    CopiedFiles, DependentChange, DependentFiles, RetryRequest, RetryResponse,
+};
 use lote_core::state::{Cluster, JobRecord};
 use lote_types::model::{AllTasksAction, JobKey, Person};
 use lote_types::spec::folder_snapshot::{SentTree, Snapshot};
@@ -21,7 +24,7 @@ pub(crate) async fn revive(
     principal: &Principal,
     job: &JobRecord,
     person: Option<&Person>,
-    files: &DependentFiles<NewFiles>,
+    files: &DependentFiles<DependentChange>,
 ) -> RetryResponse {
     let request = RetryRequest { dependent_files: files.clone(), ..RetryRequest::default() };
     let mut retried = RetryResponse::default();
@@ -31,9 +34,9 @@ pub(crate) async fn revive(
     retried
 }
 
-/// The containers of the files that were sent with the jobs which `job` would requeue. Only a
-/// client can tell whether those files have changed.
-pub(crate) fn sent_containers(cluster: &Cluster, job: &JobRecord) -> DependentFiles<String> {
+/// The copies of the local files of the jobs which `job` would requeue. Only a client can tell
+/// whether those files have changed.
+pub(crate) fn copied_files(cluster: &Cluster, job: &JobRecord) -> DependentFiles<CopiedFiles> {
     let mut containers = DependentFiles::new();
     let mut queue = VecDeque::from([job.first_run()]);
     let mut found = BTreeSet::new();
@@ -46,7 +49,9 @@ pub(crate) fn sent_containers(cluster: &Cluster, job: &JobRecord) -> DependentFi
 
             queue.push_back(first.key);
             containers.extend(parts(cluster, first.key).filter_map(|part| {
-                Some((part.id.to_string(), uploaded_container(cluster, part)?.to_owned()))
+                let sent = uploaded_container(cluster, part).map(str::to_owned);
+                let files = CopiedFiles { sent, inputs: mirror_of(&part.spec).map(str::to_owned) };
+                (files != CopiedFiles::default()).then(|| (part.id.to_string(), files))
             }));
         }
     }

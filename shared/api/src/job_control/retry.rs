@@ -9,9 +9,29 @@ use lote_types::spec::table_row::TableVersion;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The sent files of the jobs that were skipped because of a job, by the ids of the runs that
+/// The local files of the jobs that were skipped because of a job, by the ids of the runs that
 /// submitted them.
 pub type DependentFiles<T> = BTreeMap<String, T>;
+
+/// The containers with the copies of a run's local files.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CopiedFiles {
+    /// That of the files which were sent with the run.
+    pub sent: Option<String>,
+    /// That of a stored job's local inputs.
+    pub inputs: Option<String>,
+}
+
+/// How the local files of a skipped run differ from their copies.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum DependentChange {
+    /// Sent files have changed, and have been sent again.
+    Sent(NewFiles),
+    /// A local input has changed. Only a submission can update its copy.
+    Inputs,
+}
 
 /// Asks for tasks of a job to run again; posted to `/lote/jobs/{job}/retry`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,7 +52,7 @@ pub struct RetryRequest {
     pub files: Option<NewFiles>,
     /// Those of [`RetryResponse::dependent_containers`] that have changed.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub dependent_files: DependentFiles<NewFiles>,
+    pub dependent_files: DependentFiles<DependentChange>,
     /// Whether a local program of a stored job has changed since the submission. The retry's
     /// results are then not current.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -103,7 +123,10 @@ pub struct RetryResponse {
     pub silent_machines: BTreeSet<String>,
     /// In a dry run, the files of the jobs that the retry would requeue.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub dependent_containers: DependentFiles<String>,
+    pub dependent_containers: DependentFiles<CopiedFiles>,
+    /// In a dry run, the container with the copies of the job's local inputs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub inputs_container: Option<String>,
     /// The jobs that were skipped because this job failed, and that wait for it again.
     pub waiting_again: Vec<String>,
     /// The dependent jobs that stay skipped, each with the reason.

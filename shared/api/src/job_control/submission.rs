@@ -2,7 +2,7 @@
 
 pub mod warnings;
 
-use crate::job_control::retry::{DependentFiles, NewFiles};
+use crate::job_control::retry::{CopiedFiles, DependentChange, DependentFiles};
 use crate::routes;
 use lote_types::model::files::result_stamp::Digest;
 use lote_types::model::{
@@ -64,7 +64,7 @@ pub struct Submission {
     pub resumes: Option<ResumeTarget>,
     /// Those of [`NextRun::dependent_containers`] that have changed.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub dependent_files: DependentFiles<NewFiles>,
+    pub dependent_files: DependentFiles<DependentChange>,
 
     /// The container image in which the tasks run.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -151,7 +151,7 @@ pub struct NextRun {
     pub successes: Vec<SuccessfulRun>,
     /// The files of the jobs that the run would requeue.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub dependent_containers: DependentFiles<String>,
+    pub dependent_containers: DependentFiles<CopiedFiles>,
 }
 
 /// Where and when a run of a job made results that a resume may keep.

@@ -103,7 +103,7 @@ impl MirrorUpdate {
         }
         extra.retain(|name| !files.contains(name));
 
-        let mut checksums = Checksums::open(job, "inputs")?;
+        let mut checksums = Checksums::open(job, super::CHECKSUM_KIND)?;
         let mut contents = Vec::new();
         let mut uploads = BTreeMap::new();
         for name in &files {

@@ -95,7 +95,7 @@ pub async fn find_next_run(
             remotes: latest.remotes.as_deref().cloned(),
             project: latest.project().cloned(),
             successes: Vec::new(),
-            dependent_containers: retries::dependents::sent_containers(cluster, job),
+            dependent_containers: retries::dependents::copied_files(cluster, job),
         };
 
         let plain_runs = cluster.runs(job.key).filter(|run| run.spec.stored.is_none());
