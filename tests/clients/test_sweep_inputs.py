@@ -173,7 +173,7 @@ def test_an_overwritten_file_is_found_behind_a_variable_or_a_fixed_folder(lote, 
     def submit(line: str, *options: str):
         return lote("submit", "--wait", "--export-all", *options, "--shell", line, *inputs, env=variables)
 
-    for line in ("echo {} >|out/all", 'echo {} >"$RESULTS"/all', "echo {} >$HOME/all", "cd out && echo {} >all"):
+    for line in ("echo {} >|out/all", 'echo {} >"$RESULTS"/all', "cd {} && pwd >~/all", "cd out && echo {} >all"):
         code, _, said = submit(line)
         assert code == 1 and "several tasks would replace" in said, (line, said)
 
@@ -181,6 +181,35 @@ def test_an_overwritten_file_is_found_behind_a_variable_or_a_fixed_folder(lote, 
     assert submit("echo {} >$RESULTS", "--env", "RESULTS=out/b{}")[0] == 0
     assert submit("echo {} >$RESULTS/c$LOTE_ARRAY_INDEX$LOTE_ENTRY")[0] == 0
     assert sorted(files_in(tmp_path / "out")) == ["a1", "a2", "b1", "b2", "c1", "c2"]
+
+
+def test_lines_of_shell_share_a_file_only_in_one_folder(lote, tmp_path):
+    for name in "ab":
+        (tmp_path / name).mkdir()
+    assert "several tasks would replace" in lote("submit", ":::", "cd a && pwd >all", "cd a && ls >all")[2]
+    code, _, said = lote("submit", "--wait", ":::", "cd a && pwd >all", "cd b && pwd >all")
+    assert code == 0 and "several tasks" not in said, said
+
+
+def test_a_command_gets_the_array_variables_that_it_names(lote, tmp_path):
+    line = "echo $SLURM_ARRAY_TASK_COUNT >part$SLURM_ARRAY_TASK_ID"
+    assert lote("submit", "--wait", "--array", "3-4", "--shell", line)[0] == 0
+    assert files_in(tmp_path) == {"part3": "2\n", "part4": "2\n"}
+
+
+@pytest.mark.parametrize("form", ["line", "script"])
+def test_a_resume_keeps_no_task_that_divided_its_work_by_another_count(lote, tmp_path, form):
+    line = "echo $SLURM_ARRAY_TASK_ID of $SLURM_ARRAY_TASK_COUNT"
+    (tmp_path / "part.sh").write_text(f"#!/bin/sh\n{line}\n")
+    (tmp_path / "part.sh").chmod(0o755)
+
+    def submit(numbers: str):
+        command = ["--shell", line] if form == "line" else ["./part.sh"]
+        return lote("submit", "--wait", "--id", f"divided-{form}", "--resume", "--array", numbers, *command)
+
+    assert submit("1-2")[0] == submit("1-2")[0] == 0
+    code, _, said = submit("1-3")
+    assert code == 1 and "another value of $SLURM_ARRAY_TASK_COUNT" in said, said
 
 
 @pytest.mark.parametrize("count", [2, 101])

@@ -184,7 +184,7 @@ fn replaced_outputs(output: &OutputTo) -> impl Iterator<Item = &str> {
     output.paths().filter(|path| !output.append && !path.contains("{}") && !is_device(path))
 }
 
-fn find_duplicate(mut paths: impl Iterator<Item = String>) -> Option<String> {
+fn find_duplicate<T: Ord>(mut paths: impl Iterator<Item = T>) -> Option<T> {
     let mut seen = BTreeSet::new();
     paths.find_map(|path| seen.replace(path))
 }

@@ -51,7 +51,7 @@ pub(in crate::submit) fn add(
         environment.get(name).is_some_and(|value| !destination.place.is_inherited(name, value))
     };
     let Some(script) = &job.script else {
-        let mut values: BTreeMap<&str, String> = stored_array_variables(job).collect();
+        let mut values: BTreeMap<&str, String> = command_array_variables(job).collect();
         values.retain(|name, _| !set_by_user(environment, name));
         environment.extend(values.iter().map(|(name, value)| ((*name).to_owned(), value.clone())));
 
@@ -131,6 +131,18 @@ fn find_division(used_values: &BTreeMap<&str, String>, is_list: bool) -> Option<
 fn stored_array_variables(job: &JobDescription) -> impl Iterator<Item = (&'static str, String)> {
     let numbers = job.tasks.array.iter().filter(|_| job.is_stored);
     numbers.flat_map(|numbers| array_variables::of(numbers.ranges()))
+}
+
+/// The array variables of a job without a script. A command that names one would otherwise do the
+/// same work in every task.
+fn command_array_variables(job: &JobDescription) -> impl Iterator<Item = (&'static str, String)> {
+    // Slurm's commands set these variables themselves.
+    let words = job.tasks.command.iter().filter(|_| job.slurm.is_none());
+    let mentioned: BTreeSet<&str> =
+        words.flat_map(|word| find_mentions(word)).map(|(name, _)| name).collect();
+
+    let all = job.tasks.array.iter().flat_map(|numbers| array_variables::of(numbers.ranges()));
+    all.filter(move |(name, _)| job.is_stored || mentioned.contains(name))
 }
 
 fn misleads_launchers(name: &str, job: &JobDescription) -> bool {

@@ -14,6 +14,7 @@ use anyhow::{Context, bail};
 use lote_api::job_control::submission::warnings::find_variables;
 use lote_api::job_control::submission::{NextRun, SuccessfulRun};
 use lote_api::routes;
+use lote_api::stored_jobs::array_variables;
 use lote_api::task_details::task_table::{TaskRow, TaskStatus};
 use lote_client::batch_types::{BatchJob, JobTaskCounts};
 use lote_client::jobs::latest_runs;
@@ -70,6 +71,8 @@ pub(super) async fn check(
         Some(format!("that were submitted before `{}` was changed", program.display()))
     } else if has_other_script(client, job, &runs).await {
         Some("that ran another script".to_owned())
+    } else if let Some(name) = find_changed_bound(job, &runs) {
+        Some(format!("that had another value of ${name}"))
     } else {
         let variable = find_changed_variable(client, job, templates, &runs).await?;
         variable.map(|name| format!("that had another value of ${name}"))
@@ -126,6 +129,25 @@ async fn has_other_script(client: &Client, job: &JobDescription, runs: &[&Succes
         }
     }
     false
+}
+
+/// Finds a bound of the array that the job's code names, and that has changed. Such code may divide
+/// its work among the tasks by that bound.
+fn find_changed_bound(job: &JobDescription, runs: &[&SuccessfulRun]) -> Option<&'static str> {
+    let script = job.script.iter().map(|script| &script.text);
+    let code = Vec::from_iter(job.tasks.command.iter().chain(script));
+    let is_named_bound = |name: &str| {
+        array_variables::BOUNDS.contains(&name)
+            && !job.place.passes(name)
+            && code.iter().any(|text| text.contains(name))
+    };
+
+    let today = array_variables::of(job.tasks.array.as_ref()?.ranges());
+    let has_changed = |(name, value): &(&str, String)| {
+        let mut earlier = runs.iter().filter_map(|run| run.variables.get(*name));
+        is_named_bound(name) && earlier.any(|digest| *digest != Digest::of([value]))
+    };
+    today.into_iter().find(has_changed).map(|(name, _)| name)
 }
 
 async fn find_changed_variable(

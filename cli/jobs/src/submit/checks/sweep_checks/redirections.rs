@@ -16,8 +16,10 @@ const CONDITIONAL_WORDS: [&str; 13] =
     ["if", "case", "test", "[", "[[", "||", "exit", "pushd", "#", "until", "!", "-C", "noclobber"];
 /// Without a value or a variable, these commands only mark that something has happened.
 const MARKER_COMMANDS: [&str; 5] = [":", "true", "echo", "printf", "date"];
-/// These commands set variables that the script does not name.
-const SETTING_COMMANDS: [&str; 3] = [".", "eval", "source"];
+/// These commands may change the shell's folder and variables.
+const SOURCING_COMMANDS: [&str; 2] = [".", "source"];
+const COMMAND_ENDS: [char; 6] = [';', '&', '|', '(', ')', '\n'];
+const QUOTES: [char; 2] = ['"', '\''];
 /// What a pool with `--private-tmp` gives each task for itself.
 const PRIVATE_FOLDERS: [&str; 2] = ["/tmp", "/dev/shm"];
 
@@ -59,18 +61,21 @@ pub fn find_in_list(job: &JobDescription, list: &SweepList) -> Option<SharedRedi
 /// Searches a list in which each entry is a line of shell.
 fn find_in_lines(job: &JobDescription, entries: &[Vec<String>]) -> Option<SharedRedirection> {
     let variables = job.place.common_variables();
-    let lines = || {
-        let lines = entries.iter().map(|values| expand_constants(&values.join(" "), &variables));
-        // Each line may enter another folder.
-        lines.filter(|line| !words(line).any(|word| word == "cd"))
+    let lines = || entries.iter().map(|values| expand_constants(&values.join(" "), &variables));
+    // Lines share a file only if they enter the same folders.
+    let files_of = |line: &str| {
+        let folders = Vec::from_iter(folder_arguments(line).map(str::to_owned));
+        BTreeSet::from_iter(
+            replaced_files(job, line).into_iter().map(|path| (folders.clone(), path)),
+        )
     };
-    let files_of = |line: &str| BTreeSet::from_iter(replaced_files(job, line));
-    let path = find_duplicate(lines().flat_map(|line| files_of(&line)))?;
+    let file = find_duplicate(lines().flat_map(|line| files_of(&line)))?;
+    let (_, path) = &file;
 
     let writers =
-        lines().filter(|line| files_of(line).contains(&path) && always_collides(job, line, &path));
+        lines().filter(|line| files_of(line).contains(&file) && always_collides(job, line, path));
     let is_certain = BTreeSet::from_iter(writers).len() > 1;
-    Some(SharedRedirection { path, is_certain })
+    Some(SharedRedirection { path: path.clone(), is_certain })
 }
 
 /// Refuses a certain [`SharedRedirection`] of tasks that all run in the real `folder`.
@@ -82,7 +87,7 @@ pub fn refuse_overwriting(path: &str, folder: &Path, has_private_tmp: bool) -> a
     }
     bail!(
         "several tasks would replace `{path}` with `>`, and overwrite each other's output; give \
-         each task its own file, for example with `{{#}}` in its name. To collect all \
+         each task its own file. With --shell, you can put `{{#}}` into its name. To collect all \
          output in one file, append with `>>`"
     )
 }
@@ -90,41 +95,55 @@ pub fn refuse_overwriting(path: &str, folder: &Path, has_private_tmp: bool) -> a
 /// Replaces the `variables` that the script only reads. A value that would need quotes stays in its
 /// variable, so that the script keeps its structure.
 fn expand_constants(script: &str, variables: &BTreeMap<String, String>) -> String {
+    let script = &script.replace("~/", "$HOME/");
     let is_only_read = |name: &str| {
         let is_in_name = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
         script.match_indices(name).all(|(at, _)| {
             let (before, after) = (&script[..at], &script[at + name.len()..]);
             let is_other_name = before.ends_with(is_in_name) || after.starts_with(is_in_name);
-            is_other_name || before.ends_with('$') || before.ends_with("${")
+            is_other_name || before.ends_with(['$', '-', '/']) || before.ends_with("${")
         })
     };
-    let may_set_any = words(script).any(|word| SETTING_COMMANDS.contains(&word));
 
+    let may_set_any = sources_own_file(script);
     shell::expand_variables(script, |name| {
         let value = if name == "PWD" { "." } else { variables.get(name)? };
         (is_fixed_word(value) && !may_set_any && is_only_read(name)).then_some(value)
     })
 }
 
-/// The files that a script replaces, unless each task is likely to have a folder of its own.
+/// The files that a script replaces, except those that are likely in a folder of the task's own.
 fn replaced_files(job: &JobDescription, script: &str) -> Vec<String> {
-    let has_scratch_folder = job.wants_scratch_folder() && !job.place.is_shared();
-    if has_scratch_folder || may_enter_own_folder(script, job.tasks.has_image) {
+    if job.wants_scratch_folder() && !job.place.is_shared() {
         return Vec::new();
     }
-    ShellLine::parse(script).replaced_files().into_iter().filter(|path| !is_device(path)).collect()
+
+    let has_own_folder = may_enter_own_folder(script, job.tasks.has_image);
+    let is_shared = |path: &String| !is_device(path) && (path.starts_with('/') || !has_own_folder);
+    ShellLine::parse(script).replaced_files().into_iter().filter(is_shared).collect()
 }
 
-/// Whether a `cd` may lead each task to a different folder.
+/// Whether the script may lead each task to a different folder.
 fn may_enter_own_folder(script: &str, has_image: bool) -> bool {
-    let is_own = |word: &str| {
-        let folder = word.trim_matches(['"', '\'']);
+    let is_own = |folder: &str| {
         let is_in_image = has_image && folder.starts_with(['/', '~']);
         !is_fixed_word(folder) || is_in_image || is_in_private_folder(Path::new(folder))
     };
+    folder_arguments(script).any(is_own) || sources_own_file(script)
+}
 
-    let mut commands = script.split([';', '&', '|', '(', ')', '\n']);
-    commands.any(|command| words(command).skip_while(|word| *word != "cd").skip(1).any(is_own))
+/// The arguments of each `cd`, without their quotes.
+fn folder_arguments(script: &str) -> impl Iterator<Item = &str> {
+    let arguments = |command| words(command).skip_while(|word| *word != "cd").skip(1);
+    script.split(COMMAND_ENDS).flat_map(arguments).map(|word| word.trim_matches(QUOTES))
+}
+
+/// Whether the script sources code that depends on the task.
+fn sources_own_file(script: &str) -> bool {
+    script.split(COMMAND_ENDS).any(|command| {
+        words(command).next().is_some_and(|program| SOURCING_COMMANDS.contains(&program))
+            && ShellLine::parse(command).has_placeholder()
+    })
 }
 
 /// Whether the text is one word without placeholders, variables or patterns.
@@ -161,7 +180,7 @@ fn find_file_use(script: &str, path: &str) -> FileUse {
     let mut redirections = splits.filter(|(_, after)| {
         let after = after.strip_prefix('|').unwrap_or(after);
         let target = after.trim_start().split([' ', '\t', ';', '&', '|', ')', '>', '\n']).next();
-        target.is_some_and(|target| target.replace(['"', '\''], "") == path)
+        target.is_some_and(|target| target.replace(QUOTES, "") == path)
     });
     let Some((before, after)) = redirections.next() else { return FileUse::Unknown };
 
@@ -228,6 +247,9 @@ mod tests {
 
         let script = "fit --OUTPUT >$OUT/a 2>\"${OUT}\"/b >$PWD/c";
         assert_eq!(expand_constants(script, &variables), "fit --OUTPUT >/x/a 2>\"/x\"/b >./c");
+        let script = ". env/activate; find . --OUT >$OUT";
+        assert_eq!(expand_constants(script, &variables), script.replace("$OUT", "/x"));
+        assert_eq!(expand_constants("fit >~/own", &variables), "fit >$HOME/own");
         for script in [
             "fit >$SPACED >$OWN >$OTHER >$$ >${OUT%x}",
             "OUT={}; fit >$OUT",
@@ -240,11 +262,22 @@ mod tests {
 
     #[test]
     fn a_fixed_folder_is_common_to_all_tasks() {
-        for script in ["cd work && fit {}", "(cd '/data'; fit {})", "cd ~/work; fit {}", "cd; x {}"]
-        {
+        for script in [
+            "cd work && fit {}",
+            "(cd '/data'; fit {})",
+            "cd ~/work; fit {}",
+            "cd; . ${ENV}/activate",
+        ] {
             assert!(!may_enter_own_folder(script, false), "{script}");
         }
-        for script in ["cd {}", "cd a; cd -- \"{/}\"", "cd $(mktemp -d)", "cd `x`", "cd /tmp/a"] {
+        for script in [
+            "cd {}",
+            "cd a; cd -- \"{/}\"",
+            "cd $(mktemp -d)",
+            "cd `x`",
+            ". ./enter {}",
+            "cd /tmp/a",
+        ] {
             assert!(may_enter_own_folder(script, false), "{script}");
         }
         assert!(may_enter_own_folder("cd /app", true) && !may_enter_own_folder("cd work", true));
