@@ -247,8 +247,30 @@ def test_a_retry_is_refused_after_a_local_input_has_changed(lote, tmp_path):
 
     (tmp_path / "in/rate").write_text("good\n")
     code, _, said = lote("retry", "graded", cwd="/")
-    assert code == 1 and "in/rate has changed" in said and "`lote make`" in said, said
+    assert code == 1 and "in/rate has been changed" in said and "`lote make`" in said, said
     assert lote(*make)[0] == 0 and (tmp_path / "made/out").read_text() == "good\n"
+
+
+def test_a_retry_is_refused_after_a_folder_input_has_gained_or_lost_a_file(lote, tmp_path):
+    project = tmp_path / "project"
+    (project / "in").mkdir(parents=True)
+    for name in ("a", "b", "__pycache__"):
+        (project / "in" / name).touch()
+    submit = ["submit", "-n", "--id", "listed", "--wait", "--input", "./in/"]
+    assert lote(*submit, "--", "ls", "in/c", cwd=project)[0] == 1
+    assert "has been changed" not in lote("retry", "listed", "--wait")[2]
+
+    (project / "in/b").unlink()
+    assert "in/b has been changed, added or removed" in lote("retry", "listed")[2]
+    number = lote("slurm", "squeue", "-h", "-t", "all", "-n", "listed", "-o", "%i")[1].strip()
+    assert "in/b has been changed" in lote("slurm", "scontrol", "requeue", number)[2]
+
+    moved = project.rename(tmp_path / "moved")
+    for name in "bc":
+        (moved / "in" / name).touch()
+    said = lote("retry", "listed-retry-1", cwd=moved)[2]
+    assert "in/c has been changed" in said and "`--id listed --resume`" in said, said
+    assert lote(*submit, "--resume", "--", "ls", "in/c", cwd=moved)[0] == 0
 
 
 def test_files_travel_once_and_go_with_their_last_job(own, lote, tmp_path):

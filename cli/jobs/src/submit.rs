@@ -19,7 +19,8 @@ pub mod send;
 pub mod shell;
 mod stored_job;
 
-pub use local_inputs::find_changed_input;
+pub(crate) use local_inputs::find_changed_input;
+pub use local_inputs::refuse_changed_inputs;
 
 use self::checks::{common_inputs, dry_run, sweep_checks};
 use self::expansion::lists;

@@ -15,7 +15,7 @@ use lote_client::{Client, encode_segment};
 use lote_jobs::follow::progress::INTERRUPTED_EXIT_CODE;
 use lote_jobs::sent_files::origin_record::{CollectRecord, FileChanges, renew_dependent_files};
 use lote_jobs::submit::expansion::table_rows;
-use lote_jobs::submit::find_changed_input;
+use lote_jobs::submit::refuse_changed_inputs;
 use lote_jobs::submit::{ProgramRecord, warn_about_newer_script};
 use lote_jobs::{follow, local_programs, sent_files};
 use lote_terminal::output::OutputFormat;
@@ -119,16 +119,7 @@ pub async fn main(arguments: &RetryArguments) -> anyhow::Result<ExitCode> {
     if python_calls::is_executor_job(&client, name).await? {
         bail!(outcomes::python_retry_refused(&label));
     }
-
-    if let Some(mirror) = &plan.inputs_container
-        && let Some(path) = find_changed_input(&client, mirror).await?
-    {
-        bail!(
-            "the input {} has changed since job {label} was submitted, but a retry would use the \
-             old copy; repeat your `lote make`, or your submission with --resume",
-            output::one_line(&path.to_string_lossy())
-        );
-    }
+    refuse_changed_inputs(&client, &plan).await?;
 
     for table in table_rows::changed_tables(&plan.tables) {
         note!(

@@ -405,9 +405,9 @@ pub async fn renew_dependent_files(
     for (run, CopiedFiles { sent, inputs }) in containers {
         let context = || format!("could not update the files of the skipped job `{run}`");
         if let Some(mirror) = inputs
-            && let Some(path) = find_changed_input(client, mirror).await.with_context(context)?
+            && let Some(input) = find_changed_input(client, mirror).await.with_context(context)?
         {
-            note!("the input {} of the skipped job `{run}` has changed", path.display());
+            note!("the input {} of the skipped job `{run}` has changed", input.path);
             renewed.insert(run.clone(), DependentChange::Inputs);
             continue;
         }

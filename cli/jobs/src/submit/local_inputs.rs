@@ -5,7 +5,8 @@ mod changes;
 mod listing;
 mod mirror;
 
-pub use changes::find_changed_input;
+pub(crate) use changes::find_changed_input;
+pub use changes::refuse_changed_inputs;
 pub(super) use listing::check_below_current_folder;
 pub(super) use mirror::MirrorContents;
 
@@ -200,7 +201,7 @@ impl Mirror {
         let Some((setup, update)) = self.setup.as_ref().zip(self.update.as_ref()) else {
             return Ok(());
         };
-        InputOrigin::remember(client, &setup.mirror, &self.stage.job);
+        InputOrigin::remember(client, &setup.mirror, &self.stage.job, &update.folders);
         if update.is_empty() {
             return Ok(());
         }

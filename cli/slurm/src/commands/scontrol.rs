@@ -22,6 +22,7 @@ use lote_jobs::submit::options::getopt::ValueKind::{Maybe, Nothing, Value};
 use lote_jobs::submit::options::getopt::{OptionSpec, ignored, refused, works};
 use lote_jobs::submit::options::slurm::dependency;
 use lote_jobs::submit::options::slurm::dependency::parse_job_and_index;
+use lote_jobs::submit::refuse_changed_inputs;
 use lote_terminal::output::one_line;
 use lote_types::model::HostChoice;
 use lote_types::spec::StartChange;
@@ -627,6 +628,7 @@ async fn hold_release_or_requeue(verb: &str, ids: Vec<String>) -> Result<String,
                         ..RetryRequest::default()
                     };
                     let plan = jobs::retry::plan(&client, &request).await.map_err(to_failure)?;
+                    refuse_changed_inputs(&client, &plan).await.map_err(to_failure)?;
                     jobs::retry::run(&client, &request, &plan).await.map_err(to_failure)?;
                 }
             }

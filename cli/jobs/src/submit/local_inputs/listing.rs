@@ -37,7 +37,7 @@ pub(super) fn list_candidates(
     }
 
     let names_hidden_folder = pattern[root.len()..].split('/').any(|part| part.starts_with('.'));
-    let LocalListing { files, folders } = list_folder(root, pattern, |folder| {
+    let LocalListing { files, folders } = list_folder(as_path(root), root, pattern, |folder| {
         selection.may_select_below(folder) && (names_hidden_folder || is_visible(root, folder))
     })?;
 
@@ -61,8 +61,9 @@ fn is_visible(root: &str, folder: &str) -> bool {
     !folder[root.len()..].split('/').any(|part| part.starts_with('.'))
 }
 
-/// The names of the files that an input gives its task.
-pub(super) fn expand(input: &str) -> anyhow::Result<Vec<String>> {
+/// The names of the files that an input gives its task. Its path begins at `base`, which is empty
+/// for the current folder.
+pub(super) fn expand(base: &Path, input: &str) -> anyhow::Result<Vec<String>> {
     let context = || format!("the input `./{input}`");
     check_below_current_folder(input).with_context(context)?;
     ensure!(
@@ -74,7 +75,7 @@ pub(super) fn expand(input: &str) -> anyhow::Result<Vec<String>> {
         return Ok(vec![input.to_owned()]);
     }
 
-    let files = list_folder(input, input, |_| true)?.files;
+    let files = list_folder(&base.join(as_path(input)), input, input, |_| true)?.files;
     ensure!(!files.is_empty(), "{} has no files", context());
     Ok(files)
 }
@@ -90,16 +91,17 @@ struct LocalListing {
     folders: Vec<String>,
 }
 
-/// Lists a folder and the subfolders that `enters` accepts. Both have names that end in `/`.
-/// Keys and the like are listed only if `pattern` spells out their names.
+/// Lists the folder `root`, which is at `root_path`, and the subfolders that `enters` accepts. Both
+/// have names that end in `/`. Keys and the like are listed only if `pattern` spells out their
+/// names.
 ///
 /// What cannot be read is an error, because its files would otherwise count as deleted.
 fn list_folder(
+    root_path: &Path,
     root: &str,
     pattern: &str,
     enters: impl Fn(&str) -> bool,
 ) -> anyhow::Result<LocalListing> {
-    let root_path = as_path(root);
     withhold_credentials::refuse_key_folder(root_path, "name the files that you need one by one")?;
     let name_of = |path: &Path| {
         let rest = path.strip_prefix(root_path).ok().and_then(Path::to_str);

@@ -27,6 +27,8 @@ pub(super) struct MirrorUpdate {
     pub files: BTreeSet<String>,
     /// The content of each of them, in the same order.
     contents: Vec<BlobFingerprint>,
+    /// The inputs that are whole folders.
+    pub folders: Vec<String>,
     uploads: BTreeMap<String, Upload>,
     /// The copies whose originals are no longer inputs.
     extra: BTreeSet<String>,
@@ -84,9 +86,11 @@ impl MirrorUpdate {
         let container = setup.mirror.clone();
         let named: BTreeSet<&str> =
             inputs.iter().flat_map(|own| names_in(&container, own)).collect();
+        let folders = named.iter().filter(|name| is_folder(name)).map(|name| (*name).to_owned());
+        let folders = folders.collect();
         let mut files = BTreeSet::new();
         for input in named {
-            files.extend(listing::expand(input)?);
+            files.extend(listing::expand(Path::new(""), input)?);
         }
 
         // A signed-in user may not ask for a reserved container that does not exist yet.
@@ -121,7 +125,7 @@ impl MirrorUpdate {
             }
         }
         checksums.save();
-        Ok(MirrorUpdate { container, files, contents, uploads, extra })
+        Ok(MirrorUpdate { container, files, contents, folders, uploads, extra })
     }
 
     pub fn contents(&self) -> MirrorContents {
