@@ -228,8 +228,8 @@ def test_a_third_copy_waits_for_room_and_the_status_says_so(members, small_third
     filler = small_third_disk / "filler"
     subprocess.run(["fallocate", "-l", str(shutil.disk_usage(small_third_disk).free - 79 * MIB), filler], check=True)
     room = lambda: members.operate("storage", "status", at="c3")["coordinators"][0]["storage"]["spareBytes"]  # noqa: E731
-    # An eighth of the disk is its reserve. A higher figure is from a moment at which the filler still grew.
-    wait_for("the measurement", lambda: room() <= (79 - 400 // 8) * MIB)
+    # Chunks leave 75 MiB of this disk free. A higher figure is from a moment at which the filler still grew.
+    wait_for("the measurement", lambda: room() <= (79 - 75) * MIB)
 
     members.operate("storage", "copies", "3")
     assert "files survive the loss of only 1 coordinator" in counted_status(members)
