@@ -67,8 +67,7 @@ def test_a_stored_file_moves_on_while_another_is_still_in_the_first_stage(reader
     )
 
     # The container appears only with its first result, and cannot be listed before that.
-    wait_for("the second stage's container", lambda: "second" in reader("lote storage ls"), 60)
-    wait_for("the quick file's result", lambda: "quick.out" in reader("lote storage ls lote:second"), 60)
+    wait_for("the quick file's result", lambda: "quick.out" in reader("lote storage ls lote:second || true"), 60)
     assert "slow.out" not in reader("lote storage ls lote:first")
 
     gate.open()

@@ -265,8 +265,12 @@ def test_a_retry_is_refused_after_a_folder_input_has_gained_or_lost_a_file(lote,
     number = lote("slurm", "squeue", "-h", "-t", "all", "-n", "listed", "-o", "%i")[1].strip()
     assert "in/b has been changed" in lote("slurm", "scontrol", "requeue", number)[2]
 
+    (project / "in/a").unlink()
+    code, _, said = lote("retry", "listed")
+    assert code == 1 and "has no files" in said, said
+
     moved = project.rename(tmp_path / "moved")
-    for name in "bc":
+    for name in "abc":
         (moved / "in" / name).touch()
     said = lote("retry", "listed-retry-1", cwd=moved)[2]
     assert "in/c has been changed" in said and "`--id listed --resume`" in said, said

@@ -177,6 +177,8 @@ def test_an_overwritten_file_is_found_behind_a_variable_or_a_fixed_folder(lote, 
         code, _, said = submit(line)
         assert code == 1 and "several tasks would replace" in said, (line, said)
 
+    assert "several tasks would replace `~/all`" in submit("echo {} >~/all", "--cwd", "out")[2]
+
     assert submit("RESULTS=out/a{}; echo {} >$RESULTS")[0] == 0
     assert submit("echo {} >$RESULTS", "--env", "RESULTS=out/b{}")[0] == 0
     assert submit("echo {} >$RESULTS/c$LOTE_ARRAY_INDEX$LOTE_ENTRY")[0] == 0

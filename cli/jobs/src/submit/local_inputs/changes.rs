@@ -38,9 +38,10 @@ impl InputOrigin {
     /// An input that is gone has not changed, because its copy is all that a retry could use.
     /// Blocks.
     fn find_changed(&self, copies: &Copies) -> anyhow::Result<Option<PathBuf>> {
-        if let Some(name) = self.folders.iter().find_map(|name| self.added_or_removed(name, copies))
-        {
-            return Ok(Some(self.base.join(name)));
+        for folder in self.folders.iter().filter(|folder| self.base.join(folder).exists()) {
+            if let Some(name) = self.added_or_removed(folder, copies)? {
+                return Ok(Some(self.base.join(name)));
+            }
         }
 
         let mut checksums = Checksums::open_in(&self.base, &self.stage, super::CHECKSUM_KIND);
@@ -57,11 +58,11 @@ impl InputOrigin {
     }
 
     /// A file that only the local `folder` has, or only its copy.
-    fn added_or_removed(&self, folder: &str, copies: &Copies) -> Option<String> {
-        let local = BTreeSet::from_iter(listing::expand(&self.base, folder).ok()?);
+    fn added_or_removed(&self, folder: &str, copies: &Copies) -> anyhow::Result<Option<String>> {
+        let local = BTreeSet::from_iter(listing::expand(&self.base, folder)?);
         let following = copies.range(folder.to_owned()..).map(|(name, _)| name.clone());
         let copied = following.take_while(|name| name.starts_with(folder)).collect();
-        local.symmetric_difference(&copied).next().cloned()
+        Ok(local.symmetric_difference(&copied).next().cloned())
     }
 }
 

@@ -4,7 +4,7 @@ use super::{find_duplicate, is_device};
 use crate::submit::JobDescription;
 use crate::submit::expansion::command_source::CommandSource;
 use anyhow::bail;
-use lote_types::parse::parallel_placeholders::{SweepList, fill_text};
+use lote_types::parse::parallel_placeholders::{SweepList, fill_text, has_placeholder};
 use lote_types::parse::script::{ShellLine, find_shell_script};
 use lote_types::parse::shell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -95,7 +95,11 @@ pub fn refuse_overwriting(path: &str, folder: &Path, has_private_tmp: bool) -> a
 /// Replaces the `variables` that the script only reads. A value that would need quotes stays in its
 /// variable, so that the script keeps its structure.
 fn expand_constants(script: &str, variables: &BTreeMap<String, String>) -> String {
-    let script = &script.replace("~/", "$HOME/");
+    // If each task may have its own home, `~` is as unknown as that variable.
+    let has_own_home =
+        script.contains("HOME=") || variables.get("HOME").is_some_and(|home| has_placeholder(home));
+    let script = &if has_own_home { script.replace("~/", "$HOME/") } else { script.to_owned() };
+
     let is_only_read = |name: &str| {
         let is_in_name = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
         script.match_indices(name).all(|(at, _)| {
@@ -119,7 +123,8 @@ fn replaced_files(job: &JobDescription, script: &str) -> Vec<String> {
     }
 
     let has_own_folder = may_enter_own_folder(script, job.tasks.has_image);
-    let is_shared = |path: &String| !is_device(path) && (path.starts_with('/') || !has_own_folder);
+    let is_shared =
+        |path: &String| !is_device(path) && (path.starts_with(['/', '~']) || !has_own_folder);
     ShellLine::parse(script).replaced_files().into_iter().filter(is_shared).collect()
 }
 
@@ -249,7 +254,8 @@ mod tests {
         assert_eq!(expand_constants(script, &variables), "fit --OUTPUT >/x/a 2>\"/x\"/b >./c");
         let script = ". env/activate; find . --OUT >$OUT";
         assert_eq!(expand_constants(script, &variables), script.replace("$OUT", "/x"));
-        assert_eq!(expand_constants("fit >~/own", &variables), "fit >$HOME/own");
+        assert_eq!(expand_constants("fit >~/all", &variables), "fit >~/all");
+        assert_eq!(expand_constants("HOME={}; fit >~/own", &variables), "HOME={}; fit >$HOME/own");
         for script in [
             "fit >$SPACED >$OWN >$OTHER >$$ >${OUT%x}",
             "OUT={}; fit >$OUT",
