@@ -1,4 +1,4 @@
-//! Names this build by its version, commit and commit date: `0.10.0+0123abcd.20270105`, with
+//! Names this build by its version, commit and commit date: `0.11.0+0123abcd.20270105`, with
 //! `.changed` appended if the sources have uncommitted changes. Without git, as in a source
 //! archive, the name is only the version.
 

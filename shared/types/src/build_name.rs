@@ -11,7 +11,7 @@ pub fn set_name(name: &'static str) {
     NAME.get_or_init(|| name);
 }
 
-/// Version, commit and commit date, as in `0.10.0+0123abcd.20270105`.
+/// Version, commit and commit date, as in `0.11.0+0123abcd.20270105`.
 pub fn name() -> &'static str {
     NAME.get().unwrap_or(&env!("CARGO_PKG_VERSION"))
 }

@@ -91,6 +91,8 @@ impl ClusterVersion {
     /// Adds: a task in a real folder waits for its lost machine, workers with one owner, warm tasks,
     /// observed stages, and access tokens that a restore suspends.
     pub const V19: ClusterVersion = ClusterVersion(19);
+    /// Adds: a success whose files a power cut may have lost counts as a failure.
+    pub const V20: ClusterVersion = ClusterVersion(20);
     /// The version of the simulated [next build](play_next_build). Tests recognise it by its
     /// behaviour: ETags go up by two, and it has one extra command.
     #[cfg(debug_assertions)]
@@ -108,7 +110,7 @@ pub const OLDEST: ClusterVersion = ClusterVersion::V8;
 /// The oldest version at which this build runs tasks. An older cluster can only be upgraded.
 pub const OLDEST_SERVED: ClusterVersion = ClusterVersion(NEWEST.0 - 1);
 /// The newest version that this build supports.
-pub const NEWEST: ClusterVersion = ClusterVersion::V19;
+pub const NEWEST: ClusterVersion = ClusterVersion::V20;
 
 static IS_NEXT_BUILD: AtomicBool = AtomicBool::new(false);
 
@@ -221,7 +223,7 @@ pub fn read_build(build: &BuildReport) -> Option<(String, SupportedVersions)> {
     is_valid.then(|| (build.software.clone(), supported))
 }
 
-/// This build's name and version range as one word for a header: `0.10.0+0123abcd.20270105/8-19`.
+/// This build's name and version range as one word for a header: `0.11.0+0123abcd.20270105/8-20`.
 pub fn build_text() -> String {
     let supported = supported();
     format!("{}/{}-{}", software(), supported.oldest, supported.newest)
