@@ -11,7 +11,6 @@ from urllib.parse import urlsplit
 import pytest
 from harness.commands import run
 from harness.promises import NOTHING_IS_LOST, RIGHTS_ARE_KEPT, promise
-from harness.releases import release
 from lote_cluster import wait_for
 
 pytestmark = pytest.mark.once
@@ -92,12 +91,3 @@ def test_a_result_follows_the_cluster_to_its_new_port(own, gate):
     with promise(NOTHING_IS_LOST):
         assert not received
         assert "result" in own.lote("storage", "ls", "out/work/1/")
-
-
-def test_a_queue_of_version_18_can_be_stopped(own_cluster, tmp_path):
-    old = own_cluster("old", workers=1)
-    old_command = [release("a077ad85", tmp_path), *old.command()[1:]]
-    old.command = lambda: old_command
-    old.start()
-
-    assert "lote is down" in old.lote("down")

@@ -122,7 +122,7 @@ impl Client {
     }
 
     fn with_key(env: &BTreeMap<String, String>, env_path: Option<&Path>) -> anyhow::Result<Client> {
-        let mut coordinators = env_file::parse_coordinators(env)?;
+        let coordinators = env_file::parse_coordinators(env)?;
         let account = env_file::required_variable(env, "AZURE_BATCH_ACCOUNT")?;
         selected_account::warn_of_ignored_variable(&account);
 
@@ -131,12 +131,7 @@ impl Client {
             ClientCredentials::Key(key.context("the access key is not valid base64")?);
 
         let authority = env_file::parse_authority(env, env_path)?;
-        if authority.is_none() {
-            // Nothing shows who listens at any other address.
-            coordinators.truncate(1);
-            return Client::new(None, coordinators, account, credentials, None);
-        }
-        Client::new(authority, coordinators, account, credentials, env_path)
+        Client::new(Some(authority), coordinators, account, credentials, env_path)
     }
 
     fn new(

@@ -114,12 +114,11 @@ impl<'a> ChunkServer<'a> {
             DataRequest::HasRoom { url, bytes } => self.has_room(&url, bytes).await,
             DataRequest::IsStored { url, manifest } => self.is_stored(&url, manifest).await,
             DataRequest::MissingOutput(query) => self.missing_output(query).await,
-            of_version_18 => {
-                let (commit, success) =
-                    of_version_18.into_commit().ok_or(fetch::Error::Protocol)?;
-                let uploads = receive_uploads(stream, vec![commit]).await?;
-                self.commit(uploads).await.remove(0).map(|()| success)
-            }
+            DataRequest::Retired1
+            | DataRequest::Retired2
+            | DataRequest::Retired3
+            | DataRequest::Retired4
+            | DataRequest::Retired5 => return Err(fetch::Error::Protocol),
         };
 
         Ok((response.unwrap_or_else(DataResponse::Error), None))

@@ -9,7 +9,6 @@
 use lote_core::state::blobs::copies::{REDUNDANT_COPIES, default_copies};
 use lote_core::state::{Cluster, ClusterVersion};
 use lote_shared::network::PeerId;
-use lote_types::protocol::storage::{ExpectedChunk, StorageRequest};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -72,19 +71,6 @@ impl PeerCoordinators {
     pub fn default_copies(&self) -> u8 {
         self.version
             .map_or(REDUNDANT_COPIES, |version| default_copies(self.staying_count(), version))
-    }
-
-    /// Whether the others understand the storage requests of version 19.
-    pub(super) fn have_version_19(&self) -> bool {
-        self.version >= Some(ClusterVersion::V19)
-    }
-
-    /// The request that asks another coordinator which of these chunks it holds.
-    pub(super) fn holds_request(&self, chunks: &[ExpectedChunk]) -> StorageRequest {
-        if self.have_version_19() {
-            return StorageRequest::HoldsWhole { chunks: chunks.to_vec() };
-        }
-        StorageRequest::Holds { ids: chunks.iter().map(|chunk| chunk.id).collect() }
     }
 
     /// How many of an upload's `copies` belong on other coordinators.

@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 /// A disk that is this full takes no copy beyond a chunk's second.
 pub(crate) const SCARCE_FROM_PERCENT: u64 = 80;
 /// A coordinator with less spare space may have no room for a chunk and its trailer.
-pub(super) const FULL_BELOW_BYTES: u64 = 2 * CHUNK as u64;
+const FULL_BELOW_BYTES: u64 = 2 * CHUNK as u64;
 
 /// `spare_bytes` is the part of the disk's `free_bytes` that chunks may take.
 pub(crate) fn copy_room(spare_bytes: u64, free_bytes: u64, total_bytes: u64) -> CopyRoom {

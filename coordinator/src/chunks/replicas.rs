@@ -265,8 +265,8 @@ impl ReplicaClient {
         for batch in chunks.chunks(HOLDS_MAX) {
             let mut counts: Vec<usize> =
                 batch.iter().map(|(_, is_here)| usize::from(stays && *is_here)).collect();
-            let expected = Vec::from_iter(batch.iter().map(|(chunk, _)| *chunk));
-            let request = coordinators.holds_request(&expected);
+            let chunks = Vec::from_iter(batch.iter().map(|(chunk, _)| *chunk));
+            let request = StorageRequest::Holds { chunks };
             for answer in self.ask_all(&coordinators.staying, &request).await {
                 let Some(StorageResponse::Holds(held)) = answer else { continue };
                 for (count, holds) in counts.iter_mut().zip(held) {

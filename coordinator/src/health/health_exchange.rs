@@ -51,7 +51,7 @@ pub(crate) struct HealthReport {
     pub store: Option<StoreReport>,
     /// The workers that the coordinator has found slow, by peer id.
     pub slow_links: BTreeMap<String, SlowLink>,
-    /// See [`OwnHealth::is_folder_shared`]. Builds before version 18 do not send it.
+    /// See [`OwnHealth::is_folder_shared`].
     pub is_folder_shared: bool,
 }
 
@@ -198,11 +198,10 @@ pub(crate) async fn fetch_report(network: &Network, peer: PeerId) -> Option<Heal
     match network.open(peer, Protocol::Condition).await {
         Ok(mut stream) => {
             let condition = stream.receive().await.ok()??;
-            // An older build ends the stream before one of these frames.
-            let disk_faults = stream.receive().await.ok()?.unwrap_or_default();
+            let disk_faults = stream.receive().await.ok()??;
             let store = stream.receive().await.ok()?;
-            let slow_links = stream.receive().await.ok()?.unwrap_or_default();
-            let is_folder_shared = stream.receive().await.ok()?.unwrap_or_default();
+            let slow_links = stream.receive().await.ok()??;
+            let is_folder_shared = stream.receive().await.ok()??;
             Some(HealthReport { condition, disk_faults, store, slow_links, is_folder_shared })
         }
         Err(OpenError::NotServed) => Some(HealthReport::default()),

@@ -8,7 +8,7 @@ use crate::clock;
 use crate::engine::Engine;
 use crate::membership::members::{Error, propose_with_retry};
 use lote_core::state::accounts::access_tokens::{AccessChange, AccessToken};
-use lote_core::state::{Action, Cluster, ClusterVersion};
+use lote_core::state::{Action, Cluster};
 use lote_types::model::AccountId;
 
 pub(super) async fn suspend(engine: &Engine) -> Result<(), Error> {
@@ -31,15 +31,11 @@ pub(super) async fn suspend(engine: &Engine) -> Result<(), Error> {
 }
 
 fn access_changes(cluster: &Cluster, account: AccountId) -> Vec<AccessChange> {
-    // A backup that was made during `lote upgrade hold` can only revoke.
-    let can_suspend = cluster.version() >= ClusterVersion::V19;
-    let revoked = cluster.access_tokens(account).filter(|token| is_sign_in(token) || !can_suspend);
+    let sign_ins = cluster.access_tokens(account).filter(|token| is_sign_in(token));
 
     let mut changes: Vec<_> =
-        revoked.map(|token| AccessChange::Revoke(token.name.clone())).collect();
-    if can_suspend {
-        changes.push(AccessChange::SuspendAll { restored: clock::wall() });
-    }
+        sign_ins.map(|token| AccessChange::Revoke(token.name.clone())).collect();
+    changes.push(AccessChange::SuspendAll { restored: clock::wall() });
     changes
 }
 

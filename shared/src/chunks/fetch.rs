@@ -13,7 +13,7 @@ use super::file_trailer::{self, Seal};
 use super::in_flight::TransferGuard;
 use super::store::ChunkWriteGroup;
 use super::{ChunkSpan, ChunkStore, read};
-use crate::network::{IdleTimeoutStream, PeerId, PeerStream, Protocol, StreamPool};
+use crate::network::{IdleTimeoutStream, PeerId, PeerStream, StreamPool};
 use crate::protocol_io::data::{self, DataRequest, DataResponse, DataStreamError};
 use lote_types::content::hash_tree::{CHUNK, ChunkId, UNIT};
 use lote_types::content::manifest::Manifest;
@@ -57,13 +57,11 @@ impl From<std::io::Error> for Error {
 #[derive(Debug)]
 pub struct DataClient<S> {
     stream: S,
-    /// False for a stream to a coordinator of version 18.
-    knows_commit: bool,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> DataClient<S> {
     pub fn new(stream: S) -> DataClient<S> {
-        DataClient { stream, knows_commit: true }
+        DataClient { stream }
     }
 
     /// Tells the peer that no more requests follow; the stream may be closed then.
@@ -234,8 +232,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> DataClient<S> {
 
 impl DataClient<IdleTimeoutStream> {
     pub fn over(stream: PeerStream, idle_timeout: Duration) -> DataClient<IdleTimeoutStream> {
-        let knows_commit = stream.protocol() == Protocol::Commit;
-        DataClient { stream: IdleTimeoutStream::new(stream, idle_timeout), knows_commit }
+        DataClient::new(IdleTimeoutStream::new(stream, idle_timeout))
     }
 
     pub fn peer(&self) -> PeerId {

@@ -268,15 +268,7 @@ impl Network {
         protocol: Protocol,
         traffic: Traffic,
     ) -> Result<PeerStream, OpenError> {
-        let opening = async {
-            match self.open_with_retries(peer, protocol, traffic).await {
-                // A coordinator of version 18 takes uploads on the protocol of downloads.
-                Err(OpenError::NotServed) if protocol == Protocol::Commit => {
-                    self.open_with_retries(peer, Protocol::Data, traffic).await
-                }
-                opened => opened,
-            }
-        };
+        let opening = self.open_with_retries(peer, protocol, traffic);
         // On a slow link, the request for a bulk stream waits behind the data of the other ones.
         let timeout =
             if traffic == Traffic::Bulk { 2 * self.open_timeout } else { self.open_timeout };

@@ -22,8 +22,6 @@ pub enum Protocol {
     Engine,
     /// A coordinator's software version (`protocol::build`).
     Build,
-    /// The uploads of a worker of version 18.
-    OutputV18,
     /// Content transfers between hosts, and the plan that assigns their sources
     /// (`protocol::swarm`).
     Swarm,
@@ -59,7 +57,7 @@ pub(super) enum Traffic {
 
 impl Protocol {
     /// Every protocol, in the order of [`Protocol::index`].
-    pub const ALL: [Protocol; 18] = [
+    pub const ALL: [Protocol; 17] = [
         Protocol::Session,
         Protocol::Files,
         Protocol::Data,
@@ -67,7 +65,6 @@ impl Protocol {
         Protocol::Snapshot,
         Protocol::Engine,
         Protocol::Build,
-        Protocol::OutputV18,
         Protocol::Swarm,
         Protocol::Storage,
         Protocol::Condition,
@@ -90,7 +87,6 @@ impl Protocol {
             Protocol::Snapshot => "/lote/snapshot/1",
             Protocol::Engine => "/lote/engine/1",
             Protocol::Build => "/lote/build/1",
-            Protocol::OutputV18 => "/lote/output/1",
             Protocol::Swarm => "/lote/swarm/1",
             Protocol::Storage => "/lote/storage/1",
             Protocol::Condition => "/lote/condition/1",
@@ -108,7 +104,6 @@ impl Protocol {
     pub const fn may_open(self, role: PeerRole) -> bool {
         match self {
             Protocol::Session
-            | Protocol::OutputV18
             | Protocol::Swarm
             | Protocol::CompressedSwarm
             | Protocol::People
@@ -137,7 +132,6 @@ impl Protocol {
             | Protocol::Snapshot
             | Protocol::Engine
             | Protocol::Build
-            | Protocol::OutputV18
             | Protocol::ReusableData
             | Protocol::Storage
             | Protocol::Condition
@@ -156,11 +150,9 @@ impl Protocol {
     /// What such a stream usually carries.
     pub(super) const fn traffic(self) -> Traffic {
         match self {
-            Protocol::Data
-            | Protocol::OutputV18
-            | Protocol::Commit
-            | Protocol::CompressedSwarm
-            | Protocol::Snapshot => Traffic::Bulk,
+            Protocol::Data | Protocol::Commit | Protocol::CompressedSwarm | Protocol::Snapshot => {
+                Traffic::Bulk
+            }
             Protocol::Session
             | Protocol::Files
             | Protocol::Raft
@@ -198,7 +190,6 @@ impl Protocol {
             Protocol::Files
             | Protocol::Data
             | Protocol::ReusableData
-            | Protocol::OutputV18
             | Protocol::Swarm
             | Protocol::CompressedSwarm
             | Protocol::Raft
@@ -216,7 +207,6 @@ impl Protocol {
             Protocol::Files
             | Protocol::Data
             | Protocol::ReusableData
-            | Protocol::OutputV18
             | Protocol::Swarm
             | Protocol::CompressedSwarm
             | Protocol::Raft
@@ -242,7 +232,6 @@ impl Protocol {
             Protocol::Files
             | Protocol::Data
             | Protocol::ReusableData
-            | Protocol::OutputV18
             | Protocol::Swarm
             | Protocol::CompressedSwarm
             | Protocol::Commit
@@ -292,7 +281,6 @@ mod tests {
             (Protocol::Snapshot, true, false, true, false),
             (Protocol::Engine, true, false, true, false),
             (Protocol::Build, true, false, true, false),
-            (Protocol::OutputV18, false, true, true, false),
             (Protocol::Swarm, false, true, true, true),
             (Protocol::Storage, true, false, true, false),
             (Protocol::Condition, true, false, true, false),

@@ -8,9 +8,7 @@ use crate::transfer::Error;
 use futures::{StreamExt, stream};
 use lote_shared::protocol_io::data::CommitTarget;
 use lote_types::model::{NodeKey, TaskKey};
-use lote_types::protocol::output_archives::{
-    MissingOutput, OUTPUT_ARCHIVES_PROTOCOL, OutputQuery, TASKS_MAX,
-};
+use lote_types::protocol::output_archives::{MissingOutput, OutputQuery, TASKS_MAX};
 use std::io::Write;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -76,8 +74,6 @@ impl OutputUpload {
             Err(Error::Refused("the worker's disk has a fault".to_owned()))
         } else if leader_protocol == 0 {
             Err(Error::Away("the worker has no connection to the leader".to_owned()))
-        } else if leader_protocol < OUTPUT_ARCHIVES_PROTOCOL {
-            Err(Error::Refused("the cluster's leader runs an earlier release".to_owned()))
         } else {
             Ok(())
         }

@@ -82,15 +82,12 @@ pub fn parse_coordinators(env: &BTreeMap<String, String>) -> anyhow::Result<Vec<
 }
 
 /// The fingerprint by which a client recognises the cluster. `path` is the file of these variables.
-///
-/// Returns `None` for a coordinator of version 18 that serves only plain HTTP, if it still runs on
-/// the file's folder. It then holds the ports that it has written into the file.
 pub(crate) fn parse_authority(
     env: &BTreeMap<String, String>,
     path: Option<&Path>,
-) -> anyhow::Result<Option<[u8; 32]>> {
+) -> anyhow::Result<[u8; 32]> {
     if let Some(fingerprint) = env.get(FINGERPRINT_VARIABLE) {
-        return tls::parse_fingerprint(fingerprint).context(FINGERPRINT_VARIABLE).map(Some);
+        return tls::parse_fingerprint(fingerprint).context(FINGERPRINT_VARIABLE);
     }
 
     let folder = path.and_then(Path::parent);
@@ -101,10 +98,8 @@ pub(crate) fn parse_authority(
             _ => named,
         };
         if ca_file.exists() {
-            return tls::file_fingerprint(&ca_file).map(Some);
+            return tls::file_fingerprint(&ca_file);
         }
-    } else if folder.is_some_and(data_dir::is_in_use) {
-        return Ok(None);
     }
 
     if let Some(message) = folder.and_then(personal_queue::down_message) {
@@ -308,19 +303,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn settings_without_a_fingerprint_serve_only_while_their_coordinator_runs() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join(ENV_FILE);
+    fn settings_without_a_fingerprint_are_refused() {
         let mut env = BTreeMap::new();
-        let lock = fs::File::create(folder.path().join(data_dir::LOCK_FILE)).unwrap();
-        assert!(parse_authority(&env, Some(&path)).is_err());
-
-        rustix::fs::flock(&lock, rustix::fs::FlockOperation::LockExclusive).unwrap();
-        assert_eq!(parse_authority(&env, Some(&path)).unwrap(), None);
         assert!(parse_authority(&env, None).is_err());
 
         env.insert(FINGERPRINT_VARIABLE.to_owned(), pin::hex(&[7; 32]));
-        assert_eq!(parse_authority(&env, Some(&path)).unwrap(), Some([7; 32]));
+        assert_eq!(parse_authority(&env, None).unwrap(), [7; 32]);
     }
 
     #[test]

@@ -9,8 +9,6 @@ use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::parser::ValueSource;
 use clap::{Arg, Command};
 use lote_terminal::note;
-use rustix::fs::{FlockOperation, flock};
-use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -213,13 +211,6 @@ impl EmbeddedAccount {
 pub fn write_gitignore(folder: &Path) -> anyhow::Result<()> {
     let file = folder.join(".gitignore");
     if file.exists() { Ok(()) } else { Ok(fs_err::write(&file, "*\n")?) }
-}
-
-/// Whether a process runs on this data folder.
-pub(crate) fn is_in_use(folder: &Path) -> bool {
-    File::open(folder.join(LOCK_FILE)).is_ok_and(|lock| {
-        flock(&lock, FlockOperation::NonBlockingLockShared) == Err(Errno::WOULDBLOCK)
-    })
 }
 
 /// Whether the folder is the data folder of `lote coordinator` or `lote worker`.

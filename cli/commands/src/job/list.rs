@@ -185,7 +185,7 @@ pub async fn fetch_newest(
 ) -> anyhow::Result<(Vec<JobSummary>, u64)> {
     let request =
         routes::NEWEST_JOBS.request().query("most", &limit).query_text(&filter.query_string());
-    let NewestJobs { jobs, more, .. } = client.ask(request).await.context("could not list jobs")?;
+    let NewestJobs { jobs, more } = client.ask(request).await.context("could not list jobs")?;
     Ok((jobs, more))
 }
 

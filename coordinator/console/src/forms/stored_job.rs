@@ -22,7 +22,6 @@ use lote_coordinator::api::native::job_control::submission::{plan, resume, store
 use lote_coordinator::api::native::task_details::task_table;
 use lote_coordinator::api::retries;
 use lote_coordinator::chunks::storage::FileStorage;
-use lote_core::state::cluster_version::ClusterVersion;
 use lote_core::state::{Action, Precondition};
 use lote_types::model::files::result_stamp::{DigestHasher, Fingerprint};
 use lote_types::model::{AFTER_VARIABLE, EnvironmentSetting, FILES_METADATA, JobId, TaskId};
@@ -53,7 +52,6 @@ pub(super) async fn submit(
     if let Some(stored) = &mut submission.stored
         && submission.image.is_none()
         && !is_unobserved
-        && cluster.api.engine.version() >= ClusterVersion::V19
     {
         stored.observation = Some(Observation::default());
     }

@@ -6,7 +6,7 @@ use super::super::census::{AssignedCopy, Batch, HolderAnswer, Tally};
 use super::super::lost_files::LossReport;
 use super::super::peer_coordinators::PeerCoordinators;
 use super::super::referenced_chunks;
-use super::super::repair::{ChunkPresence, FULL_BELOW_BYTES, UnreachableSince};
+use super::super::repair::{ChunkPresence, UnreachableSince};
 use super::rpc::{self, PeerConnection};
 use super::{ChunkMaintenance, copy_chunks, verify_pass};
 use crate::clock;
@@ -334,9 +334,8 @@ impl<'a> RepairPass<'a> {
         if self.tally.findings.missing > 0 || !assigned.is_empty() {
             self.publish_counts(assigned.len(), false);
         }
-        let keeps_room = self.tally.coordinators().have_version_19();
         let (further, urgent): (Vec<_>, Vec<_>) =
-            assigned.into_iter().partition(|copy| keeps_room && copy.is_further());
+            assigned.into_iter().partition(|copy| copy.is_further());
         self.make_copies(&urgent, CopyRoom::Full);
         self.make_copies(&further, CopyRoom::Ample);
 
@@ -381,25 +380,11 @@ impl<'a> RepairPass<'a> {
 
     /// A coordinator that does not tell counts as having room.
     fn query_room(&self, peer: PeerId) -> CopyRoom {
-        if !self.tally.coordinators().have_version_19() {
-            return if self.is_full(peer) { CopyRoom::Full } else { CopyRoom::Ample };
-        }
-
         let network = &self.maintenance.inner.network;
         if peer == network.peer() {
             return self.maintenance.copy_room();
         }
         self.runtime.block_on(rpc::request_copy_room(network, peer)).unwrap_or(CopyRoom::Ample)
-    }
-
-    fn is_full(&self, peer: PeerId) -> bool {
-        let network = &self.maintenance.inner.network;
-        let space = if peer == network.peer() {
-            self.maintenance.space()
-        } else {
-            self.runtime.block_on(rpc::request_space(network, peer))
-        };
-        space.is_some_and(|space| space.spare_bytes < FULL_BELOW_BYTES)
     }
 
     /// Fetches these chunks, and returns the ids of the successful copies.
@@ -429,7 +414,7 @@ impl<'a> RepairPass<'a> {
             return self.record_no_answer(peer, chunks, "it did not answer an earlier request");
         }
 
-        let request = self.tally.coordinators().holds_request(chunks);
+        let request = StorageRequest::Holds { chunks: chunks.to_vec() };
         match self.runtime.block_on(self.send_request(peer, &request)) {
             Ok(held) if held.len() == chunks.len() => {
                 Some(self.tally.record_answer(peer, &held, self.unreachable_since))

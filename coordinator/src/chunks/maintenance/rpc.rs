@@ -129,10 +129,8 @@ async fn serve_stream(mut stream: PeerStream, maintenance: &ChunkMaintenance) ->
         let Some(request) = next.map_err(|error| broken(error.to_string()))? else { break };
 
         let response = match request {
-            StorageRequest::Holds { ids } => {
-                answer_holds(store, ids.into_iter().map(ExpectedChunk::from).collect()).await?
-            }
-            StorageRequest::HoldsWhole { chunks } => answer_holds(store, chunks).await?,
+            StorageRequest::Retired => break,
+            StorageRequest::Holds { chunks } => answer_holds(store, chunks).await?,
             StorageRequest::CopyRoom => StorageResponse::CopyRoom(maintenance.copy_room()),
             StorageRequest::Status => StorageResponse::Status(Box::new(maintenance.status())),
             StorageRequest::Begin(work) => {

@@ -25,7 +25,7 @@ impl ReplicaClient {
             return Vec::new();
         }
         let Some(chunks) = first_chunks(store.clone(), content).await else { return Vec::new() };
-        let request = self.others().holds_request(&chunks);
+        let request = StorageRequest::Holds { chunks };
 
         let _turn = self.asking_turn.lock().await;
         let connected = self.network.connected();

@@ -104,9 +104,7 @@ impl StorageServices {
     ) -> Result<(), Error> {
         let StartContext { network, engine, background, .. } = context;
 
-        for protocol in
-            [Protocol::Commit, Protocol::ReusableData, Protocol::Data, Protocol::OutputV18]
-        {
+        for protocol in [Protocol::Commit, Protocol::ReusableData, Protocol::Data] {
             let incoming = network.accept(protocol)?;
             let limits = Arc::new(StreamLimits::of(protocol));
             let serving = accept_content_streams(

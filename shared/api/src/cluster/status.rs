@@ -15,8 +15,7 @@ pub const PATH: &str = routes::STATUS.declaration.path;
 /// count of the copies. The value is [`NEW_TICKET`] at first, and then [`WaitProgress::ticket`].
 pub const TICKET_PARAMETER: &str = "ticket";
 pub const NEW_TICKET: &str = "new";
-/// Like [`NEW_TICKET`], but never accepts a count that has ended before the question. Coordinators
-/// before version 18 treat both in the same way.
+/// Like [`NEW_TICKET`], but never accepts a count that has ended before the question.
 pub const FRESH_TICKET: &str = "fresh";
 /// `/readyz` sends this header if a fault of the coordinator's own machine keeps it from serving.
 /// The value is `diskFull`, `diskFault`, `clockWrong` or [`STORAGE_FAULT_CODE`].

@@ -59,8 +59,6 @@ pub struct FolderProbeResults {
     pub container: Option<String>,
     /// The cluster's time, for [`Snapshot::taken`].
     pub now: Timestamp,
-    /// Always true. The last release's commands refuse [`Snapshot::sync`] without it.
-    pub knows_sync: bool,
     /// The worker that will copy the results into the submitter's folder, for
     /// [`Snapshot::courier`].
     pub courier: Option<HostKey>,
@@ -93,7 +91,8 @@ pub struct HostProbeResult {
     pub sight: FolderVisibility,
     /// Whether the host is on the submitting machine.
     pub is_own: bool,
-    /// Always false. The commands of version 18 need this member.
+    /// Always false. The commands of version 19 cannot read an answer without this member.
+    #[serde(default)]
     pub is_old: bool,
     /// Whether the host should have answered, and did not.
     #[serde(default)]

@@ -181,8 +181,6 @@ impl std::fmt::Display for UnschedulableOption {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ScheduleReceipt {
-    /// Set only by version 18, which leaves it to the client to delete this container.
-    pub replaced_files: Option<String>,
     /// Why the schedule's first job cannot run, if that job exists already.
     pub warnings: Vec<String>,
 }

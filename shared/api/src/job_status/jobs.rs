@@ -21,9 +21,6 @@ pub struct NewestJobs {
     pub jobs: Vec<JobSummary>,
     /// The number of matching jobs that are left out.
     pub more: u64,
-    /// Confirms that the parameter `search` was applied, which the last release's commands check.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub is_searched: bool,
 }
 
 /// A job together with its retries.

@@ -16,7 +16,7 @@ use super::recipe::SentFiles;
 use super::resume::ResumePlan;
 use crate::job_control::submission::{Submission, SubmissionTasks, UnmatchedInput};
 use lote_types::model::files::result_stamp::Digest;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 
 /// A job with more tasks has no recipe, because the coordinator holds a recipe in memory.
 pub const RECIPE_TASKS_MAX: u64 = 250_000;
@@ -56,7 +56,7 @@ pub struct SubmissionPlan {
     pub abandoned_tasks: u64,
     /// The obsolete results to delete before the submission.
     pub in_the_way: Vec<ObsoleteFile>,
-    /// For `lote make` since cluster version 18, this replaces `in_the_way`.
+    /// For `lote make`, this replaces `in_the_way`.
     pub moves: Option<MovePlan>,
     /// In a dry run, the names of all results that are known to be pruned.
     pub prunable: Vec<String>,
@@ -68,7 +68,6 @@ pub struct SubmissionPlan {
     /// Set if the submission changes nothing, so that the saved recipe stays.
     pub recipe_serial: Option<u64>,
     /// The problems that forbid the submission. `warnings` does not repeat them.
-    #[serde(deserialize_with = "default_if_null")]
     pub check: StageCheck,
     pub name_claim: Option<NameClaim>,
     pub warnings: Vec<String>,
@@ -98,21 +97,5 @@ impl SubmissionPlan {
             resume.apply(&mut submission, next_run);
         }
         submission
-    }
-}
-
-/// A coordinator of version 18 checks only the stages of `lote make`, and sends `null` for others.
-fn default_if_null<'de, D: Deserializer<'de>>(deserializer: D) -> Result<StageCheck, D::Error> {
-    Ok(Option::deserialize(deserializer)?.unwrap_or_default())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_plan_of_version_18_may_have_no_check() {
-        let plan: SubmissionPlan = serde_json::from_str(r#"{"check": null}"#).unwrap();
-        assert!(plan.check.problems.is_empty());
     }
 }

@@ -1,8 +1,8 @@
 //! Sends and receives the one request that stores results. A small file travels with its commit, so
 //! a batch of them takes one round trip.
 
-use super::small_file::{receive_small_file, split_off_refusal};
-use super::upload::{ChunkUpload, SealedChunk};
+use super::small_file::receive_small_file;
+use super::upload::SealedChunk;
 use super::{DataClient, Error};
 use crate::chunks::Manifest;
 use crate::protocol_io::data::{
@@ -59,14 +59,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> DataClient<S> {
         &mut self,
         uploads: Vec<Upload>,
     ) -> Result<Vec<Result<(), data::Error>>, Error> {
-        if !self.knows_commit {
-            let mut outcomes = Vec::new();
-            for upload in uploads {
-                outcomes.push(split_off_refusal(self.commit_in_version_18(upload).await)?);
-            }
-            return Ok(outcomes);
-        }
-
         let count = uploads.len();
         let mut commits = Vec::new();
         let mut attached = Vec::new();
@@ -86,24 +78,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> DataClient<S> {
 
         match self.read_response().await? {
             DataResponse::Committed(outcomes) if outcomes.len() == count => Ok(outcomes),
-            _ => Err(Error::Protocol),
-        }
-    }
-
-    async fn commit_in_version_18(&mut self, upload: Upload) -> Result<(), Error> {
-        let Upload { content, target } = upload;
-        let Some(request) = DataRequest::commit_in_version_18(content.manifest(), target) else {
-            let reason = "the coordinator runs an earlier release".to_owned();
-            return Err(Error::Refused(data::Error::Busy(reason)));
-        };
-
-        if let UploadContent::Attached(chunk) = content {
-            let mut upload = ChunkUpload::new(self);
-            upload.put(chunk).await?;
-            upload.finish().await?;
-        }
-        match self.call(&request).await? {
-            DataResponse::CommittedV18 { .. } | DataResponse::Kept => Ok(()),
             _ => Err(Error::Protocol),
         }
     }

@@ -121,9 +121,7 @@ pub(super) async fn receive_small_file(
 }
 
 /// Separates a refusal, after which the next answer follows, from an error that ends the stream.
-pub(super) fn split_off_refusal<T>(
-    answer: Result<T, Error>,
-) -> Result<Result<T, data::Error>, Error> {
+fn split_off_refusal<T>(answer: Result<T, Error>) -> Result<Result<T, data::Error>, Error> {
     match answer {
         Err(Error::Refused(refusal)) => Ok(Err(refusal)),
         answer => answer.map(Ok),

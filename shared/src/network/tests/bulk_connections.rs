@@ -86,7 +86,7 @@ impl RelayedPair {
             [(worker.peer(), PeerRole::Worker), (coordinator.peer(), PeerRole::Coordinator)];
         for network in [&worker, &coordinator] {
             network.set_allowed(roles.into());
-            for protocol in [Protocol::Session, Protocol::Files, Protocol::OutputV18] {
+            for protocol in [Protocol::Session, Protocol::Files, Protocol::Commit] {
                 echo(network, protocol);
             }
         }
@@ -102,11 +102,11 @@ impl RelayedPair {
 
     /// Opens a stream on the bulk connection. On a busy machine, the first ones may not get it.
     async fn open_bulk_stream(&self) -> PeerStream {
-        self.echo(Protocol::OutputV18).await;
+        self.echo(Protocol::Commit).await;
         let opening = async {
             loop {
                 let peer = self.coordinator.peer();
-                let stream = self.worker.open(peer, Protocol::OutputV18).await.unwrap();
+                let stream = self.worker.open(peer, Protocol::Commit).await.unwrap();
                 let session = self.worker.open(peer, Protocol::Session).await.unwrap();
                 if !stream.shares_connection_with(&session) {
                     return stream;
@@ -129,7 +129,7 @@ async fn only_large_files_dial_a_second_connection_and_nothing_else_uses_it() {
     assert_eq!(pair.relay.count(), 1);
 
     let _upload = pair.open_bulk_stream().await;
-    pair.echo(Protocol::OutputV18).await;
+    pair.echo(Protocol::Commit).await;
     assert_eq!(pair.relay.count(), 2);
 
     pair.relay.connection(1).freeze.cancel();
@@ -180,7 +180,7 @@ async fn a_silent_or_idle_bulk_connection_ends_alone() {
 async fn files_use_the_first_connection_if_the_coordinator_has_no_room() {
     let pair = RelayedPair::start(|config| config.connections_max = 1).await;
     pair.echo(Protocol::Session).await;
-    pair.echo(Protocol::OutputV18).await;
+    pair.echo(Protocol::Commit).await;
     assert_eq!(pair.relay.count(), 1);
 }
 
@@ -190,7 +190,7 @@ async fn files_use_the_first_connection_through_a_gateway() {
     let gateway = pair.relay.address.clone();
     pair.worker.use_gateway(Arc::new(move || Ok(vec![gateway.clone()])));
 
-    pair.echo(Protocol::OutputV18).await;
+    pair.echo(Protocol::Commit).await;
     assert_eq!(pair.relay.count(), 1);
 }
 
@@ -200,7 +200,7 @@ async fn files_use_the_first_connection_while_a_dial_hangs() {
     pair.echo(Protocol::Session).await;
 
     pair.relay.freeze_new.cancel();
-    pair.echo(Protocol::OutputV18).await;
-    pair.echo(Protocol::OutputV18).await;
+    pair.echo(Protocol::Commit).await;
+    pair.echo(Protocol::Commit).await;
     assert!(pair.relay.count() <= 2);
 }

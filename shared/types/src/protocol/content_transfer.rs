@@ -17,8 +17,6 @@
 //! Frames: length of four bytes, big-endian, then the codec's bytes; length 0 ends the
 //! conversation.
 
-mod version_18;
-
 use super::log_ends::LogEnds;
 use super::output_archives::{ArchivedTask, MissingOutput, OutputPart, OutputQuery};
 use super::snapshot_results::{ResultKind, ResultMetadata, ResultTicket};
@@ -72,33 +70,14 @@ pub enum DataRequest {
         length: u32,
         trailer: Vec<u8>,
     },
-    /// Version 18's form of `Commit`, as are the other variants with this suffix.
-    BlobV18 {
-        url: String,
-        manifest: Manifest,
-        headers: BlobHeaders,
-        metadata: Vec<(String, String)>,
-    },
+    /// The retired variants are no longer sent. They keep the numbers of the later ones.
+    Retired1,
     /// Makes durable the chunks that this stream has uploaded or found with `Have`. Only for
     /// coordinators: a worker's chunks become durable with its `Commit`, which needs a right.
     Keep,
-    OutputV18 {
-        producer: Producer,
-        url: String,
-        manifest: Manifest,
-        headers: BlobHeaders,
-        metadata: Vec<(String, String)>,
-    },
-    ChangesWithoutTicketV18 {
-        producer: Producer,
-        manifest: Manifest,
-        is_log: bool,
-    },
-    ChangesV18 {
-        ticket: ResultTicket,
-        manifest: Manifest,
-        facts: ResultMetadata,
-    },
+    Retired2,
+    Retired3,
+    Retired4,
     /// Asks before an upload whether the job's owner has room for it; answered by `Kept`.
     ResultAnnounced {
         ticket: ResultTicket,
@@ -110,11 +89,7 @@ pub enum DataRequest {
         kind: ResultKind,
         reason: String,
     },
-    LogEndsV18 {
-        producer: Producer,
-        manifest: Manifest,
-        ends: LogEnds,
-    },
+    Retired5,
     /// Like `Resolve`, but a small file is answered by `SmallFile`, unless its root is `known`.
     Read {
         url: String,
@@ -134,7 +109,7 @@ pub enum DataRequest {
         url: String,
         manifest: Manifest,
     },
-    /// Answered by `MissingOutput`. Since protocol 19, as the next.
+    /// Answered by `MissingOutput`.
     MissingOutput(OutputQuery),
     /// Makes up to [`BATCH_FILES_MAX`] contents durable, and records them; answered by `Committed`.
     /// The attached files follow as raw bytes, in this order.
@@ -205,9 +180,8 @@ pub enum DataResponse {
     Have(Vec<bool>),
     /// The chunk was accepted. It becomes durable with the next `Commit`.
     Stored,
-    CommittedV18 {
-        etag: String,
-    },
+    /// Is no longer sent, and keeps the numbers of the later variants.
+    Retired,
     Error(Error),
     Kept,
     /// A whole file; `length` raw bytes follow this frame, and `root` is their hash.

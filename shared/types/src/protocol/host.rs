@@ -176,7 +176,7 @@ pub enum AttemptRole {
 /// The version of the messages in this file. It goes up by one with each new message or field,
 /// which is only sent to a peer of at least that version. Hosts report their version in the label
 /// [`PROTOCOL_LABEL`], leaders in [`Welcome::protocol`].
-pub const PROTOCOL: u32 = 19;
+pub const PROTOCOL: u32 = 20;
 /// The oldest version with which a leader and a host work together.
 pub const OLDEST_PROTOCOL: u32 = PROTOCOL - 1;
 /// Name of the host label that holds the host's [`PROTOCOL`] version.

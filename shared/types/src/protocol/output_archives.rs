@@ -13,8 +13,6 @@ use super::files::{AttemptRecord, NodeFileProperties, RemovedFile};
 use crate::model::{Attempt, AttemptRef, NodeKey, TaskKey};
 use serde::{Deserialize, Serialize};
 
-/// The first version of the hosts' protocol that has these messages.
-pub const OUTPUT_ARCHIVES_PROTOCOL: u32 = 19;
 /// The maximum number of tasks in one query or archive.
 pub const TASKS_MAX: usize = 256;
 pub const INDEX_VERSION: u8 = 1;

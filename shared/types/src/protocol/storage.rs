@@ -8,7 +8,7 @@
 use crate::content::ChunkId;
 use serde::{Deserialize, Serialize};
 
-/// The maximum number of chunks in one [`StorageRequest::Holds`] or [`StorageRequest::HoldsWhole`].
+/// The maximum number of chunks in one [`StorageRequest::Holds`].
 pub const HOLDS_MAX: usize = 4096;
 
 /// A chunk as a file refers to it.
@@ -28,8 +28,8 @@ impl From<ChunkId> for ExpectedChunk {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StorageRequest {
-    /// Asks which of these chunks the receiver stores.
-    Holds { ids: Vec<ChunkId> },
+    /// Is no longer sent, and keeps the numbers of the later variants.
+    Retired,
     /// Asks for the receiver's storage status.
     Status,
     /// Starts this maintenance work now.
@@ -39,14 +39,13 @@ pub enum StorageRequest {
     Defer,
     /// Asks how long the receiver's oldest write has been open.
     OldestHold,
-    /// Asks for the space on the receiver's disk. Since version 15, as the next; an older
-    /// coordinator ends the stream.
+    /// Asks for the space on the receiver's disk.
     Space,
     /// Asks whether the receiver has room for this many bytes. A refusal counts like that of an
     /// upload.
     HasRoom { bytes: u64 },
-    /// Like [`StorageRequest::Holds`], but far cheaper to answer. Since version 19, as the next.
-    HoldsWhole { chunks: Vec<ExpectedChunk> },
+    /// Asks which of these chunks the receiver stores.
+    Holds { chunks: Vec<ExpectedChunk> },
     /// Asks how much room the receiver has for the copies of existing files.
     CopyRoom,
 }

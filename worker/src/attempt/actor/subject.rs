@@ -42,8 +42,8 @@ impl AttemptSubject {
         self.assignment().is_some_and(|assignment| assignment.is_of_slurm)
     }
 
-    /// Whether the task follows Lote's rules where they differ from Azure's. Leaders before
-    /// version 18 reveal that only for stored jobs.
+    /// Whether the task follows Lote's rules where they differ from Azure's. A task of a stored
+    /// job always does.
     pub(super) fn follows_own_rules(&self) -> bool {
         self.assignment().is_some_and(|task| {
             task.is_native || matches!(task.store_rules, StoreRules::Stamped(_))

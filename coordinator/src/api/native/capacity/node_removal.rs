@@ -17,7 +17,7 @@ use lote_api::routes;
 use lote_core::scheduling::removal_order;
 use lote_core::state::{AwaitedEnd, Cluster, HostState, NodeRecord, PoolRecord};
 use lote_types::model::{AccountId, JobState, NodeKey, NodeState, PoolId, PoolState};
-use lote_types::protocol::output_archives::{OUTPUT_ARCHIVES_PROTOCOL, StoringProgress};
+use lote_types::protocol::output_archives::StoringProgress;
 use std::time::Duration;
 
 const CONCURRENT_NODES_MAX: usize = 256;
@@ -66,7 +66,6 @@ struct PlannedRemoval {
 struct LeavingNode {
     key: NodeKey,
     host_name: String,
-    can_store: bool,
     is_unusable: bool,
 }
 
@@ -123,10 +122,6 @@ async fn ask(
     request: u64,
     is_forced: bool,
 ) -> StoringProgress {
-    if !node.can_store {
-        return StoringProgress::Failed("the worker has to be upgraded first".to_owned());
-    }
-
     let asking = hosts.store_output(node.key, request, is_forced);
     match tokio::time::timeout(ANSWER_TIMEOUT, asking).await {
         Ok(Ok(progress)) => progress,
@@ -167,11 +162,9 @@ fn plan(
     for node in leaving.into_iter().filter(|node| node.tasks_run > 0) {
         let host = cluster.host(node.host).filter(|host| host.state == HostState::Joined);
         if let Some(host) = host.filter(|_| !cluster.has_no_host(node.key)) {
-            let can_store = cluster.host_speaks(host.key, OUTPUT_ARCHIVES_PROTOCOL);
             plan.nodes.push(LeavingNode {
                 key: node.key,
                 host_name: host.name.clone(),
-                can_store,
                 is_unusable: node.state == NodeState::Unusable,
             });
         }

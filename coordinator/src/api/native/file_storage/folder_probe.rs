@@ -99,7 +99,6 @@ async fn probe_folder(
         now: now.plus_ms(1),
         lost,
         has_node_per_machine,
-        knows_sync: true,
         courier,
         is_courier_silent,
         syncing: api.engine.read(|cluster| cluster.syncing_runs(caller.account, &after)),

@@ -360,7 +360,7 @@ async fn newest_jobs(
     });
     summarizing.await;
 
-    Ok(NewestJobs { jobs, more: more as u64, is_searched: !filter.search.is_empty() })
+    Ok(NewestJobs { jobs, more: more as u64 })
 }
 
 #[cfg(test)]

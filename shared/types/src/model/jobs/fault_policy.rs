@@ -230,7 +230,7 @@ pub struct Assignment {
     /// results.
     #[serde(skip_serializing_if = "is_default")]
     pub may_free_slots: bool,
-    /// See [`FaultRules::is_native`]. Leaders before version 18 do not say.
+    /// See [`FaultRules::is_native`].
     #[serde(skip_serializing_if = "is_default")]
     pub is_native: bool,
 }
