@@ -41,7 +41,7 @@ def test_a_waiting_task_has_no_log_and_no_broken_node(farm, visit):
 
 def test_a_read_only_visitor_sees_no_secrets_in_a_log(farm, visit):
     line = "could not get http://ann:hush@files.test/x?sig=hush"
-    submit(farm, "leaky", "1-1", f"echo '{line}'; exit 1", "--retries", "1")
+    submit(farm, "leaky", "1-1", f"echo '{line}' | tee stdout.txt run-stdout.txt; exit 1", "--retries", "1")
     wait_for("both attempts", lambda: farm.sdk.get_job("leaky").state == "completed")
     page = settled(visit(link(farm, "--read-only")), "/jobs/leaky/1?file=stdout.txt")
     expect(page.locator(".log pre")).to_have_text("could not get http://********@files.test/x?********")
@@ -53,5 +53,8 @@ def test_a_read_only_visitor_sees_no_secrets_in_a_log(farm, visit):
         for url in [*urls, f"{page.base}/attempt/leaky/1/1/stdout.txt"]:
             text = page.request.get(url).text()
             assert "files.test" in text and "hush" not in text, url
+        assert "hush" not in page.request.get(f"{page.base}/file/leaky/1/stdout%252Etxt?whole=yes").text()
 
     assert line in visit(link(farm)).request.get(log).text()
+    for result in ("stdout.txt", "run-stdout.txt"):
+        assert page.request.get(f"{page.base}/file/leaky/1/wd/{result}?whole=yes").text() == f"{line}\n"

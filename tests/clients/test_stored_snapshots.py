@@ -6,6 +6,7 @@ import http.client
 import json
 import os
 import random
+import re
 import subprocess
 from pathlib import Path
 
@@ -16,6 +17,7 @@ from harness.signed_in import Person
 from harness.unix_users import new_user_id
 from lote_cluster import binary, wait_for
 from raw import RawBatch
+from stored_job_user import User
 
 pytestmark = [pytest.mark.once, pytest.mark.skipif(os.geteuid() != 0, reason="mounts snapshots")]
 
@@ -106,6 +108,23 @@ def test_a_read_only_token_reads_no_snapshot(cluster, anna):
     assert anna.store("GET", "/hers?restype=container&comp=list", **reader).status == 200
     with promise(RIGHTS_ARE_KEPT):
         assert anna.store("GET", listing, **reader).status == 403
+
+
+def test_a_read_only_token_reads_only_the_results_of_a_stage(cluster, tmp_path):
+    user = User(cluster, tmp_path)
+    user.write({"in/a": "1", "tool.sh": "echo 1 >$1"})
+    user("make copy --each in/ --file tool.sh --store {/}.n --store-in lote:copies sh tool.sh {/}.n")
+    token = cluster.lote("account", "token", "issue", "dashboard", "--read-only").strip()
+
+    def list_as_reader(path):
+        return user.person.store("GET", f"{path}comp=list", Authorization=f"Bearer {token}")
+
+    names = re.findall(r"<Name>([^<]+)</Name>", list_as_reader("/?").body.decode())
+    statuses = {name: list_as_reader(f"/{name}?restype=container&").status for name in names}
+    assert statuses.pop("copies") == 200
+    assert {"reads", "inputs", "files"} <= {name.split("-")[1] for name in statuses}
+    with promise(RIGHTS_ARE_KEPT):
+        assert set(statuses.values()) == {403}
 
 
 @pytest.mark.parametrize("is_read_only", [False, True])

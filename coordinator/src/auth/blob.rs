@@ -12,10 +12,10 @@ pub mod shared_key;
 
 use super::bearer::Bearer;
 use super::{DateError, check_date, query_pairs};
+use crate::api::blob::reserved_containers;
 use actix_web::http::header::HeaderMap;
 use lote_core::state::accounts::access_tokens::Rights;
 use lote_core::state::blobs::AccessPolicy;
-use lote_core::state::blobs::owners::SNAPSHOTS;
 use lote_types::model::{AccountId, Timestamp};
 use std::net::IpAddr;
 
@@ -170,10 +170,10 @@ pub(crate) fn bearer_token(headers: &HeaderMap) -> Option<&str> {
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
 
-/// Whether these rights exclude a container although they cover its account. Folders become
-/// snapshots without the user asking, so a token for a dashboard must not read them.
+/// Whether these rights exclude a container although they cover its account. Lote fills its own
+/// containers without the user asking, so a token for a dashboard must not read them.
 pub fn is_closed_to(rights: &Rights, container: &str) -> bool {
-    *rights == Rights::Read && container.starts_with(SNAPSHOTS)
+    *rights == Rights::Read && reserved_containers::may_hold_secrets(container)
 }
 
 /// Returns the access that a token's holder has to the container. `bearer` is `None` if the token
@@ -193,7 +193,9 @@ pub(crate) fn bearer_access(
         Rights::All => Ok(BlobAccess::Owner),
         Rights::Person(_) => Err(Denied::AccountOnly),
         rights if container.is_some_and(|name| is_closed_to(rights, name)) => Err(Denied::Others(
-            "A read-only token cannot read the snapshots of users' folders.".to_owned(),
+            "A read-only token cannot read Lote's own containers, which may hold users' secrets. \
+             Use a token with full access."
+                .to_owned(),
         )),
         Rights::Read => grant("rlf", "sco"),
         Rights::Job(_) => {

@@ -6,6 +6,7 @@ use crate::PageRequest;
 use crate::file_storage::results::FileStream;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
+use lote_types::protocol::files::AttemptRecord;
 
 /// The longest URL that is recognised. A reader starts this much earlier than it was asked to,
 /// because its offset may lie within a URL.
@@ -14,7 +15,19 @@ const SCHEME_END: &[u8] = b"://";
 
 /// Whether the file at `path` must be masked for this visitor.
 pub fn applies(request: &PageRequest, path: &str) -> bool {
-    !request.may_add() && ["stdout.txt", "stderr.txt"].iter().any(|name| path.contains(name))
+    !request.may_add() && is_log(path)
+}
+
+/// Whether a path from the directory of a task or a node leads to a log. Files of the same name in
+/// a working directory are results.
+fn is_log(path: &str) -> bool {
+    let parts = path.split(['/', '\\']).filter(|part| !part.is_empty() && *part != ".");
+    match Vec::from_iter(parts)[..] {
+        [name] | ["startup", name] | ["workitems", _, _, _, name] => {
+            AttemptRecord::from_log_name(name).is_some()
+        }
+        _ => false,
+    }
 }
 
 fn ends_url(byte: &u8) -> bool {
@@ -82,6 +95,17 @@ mod tests {
 
     const LOG: &str = "get 'http://u:p@ss@h/a@b?sig=x' why?\nftp://h/f,s3://k@h/g?t";
     const MASKED: &str = "get 'http://******@h/a@b?*****' why?\nftp://h/f,s3://*@h/g?*";
+
+    #[test]
+    fn a_result_with_the_name_of_a_log_is_no_log() {
+        let of_node = ["startup/stderr.txt", "workitems/wd/job-1/wd/stdout.txt"];
+        for path in ["stdout.txt", "./stderr.txt/", "\\stdout.txt"].into_iter().chain(of_node) {
+            assert!(is_log(path), "{path}");
+        }
+        for path in ["wd/stdout.txt", "wd/run-stdout.txt", "workitems/j/job-1/t/wd/stdout.txt"] {
+            assert!(!is_log(path), "{path}");
+        }
+    }
 
     #[test]
     fn secrets_are_hidden_wherever_a_log_is_cut() {

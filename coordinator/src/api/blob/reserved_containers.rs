@@ -16,10 +16,12 @@ pub use lote_types::model::files::application::APPLICATIONS_CONTAINER;
 const SUBSTITUTE_TAG_LENGTH: usize = 8;
 /// Where the account's results are stored by default.
 pub const RESULTS: &str = "results";
+/// The same for a person, whose user id follows.
+const PERSONAL_RESULTS: &str = "lote-results";
 
 /// The default container for the results of the person with this user id, or of the account.
 pub fn results_container(user: Option<u32>) -> String {
-    user.map_or_else(|| RESULTS.to_owned(), |user| format!("{PREFIX}{RESULTS}-{user}"))
+    user.map_or_else(|| RESULTS.to_owned(), |user| format!("{PERSONAL_RESULTS}-{user}"))
 }
 
 /// The container for the snapshots of the person with this user id, or of the account.
@@ -43,6 +45,16 @@ pub fn is_internal(name: &str) -> bool {
     [APPLICATIONS_CONTAINER, SNAPSHOTS, FILES_PREFIX, aside, mirror, read_lists::CONTAINER_PREFIX]
         .iter()
         .any(|prefix| name.starts_with(prefix))
+}
+
+/// Whether a container of Lote may hold something that its user did not mean to publish. Only
+/// results and packages are known not to, so a new kind of container starts closed.
+pub(crate) fn may_hold_secrets(name: &str) -> bool {
+    let is_of_kind = |kind: &str| {
+        name.strip_prefix(kind).is_some_and(|owner| owner.is_empty() || owner.starts_with('-'))
+    };
+    name.starts_with(PREFIX)
+        && ![PERSONAL_RESULTS, APPLICATIONS_CONTAINER].into_iter().any(is_of_kind)
 }
 
 /// Returns the container that `person` uses in place of `usual`, which is named by a user id.
@@ -118,6 +130,19 @@ mod tests {
             assert!(check_new(name, Some(1000)).unwrap_err().contains(name));
         }
         assert!(check_new(APPLICATIONS_CONTAINER, None).is_err());
+    }
+
+    #[test]
+    fn only_results_and_packages_are_known_to_hold_no_secrets() {
+        let open = ["thesis", "results", "lote-results-1000", "lote-applications"];
+        for name in open {
+            assert!(!may_hold_secrets(name), "{name}");
+        }
+
+        let closed = ["lote-snapshots-1000", "lote-reads", "lote-files-ab12", "lote-inputs-a-1f"];
+        for name in closed.into_iter().chain(["lote-aside-a-1f", "lote-new", "lote-resultsets"]) {
+            assert!(may_hold_secrets(name), "{name}");
+        }
     }
 
     #[test]
