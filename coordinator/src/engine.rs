@@ -20,12 +20,14 @@ use crate::replication::{ClockStep, ClusterClock, SoleLeaderCheck};
 use crate::sled_store::{self, RowStore};
 use lote_core::leader::LeaderTime;
 use lote_core::state::{
-    Action, Cluster, ClusterVersion, Command, IdempotencyKey, LogStamp, Reply, StateEvent,
-    WriteBatch, cluster_version, read_task_spec,
+    Action, Cluster, ClusterVersion, Command, IdempotencyKey, LogStamp, ROW_VERSION, Reply,
+    StateEvent, WriteBatch, cluster_version, read_task_spec,
 };
 use lote_types::model::{AccountId, EnvironmentSetting, JobKey, TaskKey, Timestamp, UserIdentity};
+use lote_types::protocol::codec;
 use lote_types::spec::TaskSpec;
 use parking_lot::RwLock;
+use serde::de::DeserializeOwned;
 use std::collections::BTreeSet;
 use std::panic::Location;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -262,9 +264,7 @@ impl Engine {
         crate::task_log::submission(&command.action);
 
         let bytes = command.encode(self.encoding_version()).map_err(|error| match error {
-            lote_types::protocol::codec::Error::TooLarge { size, limit } => {
-                Unavailable::TooLarge { size, limit }
-            }
+            codec::Error::TooLarge { size, limit } => Unavailable::TooLarge { size, limit },
             _ => {
                 Unavailable::TooLarge { size: u64::MAX, limit: lote_core::state::command::SIZE_MAX }
             }
@@ -412,6 +412,15 @@ impl Engine {
     /// Reads a row that is kept only in the store, not in memory (a "cold" row).
     pub fn cold(&self, key: &[u8]) -> Result<Option<Vec<u8>>, sled_store::Error> {
         self.shared.store.get(key)
+    }
+
+    /// Reads and decodes a cold row. A row that cannot be decoded is an error.
+    pub fn cold_record<T: DeserializeOwned>(
+        &self,
+        key: &[u8],
+    ) -> Result<Option<T>, sled_store::Error> {
+        let Some(row) = self.cold(key)? else { return Ok(None) };
+        Ok(Some(codec::decode(ROW_VERSION, &row, codec::LIMIT_DEFAULT)?))
     }
 
     /// Waits until the store has written nearly all applied rows, or until a short timeout. Long

@@ -196,6 +196,13 @@ struct NodeHandle {
     leaving: bool,
 }
 
+/// The attempts that are queued, run, or have an unacknowledged end.
+struct HeldAttempts {
+    attempts: Vec<(NodeKey, AttemptRef)>,
+    /// False if the actor of a node has ended.
+    is_complete: bool,
+}
+
 struct HostLoop {
     config: WorkerConfig,
     context: Arc<HostContext>,
@@ -377,23 +384,31 @@ impl HostLoop {
     async fn on_input(&mut self, input: HostInput) -> Result<(), String> {
         match input {
             HostInput::Keeper(events) => events.into_iter().for_each(|event| self.on_keeper(event)),
-            HostInput::Session(Some(event)) => self.on_session(event).await,
+            HostInput::Session(Some(event)) => self.on_session(event).await?,
             HostInput::Session(None) => {
                 return Err("the component that connects to the coordinators stopped unexpectedly"
                     .to_owned());
             }
             HostInput::DiskChanged => self.on_disk_changed(),
-            HostInput::Node(NodeExit::Gone(node)) => self.on_gone(node),
-            HostInput::Node(NodeExit::Crashed { node, fault }) => {
+            HostInput::Node(exit) => self.on_node_exit(exit)?,
+        }
+        Ok(())
+    }
+
+    fn on_node_exit(&mut self, exit: NodeExit) -> Result<(), String> {
+        match exit {
+            NodeExit::Gone(node) => self.on_gone(node),
+            NodeExit::Crashed { node, fault } => {
                 return Err(format!("node {node} failed: {fault}"));
             }
         }
         Ok(())
     }
 
+    /// A node whose actor has ended may still have processes, until its exit shows why it ended.
     async fn is_quiet(&self) -> bool {
         for node in self.nodes.values() {
-            if !node.actor.send(IsQuiet).await.unwrap_or(true) {
+            if !matches!(node.actor.send(IsQuiet).await, Ok(true)) {
                 return false;
             }
         }
@@ -465,15 +480,15 @@ impl HostLoop {
         }
     }
 
-    async fn on_session(&mut self, event: SessionEvent) {
+    async fn on_session(&mut self, event: SessionEvent) -> Result<(), String> {
         match event {
             SessionEvent::NeedHello(reply) => {
                 let peers = self.coordinators.peers().into_iter();
                 let addresses = peers.flat_map(|peer| self.network.addresses_of(peer)).collect();
                 self.config.address.renew(addresses).await;
 
-                let hello = self.hello().await;
-                let _ = reply.send(hello);
+                let attempts = self.take_inventory().await?;
+                let _ = reply.send(self.hello(attempts));
             }
             SessionEvent::Welcome { welcome, restarted } => {
                 self.context.has_session.store(true, Ordering::Relaxed);
@@ -509,21 +524,39 @@ impl HostLoop {
             }
             SessionEvent::Disconnected => self.context.has_session.store(false, Ordering::Relaxed),
         }
+        Ok(())
     }
 
-    /// The attempts that are queued, run, or have an unacknowledged end.
-    async fn held_attempts(&self) -> Vec<(NodeKey, AttemptRef)> {
-        let mut attempts: Vec<(NodeKey, AttemptRef)> = Vec::new();
-        for (key, node) in &self.nodes {
-            let held = node.actor.send(Inventory).await.unwrap_or_default();
-            attempts.extend(held.into_iter().map(|attempt| (*key, attempt)));
+    /// Lists the attempts of all nodes. The leader runs a missing attempt again, so there is no list
+    /// if a node has crashed.
+    async fn take_inventory(&mut self) -> Result<Vec<(NodeKey, AttemptRef)>, String> {
+        loop {
+            let HeldAttempts { attempts, is_complete } = self.held_attempts().await;
+            if is_complete {
+                return Ok(attempts);
+            }
+
+            // An actor sends its exit before it stops answering.
+            let exit =
+                self.inputs.signals.try_recv().map_err(|_| "a node has failed".to_owned())?;
+            self.on_node_exit(exit)?;
         }
-        attempts
     }
 
-    async fn hello(&self) -> Hello {
-        let attempts = self.held_attempts().await;
+    async fn held_attempts(&self) -> HeldAttempts {
+        let mut held = HeldAttempts { attempts: Vec::new(), is_complete: true };
+        for (key, node) in &self.nodes {
+            match node.actor.send(Inventory).await {
+                Ok(attempts) => {
+                    held.attempts.extend(attempts.into_iter().map(|attempt| (*key, attempt)))
+                }
+                Err(_) => held.is_complete = false,
+            }
+        }
+        held
+    }
 
+    fn hello(&self, attempts: Vec<(NodeKey, AttemptRef)>) -> Hello {
         let mut capacity = self.config.capacity.clone();
         capacity.set_gpus(self.context.machine.gpus().usable());
         capacity.set_gpu_model(self.context.machine.gpus().model());

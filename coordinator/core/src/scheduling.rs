@@ -44,7 +44,7 @@ pub use allocator::{
 pub use dispatcher::{ASSIGN_BATCH_MAX, DispatchDecision, Dispatcher, IN_FLIGHT_MAX};
 pub use gang_member::GangMember;
 pub use input_index::{HintChange, TaskToHint};
-pub use launch_batch::LaunchBatch;
+pub use launch_batch::{AttemptLaunch, LaunchBatch};
 pub use lote_types::model::pools::size_catalogue::{Catalogue, NodeSize};
 pub use order::queue_position::{explain_queue_position, queue_positions};
 pub use planner::{Forecast, TaskReservation};

@@ -204,8 +204,16 @@ impl HostRegistry {
         let builder = self.builder.clone();
         let engine = self.engine.clone();
         let work = async move {
-            for message in builder.build(&engine, node, attempts).await {
-                session.send(message);
+            match builder.build(&engine, node, attempts).await {
+                Ok(messages) => messages.into_iter().for_each(|message| session.send(message)),
+                Err(error) => {
+                    tracing::error!(
+                        %error,
+                        host = %session.host,
+                        "could not prepare tasks for a host; its next session will get them"
+                    );
+                    session.end();
+                }
             }
         };
         ctx.spawn(work.into_actor(self));

@@ -64,6 +64,8 @@ pub enum Error {
     Stream(#[from] lote_shared::network::PeerStreamError),
     #[error("could not record the host's message: {0}")]
     Unavailable(#[from] Unavailable),
+    #[error("could not prepare the host's tasks: {0}")]
+    Launch(#[from] super::message_builder::Error),
     #[error("the host was refused: {0}")]
     Rejected(#[from] Rejection),
     #[error("the host violated the session protocol: {0}")]
@@ -276,7 +278,7 @@ async fn welcome_and_run(
     }
 
     for (node, attempts) in plan.resend {
-        for message in context.builder.build(&context.engine, node, attempts).await {
+        for message in context.builder.build(&context.engine, node, attempts).await? {
             handle.send(message);
         }
     }

@@ -5,6 +5,7 @@
 //! Data that tasks share is sent once. A resource file that names a container of the account's own
 //! storage gets a URL with a SAS here, so nodes never hold an account key.
 
+use super::panic_guard::catch_panic;
 use super::signed_urls::TaskIdentity;
 use super::{own_urls, packages, pool_mounts, store_urls, stored_launch, task_users};
 use crate::api::batch::upload_headers;
@@ -16,11 +17,12 @@ use crate::chunks::blob_address;
 use crate::chunks::storage::FileStorage;
 use crate::engine::Engine;
 use crate::membership::join::PublicEndpoints;
+use crate::sled_store;
 use crate::stored_jobs::StorageReader;
 use crate::stored_jobs::fingerprint::{Fingerprinter, Fingerprinters};
 use crate::stored_jobs::start_check::StartChecker;
 use lote_api::cluster::remotes::REMOTE_VARIABLE;
-use lote_core::scheduling::{Catalogue, LaunchBatch, cores_of};
+use lote_core::scheduling::{AttemptLaunch, Catalogue, LaunchBatch, cores_of};
 use lote_core::state::Cluster;
 use lote_types::model::azure_names::AzureRoute;
 use lote_types::model::{
@@ -40,6 +42,14 @@ const SAS_VALID_MS: u64 = 24 * 3_600_000;
 /// Maximum estimated size in bytes of one batch of tasks sent to a host. The value is half the
 /// message limit, to leave room for data that `estimate_size` does not count.
 const TASK_BATCH_BYTES_MAX: usize = 8 * 1024 * 1024;
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error(transparent)]
+    Store(#[from] sled_store::Error),
+    #[error(transparent)]
+    Interrupted(#[from] tokio::task::JoinError),
+}
 
 #[derive(Debug)]
 struct MessageBuilderInner {
@@ -116,16 +126,19 @@ impl MessageBuilder {
 
     /// Builds the messages (batches of tasks) for attempts that were just assigned to `node`; empty
     /// if no assignment is still valid. Reads the store, so it runs on a blocking thread.
+    ///
+    /// After an error the host's session has to end, so that the next one sends the tasks. A fault
+    /// that concerns only one task is no error: it would recur in every session, so that task fails.
     pub async fn build(
         &self,
         engine: &Engine,
         node: NodeKey,
         attempts: Vec<AttemptRef>,
-    ) -> Vec<LeaderMessage> {
+    ) -> Result<Vec<LeaderMessage>, Error> {
         let this = self.clone();
         let engine = engine.clone();
         let build = move || this.build_messages(&engine, node, &attempts);
-        tokio::task::spawn_blocking(build).await.unwrap_or_default()
+        Ok(tokio::task::spawn_blocking(build).await??)
     }
 
     /// Like [`MessageBuilder::build`], but runs on the calling thread.
@@ -134,15 +147,17 @@ impl MessageBuilder {
         engine: &Engine,
         node: NodeKey,
         attempts: &[AttemptRef],
-    ) -> Vec<LeaderMessage> {
+    ) -> Result<Vec<LeaderMessage>, sled_store::Error> {
         let mut bytes = 0;
-        let message = self.build_message(engine, node, attempts, &mut bytes);
+        let message = self.build_message(engine, node, attempts, &mut bytes)?;
         if bytes <= TASK_BATCH_BYTES_MAX || attempts.len() < 2 {
-            return message.into_iter().collect();
+            return Ok(message.into_iter().collect());
         }
 
         let (first, rest) = attempts.split_at(attempts.len() / 2);
-        [self.build_messages(engine, node, first), self.build_messages(engine, node, rest)].concat()
+        let mut messages = self.build_messages(engine, node, first)?;
+        messages.extend(self.build_messages(engine, node, rest)?);
+        Ok(messages)
     }
 
     /// Builds a single message for all `attempts`, and adds its approximate size to `bytes`.
@@ -152,139 +167,172 @@ impl MessageBuilder {
         node: NodeKey,
         attempts: &[AttemptRef],
         bytes: &mut usize,
-    ) -> Option<LeaderMessage> {
+    ) -> Result<Option<LeaderMessage>, sled_store::Error> {
         let batch = engine.read(|cluster| LaunchBatch::for_attempts(cluster, attempts));
         let remote =
             engine.read(|cluster| cluster.remote_of_host(cluster.node(node)?.host).cloned());
+        let remote = remote.as_ref();
 
         let mut fingerprinters = Fingerprinters::new(engine);
-        let node_id = || engine.read(|cluster| Some(cluster.node(node)?.id.clone()));
-        batch.into_message(node, |task| {
-            let job = || engine.read(|cluster| Some(display(cluster.job(task.job)?.id.clone())));
-            let spec = task.spec.clone().or_else(|| {
-                load_task_spec(engine, task.account, task.whole(), task.job, remote.as_ref())
+        let mut store_failure = None;
+        let message = batch.into_message(node, |task| {
+            let prepared = catch_panic(|| {
+                let Some(spec) = load_task_spec(engine, task, remote)? else { return Ok(None) };
+                Ok(self.prepare_task(engine, node, remote, &mut fingerprinters, task, spec))
             });
-            let Some(mut spec) = spec else {
-                tracing::error!(
-                    job = job(),
-                    task = %task.launch,
-                    "could not read a task's definition, so the task was not sent to the node that \
-                     it is assigned to"
-                );
-                return None;
-            };
-
-            let mut part = match &task.member {
-                Some((_, member)) => member.rewrite_spec(&mut spec, &self.0.catalogue),
-                None => AttemptRole::Whole,
-            };
-
-            if spec.is_person_optional
-                && !engine.read(|cluster| task_users::runs_people(cluster, node))
-            {
-                spec.user_identity = UserIdentity::default();
-            }
-            let Some(identity) =
-                engine.read(|cluster| task_users::resolve(cluster, node, &spec.user_identity))
-            else {
-                tracing::warn!(
-                    job = job(),
-                    task = %task.launch,
-                    %node,
-                    "a worker's version of Lote is too old to run tasks as the submitting user; \
-                     the task waits until the worker is upgraded"
-                );
-                return None;
-            };
-            spec.user_identity = identity;
-
-            let (owner, containers) = engine.read(|cluster| {
-                (cluster.exact_owner(task.job), bearer::job_containers(cluster, task.job))
-            });
-            let identity = TaskIdentity {
-                account: task.account,
-                person: owner.as_ref(),
-                containers: &containers,
-                has_pool_identity: engine
-                    .read(|cluster| pool_identity::applies_to_job(cluster, task.job)),
-            };
-            let url =
-                |container: &str, blob: &str| self.blob_url(engine, task.account, container, blob);
-            if let Some(fingerprinter) = fingerprinters.of(task.job) {
-                let has_old_start = engine.read(|cluster| {
-                    stored_launch::has_old_start(cluster, node, task.member.is_some())
-                });
-                let check = |fingerprinter: &Fingerprinter<'_>, spec: &TaskSpec| {
-                    let checker = self.0.start_checker.get();
-                    checker.map_or(Ok(()), |checker| checker.check(task.job, fingerprinter, spec))
-                };
-                let lists = engine.read(|cluster| {
-                    let now = crate::clock::wall();
-                    store_urls::list_target(cluster, task.job, &self.0.blob, now, remote.is_some())
-                });
-                stored_launch::prepare(fingerprinter, &mut spec, has_old_start, check, lists, url);
-            } else if spec.has_whole_inputs {
-                let storage =
-                    StorageReader { engine, account: task.account, person: owner.clone() };
-                stored_launch::narrow_inputs(&storage, &mut spec, url);
-            }
-
-            // Renew first: the store is known by its original address, which signing may replace.
-            if !spec.output_files.is_empty() {
-                let now = crate::clock::wall();
-                engine.read(|cluster| {
-                    store_urls::renew(cluster, task.job, &self.0.blob, now, &mut spec)
-                });
-            }
-            self.sign_auto_storage(engine, identity, &mut spec.resource_files);
-            identity.sign(self, engine, &mut spec.resource_files, &mut spec.output_files);
-            upload_headers::remove_ignored(&mut spec.output_files);
-
-            let task_packages = std::mem::take(&mut spec.packages);
-            let packages = engine
-                .read(|cluster| packages::resolve(cluster, node, &task_packages, owner.as_ref()))?;
-            if let AttemptRole::Coordination { common, .. } = &mut part {
-                // The packages go to the front of the file list, so they count as common files.
-                *common = common.saturating_add(u32::try_from(packages.len()).unwrap_or(u32::MAX));
-            }
-            packages::add_to_task(
-                packages,
-                &mut spec.resource_files,
-                &mut spec.environment,
-                |name| engine.read(|cluster| packages::job_sets_variable(cluster, task.job, name)),
-                url,
-            );
-            own_urls::mark(&self.0.blob, &mut spec.resource_files, &mut spec.output_files);
-
-            if let Some(container) = &mut spec.container {
-                engine.read(|cluster| add_registries(cluster, node, container));
-            }
-            if remote.is_none() && engine.read(|cluster| cluster.uses_azure_names(task.job)) {
-                let assignment = spec.assignment.get_or_insert_default();
-                assignment.azure_route = self.azure_route(engine, task.account);
-            }
-            if spec.process.is_some() || fingerprinters.of(task.job).is_some() {
-                let producer = Producer { node, attempt: task.launch };
-                engine.read(|cluster| {
-                    crate::folder_snapshots::add_to_spec(
-                        cluster, task.job, producer, part, &mut spec,
-                    )
-                });
-            }
-
-            if let AttemptRole::Coordination { number, .. } = part {
-                // Drop the process settings: they apply to the task's main command, not to its
-                // coordination command.
-                let folder = spec.process.take().and_then(|process| process.folder);
-                if number > 0 && engine.read(|cluster| cluster.needs_folder_on_each_host(task.job))
-                {
-                    spec.assignment.get_or_insert_default().needed_folder = folder;
+            let (spec, role) = match prepared {
+                Ok(Ok(prepared)) => prepared?,
+                Ok(Err(sled_store::Error::Damaged(fault))) | Err(fault) => {
+                    self.failing_task(engine, task, &fault)?
                 }
-            }
-            tracing::debug!(job = job(), task = %spec.id, node = node_id(), "a task was assigned");
+                Ok(Err(error)) => {
+                    store_failure = Some(error);
+                    return None;
+                }
+            };
+
             *bytes += estimate_size(&spec);
-            Some((spec, part))
-        })
+            Some((spec, role))
+        });
+        store_failure.map_or(Ok(message), Err)
+    }
+
+    /// Returns what a node gets in place of a task that could not be prepared.
+    fn failing_task(
+        &self,
+        engine: &Engine,
+        task: &AttemptLaunch,
+        fault: &str,
+    ) -> Option<(TaskSpec, AttemptRole)> {
+        let (job, id) = engine.read(|cluster| {
+            Some((cluster.job(task.job)?.id.clone(), cluster.task(task.whole().task)?.id.clone()))
+        })?;
+        tracing::error!(%job, task = %id, fault, "could not prepare a task, so it fails");
+
+        let mut spec = TaskSpec::new(id, "/bin/false".to_owned());
+        spec.assignment.get_or_insert_default().is_unprepared = true;
+        let role = self.assign_role(task, &mut spec);
+        Some((spec, role))
+    }
+
+    fn assign_role(&self, task: &AttemptLaunch, spec: &mut TaskSpec) -> AttemptRole {
+        match &task.member {
+            Some((_, member)) => member.rewrite_spec(spec, &self.0.catalogue),
+            None => AttemptRole::Whole,
+        }
+    }
+
+    /// Adds to a task's spec what its node needs to run it; `None` if it cannot be sent now.
+    fn prepare_task(
+        &self,
+        engine: &Engine,
+        node: NodeKey,
+        remote: Option<&RemoteName>,
+        fingerprinters: &mut Fingerprinters<'_>,
+        task: &AttemptLaunch,
+        mut spec: TaskSpec,
+    ) -> Option<(TaskSpec, AttemptRole)> {
+        let job = || engine.read(|cluster| Some(display(cluster.job(task.job)?.id.clone())));
+        let node_id = || engine.read(|cluster| Some(cluster.node(node)?.id.clone()));
+        let mut part = self.assign_role(task, &mut spec);
+
+        if spec.is_person_optional && !engine.read(|cluster| task_users::runs_people(cluster, node))
+        {
+            spec.user_identity = UserIdentity::default();
+        }
+        let Some(identity) =
+            engine.read(|cluster| task_users::resolve(cluster, node, &spec.user_identity))
+        else {
+            tracing::warn!(
+                job = job(),
+                task = %task.launch,
+                %node,
+                "a worker's version of Lote is too old to run tasks as the submitting user; \
+                 the task waits until the worker is upgraded"
+            );
+            return None;
+        };
+        spec.user_identity = identity;
+
+        let (owner, containers) = engine.read(|cluster| {
+            (cluster.exact_owner(task.job), bearer::job_containers(cluster, task.job))
+        });
+        let identity = TaskIdentity {
+            account: task.account,
+            person: owner.as_ref(),
+            containers: &containers,
+            has_pool_identity: engine
+                .read(|cluster| pool_identity::applies_to_job(cluster, task.job)),
+        };
+        let url =
+            |container: &str, blob: &str| self.blob_url(engine, task.account, container, blob);
+        if let Some(fingerprinter) = fingerprinters.of(task.job) {
+            let has_old_start = engine
+                .read(|cluster| stored_launch::has_old_start(cluster, node, task.member.is_some()));
+            let check = |fingerprinter: &Fingerprinter<'_>, spec: &TaskSpec| {
+                let checker = self.0.start_checker.get();
+                checker.map_or(Ok(()), |checker| checker.check(task.job, fingerprinter, spec))
+            };
+            let lists = engine.read(|cluster| {
+                let now = crate::clock::wall();
+                store_urls::list_target(cluster, task.job, &self.0.blob, now, remote.is_some())
+            });
+            stored_launch::prepare(fingerprinter, &mut spec, has_old_start, check, lists, url);
+        } else if spec.has_whole_inputs {
+            let storage = StorageReader { engine, account: task.account, person: owner.clone() };
+            stored_launch::narrow_inputs(&storage, &mut spec, url);
+        }
+
+        // Renew first: the store is known by its original address, which signing may replace.
+        if !spec.output_files.is_empty() {
+            let now = crate::clock::wall();
+            engine
+                .read(|cluster| store_urls::renew(cluster, task.job, &self.0.blob, now, &mut spec));
+        }
+        self.sign_auto_storage(engine, identity, &mut spec.resource_files);
+        identity.sign(self, engine, &mut spec.resource_files, &mut spec.output_files);
+        upload_headers::remove_ignored(&mut spec.output_files);
+
+        let task_packages = std::mem::take(&mut spec.packages);
+        let packages = engine
+            .read(|cluster| packages::resolve(cluster, node, &task_packages, owner.as_ref()))?;
+        if let AttemptRole::Coordination { common, .. } = &mut part {
+            // The packages go to the front of the file list, so they count as common files.
+            *common = common.saturating_add(u32::try_from(packages.len()).unwrap_or(u32::MAX));
+        }
+        packages::add_to_task(
+            packages,
+            &mut spec.resource_files,
+            &mut spec.environment,
+            |name| engine.read(|cluster| packages::job_sets_variable(cluster, task.job, name)),
+            url,
+        );
+        own_urls::mark(&self.0.blob, &mut spec.resource_files, &mut spec.output_files);
+
+        if let Some(container) = &mut spec.container {
+            engine.read(|cluster| add_registries(cluster, node, container));
+        }
+        if remote.is_none() && engine.read(|cluster| cluster.uses_azure_names(task.job)) {
+            let assignment = spec.assignment.get_or_insert_default();
+            assignment.azure_route = self.azure_route(engine, task.account);
+        }
+        if spec.process.is_some() || fingerprinters.of(task.job).is_some() {
+            let producer = Producer { node, attempt: task.launch };
+            engine.read(|cluster| {
+                crate::folder_snapshots::add_to_spec(cluster, task.job, producer, part, &mut spec)
+            });
+        }
+
+        if let AttemptRole::Coordination { number, .. } = part {
+            // Drop the process settings: they apply to the task's main command, not to its
+            // coordination command.
+            let folder = spec.process.take().and_then(|process| process.folder);
+            if number > 0 && engine.read(|cluster| cluster.needs_folder_on_each_host(task.job)) {
+                spec.assignment.get_or_insert_default().needed_folder = folder;
+            }
+        }
+        tracing::debug!(job = job(), task = %spec.id, node = node_id(), "a task was assigned");
+        Some((spec, part))
     }
 
     /// Builds the message that tells a host to run `node`; `None` if the node no longer exists.
@@ -517,21 +565,26 @@ fn add_registries(cluster: &Cluster, node: NodeKey, container: &mut Container) {
 
 /// Loads a task's spec, and adds a job token to its environment if the task needs one. A task on a
 /// `remote` gets no token, with which it could add tasks that run on the cluster's own machines.
+/// Returns `None` if the task or its account has been deleted.
 fn load_task_spec(
     engine: &Engine,
-    account: AccountId,
-    attempt: AttemptRef,
-    job: JobKey,
+    task: &AttemptLaunch,
     remote: Option<&RemoteName>,
-) -> Option<TaskSpec> {
-    let mut spec = engine.task_spec(account, attempt.task).ok()??;
+) -> Result<Option<TaskSpec>, sled_store::Error> {
+    if task.spec.is_some() {
+        return Ok(task.spec.clone());
+    }
+
+    let &AttemptLaunch { account, job, .. } = task;
+    let attempt = task.whole();
+    let Some(mut spec) = engine.task_spec(account, attempt.task)? else { return Ok(None) };
 
     // A task added later to an `sbatch` job inherits the job's environment variables, as the Batch
     // API shows them.
     if spec.process.is_none()
         && engine.read(|cluster| cluster.first_task(job)) != Some(attempt.task)
     {
-        spec.environment.splice(..0, engine.slurm_variables(job).ok()?);
+        spec.environment.splice(..0, engine.slurm_variables(job)?);
     }
 
     if let Some(remote) = remote {
@@ -540,7 +593,7 @@ fn load_task_spec(
             name: REMOTE_VARIABLE.to_owned(),
             value: remote.to_string(),
         });
-        return Some(spec);
+        return Ok(Some(spec));
     }
 
     let has_token = spec.has_token;
@@ -550,7 +603,8 @@ fn load_task_spec(
                 || !bearer::job_containers(cluster, job).is_empty()
         });
     if has_identity {
-        let key = engine.read(|cluster| cluster.account(account)?.keys.first().cloned())?;
+        let key = engine.read(|cluster| cluster.account(account)?.keys.first().cloned());
+        let Some(key) = key else { return Ok(None) };
         let token = JobToken { account, job, attempt }.sign(&key);
         if has_token {
             spec.environment.retain(|setting| setting.name != task_token::VARIABLE);
@@ -570,7 +624,7 @@ fn load_task_spec(
         }
     }
 
-    Some(spec)
+    Ok(Some(spec))
 }
 
 #[cfg(test)]
@@ -578,7 +632,8 @@ mod tests {
     use super::*;
     use crate::sled_store::{MemoryStore, RowStore, RowWrite};
     use lote_core::state::command::TaskAdd;
-    use lote_core::state::testing::{World, task_add};
+    use lote_core::state::persistence::keys;
+    use lote_core::state::testing::{ACCOUNT, World, task_add};
     use lote_types::protocol::codec;
 
     #[test]
@@ -603,6 +658,32 @@ mod tests {
     }
 
     #[test]
+    fn a_task_with_a_damaged_spec_fails_and_the_others_run() {
+        let mut w = World::new();
+        w.pool("p", 1, 4);
+        w.job("j", "p");
+        let node = w.nodes("p")[0];
+        let tasks = ["damaged", "whole"].map(|id| w.task("j", id));
+        let attempts = w.assign(node, &tasks);
+
+        let store = MemoryStore::new();
+        let mut rows: Vec<RowWrite> =
+            w.rows.iter().map(|(key, row)| (key.clone(), Some(row.clone()))).collect();
+        rows.push((keys::task_spec(ACCOUNT, tasks[0]).to_vec(), Some(vec![0xff; 4])));
+        store.write(&rows).unwrap();
+        let (engine, _queue) = Engine::new(w.reload(), Arc::new(store));
+
+        let builder =
+            MessageBuilder::new("http://batch/", "http://blob/", &PublicEndpoints::default());
+        let messages = builder.build_messages(&engine, node, &attempts).unwrap();
+        let [LeaderMessage::Run(chunk)] = &messages[..] else { panic!("{messages:?}") };
+        let unprepared = chunk.tasks.iter().map(|task| {
+            (task.spec.id.as_str(), task.spec.assignment.as_ref().unwrap().is_unprepared)
+        });
+        assert_eq!(Vec::from_iter(unprepared), [("damaged", true), ("whole", false)]);
+    }
+
+    #[test]
     fn what_would_be_too_large_for_one_message_goes_in_several() {
         let mut w = World::new();
         w.pool("p", 1, 4);
@@ -622,7 +703,8 @@ mod tests {
         let (engine, _queue) = Engine::new(w.reload(), Arc::new(store));
         let messages =
             MessageBuilder::new("http://batch/", "http://blob/", &PublicEndpoints::default())
-                .build_messages(&engine, node, &attempts);
+                .build_messages(&engine, node, &attempts)
+                .unwrap();
         let mut sent = Vec::new();
         for message in &messages {
             assert!(

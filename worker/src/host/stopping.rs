@@ -50,8 +50,9 @@ impl HostLoop {
         GenerationEnd::Stopped
     }
 
+    /// Ignores a node that has crashed, because no end of its attempts will follow.
     pub(super) async fn have_all_attempts_ended(&self) -> bool {
-        self.context.ends.has_all(&self.held_attempts().await)
+        self.context.ends.has_all(&self.held_attempts().await.attempts)
     }
 
     pub(super) fn begin_shutdown(&mut self) {

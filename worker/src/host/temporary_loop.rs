@@ -106,7 +106,8 @@ impl HostLoop {
         let may_begin = handle.activity().is_connected;
         let mut have_all_stored = true;
         for node in self.nodes.values() {
-            have_all_stored &= node.actor.send(HasStoredOutput { may_begin }).await.unwrap_or(true);
+            let has_stored = node.actor.send(HasStoredOutput { may_begin }).await;
+            have_all_stored &= matches!(has_stored, Ok(true));
         }
         have_all_stored
     }

@@ -6,10 +6,13 @@
 
 mod admin_start_task;
 mod disk_fault;
+mod exit_report;
 mod full_disk;
 mod output;
 mod preparing;
 mod unstored_results;
+
+pub use exit_report::NodeExit;
 
 pub(crate) use self::disk_fault::DiskChanged;
 pub(crate) use self::output::HasStoredOutput;
@@ -63,13 +66,6 @@ const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(15);
 const WIPE_PAUSE: Duration = Duration::from_millis(200);
 /// The longest interval between two timer ticks, even on an idle node.
 const TICK_MAX_MS: u64 = 60_000;
-
-/// Tells the host that a node has been removed or has crashed.
-#[derive(Debug)]
-pub enum NodeExit {
-    Gone(NodeKey),
-    Crashed { node: NodeKey, fault: String },
-}
 
 /// A message from the host to a node.
 #[derive(Debug, Message)]
@@ -142,7 +138,7 @@ pub struct NodeActor {
     start_task_actor: Option<(u32, Addr<AttemptActor>)>,
     /// Set while the start task runs as the machine's root.
     root_run: Option<RootRun<'static>>,
-    signals: mpsc::UnboundedSender<NodeExit>,
+    exit: exit_report::ExitReport,
     roots: ServedNodes,
     packs: Arc<Packs>,
     /// The work on the node's directories and system that runs in the background.
@@ -179,6 +175,7 @@ impl NodeActor {
         let layout = NodeLayout::new(directory.join("root"));
         // `prepare` reports an unreadable record before any task starts.
         let system = SystemContainer::load(&directory).unwrap_or_default();
+        let exit = exit_report::ExitReport::new(grant.node, signals);
 
         NodeActor {
             machine,
@@ -197,7 +194,7 @@ impl NodeActor {
             postponed_writes: Vec::new(),
             start_task_actor: None,
             root_run: None,
-            signals,
+            exit,
             roots,
             log: NodeLog::default(),
             initial_effects,
@@ -226,7 +223,7 @@ impl NodeActor {
     }
 
     fn crash(&mut self, fault: String, ctx: &mut Context<Self>) {
-        let _ = self.signals.send(NodeExit::Crashed { node: self.node(), fault });
+        self.exit.report_crash(fault);
         ctx.stop();
     }
 
@@ -302,7 +299,7 @@ impl NodeActor {
                 }
                 NodeEffect::Wipe => self.store_output_and_wipe(ctx),
                 NodeEffect::Gone => {
-                    let _ = self.signals.send(NodeExit::Gone(self.node()));
+                    self.exit.report_gone();
                     ctx.stop();
                 }
             }

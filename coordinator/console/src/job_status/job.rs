@@ -91,7 +91,11 @@ pub async fn page(request: &PageRequest, address: &PageUrl, id: &str) -> Option<
     let progress = html! {
         @if address.get("view").is_empty() { (overview_html) }
         (section(|view| view.progress())?)
-        @if has_task_without_gpu(engine, key) { p.warning { (format::sentence(SEES_NO_GPU_NOTE)) } }
+        @match has_task_without_gpu(engine, key) {
+            Ok(true) => { p.warning { (format::sentence(SEES_NO_GPU_NOTE)) } }
+            Ok(false) => {}
+            Err(error) => { p.warning { (format::error_text(&error.into())) } }
+        }
         (outlook.render_next_start(key).await)
         (section(|view| view.change_forms())?)
     };

@@ -167,6 +167,7 @@ fn add_prepared_members(assignment: &mut Assignment, prepared: Assignment) {
         needed_folder: assignment.needed_folder,
         azure_route: assignment.azure_route,
         store_refusal: assignment.store_refusal,
+        is_unprepared: assignment.is_unprepared,
         store_rules: assignment.store_rules,
         stamped_inputs: assignment.stamped_inputs,
         // These come from the cluster's state.

@@ -30,7 +30,8 @@ pub(super) async fn lead_once_served(
     }
 
     if let Err(error) = prepare.await {
-        tracing::error!(%error, "could not finish the upgrade; restart this coordinator");
+        // The end of this background task makes the coordinator exit.
+        tracing::error!(%error, "could not finish the upgrade");
         return;
     }
 

@@ -55,7 +55,7 @@ impl AttemptSubject {
 impl AttemptPlan {
     /// Makes the attempt's empty directories. Blocks.
     pub(super) fn make_directories(&self) -> Result<Preparation, FailureInfo> {
-        if let Some(refusal) = self.user.clone().err().or_else(|| self.store_refusal()) {
+        if let Some(refusal) = self.user.clone().err().or_else(|| self.leaders_refusal()) {
             return Err(refusal);
         }
         self.check_mounted()?;
@@ -83,7 +83,11 @@ impl AttemptPlan {
     }
 
     /// Why the leader has found that the task must not run.
-    fn store_refusal(&self) -> Option<FailureInfo> {
+    fn leaders_refusal(&self) -> Option<FailureInfo> {
+        if self.subject.assignment().is_some_and(|assignment| assignment.is_unprepared) {
+            let message = "the cluster's leader could not prepare the task; its log has the cause";
+            return Some(FailureInfo::server("CommandLaunchFailed", message));
+        }
         if let StoreRules::WithoutInputs(reason) = self.subject.store_rules() {
             return Some(FailureInfo::user("BlobNotFound", reason.clone()));
         }

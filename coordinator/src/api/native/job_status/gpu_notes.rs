@@ -2,12 +2,13 @@
 
 use crate::api::native::task_details::resource_usage::{EXAMINED_MAX, has_marked_task};
 use crate::engine::Engine;
+use crate::sled_store;
 use lote_core::state::{Cluster, JobRecord};
 use lote_types::model::{HostChoice, JobKey, Machine, SEES_NO_GPU_PROPERTY};
 
 /// Whether a task of the job started while other tasks held all GPUs of its machine, so that it
 /// could see none. Reads from disk.
-pub fn has_task_without_gpu(engine: &Engine, job: JobKey) -> bool {
+pub fn has_task_without_gpu(engine: &Engine, job: JobKey) -> Result<bool, sled_store::Error> {
     has_marked_task(engine, job, SEES_NO_GPU_PROPERTY, EXAMINED_MAX)
 }
 

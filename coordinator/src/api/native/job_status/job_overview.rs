@@ -46,7 +46,7 @@ async fn get(
     sources: web::Data<StatusSources>,
 ) -> Result<JobOverview, Error> {
     let key = api.engine.read(|cluster| lookup::job_key(cluster, caller.account, &job))?;
-    let waits_for_storage = has_marked_task(&api.engine, key, WAITED_FOR_STORAGE_PROPERTY, 0);
+    let waits_for_storage = has_marked_task(&api.engine, key, WAITED_FOR_STORAGE_PROPERTY, 0)?;
     let stalled_machine = api.engine.read(|cluster| stalled_machine(cluster, &sources, key));
     Ok(JobOverview {
         waits_for_storage,

@@ -11,7 +11,7 @@ use crate::api::batch::{BatchApi, BatchCaller, RouteAccess};
 use crate::api::error::{Code, Error};
 use crate::api::native::TableRoutes;
 use crate::api::native::job_status::inspect;
-use crate::api::native::task_details::resource_usage::read_row;
+use crate::api::native::task_details::resource_usage::{peak_mib, result_properties};
 use crate::auth::rights::Right;
 use crate::clock;
 use crate::engine::Engine;
@@ -27,8 +27,8 @@ use lote_core::state::persistence::keys;
 use lote_core::state::query::WaitReason;
 use lote_core::state::{AwaitedEnd, Cluster, JobRecord, StartObstacle, TaskPlace, TaskRecord};
 use lote_types::model::{
-    AccountId, Attempt, ENDING_SIGNAL_PROPERTY, EndCause, ExtraProperties, FailureInfo, JobKey,
-    TaskId, TaskKey, TaskState, Usage,
+    AccountId, Attempt, ENDING_SIGNAL_PROPERTY, EndCause, FailureInfo, JobKey, TaskId, TaskKey,
+    TaskState, Usage,
 };
 use lote_types::spec::slurm::steps::ReportedSteps;
 use serde::Deserialize;
@@ -72,11 +72,15 @@ async fn list_jobs(
     // Catch up with the leader, so that the response includes a job that was just submitted.
     api.engine.linearize().await?;
 
-    Ok(build_page(&api.engine, &caller, &query).await)
+    build_page(&api.engine, &caller, &query).await
 }
 
 /// Builds one page for a caller.
-pub(crate) async fn build_page(engine: &Engine, caller: &BatchCaller, query: &JobQuery) -> JobPage {
+pub(crate) async fn build_page(
+    engine: &Engine,
+    caller: &BatchCaller,
+    query: &JobQuery,
+) -> Result<JobPage, Error> {
     let after = query.after.as_ref();
     let (found, has_more) = search::find(engine, caller, &query.filter, after, JOBS_MAX).await;
     let unfinished = after.filter(|after| after.task.is_some()).cloned();
@@ -114,7 +118,7 @@ pub(crate) async fn build_page(engine: &Engine, caller: &BatchCaller, query: &Jo
         if query.tasks != TaskDetail::Counts {
             let wanted =
                 WantedTasks { detail: query.tasks, after: last_task, row_limit: rows_left };
-            last_task = add_tasks(engine, caller.account, key, &mut job, wanted).await;
+            last_task = add_tasks(engine, caller.account, key, &mut job, wanted).await?;
         }
 
         if !may_read {
@@ -138,7 +142,7 @@ pub(crate) async fn build_page(engine: &Engine, caller: &BatchCaller, query: &Jo
         }
     }
 
-    JobPage { now: clock::wall().0, ..page }
+    Ok(JobPage { now: clock::wall().0, ..page })
 }
 
 /// Builds the view of a job without its tasks, limited to the fields that the caller may see.
@@ -229,7 +233,7 @@ async fn add_tasks(
     job: JobKey,
     view: &mut JobView,
     wanted: WantedTasks,
-) -> Option<TaskId> {
+) -> Result<Option<TaskId>, Error> {
     let WantedTasks { detail, after: mut last_task, row_limit } = wanted;
     let omits_ended =
         detail == TaskDetail::Open && view.active + view.running + view.succeeded + view.failed > 1;
@@ -288,7 +292,7 @@ async fn add_tasks(
     if detail == TaskDetail::Usage {
         let mut rows = 0;
         for (task, (key, attempt)) in view.tasks.iter_mut().zip(attempts) {
-            add_usage(task, engine, account, key, attempt);
+            add_usage(task, engine, account, key, attempt)?;
             rows += row_count(task);
             if rows > STEP_ROWS_MAX && task.steps.is_some() {
                 task.steps = Some(ReportedSteps::OnlyInLog);
@@ -296,7 +300,7 @@ async fn add_tasks(
         }
     }
 
-    last_task
+    Ok(last_task)
 }
 
 fn row_count(task: &TaskView) -> usize {
@@ -313,19 +317,17 @@ fn add_usage(
     account: AccountId,
     task: TaskKey,
     attempt: Attempt,
-) {
-    view.peak_mib =
-        crate::api::native::task_details::resource_usage::peak_mib(engine, account, task, attempt);
-    let usage = read_row::<Usage>(engine, &keys::usage(account, task, attempt));
+) -> Result<(), Error> {
+    view.peak_mib = peak_mib(engine, account, task, attempt)?;
+    let usage: Option<Usage> = engine.cold_record(&keys::usage(account, task, attempt))?;
     view.cpu_ms = usage.map(|usage| usage.user_ms.saturating_add(usage.kernel_ms));
     view.kernel_ms = usage.map(|usage| usage.kernel_ms);
 
-    let result =
-        read_row::<(Attempt, ExtraProperties)>(engine, &keys::result(account, task, attempt));
-    if let Some((_, result)) = result.filter(|(stored_attempt, _)| *stored_attempt == attempt) {
-        (view.signal, view.steps) =
-            (result.get(ENDING_SIGNAL_PROPERTY), result.get(ReportedSteps::MEMBER));
+    if let Some(result) = result_properties(engine, account, task, attempt)? {
+        view.signal = result.get(ENDING_SIGNAL_PROPERTY);
+        view.steps = result.get(ReportedSteps::MEMBER);
     }
+    Ok(())
 }
 
 /// Ranges of waiting tasks, keyed by first number. Tasks arrive sorted as text (`10` before `2`)

@@ -1,20 +1,16 @@
 //! Describes the attempts of a task: the latest from the state, and the others from their rows.
 
+use super::resource_usage::{peak_mib, result_properties};
 use crate::api::native::job_status::inspect::node_name;
 use crate::engine::Engine;
 use crate::sled_store;
 use lote_api::job_status::inspect_job_and_task::AttemptDetails;
 use lote_core::state::persistence::keys;
 use lote_core::state::{
-    AwaitedEnd, Cluster, PAST_ATTEMPTS_MAX, PastAttempt, PastOutcome, ROW_VERSION, TaskPlace,
-    TaskRecord,
+    AwaitedEnd, Cluster, PAST_ATTEMPTS_MAX, PastAttempt, PastOutcome, TaskPlace, TaskRecord,
 };
 use lote_types::model::{Attempt, ExtraProperties, Mib, STOPPED_WRITER_PROPERTY, TaskResult};
-use lote_types::protocol::codec;
 use serde_json::{Value, json};
-
-/// Maximum accepted size of a past attempt's row, in bytes.
-const ATTEMPT_ROW_BYTES_MAX: u64 = 64 * 1024;
 
 /// Lists a task's first attempt and its last ones. `latest` is its [`latest_attempt`]. Reads from
 /// disk.
@@ -39,9 +35,7 @@ pub(in crate::api::native) fn list_attempts(
     for (number, row_key) in first_rows.chain(last_rows) {
         // An attempt that was recalled before it started has no stored row. Rows are reused, so
         // check the attempt number.
-        let past = engine.cold(&row_key)?.and_then(|row| {
-            codec::decode::<PastAttempt>(ROW_VERSION, &row, ATTEMPT_ROW_BYTES_MAX).ok()
-        });
+        let past: Option<PastAttempt> = engine.cold_record(&row_key)?;
         attempts.extend(
             past.filter(|past| past.attempt.0 == number).map(|past| past_attempt(&past, may_read)),
         );
@@ -54,22 +48,10 @@ pub(in crate::api::native) fn list_attempts(
 
     for details in &mut attempts {
         let number = details.attempt;
-        let row = engine.cold(&keys::peak(account, key, Attempt(number)))?;
-        let peak = row.and_then(|row| {
-            codec::decode::<(Attempt, u32)>(ROW_VERSION, &row, ATTEMPT_ROW_BYTES_MAX).ok()
-        });
-        details.peak_memory = peak
-            .filter(|(stored_attempt, _)| stored_attempt.0 == number)
-            .map(|(_, mib)| Mib(mib.into()).to_string());
+        let peak = peak_mib(engine, account, key, Attempt(number))?;
+        details.peak_memory = peak.map(|mib| Mib(mib).to_string());
 
-        let row = engine.cold(&keys::result(account, key, Attempt(number)))?;
-        let result = row.and_then(|row| {
-            codec::decode::<(Attempt, ExtraProperties)>(ROW_VERSION, &row, ATTEMPT_ROW_BYTES_MAX)
-                .ok()
-        });
-        if let Some((_, mut properties)) =
-            result.filter(|(stored_attempt, _)| stored_attempt.0 == number)
-        {
+        if let Some(mut properties) = result_properties(engine, account, key, Attempt(number))? {
             // Hide the Slurm steps: everyone may call this route, and step names reveal the job's
             // programs.
             properties.set(lote_types::spec::slurm::steps::ReportedSteps::MEMBER, Value::Null);

@@ -8,19 +8,20 @@ use crate::api::native::TableRoutes;
 use crate::auth::rights::{Principal, Right};
 use crate::engine::Engine;
 use crate::node_files::HostFiles;
+use crate::sled_store;
 use actix_web::web;
 use futures::{StreamExt, stream};
 use lote_api::routes;
 use lote_api::task_details::resource_usage::{JobUse, MachineUse};
 use lote_core::state::persistence::keys;
-use lote_core::state::{Cluster, ROW_VERSION, TaskPlace, TaskRecord};
+use lote_core::state::{Cluster, TaskPlace, TaskRecord};
 use lote_types::format::duration;
 use lote_types::model::{
     AccountId, Attempt, AttemptRef, ExtraProperties, GPU_PERCENT_PROPERTY, GpuProblem, HostKey,
     JobKey, NOTABLE_RUN_MS, NodeKey, TaskKey, TaskState, TransferTimes, Usage,
     WAITED_FOR_STORAGE_PROPERTY,
 };
-use lote_types::protocol::{codec, files};
+use lote_types::protocol::files;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -149,9 +150,9 @@ pub fn job_usage(engine: &Engine, account: AccountId, id: &str) -> Result<JobUse
         Ok::<_, Error>((job.key, total, tasks.cloned().collect::<Vec<_>>()))
     })?;
     total.sees_no_gpu =
-        crate::api::native::job_status::gpu_notes::has_task_without_gpu(engine, key);
-    total.waits_for_storage = has_marked_task(engine, key, WAITED_FOR_STORAGE_PROPERTY, 0);
-    total.transfer_percent = transfer_percent(engine, key);
+        crate::api::native::job_status::gpu_notes::has_task_without_gpu(engine, key)?;
+    total.waits_for_storage = has_marked_task(engine, key, WAITED_FOR_STORAGE_PROPERTY, 0)?;
+    total.transfer_percent = transfer_percent(engine, key)?;
 
     let mut gpu_loads = Vec::new();
     for task in tasks {
@@ -160,8 +161,8 @@ pub fn job_usage(engine: &Engine, account: AccountId, id: &str) -> Result<JobUse
             continue;
         }
 
-        let Some(usage) = read_row::<Usage>(engine, &keys::usage(account, task.key, task.attempt))
-        else {
+        let usage_key = keys::usage(account, task.key, task.attempt);
+        let Some(usage) = engine.cold_record::<Usage>(&usage_key)? else {
             total.awaited += u64::from(has_just_ended(&task));
             continue;
         };
@@ -169,9 +170,9 @@ pub fn job_usage(engine: &Engine, account: AccountId, id: &str) -> Result<JobUse
         total.measured += 1;
         total.run_ms += run_ms(&task);
         total.cpu_ms = total.cpu_ms.saturating_add(usage.user_ms.saturating_add(usage.kernel_ms));
-        total.peak_mib = total.peak_mib.max(peak_mib(engine, account, task.key, task.attempt));
+        total.peak_mib = total.peak_mib.max(peak_mib(engine, account, task.key, task.attempt)?);
 
-        let load = result_property::<u32>(engine, &task, GPU_PERCENT_PROPERTY);
+        let load = result_property::<u32>(engine, &task, GPU_PERCENT_PROPERTY)?;
         gpu_loads.extend(load.map(u64::from));
     }
 
@@ -181,19 +182,22 @@ pub fn job_usage(engine: &Engine, account: AccountId, id: &str) -> Result<JobUse
 
 /// The share of their time that the job's first ended tasks spent on transfers. Tasks that reported
 /// no times count too, or one slow download would speak for many short tasks. Reads from disk.
-fn transfer_percent(engine: &Engine, job: JobKey) -> Option<u64> {
+fn transfer_percent(engine: &Engine, job: JobKey) -> Result<Option<u64>, sled_store::Error> {
     let sample: Vec<TaskRecord> = engine.read(|cluster| {
         let tasks = cluster.latest_tasks(job, None).take(TASKS_MAX);
         let ended = tasks.filter(|task| task.state() == TaskState::Completed);
         ended.take(TRANSFER_SAMPLE_TASKS).cloned().collect()
     });
 
-    let transfer_ms_of = |task: &TaskRecord| {
-        let times: TransferTimes = result_property(engine, task, TransferTimes::MEMBER)?;
-        Some(times.total_ms().min(run_ms(task)))
-    };
-    let transfer_ms = sample.iter().filter_map(transfer_ms_of).reduce(u64::saturating_add)?;
-    transfer_ms.saturating_mul(100).checked_div(sample.iter().map(run_ms).sum())
+    let mut transfers_ms = Vec::new();
+    for task in &sample {
+        let times: Option<TransferTimes> = result_property(engine, task, TransferTimes::MEMBER)?;
+        transfers_ms.extend(times.map(|times| times.total_ms().min(run_ms(task))));
+    }
+
+    let total_run_ms = sample.iter().map(run_ms).sum();
+    let transfer_ms = transfers_ms.into_iter().reduce(u64::saturating_add);
+    Ok(transfer_ms.and_then(|ms| ms.saturating_mul(100).checked_div(total_run_ms)))
 }
 
 /// A property of the result of a task's latest attempt. Reads from disk.
@@ -201,10 +205,29 @@ fn result_property<T: DeserializeOwned>(
     engine: &Engine,
     task: &TaskRecord,
     name: &str,
-) -> Option<T> {
-    let key = keys::result(task.account, task.key, task.attempt);
-    let (stored_attempt, result) = read_row::<(Attempt, ExtraProperties)>(engine, &key)?;
-    if stored_attempt == task.attempt { result.get(name) } else { None }
+) -> Result<Option<T>, sled_store::Error> {
+    let properties = result_properties(engine, task.account, task.key, task.attempt)?;
+    Ok(properties.and_then(|properties| properties.get(name)))
+}
+
+/// What a host has reported about the end of an attempt. Reads from disk.
+pub(in crate::api::native) fn result_properties(
+    engine: &Engine,
+    account: AccountId,
+    task: TaskKey,
+    attempt: Attempt,
+) -> Result<Option<ExtraProperties>, sled_store::Error> {
+    record_of_attempt(engine, &keys::result(account, task, attempt), attempt)
+}
+
+/// Later attempts reuse the rows of earlier ones, so each row names its attempt.
+fn record_of_attempt<T: DeserializeOwned>(
+    engine: &Engine,
+    key: &[u8],
+    attempt: Attempt,
+) -> Result<Option<T>, sled_store::Error> {
+    let row = engine.cold_record::<(Attempt, T)>(key)?;
+    Ok(row.filter(|(stored_attempt, _)| *stored_attempt == attempt).map(|(_, record)| record))
 }
 
 /// Whether the task ended so recently that its usage report may still arrive.
@@ -218,10 +241,9 @@ pub(in crate::api::native) fn peak_mib(
     account: AccountId,
     task: TaskKey,
     attempt: Attempt,
-) -> Option<u64> {
-    let (stored_attempt, mib) =
-        read_row::<(Attempt, u32)>(engine, &keys::peak(account, task, attempt))?;
-    (stored_attempt == attempt).then_some(mib.into())
+) -> Result<Option<u64>, sled_store::Error> {
+    let mib = record_of_attempt::<u32>(engine, &keys::peak(account, task, attempt), attempt)?;
+    Ok(mib.map(u64::from))
 }
 
 /// Whether a task's result has the flag `property`. Examines [`EXAMINED_MAX`] of the job's running
@@ -231,7 +253,7 @@ pub(in crate::api::native) fn has_marked_task(
     job: JobKey,
     property: &str,
     first_tasks: usize,
-) -> bool {
+) -> Result<bool, sled_store::Error> {
     let tasks: Vec<TaskRecord> = engine.read(|cluster| {
         let Some(run) = cluster.job(job).map(|job| cluster.current_run(job)) else {
             return Vec::new();
@@ -242,14 +264,12 @@ pub(in crate::api::native) fn has_marked_task(
         running.chain(first).filter(|task| task.last_node.is_some()).cloned().collect()
     });
 
-    tasks.iter().any(|task| result_property(engine, task, property) == Some(true))
-}
-
-pub(in crate::api::native) fn read_row<T: DeserializeOwned>(
-    engine: &Engine,
-    key: &[u8],
-) -> Option<T> {
-    codec::decode(ROW_VERSION, &engine.cold(key).ok()??, codec::LIMIT_DEFAULT).ok()
+    for task in &tasks {
+        if result_property(engine, task, property)? == Some(true) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Returns notes for `lote status` about workers, their GPUs and their keepers (the processes that

@@ -89,7 +89,8 @@ pub fn build_page(
         let spec = engine.task_spec(caller.account, task.key)?.ok_or(Code::TaskNotFound)?;
         // Skip container tasks: their figures measure only the container runtime.
         if row.run_ms.is_some() && spec.container.is_none() {
-            row.peak_mib = resource_usage::peak_mib(engine, caller.account, task.key, task.attempt);
+            row.peak_mib =
+                resource_usage::peak_mib(engine, caller.account, task.key, task.attempt)?;
             row.awaits_usage = row.peak_mib.is_none() && resource_usage::has_just_ended(&task);
         }
 

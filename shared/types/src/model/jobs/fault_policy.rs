@@ -221,6 +221,10 @@ pub struct Assignment {
     /// Why the task could not store its results. It then fails before it runs.
     #[serde(skip_serializing_if = "is_default")]
     pub store_refusal: Option<String>,
+    /// Set if a fault has kept the leader from preparing the task. The spec is then a placeholder,
+    /// and the task fails before it runs.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_unprepared: bool,
     #[serde(skip_serializing_if = "is_default")]
     pub store_rules: StoreRules,
     /// Accompanies [`StoreRules::Stamped`].
