@@ -6,6 +6,7 @@ use crate::disk::health::WorkerDisk;
 use crate::disk::layout::NodeLayout;
 use crate::disk::runaway::DiskWatch;
 use crate::hooks::HookRunner;
+use crate::host::keeper_watch::KeeperWatch;
 use crate::machine::MachineResources;
 use crate::machine::address::AnnouncedAddress;
 use crate::machine::clock::HostClock;
@@ -53,6 +54,7 @@ pub struct HostContext {
     pub boot: BootId,
     pub clock: HostClock,
     pub keeper: KeeperLink,
+    pub(crate) keeper_watch: Mutex<KeeperWatch>,
     pub outgoing: HostOutbox,
     pub(crate) has_session: AtomicBool,
     /// The protocol of the latest leader; 0 before the first session.

@@ -19,6 +19,7 @@
 //! * `link_thread`: runs the session and the keeper's socket, apart from the actors.
 //! * `inputs`: the channels that the loop listens to; `stopping`: ends all tasks at once.
 //! * `health_report`, `load`: report the machine's faults and its load to the leader.
+//! * `keeper_watch`: notices a keeper that does not answer.
 //! * `disk_report`: reports a fault of the disk to all coordinators.
 //! * `reboot`: reboots the machine on the leader's order.
 //! * `temporary_loop`: the loop of a worker that is meant to end.
@@ -31,6 +32,7 @@ mod image_check;
 mod input_channels;
 mod keeper_generation;
 mod keeper_upgrade;
+pub(crate) mod keeper_watch;
 mod link_thread;
 pub(crate) mod load;
 mod reboot;
@@ -462,8 +464,8 @@ impl HostLoop {
             KeeperEvent::NotSpawned { key, error, message } => {
                 (key, ProcessEnd::NotSpawned { error, message })
             }
-            KeeperEvent::Hello { .. }
-            | KeeperEvent::KnowsMore
+            KeeperEvent::Hello { .. } => return self.context.keeper_watch.lock().on_answer(),
+            KeeperEvent::KnowsMore
             | KeeperEvent::KnowsTerms
             | KeeperEvent::KnowsBounds
             | KeeperEvent::KnowsTerminals

@@ -31,6 +31,7 @@ pub fn current_condition(host: &HostContext, roots: &ServedNodes) -> HostHealth 
 pub fn survey(host: &HostContext) -> HostSurvey {
     let mut faults: Vec<_> =
         host.machine.faults().into_iter().chain(host.address.fault()).chain(ids::fault()).collect();
+    faults.extend(host.keeper_watch.lock().fault());
     faults.extend_from_slice(&host.external_faults.borrow());
     faults.extend(host.image_fault.borrow().clone());
     faults.extend(host.image_builder.progress_note());
@@ -45,6 +46,11 @@ pub async fn report(host: Arc<HostContext>, roots: ServedNodes) {
     let mut last_survey = HostSurvey::default();
     for checks in (1..=RESEND_AFTER_CHECKS).cycle() {
         tokio::time::sleep(POLL_INTERVAL).await;
+        if host.keeper_watch.lock().on_check() {
+            // The keepers of all releases answer a repeated greeting.
+            host.send_to_keeper(KeeperRequest::Hello);
+        }
+
         let condition = current_condition(&host, &roots);
         if condition != last_condition || checks == RESEND_AFTER_CHECKS {
             host.outgoing.push(HostMessage::Condition(condition.clone()));

@@ -5,6 +5,7 @@
 
 use super::input_channels::HostInputs;
 use super::keeper_upgrade::{KeeperUpgrade, OldKeeper};
+use super::keeper_watch::KeeperWatch;
 use super::link_thread::LinkThread;
 use super::load::LoadReporter;
 use super::reboot::Rebooter;
@@ -171,6 +172,7 @@ impl Supervisor {
             boot,
             clock,
             keeper,
+            keeper_watch: Mutex::new(KeeperWatch::new(keeper_process)),
             outgoing,
             has_session: false.into(),
             leader_protocol: Default::default(),

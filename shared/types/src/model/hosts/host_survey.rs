@@ -58,6 +58,8 @@ pub enum FaultSubject {
     GpuPersistence,
     /// An image of `--node-image auto` is being built, and nodes wait for it.
     NodeImageBuild,
+    /// The process that runs the machine's tasks does not answer.
+    Keeper,
     /// A subject of a later release, as a client reads it.
     #[serde(other)]
     Other,
