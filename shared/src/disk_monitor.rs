@@ -5,9 +5,11 @@
 //! even during a slow probe, and one only counts seconds. They end after the last handle is
 //! dropped.
 
+mod output_budget;
 mod probe;
 mod verdict;
 
+pub use self::output_budget::{OutputBudget, Share};
 pub use self::probe::{MARKER_FILE, MeasuredSpace};
 
 use self::probe::{DiskProbe, RequiredFile};

@@ -279,7 +279,11 @@ impl Worker {
         ));
 
         let roots = ServedNodes::default();
-        background.spawn(node::old_output::delete_while_short_of_room(roots.clone(), disk.clone()));
+        background.spawn(node::old_output::delete_while_it_helps(
+            roots.clone(),
+            disk.clone(),
+            config.reserved_disk_bytes,
+        ));
 
         // The supervisor holds these parts for the actors, and shares them with two servers.
         let (control, receiver) = mpsc::channel(1);

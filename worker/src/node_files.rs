@@ -102,6 +102,11 @@ impl ServedNodes {
         self.nodes.read().get(&node).cloned().ok_or(Error::NodeUnavailable)
     }
 
+    /// The directory of each node that holds the output of its tasks.
+    pub(crate) fn job_directories(&self) -> Vec<PathBuf> {
+        self.nodes.read().values().map(|node| node.root.join(packs::JOBS_FOLDER)).collect()
+    }
+
     pub(crate) fn outputs(&self) -> Vec<output_requests::NodeOutput> {
         self.nodes.read().values().filter_map(|node| node.output.clone()).collect()
     }

@@ -1,11 +1,13 @@
-//! Deletes old output that nodes have stored, while the leader's disk is short of room.
+//! Deletes old output that nodes have stored, while that helps the leader's disk.
+//! [`OutputBudget`] decides.
 
 use crate::engine::Engine;
+use crate::replication::UploadSpaceCheck;
 use lote_core::state::Precondition;
 use lote_core::state::blobs::BlobAction;
 use lote_core::state::jobs::results::CONTAINER_PREFIX;
 use lote_shared::chunks::ChunkStore;
-use lote_shared::disk_monitor::MeasuredSpace;
+use lote_shared::disk_monitor::{MeasuredSpace, OutputBudget, Share};
 use lote_types::model::{AccountId, OldOutput};
 use std::time::Duration;
 
@@ -24,6 +26,15 @@ struct OldBlob {
     bytes: u64,
 }
 
+/// The output that nodes have stored.
+#[derive(Default)]
+struct StoredOutput {
+    old_blobs: Vec<OldBlob>,
+    /// The size of all of it, whatever its age.
+    bytes: u64,
+    files: u64,
+}
+
 pub async fn run(engine: &Engine, chunks: Option<&ChunkStore>) {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
@@ -32,11 +43,8 @@ pub async fn run(engine: &Engine, chunks: Option<&ChunkStore>) {
         let measuring =
             tokio::task::spawn_blocking(move || MeasuredSpace::measure_blocking(&folder));
         let Ok(Ok(space)) = measuring.await else { continue };
-        if !space.is_short_of_room() {
-            continue;
-        }
 
-        let chosen = choose(find_old_blobs(engine).await, space);
+        let chosen = choose(find_output(engine).await, space);
         if chosen.is_empty() {
             continue;
         }
@@ -53,19 +61,34 @@ pub async fn run(engine: &Engine, chunks: Option<&ChunkStore>) {
     }
 }
 
-/// The blobs whose deletion makes enough room.
-fn choose(mut blobs: Vec<OldBlob>, mut space: MeasuredSpace) -> Vec<OldBlob> {
+/// The blobs whose deletion helps.
+fn choose(output: StoredOutput, space: MeasuredSpace) -> Vec<OldBlob> {
+    let reserve = UploadSpaceCheck::reserve_bytes(space.total_bytes);
+    let mut budget = OutputBudget {
+        space,
+        bytes: Share { output: output.bytes, reserve },
+        files: Share { output: output.files, reserve: 0 },
+    };
+
+    let mut blobs = output.old_blobs;
     blobs.sort_by_key(|blob| blob.rank);
-    blobs.retain(|blob| {
-        let is_needed = space.is_short_of_room();
-        space.free_bytes = space.free_bytes.saturating_add(blob.bytes);
-        space.free_files = space.free_files.saturating_add(1);
-        is_needed
-    });
-    blobs
+
+    let mut chosen = Vec::new();
+    for blob in blobs {
+        if !budget.should_delete(blob.rank) {
+            break;
+        }
+        budget.on_deleted(MeasuredSpace {
+            free_bytes: budget.space.free_bytes.saturating_add(blob.bytes),
+            free_files: budget.space.free_files.saturating_add(1),
+            ..space
+        });
+        chosen.push(blob);
+    }
+    chosen
 }
 
-async fn find_old_blobs(engine: &Engine) -> Vec<OldBlob> {
+async fn find_output(engine: &Engine) -> StoredOutput {
     let mut containers = Vec::new();
     engine.read(|cluster| {
         for (account, _) in cluster.accounts() {
@@ -74,22 +97,25 @@ async fn find_old_blobs(engine: &Engine) -> Vec<OldBlob> {
         }
     });
 
-    let mut found = Vec::new();
+    let mut found = StoredOutput::default();
     for (account, container) in containers {
         let mut next = Some(String::new());
         while let Some(from) = next {
             next = engine.read(|cluster| {
                 let blobs = cluster.blobs().container(account, &container).ok()?;
                 let mut blobs = blobs.blobs_from(String::new(), &from);
-                found.extend(blobs.by_ref().take(BATCH_SIZE).filter_map(|(name, blob)| {
-                    Some(OldBlob {
-                        rank: cluster.old_output(name, blob)?,
+                for (name, blob) in blobs.by_ref().take(BATCH_SIZE) {
+                    let bytes = blob.content.length;
+                    found.bytes += bytes;
+                    found.files += 1;
+                    found.old_blobs.extend(cluster.old_output(name, blob).map(|rank| OldBlob {
+                        rank,
                         account,
                         container: container.clone(),
                         name: name.to_owned(),
-                        bytes: blob.content.length,
-                    })
-                }));
+                        bytes,
+                    }));
+                }
                 blobs.next().map(|(name, _)| name.to_owned())
             });
             tokio::task::yield_now().await;
@@ -103,21 +129,31 @@ mod tests {
     use super::*;
     use lote_types::model::Timestamp;
 
+    const GIB: u64 = 1 << 30;
+
     #[test]
-    fn only_enough_is_deleted_for_a_free_quarter() {
-        let chosen = |free_bytes| {
+    fn the_oldest_output_goes_first_and_only_while_that_helps() {
+        let chosen = |free_gib: u64, blob_gib: u64| {
             let blobs = [("kept", true, 1), ("newer", false, 3), ("older", false, 2)];
             let blobs = blobs.map(|(name, is_kept, ended)| OldBlob {
                 rank: OldOutput::if_old(is_kept, Timestamp(ended), Timestamp::MAX).unwrap(),
                 account: AccountId(1),
                 container: String::new(),
                 name: name.to_owned(),
-                bytes: 10,
+                bytes: blob_gib * GIB,
             });
-            let space =
-                MeasuredSpace { free_bytes, total_bytes: 100, free_files: 0, total_files: 0 };
-            Vec::from_iter(choose(blobs.into(), space).into_iter().map(|blob| blob.name)).join(" ")
+            let output =
+                StoredOutput { old_blobs: blobs.into(), bytes: 3 * blob_gib * GIB, files: 3 };
+            let space = MeasuredSpace {
+                free_bytes: free_gib * GIB,
+                total_bytes: 100 * GIB,
+                ..MeasuredSpace::default()
+            };
+            Vec::from_iter(choose(output, space).into_iter().map(|blob| blob.name)).join(" ")
         };
-        assert_eq!([25, 15, 14, 0].map(chosen), ["", "older", "older newer", "older newer kept"]);
+
+        let by_free_space = [25, 15, 14, 0].map(|free_gib| chosen(free_gib, 10));
+        assert_eq!(by_free_space, ["", "older", "older newer", "older newer"]);
+        assert_eq!([1, 2].map(|blob_gib| chosen(10, blob_gib)), ["", "older"]);
     }
 }

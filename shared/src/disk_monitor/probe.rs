@@ -24,11 +24,6 @@ pub struct MeasuredSpace {
 }
 
 impl MeasuredSpace {
-    /// Whether under a quarter of the space or of the inodes is free, so that old output has to go.
-    pub fn is_short_of_room(&self) -> bool {
-        self.free_bytes < self.total_bytes / 4 || self.free_files < self.total_files / 4
-    }
-
     /// Measures the disk that holds `path`. This blocks while the disk hangs, so actors and async
     /// tasks use [`super::DiskMonitor::space`].
     #[expect(clippy::disallowed_methods, reason = "this module measures for all others")]
@@ -203,6 +198,5 @@ mod tests {
         });
 
         assert_eq!((space.free_bytes, space.total_bytes), (200, 300));
-        assert!(!space.is_short_of_room());
     }
 }

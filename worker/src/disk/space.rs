@@ -159,6 +159,10 @@ impl DiskStatus {
 /// Returns a directory's disk usage, without following symlinks. Stops counting at
 /// `COUNTED_FILES_MAX` files.
 pub fn disk_usage(directory: &Path) -> DiskSpace {
+    disk_usage_up_to(directory, COUNTED_FILES_MAX)
+}
+
+pub(crate) fn disk_usage_up_to(directory: &Path, files_max: u64) -> DiskSpace {
     let mut usage = DiskSpace::default();
     let mut pending: VecDeque<PathBuf> = [directory.to_owned()].into();
     while let Some(directory) = pending.pop_front() {
@@ -166,7 +170,7 @@ pub fn disk_usage(directory: &Path) -> DiskSpace {
         for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
             let Ok(metadata) = entry.metadata() else { continue };
             usage = usage + DiskSpace { bytes: allocated_bytes(&metadata), files: 1 };
-            if usage.files >= COUNTED_FILES_MAX {
+            if usage.files >= files_max {
                 return usage;
             }
             if metadata.is_dir() {

@@ -296,6 +296,11 @@ impl UploadSpaceCheck {
         }
     }
 
+    /// The free space below which a disk of this size takes no more uploads.
+    pub(crate) fn reserve_bytes(total_bytes: u64) -> u64 {
+        FreeSpaceThresholds::for_disk_size(total_bytes).content + chunks::CHUNK as u64
+    }
+
     pub(crate) fn with_monitor(self, monitor: DiskMonitor) -> UploadSpaceCheck {
         UploadSpaceCheck { monitor: Some(monitor), ..self }
     }

@@ -67,7 +67,8 @@ impl TaskConstraints {
 /// Output that may be deleted while its disk is short of room. The lowest value goes first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct OldOutput {
-    is_kept: bool,
+    /// Whether its job was submitted with `--keep`.
+    pub is_kept: bool,
     ended: Timestamp,
 }
 
