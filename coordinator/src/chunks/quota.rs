@@ -146,7 +146,7 @@ impl StorageQuota {
         let mut ledger = self.ledger(payer).lock_owned().await;
         let mut verdict = self.check_limit(payer, &mut ledger, addition, replaced).await;
         if verdict.is_err() && clock::monotonic() >= ledger.next_freeing {
-            free_quota::delete_unused(&self.engine, payer.account, &payer.person).await;
+            free_quota::delete_unused_of(&self.engine, payer.account, &payer.person).await;
             ledger.next_freeing = clock::monotonic() + FREE_INTERVAL;
             verdict = self.check_limit(payer, &mut ledger, addition, replaced).await;
         }

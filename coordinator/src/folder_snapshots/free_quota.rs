@@ -1,8 +1,8 @@
-//! Makes room for a person who has reached the storage limit. Deletes at once what
-//! [`super::expiry`] would delete later, if no job has it.
+//! Makes room for a person who has reached the storage limit, or on a full disk. Deletes at once
+//! what [`super::expiry`] would delete later, if no job has it.
 
 use super::expiry::trees_in_use;
-use crate::engine::Engine;
+use crate::engine::{Engine, Unavailable};
 use futures::{StreamExt, TryStreamExt, stream};
 use lote_core::state::blobs::owners::SNAPSHOTS;
 use lote_core::state::blobs::{BlobAction, BlobContainer, Headers};
@@ -21,20 +21,47 @@ const SNAPSHOT_AGE_MIN_MS: u64 = 20_000;
 const REMOVALS_MAX: usize = 10_000;
 const CONCURRENT_PROPOSALS_MAX: usize = 256;
 
-pub async fn delete_unused(engine: &Engine, account: AccountId, person: &str) {
+/// Makes room for one person. After a failure, the next refused write tries again.
+pub async fn delete_unused_of(engine: &Engine, account: AccountId, person: &str) {
+    let is_theirs = |container: &BlobContainer| container.owner_name() == Some(person);
+    if let Err(error) = delete_unused(engine, account, is_theirs).await {
+        tracing::debug!(%error, person, "could not delete unused snapshots");
+    }
+}
+
+/// Makes room in all accounts.
+pub async fn delete_all_unused(engine: &Engine) -> Result<(), Unavailable> {
+    let accounts: Vec<AccountId> =
+        engine.read(|cluster| cluster.accounts().map(|(id, _)| id).collect());
+    for account in accounts {
+        delete_unused(engine, account, |_| true).await?;
+    }
+    Ok(())
+}
+
+async fn delete_unused(
+    engine: &Engine,
+    account: AccountId,
+    is_selected: impl Fn(&BlobContainer) -> bool,
+) -> Result<(), Unavailable> {
+    // A follower may not know yet of a job that uses a snapshot.
+    engine.linearize().await?;
     let before = Timestamp(engine.now().0.saturating_sub(SNAPSHOT_AGE_MIN_MS));
     let (used, _) = trees_in_use(engine, account, Timestamp(0)).await;
 
     let mut removals = Vec::new();
     engine.read(|cluster| {
-        for container in cluster.blobs().containers_of(account, person) {
+        let containers = [SNAPSHOTS, CONTAINER_PREFIX]
+            .into_iter()
+            .flat_map(|prefix| cluster.blobs().containers_with(account, prefix));
+        for container in containers.filter(|container| is_selected(container)) {
             if container.name.starts_with(SNAPSHOTS) {
                 removals.extend(
                     unused_trees(cluster, account, container, &used, before)
                         .into_iter()
                         .map(|action| vec![action]),
                 );
-            } else if container.name.starts_with(CONTAINER_PREFIX) {
+            } else {
                 let orphans = StoredResult::all_in(container, "")
                     .filter(|result| result.is_delivered() && cluster.job(result.job).is_none());
                 removals.extend(orphans.take(REMOVALS_MAX).map(|result| result.removal()));
@@ -54,15 +81,7 @@ pub async fn delete_unused(engine: &Engine, account: AccountId, person: &str) {
 
     removals.truncate(REMOVALS_MAX);
     let proposed = stream::iter(removals).map(|actions| super::propose(engine, account, actions));
-    if let Err(error) =
-        proposed.buffer_unordered(CONCURRENT_PROPOSALS_MAX).try_collect::<()>().await
-    {
-        tracing::debug!(
-            %error,
-            person,
-            "could not delete unused snapshots; the next refused write tries again"
-        );
-    }
+    proposed.buffer_unordered(CONCURRENT_PROPOSALS_MAX).try_collect().await
 }
 
 /// The actions that remove the trees that are not `used`, and abandoned uploads, unless they were
@@ -89,10 +108,12 @@ fn unused_trees(
             && blob.version.modified < before
             && !used_roots.contains(&blob.content.root)
         {
+            // A tree that is uploaded again in the meantime has a new job.
+            let if_match = Some(vec![blob.version.etag_text()]);
             actions.push(BlobAction::Delete {
                 container: container.name.to_string(),
                 blob: name.to_owned(),
-                condition: Precondition::default(),
+                condition: Precondition { if_match, ..Precondition::default() },
             });
         }
     }

@@ -8,6 +8,7 @@
 use super::super::gc::{ChunkRemoval, Collector, MARGIN_MS, Pace, ScannedChunk, SliceLimits};
 use super::super::referenced_chunks;
 use super::{ChunkMaintenance, ClockReading, rpc};
+use crate::folder_snapshots::free_quota;
 use futures::future::join_all;
 use lote_shared::chunks::ChunkId;
 use lote_shared::chunks::store::AddedChunks;
@@ -61,6 +62,8 @@ pub(super) async fn collect(
 ) -> Result<(), String> {
     let mut end_ms = None;
     if pace == Pace::Soon {
+        delete_unused_snapshots(maintenance).await;
+
         // Without this wait, a chunk that was just written would be too young for the first pass.
         tokio::time::sleep(Duration::from_millis(MARGIN_MS + 50)).await;
     }
@@ -88,6 +91,16 @@ pub(super) async fn collect(
                 return Err("the coordinator is stopping".to_owned());
             }
         }
+    }
+}
+
+/// The snapshots of deleted jobs would otherwise keep their chunks for a week.
+async fn delete_unused_snapshots(maintenance: &ChunkMaintenance) {
+    if let Some(engine) = maintenance.inner.storage.backend.engine()
+        && let Err(error) = free_quota::delete_all_unused(engine).await
+    {
+        // The pass can still free the space of files that are deleted already.
+        tracing::warn!(%error, "could not delete the snapshots of deleted jobs");
     }
 }
 
