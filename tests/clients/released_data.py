@@ -255,6 +255,16 @@ def add_local_stages(user: User) -> None:
     user.lote(stage, "wc -c < {} > {/.}.size")
 
 
+def add_observed_stages(user: User) -> None:
+    (user.folder / "numbers").mkdir()
+    for number in "01":
+        (user.folder / f"numbers/{number}").write_text(number)
+
+    line = "n=$(cat {}); echo $((1 / n)) > {/}.inverse"
+    user.lote("make inverse --pool slots --each numbers/ --skip-failed --store {/}.inverse", line)
+    user.lote("make unobserved --pool slots --no-observe --store count", "echo 1 > count")
+
+
 # What each release stores beyond the earlier ones, oldest first.
 ADDITIONS = {
     "07d097f": add_azure_resources,
@@ -268,6 +278,7 @@ ADDITIONS = {
     "d3852c45": add_recipes,
     "2086a74e": add_stages,
     "a077ad85": add_local_stages,
+    "6313fcf9": add_observed_stages,
 }
 
 
@@ -327,6 +338,11 @@ def read_contents(user: User, release: str) -> dict:
         paths = ["/lote/jobs/local/files", "/lote/storage/provenance/local%2Fa.size"]
         contents |= {path: user.get(path) for path in paths}
         contents["local stage"] = [blob.name for blob in user.storage.get_container_client("local").list_blobs()]
+    if "6313fcf9" in releases_up_to(release):
+        paths = ["/lote/jobs/inverse/files", "/lote/storage/provenance/inverse%2F1.inverse"]
+        contents |= {path: user.get(path) for path in [*paths, "/lote/jobs/unobserved/files"]}
+        lists = user.storage.get_container_client("lote-reads").list_blobs()
+        contents["lists of reads"] = {blob.name: blob.size for blob in lists}
     return without_transient(contents)
 
 

@@ -18,7 +18,7 @@ from json_shapes import Rules, breaks, from_text, shape_of, to_text
 
 pytestmark = pytest.mark.once
 
-RECORD = Path(__file__).resolve().parents[1] / "released/a077ad85"
+RECORD = Path(__file__).resolve().parents[1] / "released/6313fcf9"
 
 RULES = Rules(
     enumerations=r"""\.(state|jobState|standing|allocation|allocationState|scheduling|role|rights|result|outcome|why

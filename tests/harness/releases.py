@@ -13,7 +13,7 @@ import pytest
 RELEASES = Path(__file__).resolve().parents[2] / os.environ.get("LOTE_COMPAT", "target/compat")
 
 #: The only release whose members and commands work together with this build's.
-LAST_RELEASE = "a077ad85"
+LAST_RELEASE = "6313fcf9"
 
 
 @pytest.fixture

@@ -35,7 +35,7 @@ pub const SHORT_CLIENT_TESTS: &[&str] = &[
     "test_service.py::test_one_command_for_each_machine",
     "test_restart.py::test_tasks_run_on_while_the_service_is_away",
     "test_backup.py::test_backup_under_load_and_restore",
-    "test_released_data.py::test_the_folder_of_a_release_opens_whole[a077ad85]",
+    "test_released_data.py::test_the_folder_of_a_release_opens_whole[6313fcf9]",
 ];
 
 /// The tests of `tests/cluster` in the short suite.
