@@ -28,8 +28,8 @@ RULES = Rules(
     # a pool's dispatcher has reported.
     unsteady=r"""\.(containers|peakMemory|peakMemoryMiB|peakMiB|cpuMs|snapshotIndex|deduplicationRatio
         |nodesAsking|proposalsInFlight|assignedByThisGeneration)""",
-    # A worker reports its load at its own pace.
-    left_out=r"\.load",
+    # A worker reports its load at its own pace. The manual never showed the other two, which only version 18 read.
+    left_out=r"\.(load|knowsSync|replacedFiles)",
 )
 
 
