@@ -11,7 +11,7 @@ import uuid
 
 import pytest
 from harness.separate_workers import pool_on, problems
-from lote_cluster import binary, free_ports, wait_for
+from lote_cluster import binary, free_ports, processes_naming, wait_for
 from manual import lines_of
 
 pytestmark = pytest.mark.once
@@ -50,6 +50,20 @@ def test_tasks_avoid_the_machine_that_lacks_their_folder(members, lote):
     code, said = members.run("job", "submit", "--wait", "--array", "1-6", "--", "no-such-program")
     assert code != 0 and "6 failed" in said, said
     assert problems(members) == "OK\n", "a task that starts nowhere says nothing about a machine"
+
+
+def test_the_status_names_a_keeper_that_does_not_answer(members, lote):
+    members.worker("frozen", "--join", members.token())
+    pool_on(members, "frozen")
+    keepers = processes_naming(str(members.data("frozen") / "keeper"))
+    (keeper,) = (process for process, command in keepers.items() if " keeper " in command)
+
+    os.kill(keeper, signal.SIGSTOP)
+    try:
+        wait_for("the fault", lambda: f"`kill -CONT {keeper}`" in problems(members), 60, interval=1)
+    finally:
+        os.kill(keeper, signal.SIGCONT)
+    wait_for("the end of the fault", lambda: problems(members) == "OK\n")
 
 
 def test_a_failed_prolog_drains_its_machine_and_the_task_runs_elsewhere(members, lote):

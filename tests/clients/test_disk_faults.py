@@ -55,6 +55,38 @@ def small_disk(own_cluster, tmp_path):
     subprocess.run(["umount", "--lazy", str(cluster.home)], check=True)
 
 
+def test_old_output_goes_only_if_that_helps(small_disk, monkeypatch):
+    def leave_free(mib: int) -> None:
+        with (small_disk.home / f"photos-{mib}").open("wb") as photos:
+            os.posix_fallocate(photos.fileno(), 0, shutil.disk_usage(small_disk.home).free - (mib << 20))
+
+    def remaining() -> set[str]:
+        return {path.name for path in small_disk.data_dir.glob("workers/*/nodes/*/root/workitems/*/*/*/wd/*")}
+
+    with monkeypatch.context() as last_week:
+        last_week.setenv("LOTE_TEST_WALL_CLOCK_OFFSET_MS", str(-8 * 86_400_000))
+        small_disk.workers = 1
+        small_disk.start()
+        small_disk.lote("pool", "create", "p", "--nodes", "1", "--wait")
+        for name, options in [("kept", ["--keep"]), ("plain", [])]:
+            small_disk.lote("submit", "-n", "--wait", *options, "--shell", f"head -c 40M /dev/zero >{name}")
+        small_disk.stop()
+    small_disk.start()
+    small_disk.lote("host", "clock", "--set")
+    assert remaining() == {"kept", "plain"}
+
+    leave_free(100)
+    wait_for("the deletion", lambda: "plain" not in remaining())
+    small_disk.lote("submit", "-n", "--wait", "--shell", "true")
+    with promise(NOTHING_IS_LOST):
+        assert remaining() == {"kept"}
+
+    # The worker takes no tasks with so little room.
+    leave_free(55)
+    wait_for("the last resort", lambda: not remaining())
+    small_disk.lote("submit", "-n", "--wait", "--shell", "true")
+
+
 def test_what_comes_for_tasks_does_not_fill_the_disk(small_disk, tmp_path):
     """Neither a package that is larger unpacked than anybody thought, nor a file."""
     small_disk.start()

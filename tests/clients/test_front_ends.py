@@ -225,11 +225,11 @@ def test_an_unchanged_resume_runs_nothing_after_the_upgrade(own_cluster, tmp_pat
     monkeypatch.setenv("LOTE_BIN", this_build)
     cluster.stop()
     cluster.start()
-    wait_for("version 19", lambda: json.loads(cluster.lote("status", "--output=json"))["version"]["cluster"] >= 19)
+    wait_for("version 20", lambda: json.loads(cluster.lote("status", "--output=json"))["version"]["cluster"] >= 20)
     user.person.sign_in(cluster)
 
     for command in commands:
-        said = user(command.replace("submit", "submit --no-observe", 1))
+        said = user(command)
         assert ", 0 to run" in said and "warning" not in said, said
     for form in forms:
         run_form(user, form)

@@ -1,11 +1,11 @@
-"""The fingerprints that the last release has recorded still count, so an upgrade runs no task again."""
+"""The fingerprints that releases have recorded still count, so an upgrade runs no task again."""
 
 from __future__ import annotations
 
 import shutil
 
 import pytest
-from harness.releases import release
+from harness.releases import LAST_RELEASE, release
 from harness.signed_in import Person
 from lote_cluster import binary, free_ports
 from stored_job_user import User
@@ -34,10 +34,13 @@ STAGES = [
 ]
 
 
-def test_no_stage_of_the_last_release_runs_again(own_cluster, tmp_path, monkeypatch):
+# Version 18 did not observe its tasks.
+@pytest.mark.parametrize(("name", "options"), [(LAST_RELEASE, "--dry-run"), ("a077ad85", "--dry-run --no-observe")])
+def test_no_stage_of_a_release_runs_again(own_cluster, tmp_path, monkeypatch, name, options):
     this_build = str(binary())
-    monkeypatch.setenv("LOTE_BIN", release("a077ad85", tmp_path))
-    cluster = own_cluster("recorded", workers=1, ports=free_ports())
+    cluster = own_cluster("recorded", workers=1, ports=free_ports(), is_shared=True)
+    # The tasks' user has to reach the program, which observes them.
+    monkeypatch.setenv("LOTE_BIN", release(name, cluster.home))
     cluster.start()
     cluster.lote("pool", "create", "p", "--nodes", "1", "--slots", "2", "--wait")
     user = User(cluster, tmp_path)
@@ -48,8 +51,8 @@ def test_no_stage_of_the_last_release_runs_again(own_cluster, tmp_path, monkeypa
     monkeypatch.setenv("LOTE_BIN", this_build)
     cluster.stop()
     cluster.start()
-    # A sign-in of that release cannot verify the cluster.
+    # A sign-in of version 18 cannot verify the cluster.
     shutil.rmtree(user.folder / "config")
     user.person = Person(cluster, tmp_path, user.folder.name, user.id)
     for stage in STAGES:
-        assert " 0 to run" in user(stage.replace(" --store ", " --dry-run --no-observe --store ", 1)), stage
+        assert " 0 to run" in user(stage.replace(" --store ", f" {options} --store ", 1)), stage

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 
 import pytest
 import stored_job_user
@@ -205,3 +206,19 @@ def test_store_reports_what_it_skips_and_sees_an_edit_that_keeps_its_time(user):
     assert "`out/link`" in user(f"submit --wait --store out/ --store-in lote:out@@/1 {make}", 1)
     both = "--store 'out/*' --store out/link/"
     assert "1 of them in" in user(f"submit --wait {both} --store-in lote:out@@/2 {make}")
+
+
+def test_a_read_only_token_reads_only_the_results_of_a_stage(lab, user):
+    user.write({"in/a": "1", "tool.sh": "echo 1 >$1"})
+    user("make copy@@ --each in/ --file tool.sh --store {/}.n --store-in lote:copies@@ 'sh tool.sh {/}.n'")
+    token = lab.lote("account", "token", "issue", f"wall{user.id}", "--read-only").strip()
+
+    def status(container: str) -> int:
+        listing = f"/{container}?restype=container&comp=list"
+        return user.person.store("GET", listing, Authorization=f"Bearer {token}").status
+
+    names = re.findall(r"<Name>(lote-[^<]+)</Name>", user.person.store("GET", "/?comp=list").body.decode())
+    assert {name.split("-")[1] for name in names} == {"reads", "inputs", "files"}
+    assert status(f"copies{user.id}") == 200
+    with promise(RIGHTS_ARE_KEPT):
+        assert {status(name) for name in names} == {403}

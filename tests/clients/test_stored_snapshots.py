@@ -6,18 +6,16 @@ import http.client
 import json
 import os
 import random
-import re
 import subprocess
 from pathlib import Path
 
 import pytest
 from harness.owned_cluster import OwnedCluster, owned_cluster
-from harness.promises import RIGHTS_ARE_KEPT, promise
+from harness.promises import NOTHING_IS_LOST, RIGHTS_ARE_KEPT, promise
 from harness.signed_in import Person
 from harness.unix_users import new_user_id
 from lote_cluster import binary, wait_for
 from raw import RawBatch
-from stored_job_user import User
 
 pytestmark = [pytest.mark.once, pytest.mark.skipif(os.geteuid() != 0, reason="mounts snapshots")]
 
@@ -89,6 +87,24 @@ def test_a_refused_snapshot_takes_no_room_and_deleting_a_job_makes_room(cluster,
     assert anna("job", "wait", "kept")[0] == 0
 
 
+def test_freeing_the_storage_deletes_the_snapshots_of_deleted_jobs(cluster, anna):
+    for seed, job in enumerate(("deleted", "kept")):
+        write(anna, "a", 2, seed)
+        assert submit(anna, "--id", job, "--hold", "--", "test", "-f", "a")[0] == 0
+    assert anna("job", "delete", "deleted")[0] == 0
+    assert counted_mib(cluster) == 2 + 2
+
+    # A new snapshot stays for a while, because its job may be on its way.
+    def is_freed():
+        assert RawBatch(cluster.endpoints).send("POST", "/lote/storage/free").status == 202
+        return counted_mib(cluster) == 2
+
+    wait_for("the deletion", is_freed, 120, interval=3)
+    with promise(NOTHING_IS_LOST):
+        assert anna("job", "release", "kept")[0] == 0
+        assert anna("job", "wait", "kept")[0] == 0
+
+
 def test_a_file_that_cannot_fit_never_reaches_the_disk(cluster, anna):
     assert anna.store("PUT", "/hers?restype=container").status == 201
     refused = anna.store("PUT", "/hers/a", bytes(20 * MIB), **{"x-ms-blob-type": "BlockBlob"})
@@ -108,23 +124,6 @@ def test_a_read_only_token_reads_no_snapshot(cluster, anna):
     assert anna.store("GET", "/hers?restype=container&comp=list", **reader).status == 200
     with promise(RIGHTS_ARE_KEPT):
         assert anna.store("GET", listing, **reader).status == 403
-
-
-def test_a_read_only_token_reads_only_the_results_of_a_stage(cluster, tmp_path):
-    user = User(cluster, tmp_path)
-    user.write({"in/a": "1", "tool.sh": "echo 1 >$1"})
-    user("make copy --each in/ --file tool.sh --store {/}.n --store-in lote:copies sh tool.sh {/}.n")
-    token = cluster.lote("account", "token", "issue", "dashboard", "--read-only").strip()
-
-    def list_as_reader(path):
-        return user.person.store("GET", f"{path}comp=list", Authorization=f"Bearer {token}")
-
-    names = re.findall(r"<Name>([^<]+)</Name>", list_as_reader("/?").body.decode())
-    statuses = {name: list_as_reader(f"/{name}?restype=container&").status for name in names}
-    assert statuses.pop("copies") == 200
-    assert {"reads", "inputs", "files"} <= {name.split("-")[1] for name in statuses}
-    with promise(RIGHTS_ARE_KEPT):
-        assert set(statuses.values()) == {403}
 
 
 @pytest.mark.parametrize("is_read_only", [False, True])

@@ -148,7 +148,7 @@ def test_the_manuals_script_upgrades_the_last_release(lote_cluster, folder, monk
             coordinator.change_build(None)
             done = status(coordinator if asked_build == "new" else coordinators[-1], "--wait", "--time-limit=120s")
             assert done.returncode == 0, done.stderr
-        wait_for("the next version", lambda: (now := coordinators[0].status()) and cli.version(now) > 18)
+        wait_for("the next version", lambda: (now := coordinators[0].status()) and cli.version(now) > 19)
         uploads.wait_for_more()
 
     uploads.assert_all_intact()

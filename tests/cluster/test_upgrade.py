@@ -193,7 +193,7 @@ def test_upgrade_from_the_last_release_under_load(lote_cluster, folder, released
         wait_for_same_state(cluster.coordinators["c1"], cluster.coordinators[other])
 
 
-@pytest.mark.parametrize("released", ["2086a74e"], indirect=True)
+@pytest.mark.parametrize("released", ["a077ad85"], indirect=True)
 def test_an_older_cluster_is_upgraded_while_it_is_stopped(lote_cluster, folder, released, gate, monkeypatch):
     """It is served only once its version has risen. A worker that stays behind is named, and later adopts its task."""
     with monkeypatch.context() as before:
@@ -223,7 +223,7 @@ def test_an_older_cluster_is_upgraded_while_it_is_stopped(lote_cluster, folder, 
     for coordinator in (third, first, second):
         coordinator.start()
 
-    wait_for("the reason", lambda: "upgraded from version 17" in lote("status").stdout, 60)
+    wait_for("the reason", lambda: "upgraded from version 18" in lote("status").stdout, 60)
     assert lote("pool create early --nodes 0").returncode == 1
 
     cli.upgrade(first.host, first.data_dir, "release")

@@ -4,7 +4,7 @@ use crate::invocation::{EarlyExit, SlurmCommand};
 use crate::reference_docs::COMMANDS;
 use lote_jobs::submit::options::getopt::ValueKind;
 
-const LAST_RELEASE: &str = include_str!("../../tests/release-a077ad85-slurm.txt");
+const LAST_RELEASE: &str = include_str!("../../tests/release-6313fcf9-slurm.txt");
 
 /// Whether the command reads this word as an option, and does not refuse it. A word that ends with
 /// `=` takes a value.

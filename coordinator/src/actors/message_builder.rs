@@ -26,7 +26,7 @@ use lote_core::scheduling::{AttemptLaunch, Catalogue, LaunchBatch, cores_of};
 use lote_core::state::Cluster;
 use lote_types::model::azure_names::AzureRoute;
 use lote_types::model::{
-    AccountId, AttemptRef, Container, EnvironmentSetting, JobKey, NodeKey, Producer, RemoteName,
+    AccountId, AttemptRef, Container, EnvironmentSetting, NodeKey, Producer, RemoteName,
     ResourceFile, ResourceSource, UserIdentity,
 };
 use lote_types::protocol::host::{AttemptRole, LeaderMessage, NodeGrant};

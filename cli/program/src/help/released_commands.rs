@@ -5,20 +5,7 @@
 
 use clap::{Arg, Command, CommandFactory};
 
-const LAST_RELEASE: &str = include_str!("../../../tests/release-a077ad85.txt");
-/// The complaints about spellings that were removed on purpose. The changelog lists them.
-const REMOVED: [&str; 10] = [
-    "there is no `allow-logins`",
-    "there is no `refuse-logins`",
-    "there is no `turn`",
-    "lote inspect job <JOB>: there is no `job`",
-    "lote job retry <JOB>: there is no --task-time-limit",
-    "lote job set <JOB>: there is no --time-limit",
-    "lote job tasks <JOB>: --state takes other values",
-    "lote pool create <POOL>: there is no --wide",
-    "lote retry <JOB>: there is no --task-time-limit",
-    "lote storage url <PLACE>: there is no `url`",
-];
+const LAST_RELEASE: &str = include_str!("../../../tests/release-6313fcf9.txt");
 
 /// One line for this command and for each subcommand, in the format that [`find_missing`] reads.
 fn record_lines(command: &Command, path: &str) -> Vec<String> {
@@ -138,8 +125,7 @@ fn all_commands_of_the_last_release_are_understood() {
     let mut lote = crate::LoteArguments::command();
     lote.build();
     let lines = LAST_RELEASE.lines().filter(|line| !line.starts_with('#'));
-    let mut found: Vec<String> = lines.flat_map(|line| find_missing(&lote, line)).collect();
-    found.retain(|complaint| !REMOVED.iter().any(|removed| complaint.ends_with(removed)));
+    let found: Vec<String> = lines.flat_map(|line| find_missing(&lote, line)).collect();
     assert!(found.is_empty(), "programs written against a release break:\n{}", found.join("\n"));
     for (line, lack) in [
         ("lote job sumbit:", "there is no `sumbit`"),
