@@ -9,6 +9,7 @@
 
 #![deny(clippy::print_stdout, clippy::print_stderr, reason = "use `lote_terminal::streams`")]
 
+mod durable;
 pub mod entry_points;
 mod find_script;
 pub mod follow;

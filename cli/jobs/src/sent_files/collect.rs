@@ -1,6 +1,7 @@
 //! Downloads files of a job's tasks. Local files that changed after the job was submitted are kept.
 //! It is an error if a file that was asked for does not arrive.
 
+use crate::durable;
 use crate::sent_files::{self, keep_attributes};
 use anyhow::{Context, anyhow, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
@@ -46,7 +47,7 @@ struct FileCollector<'a> {
 /// The result of downloading one task's files.
 #[derive(Debug, Default)]
 struct TaskDownloads {
-    downloaded: usize,
+    downloaded: Vec<PathBuf>,
     kept: Vec<PathBuf>,
     /// The patterns that matched at least one file.
     matched: BTreeSet<String>,
@@ -118,7 +119,13 @@ pub async fn collect_files(
     let downloads: Vec<TaskDownloads> =
         downloads.buffered(CONCURRENT_DOWNLOADS_MAX).try_collect().await?;
 
-    let count: usize = downloads.iter().map(|downloads| downloads.downloaded).sum();
+    let files: Vec<PathBuf> =
+        downloads.iter().flat_map(|downloads| downloads.downloaded.clone()).collect();
+    let count = files.len();
+    tokio::task::spawn_blocking(move || durable::sync_new_files(&files))
+        .await?
+        .with_context(|| format!("could not write the files to {}", destination.display()))?;
+
     let noun = if count == 1 { "file" } else { "files" };
     note!("{count} {noun} downloaded to {}", destination.display());
 
@@ -232,7 +239,7 @@ impl FileCollector<'_> {
             let target = destination.join(name);
             let url = format!("{files}/{WORKING_DIR_PREFIX}{}", encode_path(name));
             match self.download_file(&url, name, file.properties.mode(), &target).await {
-                Ok(DownloadOutcome::Downloaded) => downloads.downloaded += 1,
+                Ok(DownloadOutcome::Downloaded(file)) => downloads.downloaded.push(file),
                 Ok(DownloadOutcome::Unchanged) => {}
                 Ok(DownloadOutcome::KeptLocal) => downloads.kept.push(target),
                 Err(error) if is_missing(&error) => {
@@ -299,14 +306,20 @@ impl FileCollector<'_> {
             .as_file()
             .set_times(FileTimes::new().set_modified(self.modified))
             .with_context(context)?;
+        // New files are synced together at the end, but a power cut must not replace a whole file
+        // with an empty one.
+        if replaced.is_some() {
+            temporary.as_file().sync_all().with_context(context)?;
+        }
         temporary.persist(target).with_context(context)?;
-        Ok(DownloadOutcome::Downloaded)
+        Ok(DownloadOutcome::Downloaded(fs::canonicalize(target).with_context(context)?))
     }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 enum DownloadOutcome {
-    Downloaded,
+    /// The file is at this path, which has no symbolic links.
+    Downloaded(PathBuf),
     /// The task's file equals the file that was sent, or the local file.
     Unchanged,
     KeptLocal,

@@ -13,7 +13,6 @@
 //! command from getting that answer is a failure too.
 
 mod deliver;
-mod durable;
 mod finish;
 mod moves;
 mod options;

@@ -6,7 +6,8 @@
 //! so the next command can complete a delivery that was killed at any moment. A power cut is no
 //! different, because each of these steps is synced before the next.
 
-use super::{durable, moves};
+use super::moves;
+use crate::durable;
 use crate::result_folder::{
     self, DeliveryRecord, PARTIAL_FOLDER, RECORD_FILE, REMOVED_FOLDER, checksum_text,
 };
