@@ -22,7 +22,7 @@ use crate::workload::find_job;
 use crate::world::{MachineId, NetworkSessionId, Side, TraceSource};
 use keeper::{KeeperExit, SimulatedKeeper};
 use lote_keeper::protocol::wire::ExitCause;
-use lote_types::model::{AttemptRef, NodeKey};
+use lote_types::model::{AttemptRef, BootId, NodeKey, Timestamp};
 use lote_types::protocol::host::{AttemptRole, NodeGrant};
 use lote_worker::node::state_machine::JournalRecord;
 use std::collections::BTreeMap;
@@ -78,6 +78,8 @@ struct HostDisk {
     exits: Vec<KeeperExit>,
     /// The simulation time until which the files of attempts cannot be read or written.
     broken_until_ms: u64,
+    /// The mark of the worker's latest sync, and the boot in which it was saved.
+    sync_mark: Option<(u64, Timestamp)>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -187,6 +189,7 @@ impl SimulatedHost {
         match timer {
             HostTimer::PowerOn if self.keeper.is_none() => self.power_on(world),
             HostTimer::PowerOff { boot, outage_ms } if boot == self.boot => {
+                self.with_worker(world, SimulatedWorker::finish_syncing);
                 self.crash(world, Some(outage_ms))
             }
             HostTimer::WorkerStarts if self.keeper.is_some() && self.worker.is_none() => {
@@ -245,6 +248,7 @@ impl SimulatedHost {
             world.oracle.restarts.record_exit(attempt);
         }
 
+        world.oracle.files.record_power_cut(self.number, BootId(self.boot));
         self.disk.exits = keeper.power_loss(|| world.chance.coin());
         if let Some(session) = self.worker.take().and_then(|worker| worker.connection())
             && let Some((at_ms, notice)) =
@@ -481,6 +485,9 @@ impl SimulatedHost {
                 }
                 keeper::KeeperEffect::Died(attempt, exit_code) => {
                     world.oracle.died(attempt, Some(exit_code));
+                    if world.scenario.hosts.sync_ms.is_some() {
+                        world.oracle.files.record_exit(self.number, attempt);
+                    }
                     let number = attempt.task.0.to_le_bytes();
                     world.note(TraceSource::Host(self.number), "died", &number, || {
                         format!("{attempt} with {exit_code}")

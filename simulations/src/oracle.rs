@@ -27,6 +27,7 @@ mod replicas_identical_at_same_index;
 mod restarts_are_allowed;
 mod results_are_true;
 mod start_tasks_come_first;
+mod successes_have_their_files;
 mod targets_are_reached_or_explained;
 
 use crate::scenario::Scenario;
@@ -58,6 +59,7 @@ use replicas_identical_at_same_index::ReplicaChecker;
 use restarts_are_allowed::RestartChecker;
 use results_are_true::ResultChecker;
 use start_tasks_come_first::StartTaskChecker;
+use successes_have_their_files::FileChecker;
 
 /// Maximum number of recorded violations. Later violations usually just follow from the first.
 const VIOLATIONS_MAX: usize = 5;
@@ -97,6 +99,7 @@ pub struct Oracle {
     pub(crate) outputs: OutputChecker,
     pub(crate) retries: RetryChecker,
     pub(crate) start_tasks: StartTaskChecker,
+    pub(crate) files: FileChecker,
     wakes: WakeChecker,
     /// The core quota that the user has set, until the user asks to lift it.
     pub(crate) core_quota: Option<u32>,
@@ -356,6 +359,7 @@ impl Oracle {
         self.checked_index = index;
 
         self.check_outputs(at_ms, cluster);
+        self.record_result(at_ms, "successes_have_their_files", self.files.check(cluster));
         let result = self.overdue_jobs.check(cluster);
         self.record_result(at_ms, "overdue_jobs_start", result);
         let result = self.borrowers.check(cluster);

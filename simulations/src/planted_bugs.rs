@@ -100,6 +100,8 @@ bugs! { Sabotage:
     WaitForNoHost in "outages",
     /// A task in a real folder starts again after the pool's waiting time.
     RestartOnTimer in "real-folders",
+    /// A worker marks its successes as safe when a sync begins, not when it has ended.
+    MarkBeforeSync in "power-cuts",
     /// A borrowed task returns to the queue while its call still runs.
     ReturnRunningCall in "warm-tasks",
     /// The setting that forbids a job to run twice is ignored.

@@ -124,6 +124,9 @@ pub struct HostsScenario {
     /// The number of hosts that have twice the cores, memory and GPUs.
     #[serde(default)]
     pub large: u32,
+    /// How long a sync of a machine's disks takes. Without it, a power cut loses no task's files.
+    #[serde(default)]
+    pub sync_ms: Option<InclusiveRange>,
 }
 
 impl HostsScenario {

@@ -20,9 +20,9 @@ QUEUE = ".local/state/lote/queue-desk"
 class Desk:
     """A machine that sees no process, port or socket of other tests. All its processes end with it."""
 
-    def __init__(self, home: Path):
+    def __init__(self, home: Path, user: int | None = None):
         self.home = home
-        self.user = new_user_id()
+        self.user = user or new_user_id()
         os.chown(home, self.user, self.user)
         boot = f"""
             hostname desk; ip link set lo up

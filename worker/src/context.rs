@@ -5,6 +5,7 @@ use crate::azure_proxy::TaskProxies;
 use crate::disk::health::WorkerDisk;
 use crate::disk::layout::NodeLayout;
 use crate::disk::runaway::DiskWatch;
+use crate::disk_sync::DiskSync;
 use crate::hooks::HookRunner;
 use crate::host::keeper_watch::KeeperWatch;
 use crate::machine::MachineResources;
@@ -90,6 +91,8 @@ pub struct HostContext {
     pub(crate) azure_proxies: TaskProxies,
     pub reserved_disk_bytes: u64,
     pub(crate) disk: WorkerDisk,
+    /// `None` for a temporary worker.
+    pub(crate) disk_sync: Option<Arc<DiskSync>>,
     pub(crate) disk_watch: Arc<DiskWatch>,
     pub(crate) reclaimer: Arc<Reclaimer>,
     /// The directory to which logs are copied before they are deleted.

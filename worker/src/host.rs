@@ -46,6 +46,7 @@ use crate::attempt::assigned_attempt::AssignedAttempt;
 use crate::attempt::state_machine::ProcessEnd;
 use crate::context::{HostContext, signal};
 use crate::disk::health::WorkerDisk;
+use crate::disk_sync::DiskSync;
 use crate::machine::clock::{HostClock, HostTime};
 use crate::node::actor::{Adopted, DiskChanged, Inventory, IsQuiet, NodeActor, NodeExit, ToNode};
 use crate::node::journal::{NodeJournal, SavedNode};
@@ -93,6 +94,10 @@ const STABLE_AFTER: Duration = Duration::from_secs(60);
 /// The pause before a keeper that was shut down gets a successor. If the whole machine goes down,
 /// the worker is stopped meanwhile.
 const PAUSE_AFTER_SHUTDOWN: Duration = Duration::from_secs(3);
+/// How long a worker that has ended its tasks waits for its last sync.
+const STOP_SYNC_TIMEOUT: Duration = Duration::from_secs(20);
+/// The same for a worker that leaves its tasks running, while their lease runs out.
+const DETACH_SYNC_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A request from the `Worker` handle to the supervisor thread.
 #[derive(Debug)]
@@ -129,6 +134,8 @@ pub(crate) struct Supervisor {
     pub terminals: Terminals,
     pub store: ClusterStore,
     pub disk: WorkerDisk,
+    pub disk_sync: Option<Arc<DiskSync>>,
+    pub clock: HostClock,
     pub reclaimer: Arc<Reclaimer>,
     pub hint_limits: HintLimits,
     pub folders: Arc<crate::snapshots::SnapshotStore>,
@@ -139,7 +146,7 @@ impl Supervisor {
     /// Runs the worker's actors, restarting them after each failure, until asked to stop. Blocks
     /// its thread.
     pub fn run(mut self) {
-        let clock = HostClock::new();
+        let clock = self.clock.clone();
         let lease = Arc::new(Mutex::new(LeaseClock::new()));
         let mut back_off = Duration::ZERO;
         let mut keeper_upgrade = KeeperUpgrade::default();
@@ -159,6 +166,15 @@ impl Supervisor {
             self.roots.clear();
             if matches!(end, Ok(GenerationEnd::Stopped | GenerationEnd::ShutDown)) {
                 system::stop_all(&self.config.data_dir);
+            }
+            if let Some(disk_sync) = &self.disk_sync {
+                match end {
+                    Ok(GenerationEnd::Stopped | GenerationEnd::ShutDown) => {
+                        disk_sync.finish(STOP_SYNC_TIMEOUT)
+                    }
+                    Ok(GenerationEnd::Dropped) => disk_sync.finish(DETACH_SYNC_TIMEOUT),
+                    _ => {}
+                }
             }
 
             let reason = match end {
@@ -566,6 +582,9 @@ impl HostLoop {
         if let Some(temporary) = &self.config.temporary {
             capacity.set_temporary(&temporary.announcement());
         }
+        if let Some(disk_sync) = &self.context.disk_sync {
+            capacity.announce_syncs(disk_sync.unsynced_since());
+        }
 
         Hello {
             name: self.config.name.clone(),
@@ -580,6 +599,9 @@ impl HostLoop {
     }
 
     fn on_welcome(&mut self, welcome: Welcome, restarted: bool) {
+        if let Some(disk_sync) = &self.context.disk_sync {
+            disk_sync.on_welcome();
+        }
         if let Some(rebooter) = &self.rebooter {
             rebooter.report();
         }

@@ -20,6 +20,7 @@
 //! * [`system`]: the record, ids, paths and image of a node's own operating system.
 //! * [`azure_proxy`]: the processes that lead Azure's host names to the cluster, for tasks.
 //! * [`temporary`]: the settings and the activity of a worker that is meant to end.
+//! * [`disk_sync`]: syncs the files of finished tasks in the background.
 //! * [`hooks`]: the operator's health check, prolog and epilog.
 //! * [`session`]: finds the leader, and exchanges messages with it.
 //! * [`node_files`]: reads, archives and removes the files that tasks have left on a node.
@@ -36,6 +37,7 @@ pub mod attempt;
 pub mod azure_proxy;
 mod context;
 pub mod disk;
+pub mod disk_sync;
 pub mod hooks;
 pub mod host;
 pub mod machine;
@@ -58,6 +60,7 @@ pub mod users;
 pub use attempt::mounts::check_mounted;
 pub use session::Coordinator;
 
+use disk_sync::DiskSync;
 use futures::future::BoxFuture;
 use host::{Control, Supervisor, capability_labels, disk_report, startup};
 use lote_shared::chunks;
@@ -65,6 +68,7 @@ use lote_shared::network::{self, GatewayLookup, Multiaddr, Network, PeerId, Peer
 use lote_shared::voucher::SOCKETS_FOLDER;
 use lote_types::model::pools::node_system::NodeImage;
 use lote_types::model::{HostCapacity, MachineFault, PortRange};
+use machine::clock::HostClock;
 use node_files::ServedNodes;
 use services::identity_socket::IdentitySocket;
 use session::coordinators::KnownCoordinators;
@@ -285,6 +289,13 @@ impl Worker {
             config.reserved_disk_bytes,
         ));
 
+        // A temporary worker does not return after a power cut, so its mark would have no reader.
+        let clock = HostClock::new();
+        let disk_sync = match config.temporary {
+            Some(_) => None,
+            None => Some(DiskSync::start(&config.data_dir, clock.clone()).map_err(Error::Thread)?),
+        };
+
         // The supervisor holds these parts for the actors, and shares them with two servers.
         let (control, receiver) = mpsc::channel(1);
         let temporary = config.temporary.clone();
@@ -296,6 +307,8 @@ impl Worker {
             folders: Arc::clone(&snapshots),
             store,
             disk,
+            disk_sync,
+            clock,
             reclaimer,
             hint_limits: startup::hint_limits(&config, cache_bytes, disk_bytes),
             control: receiver,

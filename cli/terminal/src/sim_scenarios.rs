@@ -10,7 +10,7 @@ macro_rules! scenarios {
 }
 
 /// The name and the TOML text of each scenario.
-pub const BUILT_IN: [(&str, &str); 29] = scenarios![
+pub const BUILT_IN: [(&str, &str); 30] = scenarios![
     "quiet",
     "first-light",
     "machines",
@@ -19,6 +19,7 @@ pub const BUILT_IN: [(&str, &str); 29] = scenarios![
     "storm",
     "outages",
     "real-folders",
+    "power-cuts",
     "warm-tasks",
     "mixed-faults",
     "quorum",

@@ -62,7 +62,12 @@ pub(super) fn list_target(
     let owner = job.spec.owner();
     let lists = ListFolder::of(cluster, job.account, owner.as_ref(), &StageId::of(stored))?;
     cluster.blobs().container(job.account, &lists.folder.container).ok()?;
-    let store = GrantedStore { container: lists.folder.container, address: String::new(), owner };
+    let store = GrantedStore {
+        container: lists.folder.container,
+        address: String::new(),
+        owner,
+        takes_all_results: false,
+    };
     let mut url = signed_url(cluster, job.account, &store, blob_endpoint, now)?;
     own_url::mark(&mut url);
 

@@ -57,6 +57,7 @@ pub fn recognize(
         container: container.to_owned(),
         address: address.to_owned(),
         owner: owner.cloned(),
+        takes_all_results: false,
     })
 }
 

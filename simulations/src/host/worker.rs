@@ -8,6 +8,7 @@
 mod attempts;
 mod details;
 mod disk_fault;
+mod disk_sync;
 mod download;
 mod effects;
 mod hints;
@@ -19,6 +20,7 @@ mod upload;
 pub use start_task::StartRun;
 pub use upload::Upload;
 
+use self::disk_sync::SimulatedSync;
 use self::download::SimulatedDownload;
 use self::hints::SimulatedHints;
 use self::upload::AttemptUploads;
@@ -80,6 +82,8 @@ pub enum WorkerTimer {
     AttemptTick(AttemptRef),
     LookIfIdle(AttemptRef),
     ProbeDisk,
+    SyncDue,
+    Synced,
     /// A piece of a large file arrives.
     Piece(u64),
     LookAtSource(u64),
@@ -191,6 +195,7 @@ pub struct SimulatedWorker {
     output_batch: Vec<Upload>,
     /// The result of the last probe.
     disk_state: DiskState,
+    sync: Option<SimulatedSync>,
 }
 
 impl Default for SimulatedWorker {
@@ -217,6 +222,7 @@ impl Default for SimulatedWorker {
             hints: SimulatedHints::default(),
             output_batch: Vec::new(),
             disk_state: DiskState::Good,
+            sync: None,
         }
     }
 }
@@ -244,6 +250,7 @@ impl SimulatedWorker {
 
     /// Restores nodes and attempts from the disk and the keeper, then searches for the leader.
     pub fn start(&mut self, environment: &mut WorkerEnvironment) {
+        self.read_sync_mark(environment);
         for (node, saved) in environment.host.disk.nodes.clone() {
             self.restore_node(environment, node, saved);
         }
@@ -440,7 +447,10 @@ impl SimulatedWorker {
             node.state_machine.inventory().into_iter().map(move |attempt| (*key, attempt))
         });
 
-        let capacity = environment.world.scenario.capacity(environment.host.number);
+        let mut capacity = environment.world.scenario.capacity(environment.host.number);
+        if let Some(sync) = &self.sync {
+            capacity.announce_syncs(sync.schedule.unsynced_since());
+        }
         let hello = Hello {
             name: format!("host-{}", environment.host.number),
             boot: BootId(environment.host.boot),
@@ -478,6 +488,8 @@ impl SimulatedWorker {
             environment,
             LeaseRenewal { sent_ms: self.hello_ms, lease_ms: welcome.lease_ms, now: welcome.now },
         );
+
+        self.start_syncing(environment);
 
         let now = self.now(environment);
         let granted: BTreeSet<NodeKey> = welcome.grants.iter().map(|grant| grant.node).collect();
@@ -698,6 +710,8 @@ impl SimulatedWorker {
             }
             WorkerTimer::LookIfIdle(attempt) => self.check_idleness(environment, attempt, None),
             WorkerTimer::ProbeDisk => self.on_probe_due(environment),
+            WorkerTimer::SyncDue => self.continue_syncing(environment),
+            WorkerTimer::Synced => self.on_synced(environment),
             WorkerTimer::Piece(token) => self.on_piece(environment, token),
             WorkerTimer::LookAtSource(pull) => self.check_source(environment, pull),
             WorkerTimer::HintFetched(number) => self.on_hint_fetched(environment, number),

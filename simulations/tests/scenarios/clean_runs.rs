@@ -36,6 +36,7 @@ clean! {
     lending: "lending" in 1..=2, 3..=10;
     machines: "machines" in 1..=2, 3..=10;
     outages: "outages" in 1..=4, 5..=20;
+    power_cuts: "power-cuts" in 1..=20, 21..=500;
     priorities: "priorities" in 1..=2, 3..=10;
     sawtooth: "sawtooth" in 1..=1, 2..=2;
     real_folders: "real-folders" in 1..=4, 5..=20;

@@ -99,6 +99,7 @@ found! {
     a_busy_task_that_is_ended_as_idle: StayIdle in 1..=10 by "busy_tasks_stay";
     a_host_that_is_not_waited_for: WaitForNoHost in 1..=10 by "outlives_lease";
     a_second_copy_in_a_real_folder: RestartOnTimer in 1..=10 by "real_folders_have_one_writer";
+    a_mark_ahead_of_its_sync: MarkBeforeSync in 1..=30 by "successes_have_their_files";
     a_loan_that_returns_too_early: ReturnRunningCall in 1..=10 by "borrowed_calls_run_alone";
     a_job_that_runs_twice: RunTwice in 1..=10 by "runs_once";
     an_exit_that_no_other_node_confirms: SkipConfirmation in 1..=10 by "gangs_succeed_whole";

@@ -5,7 +5,7 @@
 //! never descend into a share. It creates a symlink instead. If the share is missing, the node
 //! reports an error and does not give tasks an empty directory.
 
-mod table;
+pub(crate) mod table;
 mod volumes;
 
 use lote_types::model::{FailureInfo, NodeError, ResourceFile, ResourceSource};

@@ -201,6 +201,7 @@ impl Supervisor {
             azure_proxies: TaskProxies::new(&config.data_dir, keeper_process, self.task_users()),
             reserved_disk_bytes: config.reserved_disk_bytes,
             disk: self.disk.clone(),
+            disk_sync: self.disk_sync.clone(),
             disk_watch: DiskWatch::start(
                 config.data_dir.clone(),
                 self.disk.clone(),

@@ -116,6 +116,7 @@ impl CopiedSettings {
             // The coordinator sets these for each submission.
             on_all_tasks_complete: _,
             worker_protocol: _,
+            met_dependencies: _,
             retry_of: _,
             is_resumed: _,
             is_partial: _,

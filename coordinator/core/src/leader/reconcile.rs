@@ -20,12 +20,14 @@ use lote_types::model::{AccountId, AttemptOutcome, AttemptRef, HostKey, NodeKey,
 use lote_types::protocol::host::{AttemptEnd, AttemptReport, Hello, KillReason, LeaderMessage};
 use std::collections::BTreeSet;
 
-/// Returns the next `Continue` command that takes back attempts from the host's nodes, or `None`
-/// when all are taken back. Propose these commands before comparing the inventory: the state works
-/// in batches, and the remaining attempts must not be resent to the node.
+/// Returns the next `Continue` command that takes back attempts from the host's nodes or fails its
+/// unsynced successes, or `None` when that is done. Propose these commands before comparing the
+/// inventory: the state works in batches, the remaining attempts must not be resent to the node,
+/// and no new success may be taken for an old one.
 pub(super) fn next_take_back_command(cluster: &Cluster, host: HostKey) -> Option<Action> {
-    let mut nodes = cluster.nodes_on_host(host).map(|node| CursorKey::Node(node.key));
-    let cursor = nodes.find(|cursor| cluster.has_cursor(*cursor))?;
+    let nodes = cluster.nodes_on_host(host).map(|node| CursorKey::Node(node.key));
+    let mut cursors = nodes.chain([CursorKey::PowerCut(host)]);
+    let cursor = cursors.find(|cursor| cluster.has_cursor(*cursor))?;
     Some(Action::Continue { cursor })
 }
 

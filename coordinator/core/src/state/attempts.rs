@@ -19,6 +19,7 @@
 //! | `node_loss` | what happens to the runs of a node that leaves, fails or is lost |
 //! | `cut_off_workers` | what happens to the runs that outlive their host's lease |
 //! | `awaited_copies` | when such a run in a real folder is known to be dead |
+//! | `power_cuts` | which successes count as failed after a machine has lost power |
 //! | `restarts` | why a task starts again, and whether it may |
 //! | `quick_failures` | which machine a retry avoids |
 //! | `prepare_release` | the rules that only preparations and releases have |
@@ -44,6 +45,7 @@ pub(super) mod gangs;
 pub(super) mod idle_gpus;
 mod node_loss;
 mod node_reports;
+mod power_cuts;
 pub mod preemption;
 pub(super) mod prepare_release;
 mod quick_failures;

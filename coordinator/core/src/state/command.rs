@@ -135,6 +135,8 @@ pub enum CursorKey {
     Holds(HostKey),
     /// Ending the loans of a job's warm tasks that have ended. Since cluster version 19.
     Loans(JobKey),
+    /// Failing the successes that this host had not synced. Since cluster version 20.
+    PowerCut(HostKey),
 }
 
 /// Every kind of state change. Add new variants only at the end; [`Action::since`] returns the

@@ -508,7 +508,7 @@ impl Cluster {
         self.cursors.keys().copied()
     }
 
-    pub(crate) fn has_cursor(&self, key: CursorKey) -> bool {
+    pub fn has_cursor(&self, key: CursorKey) -> bool {
         self.cursors.contains_key(&key)
     }
 

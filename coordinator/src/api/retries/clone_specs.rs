@@ -306,6 +306,7 @@ fn reset_job(job: &mut JobSpec) {
         on_all_tasks_complete,
         is_partial,
         is_resumed,
+        met_dependencies,
         failure_limit,
         others,
         // `SpecCopier::job_spec` decides about these.
@@ -346,6 +347,7 @@ fn reset_job(job: &mut JobSpec) {
     *on_all_tasks_complete = AllTasksAction::NoAction;
     *is_partial = false;
     *is_resumed = false;
+    *met_dependencies = None;
     *failure_limit = failure_limit.map(|limit| FailureLimit::new(limit.max));
     others.set("enableAt", Value::Null);
 }

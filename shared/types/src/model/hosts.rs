@@ -7,4 +7,5 @@ pub(super) mod machine_boot;
 pub(super) mod machine_load;
 pub mod member;
 pub(super) mod remote;
+mod sync_mark;
 pub(super) mod temporary_worker;

@@ -64,6 +64,10 @@ pub struct JobSpec {
     /// The conditions that still keep the job, or some of its tasks, from starting.
     #[serde(default, skip_serializing_if = "is_default")]
     pub start: Option<Box<StartConditions>>,
+    /// The dependencies that `start` had until they were met, because a power cut can revoke a
+    /// success. The state machine sets this field, since cluster version 20.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub met_dependencies: Option<Box<StartConditions>>,
     /// The original job, if this job is a retry. A retry counts as a part of the original job.
     #[serde(default, skip_serializing_if = "is_default")]
     pub retry_of: Option<JobKey>,
@@ -122,6 +126,10 @@ pub struct GrantedStore {
     /// The right lasts only while this user owns the container; `None` if the account has it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub owner: Option<Owner>,
+    /// Whether all results go there, and none to a real folder or to `--collect`. Since cluster
+    /// version 20.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub takes_all_results: bool,
 }
 
 impl JobSpec {
@@ -186,6 +194,7 @@ impl JobSpec {
             environment: Vec::new(),
             metadata: Vec::new(),
             start: None,
+            met_dependencies: None,
             retry_of: None,
             slurm: None,
             snapshot: None,

@@ -268,6 +268,7 @@ impl SimulatedWorker {
         self.check_finished_work(environment, attempt, &outcome);
         let Some(running) = self.attempts.remove(&attempt) else { return };
         let outcome = self.review_outcome(environment, attempt, outcome);
+        self.plan_sync(environment, &running.context.work.launch, &outcome);
         self.describe_attempt(environment, running.context.node, attempt, &outcome);
         self.with_node(environment, running.context.node, |machine, now| {
             machine.on_attempt_ended(now, attempt, outcome, survivors)

@@ -7,6 +7,7 @@ use super::{AttemptActor, AttemptDone, AttemptSubject};
 use crate::attempt::diagnose::SetupStep;
 use crate::attempt::disk_fault::needs_probe;
 use crate::attempt::transfer_timer::TransferPhase;
+use crate::disk_sync::schedule::needs_sync;
 use crate::temporary::handover::EndedAttempt;
 use actix::{ActorContext, ActorFutureExt, AsyncContext, Context, WrapFuture};
 use futures::future::OptionFuture;
@@ -201,6 +202,12 @@ impl AttemptActor {
         self.reservation = None;
         drop(self.overlap.take());
         self.host.stopped_work.lock().remove(&self.plan.key());
+        if let Some(disk_sync) = &self.host.disk_sync
+            && let AttemptSubject::Task(work) = &self.plan.subject
+            && needs_sync(&work.launch, &outcome)
+        {
+            disk_sync.on_success(self.plan.process().and_then(|process| process.folder.as_deref()));
+        }
 
         let attempt_ms = self.host.clock.now().ms.saturating_sub(self.started.ms);
         if let Some(times) = self.transfer_timer.report(attempt_ms) {

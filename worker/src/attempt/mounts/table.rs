@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-const MOUNT_TABLE: &str = "/proc/self/mountinfo";
+pub(crate) const MOUNT_TABLE: &str = "/proc/self/mountinfo";
 
 /// The machine's mounts of whole file systems, oldest first.
 pub(super) struct MountTable(Vec<MountEntry>);
@@ -86,7 +86,7 @@ pub(super) fn normalize_share(share: &str) -> String {
 }
 
 /// Decodes the octal escapes in the kernel's mount table, such as `\040` for a space.
-fn unescape(text: &str) -> String {
+pub(crate) fn unescape(text: &str) -> String {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
     while let Some((first, after)) = rest.split_first() {

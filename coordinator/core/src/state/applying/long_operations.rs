@@ -16,7 +16,7 @@ use crate::state::records::AwaitedEnd;
 use crate::state::reply::{CommandOutcome, Reply};
 use crate::state::tasks::task_set::TaskBitSet;
 use lote_types::model::{
-    DeallocationOption, DisableTasks, JobKey, JobState, NodeKey, PoolKey, TaskKey,
+    DeallocationOption, DisableTasks, JobKey, JobState, NodeKey, PoolKey, TaskKey, Timestamp,
 };
 use serde::{Deserialize, Serialize};
 use std::ops::Bound;
@@ -88,6 +88,10 @@ pub(in crate::state) enum CursorOperation {
     Holds,
     /// Ends the loans of warm tasks that have ended.
     Loans,
+    /// Fails the tasks that have succeeded on a host from this time on.
+    PowerCut {
+        since: Timestamp,
+    },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -196,7 +200,10 @@ impl Cluster {
             (CursorKey::Node(node), CursorOperation::Node(operation)) => {
                 self.end_node_runs_batch(context, node, operation, &mut record.position)
             }
-            (CursorKey::Node(_), _) => true,
+            (CursorKey::PowerCut(host), CursorOperation::PowerCut { since }) => {
+                self.power_cut_slice(context, host, since, &mut record.position)
+            }
+            (CursorKey::Node(_) | CursorKey::PowerCut(_), _) => true,
             (CursorKey::Deliveries(job), _) => self.notify_dependants(context, job),
             (CursorKey::Schedule(schedule), operation) => self.delete_schedule_jobs_slice(
                 context,
@@ -244,7 +251,13 @@ impl Cluster {
             (CursorKey::Pool(pool), _) => {
                 context.pools.insert(pool);
             }
-            (CursorKey::Deliveries(_) | CursorKey::Holds(_) | CursorKey::Loans(_), _) => {}
+            (
+                CursorKey::Deliveries(_)
+                | CursorKey::Holds(_)
+                | CursorKey::Loans(_)
+                | CursorKey::PowerCut(_),
+                _,
+            ) => {}
             (CursorKey::Schedule(schedule), _) => {
                 context.schedules.insert(schedule);
             }

@@ -5,7 +5,7 @@
 
 use super::{ClusterVersion, OLDEST};
 use crate::state::command::{JobWithTasks, TaskAdd};
-use crate::state::stored_formats::since::AWAITED_COPIES;
+use crate::state::stored_formats::since::{AWAITED_COPIES, POWER_CUTS};
 use lote_types::spec::stored_job::StoredJob;
 use lote_types::spec::{JobPatch, JobSpec, PoolSpec, TaskSpec};
 
@@ -26,13 +26,14 @@ pub(super) fn job_since(job: &JobSpec) -> ClusterVersion {
         worker_protocol: _,
         uses_azure_names: _,
         start: _,
+        met_dependencies,
         retry_of: _,
         slurm: _,
         snapshot: _,
         is_partial: _,
         is_interactive: _,
         failure_limit: _,
-        store: _,
+        store,
         remotes: _,
         faults,
         id: _,
@@ -55,6 +56,8 @@ pub(super) fn job_since(job: &JobSpec) -> ClusterVersion {
 
     let parts = [
         faults.may_overlap.then_some(AWAITED_COPIES),
+        met_dependencies.is_some().then_some(POWER_CUTS),
+        store.as_ref().and_then(|store| store.takes_all_results.then_some(POWER_CUTS)),
         auto_pool.as_ref().map(|auto_pool| pool_since(&auto_pool.pool)),
         stored.as_deref().map(stored_job_since),
         manager.as_ref().map(|task| task_since(&task.spec)),

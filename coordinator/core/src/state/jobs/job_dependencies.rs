@@ -1,8 +1,8 @@
 //! Job dependencies: which jobs wait for which, and whether a dependency is met.
 //!
-//! A met dependency stays met, because its job may be deleted before the other awaited jobs end. A
-//! failed dependency is re-evaluated each time, because a retry of its job may succeed. The module
-//! `start` acts on the results.
+//! A met dependency stays met, because its job may be deleted before the other awaited jobs end.
+//! Only a power cut reopens it (`attempts::power_cuts`). A failed dependency is re-evaluated each
+//! time, because a retry of its job may succeed. The module `start` acts on the results.
 //!
 //! Before cluster version 11 the awaited jobs are in the job's record instead, and a job that was
 //! made then keeps them there. Such a job is enabled once all have ended as required, and

@@ -246,7 +246,7 @@ impl Cluster {
         self.set_start_conditions(context, key, Some(start));
     }
 
-    pub(super) fn set_start_conditions(
+    pub(in crate::state) fn set_start_conditions(
         &mut self,
         context: &mut ApplyContext,
         key: JobKey,
@@ -311,7 +311,11 @@ impl Cluster {
         }
 
         if let Some((after, outcomes)) = self.reevaluate_dependencies(job, start) {
+            let met = after.is_empty().then(|| start.clone());
             let start = StartConditions { after, ..start.clone() };
+            if let Some(met) = met {
+                self.remember_met_dependencies(context, key, met);
+            }
             self.append_outcomes_to_environment(context, key, &outcomes);
             self.set_start_conditions(context, key, Some(start));
             return true;

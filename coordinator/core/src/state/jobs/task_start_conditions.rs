@@ -30,15 +30,18 @@ impl Cluster {
         task: &TaskRecord,
     ) -> TaskGate<'a> {
         let mut gate = TaskGate::Open;
-        // A task that has already started once no longer depends on its counterpart in the other
-        // job.
-        for dependency in
-            start.unmet().filter(|on| on.until == DependencyEvent::Each && task.started.is_none())
-        {
+        for dependency in start.unmet().filter(|on| on.until == DependencyEvent::Each) {
             let awaited_job = dependency.found.unwrap_or_default();
+            let counterpart = self.latest_task(awaited_job, &task.id);
+            // A task that has already started once no longer depends on its counterpart, unless it
+            // would start again on files that a power cut has taken.
+            if task.started.is_some() && !counterpart.is_some_and(TaskRecord::is_hit_by_power_cut) {
+                continue;
+            }
+
             let is_deleted =
                 self.job(awaited_job).is_none_or(|job| job.state == JobState::Deleting);
-            let verdict = match self.latest_task(awaited_job, &task.id) {
+            let verdict = match counterpart {
                 // The other job's outcome was deleted with it. Count the dependency as met only if
                 // this task was already released.
                 _ if is_deleted => Some(task.place != TaskPlace::Dependent),

@@ -533,6 +533,7 @@ pub fn cursor(cursor: CursorKey) -> RowKey {
         CursorKey::Gates(job) => (7, job.0),
         CursorKey::Holds(host) => (8, host.0),
         CursorKey::Loans(job) => (9, job.0),
+        CursorKey::PowerCut(host) => (10, host.0),
     };
 
     let mut rest = [tag; 5];

@@ -52,6 +52,8 @@ impl Cluster {
 
         let existing = self.hosts.get(&key);
         let has_rebooted = existing.is_some_and(|host| host.record.boot != reported.boot);
+        // A build that does not sync leaves an outdated mark on the worker's disk.
+        let has_synced = existing.is_some_and(|host| host.record.capacity.syncs_files());
         let record = HostRecord {
             key,
             peer: reported.peer.to_owned(),
@@ -114,6 +116,13 @@ impl Cluster {
                 self.end_node_attempts(context, node, AttemptEndCause::Rebooted);
             }
             context.nodes.insert(node);
+        }
+
+        if has_rebooted
+            && has_synced
+            && let Some(since) = reported.capacity.unsynced_since()
+        {
+            self.fail_unsynced_successes(context, key, since);
         }
 
         context.event(StateEvent::HostsChanged);

@@ -113,3 +113,6 @@ pub const SPARSE_SAMPLES: ClusterVersion = ClusterVersion::V18;
 
 /// A task that writes in a real folder starts again only when its first copy is known to be dead.
 pub const AWAITED_COPIES: ClusterVersion = ClusterVersion::V19;
+
+/// A success whose files a power cut may have lost counts as a failure.
+pub const POWER_CUTS: ClusterVersion = ClusterVersion::V20;

@@ -49,6 +49,7 @@ pub fn spec(job: &mut ValidatedObject, id: JobId) -> Result<JobSpec, Error> {
         slurm: None,
         is_partial: false,
         later_owner_id: None,
+        met_dependencies: None,
         faults: Default::default(),
         id,
         pool,

@@ -170,6 +170,7 @@ fn keep_hidden_settings(stored: &JobSpec, job: &mut JobSpec) -> Result<(), Error
         later_owner_id: _,
         // A schedule's job never has these.
         start: _,
+        met_dependencies: _,
         retry_of: _,
         is_resumed: _,
         slurm: _,

@@ -226,6 +226,12 @@ async fn complete_specs<'a>(
     }
     specs.task.spec.implied_variables = submission.process.implied_variables;
     specs.job.store = granted_store(api, caller, submission).map(Box::new);
+    if let Some(store) = &mut specs.job.store {
+        let process = &submission.process;
+        store.takes_all_results = version >= ClusterVersion::V20
+            && !process.has_user_paths()
+            && process.collected.is_empty();
+    }
     if let Some(snapshot) = &submission.snapshot {
         specs.set_snapshot(
             crate::api::native::file_storage::folder_snapshots::accept(

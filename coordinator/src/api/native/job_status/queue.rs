@@ -410,7 +410,9 @@ fn failure_cause(failure: &FailureInfo) -> FailureCause {
         "TaskOverMemory" => FailureCause::Memory,
         "TaskEnded" if failure.end_cause() == Some(EndCause::TimeLimit) => FailureCause::WallClock,
         "TaskEnded" | FailureInfo::SKIPPED => FailureCause::Ended,
-        "MaxInternalRetryCountReached" | FailureInfo::INTERRUPTED => FailureCause::Host,
+        "MaxInternalRetryCountReached" | FailureInfo::INTERRUPTED | FailureInfo::POWER_CUT => {
+            FailureCause::Host
+        }
         _ => FailureCause::Start,
     }
 }

@@ -255,6 +255,16 @@ impl FailureInfo {
         FailureInfo::user(FailureInfo::SKIPPED, format!("The task was skipped ({outcome})"))
     }
 
+    /// The code of [`FailureInfo::power_cut`].
+    pub const POWER_CUT: &str = "TaskFilesNotSynced";
+
+    /// The task had succeeded, but its machine went down before the next sync.
+    pub fn power_cut() -> FailureInfo {
+        let message = "The task's files may be incomplete, because its machine lost power or \
+                       crashed just after the task had finished";
+        FailureInfo::server(FailureInfo::POWER_CUT, message)
+    }
+
     /// The task used more memory than it had requested.
     pub fn over_memory(used_mib: u64, limit_mib: u64) -> FailureInfo {
         let excess = Mib(limit_mib).exceeded_by(used_mib);
