@@ -24,7 +24,7 @@ use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// The exit code that shells report after SIGKILL.
-const SIGKILL_EXIT_CODE: i32 = 128 + 9;
+pub(crate) const SIGKILL_EXIT_CODE: i32 = 128 + 9;
 
 /// How an attempt is being ended.
 #[derive(Debug, Clone)]
@@ -471,18 +471,18 @@ impl AttemptTable {
     }
 
     /// Stores and returns the exit that has waited for these logs, unless it is held back further.
-    /// An attempt whose logs are not whole has failed.
+    /// If the logs are not whole, `failure_code` replaces an exit code of 0.
     pub fn on_logs_complete(
         &mut self,
         key: &str,
         logs: LogsId,
-        are_whole: bool,
+        failure_code: Option<i32>,
     ) -> Option<AttemptExit> {
         self.held_exits.get_mut(key)?.incomplete_logs.take_if(|awaited| *awaited == logs)?;
 
         let mut held = self.held_exits.remove(key)?;
-        if !are_whole && held.exit.exit_code == 0 {
-            held.exit.exit_code = SIGKILL_EXIT_CODE;
+        if held.exit.exit_code == 0 {
+            held.exit.exit_code = failure_code.unwrap_or(0);
         }
         self.publish_or_hold(held)
     }
@@ -757,7 +757,7 @@ mod tests {
 
     #[test]
     fn an_exit_waits_for_its_logs_and_fails_without_them() {
-        for (exit_code, are_whole, expected) in [(0, true, 0), (0, false, 137), (3, false, 3)] {
+        for (exit_code, failure_code, expected) in [(0, None, 0), (0, Some(1), 1), (3, Some(1), 3)] {
             let mut table = table();
             table.reserve("a", vec![], false, 5);
             table.entries.get_mut("a").unwrap().logs = Some(LogsId(2));
@@ -768,10 +768,10 @@ mod tests {
             table.request_end("a", 0, 9);
             table.shutdown = Some(ShutdownReason::Machine);
             assert_eq!(table.release_held_exits(10), []);
-            assert_eq!(table.on_logs_complete("a", LogsId(1), true), None);
+            assert_eq!(table.on_logs_complete("a", LogsId(1), None), None);
             assert!(!table.has_reported_all());
 
-            let exit = table.on_logs_complete("a", LogsId(2), are_whole).unwrap();
+            let exit = table.on_logs_complete("a", LogsId(2), failure_code).unwrap();
             assert_eq!((exit.exit_code, exit.cause), (expected, ExitCause::Itself));
         }
     }

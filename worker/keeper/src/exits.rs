@@ -124,9 +124,9 @@ impl Keeper {
     }
 
     /// Reports the exit that has waited for these logs. Call this without the lock.
-    pub(super) fn on_logs_complete(&self, key: &str, logs: LogsId, are_whole: bool) {
+    pub(super) fn on_logs_complete(&self, key: &str, logs: LogsId, failure_code: Option<i32>) {
         let mut state = self.lock();
-        if let Some(exit) = state.table.on_logs_complete(key, logs, are_whole) {
+        if let Some(exit) = state.table.on_logs_complete(key, logs, failure_code) {
             self.record_exit(&mut state, &exit);
         }
         self.wake_warden_for_exits(&state);

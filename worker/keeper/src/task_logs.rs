@@ -11,8 +11,10 @@
 //! asks for a [`Completion`] when an attempt has ended, and holds the exit back until that is done.
 
 mod log_pipe;
+mod pipe_allowance;
 
-use self::log_pipe::{CopyBuffer, LogPipe};
+use self::log_pipe::{CopyBuffer, LogFailure, LogPipe};
+use self::pipe_allowance::{PipeAllowance, PipeShare};
 use crate::launch::spawn::{ProcessHandles, SpawnFailure, launch_failure};
 use crate::process::{DEV_NULL, ProcessSpec};
 use crate::{Keeper, log_line};
@@ -21,8 +23,8 @@ use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
 use std::collections::BTreeMap;
 use std::mem::MaybeUninit;
 use std::os::fd::OwnedFd;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::{io, thread};
 
 /// A copier thread exits if this many others are waiting.
@@ -49,6 +51,7 @@ pub(crate) struct TaskLogs {
     attempts: Mutex<BTreeMap<LogsId, Registration>>,
     next_id: AtomicU64,
     idle_copiers: AtomicUsize,
+    allowance: PipeAllowance,
 }
 
 struct Registration {
@@ -61,6 +64,8 @@ struct AttemptLogs {
     key: String,
     /// Never empty. Standard error comes last.
     pipes: Vec<LogPipe>,
+    /// Set once the pipes are large.
+    share: OnceLock<PipeShare>,
 }
 
 impl TaskLogs {
@@ -70,6 +75,7 @@ impl TaskLogs {
             attempts: Mutex::default(),
             next_id: AtomicU64::new(0),
             idle_copiers: AtomicUsize::new(0),
+            allowance: PipeAllowance::read(),
         })
     }
 
@@ -101,9 +107,25 @@ impl TaskLogs {
         let id = LogsId(self.next_id.fetch_add(1, Ordering::Relaxed));
         self.watch(id, &pipes).map_err(launch_failure("the logs cannot be watched"))?;
 
-        let logs = Arc::new(AttemptLogs { id, key: spec.key.clone(), pipes });
+        let key = spec.key.clone();
+        let logs = Arc::new(AttemptLogs { id, key, pipes, share: OnceLock::new() });
+        // A start task's services would keep their share for as long as the node lives.
+        if !spec.leave_children {
+            self.enlarge_pipes(&logs);
+        }
+
         self.attempts.lock().insert(id, Registration { logs, request: None });
         Ok(Some(id))
+    }
+
+    /// Does nothing while other attempts have all shares of the allowance.
+    fn enlarge_pipes(&self, logs: &AttemptLogs) {
+        if logs.share.get().is_none()
+            && let Some(share) = self.allowance.claim()
+            && logs.share.set(share).is_ok()
+        {
+            logs.pipes.iter().for_each(LogPipe::enlarge);
+        }
     }
 
     fn watch(&self, id: LogsId, pipes: &[LogPipe]) -> io::Result<()> {
@@ -190,9 +212,11 @@ impl Keeper {
 
             match request {
                 None => self.copy_batch(&logs, stream, &mut buffer),
-                Some(Completion::Close) => self.complete_logs(&logs, &mut buffer),
+                Some(Completion::Close) => {
+                    self.complete_logs(&logs, |pipe| pipe.finish(&mut buffer));
+                }
                 Some(Completion::KeepOpen) => {
-                    self.complete_logs(&logs, &mut buffer);
+                    self.complete_logs(&logs, |pipe| pipe.copy_rest(&mut buffer));
                     (0..logs.pipes.len()).for_each(|stream| self.logs.watch_again(&logs, stream));
                 }
             }
@@ -207,7 +231,7 @@ impl Keeper {
 
     fn copy_batch(&self, logs: &AttemptLogs, stream: usize, buffer: &mut CopyBuffer) {
         let pipe = &logs.pipes[stream];
-        if pipe.copy_batch(buffer).is_err() {
+        if pipe.copy_batch(buffer, || self.logs.enlarge_pipes(logs)).is_err() {
             // The pipe blocks its writers until they are killed, and its rest is copied then.
             if self.lock().table.end_for_logs(&logs.key, logs.id) {
                 self.wake_warden.notify_one();
@@ -220,13 +244,13 @@ impl Keeper {
         self.logs.watch_again(logs, stream);
     }
 
-    fn complete_logs(&self, logs: &AttemptLogs, buffer: &mut CopyBuffer) {
-        let failures: Vec<_> = logs.pipes.iter().flat_map(|pipe| pipe.copy_rest(buffer)).collect();
+    fn complete_logs(&self, logs: &AttemptLogs, drain: impl FnMut(&LogPipe) -> Option<LogFailure>) {
+        let failures: Vec<_> = logs.pipes.iter().filter_map(drain).collect();
         if let (Some(failure), Some(stderr)) = (failures.first(), logs.pipes.last()) {
             log_line(&format!("task `{}`: {failure}", logs.key));
             stderr.append_line(&format!("lote: error: {failure}"));
         }
 
-        self.on_logs_complete(&logs.key, logs.id, failures.is_empty());
+        self.on_logs_complete(&logs.key, logs.id, failures.first().map(LogFailure::exit_code));
     }
 }

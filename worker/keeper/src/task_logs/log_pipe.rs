@@ -6,13 +6,19 @@
 //!
 //! `splice` empties the pipe without blocking, whatever flags the task has set. It holds the pipe's
 //! lock only while it moves pages, so the task writes on during the copy.
+//!
+//! Node.js sets `O_NONBLOCK` on the write end, which all processes of the task share. Programs then
+//! drop what does not fit into the pipe, so each copy clears that flag. It comes too late for a
+//! program that has filled the pipe already and exits, which [`LogPipe::finish`] reports.
 
+use super::pipe_allowance::LARGE_PIPE_BYTES;
+use crate::attempt_table::SIGKILL_EXIT_CODE;
 use crate::launch::descriptor_limit;
 use crate::process::ProcessSpec;
 use lote_types::format::size;
 use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::fs::fstatvfs;
+use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl, fstatvfs};
 use rustix::pipe::{PipeFlags, SpliceFlags, fcntl_setpipe_size, pipe_with, splice};
 use std::fs::{File, OpenOptions, Permissions};
 use std::io::{self, PipeReader, PipeWriter, Read, Write};
@@ -23,8 +29,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-/// The most that is copied at once, and the capacity of a pipe whose writer is fast. The other
-/// pipes stay small, because the kernel limits the sum for each user.
+/// The most that is copied at once.
 const BATCH_BYTES_MAX: usize = 256 << 10;
 /// A batch of this size shows that the writer is fast.
 const LARGE_BATCH_BYTES: usize = 32 << 10;
@@ -48,6 +53,23 @@ pub(super) enum LogFailure {
     TooLarge { limit_bytes: u64 },
     #[error("the task's log cannot be written: {0}")]
     NotWritten(#[from] io::Error),
+    #[error(
+        "the end of the task's log is probably missing: a program exited without waiting for its \
+         output to be read, as Node.js does in `process.exit`; write the output to a file with \
+         --stdout or --stderr"
+    )]
+    Cut,
+}
+
+impl LogFailure {
+    /// The exit code that replaces a 0.
+    pub fn exit_code(&self) -> i32 {
+        match self {
+            // The task would have been killed if it had run any longer.
+            LogFailure::TooLarge { .. } | LogFailure::NotWritten(_) => SIGKILL_EXIT_CODE,
+            LogFailure::Cut => libc::EXIT_FAILURE,
+        }
+    }
 }
 
 /// A copy has failed. [`LogPipe::copy_rest`] returns the reason.
@@ -67,7 +89,9 @@ struct LogFile {
     reserved_disk_bytes: Option<NonZeroU64>,
     copied_bytes: u64,
     has_open_line: bool,
-    has_large_pipe: bool,
+    has_fast_writer: bool,
+    /// How many bytes had been written when the pipe was last found full and non-blocking.
+    refused_at_bytes: Option<u64>,
     first_failure: Option<LogFailure>,
 }
 
@@ -118,7 +142,8 @@ impl LogPipe {
             reserved_disk_bytes: spec.reserved_disk_bytes,
             copied_bytes: 0,
             has_open_line: false,
-            has_large_pipe: false,
+            has_fast_writer: false,
+            refused_at_bytes: None,
             first_failure: None,
         };
         Ok(LogPipe { reader, writer, waits_for_room: AtomicBool::new(true), log: Mutex::new(log) })
@@ -135,16 +160,25 @@ impl LogPipe {
         self.waits_for_room.store(false, Ordering::Relaxed);
     }
 
-    /// Copies some bytes, unless the log has reached its limit.
-    pub fn copy_batch(&self, buffer: &mut CopyBuffer) -> Result<(), CopyFailed> {
+    /// If the kernel refuses, the pipe keeps its size.
+    pub fn enlarge(&self) {
+        let _ = fcntl_setpipe_size(&self.reader, LARGE_PIPE_BYTES);
+    }
+
+    /// Copies some bytes, unless the log has reached its limit. Calls `on_fast_writer` after the
+    /// first large batch.
+    pub fn copy_batch(
+        &self,
+        buffer: &mut CopyBuffer,
+        on_fast_writer: impl FnOnce(),
+    ) -> Result<(), CopyFailed> {
         let mut log = self.log.lock();
         let copied = log.check_limit().and_then(|()| Ok(self.copy(&mut log, buffer)?));
         let batch_bytes = copied.map_err(|failure| log.fail(failure))?;
 
         let is_large = batch_bytes >= LARGE_BATCH_BYTES;
-        if is_large && !std::mem::replace(&mut log.has_large_pipe, true) {
-            // A small pipe is only slower.
-            let _ = fcntl_setpipe_size(&self.reader, BATCH_BYTES_MAX);
+        if is_large && !std::mem::replace(&mut log.has_fast_writer, true) {
+            on_fast_writer();
         }
 
         let is_long = log.copied_bytes > LARGE_BATCH_BYTES as u64;
@@ -174,6 +208,15 @@ impl LogPipe {
         log.first_failure.take()
     }
 
+    /// Like [`LogPipe::copy_rest`], when no writer is left.
+    pub fn finish(&self, buffer: &mut CopyBuffer) -> Option<LogFailure> {
+        let failure = self.copy_rest(buffer);
+
+        let log = self.log.lock();
+        let is_cut = log.refused_at_bytes == Some(log.copied_bytes);
+        failure.or(is_cut.then_some(LogFailure::Cut))
+    }
+
     /// Ignores an error, because the worker notices a full or faulty disk itself.
     pub fn append_line(&self, line: &str) {
         let mut log = self.log.lock();
@@ -183,6 +226,8 @@ impl LogPipe {
 
     /// Returns the size of the batch; 0 if the pipe is empty.
     fn copy(&self, log: &mut LogFile, buffer: &mut CopyBuffer) -> io::Result<usize> {
+        self.make_blocking(log)?;
+
         let batch = buffer.take(&self.reader)?;
         let mut rest = batch;
         let mut tries = 0;
@@ -201,6 +246,22 @@ impl LogPipe {
         log.copied_bytes += batch.len() as u64;
         log.has_open_line = batch.last().map_or(log.has_open_line, |byte| *byte != b'\n');
         Ok(batch.len())
+    }
+
+    /// Clears `O_NONBLOCK`, and notes whether the pipe may have refused a write.
+    fn make_blocking(&self, log: &mut LogFile) -> io::Result<()> {
+        let flags = fcntl_getfl(&self.writer)?;
+        if !flags.contains(OFlags::NONBLOCK) {
+            return Ok(());
+        }
+
+        // In this order, no write can be refused after the check.
+        fcntl_setfl(&self.writer, flags - OFlags::NONBLOCK)?;
+        if self.is_full() {
+            let waiting_bytes = rustix::io::ioctl_fionread(&self.reader)?;
+            log.refused_at_bytes = Some(log.copied_bytes + waiting_bytes);
+        }
+        Ok(())
     }
 
     fn may_wait_after(&self, error: &io::Error) -> bool {
