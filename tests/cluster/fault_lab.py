@@ -109,11 +109,18 @@ class FaultLab(Lab):
         return min(cli.keepers(self.victim), key=_age_order)
 
     def task_processes(self, host: str = "n2") -> list[int]:
-        """All processes of a machine but its keeper, its worker and the worker's helpers; parents come first."""
+        """All processes of a machine but its keeper, its worker and their helpers; parents come first."""
         machine = self.network.hosts[host]
         worker = self.members[host].pid
         others = {pid for pid in machine.pids() if worker not in (pid, _parent(pid))} - set(cli.keepers(machine))
-        return sorted(others, key=_age_order)
+        return sorted((pid for pid in others if not _is_keepers_helper(pid)), key=_age_order)
+
+
+def _is_keepers_helper(pid: int) -> bool:
+    try:
+        return b"LOTE_ATTEMPT=helper" in Path(f"/proc/{pid}/environ").read_bytes().split(b"\0")
+    except (FileNotFoundError, ProcessLookupError):
+        return False
 
 
 def _parent(pid: int) -> int | None:

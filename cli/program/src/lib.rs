@@ -387,6 +387,8 @@ fn run_worker_helper(argv: &[OsString]) -> Option<ExitCode> {
         lote_worker::azure_proxy::serve().is_ok()
     } else if word == lote_gpus::reader_process::COMMAND {
         lote_gpus::reader_process::serve().is_ok()
+    } else if word == lote_keeper::watchdog::COMMAND {
+        lote_keeper::watchdog::end_tasks().is_ok()
     } else {
         return None;
     };

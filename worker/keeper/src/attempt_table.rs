@@ -757,7 +757,8 @@ mod tests {
 
     #[test]
     fn an_exit_waits_for_its_logs_and_fails_without_them() {
-        for (exit_code, failure_code, expected) in [(0, None, 0), (0, Some(1), 1), (3, Some(1), 3)] {
+        for (exit_code, failure_code, expected) in [(0, None, 0), (0, Some(1), 1), (3, Some(1), 3)]
+        {
             let mut table = table();
             table.reserve("a", vec![], false, 5);
             table.entries.get_mut("a").unwrap().logs = Some(LogsId(2));

@@ -242,6 +242,7 @@ fn exit_keeper(keeper: &Arc<Keeper>, mut state: MutexGuard<'_, KeeperState>) {
     MutexGuard::unlocked(&mut state, || std::thread::sleep(EXIT_DELAY));
 
     state.is_finished = true;
+    keeper.helpers.kill_all();
     keeper.wake_reaper.notify_all();
     MutexGuard::unlocked(&mut state, || std::thread::sleep(EXIT_DELAY));
 

@@ -45,6 +45,7 @@ impl Keeper {
         let may_be_doubted = self.lock().table.may_hold_exit(process, now_ms);
         let handles_sigterm = may_be_doubted && process_tree::handles_sigterm(process);
 
+        self.helpers.forget(process);
         let Some(child) = sys::reap(process) else { return };
         let has_orphans = has_live_orphans();
         let end = ChildExit {

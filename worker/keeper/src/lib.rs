@@ -19,9 +19,9 @@
 //!   not outlive the lease are killed, whatever the worker does.
 //! * **Survives** the worker: a new connection asks for the list and finds running attempts and
 //!   unacknowledged exits, each with the context its worker left. If the keeper itself dies, its
-//!   processes are killed by the next keeper of the directory (it knows them by `pid_records` and
-//!   by the marker variable); exits are still on disk; the boot id changes, which tells the leader
-//!   that attempts were lost.
+//!   [`watchdog`] kills its processes, or else the next keeper of the directory does (they know
+//!   them by `pid_records` and by the marker variable); exits are still on disk; the boot id
+//!   changes, which tells the leader that attempts were lost.
 //! * **Ends** when told, when its directory is gone, when the machine shuts down (`shutdown`), or
 //!   when it has nothing to keep and no worker has been connected for the length of a lease.
 //!
@@ -34,6 +34,7 @@
 mod attempt_table;
 mod deadlines;
 mod exits;
+mod helpers;
 pub mod isolation;
 pub mod journal;
 pub mod launch;
@@ -49,17 +50,20 @@ mod shutdown;
 mod startup;
 pub mod sys;
 mod task_logs;
+pub mod watchdog;
 
 use self::isolation::cgroups;
 use self::launch::spawner_threads;
 use self::monitoring::process_tree;
 
+pub use helpers::has_task_processes;
 pub use isolation::cgroups::CONTROLLERS;
 pub use launch::spawn::MARKER;
-pub use monitoring::process_tree::{belongs_to_task, has_children};
+pub use monitoring::process_tree::belongs_to_task;
 pub use startup::{Error, run};
 
 use attempt_table::AttemptTable;
+use helpers::Helpers;
 use isolation::cgroups::Cgroups;
 use launch::spawn::ProcessHandles;
 use log::log_line;
@@ -75,6 +79,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use task_logs::TaskLogs;
+use watchdog::Watchdog;
 
 /// Everything the threads share.
 struct KeeperState {
@@ -105,6 +110,8 @@ struct Keeper {
     dev_null: File,
     cgroups: Option<Cgroups>,
     logs: TaskLogs,
+    helpers: Helpers,
+    watchdog: Watchdog,
     state: Mutex<KeeperState>,
     /// Locked before `state`, and held during the write, so that changes reach the file in order.
     pid_file: Mutex<PidFile>,
@@ -185,7 +192,10 @@ impl Keeper {
                 .and_then(|cgroups| cgroups.find_key(id))
                 .or_else(|| key_from_marker(id))
         };
-        process_tree::attribute(std::process::id(), processes, owners, find_key)
+
+        let mut processes = processes.clone();
+        processes.retain(|pid, _| !self.helpers.contains(*pid));
+        process_tree::attribute(std::process::id(), &processes, owners, find_key)
     }
 }
 

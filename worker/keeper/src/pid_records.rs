@@ -1,20 +1,22 @@
 //! Records the main processes of attempts on disk.
 //!
-//! If this keeper dies, the next keeper uses the file to kill them. The marker in their environment
-//! is not reliable: `env -i` clears it, and some programs write over it. Nothing is synced, as no
-//! process outlives the machine.
+//! If this keeper dies, its watchdog and the next keeper use the file to kill them. The marker in
+//! their environment is not reliable: `env -i` clears it, and some programs write over it. Nothing
+//! is synced, as no process outlives the machine.
 //!
 //! The first line holds the machine's boot id, and each further line a process. Lines have a fixed
 //! length. The line of an ended process matches no process until it is reused.
 
 use super::monitoring::process_stat::TICK_MS;
-use super::monitoring::process_tree::ProcessInfo;
+use super::monitoring::process_tree::{self, ProcessInfo};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
+/// The file's name in the keeper's directory.
+pub const FILE_NAME: &str = "mains";
 const LINE_BYTES: u64 = 43;
 /// The maximum number of bytes to read; only a corrupt file is larger.
 const FILE_BYTES_MAX: u64 = 16 << 20;
@@ -55,8 +57,13 @@ fn boot_id_line() -> String {
     format!("{}\n", id.trim())
 }
 
+/// Kills the processes that an earlier keeper of this directory has left.
+pub fn kill_earlier(keeper_id: &str, directory: &Path) {
+    process_tree::kill_leftovers(&format!("{keeper_id}/"), &read(&directory.join(FILE_NAME)));
+}
+
 /// Returns the processes that an earlier keeper recorded since boot. Some may have ended long ago.
-pub fn read(path: &Path) -> Vec<MainProcessId> {
+fn read(path: &Path) -> Vec<MainProcessId> {
     let mut text = Vec::new();
     // Ignore errors: the file does not exist in a new directory.
     let _ = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut text));

@@ -2,16 +2,18 @@
 //! its threads.
 
 use super::attempt_table::AttemptTable;
+use super::helpers::Helpers;
 use super::isolation::cgroups::Cgroups;
 use super::isolation::{core_pinning, priorities, private_tmp};
 use super::journal::Journal;
 use super::launch::{exec_in_task, spawner_threads, terminals};
-use super::monitoring::{measure_usage, memory_watch, process_tree, sample_usage};
+use super::monitoring::{measure_usage, memory_watch, sample_usage};
 use super::pid_records::{self, PidFile, PidRecords};
 use super::protocol::sockets::listen;
 use super::protocol::wire::AttemptExit;
 use super::recorder::{PendingRecords, Recorder};
 use super::task_logs::TaskLogs;
+use super::watchdog::{self, Watchdog};
 use super::{
     BOOT_VARIABLE, ENDS_WITH_VARIABLE, Keeper, KeeperState, SOCKET, deadlines, log, shutdown, sys,
 };
@@ -117,9 +119,8 @@ fn end_with_parent() -> io::Result<()> {
 
 /// Kills the processes that an earlier keeper has left, and reads its exits.
 fn recover_state(directory: &Path, id: &str) -> Result<(KeeperState, Recorder, PidFile), Error> {
-    let pid_records_path = directory.join("mains");
-    process_tree::kill_leftovers(&format!("{id}/"), &pid_records::read(&pid_records_path));
-    let pid_file = PidFile::create(&pid_records_path)
+    pid_records::kill_earlier(id, directory);
+    let pid_file = PidFile::create(&directory.join(pid_records::FILE_NAME))
         .map_err(context("could not create the record of the tasks' main processes"))?;
 
     let (exit_journal, exits) = Journal::<AttemptExit>::open(&directory.join("exits"))
@@ -150,7 +151,9 @@ fn open_keeper(directory: &Path, lock_file: File) -> Result<(Keeper, Recorder), 
     let id = read_or_create_id(directory).map_err(context("could not read the keeper's id"))?;
     let lock = lock_file.metadata().map_err(context("could not read the keeper's lock file"))?;
     let (state, recorder, pid_file) = recover_state(directory, &id)?;
-    let cgroups = Cgroups::open(&id, &directory.join("groups"));
+    let cgroups = Cgroups::open(&id, directory);
+    let watchdog =
+        Watchdog::new(&id, directory).map_err(context("could not set up the watchdog"))?;
     private_tmp::remove_leftovers(directory);
 
     let keeper = Keeper {
@@ -169,6 +172,8 @@ fn open_keeper(directory: &Path, lock_file: File) -> Result<(Keeper, Recorder), 
             .map_err(context("could not open /dev/null"))?,
         cgroups,
         logs: TaskLogs::new().map_err(context("could not watch the tasks' logs"))?,
+        helpers: Helpers::default(),
+        watchdog,
         state: Mutex::new(state),
         pid_file: Mutex::new(pid_file),
         wake_setup_watcher: Condvar::new(),
@@ -196,6 +201,7 @@ fn start_threads(keeper: &Arc<Keeper>, recorder: Recorder) -> Result<(), Error> 
     let guest_listener = listen(exec_in_task::SOCKET)?;
 
     log::start_thread().map_err(context("could not start a thread"))?;
+    start_thread(keeper, "watchdog", watchdog::keep_running)?;
     start_thread(keeper, "recorder", move |keeper| recorder.run(keeper))?;
     keeper.add_copier().map_err(context("could not start a thread"))?;
 

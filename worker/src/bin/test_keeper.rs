@@ -5,6 +5,10 @@ use std::process::ExitCode;
 
 fn main() -> ExitCode {
     let arguments: Vec<_> = std::env::args_os().collect();
+    if arguments.get(1).is_some_and(|word| word == lote_keeper::watchdog::COMMAND) {
+        return ExitCode::from(u8::from(lote_keeper::watchdog::end_tasks().is_err()));
+    }
+
     let [_, flag, directory] = arguments.as_slice() else {
         eprintln!("usage: lote-test-keeper --dir D");
         return ExitCode::from(2);

@@ -6,7 +6,7 @@
 
 use super::link_thread::LinkThread;
 use super::stopping::stop_keeper;
-use lote_keeper::has_children;
+use lote_keeper::has_task_processes;
 use lote_keeper::protocol::client::{Error, KeeperConfig, KeeperConnection};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -91,5 +91,5 @@ impl OldKeeper {
 /// Whether a keeper has no process left. Its listing omits the services that a start task has left
 /// running.
 pub async fn is_childless(keeper: u32) -> bool {
-    tokio::task::spawn_blocking(move || !has_children(keeper)).await.unwrap_or(false)
+    tokio::task::spawn_blocking(move || !has_task_processes(keeper)).await.unwrap_or(false)
 }

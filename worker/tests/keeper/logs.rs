@@ -52,26 +52,6 @@ async fn services_keep_their_pipes() {
 }
 
 #[tokio::test]
-async fn writers_outlive_their_keeper() {
-    let mut bench = Bench::new().await;
-    let writer = "timeout 0.2 yes; echo $? >>codes; sleep 1000";
-    let script = format!("echo ready; {AWAIT_GO}; {writer}");
-    for (key, setup) in [("plain", None), ("with-setup", Some(Box::default()))] {
-        bench
-            .start(ProcessSpec { setup, ..bench.logging_to(bench.directory.path(), key, &script) });
-        bench.lines(key, 1).await;
-    }
-
-    kill_keeper(bench.directory.path());
-    while bench.connection.events.recv().await.is_some() {}
-    bench.go();
-    assert_eq!(bench.lines("codes", 2).await, ["124"; 2], "they block, and get no SIGPIPE");
-
-    bench.connection = connect(&config(bench.directory.path())).await.unwrap();
-    bench.shut_down().await;
-}
-
-#[tokio::test]
 async fn many_tasks_neither_exhaust_nor_change_the_limit_on_open_files() {
     let directory = tempfile::tempdir().unwrap();
     let mut config = config(directory.path());

@@ -499,6 +499,23 @@ async fn records_of_exits_go_although_one_is_held() {
     bench.shut_down().await;
 }
 
+#[tokio::test]
+async fn tasks_die_with_their_keeper_and_their_containers_are_removed() {
+    let bench = Bench::new().await;
+    let script = "(setsid sleep 1000 & echo $!); env -i sleep 1000 & echo $!; echo $$; wait";
+    let removed = bench.path("removed").to_str().unwrap().to_owned();
+    let clean_up_command = ["/bin/sh", "-c", "echo >$0", &removed].map(str::to_owned).into();
+    let task = bench.request("task", &["sh", "-c", script], &[("PATH", "/usr/bin:/bin")]);
+    bench.start(ProcessSpec { clean_up_command, ..task });
+    let processes = bench.lines("task.out", 3).await;
+
+    kill_keeper(bench.directory.path());
+    for process in processes {
+        gone(process.parse().unwrap()).await;
+    }
+    bench.lines("removed", 1).await;
+}
+
 fn kill_keeper(directory: &Path) {
     let pid = rustix::process::Pid::from_raw(keeper_process(directory)).unwrap();
     rustix::process::kill_process(pid, rustix::process::Signal::KILL).unwrap();

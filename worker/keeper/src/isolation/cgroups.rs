@@ -30,6 +30,8 @@ use std::time::Duration;
 const FREE_MAX: usize = 64;
 /// The controllers that enforce limits, as `cgroup.subtree_control` takes them.
 pub const CONTROLLERS: &str = "+cpuset +memory +pids";
+/// The file in the keeper's directory that names the keeper's own control group.
+const RECORD_FILE: &str = "groups";
 /// An attempt's limit on processes and threads is the machine's limit divided by this number.
 const PROCESS_LIMIT_DIVISOR: u64 = 4;
 
@@ -68,27 +70,20 @@ struct CgroupAllocations {
 
 impl Cgroups {
     /// Sets up this keeper's control groups, and kills the processes that an earlier keeper with
-    /// this id left in its groups. The file `record_path` stores the groups' path. `None`: this
-    /// machine has no control groups.
-    pub fn open(id: &str, record_path: &Path) -> Option<Cgroups> {
+    /// this id left in its groups. `None`: this machine has no control groups.
+    pub fn open(id: &str, keeper_directory: &Path) -> Option<Cgroups> {
         let own_cgroup = process_cgroup("self")?;
         let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
-        let name = format!("lote-{id}");
+        let name = group_name(id);
         let parent = cgroup_directory(&mounts, &own_cgroup)?;
         let directory = parent.join(&name);
 
-        let earlier_parent = fs::read_to_string(record_path)
-            .ok()
-            .and_then(|cgroup| cgroup_directory(&mounts, &cgroup));
-        for root in earlier_parent.map(|parent| parent.join(&name)).iter().chain([&directory]) {
-            let leftovers =
-                fs::read_dir(root).into_iter().flatten().flatten().map(|entry| entry.path());
-            leftovers.filter(|path| path.is_dir()).for_each(|cgroup| kill_and_remove(&cgroup));
-        }
+        kill_earlier(id, keeper_directory);
+        kill_subgroups(&directory);
 
         // Ignore a full disk: the next keeper can also identify the processes without their control
         // groups.
-        let _ = fs::write(record_path, &own_cgroup);
+        let _ = fs::write(keeper_directory.join(RECORD_FILE), &own_cgroup);
 
         let is_root = rustix::process::geteuid().is_root();
         let mut cgroups = Cgroups {
@@ -253,6 +248,25 @@ impl Cgroups {
         }
         let _ = fs::remove_dir(&self.directory);
     }
+}
+
+fn group_name(keeper_id: &str) -> String {
+    format!("lote-{keeper_id}")
+}
+
+/// Kills the processes in the groups of an earlier keeper of this directory, and removes the
+/// groups.
+pub fn kill_earlier(keeper_id: &str, keeper_directory: &Path) {
+    let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
+    let recorded = fs::read_to_string(keeper_directory.join(RECORD_FILE));
+    if let Some(parent) = recorded.ok().and_then(|cgroup| cgroup_directory(&mounts, &cgroup)) {
+        kill_subgroups(&parent.join(group_name(keeper_id)));
+    }
+}
+
+fn kill_subgroups(root: &Path) {
+    let paths = fs::read_dir(root).into_iter().flatten().flatten().map(|entry| entry.path());
+    paths.filter(|path| path.is_dir()).for_each(|cgroup| kill_and_remove(&cgroup));
 }
 
 /// Lets the subgroups of `own` have controllers. The kernel refuses that while a process is in

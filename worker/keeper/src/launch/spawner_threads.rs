@@ -108,12 +108,16 @@ impl Keeper {
         }
     }
 
-    /// Prepares an attempt's mounts and its control group.
+    /// Prepares an attempt's mounts and its control group, and its end if the keeper dies.
     fn confine(
         &self,
         spec: &mut ProcessSpec,
         handles: &mut ProcessHandles,
     ) -> Result<(), SpawnFailure> {
+        self.watchdog
+            .add_clean_up(spec)
+            .map_err(launch_failure("could not record the task's clean-up command"))?;
+
         if let Some(system) = spec.system {
             handles.namespaces = Some(Arc::new(system.process.open_namespaces()?));
         } else if let Some(visible_paths) = &spec.private_tmp {
@@ -150,6 +154,7 @@ impl Keeper {
 
     /// Undoes [`Keeper::confine`]. `is_empty`: no process of the attempt is left.
     pub(crate) fn release(&self, state: &KeeperState, key: &str, is_empty: bool) {
+        self.watchdog.remove_clean_up(key);
         if let Some(cgroups) = &self.cgroups {
             cgroups.release(key, is_empty);
         }

@@ -117,11 +117,6 @@ pub fn is_suspended_with_sigterm(pid: u32) -> bool {
         && u64::from_str_radix(field("ShdPnd:"), 16).is_ok_and(|mask| mask & SIGTERM_BIT != 0)
 }
 
-/// Whether a process has a living child. Reads all of `/proc`.
-pub fn has_children(pid: u32) -> bool {
-    list_processes().values().any(|process| process.parent == pid)
-}
-
 /// Whether a process belongs to a task of any keeper of this machine; `None` if this process cannot
 /// see it.
 pub fn belongs_to_task(pid: u32) -> Option<bool> {

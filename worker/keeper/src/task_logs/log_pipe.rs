@@ -1,8 +1,8 @@
 //! One log of an attempt: the pipe to which its processes write, and the file that gets the bytes.
 //!
 //! The task inherits the read end too, so that its writers block if the keeper dies, instead of
-//! getting SIGPIPE. One descriptor for both directions would not do: `tail -f` and Python's asyncio
-//! take a readable standard output for a broken pipe.
+//! acting on SIGPIPE before they are killed. One descriptor for both directions would not do:
+//! `tail -f` and Python's asyncio take a readable standard output for a broken pipe.
 //!
 //! `splice` empties the pipe without blocking, whatever flags the task has set. It holds the pipe's
 //! lock only while it moves pages, so the task writes on during the copy.
