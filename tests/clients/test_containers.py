@@ -4,6 +4,7 @@ import contextlib
 import io
 import json
 import os
+import signal
 import subprocess
 import sys
 import tarfile
@@ -361,3 +362,25 @@ def test_a_container_trusts_its_image_and_the_cluster(runtime, tmp_path):
     variables, authorities = done.stdout.split("\n", 1)
     assert variables == "/of-the-image /of-the-user"
     assert own in authorities and (tmp_path / "c/ca.pem").read_text().strip() in authorities
+
+
+@pytest.mark.once
+def test_a_container_is_removed_when_its_worker_and_keeper_are_killed(runtime, own_cluster, monkeypatch, tmp_path):
+    for name, value in runtime.environment.items():
+        monkeypatch.setenv(name, value)
+    cluster = own_cluster("killed", workers=1)
+    cluster.start()
+    cluster.lote("pool", "create", "images", "--machines", "--here", "--allow-images", "--wait")
+
+    def containers(*options: str) -> list[str]:
+        return runtime.call("ps", "--quiet", *options).stdout.split()
+
+    earlier = containers("--all")
+    lote = typed(cluster.data_dir, tmp_path)
+    assert lote("submit", "-n", "--pool", "images", "--image", IMAGE, "--", "sh", "-c", "while :; do :; done")[0] == 0
+    [container] = wait_for("the container", lambda: set(containers()) - set(earlier), 60)
+
+    cluster.kill()
+    [keeper] = processes_naming(f"keeper --dir {cluster.data_dir}")
+    os.kill(keeper, signal.SIGKILL)
+    wait_for("its removal", lambda: container not in containers("--all"), 60)
