@@ -16,6 +16,8 @@ class Program:
     main: str
     #: The content of `helper.py`, next to the script.
     helper: str = ""
+    #: Further modules, by the names of their files.
+    files: dict[str, str] = field(default_factory=dict)
     keywords: str = ""
     refusal: str = ""
     warning: str = ""
@@ -372,18 +374,6 @@ SURROUNDINGS = {
     "variable": Program(
         "import os\nos.environ['SEED'] = '7'\ndef work(): return os.environ.get('SEED')",
         PRINT_WORK,
-    ),
-    "variable-set-in-the-block": Program(
-        "import os\ndef work(): return os.environ.get('SEED')",
-        f"os.environ['SEED'] = '7'\n{PRINT_WORK}",
-        warning="calls do not see changes to SEED",
-        remedy={"import os\n": "import os\nos.environ['SEED'] = '7'\n"},
-    ),
-    "folder-changed-in-the-block": Program(
-        "import os\nos.mkdir('run')\ndef work(): return os.getcwd().endswith('run')",
-        f"os.chdir('run')\n{PRINT_WORK}",
-        warning="was the working directory when the executor was created",
-        remedy={"os.chdir('run')": "pass", "os.mkdir('run')": "os.mkdir('run'); os.chdir('run')"},
     ),
     "command-line": Program(
         "import sys\nsys.argv.append('--fast')\ndef work(): return sys.argv[1:]",

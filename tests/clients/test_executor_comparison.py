@@ -8,6 +8,7 @@ from pathlib import Path
 from textwrap import dedent, indent
 
 import pytest
+from executor_oracle_programs import ORACLE_PROGRAMS
 from executor_programs import PROGRAMS, Program
 from executor_project import cluster_for_calls, enter_project
 
@@ -20,9 +21,26 @@ import concurrent.futures, functools, multiprocessing
 multiprocessing.set_start_method("fork", force=True)
 Executor = functools.partial(concurrent.futures.ProcessPoolExecutor, 1)
 """
+SPAWNING_POOL = """
+import concurrent.futures, functools, multiprocessing
+Executor = functools.partial(concurrent.futures.ProcessPoolExecutor, 1, multiprocessing.get_context("spawn"))
+"""
+LOOP = """
+import concurrent.futures
+class Executor(concurrent.futures.Executor):
+    def __init__(self, initializer=lambda: None, initargs=()):
+        initializer(*initargs)
+    def submit(self, function, /, *args, **kwargs):
+        future = concurrent.futures.Future()
+        try:
+            future.set_result(function(*args, **kwargs))
+        except Exception as error:
+            future.set_exception(error)
+        return future
+"""
 LOTE = "from lote import Executor"
 #: A part of each kind of warning about a difference.
-WARNINGS = ("random generator", "only the global variables", "you create the executor")
+WARNINGS = ("random generator", "only the global variables")
 #: Every change is tested with these, and the long run with all.
 ONE_OF_EACH_KIND = (
     "random-imported-function",
@@ -34,15 +52,24 @@ ONE_OF_EACH_KIND = (
     "memmap-that-is-written",
     "log-level",
 )
+ORACLE_SAMPLE = (
+    "attribute-that-a-later-import-reads",
+    "items",
+    "function-that-the-script-registers",
+    "lock-that-the-call-uses",
+    "decimal",
+    "warning-filters",
+    "variable-set-in-the-block",
+)
 
 
 def run(program: Program, executor: str, folder: Path, *, is_remedied: bool = False) -> subprocess.CompletedProcess:
     block = indent(dedent(program.main), " " * 8)
     main = f"if __name__ == '__main__':\n    with Executor({program.keywords}) as pool:\n{block}"
-    files = {"script.py": f"{executor}\n{dedent(program.top)}\n{main}\n", "helper.py": program.helper}
+    files = {"script.py": f"{executor}\n{dedent(program.top)}\n{main}\n", "helper.py": dedent(program.helper)}
 
     folder.mkdir()
-    for name, text in files.items():
+    for name, text in (files | program.files).items():
         if is_remedied:
             for old, new in program.remedy.items():
                 text = text.replace(old, new)
@@ -69,6 +96,21 @@ def check(program: Program, folder: Path) -> None:
     assert not [warning for warning in WARNINGS if warning in found.stderr]
 
 
+def check_against_the_oracle(program: Program, folder: Path) -> None:
+    expected = run(program, LOOP, folder / "loop")
+    assert expected.returncode == 0 and expected.stdout, expected.stderr
+    for name, pool in [("fork", PROCESS_POOL), ("spawn", SPAWNING_POOL)]:
+        found = run(program, pool, folder / name)
+        assert (found.returncode, found.stdout, found.stderr) == (0, expected.stdout, expected.stderr), name
+
+    found = run(program, LOTE, folder / "lote")
+    if program.refusal:
+        assert found.returncode != 0 and program.refusal in found.stderr, found.stdout + found.stderr
+    else:
+        errors = "".join(line for line in found.stderr.splitlines(True) if not line.startswith("lote: "))
+        assert (found.returncode, found.stdout, errors) == (0, expected.stdout, expected.stderr)
+
+
 @pytest.fixture(autouse=True)
 def project(cluster, tmp_path, monkeypatch):
     enter_project(cluster, tmp_path, monkeypatch)
@@ -82,3 +124,13 @@ def test_one_program_of_each_kind(tmp_path, name):
 @pytest.mark.parametrize("name", [name for name in PROGRAMS if name not in ONE_OF_EACH_KIND])
 def test_the_other_programs(tmp_path, name):
     check(PROGRAMS[name], tmp_path)
+
+
+@pytest.mark.parametrize("name", ORACLE_SAMPLE)
+def test_lote_agrees_with_the_loop_fork_and_spawn(tmp_path, name):
+    check_against_the_oracle(ORACLE_PROGRAMS[name], tmp_path)
+
+
+@pytest.mark.parametrize("name", [name for name in ORACLE_PROGRAMS if name not in ORACLE_SAMPLE])
+def test_the_other_programs_of_the_oracle(tmp_path, name):
+    check_against_the_oracle(ORACLE_PROGRAMS[name], tmp_path)

@@ -179,6 +179,31 @@ def test_a_warm_task_keeps_a_model_but_follows_changes_of_the_script():
     assert printed == "1 10\n2 20\n3 30\nLate\n40 True\n"
 
 
+SCRIPT_THAT_RELOADS = """
+import importlib, pathlib, lote
+def write(version): pathlib.Path("model.py").write_text(f"def score(_): return {version}")
+write(0); importlib.invalidate_caches(); import model
+with lote.Executor() as pool:
+    for version in (1, 20, 300):
+        write(version); importlib.reload(model)
+        print(*set(pool.map(model.score, range(8))))
+"""
+
+
+def test_a_reloaded_module_retires_the_warm_tasks():
+    assert subprocess.check_output([sys.executable, "-B", "-c", SCRIPT_THAT_RELOADS], text=True) == "1\n20\n300\n"
+
+
+def test_a_notebooks_cells_count_as_the_script():
+    program = """
+import lote
+_ih = ["import string", "not Python", "string.digits = '7'"]
+exec(_ih[0]); exec(_ih[2])
+with lote.Executor() as pool: print(pool.submit(lambda: string.digits).result())
+"""
+    assert subprocess.check_output([sys.executable], input=program, text=True) == "7\n"
+
+
 def test_no_cancelled_call_runs(gate):
     with lote.Executor(max_parallel=1) as pool:
         calls = submit_all(pool, {5: partial(after, gate.words)})

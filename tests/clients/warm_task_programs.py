@@ -5,6 +5,7 @@ ONE_TASK = """
 import functools, logging, os, pickle, subprocess, sys, types
 from lote._executor import _run_call
 from lote._packer import Packer
+from lote._settings import Settings
 task = subprocess.Popen([sys.executable, "-c", '''
 import pickle, sys, types
 from lote._caller import Caller
@@ -14,8 +15,9 @@ def serve(caller, pickle, sys):
         sys.stdout.flush()
 serve(Caller(types.SimpleNamespace(read_part=lambda part: getattr(part, "content", part)), b""), pickle, sys)
 '''], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+settings = Settings()
 def run(function, *args):
-    call = Packer(None, set(), _run_call, function, is_shared=False).pack((args, {}), ())
+    call = Packer(None, set(), _run_call, function, is_shared=False).pack(settings.current(), (args, {}), ())
     pickle.dump(call.pickles, task.stdin)
     task.stdin.flush()
     has_raised, content, is_spent = pickle.load(task.stdout)
@@ -46,6 +48,30 @@ CALLS_OF_ONE_TASK = {
         run(lambda: (sys.path[-2:], logging.getLogger().level))
         """,
         "None (['new', 'lib'], 5)",
+    ),
+    "assigned-attribute": (
+        """
+        import string
+        def extend(): string.digits += "+"; return string.digits
+        for string.digits in ("1", "1", "2"): run(extend)
+        """,
+        "1+ 1++ 2+",
+    ),
+    "assigned-list": (
+        "import string\nstring.rates = []\nfor n in (1, 2): string.rates.append(n); run(lambda: string.rates)",
+        "[1] [1, 2]",
+    ),
+    "precision": (
+        "import decimal\nfor decimal.getcontext().prec in (5, 28): run(lambda: decimal.getcontext().prec)",
+        "5 28",
+    ),
+    "filter-of-a-call": (
+        """
+        import warnings
+        run(warnings.simplefilter, "ignore"); warnings.simplefilter("error")
+        run(lambda: [action for action, *_ in warnings.filters[:2]])
+        """,
+        "None ['ignore', 'error']",
     ),
     "cache": (f"{CACHED_RATE}for RATE in (1, 2): run(lambda: table())", "1 2"),
     "cache-of-an-argument": (f"{CACHED_RATE}for RATE in (1, 2): run(lambda f: f(), table)", "1 2"),

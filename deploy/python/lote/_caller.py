@@ -6,7 +6,6 @@ call that leaves another folder, environment or command line behind is the task'
 
 from __future__ import annotations
 
-import logging
 import os
 import pickle
 import sys
@@ -17,6 +16,7 @@ from typing import Any
 from . import _generators, _inner_pools, _script, _shared_memory
 from ._files import CallFiles, StoredCall
 from ._pickles import dump_exception, dumps
+from ._set_up import Parts, SetUp
 
 
 class Caller:
@@ -26,13 +26,9 @@ class Caller:
         self.fetch_spares: Callable[[], bytes | memoryview] = lambda: files.read_part(spares)
         #: Whether a call has changed the process, so that no other may run in it.
         self.is_spent = False
-        #: The settings and the lasting pickle that are loaded.
-        self._loaded: StoredCall | None = None
-        #: The caller's log level and `sys.path`, as the last call has brought them.
-        self._sent_level: int | None = None
-        self._sent_path = list(sys.path)
-        #: The level to set once the call is loaded.
-        self._due_level: int | None = None
+        #: The lasting pickle that is loaded.
+        self._loaded: Parts | None = None
+        self._set_up = SetUp(lambda parts: self._load(parts, set())[0])
         #: The original value of each environment variable that the current call has changed and not restored.
         self._changed_variables: dict[bytes, bytes | None] = {}
 
@@ -55,22 +51,21 @@ class Caller:
                 self._loaded = None
 
     def _run(self, call: StoredCall) -> bytes:
-        if call[:2] != self._loaded:
-            self._load_lasting(call)
+        settings, lasting, *others = call
+        if self._set_up.prepare_modules(settings) or lasting != self._loaded:
+            self._load_lasting(lasting)
 
         # Each pickle brings global variables, and the call's first copy of each stays.
         function = self._function
         kept = self._lasting_variables
-        for parts in call[2:]:
+        for parts in others:
             (own_function, arguments), brought = self._load(parts, kept)
             function = function if own_function is None else own_function
             kept = kept | brought
 
         # Loading has imported the user's modules, which may have set seeds and levels.
         _generators.reseed_global_ones()
-        if self._due_level is not None:
-            _set_log_level(self._due_level)
-            self._due_level = None
+        self._set_up.prepare_libraries()
 
         surroundings = _surroundings()
         try:
@@ -84,25 +79,12 @@ class Caller:
         except Exception as error:
             raise pickle.PicklingError(f"the result of `{self._name}` cannot be sent: {error}") from error
 
-    def _load_lasting(self, call: StoredCall) -> None:
-        """Keeps the log level that calls have set and the paths that they have added, as their modules stay too."""
+    def _load_lasting(self, parts: Parts) -> None:
         self._loaded = None
-        (self._name, level, sys.argv, path), _ = self._load(call[0], set())
+        (self._name, self._runner, self._function, _), self._lasting_variables = self._load(parts, set())
+        self._loaded = parts
 
-        if level != self._sent_level:
-            self._sent_level = self._due_level = level
-        elif self._due_level is None:
-            self._due_level = logging.getLogger().level
-
-        if path != self._sent_path:
-            added = [entry for entry in sys.path if entry not in self._sent_path]
-            sys.path[:] = path + added
-            self._sent_path = path
-
-        (self._runner, self._function, _), self._lasting_variables = self._load(call[1], set())
-        self._loaded = call[:2]
-
-    def _load(self, parts: tuple[bytes | str, ...], kept: set[str]) -> tuple[Any, set[str]]:
+    def _load(self, parts: Parts, kept: set[str]) -> tuple[Any, set[str]]:
         content, *arrays = map(self._files.read_part, parts)
         return _script.load(content, arrays, kept)
 
@@ -129,10 +111,3 @@ def _surroundings() -> tuple[str | None, list[str]]:
         return os.getcwd(), list(sys.argv)
     except OSError:
         return None, list(sys.argv)
-
-
-def _set_log_level(level: int) -> None:
-    """Adds no handler, because the function's own `logging.basicConfig` would then do nothing."""
-    logging.getLogger().setLevel(level)
-    if logging.lastResort is not None:
-        logging.lastResort.setLevel(min(level, logging.WARNING))

@@ -40,15 +40,20 @@ def program() -> str:
 
 
 class Command:
-    """Keeps the folder and variables of its creation, so that all its runs find the same cluster."""
+    """Keeps a folder and variables, so that all its runs find the same cluster."""
 
     def __init__(self, data_dir: str | os.PathLike[str] | None) -> None:
-        self.folder = Path.cwd()
         self._program = os.path.abspath(program())
+        self._data_dir = data_dir and os.path.abspath(data_dir)
         self._warned: set[str] = set()
+        self.take_surroundings()
+
+    def take_surroundings(self) -> None:
+        """Adopts the program's current folder and variables."""
+        self.folder = Path.cwd()
         self._variables = dict(os.environ)
-        if data_dir is not None:
-            self._variables["LOTE_DATA_DIR"] = os.fspath(data_dir)
+        if self._data_dir:
+            self._variables["LOTE_DATA_DIR"] = os.fspath(self._data_dir)
 
         # A snapshot takes the activated environment along. A notebook's kernel often runs in another one.
         if sys.prefix != sys.base_prefix:

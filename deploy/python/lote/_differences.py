@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import dis
 import functools
-import os
-from collections.abc import Iterator, Mapping
-from pathlib import Path
+from collections.abc import Iterator
 from types import CodeType
 
 from . import _generators
@@ -31,22 +29,6 @@ def of_call(name: str, pickled: Pickled) -> Iterator[str]:
                 f"`{copied.__name__}` uses `{builtin}()`, but a call receives only the global variables that its code "
                 "refers to by name. Pass any other variables as arguments"
             )
-
-
-def of_surroundings(folder: Path, variables: Mapping[str, str]) -> Iterator[str]:
-    """Yields the warnings for what has changed since an executor took this folder and these variables."""
-    changed = sorted({name for name, _ in variables.items() ^ dict(os.environ).items()})
-    if changed:
-        yield (
-            f"calls do not see changes to {', '.join(changed)}, because an executor copies the environment when it "
-            "is created. Set environment variables before you create the executor"
-        )
-
-    if Path.cwd() != folder:
-        yield (
-            f"calls run in {folder}, which was the working directory when the executor was created. "
-            "To use another directory, change to it before you create the executor"
-        )
 
 
 @functools.lru_cache(maxsize=1024)

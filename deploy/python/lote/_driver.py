@@ -46,6 +46,9 @@ class Driver:
     """Its thread runs only while there are open calls or warm tasks. No future is completed under its lock."""
 
     def __init__(self, make_job: Callable[[Driver, list[Call]], Job]) -> None:
+        #: How often the program has reloaded a module. The tasks of earlier jobs may have the old code.
+        self.reload_count = 0
+
         self._make_job = make_job
         self._changed = threading.Condition()
         self._bursts: deque[_Burst] = deque()
@@ -114,11 +117,11 @@ class Driver:
     def has_calls(self) -> bool:
         return bool(self._bursts)
 
-    def take(self, count: int | None) -> list[Call]:
+    def take(self, job: Job, count: int | None) -> list[Call]:
         """Returns up to `count` of the oldest calls without a task, and leaves other warm tasks their share."""
         with self._changed:
             taken: list[Call] = []
-            while self._bursts and (count is None or not taken):
+            while self._bursts and not job.is_outdated() and (count is None or not taken):
                 calls = self._bursts[0].calls
                 share = math.ceil(len(calls) / max(1, self.link_count()))
                 taken += [calls.popleft() for _ in range(min(count, share) if count else len(calls))]
@@ -142,7 +145,7 @@ class Driver:
             return bool(self._bursts or job.waiting)
 
         def should_end() -> bool:
-            is_ending = self._is_closed or self._is_awaited or not link.is_open
+            is_ending = self._is_closed or self._is_awaited or not link.is_open or job.is_outdated()
             return is_ending or any(other.waiting for other in self._due)
 
         with self._changed:
@@ -211,7 +214,7 @@ class Driver:
 
     def _patience_s(self) -> float:
         """A new job would gain nothing while warm tasks take the calls, or while earlier calls wait for room."""
-        patience_s = [link.patience_s for job in self._due for link in job.links.values()]
+        patience_s = [link.patience_s for job in self._due if not job.is_outdated() for link in job.links.values()]
         patience_s += [_BACKLOG_S for job in self._due if job.waiting and job.options.shares_warm_tasks]
         return max(patience_s, default=0)
 

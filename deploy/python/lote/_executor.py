@@ -5,6 +5,7 @@ from __future__ import annotations
 import concurrent.futures
 import importlib.util
 import os
+import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
@@ -14,14 +15,14 @@ from itertools import islice
 from types import TracebackType
 from typing import Any, ParamSpec, TypeVar
 
-from . import _differences
 from ._call import Call
 from ._command import Command, LoteError
 from ._driver import Driver
 from ._job import Job
 from ._options import JobOptions, Option
 from ._packer import Packer, Runner
-from ._pickles import inputs_of
+from ._pickles import Pickled, inputs_of
+from ._settings import Settings
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -41,20 +42,22 @@ class Executor(concurrent.futures.Executor):
             raise LoteError("lote.Executor requires cloudpickle; run `pip install cloudpickle`")
 
         self._command = Command(data_dir)
-        self._driver = Driver(partial(Job, self._command, JobOptions(self._command, options), name))
+        self._options = JobOptions(self._command, options)
+        self._driver = Driver(partial(Job, self._command, self._options, name))
+        self._settings = Settings()
         self._generator_states: set[bytes] = set()
         self._last_packer: Packer | None = None
-        #: The variables at the executor's creation, until its first call.
-        self._variables: dict[str, str] | None = dict(os.environ)
+        self._has_begun = False
+        self._beginning = threading.Lock()
 
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         """Pickles the call at once. The calls of 50 ms make one job, unless warm tasks take them."""
-        self._check_surroundings()
+        settings = self._current_settings()
 
         packer = self._last_packer
         if packer is None or not packer.is_current_for(fn):
             packer = self._packer(_run_call, fn)
-        call = packer.pack((args, kwargs), inputs_of(fn, args, kwargs))
+        call = packer.pack(settings, (args, kwargs), inputs_of(fn, args, kwargs))
         self._last_packer = packer if packer.is_reusable() else None
         self._driver.add([call], gathers=True)
         return call.future
@@ -71,8 +74,6 @@ class Executor(concurrent.futures.Executor):
         if chunksize < 1 or (buffersize is not None and buffersize < 1):
             raise ValueError("chunksize and buffersize must be at least 1")
         deadline = None if timeout is None else time.monotonic() + timeout
-
-        self._check_surroundings()
 
         calls = self._chunks(fn, zip(*iterables, strict=False), chunksize)
         first = list(islice(calls, buffersize))
@@ -121,21 +122,30 @@ class Executor(concurrent.futures.Executor):
         return Packer(self._command, self._generator_states, runner, function, is_shared=is_shared)
 
     def _chunks(self, function: Callable[..., object], rows: Iterator[tuple[Any, ...]], size: int) -> Iterator[Call]:
+        settings = self._current_settings()
         packer = self._packer(_run_chunk, function, is_shared=True)
         while chunk := list(islice(rows, size)):
-            call = packer.pack(chunk, (suspect for row in chunk for suspect in inputs_of(None, row, {})))
+            call = packer.pack(settings, chunk, (suspect for row in chunk for suspect in inputs_of(None, row, {})))
             # The map's iterator ends at an error, so later results would never be read.
             if not call.pickles:
                 rows = iter(())
             yield call
 
-    def _check_surroundings(self) -> None:
+    def _current_settings(self) -> Pickled:
+        if not self._has_begun:
+            self._begin()
+
+        settings = self._settings.current()
+        self._driver.reload_count = self._settings.reload_count
+        return settings
+
+    def _begin(self) -> None:
         """A process pool starts its processes at its first call, so it sees the changes until then."""
-        variables = self._variables
-        self._variables = None
-        if variables is not None:
-            for warning in _differences.of_surroundings(self._command.folder, variables):
-                self._command.warn(warning)
+        with self._beginning:
+            if not self._has_begun:
+                self._command.take_surroundings()
+                self._options.take_variables()
+                self._has_begun = True
 
 
 def _run_call(function: Callable[..., T], arguments: tuple[tuple[Any, ...], dict[str, Any]]) -> T:

@@ -63,6 +63,7 @@ class Job:
         self.is_cancelling = False
         self.changed_at = time.monotonic()
 
+        self._reload_count = driver.reload_count
         self._stored: list[StoredCall] = []
         #: Keeps alive the script's spares, to which an outcome may refer.
         self._spare_definitions: set[object] = set()
@@ -92,6 +93,10 @@ class Job:
     def is_followed_by_links(self) -> bool:
         """Whether the end of each task on a node would end a connection."""
         return 0 < self.attempt_count <= sum(link.is_connected for link in self.links.values())
+
+    def is_outdated(self) -> bool:
+        """Whether its tasks may have imported a module that the program has reloaded since."""
+        return self._reload_count != self.driver.reload_count
 
     def pickle_spares(self) -> bytes:
         spares, definitions = script_spares()
@@ -199,7 +204,7 @@ class Job:
     def _fail_with_later_calls(self, error: TaskError, interrupted: list[Link]) -> None:
         """The calls that wait for a job's warm tasks have no job of their own that the user could cancel."""
         if not self.is_cancelling and any(link.has_run_later_calls for link in interrupted):
-            for call in self.driver.take(None):
+            for call in self.driver.take(self, None):
                 call.fail(error)
         self._fail_all(error)
 

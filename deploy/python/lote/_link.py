@@ -137,7 +137,7 @@ class Link:
             self._job.settle(call, self.task, (self.task, False, None))
 
     def _takes_later_calls(self) -> bool:
-        return self._job.options.shares_warm_tasks and not self.is_in_snapshot
+        return self._job.options.shares_warm_tasks and not self.is_in_snapshot and not self._job.is_outdated()
 
     def _offer(self) -> None:
         """A new job costs a task's start. It gains nothing if the last one has found too little room."""
@@ -184,7 +184,11 @@ class Link:
             return {number: call for number, call in found if call and not call.is_aborted and call.start()}
 
         if has_later_calls and not self._job.waiting:
-            return {next(_later_numbers): call for call in self._job.driver.take(self._chunk_size) if call.claim()}
+            return {
+                next(_later_numbers): call
+                for call in self._job.driver.take(self._job, self._chunk_size)
+                if call.claim()
+            }
         return {}
 
     def _run_chunk(self, calls: dict[int, Call]) -> None:

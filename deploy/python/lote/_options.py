@@ -44,8 +44,9 @@ class JobOptions:
         self.has_retries = str(keywords.get("retries") or 0) != "0"
         self.limits_memory = bool(keywords.get("memory"))
 
-        self._words = ["--here", "--env=PYTHONPATH"] if "PYTHONPATH" in os.environ else ["--here"]
-        self._words += _hash_seed_words(keywords.get("env_file"))
+        self._env_file = keywords.get("env_file")
+        self._variable_words: list[str] = []
+        self._words = ["--here"]
         for keyword, value in keywords.items():
             for reason, refused in _REFUSED.items():
                 if keyword in refused.split():
@@ -59,8 +60,13 @@ class JobOptions:
             self._words.append("--no-export-all")
         self._check(command)
 
+    def take_variables(self) -> None:
+        """Adopts the program's current settings of Python."""
+        path_words = ["--env=PYTHONPATH"] if "PYTHONPATH" in os.environ else []
+        self._variable_words = path_words + _hash_seed_words(self._env_file)
+
     def words(self, job: str, name: str) -> list[str]:
-        return [f"--id={job}", f"--name={name}", *self._words]
+        return [f"--id={job}", f"--name={name}", *self._variable_words, *self._words]
 
     def _check(self, command: Command) -> None:
         """Lets the command parse the options."""

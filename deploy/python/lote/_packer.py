@@ -1,13 +1,12 @@
 """Turns calls into the pickles that `_caller.py` loads.
 
-A call has its settings, a *lasting* pickle, and one or two that are loaded for each call. The lasting one has the
+A call has the program's settings, a *lasting* pickle, and one or two that are loaded for each call. The lasting one has the
 script's functions and classes with their global variables, which a warm task keeps as a process pool would.
 """
 
 from __future__ import annotations
 
 import inspect
-import logging
 import operator
 import sys
 from collections.abc import Callable, Iterable
@@ -44,8 +43,8 @@ class Packer:
         self._runner = runner
         self._function = function
 
-        #: All that the shared pickles depend on; empty if that could change unnoticed.
-        self._constants: list[object] = []
+        #: All that the shared pickles depend on; None if that could change unnoticed.
+        self._constants: list[object] | None = None
         self._module_count = 0
 
         self._is_lasting = _has_no_state(function)
@@ -54,20 +53,20 @@ class Packer:
         self._is_with_arguments = not self._is_lasting and not is_shared
 
     def is_reusable(self) -> bool:
-        return bool(self._constants)
+        return self._constants is not None
 
     def is_current_for(self, function: object) -> bool:
         """Whether a new packer would make the same pickles. Making them takes most of the time of a `submit`."""
-        if function is not self._function or len(sys.modules) != self._module_count:
+        if self._constants is None or function is not self._function or len(sys.modules) != self._module_count:
             return False
-        inputs = self._inputs(self._shared_pickles[1])
+        inputs = self._inputs(self._shared_pickles[0])
         return len(inputs) == len(self._constants) and all(map(operator.is_, inputs, self._constants))
 
-    def pack(self, arguments: object, suspects: Iterable[tuple[str, object]]) -> Call:
+    def pack(self, settings: Pickled, arguments: object, suspects: Iterable[tuple[str, object]]) -> Call:
         """The call has already failed if it cannot be pickled."""
         call = Call(self.name)
         try:
-            pickles = self._split_call(arguments, suspects)
+            pickles = [settings, *self._split_call(arguments, suspects)]
         except PicklingError as error:
             call.fail(error)
         else:
@@ -84,26 +83,25 @@ class Packer:
             # The generators that are watched have to be the function's own, so all go into one pickle.
             watched = partial(_generators.refuse_draws, self.name, repeated, self._function)
             own = self._split((watched, arguments), watched_generators=[generator for _, generator in repeated])
-            return [shared[0], self._split((self._runner, None, [])), own]
+            return [self._split((self.name, self._runner, None, [])), own]
         return [*shared, own]
 
     @cached_property
     def _shared_pickles(self) -> list[Pickled]:
-        settings = self._split((self.name, logging.getLogger().level, sys.argv, list(map(str, sys.path))))
         suspects = inputs_of(self._function, (), {})
         if self._is_lasting:
-            lasting = self._split((self._runner, self._function, []), suspects)
+            lasting = self._split((self.name, self._runner, self._function, []), suspects)
             self._note_constants(lasting)
-            return [settings, lasting]
+            return [lasting]
 
         definitions = list(filter(_script.top_level_name, survey(self._function).definitions))
-        pickles = [settings, self._split((self._runner, None, definitions), suspects)]
+        pickles = [self._split((self.name, self._runner, None, definitions), suspects)]
         if not self._is_with_arguments:
             pickles.append(self._split((self._function, None), suspects, pickles))
         return pickles
 
     def _inputs(self, lasting: Pickled) -> list[object]:
-        inputs: list[object] = [logging.getLogger().level, *sys.argv, *sys.path]
+        inputs: list[object] = []
         for function in lasting.copied_functions:
             code = function.__code__
             inputs += [

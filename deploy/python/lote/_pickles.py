@@ -49,6 +49,10 @@ def part_of(content: bytes | memoryview) -> Part:
     return _parts.get(digest) or _parts.setdefault(digest, LargePart(digest, bytes(content)))
 
 
+def size_of(parts: Iterable[Part]) -> int:
+    return sum(len(part if isinstance(part, bytes) else part.content) for part in parts)
+
+
 @dataclass
 class Pickled:
     """A value on its way to a task, and what it contains."""

@@ -49,6 +49,10 @@ def refuse_writes(function_name: str) -> None:
             )
 
 
+def copy_count() -> int:
+    return len(_watched)
+
+
 def forget_copies() -> bool:
     """Returns whether the call had any."""
     had_copies = bool(_watched)

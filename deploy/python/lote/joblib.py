@@ -214,13 +214,17 @@ class LoteBackend(_ClusterBackend):
 
     def _pack_each(self, items: list[tuple[Any, tuple[Any, ...], dict[str, Any]]]) -> list[Call]:
         runner = partial(_run_nested, self.get_nested_backend())
+        settings = self._executor._current_settings()
         calls = []
         for _, group in itertools.groupby(items, key=lambda item: id(item[0])):
             rows = list(group)
             packer = self._executor._packer(runner, rows[0][0])
             # Libraries pass the methods of estimators, whose generators are meant to be copied.
             packer.checks_object = False
-            calls += [packer.pack((args, kwargs), inputs_of(function, args, kwargs)) for function, args, kwargs in rows]
+            calls += [
+                packer.pack(settings, (args, kwargs), inputs_of(function, args, kwargs))
+                for function, args, kwargs in rows
+            ]
 
         parts = {part for call in calls for pickled in call.pickles for part in pickled if isinstance(part, LargePart)}
         self._call_bytes = 1 + sum(len(part.content) for part in parts - self._last_parts) // len(calls)
@@ -231,7 +235,7 @@ class LoteBackend(_ClusterBackend):
         packer = self._executor._packer(_run_batch, batch)
         packer.name = name_of(batch.items[0][0])
         packer.checks_object = False
-        return packer.pack(None, ())
+        return packer.pack(self._executor._current_settings(), None, ())
 
 
 def _run_callbacks(callbacks: SimpleQueue[Callable[[], object] | None]) -> None:
