@@ -179,6 +179,24 @@ def test_a_warm_task_keeps_a_model_but_follows_changes_of_the_script():
     assert printed == "1 10\n2 20\n3 30\nLate\n40 True\n"
 
 
+SCRIPT_WITH_A_SAVED_MODEL = """
+import functools, lote, pickle
+class Model:
+    def rate(self): return RATE
+SAVED = pickle.dumps(Model())
+@functools.cache
+def model(): return pickle.loads(SAVED)
+def rate(_): return model().rate()
+with lote.Executor() as pool:
+    for RATE in (1, 2):
+        print(*set(pool.map(rate, range(20))))
+"""
+
+
+def test_a_cached_object_keeps_the_variables_of_its_class():
+    assert subprocess.check_output([sys.executable, "-c", SCRIPT_WITH_A_SAVED_MODEL], text=True) == "1\n2\n"
+
+
 SCRIPT_THAT_RELOADS = """
 import importlib, pathlib, lote
 def write(version): pathlib.Path("model.py").write_text(f"def score(_): return {version}")

@@ -32,7 +32,7 @@ class Caller:
         #: The original value of each environment variable that the current call has changed and not restored.
         self._changed_variables: dict[bytes, bytes | None] = {}
 
-        _script.replace_main(lambda: pickle.loads(self.fetch_spares()))
+        _script.replace_main(self._spares)
         _inner_pools.prepare()
         vars(os).update(putenv=self._watched(os.putenv), unsetenv=self._watched(os.unsetenv))
 
@@ -45,7 +45,6 @@ class Caller:
             return True, dump_exception(error)
         finally:
             self.is_spent |= bool(self._changed_variables)
-            _script.forget_spares()
             # A copy is watched only by the call that has loaded it.
             if _shared_memory.forget_copies():
                 self._loaded = None
@@ -62,6 +61,7 @@ class Caller:
             (own_function, arguments), brought = self._load(parts, kept)
             function = function if own_function is None else own_function
             kept = kept | brought
+        _script.update_spares(self._spares, kept)
 
         # Loading has imported the user's modules, which may have set seeds and levels.
         _generators.reseed_global_ones()
@@ -83,6 +83,10 @@ class Caller:
         self._loaded = None
         (self._name, self._runner, self._function, _), self._lasting_variables = self._load(parts, set())
         self._loaded = parts
+
+    def _spares(self) -> _script.Spares:
+        spares: _script.Spares = pickle.loads(self.fetch_spares())
+        return spares
 
     def _load(self, parts: Parts, kept: set[str]) -> tuple[Any, set[str]]:
         content, *arrays = map(self._files.read_part, parts)

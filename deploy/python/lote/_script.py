@@ -48,8 +48,8 @@ _loads: list[_Load] = []
 
 #: The definitions that this task has got from its caller, by their tokens.
 received: dict[str, object] = {}
-#: The variables that spares have brought during the current call.
-_from_spares: set[str] = set()
+#: The pickles of the spares that this task has loaded, by their names.
+_loaded_spares: dict[str, bytes] = {}
 
 
 def variables() -> dict[str, Any]:
@@ -84,8 +84,8 @@ def replace_main(spares: Callable[[], Spares]) -> None:
                 f"Refer to `{name}` directly in the called function, or move it into a module"
             )
 
-        definition, brought = load(spare, (), list(variables()))
-        _from_spares.update(brought)
+        definition, _ = load(spare, (), list(variables()))
+        _loaded_spares[name] = spare
         return definition
 
     main = ModuleType("__main__")
@@ -93,10 +93,14 @@ def replace_main(spares: Callable[[], Spares]) -> None:
     sys.modules["__main__"] = main
 
 
-def forget_spares() -> None:
-    """The script may have changed before the next call."""
-    while _from_spares:
-        variables().pop(_from_spares.pop(), None)
+def update_spares(spares: Callable[[], Spares], kept: Collection[str]) -> None:
+    """Loads those again that have changed. The others stay, because a cache may hold objects that need them."""
+    current = spares() if _loaded_spares else {}
+    for name, loaded in list(_loaded_spares.items()):
+        spare = current.get(name)
+        if isinstance(spare, bytes) and spare != loaded and name not in kept:
+            load(spare, (), kept)
+            _loaded_spares[name] = spare
 
 
 def load(content: Any, buffers: Sequence[Any], kept: Collection[str]) -> tuple[Any, set[str]]:
