@@ -137,4 +137,45 @@ SURROUNDINGS = {
     ),
 }
 
-ORACLE_PROGRAMS = MODULES | LIBRARIES | SURROUNDINGS
+INITIALIZERS = {
+    "initializer": Program(
+        """
+        RATE = None
+        STEPS = []
+        class Model: weights = None
+        def set_up(rate):
+            global RATE, EXTRA
+            RATE = EXTRA = Model.weights = rate
+            STEPS.append("loaded")
+        def work(): return RATE, EXTRA, STEPS[:], Model.weights
+        def other(): return RATE, Model().weights
+        """,
+        "print([pool.submit(call).result() for call in (work, other, work)])",
+        keywords="initializer=set_up, initargs=[3]",
+    ),
+    "initializer-of-a-module": Program(
+        "import helper\nfrom helper import work\ndef set_up(): helper.RATE = 3",
+        f"{PRINT_WORK}\n{PRINT_WORK}",
+        MODEL,
+        keywords="initializer=set_up",
+    ),
+    "initializer-that-seeds": Program(
+        "import random\ndef set_up(): random.seed(7)\ndef work(): return random.random()",
+        PRINT_WORK,
+        keywords="initializer=set_up",
+    ),
+    "initializer-that-changes-the-process": Program(
+        """
+        import logging, os
+        def set_up():
+            os.chdir("/")
+            os.environ["MODE"] = "exact"
+            logging.getLogger().setLevel(5)
+        def work(): return os.getcwd(), os.getenv("MODE"), logging.getLogger().level
+        """,
+        f"{PRINT_WORK}\n{PRINT_WORK}",
+        keywords="initializer=set_up",
+    ),
+}
+
+ORACLE_PROGRAMS = MODULES | LIBRARIES | SURROUNDINGS | INITIALIZERS

@@ -402,13 +402,6 @@ SURROUNDINGS = {
         """,
         "pool.submit(work).result()\nprint(pathlib.Path('log').read_text())",
     ),
-    "initializer": Program(
-        "def set_up():\n    global RATE\n    RATE = 3\ndef work(): return RATE",
-        PRINT_WORK,
-        keywords="initializer=set_up",
-        refusal="do any set-up in the function",
-        remedy={"initializer=set_up": "", "return RATE": "set_up(); return RATE"},
-    ),
 }
 
 PROGRAMS = RANDOM_NUMBERS | THE_SCRIPT | RESULTS | INNER_POOLS | ARRAYS | SURROUNDINGS

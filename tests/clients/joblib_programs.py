@@ -92,6 +92,13 @@ SAME = {
         with backend():
             print(Parallel()(delayed(lambda a, b, at: int(a[at] + b[at]))(table, mapped, at) for at in (1, 2)))
     """,
+    "Parallel has an initializer": """
+        def prepare(mode):
+            os.environ["MODE"] = mode
+        with backend():
+            print(Parallel(initializer=prepare, initargs=["fast"])([delayed(os.getenv)("MODE")]))
+            print(Parallel()([delayed(os.getenv)("MODE")]))
+    """,
     "calls fill a cache": """
         def square(number):
             return number * number
@@ -153,17 +160,5 @@ DIFFERENT = {
         """,
         message="Pass a different seed to each call",
         remedy={"generator.random()": "random.Random(seed).random()"},
-    ),
-    "Parallel has an initializer": Difference(
-        """
-        def prepare():
-            os.environ["MODE"] = "fast"
-        def mode():
-            return os.getenv("MODE")
-        with backend():
-            print(Parallel(initializer=prepare)([delayed(mode)()]))
-        """,
-        message="do any set-up in the called function",
-        remedy={"initializer=prepare": "", "return os": "return prepare() or os"},
     ),
 }

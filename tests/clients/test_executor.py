@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import json
+import multiprocessing
 import os
 import pickle
 import signal
@@ -79,10 +80,45 @@ def test_keywords_are_the_options_of_job_submit(monkeypatch):
         lote.Executor(gpu=1)
     with pytest.raises(ValueError, match="--memory"):
         lote.Executor(memory="much")
-    with pytest.raises(TypeError, match="max_parallel"):
-        lote.Executor(max_workers=2)
+    with pytest.raises(TypeError, match="created by `submit` and `map`"):
+        lote.Executor(array="1-2")
     with lote.Executor(data_dir="nowhere") as pool, pytest.raises(lote.LoteError, match="nowhere"):
         pool.submit(abs, 1).result()
+
+
+def test_max_workers_limits_all_jobs_together(cluster, gate, second_gate):
+    def running() -> int:
+        return sum(job["taskCounts"]["running"] for job in jobs_named(cluster, "narrow"))
+
+    with lote.Executor(2, multiprocessing.get_context("spawn"), name="narrow") as pool:
+        assert pool._max_workers == 2
+        pool.map(after, [gate.words])
+        wait_for("the first call", gate.waiting)
+        pool.map(after, [second_gate.words] * 3)
+        wait_for("the second call", second_gate.waiting)
+        pool.map(after, [second_gate.words])
+
+        unwanted = pool.submit(abs, 1)
+        assert unwanted.cancel() and futures.wait([unwanted], 60).done
+        assert len(second_gate.waiting()) == 1 and len(jobs_named(cluster, "narrow")) == 2
+
+        gate.open()
+        wait_for("the worker of the first call", lambda: len(second_gate.waiting()) == 2)
+        assert running() <= 2
+        second_gate.open()
+
+
+def test_an_initializer_that_fails_or_cannot_be_sent_is_named():
+    with lote.Executor(initializer=divmod, initargs=(1, 0)) as pool:
+        broken = pool.submit(abs, 1)
+    with pytest.raises(futures.BrokenExecutor, match="initializer raised ZeroDivisionError"):
+        broken.result()
+
+    with (
+        lote.Executor(initializer=echo, initargs=[new_lock()]) as pool,
+        pytest.raises(pickle.PicklingError, match="argument 1 of `echo`"),
+    ):
+        pool.submit(abs, 1)
 
 
 def job_command(*words: str) -> subprocess.CompletedProcess:
@@ -302,5 +338,8 @@ def test_joblib(gate):
     wait_for("the end of the other task", lambda: not gate.waiting())
 
     with joblib.parallel_config("lote", n_jobs=2):
+        prepared = joblib.Parallel(initializer=os.chdir, initargs=["/"])
+        assert prepared([joblib.delayed(os.getcwd)()]) == ["/"]
+
         results = joblib.Parallel(return_as="generator")(joblib.delayed(abs)(-number) for number in range(6))
         assert list(results) == [0, 1, 2, 3, 4, 5]

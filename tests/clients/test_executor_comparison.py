@@ -58,6 +58,7 @@ ORACLE_SAMPLE = (
     "function-that-the-script-registers",
     "lock-that-the-call-uses",
     "decimal",
+    "initializer",
     "warning-filters",
     "variable-set-in-the-block",
 )

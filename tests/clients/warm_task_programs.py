@@ -17,7 +17,7 @@ serve(Caller(types.SimpleNamespace(read_part=lambda part: getattr(part, "content
 '''], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
 settings = Settings()
 def run(function, *args):
-    call = Packer(None, set(), _run_call, function, is_shared=False).pack(settings.current(), (args, {}), ())
+    call = Packer(None, set(), [], _run_call, function, is_shared=False).pack(settings.current(), (args, {}), ())
     pickle.dump(call.pickles, task.stdin)
     task.stdin.flush()
     has_raised, content, is_spent = pickle.load(task.stdout)

@@ -28,7 +28,11 @@ class Caller:
         self.is_spent = False
         #: The lasting pickle that is loaded.
         self._loaded: Parts | None = None
-        self._set_up = SetUp(lambda parts: self._load(parts, set())[0])
+        self._set_up = SetUp(lambda parts: self._load(parts, self._initialized_variables)[0])
+        self._is_initialized = False
+        #: The script's variables and the global random generators that stay as the initializer has left them.
+        self._initialized_variables: set[str] = set()
+        self._initialized_generators: set[str] = set()
         #: The original value of each environment variable that the current call has changed and not restored.
         self._changed_variables: dict[bytes, bytes | None] = {}
 
@@ -51,7 +55,10 @@ class Caller:
 
     def _run(self, call: StoredCall) -> bytes:
         settings, lasting, *others = call
-        if self._set_up.prepare_modules(settings) or lasting != self._loaded:
+        has_assigned = self._set_up.prepare_modules(settings)
+        if self._set_up.initializer and not self._is_initialized:
+            self._initialize()
+        if has_assigned or lasting != self._loaded:
             self._load_lasting(lasting)
 
         # Each pickle brings global variables, and the call's first copy of each stays.
@@ -64,7 +71,7 @@ class Caller:
         _script.update_spares(self._spares, kept)
 
         # Loading has imported the user's modules, which may have set seeds and levels.
-        _generators.reseed_global_ones()
+        _generators.reseed_global_ones(self._initialized_generators)
         self._set_up.prepare_libraries()
 
         surroundings = _surroundings()
@@ -79,9 +86,33 @@ class Caller:
         except Exception as error:
             raise pickle.PicklingError(f"the result of `{self._name}` cannot be sent: {error}") from error
 
+    def _initialize(self) -> None:
+        (initializer, arguments), brought = self._load(self._set_up.initializer, set())
+        self._set_up.prepare_libraries()
+        _generators.reseed_global_ones()
+        earlier_variables = dict(_script.variables())
+        earlier_states = _generators.global_states()
+
+        try:
+            initializer(*arguments)
+        except BaseException as error:
+            from concurrent.futures.process import BrokenProcessPool
+
+            raise BrokenProcessPool(f"the executor's initializer raised {error!r}") from error
+
+        self._is_initialized = True
+        states = _generators.global_states()
+        self._initialized_generators = {module for module in states if states[module] != earlier_states.get(module)}
+        for name, value in _script.variables().items():
+            is_assigned = name not in earlier_variables or value is not earlier_variables[name]
+            # Later pickles refer to these definitions, unless a notebook has replaced them.
+            if is_assigned or (name in brought and not _script.top_level_name(value)):
+                self._initialized_variables.add(name)
+
     def _load_lasting(self, parts: Parts) -> None:
         self._loaded = None
-        (self._name, self._runner, self._function, _), self._lasting_variables = self._load(parts, set())
+        (self._name, self._runner, self._function, _), brought = self._load(parts, self._initialized_variables)
+        self._lasting_variables = brought | self._initialized_variables
         self._loaded = parts
 
     def _spares(self) -> _script.Spares:

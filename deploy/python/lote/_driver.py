@@ -45,7 +45,9 @@ class _Burst:
 class Driver:
     """Its thread runs only while there are open calls or warm tasks. No future is completed under its lock."""
 
-    def __init__(self, make_job: Callable[[Driver, list[Call]], Job]) -> None:
+    def __init__(self, make_job: Callable[[Driver, list[Call]], Job], max_workers: int | None) -> None:
+        #: The most tasks that all jobs together may run at once.
+        self.max_workers = max_workers
         #: How often the program has reloaded a module. The tasks of earlier jobs may have the old code.
         self.reload_count = 0
 
@@ -146,11 +148,15 @@ class Driver:
 
         def should_end() -> bool:
             is_ending = self._is_closed or self._is_awaited or not link.is_open or job.is_outdated()
-            return is_ending or any(other.waiting for other in self._due)
+            return is_ending or bool(self._alone) or any(other.waiting for other in self._due)
 
         with self._changed:
             self._changed.wait_for(lambda: has_work() or should_end(), deadline - time.monotonic())
             return has_work()
+
+    def free_workers(self) -> int:
+        """The part of `max_workers` that no job can use at present."""
+        return (self.max_workers or 0) - sum(min(job.width or 0, len(job.open)) for job in self._due)
 
     def link_count(self) -> int:
         return sum(link.is_open for job in list(self._due) for link in list(job.links.values()))
@@ -218,22 +224,39 @@ class Driver:
         patience_s += [_BACKLOG_S for job in self._due if job.waiting and job.options.shares_warm_tasks]
         return max(patience_s, default=0)
 
+    def _has_room(self) -> bool:
+        """Whether `max_workers` allows another job, after the earlier ones have got all the workers that they want."""
+        return self.max_workers is None or self.max_workers > sum(job.wanted_width() for job in self._due)
+
+    def _take_unwanted(self) -> list[Call]:
+        unwanted = []
+        for calls in (self._alone, *(burst.calls for burst in self._bursts)):
+            held = [(call, call.is_wanted()) for call in calls]
+            calls.clear()
+            calls.extend(call for call, is_wanted in held if is_wanted)
+            unwanted += [call for call, is_wanted in held if not is_wanted]
+        self._bursts = deque(burst for burst in self._bursts if burst.calls)
+        return unwanted
+
     def _next_step(self) -> Job | list[Call] | None:
         """Waits until a job needs a step, or calls need a job."""
         with self._changed:
             while self._due or self._bursts or self._alone:
                 now = time.monotonic()
+                has_room = self._has_room()
                 if self._has_cancellations:
                     self._has_cancellations = False
                     self._due = {job: min(due, now + _PAUSE_MIN_S) for job, due in self._due.items()}
-                if self._alone:
+                    if not has_room and (unwanted := self._take_unwanted()):
+                        return unwanted
+                if self._alone and has_room:
                     alone, self._alone = self._alone[:TASKS_MAX], self._alone[TASKS_MAX:]
                     return alone
 
                 job = min(self._due, key=self._due.__getitem__, default=None)
                 job_due = self._due[job] if job else math.inf
                 patience_s = self._patience_s()
-                dues = {burst: burst.due(patience_s) for burst in self._bursts}
+                dues = {burst: burst.due(patience_s) for burst in self._bursts if has_room}
                 burst = min(dues, key=dues.__getitem__, default=None)
                 burst_due = dues[burst] if burst else math.inf
 

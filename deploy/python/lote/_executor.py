@@ -27,24 +27,44 @@ from ._settings import Settings
 P = ParamSpec("P")
 T = TypeVar("T")
 
+#: The number of workers that a library is told if the user has set no limit.
+DEFAULT_WIDTH = 64
+
 
 class Executor(concurrent.futures.Executor):
     """Runs calls as tasks, in the current folder and Python environment. Short calls share a task's process.
 
-    The keywords are the options of `lote job submit`: `gpus=1`, `time_limit="2h"`, `preemptible=True`,
+    `max_workers` limits the tasks that run at once, and each task calls `initializer(*initargs)` before its first call.
+    `mp_context` has no effect, because the cluster starts the processes.
+
+    The other keywords are the options of `lote job submit`: `gpus=1`, `time_limit="2h"`, `preemptible=True`,
     `host=["n1", "n2"]`, `env={"SEED": 1}`, `with_="../data"`. Jobs have their function's name, unless `name` is given.
     """
 
     def __init__(
-        self, *, name: str | None = None, data_dir: str | os.PathLike[str] | None = None, **options: Option
+        self,
+        max_workers: int | None = None,
+        mp_context: object = None,
+        initializer: Callable[..., object] | None = None,
+        initargs: Iterable[object] = (),
+        *,
+        name: str | None = None,
+        data_dir: str | os.PathLike[str] | None = None,
+        **options: Option,
     ) -> None:
+        if max_workers is not None and max_workers <= 0:
+            raise ValueError("max_workers must be greater than 0")
+        if initializer is not None and not callable(initializer):
+            raise TypeError("initializer must be a callable")
         if importlib.util.find_spec("cloudpickle") is None:
             raise LoteError("lote.Executor requires cloudpickle; run `pip install cloudpickle`")
 
         self._command = Command(data_dir)
         self._options = JobOptions(self._command, options)
-        self._driver = Driver(partial(Job, self._command, self._options, name))
-        self._settings = Settings()
+        self._driver = Driver(partial(Job, self._command, self._options, name), max_workers)
+        self._settings = Settings(initializer, tuple(initargs))
+        #: Dask reads this to learn how many calls to keep open.
+        self._max_workers = max_workers or DEFAULT_WIDTH
         self._generator_states: set[bytes] = set()
         self._last_packer: Packer | None = None
         self._has_begun = False
@@ -119,7 +139,8 @@ class Executor(concurrent.futures.Executor):
             self.terminate()
 
     def _packer(self, runner: Runner, function: object, *, is_shared: bool = False) -> Packer:
-        return Packer(self._command, self._generator_states, runner, function, is_shared=is_shared)
+        known = self._settings.initialized_definitions
+        return Packer(self._command, self._generator_states, known, runner, function, is_shared=is_shared)
 
     def _chunks(self, function: Callable[..., object], rows: Iterator[tuple[Any, ...]], size: int) -> Iterator[Call]:
         settings = self._current_settings()

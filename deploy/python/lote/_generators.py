@@ -9,7 +9,7 @@ import os
 import pickle
 import random
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Any
 
 from ._command import LoteError
@@ -45,10 +45,15 @@ def has_own_state(value: object) -> bool:
     return issubclass(kind, types()) and kind is not random.SystemRandom and id(value) not in global_ones()
 
 
-def reseed_global_ones() -> None:
+def global_states() -> dict[str, bytes]:
+    return {module: state_of(global_one(module)) for module in global_ones().values()}
+
+
+def reseed_global_ones(kept: Collection[str] = ()) -> None:
     """Undoes the seeds that modules and earlier calls have set. Seeding without an argument takes much longer."""
-    random.seed(int.from_bytes(os.urandom(16), "big"))
-    if "numpy.random" in sys.modules:
+    if "random" not in kept:
+        random.seed(int.from_bytes(os.urandom(16), "big"))
+    if "numpy.random" in sys.modules and "numpy.random" not in kept:
         sys.modules["numpy.random"].seed(sys.modules["numpy"].frombuffer(os.urandom(16), "u4"))
 
 

@@ -60,6 +60,8 @@ class Job:
         self.attempt_count = 0
         #: Whether a warm task has borrowed a task, which shows that there was too little room for all.
         self.has_lent = False
+        #: The job's share of the executor's `max_workers`, if it has that limit.
+        self.width = min(driver.free_workers(), self.wanted_width()) if driver.max_workers else None
         self.is_cancelling = False
         self.changed_at = time.monotonic()
 
@@ -93,6 +95,9 @@ class Job:
     def is_followed_by_links(self) -> bool:
         """Whether the end of each task on a node would end a connection."""
         return 0 < self.attempt_count <= sum(link.is_connected for link in self.links.values())
+
+    def wanted_width(self) -> int:
+        return min(len(self.open), self.options.parallel_max)
 
     def is_outdated(self) -> bool:
         """Whether its tasks may have imported a module that the program has reloaded since."""
@@ -154,7 +159,7 @@ class Job:
         rules = self.options.keeps_tasks_warm, self.options.has_retries, self.options.limits_memory
         manifest = self.files.write_manifest(Manifest(self.files.key, stored, spares, *rules))
 
-        options = [*self.options.words(self.id, self._name), f"--array=1-{len(self.open)}"]
+        options = [*self.options.words(self.id, self._name, self.width), f"--array=1-{len(self.open)}"]
         task = [sys.executable, "-u", "-m", "lote._task", self.files.folder.name, manifest, "{}"]
         with self.files.exposed():
             self.command.submit([*options, "--", *task], self._is_wanted)
@@ -199,6 +204,7 @@ class Job:
 
         self._drop_links()
         self._cancel_unwanted()
+        self._widen()
         self._explain_delays(states["silentMachine"])
 
     def _fail_with_later_calls(self, error: TaskError, interrupted: list[Link]) -> None:
@@ -315,6 +321,18 @@ class Job:
                 with suppress(LoteError):
                     if link.runs_only_unwanted_calls():
                         self.command.job("signal", self.id, "KILL", f"--task={link.task}")
+
+    def _widen(self) -> None:
+        """Takes over the workers that the executor's other jobs no longer need."""
+        if self.width is None or self.is_cancelling:
+            return
+
+        width = min(self.width + self.driver.free_workers(), self.wanted_width())
+        if width > self.width:
+            # The job may have ended by now. Even a request that seems to fail may have had its effect.
+            self.width = width
+            with suppress(LoteError):
+                self.command.job("set", self.id, f"--max-parallel={width}")
 
     def _explain_delays(self, silent_machine: str | None) -> None:
         if silent_machine and not self._has_silent_machine:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import os
 import secrets
+import sys
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from datetime import timedelta
@@ -24,8 +25,6 @@ _REFUSED = {
     "an executor creates many jobs; use `name` to name them": "id resume",
     "calls run in your folder; use `with_` to send other folders too": "here cwd image file folder input",
     "results are returned through futures": "wait collect output dry_run help",
-    "the cluster decides how many calls run at once; use `max_parallel` to set a limit for each job": "max_workers",
-    "the cluster starts the processes; do any set-up in the function": "initializer initargs mp_context",
 }
 
 
@@ -59,14 +58,20 @@ class JobOptions:
         if keywords.get("export_all") is False and not keywords.get("no_export_all"):
             self._words.append("--no-export-all")
         self._check(command)
+        #: The most tasks that one job may run at once.
+        self.parallel_max = int(str(keywords.get("max_parallel") or sys.maxsize))
 
     def take_variables(self) -> None:
         """Adopts the program's current settings of Python."""
         path_words = ["--env=PYTHONPATH"] if "PYTHONPATH" in os.environ else []
         self._variable_words = path_words + _hash_seed_words(self._env_file)
 
-    def words(self, job: str, name: str) -> list[str]:
-        return [f"--id={job}", f"--name={name}", *self._variable_words, *self._words]
+    def words(self, job: str, name: str, width: int | None) -> list[str]:
+        """`width` replaces `max_parallel`."""
+        words = [f"--id={job}", f"--name={name}", *self._variable_words, *self._words]
+        if width is None:
+            return words
+        return [*(word for word in words if not word.startswith("--max-parallel=")), f"--max-parallel={width}"]
 
     def _check(self, command: Command) -> None:
         """Lets the command parse the options."""

@@ -30,16 +30,28 @@ _UNDEFINED = object()
 
 
 class Packer:
-    """Pickles calls of one function. `generator_states` has those that the executor's calls have captured so far."""
+    """Pickles calls of one function.
+
+    `generator_states` has those that the executor's calls have captured so far, and `known` the definitions that each
+    task already has.
+    """
 
     def __init__(
-        self, command: Command, generator_states: set[bytes], runner: Runner, function: Any, *, is_shared: bool
+        self,
+        command: Command,
+        generator_states: set[bytes],
+        known: list[object],
+        runner: Runner,
+        function: Any,
+        *,
+        is_shared: bool,
     ) -> None:
         self.name = name_of(function)
         #: Whether a generator in the function's own object, such as that of a bound method, counts as captured.
         self.checks_object = True
         self._command = command
         self._generator_states = generator_states
+        self._known = known
         self._runner = runner
         self._function = function
 
@@ -132,7 +144,7 @@ class Packer:
         earlier: Iterable[Pickled] = (),
         watched_generators: Iterable[object] = (),
     ) -> Pickled:
-        pickled = split(value, self.name, suspects, _definitions_in(earlier), watched_generators)
+        pickled = split(value, self.name, suspects, self._known + _definitions_in(earlier), watched_generators)
         for warning in _differences.of_call(self.name, pickled):
             self._command.warn(warning)
         return pickled

@@ -24,6 +24,7 @@ class StepKind(enum.Enum):
     ATTRIBUTE = enum.auto()
     ITEMS = enum.auto()
     LIBRARY = enum.auto()
+    INITIALIZER = enum.auto()
 
 
 class Step(NamedTuple):
@@ -35,6 +36,9 @@ class Step(NamedTuple):
 
 class SetUp:
     def __init__(self, load: Callable[[Parts], Any]) -> None:
+        #: The executor's initializer and its arguments, once the settings have brought them.
+        self.initializer: Parts = ()
+
         self._load = load
         self._settings: Parts = ()
         #: The value with which each step was last taken.
@@ -53,6 +57,9 @@ class SetUp:
         is_complete = True
         for step, parts in self._steps(settings):
             if self._taken.get(step) == parts:
+                continue
+            if step.kind is StepKind.INITIALIZER:
+                self.initializer = parts
                 continue
             if step.kind is StepKind.LIBRARY:
                 self._due_libraries.append((step, parts))

@@ -11,12 +11,13 @@ import operator
 import pickle
 import sys
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
+from functools import cached_property
 from typing import Any
 
 from . import _libraries, _source
-from ._pickles import Pickled, part_of, size_of, split
+from ._pickles import Pickled, inputs_of, name_of, part_of, size_of, split
 from ._set_up import Step, StepKind
 from ._source import ANY_ATTRIBUTE, Effect, Place
 from ._unsent import UnsentRecipe
@@ -32,10 +33,14 @@ _UNKNOWN = object()
 class Settings:
     """The settings of one executor. Any thread may ask for them."""
 
-    def __init__(self) -> None:
+    def __init__(self, initializer: Callable[..., object] | None = None, initargs: tuple[object, ...] = ()) -> None:
+        #: The classes and functions that each task gets with the initializer. Sending them again would reset them.
+        self.initialized_definitions: list[object] = []
         #: How often the program has been found to have reloaded a module.
         self.reload_count = 0
 
+        self._initializer = initializer
+        self._initargs = initargs
         self._lock = threading.RLock()
         self._pickled: Pickled | None = None
         self._effects: list[Effect] = []
@@ -127,6 +132,16 @@ class Settings:
                 with suppress(pickle.PicklingError):
                     value = setting.describe(sys.modules.get(setting.module), self._states[name])
                     yield Step(StepKind.LIBRARY, name), _pickle(value)
+
+        if self._initializer is not None:
+            yield Step(StepKind.INITIALIZER), self._pickled_initializer
+
+    @cached_property
+    def _pickled_initializer(self) -> Pickled:
+        suspects = inputs_of(self._initializer, self._initargs, {})
+        pickled = split((self._initializer, self._initargs), name_of(self._initializer), suspects, (), ())
+        self.initialized_definitions += pickled.definitions
+        return pickled
 
 
 class _Assignment:

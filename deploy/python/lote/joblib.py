@@ -27,14 +27,11 @@ from joblib.parallel import FallbackToBackend, ParallelBackendBase, ThreadingBac
 
 from ._call import Call
 from ._command import LoteError
-from ._executor import Executor
-from ._options import Option
+from ._executor import DEFAULT_WIDTH, Executor
 from ._pickles import LargePart, inputs_of, name_of
 
 __all__ = ["backend"]
 
-#: The meaning of `n_jobs=-1`. Some estimators cut their work into this many calls, so it cannot be unlimited.
-_ALL_JOBS = 64
 #: joblib keeps `2 * n_jobs` batches open. Together they should hold this much work, and fit in memory.
 _READ_AHEAD_S = 2
 _BATCH_CALLS_MAX = 1_000
@@ -43,11 +40,12 @@ _BATCH_BYTES_MAX = 4 * 1024 * 1024
 _THREAD_VARIABLES = ("OMP_NUM_THREADS", "NUMBA_NUM_THREADS")
 #: What `Parallel` passes to every backend. The user's own keywords for a backend come with them.
 _STANDARD_KEYWORDS = frozenset({"context", "max_nbytes", "mmap_mode", "require", "temp_folder", "verbose"})
+_POOL_KEYWORDS = frozenset({"initializer", "initargs", "max_workers", "mp_context"})
 
 _Callback = Callable[[Future[Any]], object]
 
 
-def backend(n_jobs: int = -1, *, local_threads: bool = False, **options: Option) -> AbstractContextManager[object]:
+def backend(n_jobs: int = -1, *, local_threads: bool = False, **options: Any) -> AbstractContextManager[object]:
     """Sends joblib's calls to the cluster during a `with` block. The options are those of `lote.Executor`.
 
     With `local_threads`, calls that prefer threads stay on this machine, such as the trees of a random forest.
@@ -83,7 +81,8 @@ class _ClusterBackend(ParallelBackendBase):  # type: ignore[misc]  # joblib has 
     def effective_n_jobs(self, n_jobs: int | None) -> int:
         if n_jobs == 0:
             raise ValueError("n_jobs must not be 0")
-        return _ALL_JOBS if n_jobs is None or n_jobs < 0 else n_jobs
+        # Some estimators cut their work into this many calls, so it cannot be unlimited.
+        return DEFAULT_WIDTH if n_jobs is None or n_jobs < 0 else n_jobs
 
 
 class _BlockBackend(_ClusterBackend):
@@ -96,9 +95,10 @@ class _BlockBackend(_ClusterBackend):
 
         # The later value of a variable counts.
         options["env"] = [_thread_limits(options), options.get("env")]
-        self.executor = Executor(**options)
+        self._options = options
+        self._executor = Executor(**options)
 
-    def configure(self, n_jobs: int, parallel: Any, prefer: str | None = None, **keywords: object) -> int:
+    def configure(self, n_jobs: int, parallel: Any, prefer: str | None = None, **keywords: Any) -> int:
         active_backend, block_n_jobs = get_active_backend()
         if self._local_threads and prefer == "threads":
             # The block's number is meant for the cluster.
@@ -112,20 +112,22 @@ class _BlockBackend(_ClusterBackend):
                 "with n_jobs=1, joblib runs the calls in this program and not on the cluster. "
                 "Leave n_jobs out, or pass n_jobs=2 or more"
             )
-        for keyword in sorted(keywords.keys() - _STANDARD_KEYWORDS):
+        for keyword in sorted(keywords.keys() - _STANDARD_KEYWORDS - _POOL_KEYWORDS):
             self._warn(
-                f"the keyword `{keyword}` of joblib.Parallel is ignored. Pass options for tasks to "
-                "lote.joblib.backend, and do any set-up in the called function"
+                f"the keyword `{keyword}` of joblib.Parallel is ignored. Pass options for tasks to lote.joblib.backend"
             )
 
-        raise FallbackToBackend(LoteBackend(self))
+        # The block's warm tasks have not run this initializer, and its other calls must not see the effects.
+        own_options = {keyword: keywords[keyword] for keyword in keywords.keys() & _POOL_KEYWORDS}
+        executor = Executor(**self._options | own_options) if own_options else self._executor
+        raise FallbackToBackend(LoteBackend(executor, self.nesting_level))
 
     def apply_async(self, func: Any, callback: _Callback) -> NoReturn:
         """Before joblib 1.5, every backend has to define this method."""
         raise AssertionError("internal error: `configure` should have switched `Parallel` to another backend")
 
     def _warn(self, text: str) -> None:
-        self.executor._command.warn(text)
+        self._executor._command.warn(text)
 
 
 class LoteBackend(_ClusterBackend):
@@ -134,9 +136,9 @@ class LoteBackend(_ClusterBackend):
     Each of joblib's calls is a call of the executor. An automatic batch only tells joblib how far to read ahead.
     """
 
-    def __init__(self, block: _BlockBackend) -> None:
-        super().__init__(nesting_level=block.nesting_level)
-        self._executor = block.executor
+    def __init__(self, executor: Executor, nesting_level: int | None) -> None:
+        super().__init__(nesting_level=nesting_level)
+        self._executor = executor
         self._open: set[Future[Any]] = set()
         self._began = 0.0
         self._ended_count = 0
