@@ -178,4 +178,47 @@ INITIALIZERS = {
     ),
 }
 
-ORACLE_PROGRAMS = MODULES | LIBRARIES | SURROUNDINGS | INITIALIZERS
+OUTPUT = {
+    "prints-warnings-and-records": with_helper(
+        "import logging, sys\nlogging.basicConfig(stream=sys.stdout, level='INFO', format='%(name)s says %(message)s')",
+        """
+        import logging, sys, warnings
+        def work():
+            print("first")
+            logging.getLogger("fit").info("epoch %d", 1)
+            logging.getLogger("fit").debug("batch")
+            warnings.warn("row 7 was dropped")
+            print("é", file=sys.stderr)
+            print("last", flush=True)
+        """,
+    ),
+    "print-before-an-exception": Program(
+        "def work():\n    print('so far', flush=True)\n    raise KeyError", "print(repr(pool.submit(work).exception()))"
+    ),
+    "bytes-that-are-printed": Program(
+        "import sys\ndef work(): sys.stdout.buffer.write(b'raw\\n'); sys.stdout.flush()", PRINT_WORK
+    ),
+    "record-without-a-handler": Program(
+        "import logging\ndef work(): logging.getLogger('fit').error('nan')", PRINT_WORK
+    ),
+    "log-file-of-the-script": Program(
+        """
+        import logging
+        logging.basicConfig(filename="log", level=logging.INFO, format="%(levelname)s %(message)s %(fold)d")
+        def work(): logging.info("epoch", extra={"fold": 2}, exc_info=KeyError(7))
+        """,
+        f"{PRINT_WORK}\nprint(open('log').read())",
+    ),
+    "handlers-of-a-module": Program(
+        "from helper import work",
+        f"{PRINT_WORK}\nprint(open('log').read())",
+        """
+        import logging
+        log = logging.getLogger("fit")
+        log.handlers += [logging.FileHandler("log"), logging.StreamHandler()]
+        def work(): log.warning("once")
+        """,
+    ),
+}
+
+ORACLE_PROGRAMS = MODULES | LIBRARIES | SURROUNDINGS | INITIALIZERS | OUTPUT

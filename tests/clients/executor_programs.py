@@ -379,20 +379,6 @@ SURROUNDINGS = {
         "import sys\nsys.argv.append('--fast')\ndef work(): return sys.argv[1:]",
         PRINT_WORK,
     ),
-    "log-level": Program(
-        """
-        import contextlib, io, logging, sys
-        class CurrentErrors:
-            def write(self, text): sys.stderr.write(text)
-        logging.basicConfig(level=logging.INFO, stream=CurrentErrors())
-        def work():
-            with contextlib.redirect_stderr(io.StringIO()) as log:
-                logging.getLogger("train").info("epoch")
-                logging.getLogger("train").debug("batch")
-            return "epoch" in log.getvalue(), "batch" in log.getvalue()
-        """,
-        PRINT_WORK,
-    ),
     "log-file-of-the-call": Program(
         """
         import logging, pathlib

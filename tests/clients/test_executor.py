@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import json
+import logging
 import multiprocessing
 import os
 import pickle
@@ -198,10 +199,26 @@ def test_limits_and_crashes_are_explained(gate):
             "TaskOverMemory": small.submit(lambda: after(words, b"x" * 200_000_000)),
             "maximum execution time": brief.submit(after, gate.words),
             "exit code 3\nlast words": small.submit(lambda: (os.write(2, b"last words"), os._exit(3))),
+            "Segmentation fault\n(.|\n)* in <lambda>": small.submit(lambda: signal.raise_signal(signal.SIGSEGV)),
         }
     for text, future in expected.items():
         with pytest.raises(lote.TaskError, match=text):
             future.result()
+
+
+def test_output_reaches_the_program_up_to_a_limit_and_stays_in_the_log(cluster, capsys, caplog):
+    def chatter():
+        logging.getLogger("fit").warning("epoch")
+        print("x" * 5 * 2**20)
+
+    with lote.Executor() as pool:
+        pool.submit(chatter).result()
+    job = await_job(cluster, "chatter")
+
+    assert 3 * 2**20 < len(capsys.readouterr().out) <= 4 * 2**20
+    assert "epoch" in caplog.messages and f"`lote logs {job} 1`" in caplog.text
+    assert len(job_command("cat", job, "1").stdout) > 5 * 2**20
+    assert "WARNING:fit:epoch" in job_command("cat", job, "1", "--stderr").stdout
 
 
 def test_a_command_cancels_the_job(cluster):

@@ -50,7 +50,6 @@ ONE_OF_EACH_KIND = (
     "result-leaves-its-class-alone",
     "inner-spawn",
     "memmap-that-is-written",
-    "log-level",
 )
 ORACLE_SAMPLE = (
     "attribute-that-a-later-import-reads",
@@ -59,6 +58,8 @@ ORACLE_SAMPLE = (
     "lock-that-the-call-uses",
     "decimal",
     "initializer",
+    "prints-warnings-and-records",
+    "log-file-of-the-script",
     "warning-filters",
     "variable-set-in-the-block",
 )
@@ -75,9 +76,11 @@ def run(program: Program, executor: str, folder: Path, *, is_remedied: bool = Fa
             for old, new in program.remedy.items():
                 text = text.replace(old, new)
         (folder / name).write_text(text)
-    return subprocess.run(
+    done = subprocess.run(
         [sys.executable, "script.py"], cwd=folder, capture_output=True, text=True, timeout=100, check=False
     )
+    done.stderr = done.stderr.replace(str(folder), "")
+    return done
 
 
 def check(program: Program, folder: Path) -> None:

@@ -13,7 +13,7 @@ import traceback
 from collections.abc import Callable
 from typing import Any
 
-from . import _generators, _inner_pools, _script, _shared_memory
+from . import _generators, _inner_pools, _output, _script, _shared_memory
 from ._files import CallFiles, StoredCall
 from ._pickles import dump_exception, dumps
 from ._set_up import Parts, SetUp
@@ -38,15 +38,16 @@ class Caller:
 
         _script.replace_main(self._spares)
         _inner_pools.prepare()
+        _output.replace_streams()
         vars(os).update(putenv=self._watched(os.putenv), unsetenv=self._watched(os.unsetenv))
 
     def run(self, call: StoredCall) -> tuple[bool, bytes]:
-        """Returns whether the call has raised, and the pickle of its exception or result."""
+        """Returns whether the call has raised, and its output with the pickle of its exception or result."""
         try:
-            return False, self._run(call)
+            return False, _output.attach(self._run(call))
         except BaseException as error:  # noqa: BLE001, as the caller gets it
             traceback.print_exc()
-            return True, dump_exception(error)
+            return True, _output.attach(dump_exception(error))
         finally:
             self.is_spent |= bool(self._changed_variables)
             # A copy is watched only by the call that has loaded it.
@@ -76,7 +77,8 @@ class Caller:
 
         surroundings = _surroundings()
         try:
-            result = self._runner(function, arguments)
+            with _output.Copying():
+                result = self._runner(function, arguments)
         finally:
             self.is_spent |= _surroundings() != surroundings
 
@@ -94,7 +96,8 @@ class Caller:
         earlier_states = _generators.global_states()
 
         try:
-            initializer(*arguments)
+            with _output.Copying():
+                initializer(*arguments)
         except BaseException as error:
             from concurrent.futures.process import BrokenProcessPool
 

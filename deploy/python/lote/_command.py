@@ -18,7 +18,8 @@ from typing import IO, Any
 
 from ._messages import RESULTS_NEED_PULL, Messages, read_messages
 
-_TAIL_BYTES = 2_000
+#: After a crash, Python lists all compiled modules below its traceback.
+_TAIL_BYTES = 16_000
 #: Only a slow command, such as a large upload, is worth interrupting.
 _CHECK_EVERY_S = 3
 

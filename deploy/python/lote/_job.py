@@ -11,6 +11,7 @@ from concurrent.futures import CancelledError
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
+from . import _output
 from ._call import Call, TaskError
 from ._command import Command, LoteError
 from ._files import PREFIX, RAISED_EXIT_CODE, CallFiles, Manifest, Outcome, StoredCall
@@ -120,10 +121,11 @@ class Job:
                 # A warm task's own result stays until the task ends, to keep a later attempt from repeating the call.
                 if number != task:
                     self.files.remove_outcome(number, has_raised)
+            pickled = _output.replay(content, self.id, task)
             if has_raised:
-                call.fail(load_exception(content, self._place(call, task)))
+                call.fail(load_exception(pickled, self._place(call, task)))
             else:
-                call.succeed(pickle.loads(content))
+                call.succeed(pickle.loads(pickled))
         except Exception as cause:  # noqa: BLE001, as loading a pickle can raise anything
             error = TaskError(f"{self._place(call, task)} left no result that can be loaded: {cause}")
             error.__cause__ = cause

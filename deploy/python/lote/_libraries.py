@@ -14,6 +14,8 @@ import warnings
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
+from . import _output
+
 _NUMPY_DEFAULTS = {"divide": "warn", "over": "warn", "under": "ignore", "invalid": "warn"}
 _DECIMAL_FIELDS = ("prec", "rounding", "Emin", "Emax", "capitals", "clamp")
 #: The other backends need the program's screen or notebook.
@@ -122,24 +124,26 @@ def _apply_filters(_warnings: object, described: list[Any]) -> None:
     filters += own_filters + _applied_filters
 
 
-def loggers() -> list[logging.Logger]:
-    named = list(logging.root.manager.loggerDict.values())
-    return [logging.root, *(logger for logger in named if isinstance(logger, logging.Logger))]
+def _read_loggers(_logging: object) -> object:
+    named: list[Any] = list(logging.root.manager.loggerDict.values())
+    loggers = [logging.root, *[logger for logger in named if type(logger) is not logging.PlaceHolder]]
+    handlers = [(logger, handler, handler.level) for logger in loggers for handler in logger.handlers]
+    return logging.root.manager.disable, loggers, list(map(_logger_fields, loggers)), handlers
 
 
-def _read_levels(_logging: object) -> object:
-    found = loggers()
-    return logging.root.manager.disable, found, list(map(_logger_fields, found))
+def _describe_loggers(_logging: object, state: Any) -> object:
+    disabled_level, loggers, fields, handlers = state
+    own_fields = {logger.name: own for logger, own in zip(loggers, fields, strict=True) if own != _LOGGER_DEFAULTS}
+
+    handler_levels: dict[str, int] = {}
+    for logger, handler, level in handlers:
+        if not isinstance(handler, logging.NullHandler):
+            handler_levels[logger.name] = min(level, handler_levels.get(logger.name, level))
+    return disabled_level, own_fields, handler_levels
 
 
-def _describe_levels(_logging: object, state: Any) -> object:
-    disabled_level, found, fields = state
-    pairs = zip(found, fields, strict=True)
-    return disabled_level, {logger.name: own for logger, own in pairs if own != _LOGGER_DEFAULTS}
-
-
-def _apply_levels(_logging: object, value: Any) -> None:
-    disabled_level, fields = value
+def _apply_loggers(_logging: object, value: Any) -> None:
+    disabled_level, fields, handler_levels = value
     for name in fields.keys() | _applied_levels.keys():
         if fields.get(name) != _applied_levels.get(name):
             logger = logging.getLogger(name)
@@ -149,8 +153,7 @@ def _apply_levels(_logging: object, value: Any) -> None:
     _applied_levels.update(fields)
 
     logging.disable(disabled_level)
-    if logging.lastResort is not None:
-        logging.lastResort.setLevel(min(logging.root.level, logging.WARNING))
+    _output.forward_records(handler_levels)
 
 
 SETTINGS = {
@@ -175,6 +178,6 @@ SETTINGS = {
         lambda torch, kind: torch.set_default_dtype(getattr(torch, kind or "float32")),
     ),
     # These come last, because the imports for the others add filters and loggers.
-    "log levels": Setting("logging", _read_levels, _describe_levels, _apply_levels),
+    "loggers": Setting("logging", _read_loggers, _describe_loggers, _apply_loggers),
     "warning filters": Setting("warnings", lambda warnings: warnings.filters[:], _describe_filters, _apply_filters),
 }

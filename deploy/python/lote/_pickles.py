@@ -206,7 +206,7 @@ def dump_exception(error: BaseException) -> bytes:
     return dumps((repr(error), "".join(traceback.format_exception(error)), pickled))
 
 
-def load_exception(content: bytes, place: str) -> BaseException:
+def load_exception(content: bytes | memoryview, place: str) -> BaseException:
     summary, trace, pickled = pickle.loads(content)
     error: BaseException = LoteError(f"{place} raised {summary}, which cannot be pickled there or loaded here")
     with suppress(Exception):

@@ -5,6 +5,7 @@ It runs its own call. If that succeeds and the executor connects, it stays warm,
 
 from __future__ import annotations
 
+import faulthandler
 import os
 import resource
 import socket
@@ -39,6 +40,7 @@ _ATTEMPT = os.environ.get("LOTE_ATTEMPT", "").rpartition("#")[2]
 def main(folder: str, digest: str, task: str) -> None:
     # So far, the process has hardly waited for anything.
     started_at = time.monotonic() - time.process_time()
+    faulthandler.enable()
     number = int(task)
     # The function may change the working directory.
     files = CallFiles(Path(folder).absolute())
