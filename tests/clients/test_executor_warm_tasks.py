@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import gc
 import json
+import math
 import os
 import signal
 import socket
@@ -19,7 +21,9 @@ import lote
 import pytest
 from executor_project import cluster_for_calls, enter_project
 from harness.promises import NOTHING_IS_LOST, RIGHTS_ARE_KEPT, promise
+from lote._caller import Caller
 from lote._channel import Channel
+from lote._link import Link
 from lote._ranges import format_ranges, parse_ranges
 from lote_cluster import wait_for
 from programs.called import Tally, after, change_and_restore, counted, surroundings
@@ -119,6 +123,47 @@ def test_an_idle_executor_frees_its_slots(cluster):
         assert pool.submit(abs, -1).result() == 1
 
 
+@pytest.fixture
+def slow_set_up(monkeypatch):
+    """Every set-up counts as a minute, and every turn is over at once."""
+    plan_turn = Link._plan_turn
+
+    def plan_short_turn(link, _start_s):
+        plan_turn(link, 60)
+        link._yields_at = 0
+
+    monkeypatch.setattr(Link, "_plan_turn", plan_short_turn)
+    monkeypatch.setattr("lote._link._IDLE_S", 0.1)
+    monkeypatch.setattr("lote._waiting_jobs._ASKING_SHARE_MAX", math.inf)
+
+
+def test_a_task_with_a_slow_set_up_stays_until_another_job_waits(own_cluster, slow_set_up):
+    cluster = own_cluster("slow-set-up", workers=1)
+    cluster.start()
+    cluster.lote("pool", "create", "single", "--nodes", "1", "--slots", "1", "--wait")
+    with lote.Executor(1, data_dir=cluster.data_dir, pool="single") as pool:
+        process = warm_up(pool)
+        assert set(pool.map(lambda _: os.getpid(), range(20))) == {process}
+
+        cluster.lote("submit", "--id", "other", "--pool", "single", "true")
+        wait_for("the end of its turn", lambda: pool.submit(os.getpid).result() != process)
+        wait_for("the other job", lambda: job_named(cluster, "other")["succeeded"])
+
+
+def test_a_task_with_a_gpu_ends_after_an_exception():
+    def fail():
+        raise RuntimeError(os.getpid())
+
+    def pretend_to_have_a_gpu():
+        (caller,) = (found for found in gc.get_objects() if type(found) is Caller)
+        caller._has_gpu = True
+
+    with lote.Executor(1, initializer=pretend_to_have_a_gpu) as pool:
+        warm_up(pool)
+        (process,) = pool.submit(fail).exception().args
+        assert pool.submit(os.getpid).result() != process
+
+
 def test_only_the_call_that_raises_is_retried():
     with lote.Executor(retries=1) as pool:
         calls = submit_all(pool, {MIDDLE: partial(divmod, 1, 0)})
@@ -126,12 +171,12 @@ def test_only_the_call_that_raises_is_retried():
     assert repeated() == {MIDDLE}
 
 
-def test_a_later_call_sees_only_modules_and_the_scripts_variables_of_earlier_calls():
+def test_a_later_call_sees_the_variables_of_earlier_calls_but_not_their_objects():
     with lote.Executor() as pool:
         process = warm_up(pool)
         pool.submit(change_and_restore).result()
-        seen = pool.submit(lambda: (os.getpid(), os.getcwd(), os.getenv("TRACE"), os.getenv("SET_BY_AN_IMPORT")))
-        assert seen.result() == (process, os.getcwd(), None, "yes")
+        seen = pool.submit(lambda: (os.getpid(), os.getcwd(), os.getenv("TRACE")))
+        assert seen.result() == (process, os.getcwd(), "left")
         assert set(pool.map(Tally().add, [1] * 50)) == {1}
 
 

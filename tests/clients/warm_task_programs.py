@@ -37,9 +37,7 @@ def call(_=None): return set_up() or MODE
 CALLS_OF_ONE_TASK = {
     "folder": ("run(os.chdir, '/')", "spent"),
     "deleted-folder": ("os.mkdir('d'); run(lambda: (os.chdir('d'), os.rmdir('../d')))", "spent"),
-    "variable": ("run(lambda: os.environ.update(MODE='exact'))", "spent"),
-    "removed-variable": ("run(lambda: os.unsetenv('PATH'))", "spent"),
-    "same-variable": ("run(lambda: os.environ.update(PATH=os.environ['PATH']))", "None"),
+    "variable": ("run(lambda: os.environ.update(MODE='exact')); run(os.getenv, 'MODE')", "None exact"),
     "command-line": ("run(lambda: sys.argv.append('--fast'))", "spent"),
     "path-and-level": (
         """

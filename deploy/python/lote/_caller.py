@@ -1,7 +1,7 @@
-"""Runs calls in a task. Only modules and the script's global variables pass from one call to the next.
+"""Runs calls in a task. Modules, environment variables and the script's global variables pass from one call to the next.
 
 What a call changes in its process is never undone, because a cache may remember that the change was made. Instead, a
-call that leaves another folder, environment or command line behind is the task's last.
+call that leaves another folder or command line behind is the task's last.
 """
 
 from __future__ import annotations
@@ -33,13 +33,11 @@ class Caller:
         #: The script's variables and the global random generators that stay as the initializer has left them.
         self._initialized_variables: set[str] = set()
         self._initialized_generators: set[str] = set()
-        #: The original value of each environment variable that the current call has changed and not restored.
-        self._changed_variables: dict[bytes, bytes | None] = {}
+        self._has_gpu = bool(os.environ.get("LOTE_GPUS"))
 
         _script.replace_main(self._spares)
         _inner_pools.prepare()
         _output.replace_streams()
-        vars(os).update(putenv=self._watched(os.putenv), unsetenv=self._watched(os.unsetenv))
 
     def run(self, call: StoredCall) -> tuple[bool, bytes]:
         """Returns whether the call has raised, and its output with the pickle of its exception or result."""
@@ -47,9 +45,10 @@ class Caller:
             return False, _output.attach(self._run(call))
         except BaseException as error:  # noqa: BLE001, as the caller gets it
             traceback.print_exc()
+            # After some errors of CUDA, all its later operations in the process fail too.
+            self.is_spent |= self._has_gpu
             return True, _output.attach(dump_exception(error))
         finally:
-            self.is_spent |= bool(self._changed_variables)
             # A copy is watched only by the call that has loaded it.
             if _shared_memory.forget_copies():
                 self._loaded = None
@@ -125,22 +124,6 @@ class Caller:
     def _load(self, parts: Parts, kept: set[str]) -> tuple[Any, set[str]]:
         content, *arrays = map(self._files.read_part, parts)
         return _script.load(content, arrays, kept)
-
-    def _watched(self, change: Callable[..., None]) -> Callable[..., None]:
-        """Wraps a function through which `os.environ` changes. What an import sets belongs to its module, and stays."""
-
-        def change_variable(name: str | bytes, *value: str | bytes) -> None:
-            change(name, *value)
-            if any(frame.f_code.co_name == "_find_and_load" for frame, _ in traceback.walk_stack(sys._getframe())):
-                return
-
-            # `os.environ` notes the new value only after this function returns.
-            key = os.fsencode(name)
-            original = self._changed_variables.setdefault(key, os.environb.get(key))
-            if original == (os.fsencode(value[0]) if value else None):
-                self._changed_variables.pop(key, None)
-
-        return change_variable
 
 
 def _surroundings() -> tuple[str | None, list[str]]:

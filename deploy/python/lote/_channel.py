@@ -18,6 +18,8 @@ _BLOCK_BYTES = 64 * 1024
 
 #: Stands in place of a report, when a task needs the current spares of the script.
 SPARES_WANTED = "spares"
+#: A task's *set-up* is the time until its own call has ended, and counts as at most this long.
+SET_UP_MAX_S = 60
 
 
 class Channel:

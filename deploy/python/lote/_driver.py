@@ -18,6 +18,7 @@ from typing import Any
 from ._call import Call
 from ._job import TASKS_MAX, Job
 from ._link import THREAD_NAME, Link
+from ._waiting_jobs import WaitingJobs
 
 _GATHER_S = 0.05
 #: How long calls wait for the tasks of an earlier job that has not found room yet. They may soon be warm.
@@ -45,7 +46,10 @@ class _Burst:
 class Driver:
     """Its thread runs only while there are open calls or warm tasks. No future is completed under its lock."""
 
-    def __init__(self, make_job: Callable[[Driver, list[Call]], Job], max_workers: int | None) -> None:
+    def __init__(
+        self, make_job: Callable[[Driver, list[Call]], Job], max_workers: int | None, waiting_jobs: WaitingJobs
+    ) -> None:
+        self.waiting_jobs = waiting_jobs
         #: The most tasks that all jobs together may run at once.
         self.max_workers = max_workers
         #: How often the program has reloaded a module. The tasks of earlier jobs may have the old code.
@@ -119,6 +123,9 @@ class Driver:
     def has_calls(self) -> bool:
         return bool(self._bursts)
 
+    def has_calls_to_run_alone(self) -> bool:
+        return bool(self._alone)
+
     def take(self, job: Job, count: int | None) -> list[Call]:
         """Returns up to `count` of the oldest calls without a task, and leaves other warm tasks their share."""
         with self._changed:
@@ -140,19 +147,19 @@ class Driver:
                 self._bursts.appendleft(_Burst(time.monotonic(), others))
             self._changed.notify_all()
 
-    def await_calls(self, job: Job, link: Link, deadline: float) -> bool:
-        """Returns whether there is work for an idle warm task. It should rather make room for another job."""
+    def await_calls(self, job: Job, link: Link, timeout_s: float) -> bool:
+        """Returns whether an idle warm task is still of use. It should rather make room for another job."""
 
         def has_work() -> bool:
             return bool(self._bursts or job.waiting)
 
         def should_end() -> bool:
             is_ending = self._is_closed or self._is_awaited or not link.is_open or job.is_outdated()
-            return is_ending or bool(self._alone) or any(other.waiting for other in self._due)
+            return is_ending or self.has_calls_to_run_alone() or any(other.waiting for other in self._due)
 
         with self._changed:
-            self._changed.wait_for(lambda: has_work() or should_end(), deadline - time.monotonic())
-            return has_work()
+            self._changed.wait_for(lambda: has_work() or should_end(), timeout_s)
+            return has_work() or not should_end()
 
     def free_workers(self) -> int:
         """The part of `max_workers` that no job can use at present."""

@@ -63,6 +63,8 @@ class Job:
         self.has_lent = False
         #: The job's share of the executor's `max_workers`, if it has that limit.
         self.width = min(driver.free_workers(), self.wanted_width()) if driver.max_workers else None
+        #: Whether a further call of a warm task was long, which shows that a long first call was no set-up.
+        self.has_long_calls = False
         self.is_cancelling = False
         self.changed_at = time.monotonic()
 
@@ -99,6 +101,12 @@ class Job:
 
     def wanted_width(self) -> int:
         return min(len(self.open), self.options.parallel_max)
+
+    def delays_others(self) -> bool:
+        """Whether a job or a call may be waiting for the room that a warm task of this job takes."""
+        has_refused_tasks = not self.refused.isdisjoint(list(self.open))
+        needs_new_task = self.driver.has_calls_to_run_alone() or (has_refused_tasks and self.waiting > 0)
+        return needs_new_task or self.driver.waiting_jobs.has_other_than(self.id)
 
     def is_outdated(self) -> bool:
         """Whether its tasks may have imported a module that the program has reloaded since."""

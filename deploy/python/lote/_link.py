@@ -18,7 +18,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from ._call import Call
-from ._channel import SPARES_WANTED, Channel
+from ._channel import SET_UP_MAX_S, SPARES_WANTED, Channel
 from ._command import LoteError
 from ._files import RAISED_EXIT_CODE, Outcome
 from ._ranges import format_ranges, parse_ranges
@@ -27,11 +27,19 @@ if TYPE_CHECKING:
     from ._job import Job
 
 THREAD_NAME = "lote.Executor"
-#: A task stays warm if its own call ends within this time.
-_SHORT_CALL_S = 10
-#: It then takes calls for this long, so that other jobs wait at most ten seconds more.
-_WARM_S = 9
+#: A task may take calls for this long, or for this multiple of its set-up, even if other jobs wait.
+_TURN_MIN_S = 9
+_TURN_SET_UPS = 10
+#: The executor cannot see the jobs of other accounts, so no task takes calls for longer. A link waits no longer for the
+#: task's own call either, because it holds one of the user's connections.
+_WARM_MAX_S = _TURN_SET_UPS * SET_UP_MAX_S
+#: A call of this length gains little from a warm task, and deserves its own log, limits and place in the queue.
+_LONG_CALL_S = 60
+#: An idle task waits for this long even if other jobs do.
 _IDLE_S = 1
+_SEND_TIMEOUT_S = 10
+#: Other machines may have become free, so later calls wait no longer for a warm task.
+_PATIENCE_MAX_S = 100
 #: How long to wait for a node to return the tasks that it has fetched ahead.
 _RECALL_S = 0.05
 #: The work in one loan. The lower bound keeps the end of a job from taking many requests.
@@ -66,7 +74,9 @@ class Link:
         self._unreported: dict[str, list[int]] = {"succeeded": [], "failed": [], "givenBack": []}
         #: Whether the cluster knows that the task's own call has succeeded.
         self._is_declared = False
-        self._started_at = self._retires_at = self._start_s = self._call_s = 0.0
+        self._started_at = self._set_up_s = self._call_s = 0.0
+        #: When the task stops taking calls if another job waits, and when it does so in any case.
+        self._yields_at = self._retires_at = 0.0
         self._chunk_size = 1
 
         stream, self._command_stream = socket.socketpair()
@@ -125,16 +135,31 @@ class Link:
     def _greet(self) -> None:
         port = int(self._channel.read(len("65535\n")))
         self.is_connected = True
-        self._channel.stream.settimeout(_SHORT_CALL_S)
+        self._channel.stream.settimeout(_WARM_MAX_S)
         self._channel.authenticate(self._job.files.key, port, is_task=False)
 
-        self.is_in_snapshot, self._call_s, self._start_s = self._channel.receive()
-        self._started_at = time.monotonic() - self._start_s
-        self._retires_at = time.monotonic() + _WARM_S if self._call_s < _SHORT_CALL_S else 0
+        self.is_in_snapshot, self._call_s, start_s = self._channel.receive()
+        self._channel.stream.settimeout(_SEND_TIMEOUT_S)
+        self._plan_turn(start_s)
         self._offer()
 
         if not self.is_in_snapshot and (call := self._job.open.get(self.task)):
             self._job.settle(call, self.task, (self.task, False, None))
+
+    def _plan_turn(self, start_s: float) -> None:
+        now = time.monotonic()
+        self._started_at = now - start_s
+        self._set_up_s = min(start_s, SET_UP_MAX_S)
+        turn_s = max(_TURN_MIN_S, _TURN_SET_UPS * self._set_up_s)
+        self._yields_at = now + turn_s
+
+        if self._call_s >= _LONG_CALL_S and self._job.has_long_calls:
+            self._retires_at = 0
+        elif self.is_in_snapshot or turn_s == _TURN_MIN_S:
+            # A snapshot's results arrive only when its task ends, and a quick set-up is cheap to repeat.
+            self._retires_at = self._yields_at
+        else:
+            self._retires_at = now + _WARM_MAX_S
 
     def _takes_later_calls(self) -> bool:
         return self._job.options.shares_warm_tasks and not self.is_in_snapshot and not self._job.is_outdated()
@@ -142,15 +167,19 @@ class Link:
     def _offer(self) -> None:
         """A new job costs a task's start. It gains nothing if the last one has found too little room."""
         if self._takes_later_calls():
-            self.patience_s = max(1, 10 * self._start_s) if self._job.has_lent else min(1, self._start_s)
+            patience_s = max(1, _TURN_SET_UPS * self._set_up_s) if self._job.has_lent else min(1, self._set_up_s)
+            self.patience_s = min(patience_s, _PATIENCE_MAX_S)
 
     def _may_continue(self) -> bool:
-        return self.is_open and not self._job.is_cancelling and time.monotonic() < self._retires_at
+        now = time.monotonic()
+        if not self.is_open or self._job.is_cancelling or now >= self._retires_at:
+            return False
+        return now + self._call_s < self._yields_at or not self._job.delays_others()
 
     def _serve(self) -> None:
         job = self._job
-        idle_until = time.monotonic() + _IDLE_S
-        while self._may_continue() and time.monotonic() < idle_until:
+        idle_since = time.monotonic()
+        while self._may_continue():
             has_later_calls = self._takes_later_calls() and job.driver.has_calls()
             needs_request = job.waiting or any(self._unreported.values()) or (has_later_calls and not self._is_declared)
             if needs_request and not self._borrowed:
@@ -160,15 +189,17 @@ class Link:
 
             if calls := self._next_calls(has_later_calls):
                 self._run_chunk(calls)
-                idle_until = time.monotonic() + _IDLE_S
-            elif not self._borrowed and not self._await_work(idle_until):
+                idle_since = time.monotonic()
+            elif not self._borrowed and not self._await_work(time.monotonic() - idle_since):
                 return
 
-    def _await_work(self, deadline: float) -> bool:
+    def _await_work(self, idle_s: float) -> bool:
         """Returns whether the task should stay."""
         job = self._job
+        if idle_s >= _IDLE_S and (idle_s >= self._set_up_s or job.waiting or job.delays_others()):
+            return False
         if not job.waiting:
-            return self._takes_later_calls() and job.driver.await_calls(job, self, deadline)
+            return self._takes_later_calls() and job.driver.await_calls(job, self, _IDLE_S)
 
         # A call that has to run alone needs this task's room.
         if not job.refused.isdisjoint(list(job.open)):
@@ -223,9 +254,12 @@ class Link:
             if is_spent:
                 self._retires_at = 0
 
-        self._channel.stream.settimeout(_SHORT_CALL_S)
+        self._channel.stream.settimeout(_SEND_TIMEOUT_S)
         if answered:
             self._call_s = busy_s / answered
+        if answered and self._call_s >= _LONG_CALL_S:
+            self._job.has_long_calls = True
+            self._retires_at = 0
         self._chunk_size = max(1, min(4 * len(calls), _CHUNK_CALLS_MAX, int(_CHUNK_S / self._call_s)))
         self._offer()
 
@@ -321,7 +355,10 @@ class Link:
         self._is_declared = True
         self._job.waiting = loans["waiting"]
         if loans["timeLimitMs"]:
-            self._retires_at = min(self._retires_at, self._started_at + loans["timeLimitMs"] / 1000 / 10)
+            # A call that meets the task's limit has to run again, so the task leaves it most of the time.
+            limit_s = loans["timeLimitMs"] / 1000
+            usable_s = max(limit_s / 10, min(limit_s / 2, _TURN_SET_UPS * self._set_up_s))
+            self._retires_at = min(self._retires_at, self._started_at + usable_s)
         if not loans["mayContinue"]:
             self._retires_at = 0
         return parse_ranges(loans["borrowed"])

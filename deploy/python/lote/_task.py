@@ -17,13 +17,13 @@ from contextlib import suppress
 from pathlib import Path
 
 from ._caller import Caller
-from ._channel import SPARES_WANTED, Channel
+from ._channel import SET_UP_MAX_S, SPARES_WANTED, Channel
 from ._files import PREFIX, RAISED_EXIT_CODE, CallFiles, Manifest, Outcome, StoredCall
 
 #: How long after its start a task still waits for the executor to connect.
 _CONNECT_S = 1
 _HANDSHAKES_MAX = 8
-#: An executor that is silent for this long has been suspended, or has lost its connection.
+#: An executor that is silent for this much longer than a task may idle has been suspended, or has lost its connection.
 _SILENCE_S = 5
 #: After this time, the calls of a chunk that have not started go back, so that none waits behind a long one.
 _GIVE_BACK_S = 0.1
@@ -66,7 +66,9 @@ def main(folder: str, digest: str, task: str) -> None:
 
     with suppress(OSError):
         if listener and (channel := _accept(listener, files.key, began + _CONNECT_S)):
-            channel.send((_IS_IN_SNAPSHOT, call_s, time.monotonic() - started_at))
+            start_s = time.monotonic() - started_at
+            channel.stream.settimeout(_SILENCE_S + min(start_s, SET_UP_MAX_S))
+            channel.send((_IS_IN_SNAPSHOT, call_s, start_s))
             _WarmTask(channel, caller, files, manifest, f"{number}-{_ATTEMPT}").serve()
 
 

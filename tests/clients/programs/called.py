@@ -35,12 +35,9 @@ def counted(number, action=None):
 
 
 def change_and_restore():
-    import programs.sets_a_variable  # noqa: F401
-
     folder = os.getcwd()
     os.chdir("/")
     os.environ["TRACE"] = "left"
-    del os.environ["TRACE"]
     os.chdir(folder)
 
 
