@@ -19,7 +19,7 @@ def lote_version() -> str:
 class Dependencies(MetadataHookInterface):
     def update(self, metadata: dict[str, Any]) -> None:
         # The wheel with the programs requires nothing, because it has to install without a network.
-        metadata["dependencies"] = [] if "LOTE_PLATFORM" in os.environ else ["cloudpickle>=2.1"]
+        metadata["dependencies"] = [] if "LOTE_PLATFORM" in os.environ else ["cloudpickle>=3"]
 
 
 class Platform(BuildHookInterface[Any]):

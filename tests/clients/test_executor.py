@@ -327,6 +327,28 @@ def test_calls_share_their_function_and_large_arrays():
         assert set(pool.map(stored_megabytes, [array] * 3)) == {(1_000_000, 2_000_000, 3)}
 
 
+def test_calls_share_a_large_argument_of_any_type(cluster):
+    def look_up(words, table, row):
+        return len(words), row is table[7]
+
+    table = {number: {"name": str(number).ljust(1_000)} for number in range(1_000)}
+    with lote.Executor(hold=True) as pool:
+        found = pool.map(look_up, [list(map(str, range(count))) for count in range(8)], [table] * 8, [table[7]] * 8)
+        job = await_job(cluster, "look_up")
+        stored_bytes = sum(path.stat().st_size for path in Path().glob(".lote-calls-*/private/*"))
+        cluster.lote("job", "release", job)
+
+    assert list(found) == [(count, True) for count in range(8)]
+    # Only the second call shows which arguments recur.
+    assert stored_bytes < 2_500_000
+
+
+def test_an_old_cloudpickle_is_named(monkeypatch):
+    monkeypatch.setattr("cloudpickle.__version__", "2.2.1")
+    with pytest.raises(lote.LoteError, match="requires cloudpickle 3"):
+        lote.Executor()
+
+
 def test_a_future_outlives_an_outage(own_cluster, gate, caplog):
     cluster = own_cluster("outage", workers=1)
     cluster.start()

@@ -4,7 +4,7 @@
 ONE_TASK = """
 import functools, logging, os, pickle, subprocess, sys, types
 from lote._executor import _run_call
-from lote._packer import Packer
+from lote._packer import Packer, PackingHistory
 from lote._settings import Settings
 task = subprocess.Popen([sys.executable, "-c", '''
 import pickle, sys, types
@@ -17,7 +17,7 @@ serve(Caller(types.SimpleNamespace(read_part=lambda part: getattr(part, "content
 '''], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
 settings = Settings()
 def run(function, *args):
-    call = Packer(None, set(), [], _run_call, function, is_shared=False).pack(settings.current(), (args, {}), ())
+    call = Packer(None, PackingHistory([]), _run_call, function, is_shared=False).pack(settings.current(), (args, {}), [(args, {})])
     pickle.dump(call.pickles, task.stdin)
     task.stdin.flush()
     has_raised, content, is_spent = pickle.load(task.stdout)

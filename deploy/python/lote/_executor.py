@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import concurrent.futures
-import importlib.util
 import os
 import threading
 import time
@@ -20,8 +19,8 @@ from ._command import Command, LoteError
 from ._driver import Driver
 from ._job import Job
 from ._options import JobOptions, Option
-from ._packer import Packer, Runner
-from ._pickles import Pickled, inputs_of
+from ._packer import Packer, PackingHistory, Runner
+from ._pickles import Pickled
 from ._settings import Settings
 from ._waiting_jobs import WaitingJobs
 
@@ -57,8 +56,7 @@ class Executor(concurrent.futures.Executor):
             raise ValueError("max_workers must be greater than 0")
         if initializer is not None and not callable(initializer):
             raise TypeError("initializer must be a callable")
-        if importlib.util.find_spec("cloudpickle") is None:
-            raise LoteError("lote.Executor requires cloudpickle; run `pip install cloudpickle`")
+        _check_cloudpickle()
 
         self._command = Command(data_dir)
         self._options = JobOptions(self._command, options)
@@ -67,7 +65,7 @@ class Executor(concurrent.futures.Executor):
         self._settings = Settings(initializer, tuple(initargs))
         #: Dask reads this to learn how many calls to keep open.
         self._max_workers = max_workers or DEFAULT_WIDTH
-        self._generator_states: set[bytes] = set()
+        self._history = PackingHistory(self._settings.initialized_definitions)
         self._last_packer: Packer | None = None
         self._has_begun = False
         self._beginning = threading.Lock()
@@ -79,7 +77,7 @@ class Executor(concurrent.futures.Executor):
         packer = self._last_packer
         if packer is None or not packer.is_current_for(fn):
             packer = self._packer(_run_call, fn)
-        call = packer.pack(settings, (args, kwargs), inputs_of(fn, args, kwargs))
+        call = packer.pack(settings, (args, kwargs), [(args, kwargs)])
         self._last_packer = packer if packer.is_reusable() else None
         self._driver.add([call], gathers=True)
         return call.future
@@ -141,14 +139,13 @@ class Executor(concurrent.futures.Executor):
             self.terminate()
 
     def _packer(self, runner: Runner, function: object, *, is_shared: bool = False) -> Packer:
-        known = self._settings.initialized_definitions
-        return Packer(self._command, self._generator_states, known, runner, function, is_shared=is_shared)
+        return Packer(self._command, self._history, runner, function, is_shared=is_shared)
 
     def _chunks(self, function: Callable[..., object], rows: Iterator[tuple[Any, ...]], size: int) -> Iterator[Call]:
         settings = self._current_settings()
         packer = self._packer(_run_chunk, function, is_shared=True)
         while chunk := list(islice(rows, size)):
-            call = packer.pack(settings, chunk, (suspect for row in chunk for suspect in inputs_of(None, row, {})))
+            call = packer.pack(settings, chunk, [(row, {}) for row in chunk])
             # The map's iterator ends at an error, so later results would never be read.
             if not call.pickles:
                 rows = iter(())
@@ -169,6 +166,20 @@ class Executor(concurrent.futures.Executor):
                 self._command.take_surroundings()
                 self._options.take_variables()
                 self._has_begun = True
+
+
+def _check_cloudpickle() -> None:
+    """Older versions silently drop the fields of dataclasses. Not every installation of Lote declares the dependency."""
+    try:
+        import cloudpickle
+    except ImportError:
+        raise LoteError("lote.Executor requires cloudpickle; run `pip install cloudpickle`") from None
+
+    if int(cloudpickle.__version__.partition(".")[0]) < 3:
+        raise LoteError(
+            f"lote.Executor requires cloudpickle 3 or later, but this is cloudpickle {cloudpickle.__version__}; "
+            "run `pip install --upgrade cloudpickle`"
+        )
 
 
 def _run_call(function: Callable[..., T], arguments: tuple[tuple[Any, ...], dict[str, Any]]) -> T:

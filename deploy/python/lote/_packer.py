@@ -9,7 +9,8 @@ from __future__ import annotations
 import inspect
 import operator
 import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
 from functools import cached_property, partial
 from pickle import PicklingError
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
@@ -18,7 +19,7 @@ from typing import Any
 from . import _differences, _generators, _script
 from ._call import Call
 from ._command import Command
-from ._pickles import Pickled, generators_in, inputs_of, name_of, split, survey
+from ._pickles import SHARED_BYTES_MIN, Pickled, arguments_of, generators_in, inputs_of, name_of, size_of, split, survey
 
 #: Applies a function to the arguments of a call, in the task.
 Runner = Callable[[Any, Any], object]
@@ -29,29 +30,33 @@ _CONSTANT_TYPES |= {FunctionType, BuiltinFunctionType}
 _UNDEFINED = object()
 
 
-class Packer:
-    """Pickles calls of one function.
+#: The positional and keyword arguments of each use of the function within one call.
+Rows = Sequence[tuple[Iterable[object], Mapping[str, object]]]
 
-    `generator_states` has those that the executor's calls have captured so far, and `known` the definitions that each
-    task already has.
-    """
+
+@dataclass
+class PackingHistory:
+    """What the packers of an executor know of its earlier calls."""
+
+    #: The definitions that each task already has.
+    known: list[object]
+    #: The states of the random generators that calls have captured.
+    generator_states: set[bytes] = field(default_factory=set)
+    #: For each function whose calls have been large, the ids of its last call's arguments.
+    large_arguments: dict[str, set[int]] = field(default_factory=dict)
+
+
+class Packer:
+    """Pickles calls of one function."""
 
     def __init__(
-        self,
-        command: Command,
-        generator_states: set[bytes],
-        known: list[object],
-        runner: Runner,
-        function: Any,
-        *,
-        is_shared: bool,
+        self, command: Command, history: PackingHistory, runner: Runner, function: Any, *, is_shared: bool
     ) -> None:
         self.name = name_of(function)
         #: Whether a generator in the function's own object, such as that of a bound method, counts as captured.
         self.checks_object = True
         self._command = command
-        self._generator_states = generator_states
-        self._known = known
+        self._history = history
         self._runner = runner
         self._function = function
 
@@ -74,11 +79,11 @@ class Packer:
         inputs = self._inputs(self._shared_pickles[0])
         return len(inputs) == len(self._constants) and all(map(operator.is_, inputs, self._constants))
 
-    def pack(self, settings: Pickled, arguments: object, suspects: Iterable[tuple[str, object]]) -> Call:
-        """The call has already failed if it cannot be pickled."""
+    def pack(self, settings: Pickled, arguments: object, rows: Rows) -> Call:
+        """The call has already failed if it cannot be pickled. `rows` lists what is in `arguments`."""
         call = Call(self.name)
         try:
-            pickles = [settings, *self._split_call(arguments, suspects)]
+            pickles = [settings, *self._split_call(arguments, rows)]
         except PicklingError as error:
             call.fail(error)
         else:
@@ -86,10 +91,9 @@ class Packer:
             call.definitions = _definitions_in(pickles)
         return call
 
-    def _split_call(self, arguments: object, suspects: Iterable[tuple[str, object]]) -> list[Pickled]:
+    def _split_call(self, arguments: object, rows: Rows) -> list[Pickled]:
         shared = self._shared_pickles
-        own_function = self._function if self._is_with_arguments else None
-        own = self._split((own_function, arguments), suspects, shared)
+        own = self._split_arguments(arguments, rows, shared)
 
         if repeated := self._repeated_generators(shared, own):
             # The generators that are watched have to be the function's own, so all go into one pickle.
@@ -97,6 +101,30 @@ class Packer:
             own = self._split((watched, arguments), watched_generators=[generator for _, generator in repeated])
             return [self._split((self.name, self._runner, None, [])), own]
         return [*shared, own]
+
+    def _split_arguments(self, arguments: object, rows: Rows, shared: list[Pickled]) -> Pickled:
+        """Gives a large argument a part of its own, so that the calls which have it hold and send only one copy."""
+        own_function = self._function if self._is_with_arguments else None
+
+        def suspects() -> Iterator[tuple[str, object]]:
+            for args, kwargs in rows:
+                yield from inputs_of(own_function, args, kwargs)
+
+        # Small calls are quicker in one piece.
+        if self.name not in self._history.large_arguments:
+            whole = self._split((own_function, arguments), suspects(), shared)
+            if size_of(whole.parts[:1]) < SHARED_BYTES_MIN:
+                return whole
+            del whole
+
+        values = (value for args, kwargs in rows for value in arguments_of(own_function, args, kwargs))
+        by_id = {id(value): value for value in values if not _is_small_scalar(value)}
+        earlier = self._history.large_arguments.get(self.name, set())
+        self._history.large_arguments[self.name] = set(by_id)
+
+        # An object's pickle depends on what precedes it, so the arguments that recur come first.
+        leading = sorted(by_id.values(), key=lambda value: id(value) not in earlier)
+        return self._split((own_function, arguments), suspects(), shared, leading=leading)
 
     @cached_property
     def _shared_pickles(self) -> list[Pickled]:
@@ -143,8 +171,10 @@ class Packer:
         suspects: Iterable[tuple[str, object]] = (),
         earlier: Iterable[Pickled] = (),
         watched_generators: Iterable[object] = (),
+        leading: Sequence[object] = (),
     ) -> Pickled:
-        pickled = split(value, self.name, suspects, self._known + _definitions_in(earlier), watched_generators)
+        known = self._history.known + _definitions_in(earlier)
+        pickled = split(value, self.name, suspects, known, watched_generators, leading)
         for warning in _differences.of_call(self.name, pickled):
             self._command.warn(warning)
         return pickled
@@ -161,8 +191,9 @@ class Packer:
             captured.append(self._function)
 
         states = [(_generators.state_of(generator), generator) for generator in generators_in(captured)]
-        repeated = [(_label(generator), generator) for state, generator in states if state in self._generator_states]
-        self._generator_states.update(state for state, _ in states)
+        earlier = self._history.generator_states
+        repeated = [(_label(generator), generator) for state, generator in states if state in earlier]
+        earlier.update(state for state, _ in states)
         return repeated
 
 
@@ -172,6 +203,12 @@ def _has_no_state(function: object) -> bool:
         return False
     has_own_values = function.__closure__ or function.__defaults__ or function.__kwdefaults__
     return not has_own_values or _script.top_level_name(function) is not None
+
+
+def _is_small_scalar(value: object) -> bool:
+    if type(value) in (str, bytes):
+        return sys.getsizeof(value) < SHARED_BYTES_MIN
+    return type(value) in (bool, int, float, type(None))
 
 
 def _definitions_in(pickles: Iterable[Pickled]) -> list[object]:

@@ -6,10 +6,11 @@ import functools
 import hashlib
 import inspect
 import io
+import itertools
 import pickle
 import traceback
 import weakref
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from types import FunctionType
@@ -23,8 +24,8 @@ if TYPE_CHECKING:
 
 #: A part of this size gets a file, which all calls that have the same part share.
 _FILE_BYTES_MIN = 2 * 1024
-#: An array of this size becomes a part of its own, which all calls that use the array share.
-_SHARED_BYTES_MIN = 64 * 1024
+#: An array or argument of this size becomes a part of its own, which all calls that use it share.
+SHARED_BYTES_MIN = 64 * 1024
 
 
 @dataclass(eq=False)
@@ -72,9 +73,13 @@ def split(
     suspects: Iterable[tuple[str, object]],
     known: Iterable[object],
     watched_generators: Iterable[object],
+    leading: Sequence[object] = (),
 ) -> Pickled:
-    """`known` has the definitions of the call's earlier pickles. An error names the first suspect that is at fault."""
-    if plain := _dumps_plain(value):
+    """`known` has the definitions of the call's earlier pickles. An error names the first suspect that is at fault.
+
+    `leading` names objects within the value that other calls may have too. Each large one gets a part of its own.
+    """
+    if not leading and (plain := _dumps_plain(value)):
         return Pickled((part_of(plain),), [], [], [], [])
 
     from ._pickler import CallPickler
@@ -82,26 +87,62 @@ def split(
     arrays = []
 
     def keeps_inline(buffer: pickle.PickleBuffer) -> bool:
-        if buffer.raw().nbytes < _SHARED_BYTES_MIN:
+        if buffer.raw().nbytes < SHARED_BYTES_MIN:
             return True
         arrays.append(part_of(buffer.raw()))
         return False
 
     file = io.BytesIO()
     pickler = CallPickler(file, known, keeps_inline, watched_generators)
+    ends = []
     try:
-        pickler.dump(value)
+        # One pickler writes them all, so that what they share with each other and with the value stays identical.
+        for item in (*leading, value):
+            pickler.dump(item)
+            ends.append(file.tell())
     except Exception as error:
         culprit = next((label for label, suspect in suspects if not _can_pickle(suspect)), "a call")
         raise pickle.PicklingError(f"{culprit} of `{name}` cannot be sent: {error}") from error
 
+    parts = (part_of(file.getvalue()), *arrays) if not leading else _cut(file.getbuffer(), ends, arrays)
     return Pickled(
-        (part_of(file.getvalue()), *arrays),
+        parts,
         pickler.definitions,
         pickler.copied_functions,
         pickler.imported_functions,
         pickler.copied_generators,
     )
+
+
+def _cut(content: memoryview, ends: list[int], arrays: list[Part]) -> tuple[Part, ...]:
+    """Cuts a series of pickles around each large one, and puts a pickle in front that loads the series."""
+    cuts = {0, len(content)}
+    for start, end in itertools.pairwise([0, *ends]):
+        if end - start >= SHARED_BYTES_MIN:
+            cuts |= {start, end}
+    pieces = [part_of(content[start:end]) for start, end in itertools.pairwise(sorted(cuts))]
+
+    series = _Series(len(ends), len(pieces), len(arrays))
+    return pickle.dumps(series, 5, buffer_callback=lambda _: False), *pieces, *arrays
+
+
+@dataclass
+class _Series:
+    """Gets the parts that follow its own pickle in place of empty buffers."""
+
+    pickle_count: int
+    piece_count: int
+    array_count: int
+
+    def __reduce__(self) -> tuple[object, ...]:
+        pieces = [pickle.PickleBuffer(bytearray()) for _ in range(self.piece_count)]
+        arrays = [pickle.PickleBuffer(bytearray()) for _ in range(self.array_count)]
+        return _load_series, (self.pickle_count, pieces, arrays)
+
+
+def _load_series(pickle_count: int, pieces: list[bytes], arrays: list[bytes]) -> object:
+    unpickler = pickle.Unpickler(io.BytesIO(b"".join(pieces)), buffers=arrays)
+    return [unpickler.load() for _ in range(pickle_count)][-1]
 
 
 def script_spares() -> tuple[bytes, list[object]]:
@@ -163,6 +204,20 @@ def _can_pickle(value: object) -> bool:
     with suppress(Exception):
         return bool(dumps(value))
     return False
+
+
+def arguments_of(function: object, args: Iterable[object], kwargs: Mapping[str, object]) -> Iterator[object]:
+    """Yields the objects that a call is given, also through its function."""
+    if isinstance(function, functools.partial):
+        yield from arguments_of(function.func, function.args, function.keywords)
+    elif inspect.ismethod(function):
+        yield function.__self__
+    elif inspect.isfunction(function):
+        for cell in function.__closure__ or ():
+            with suppress(ValueError):
+                yield cell.cell_contents
+    yield from args
+    yield from kwargs.values()
 
 
 def inputs_of(function: object, args: Iterable[object], kwargs: Mapping[str, object]) -> Iterator[tuple[str, object]]:

@@ -28,7 +28,7 @@ from joblib.parallel import FallbackToBackend, ParallelBackendBase, ThreadingBac
 from ._call import Call
 from ._command import LoteError
 from ._executor import DEFAULT_WIDTH, Executor
-from ._pickles import LargePart, inputs_of, name_of
+from ._pickles import LargePart, name_of
 
 __all__ = ["backend"]
 
@@ -223,10 +223,7 @@ class LoteBackend(_ClusterBackend):
             packer = self._executor._packer(runner, rows[0][0])
             # Libraries pass the methods of estimators, whose generators are meant to be copied.
             packer.checks_object = False
-            calls += [
-                packer.pack(settings, (args, kwargs), inputs_of(function, args, kwargs))
-                for function, args, kwargs in rows
-            ]
+            calls += [packer.pack(settings, (args, kwargs), [(args, kwargs)]) for _, args, kwargs in rows]
 
         parts = {part for call in calls for pickled in call.pickles for part in pickled if isinstance(part, LargePart)}
         self._call_bytes = 1 + sum(len(part.content) for part in parts - self._last_parts) // len(calls)
@@ -237,7 +234,8 @@ class LoteBackend(_ClusterBackend):
         packer = self._executor._packer(_run_batch, batch)
         packer.name = name_of(batch.items[0][0])
         packer.checks_object = False
-        return packer.pack(self._executor._current_settings(), None, ())
+        rows = [(args, kwargs) for _, args, kwargs in batch.items]
+        return packer.pack(self._executor._current_settings(), None, rows)
 
 
 def _run_callbacks(callbacks: SimpleQueue[Callable[[], object] | None]) -> None:
