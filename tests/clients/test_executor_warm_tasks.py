@@ -19,6 +19,7 @@ from textwrap import dedent
 
 import lote
 import pytest
+from executor_annotation_programs import ANNOTATION_PROGRAMS
 from executor_project import cluster_for_calls, enter_project
 from harness.promises import NOTHING_IS_LOST, RIGHTS_ARE_KEPT, promise
 from lote._caller import Caller
@@ -137,15 +138,12 @@ def slow_set_up(monkeypatch):
     monkeypatch.setattr("lote._waiting_jobs._ASKING_SHARE_MAX", math.inf)
 
 
-def test_a_task_with_a_slow_set_up_stays_until_another_job_waits(own_cluster, slow_set_up):
-    cluster = own_cluster("slow-set-up", workers=1)
-    cluster.start()
-    cluster.lote("pool", "create", "single", "--nodes", "1", "--slots", "1", "--wait")
-    with lote.Executor(1, data_dir=cluster.data_dir, pool="single") as pool:
+def test_a_task_with_a_slow_set_up_stays_until_another_job_waits(cluster, slow_set_up):
+    with lote.Executor(1, slots=4) as pool:
         process = warm_up(pool)
         assert set(pool.map(lambda _: os.getpid(), range(20))) == {process}
 
-        cluster.lote("submit", "--id", "other", "--pool", "single", "true")
+        cluster.lote("submit", "--id", "other", "true")
         wait_for("the end of its turn", lambda: pool.submit(os.getpid).result() != process)
         wait_for("the other job", lambda: job_named(cluster, "other")["succeeded"])
 
@@ -193,6 +191,15 @@ def test_a_set_up_that_runs_once_holds_for_the_calls_that_ask_for_it_and_for_no_
 def test_what_passes_from_one_call_to_the_next(name):
     """Issue 173: a cache and what it depends on stay together, or go together."""
     program, expected = CALLS_OF_ONE_TASK[name]
+    Path("script.py").write_text(ONE_TASK + dedent(program))
+    assert subprocess.check_output([sys.executable, "script.py"], text=True).strip() == expected
+
+
+@pytest.mark.parametrize("name", ANNOTATION_PROGRAMS)
+def test_annotations_are_sent(name):
+    version, program, expected = ANNOTATION_PROGRAMS[name]
+    if sys.version_info < version:
+        pytest.skip("needs a newer Python")
     Path("script.py").write_text(ONE_TASK + dedent(program))
     assert subprocess.check_output([sys.executable, "script.py"], text=True).strip() == expected
 

@@ -10,6 +10,7 @@ import io
 import pickle
 import random
 import sys
+import typing
 import weakref
 from collections.abc import Callable, Iterable
 from types import FunctionType
@@ -17,7 +18,7 @@ from typing import Any
 
 import cloudpickle
 
-from . import _generators, _script, _shared_memory
+from . import _annotations, _generators, _script, _shared_memory
 
 #: The limits for one spare and for all of a job, so that the data sets of unrelated functions are not sent.
 _SPARE_BYTES_MAX = 128 * 1024
@@ -26,6 +27,8 @@ _ALL_SPARES_BYTES_MAX = 2 * 1024 * 1024
 _BY_VALUE_LENGTH = 6
 #: Every pickle refers to functions of these, which are not the user's.
 _OWN_MODULES = ("lote._", "cloudpickle.")
+#: A cached function gets these attributes when it is created.
+_NOT_OF_CACHES = ("cache_parameters", "__annotate__")
 
 BufferCallback = Callable[[pickle.PickleBuffer], bool]
 
@@ -48,7 +51,7 @@ class Pickler(cloudpickle.CloudPickler):  # type: ignore[misc]  # cloudpickle ha
 
         kind = type(value)
         if kind is _script.CachedFunction and not _is_importable(value):
-            attributes = {name: item for name, item in vars(value).items() if name != "cache_parameters"}
+            attributes = {name: item for name, item in vars(value).items() if name not in _NOT_OF_CACHES}
             return _cached_function, (value.__wrapped__, value.cache_parameters()), attributes
         if kind is functools.cached_property:
             # Before Python 3.12, it holds a lock.
@@ -58,7 +61,29 @@ class Pickler(cloudpickle.CloudPickler):  # type: ignore[misc]  # cloudpickle ha
             return weakref.WeakKeyDictionary, (), None, None, iter(list(value.items()))
         if kind is random.SystemRandom:
             return random.SystemRandom, ()
+        if kind is _annotations.TypeAliasType:
+            return _annotations.reduce_alias(value)
+        if _annotations.is_local_parameter(value):
+            return kind, (value.__name__,)
+        if _annotations.ARE_LAZY:
+            return self._reduce_with_lazy_annotations(value)
         return super().reducer_override(value)
+
+    def _reduce_with_lazy_annotations(self, value: Any) -> Any:
+        if type(value) is typing.ForwardRef:
+            return _annotations.reduce_reference(value)
+
+        try:
+            reduction = super().reducer_override(value)
+        except Exception:
+            if type(value) is not FunctionType:
+                raise
+            return super().reducer_override(_annotations.with_evaluated_annotations(value))
+
+        if issubclass(type(value), type) and _is_copied_definition(value, reduction):
+            attributes, _slots = reduction[2]
+            _annotations.replace_in_class_state(value, attributes)
+        return reduction
 
 
 class CallPickler(Pickler):

@@ -44,7 +44,7 @@ class WaitingJobs:
 
 
 def _waits_for_room(job: dict[str, Any]) -> bool:
-    """Also counts a job that waits for something else. Its place in the queue would miss a prefetched task."""
+    """It may be room of another kind, or on other machines."""
     counts = job.get("taskCounts", {})
     is_at_its_limit = 0 < job.get("maxParallelTasks", -1) <= counts.get("running", 0)
-    return bool(counts.get("active")) and not is_at_its_limit
+    return job["state"] == "active" and bool(counts.get("active")) and not is_at_its_limit
