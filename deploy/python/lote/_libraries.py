@@ -18,6 +18,7 @@ from . import _output
 
 _NUMPY_DEFAULTS = {"divide": "warn", "over": "warn", "under": "ignore", "invalid": "warn"}
 _DECIMAL_FIELDS = ("prec", "rounding", "Emin", "Emax", "capitals", "clamp")
+_DECIMAL_DEFAULTS = (28, "ROUND_HALF_EVEN", -999_999, 999_999, 1, 0), ["DivisionByZero", "InvalidOperation", "Overflow"]
 #: The other backends need the program's screen or notebook.
 _FILE_BACKENDS = ("agg", "cairo", "pdf", "pgf", "ps", "svg")
 
@@ -63,17 +64,14 @@ def _read_decimal(decimal: Any) -> object:
     return _decimal_fields(context), context.traps.copy()
 
 
-def _describe_decimal(decimal: Any, state: Any) -> object:
+def _describe_decimal(_decimal: object, state: Any) -> object:
     fields, traps = state
-    is_default = fields == (28, "ROUND_HALF_EVEN", -999_999, 999_999, 1, 0) and traps == decimal.Context().traps
-    return None if is_default else (fields, [signal.__name__ for signal, is_set in traps.items() if is_set])
+    described = fields, sorted(signal.__name__ for signal, is_set in traps.items() if is_set)
+    return None if described == _DECIMAL_DEFAULTS else described
 
 
 def _apply_decimal(decimal: Any, value: Any) -> None:
-    if value is None:
-        decimal.setcontext(decimal.Context())
-        return
-    fields, traps = value
+    fields, traps = value or _DECIMAL_DEFAULTS
     decimal.setcontext(decimal.Context(*fields, traps=[getattr(decimal, signal) for signal in traps]))
 
 
