@@ -71,6 +71,14 @@ CALLS_OF_ONE_TASK = {
         """,
         "None ['ignore', 'error']",
     ),
+    "seed": (
+        """
+        import random
+        FIRST = [seeded.random() for seeded in [random.Random(1)] * 2]
+        run(abs, 0); run(abs, 0); run(random.seed, 1); run(lambda: random.random() in FIRST)
+        """,
+        "0 0 None False",
+    ),
     "cache": (f"{CACHED_RATE}for RATE in (1, 2): run(lambda: table())", "1 2"),
     "cache-of-an-argument": (f"{CACHED_RATE}for RATE in (1, 2): run(lambda f: f(), table)", "1 2"),
     "cache-that-is-current": (

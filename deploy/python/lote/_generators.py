@@ -22,6 +22,10 @@ _TYPE_NAMES = {"numpy.random": ("Generator", "RandomState", "BitGenerator"), "to
 #: The methods that give a generator a state which does not depend on its earlier one.
 _SEEDING_METHODS = ("seed", "manual_seed", "setstate", "set_state")
 
+#: For each global generator, one in the same state, or None once a call has used it. While the two draw the same
+#: numbers, the generator needs no new seed, which would take most of a short call's time.
+_twins: dict[str, Any] = {}
+
 
 def types() -> tuple[type, ...]:
     """Returns the types of generators in the libraries that have been imported."""
@@ -50,11 +54,22 @@ def global_states() -> dict[str, bytes]:
 
 
 def reseed_global_ones(kept: Collection[str] = ()) -> None:
-    """Undoes the seeds that modules and earlier calls have set. Seeding without an argument takes much longer."""
-    if "random" not in kept:
-        random.seed(int.from_bytes(os.urandom(16), "big"))
-    if "numpy.random" in sys.modules and "numpy.random" not in kept:
-        sys.modules["numpy.random"].seed(sys.modules["numpy"].frombuffer(os.urandom(16), "u4"))
+    """Undoes the seeds that modules and earlier calls have set."""
+    for module in _GLOBAL_MODULES:
+        if module in kept or module not in sys.modules:
+            continue
+
+        generator = sys.modules[module]
+        twin = _twins.get(module)
+        if twin is not None and twin.random() == generator.random():
+            continue
+
+        # Seeding without an argument takes much longer.
+        seed: Any = int.from_bytes(os.urandom(16), "big")
+        if module == "numpy.random":
+            seed = sys.modules["numpy"].frombuffer(os.urandom(16), "u4")
+        generator.seed(seed)
+        _twins[module] = None if module in _twins else type(global_one(module))(seed)
 
 
 def state_of(generator: object) -> bytes:

@@ -19,7 +19,20 @@ from typing import Any
 from . import _differences, _generators, _script
 from ._call import Call
 from ._command import Command
-from ._pickles import SHARED_BYTES_MIN, Pickled, arguments_of, generators_in, inputs_of, name_of, size_of, split, survey
+from ._pickles import (
+    SHARED_BYTES_MIN,
+    Pickled,
+    Pickles,
+    arguments_of,
+    dumps_plain,
+    generators_in,
+    inputs_of,
+    name_of,
+    part_of,
+    size_of,
+    split,
+    survey,
+)
 
 #: Applies a function to the arguments of a call, in the task.
 Runner = Callable[[Any, Any], object]
@@ -83,13 +96,40 @@ class Packer:
         """The call has already failed if it cannot be pickled. `rows` lists what is in `arguments`."""
         call = Call(self.name)
         try:
-            pickles = [settings, *self._split_call(arguments, rows)]
+            if plain := self._plain_arguments(arguments):
+                call.pickles = (settings.parts, *self._shared_parts, (part_of(plain),))
+                call.definitions = settings.definitions + self._shared_definitions
+            else:
+                pickles = [settings, *self._split_call(arguments, rows)]
+                call.pickles = tuple(pickled.parts for pickled in pickles)
+                call.definitions = _definitions_in(pickles)
         except PicklingError as error:
             call.fail(error)
-        else:
-            call.pickles = tuple(pickled.parts for pickled in pickles)
-            call.definitions = _definitions_in(pickles)
         return call
+
+    def _plain_arguments(self, arguments: object) -> bytes | None:
+        """Returns the call's own pickle if it needs none of the checks, which take most of a short call's time."""
+        if not self._may_be_plain or self.name in self._history.large_arguments:
+            return None
+
+        plain = dumps_plain((None, arguments))
+        if plain is None or len(plain) >= SHARED_BYTES_MIN:
+            # The function's next arguments are probably of the same kind.
+            self._may_be_plain = False
+            return None
+        return plain
+
+    @cached_property
+    def _may_be_plain(self) -> bool:
+        return not self._is_with_arguments and not any(pickled.copied_generators for pickled in self._shared_pickles)
+
+    @cached_property
+    def _shared_parts(self) -> Pickles:
+        return tuple(pickled.parts for pickled in self._shared_pickles)
+
+    @cached_property
+    def _shared_definitions(self) -> list[object]:
+        return _definitions_in(self._shared_pickles)
 
     def _split_call(self, arguments: object, rows: Rows) -> list[Pickled]:
         shared = self._shared_pickles

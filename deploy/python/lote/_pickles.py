@@ -79,7 +79,7 @@ def split(
 
     `leading` names objects within the value that other calls may have too. Each large one gets a part of its own.
     """
-    if not leading and (plain := _dumps_plain(value)):
+    if not leading and (plain := dumps_plain(value)):
         return Pickled((part_of(plain),), [], [], [], [])
 
     from ._pickler import CallPickler
@@ -174,7 +174,7 @@ def generators_in(value: object) -> list[object]:
 
 def dumps(outcome: object) -> bytes:
     """Pickles a result or an exception for the caller."""
-    if plain := _dumps_plain(outcome):
+    if plain := dumps_plain(outcome):
         return plain
 
     from ._pickler import Pickler
@@ -189,7 +189,7 @@ class _PlainPickler(pickle.Pickler):
         raise pickle.PicklingError
 
 
-def _dumps_plain(value: object) -> bytes | None:
+def dumps_plain(value: object) -> bytes | None:
     """Pickles a value that has only built-in types, for which setting up Lote's pickler would take most of the time."""
     file = io.BytesIO()
     buffers: list[pickle.PickleBuffer] = []

@@ -112,7 +112,9 @@ def load(content: Any, buffers: Sequence[Any], kept: Collection[str]) -> tuple[A
             value = pickle.loads(content, buffers=buffers)
         finally:
             brought = _loads.pop().variables
-            variables().update({name: earlier[name] for name in kept if name in earlier and not name.startswith("__")})
+            # Most pickles have only a call's arguments.
+            if brought:
+                variables().update({name: earlier[name] for name in kept if name in earlier and name[:2] != "__"})
         return value, {name for name in brought.difference(kept) if not name.startswith("__")}
 
 

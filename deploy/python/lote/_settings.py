@@ -7,11 +7,12 @@ changed. The first part of a call's settings lists the steps, and the parts of t
 from __future__ import annotations
 
 import inspect
+import itertools
 import operator
 import pickle
 import sys
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import cached_property
 from typing import Any
@@ -48,9 +49,7 @@ class Settings:
         self._assignments: dict[Place, _Assignment] = {}
         #: The numbers of modules and of a notebook's cells for which the effects were found.
         self._extent = (0, 0)
-        #: The modules that may be reloaded, and their specs, which a reload replaces.
-        self._watched_modules: list[str] = []
-        self._specs: list[object] = []
+        self._versions = _ModuleVersions([])
 
         # The program's helper threads and callbacks never see what it has set for its own thread.
         self._thread = threading.get_ident()
@@ -67,7 +66,7 @@ class Settings:
             return self._pickled
 
     def _follow_modules(self) -> bool:
-        is_reloaded = not all(map(operator.is_, self._read_specs(), self._specs))
+        is_reloaded = not self._versions.are_current()
         self.reload_count += is_reloaded
 
         extent = len(sys.modules), len(_source.cells())
@@ -76,15 +75,14 @@ class Settings:
 
         self._extent = extent
         self._effects = [effect for effect in _source.effects() if effect.place not in _NOT_ASSIGNED]
-        self._watched_modules = list({*_source.own_modules(), *(effect.place.module for effect in self._effects)})
-        self._specs = self._read_specs()
+        self._versions = _ModuleVersions({*_source.own_modules(), *(effect.place.module for effect in self._effects)})
         self._assigning_effects = [effect for effect in self._effects if effect.place.path]
         return True
 
-    def _read_specs(self) -> list[object]:
-        return [_source.attributes_of(sys.modules.get(name)).get("__spec__") for name in self._watched_modules]
-
     def _follow_assignments(self) -> bool:
+        if not self._assigning_effects:
+            return False
+
         has_changed = False
         for effect in _each_place(self._assigning_effects):
             if effect.place not in self._assignments:
@@ -104,13 +102,13 @@ class Settings:
     def _read_states(self) -> dict[str, object]:
         is_own_thread = threading.get_ident() == self._thread
         states: dict[str, object] = {"command line and path": (sys.argv[:], sys.path[:])}
-        for name, setting in _libraries.SETTINGS.items():
-            if setting.is_per_thread and not is_own_thread and name in self._states:
+        for name, (module, read, _, _, is_per_thread) in _libraries.SETTINGS.items():
+            if is_per_thread and not is_own_thread and name in self._states:
                 states[name] = self._states[name]
-            elif (module := sys.modules.get(setting.module)) is not None:
+            elif module in sys.modules:
                 # Another thread may be importing the library, or a module of the program may have its name.
                 try:
-                    states[name] = setting.read(module)
+                    states[name] = read(sys.modules[module])
                 except (AttributeError, TypeError):
                     continue
         return states
@@ -142,6 +140,20 @@ class Settings:
         pickled = split((self._initializer, self._initargs), name_of(self._initializer), suspects, (), ())
         self.initialized_definitions += pickled.definitions
         return pickled
+
+
+class _ModuleVersions:
+    """Notices when one of these modules is replaced, or is reloaded, which gives it a new spec."""
+
+    def __init__(self, names: Iterable[str]) -> None:
+        self._names = list(names)
+        self._modules = list(map(sys.modules.get, self._names))
+        self._attributes = list(map(_source.attributes_of, self._modules))
+        self._specs = [attributes.get("__spec__") for attributes in self._attributes]
+
+    def are_current(self) -> bool:
+        specs = map(dict.get, self._attributes, itertools.repeat("__spec__"))
+        return all(map(operator.is_, specs, self._specs)) and list(map(sys.modules.get, self._names)) == self._modules
 
 
 class _Assignment:
