@@ -192,6 +192,7 @@ OUTPUT = {
             print("last", flush=True)
         """,
     ),
+    "warning-of-the-script": Program("import warnings\ndef work(): warnings.warn('row 7 was dropped')", PRINT_WORK),
     "print-before-an-exception": Program(
         "def work():\n    print('so far', flush=True)\n    raise KeyError", "print(repr(pool.submit(work).exception()))"
     ),

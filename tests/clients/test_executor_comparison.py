@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -79,7 +80,8 @@ def run(program: Program, executor: str, folder: Path, *, is_remedied: bool = Fa
     done = subprocess.run(
         [sys.executable, "script.py"], cwd=folder, capture_output=True, text=True, timeout=100, check=False
     )
-    done.stderr = done.stderr.replace(str(folder), "")
+    # Each executor's first lines have another length.
+    done.stderr = re.sub(r"script\.py:\d+", "script.py", done.stderr.replace(str(folder), ""))
     return done
 
 

@@ -13,7 +13,7 @@ import sys
 import typing
 import weakref
 from collections.abc import Callable, Iterable
-from types import FunctionType
+from types import CodeType, FunctionType
 from typing import Any
 
 import cloudpickle
@@ -61,6 +61,10 @@ class Pickler(cloudpickle.CloudPickler):  # type: ignore[misc]  # cloudpickle ha
             return weakref.WeakKeyDictionary, (), None, None, iter(list(value.items()))
         if kind is random.SystemRandom:
             return random.SystemRandom, ()
+        if kind is CodeType:
+            # cloudpickle may drop the file's name, without which tracebacks and warnings show no source.
+            create, args = self.dispatch_table[CodeType](value)
+            return _with_filename, (create, args, value.co_filename)
         if kind is _annotations.TypeAliasType:
             return _annotations.reduce_alias(value)
         if _annotations.is_local_parameter(value):
@@ -240,6 +244,10 @@ def _is_importable(function: Any) -> bool:
         found = getattr(found, name, None)
     # A class method is found as a bound method.
     return getattr(found, "__func__", found) is function
+
+
+def _with_filename(create: Callable[..., CodeType], args: tuple[Any, ...], filename: str) -> CodeType:
+    return create(*args).replace(co_filename=filename)
 
 
 def _cached_function(function: Callable[..., object], parameters: dict[str, Any]) -> object:
