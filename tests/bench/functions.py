@@ -14,7 +14,7 @@ import time
 from collections import defaultdict
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import ExitStack
-from functools import partial
+from functools import cache, partial
 from queue import SimpleQueue
 
 import joblib
@@ -36,6 +36,12 @@ DELAY_CALLS = 100
 WORKERS = 2
 #: How many times as fast as Dask each way should be.
 DASK_GOALS = {"map": 10, "submit": 7.5, "joblib": 7.5, "one more call": 10}
+
+SET_UP_S = 12
+MODEL_CALLS = 300
+MODEL_CALL_S = 0.1
+#: How many times as long as the process pool these calls may take.
+SET_UP_GOAL = 1.15
 
 
 def one_call(executor):
@@ -148,6 +154,30 @@ def compare_with_dask(rounds: int) -> None:
         print(f"{name:26}{own:8.4f}{dask:8.4f}{dask / own:8.1f}{goal:8.1f}{'' if dask / own >= goal else ', missed'}")
 
 
+@cache
+def load_model():
+    time.sleep(SET_UP_S)
+
+
+def with_model(_):
+    load_model()
+    time.sleep(MODEL_CALL_S)
+
+
+def compare_slow_set_up() -> None:
+    took = []
+    for executor in (lote.Executor, ProcessPoolExecutor):
+        begun = time.perf_counter()
+        with executor(WORKERS) as pool:
+            list(pool.map(with_model, range(MODEL_CALLS)))
+        took.append(time.perf_counter() - begun)
+
+    own, pools = took
+    print(f"{MODEL_CALLS} calls of {MODEL_CALL_S} s after a set-up of {SET_UP_S} s, {WORKERS} workers")
+    verdict = "" if own / pools <= SET_UP_GOAL else ", missed"
+    print(f"Lote {own:.1f} s, process pool {pools:.1f} s, ratio {own / pools:.2f}, goal {SET_UP_GOAL}{verdict}")
+
+
 def show_bytes_sent() -> None:
     """Prints what `lote` reports of each snapshot. The jobs are held, so the files of earlier calls are still there."""
     notes = logging.handlers.QueueHandler(SimpleQueue())
@@ -179,6 +209,7 @@ def main():
 
         compare_with_dask(rounds)
         compare(rounds)
+        compare_slow_set_up()
         show_bytes_sent()
     finally:
         cluster.remove()

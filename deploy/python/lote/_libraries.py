@@ -133,10 +133,10 @@ def _describe_loggers(_logging: object, state: Any) -> object:
     disabled_level, loggers, fields, handlers = state
     own_fields = {logger.name: own for logger, own in zip(loggers, fields, strict=True) if own != _LOGGER_DEFAULTS}
 
-    handler_levels: dict[str, int] = {}
+    handler_levels: dict[str, dict[str, int]] = {}
     for logger, handler, level in handlers:
         if not isinstance(handler, logging.NullHandler):
-            handler_levels[logger.name] = min(level, handler_levels.get(logger.name, level))
+            handler_levels.setdefault(logger.name, {})[_output.describe(handler)] = level
     return disabled_level, own_fields, handler_levels
 
 

@@ -56,6 +56,7 @@ _forwarders: dict[str, _Forwarder] = {}
 class _CopiedFile(io.FileIO):
     def __init__(self, descriptor: int, stream_name: str) -> None:
         super().__init__(descriptor, "w", closefd=False)
+        self.name = f"<{stream_name}>"
         self._stream_name = stream_name
 
     def write(self, content: Any, /) -> int:
@@ -82,14 +83,15 @@ class _Forwarder(logging.Handler):
             }
             fields.update(msg=record.message, args=None, exc_info=None)
             del fields["message"], fields["_is_in_task_log"]
-            written_files = [_file_of(handler) for handler in self._logger.handlers]
-            _copy.add(_RECORD, pickle.dumps((self._logger.name, fields, list(filter(None, written_files)))))
+            own_handlers = list(map(describe, self._logger.handlers))
+            _copy.add(_RECORD, pickle.dumps((self._logger.name, fields, own_handlers)))
         except Exception:  # noqa: BLE001, as logging never raises
             self.handleError(record)
 
 
-def _file_of(handler: logging.Handler) -> str | None:
-    return handler.baseFilename if isinstance(handler, logging.FileHandler) else None
+def describe(handler: logging.Handler) -> str:
+    """Tells handlers apart by their class, target, level and format, also across processes."""
+    return f"{handler!r} {getattr(handler.formatter, '_fmt', '')}"
 
 
 def replace_streams() -> None:
@@ -101,18 +103,24 @@ def replace_streams() -> None:
         vars(sys).update({name: stream, f"__{name}__": stream})
 
 
-def forward_records(levels: Mapping[str, int]) -> None:
-    """Sends the records of these loggers to the program's handlers, which have at least these levels."""
-    for name in _forwarders.keys() - levels.keys():
-        logging.getLogger(name).removeHandler(_forwarders.pop(name))
+def forward_records(wanted: Mapping[str, Mapping[str, int]]) -> None:
+    """Sends records to those handlers of the program that no import has added in this task too.
 
-    for name, level in levels.items():
+    `wanted` has the level of each handler, by its logger's name and its description.
+    """
+    for name in wanted.keys() | _forwarders.keys():
+        logger = logging.getLogger(name)
+        levels = wanted.get(name, {})
         if name not in _forwarders:
-            logger = logging.getLogger(name)
             _forwarders[name] = _Forwarder(logger)
-            # Imports have added the other handlers in the program too. A file can be written from here, without delay.
-            logger.handlers = [*filter(_file_of, logger.handlers), _forwarders[name]]
-        _forwarders[name].setLevel(level)
+            # The script has replaced these, or has kept an import's `basicConfig` from adding them.
+            logger.handlers = [handler for handler in logger.handlers if describe(handler) in levels]
+
+        forwarder = _forwarders[name]
+        logger.removeHandler(forwarder)
+        if missing := levels.keys() - set(map(describe, logger.handlers)):
+            forwarder.setLevel(min(levels[handler] for handler in missing))
+            logger.addHandler(forwarder)
 
 
 class Copying:
@@ -158,11 +166,11 @@ def replay(content: bytes, job: str, task: int) -> bytes | memoryview:
     return memoryview(content)[end:]
 
 
-def _handle(logger_name: str, fields: dict[str, Any], written_files: list[str]) -> None:
+def _handle(logger_name: str, fields: dict[str, Any], task_handlers: list[str]) -> None:
     record = logging.makeLogRecord(fields)
     if logging.getLogger(record.name).filter(record):
         for handler in logging.getLogger(logger_name).handlers:
-            if record.levelno >= handler.level and _file_of(handler) not in written_files:
+            if record.levelno >= handler.level and describe(handler) not in task_handlers:
                 handler.handle(record)
 
 
