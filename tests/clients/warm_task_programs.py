@@ -5,7 +5,7 @@ ONE_TASK = """
 import functools, logging, os, pickle, subprocess, sys, types
 from lote._executor import _run_call
 from lote._packer import Packer, PackingHistory
-from lote._settings import Settings
+from lote._settings.gathering import Settings
 task = subprocess.Popen([sys.executable, "-c", '''
 import pickle, sys, types
 from lote._caller import Caller

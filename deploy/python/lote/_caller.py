@@ -16,7 +16,7 @@ from typing import Any
 from . import _generators, _inner_pools, _output, _script, _shared_memory
 from ._files import CallFiles, StoredCall
 from ._pickles import dump_exception, dumps
-from ._set_up import Parts, SetUp
+from ._settings.set_up import Parts, SetUp
 
 
 class Caller:

@@ -21,7 +21,7 @@ from ._job import Job
 from ._options import JobOptions, Option
 from ._packer import Packer, PackingHistory, Runner
 from ._pickles import Pickled
-from ._settings import Settings
+from ._settings.gathering import Settings
 from ._waiting_jobs import WaitingJobs
 
 P = ParamSpec("P")

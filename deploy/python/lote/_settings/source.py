@@ -23,7 +23,7 @@ from pathlib import Path
 from types import FunctionType, ModuleType
 from typing import Any, NamedTuple
 
-from . import _script
+from .. import _script
 
 #: Ends the path of a `setattr` whose name is computed.
 ANY_ATTRIBUTE = "*"
@@ -43,7 +43,7 @@ _CHANGING_METHODS = frozenset(
         "update",
     }
 )
-_LIBRARY_FOLDERS = (os.path.dirname(os.__file__) + os.sep, os.path.dirname(__file__) + os.sep)
+_LIBRARY_FOLDERS = (os.path.dirname(os.__file__) + os.sep, str(Path(__file__).parents[1]) + os.sep)
 
 #: The names in an expression such as `config.model.rate`.
 Names = tuple[str, ...]

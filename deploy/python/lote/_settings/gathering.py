@@ -1,6 +1,6 @@
 """The program's side of what a call gets besides its function: imports, attributes of modules, and libraries' settings.
 
-They travel as a list of *steps*, each with a pickle of its own, so that `_set_up.py` can repeat only those that have
+They travel as a list of *steps*, each with a pickle of its own, so that `set_up.py` can repeat only those that have
 changed. The first part of a call's settings lists the steps, and the parts of their values follow.
 """
 
@@ -17,11 +17,11 @@ from contextlib import suppress
 from functools import cached_property
 from typing import Any
 
-from . import _libraries, _source
-from ._pickles import Pickled, inputs_of, name_of, part_of, size_of, split
-from ._set_up import Step, StepKind
-from ._source import ANY_ATTRIBUTE, Effect, Place
-from ._unsent import UnsentRecipe
+from .._pickles import Pickled, inputs_of, name_of, part_of, size_of, split
+from . import libraries, source
+from .set_up import Step, StepKind
+from .source import ANY_ATTRIBUTE, Effect, Place
+from .unsent import UnsentRecipe
 
 #: A larger value is pickled again only when it is replaced, because a change within it costs too much to find.
 _WATCHED_BYTES_MAX = 64 * 1024
@@ -55,7 +55,7 @@ class Settings:
         self._thread = threading.get_ident()
         self._states: dict[str, object] = {}
         self._states = self._read_states()
-        _source.texts()
+        source.texts()
 
     def current(self) -> Pickled:
         """Returns the same object as long as nothing has changed."""
@@ -69,13 +69,13 @@ class Settings:
         is_reloaded = not self._versions.are_current()
         self.reload_count += is_reloaded
 
-        extent = len(sys.modules), len(_source.cells())
+        extent = len(sys.modules), len(source.cells())
         if extent == self._extent and not is_reloaded:
             return False
 
         self._extent = extent
-        self._effects = [effect for effect in _source.effects() if effect.place not in _NOT_ASSIGNED]
-        self._versions = _ModuleVersions({*_source.own_modules(), *(effect.place.module for effect in self._effects)})
+        self._effects = [effect for effect in source.effects() if effect.place not in _NOT_ASSIGNED]
+        self._versions = _ModuleVersions({*source.own_modules(), *(effect.place.module for effect in self._effects)})
         self._assigning_effects = [effect for effect in self._effects if effect.place.path]
         return True
 
@@ -102,7 +102,7 @@ class Settings:
     def _read_states(self) -> dict[str, object]:
         is_own_thread = threading.get_ident() == self._thread
         states: dict[str, object] = {"command line and path": (sys.argv[:], sys.path[:])}
-        for name, (module, read, _, _, is_per_thread) in _libraries.SETTINGS.items():
+        for name, (module, read, _, _, is_per_thread) in libraries.SETTINGS.items():
             if is_per_thread and not is_own_thread and name in self._states:
                 states[name] = self._states[name]
             elif module in sys.modules:
@@ -125,7 +125,7 @@ class Settings:
                 kind = StepKind.ITEMS if effect.changes_items else StepKind.ATTRIBUTE
                 yield Step(kind, module, path), assignment.pickled
 
-        for name, setting in _libraries.SETTINGS.items():
+        for name, setting in libraries.SETTINGS.items():
             if name in self._states:
                 with suppress(pickle.PicklingError):
                     value = setting.describe(sys.modules.get(setting.module), self._states[name])
@@ -148,7 +148,7 @@ class _ModuleVersions:
     def __init__(self, names: Iterable[str]) -> None:
         self._names = list(names)
         self._modules = list(map(sys.modules.get, self._names))
-        self._attributes = list(map(_source.attributes_of, self._modules))
+        self._attributes = list(map(source.attributes_of, self._modules))
         self._specs = [attributes.get("__spec__") for attributes in self._attributes]
 
     def are_current(self) -> bool:
@@ -191,7 +191,7 @@ class _Assignment:
         try:
             pickled = _pickle(value)
         except pickle.PicklingError as error:
-            if not is_required or not _source.is_own(place.module):
+            if not is_required or not source.is_own(place.module):
                 return None
             return _pickle(UnsentRecipe(str(place), f"it cannot be pickled ({error.__cause__})"))
 

@@ -1,4 +1,4 @@
-"""The task's side of the program's settings: takes the steps that `_settings.py` has listed, unless it has taken them."""
+"""The task's side of the program's settings: takes the steps that `gathering.py` has listed, unless it has taken them."""
 
 from __future__ import annotations
 
@@ -10,8 +10,9 @@ import sys
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from . import _libraries, _shared_memory
-from ._unsent import Unsent
+from .. import _shared_memory
+from . import libraries
+from .unsent import Unsent
 
 #: The parts of a pickle, as a task gets them.
 Parts = tuple[bytes | str, ...]
@@ -81,7 +82,7 @@ class SetUp:
         """Comes after the call is loaded, because the script overrides what its modules set when they are imported."""
         while self._due_libraries:
             step, parts = self._due_libraries[0]
-            _libraries.apply(step.name, self._load(parts))
+            libraries.apply(step.name, self._load(parts))
             self._taken[step] = parts
             del self._due_libraries[0]
 

@@ -1,0 +1,1 @@
+"""What a call gets from its program besides its function. `gathering.py` is the program's side, `set_up.py` the task's."""
