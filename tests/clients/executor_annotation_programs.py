@@ -57,7 +57,8 @@ ANNOTATION_PROGRAMS = {
         class Options(typing.TypedDict): rate: float
         class Plain: rate: float
         class Step(typing.NamedTuple): rate: float
-        for _ in range(2): run(lambda: [typing.get_type_hints(kind) == {"rate": float} for kind in (Options, Plain, Step)])
+        def check(): return [typing.get_type_hints(kind) == {"rate": float} for kind in (Options, Plain, Step)]
+        run(check); run(lambda: check())
         """,
         "[True, True, True] [True, True, True]",
     ),

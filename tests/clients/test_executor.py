@@ -91,7 +91,7 @@ def test_max_workers_limits_all_jobs_together(cluster, gate, second_gate):
     def running() -> int:
         return sum(job["taskCounts"]["running"] for job in jobs_named(cluster, "narrow"))
 
-    with lote.Executor(2, multiprocessing.get_context("spawn"), name="narrow") as pool:
+    with lote.Executor(2, multiprocessing.get_context("spawn"), name="narrow", max_tasks_per_child=1) as pool:
         assert pool._max_workers == 2
         pool.map(after, [gate.words])
         wait_for("the first call", gate.waiting)
@@ -105,7 +105,7 @@ def test_max_workers_limits_all_jobs_together(cluster, gate, second_gate):
 
         gate.open()
         wait_for("the worker of the first call", lambda: len(second_gate.waiting()) == 2)
-        assert running() <= 2
+        assert running() <= 2 and len(jobs_named(cluster, "narrow")) == 2
         second_gate.open()
 
 

@@ -1,4 +1,4 @@
-"""Runs calls in a task. Modules, environment variables and the script's global variables pass from one call to the next.
+"""Runs calls in a task. Modules, the environment and the script's global variables pass from one call to the next.
 
 What a call changes in its process is never undone, because a cache may remember that the change was made. Instead, a
 call that leaves another folder or command line behind is the task's last.

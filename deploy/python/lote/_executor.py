@@ -169,7 +169,7 @@ class Executor(concurrent.futures.Executor):
 
 
 def _check_cloudpickle() -> None:
-    """Older versions silently drop the fields of dataclasses. Not every installation of Lote declares the dependency."""
+    """Older versions silently drop the fields of dataclasses. Lote's full wheel declares no dependencies."""
     try:
         import cloudpickle
     except ImportError:

@@ -1,7 +1,7 @@
 """Turns calls into the pickles that `_caller.py` loads.
 
-A call has the program's settings, a *lasting* pickle, and one or two that are loaded for each call. The lasting one has the
-script's functions and classes with their global variables, which a warm task keeps as a process pool would.
+A call has the program's settings, a *lasting* pickle, and one or two that are loaded for each call. The lasting one has
+the script's functions and classes with their global variables, which a warm task keeps as a process pool would.
 """
 
 from __future__ import annotations

@@ -1,1 +1,4 @@
-"""What a call gets from its program besides its function. `gathering.py` is the program's side, `set_up.py` the task's."""
+"""What a call gets from its program besides its function.
+
+`gathering.py` is the program's side, and `set_up.py` the task's.
+"""

@@ -1,4 +1,4 @@
-"""The task's side of the program's settings: takes the steps that `gathering.py` has listed, unless it has taken them."""
+"""The task's side of the program's settings: takes each new step that `gathering.py` has listed."""
 
 from __future__ import annotations
 
