@@ -105,7 +105,7 @@ class Caller:
         self._is_initialized = True
         states = _generators.global_states()
         self._initialized_generators = {module for module in states if states[module] != earlier_states.get(module)}
-        for name, value in _script.variables().items():
+        for name, value in list(_script.variables().items()):
             is_assigned = name not in earlier_variables or value is not earlier_variables[name]
             # Later pickles refer to these definitions, unless a notebook has replaced them.
             if is_assigned or (name in brought and not _script.top_level_name(value)):

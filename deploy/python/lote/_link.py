@@ -215,11 +215,8 @@ class Link:
             return {number: call for number, call in found if call and not call.is_aborted and call.start()}
 
         if has_later_calls and not self._job.waiting:
-            return {
-                next(_later_numbers): call
-                for call in self._job.driver.take(self._job, self._chunk_size)
-                if call.claim()
-            }
+            taken = self._job.driver.take(self._job, self._chunk_size)
+            return {next(_later_numbers): call for call in taken if call.claim()}
         return {}
 
     def _run_chunk(self, calls: dict[int, Call]) -> None:

@@ -1,4 +1,4 @@
-"""The program's side of what a call gets besides its function: imports, attributes of modules, and libraries' settings.
+"""Gathers the program's imports, the attributes that it assigns, and the settings of its libraries.
 
 They travel as a list of *steps*, each with a pickle of its own, so that `set_up.py` can repeat only those that have
 changed. The first part of a call's settings lists the steps, and the parts of their values follow.
