@@ -11,7 +11,6 @@ use lote_coordinator::api::batch::errors::Error;
 use lote_coordinator::api::native::job_control::submission::specs::SubmissionSpecs;
 use lote_coordinator::api::retries::retry_id;
 use lote_coordinator::auth::rights::Principal;
-use lote_core::state::cluster_version::NEWEST;
 use lote_core::state::command::{FirstTasks, JobWithTasks};
 use lote_core::state::{Action, Cluster, JobRecord, Precondition, TaskRecord};
 use lote_types::model::files::result_stamp::Digest;
@@ -186,7 +185,7 @@ fn specs<'a>(
         owner => Principal::Person(Owner::named(owner)),
     };
     let mut specs = SubmissionSpecs::new(submission, &principal, None)?;
-    specs.set_fault_rules(&PoolRules::default(), NEWEST);
+    specs.set_fault_rules(&PoolRules::default());
     Ok(specs)
 }
 

@@ -50,7 +50,7 @@ pub(super) struct Mirror {
     /// The job's id as it was typed.
     pub job: String,
     pub stage: StageId,
-    /// `None` if the job needs no mirror, and below cluster version 18.
+    /// `None` if the job needs no mirror.
     setup: Option<StageSetup>,
     update: Option<MirrorUpdate>,
 }
@@ -112,19 +112,11 @@ impl Mirror {
 
         let mut mirror = Mirror { job: id, stage, setup: None, update: None };
         let setup = mirror.fetch_setup(client, false).await?;
-        if let Some(setup) = &setup {
-            let is_observed = setup.can_observe && !job.observe.no_observe && !job.tasks.has_image;
-            job.observed =
-                is_observed.then_some(ObservedJob { was_unobserved: setup.was_unobserved });
-            job.earlier_locale.clone_from(&setup.locale);
-        }
-        mirror.setup = setup.filter(|_| job.stage.is_some() || job.inputs.has_local());
+        let is_observed = !job.observe.no_observe && !job.tasks.has_image;
+        job.observed = is_observed.then_some(ObservedJob { was_unobserved: setup.was_unobserved });
+        job.earlier_locale.clone_from(&setup.locale);
 
         if job.inputs.has_local() {
-            let setup = mirror.setup.as_ref().context(
-                "local inputs need cluster version 18 (see `lote upgrade status`); until then, \
-                 upload them with `lote storage cp`, and name them with `lote:`",
-            )?;
             job.inputs.set_mirror(&setup.mirror);
 
             // The submission would be refused only after that job's copies have been replaced.
@@ -134,6 +126,8 @@ impl Mirror {
                 mirror.job
             );
         }
+
+        mirror.setup = (job.stage.is_some() || job.inputs.has_local()).then_some(setup);
         Ok(mirror)
     }
 
@@ -141,7 +135,7 @@ impl Mirror {
         &self,
         client: &Client,
         creates_mirror: bool,
-    ) -> anyhow::Result<Option<StageSetup>> {
+    ) -> anyhow::Result<StageSetup> {
         let request = SetupRequest { stage: self.stage.clone(), creates_mirror };
         let request = routes::SET_UP_STAGE.body(&request)?;
         with_retries(|| client.ask(request.clone())).await

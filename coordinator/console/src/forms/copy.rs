@@ -474,7 +474,6 @@ mod tests {
         change: fn(&mut TaskSpec),
     ) -> Result<JobFormData, NotCopyable> {
         let specs = SubmissionSpecs::new(submission, &Principal::Operator, None).unwrap();
-        let specs = SubmissionSpecs { describes_files: true, ..specs };
         let mut tasks: Vec<_> = specs.singles().map(|task| task.spec).collect();
         change(tasks.last_mut().unwrap());
 

@@ -199,7 +199,7 @@ routes! {
         PlanRequest => Option<SubmissionPlan>, Repeatable;
     SAVE_RECIPE: Post "/lote/submissions/recipe", PlanRequest => Option<u64>, Repeatable;
     PLAN_PRUNING: Post "/lote/submissions/obsolete", PruneRequest => PrunePlan, Repeatable;
-    SET_UP_STAGE: Post "/lote/submissions/stage", SetupRequest => Option<StageSetup>, Repeatable;
+    SET_UP_STAGE: Post "/lote/submissions/stage", SetupRequest => StageSetup, Repeatable;
     STAGE_LISTS: Post "/lote/submissions/lists", StageId => StageLists, Repeatable;
     LIST_PARTS: Post "/lote/submissions/list-parts",
         PartsRequest => Vec<Option<String>>, Repeatable;

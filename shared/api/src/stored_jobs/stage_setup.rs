@@ -23,7 +23,7 @@ pub struct StageSetup {
     pub origin: Option<StageOrigin>,
     /// The locale that the stage's tasks have inherited.
     pub locale: Option<Locale>,
-    /// Whether the cluster observes what tasks read. It does since version 19.
+    /// Always true. The commands of version 19 observe no task without it.
     pub can_observe: bool,
     /// Whether the stage exists, and its last submission was not observed.
     pub was_unobserved: bool,

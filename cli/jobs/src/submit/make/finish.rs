@@ -37,8 +37,7 @@ pub(super) struct SubmittedStage {
     job: String,
     request: PruneRequest,
     pruning: Option<Pruning>,
-    /// `None` below cluster version 18.
-    moves: Option<MovePlan>,
+    moves: MovePlan,
     /// The number of the command's tasks, including those that are done.
     tasks: u64,
     /// The values of the tasks that this command waits for; `None` if any task may be among them.
@@ -63,11 +62,9 @@ impl SubmittedStage {
         unclaimed_mirror: Option<MirrorContents>,
     ) -> anyhow::Result<SubmittedStage> {
         let planned = &mut pending.planned;
-        let moves = planned.plan.moves.take();
-        if let Some(plan) = &moves {
-            moves::perform(client, &stage, planned.next_run(), &plan.moves).await?;
-            moves::print(&plan.moves, false);
-        }
+        let moves = planned.plan.moves.take().unwrap_or_default();
+        moves::perform(client, &stage, planned.next_run(), &moves.moves).await?;
+        moves::print(&moves.moves, false);
 
         let open = planned.plan.resume.as_ref().map_or(0, |resume| resume.open);
         if open > 0 {
@@ -111,8 +108,7 @@ impl SubmittedStage {
     /// Whether a task may have failed only because an old result was left under the name of a new
     /// one. With a wildcard, those names are unknown until the task has run.
     pub fn may_need_names(&self, ended: &EndedJob) -> bool {
-        self.moves.as_ref().is_some_and(|plan| plan.postpones_moves)
-            && ended.has_failed_over_names()
+        self.moves.postpones_moves && ended.has_failed_over_names()
     }
 
     pub async fn finish(
@@ -159,8 +155,8 @@ impl SubmittedStage {
     ) -> anyhow::Result<MakeOutcome> {
         let changed_read = self.check_reads(client).await?;
         let has_skipped = self.skip_failed_tasks(client, &ended).await?;
-        if let Some(plan) = self.moves.as_ref().filter(|_| !ended.has_succeeded() && !has_skipped) {
-            moves::undo_for_failed_tasks(client, &self.request, plan).await?;
+        if !ended.has_succeeded() && !has_skipped {
+            moves::undo_for_failed_tasks(client, &self.request, &self.moves).await?;
         }
         let pruned = self.clear_leftovers(client).await?;
 
@@ -175,7 +171,7 @@ impl SubmittedStage {
         if let Some(problem) = changed_read {
             self.name_cause(&mut check, problem);
         }
-        if self.moves.is_some() && pruned == Some(PruneOutcome::Unconfirmed) {
+        if pruned == Some(PruneOutcome::Unconfirmed) {
             self.advise_on_unconfirmed_pruning(&mut check);
         }
         if let Some(mirror) = &self.unclaimed_mirror
@@ -266,8 +262,7 @@ impl SubmittedStage {
     /// Returns the outcome of the first step, if it was needed.
     async fn clear_leftovers(&self, client: &Client) -> anyhow::Result<Option<PruneOutcome>> {
         // No plan foresees the files of an attempt that is interrupted.
-        let may_have_leftovers =
-            !self.is_unchanged() || self.moves.as_ref().is_none_or(|plan| plan.postpones_moves);
+        let may_have_leftovers = !self.is_unchanged() || self.moves.postpones_moves;
         let pruned = match &self.pruning {
             Some(pruning) if may_have_leftovers => Some(pruning.run(client).await?),
             _ => None,
@@ -275,16 +270,15 @@ impl SubmittedStage {
 
         // What --prune may not delete stays in the stage, so that later stages stop too.
         let is_kept = matches!(pruned, Some(PruneOutcome::Refused | PruneOutcome::Unconfirmed));
-        let Some(plan) = &self.moves else { return Ok(pruned) };
         if is_kept {
             return Ok(pruned);
         }
 
-        let mut has_set_aside = plan.names(MoveKind::SetAside).next().is_some();
+        let mut has_set_aside = self.moves.names(MoveKind::SetAside).next().is_some();
         if may_have_leftovers {
             has_set_aside |= moves::set_leftovers_aside(client, &self.request).await?;
         }
-        if has_set_aside || plan.has_files_aside {
+        if has_set_aside || self.moves.has_files_aside {
             let remaining = moves::free_space(client, &self.request, self.pruning.as_ref()).await?;
             if has_set_aside && let Some(text) = remaining {
                 note!("{text}");
@@ -326,7 +320,7 @@ impl SubmittedStage {
 
         // Otherwise these results would count as current once the change is undone.
         let is_own = check.problems.iter().all(|other| other.kind != ProblemKind::Resubmitted);
-        if is_own && self.moves.is_some() {
+        if is_own {
             let has_run =
                 |value| self.awaited.as_ref().is_none_or(|values| values.contains(&value));
             moves::move_results_of(client, &self.request.stage, MoveKind::Withdraw, has_run)

@@ -41,7 +41,7 @@ use lote_api::routes;
 use lote_core::state::command::{FirstTasks, JobWithTasks, TaskAdd, TaskArray};
 use lote_core::state::query::WaitReason;
 use lote_core::state::{
-    Action, Cluster, ClusterVersion, Command, CommandOutcome, IdempotencyKey, JobRecord,
+    Action, Cluster, Command, CommandOutcome, IdempotencyKey, JobRecord,
     Precondition,
 };
 use lote_types::model::{AccountId, AllTasksAction, JobId, JobKey, Person};
@@ -178,7 +178,7 @@ async fn submit_over(
         let pool_rules = api.engine.read(|cluster| {
             cluster.pool_by_id(caller.account, &specs.job.pool).map(|pool| pool.spec.rules.clone())
         });
-        specs.set_fault_rules(&pool_rules.unwrap_or_default(), api.engine.version());
+        specs.set_fault_rules(&pool_rules.unwrap_or_default());
         writer.create(&specs).await?;
     }
     if submission.dry_run {
@@ -211,18 +211,9 @@ async fn complete_specs<'a>(
     let mut specs = SubmissionSpecs::new(submission, principal, person)?;
     specs.job.is_interactive = submission.terminal.is_some();
 
-    let version = api.engine.version();
-    specs.describes_files = version >= ClusterVersion::V19;
-    specs.task.spec.has_whole_inputs = input_and_store::has_whole_inputs(submission, version);
-    if version < ClusterVersion::V19
-        && let Some(process) = &mut specs.task.spec.process
-    {
-        process.collected.clear();
-    }
+    specs.task.spec.has_whole_inputs = input_and_store::has_whole_inputs(submission);
     if let Some(stored) = &mut specs.job.stored {
-        let awaits_whole_jobs = AwaitedJobs::of(&submission.start) == AwaitedJobs::Whole;
-        stored.checks_at_launch = version >= ClusterVersion::V19 && awaits_whole_jobs;
-        stored.has_pipefail &= version >= ClusterVersion::V19;
+        stored.checks_at_launch = AwaitedJobs::of(&submission.start) == AwaitedJobs::Whole;
     }
     specs.task.spec.implied_variables = submission.process.implied_variables;
     specs.job.store = granted_store(api, caller, submission).map(Box::new);

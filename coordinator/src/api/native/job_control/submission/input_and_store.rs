@@ -3,7 +3,6 @@
 use crate::api::batch::requests::checks;
 use crate::api::error::Error;
 use lote_api::job_control::submission::{ResultUpload, Submission};
-use lote_core::state::ClusterVersion;
 use lote_core::state::blobs::BlobContainer;
 use lote_types::model::{
     ContainerDestination, OutputFile, ResourceFile, ResourceSource, UploadCondition,
@@ -32,9 +31,8 @@ fn to_file(location: &str) -> ResourceFile {
 }
 
 /// Whether the tasks need [`TaskSpec::has_whole_inputs`]. A stored job has its own rules.
-pub(super) fn has_whole_inputs(submission: &Submission, version: ClusterVersion) -> bool {
-    version >= ClusterVersion::V19
-        && submission.stored.is_none()
+pub(super) fn has_whole_inputs(submission: &Submission) -> bool {
+    submission.stored.is_none()
         && submission.inputs.iter().any(|input| Some(input) != submission.sent.as_ref())
 }
 

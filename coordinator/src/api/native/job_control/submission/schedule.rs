@@ -20,7 +20,7 @@ use lote_api::job_control::schedule::{
 };
 use lote_api::job_control::submission::{Notification, Submission};
 use lote_core::state::command::ScheduleOperation;
-use lote_core::state::{Action, Cluster, ClusterVersion, Precondition, ScheduleRecord};
+use lote_core::state::{Action, Cluster, Precondition, ScheduleRecord};
 use lote_types::model::files::file::FILES_PREFIX;
 use lote_types::model::{AccountId, IfCutOff, Person, Recurrence, ScheduleId, Timestamp};
 use lote_types::spec::{JobSpec, ManagerTask, SchedulePatch, ScheduleSpec};
@@ -76,11 +76,11 @@ pub async fn submit(
     let mut job = job_spec(&request.job, &principal, person)?;
     job.faults.tries_other_hosts = true;
     job.faults.may_overlap =
-        job.faults.outlives_lease && api.engine.version() >= ClusterVersion::V19;
+        job.faults.outlives_lease;
     if let Some(task) = &mut job.manager {
         task.retention = template::retention(&request.job);
         task.spec.has_whole_inputs =
-            input_and_store::has_whole_inputs(&request.job, api.engine.version());
+            input_and_store::has_whole_inputs(&request.job);
     }
 
     if let Some(notify) = &request.job.notification {

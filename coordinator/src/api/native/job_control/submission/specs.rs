@@ -8,8 +8,8 @@ use crate::auth::rights::Principal;
 use lote_api::job_control::submission::{
     Notification, SINGLE_TASKS_MAX, Submission, SubmissionTasks,
 };
+use lote_core::state::Cluster;
 use lote_core::state::command::{FirstTasks, JobWithTasks, SteppedRange, TaskAdd, TaskArray};
-use lote_core::state::{Cluster, ClusterVersion};
 use lote_types::model::{
     AccountId, AllTasksAction, EnvironmentSetting, FaultRules, IfCutOff, JobEnd, JobId,
     MetadataItem, NOTIFY_METADATA, Person, PoolRules, ResourceSource, TaskId,
@@ -46,8 +46,6 @@ pub struct SubmissionSpecs<'a> {
     pub notification: Option<JobWithTasks>,
     /// Adapts a task's spec to the way in which it is started.
     pub convert: fn(&mut TaskSpec),
-    /// Whether the cluster version can store the templates of a sweep's files.
-    pub describes_files: bool,
 }
 
 impl<'a> SubmissionSpecs<'a> {
@@ -72,7 +70,6 @@ impl<'a> SubmissionSpecs<'a> {
             task,
             notification,
             convert: spec_converter(submission),
-            describes_files: false,
         })
     }
 
@@ -122,7 +119,7 @@ impl<'a> SubmissionSpecs<'a> {
 
     /// Sets how the job reacts when a machine fails. `pool` has the default for tasks whose worker
     /// loses its lease.
-    pub fn set_fault_rules(&mut self, pool: &PoolRules, version: ClusterVersion) {
+    pub fn set_fault_rules(&mut self, pool: &PoolRules) {
         let own_choice = self.submission.if_cut_off;
         let outlives_lease = outlives_lease(&self.job, own_choice.or(pool.if_cut_off));
         let is_harmless = self.job.snapshot.is_some() || !self.submission.process.has_user_paths();
@@ -131,8 +128,7 @@ impl<'a> SubmissionSpecs<'a> {
         self.job.faults = FaultRules {
             outlives_lease,
             may_overlap: outlives_lease
-                && (is_harmless || is_accepted)
-                && version >= ClusterVersion::V19,
+                && (is_harmless || is_accepted),
             runs_once: self.submission.no_requeue,
             tries_other_hosts: true,
         };
@@ -246,7 +242,7 @@ impl<'a> SubmissionSpecs<'a> {
         let Submission { inputs, store, stored, .. } = self.submission;
         let patterns = store.as_ref().map(|store| store.patterns.clone()).unwrap_or_default();
         let has_braces = inputs.iter().chain(&patterns).any(|path| path.contains('{'));
-        if self.describes_files && stored.is_none() && has_braces {
+        if stored.is_none() && has_braces {
             spec.file_templates =
                 Some(Box::new(FileTemplates { inputs: inputs.clone(), patterns }));
         }

@@ -11,7 +11,6 @@ use crate::stored_jobs::stage::{StageReader, read_stages};
 use actix_web::web;
 use lote_api::stored_jobs::recipe::StageId;
 use lote_api::stored_jobs::stage_setup::{SetupRequest, StageSetup};
-use lote_core::state::cluster_version::ClusterVersion;
 use lote_types::spec::stored_job::StoredFolder;
 
 pub(super) async fn post(
@@ -19,14 +18,14 @@ pub(super) async fn post(
     api: web::Data<BatchApi>,
     files: web::Data<FileStorage>,
     SignedJson(request): SignedJson<SetupRequest>,
-) -> Result<Option<StageSetup>, Error> {
+) -> Result<StageSetup, Error> {
     api.engine.linearize().await?;
     let mirror = PrivateContainer::Mirror.name(&request.stage.job, caller.person.as_ref());
     if request.creates_mirror {
         results_container::open_private(&api, &caller, &mirror).await?;
     }
 
-    let read = move |reader: &StageReader<'_>| Ok(Some(describe(reader, &request.stage, mirror)));
+    let read = move |reader: &StageReader<'_>| Ok(describe(reader, &request.stage, mirror));
     read_stages(&api.engine, &files, &caller, read).await
 }
 
@@ -49,11 +48,10 @@ fn describe(reader: &StageReader<'_>, stage: &StageId, mirror: String) -> StageS
     let recipe = own.as_ref().filter(exists).map(|saved| &saved.recipe);
     let locale = recipe.and_then(|recipe| recipe.locale.clone());
     let was_unobserved = recipe.is_some_and(|recipe| recipe.job.observation.is_none());
-    let can_observe = storage.engine.version() >= ClusterVersion::V19;
 
     let origin = name_claim::find_last_stage(storage, &stage.job).and_then(|(job, last_stage)| {
         let saved = if last_stage == *stage { own } else { load(&last_stage) };
         saved.filter(|saved| saved.job == job)?.recipe.origin
     });
-    StageSetup { mirror, mirrored_files, origin, locale, can_observe, was_unobserved }
+    StageSetup { mirror, mirrored_files, origin, locale, can_observe: true, was_unobserved }
 }
