@@ -37,3 +37,24 @@ def test_a_refused_job_leaves_no_copies(user, lab):
     said = user("submit --id refused@@ --input ./a.txt --input lote:absent@@/ true", 1)
     assert "uploaded 1 file" in said and "could not delete" not in said, said
     assert "lote-inputs-refused" not in lab.lote("storage", "ls")
+
+
+def test_inputs_keep_their_permission_bits(user):
+    modes = {"in/private": 0o600, "ref/a": 0o644, "ref/b": 0o644, "ref/key": 0o400, "ref/tool": 0o750}
+    user.write(dict.fromkeys(modes, "x"))
+    for name, mode in modes.items():
+        (user.folder / name).chmod(mode)
+    stage = "make pack@@ --each in/ --input ./ref --store {/}.* --store-in ./out "
+    line = "'stat -c %a {} ref/* | xargs >{/}.modes; cp {} {/}.copy'"
+
+    user(stage + line)
+    assert user.read("out")["private.modes"] == "600 644 644 400 750\n"
+    assert (user.folder / "out/private.copy").stat().st_mode & 0o777 == 0o600
+
+    # A private result stays private in the next stage.
+    assert "600" in user("run --input lote:pack@@/private.copy stat -c %a private.copy")
+
+    (user.folder / "ref/a").chmod(0o640)
+    assert " 0 to run" in user(stage + line)
+    user(stage + line.replace("xargs", "xargs echo"))
+    assert user.read("out")["private.modes"] == "600 640 644 400 750\n"

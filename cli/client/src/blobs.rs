@@ -18,6 +18,7 @@ use base64::engine::general_purpose::STANDARD;
 use indicatif::ProgressBar;
 use lote_api::file_storage::storage::INCLUDE_ONLY_INTACT;
 use lote_shared::blob_list::{self, BlobDetails, ListingEntry};
+use lote_types::model::files::result_stamp::mode_header;
 use reqwest::Method;
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -246,13 +247,35 @@ impl Client {
         name: &str,
         content: Vec<u8>,
     ) -> anyhow::Result<()> {
-        self.put_whole(&format!("/{container}/{name}"), &content.into()).await
+        self.put_whole(&format!("/{container}/{name}"), &content.into(), None).await
     }
 
-    async fn put_whole(&self, path: &str, body: &UploadBody) -> anyhow::Result<()> {
+    /// Records the permission bits of a blob's file, in place of the blob's other metadata.
+    pub async fn set_blob_mode(
+        &self,
+        container: &str,
+        name: &str,
+        mode: u32,
+    ) -> anyhow::Result<()> {
+        let path = blob_path(container, name);
+        let (header, value) = mode_header(mode);
+        let headers = &[(header.as_str(), value.as_str())];
+
+        let request = BlobRequest::new(Method::PUT, &path, &[("comp", "metadata")]);
+        self.send_repeatable(&BlobRequest { headers, ..request }).await.map(drop)
+    }
+
+    async fn put_whole(
+        &self,
+        path: &str,
+        body: &UploadBody,
+        mode: Option<u32>,
+    ) -> anyhow::Result<()> {
         let etag =
             if body.length < LOOK_UP_FROM_BYTES { None } else { self.fetch_etag(path).await? };
-        let headers = &[("x-ms-blob-type", "BlockBlob")];
+        let mode = mode.map(mode_header);
+        let headers = &mut vec![("x-ms-blob-type", "BlockBlob")];
+        headers.extend(mode.iter().map(|(header, value)| (header.as_str(), value.as_str())));
 
         let request = BlobRequest::new(Method::PUT, path, &[]);
         self.write_blob(BlobRequest { headers, body: Some(body), ..request }, etag).await.map(drop)

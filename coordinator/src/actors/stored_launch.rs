@@ -1,6 +1,8 @@
 //! Prepares the stored inputs of a task for its worker. This happens at each launch, so that a
 //! retry or a stored job that has waited is stamped with what it really reads.
 
+mod input_modes;
+
 use crate::api::native::job_control::submission::input_and_store::prefix_of_input;
 use crate::stored_jobs::StorageReader;
 use crate::stored_jobs::fingerprint::{Fingerprinter, input_path};
@@ -35,9 +37,12 @@ pub(super) fn prepare(
     let job = fingerprinter.job().id.clone();
     let hash = if has_old_start { fingerprint.hash.with_old_start() } else { fingerprint.hash };
     let stamp = TaskStamp { job, value: spec.stored_value(), fingerprint: hash };
+    let set_modes = |storage| input_modes::apply(storage, &mut spec.resource_files);
+    let modes = fingerprinter.storage().map(set_modes).unwrap_or_default();
+
     let assignment = spec.assignment.get_or_insert_default();
     assignment.store_rules = StoreRules::Stamped(Box::new(stamp));
-    let inputs = StampedInputs { lists: lists.map(Box::new), ..fingerprint.inputs };
+    let inputs = StampedInputs { lists: lists.map(Box::new), modes, ..fingerprint.inputs };
     assignment.stamped_inputs = Some(Box::new(inputs));
 
     // Fingerprints skip the containers of sent files, so those keep the usual check of rights.

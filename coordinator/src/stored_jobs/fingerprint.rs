@@ -84,6 +84,11 @@ impl<'a> Fingerprinter<'a> {
         &self.stored
     }
 
+    /// Reads with the rights of the job's owner. Returns `None` if the cluster has lost its secret.
+    pub fn storage(&self) -> Option<&StorageReader<'a>> {
+        self.inputs.as_ref().map(|inputs| &inputs.storage)
+    }
+
     /// Returns `None` if the cluster has lost its secret.
     pub(super) fn input_hasher(&self) -> Option<&InputHasher<'a>> {
         self.inputs.as_ref()
@@ -110,6 +115,7 @@ impl<'a> Fingerprinter<'a> {
                 contents,
                 packages: packages.zips,
                 lists: None,
+                modes: BTreeMap::new(),
             },
         })
     }

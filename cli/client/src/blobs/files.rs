@@ -18,6 +18,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use lote_terminal::note;
 use lote_types::content::Md5Hasher;
 use lote_types::format;
+use lote_types::model::files::result_stamp::mode_header;
 use std::collections::BTreeSet;
 use std::fs::{self, File, Metadata};
 use std::io::{self, Read, Write};
@@ -61,9 +62,20 @@ impl<'a> FileTransfers<'a> {
 
     /// Uploads a file of about this length, and returns the length of the blob.
     pub async fn upload(&self, name: &str, path: &Path, length: u64) -> anyhow::Result<u64> {
+        self.upload_with_mode(name, path, length, None).await
+    }
+
+    /// Like [`FileTransfers::upload`]. The blob records `mode` as its permission bits.
+    pub async fn upload_with_mode(
+        &self,
+        name: &str,
+        path: &Path,
+        length: u64,
+        mode: Option<u32>,
+    ) -> anyhow::Result<u64> {
         if length <= SINGLE_UPLOAD_BYTES_MAX {
             let _share = self.reserve(length).await?;
-            return self.upload_whole(name, path, None).await;
+            return self.upload_whole(name, path, None, mode).await;
         }
         ensure!(
             length <= UPLOAD_BYTES_MAX,
@@ -74,7 +86,7 @@ impl<'a> FileTransfers<'a> {
 
         let mut retries = RetryPolicy::CONFLICT.start();
         loop {
-            match self.upload_in_blocks(name, path).await {
+            match self.upload_in_blocks(name, path, mode).await {
                 // Another upload to this name has finished first, which drops the staged blocks.
                 Err(error) if error_code(&error) == "InvalidBlockList" => {
                     retries.pause_after(error).await?
@@ -90,6 +102,7 @@ impl<'a> FileTransfers<'a> {
         name: &str,
         path: &Path,
         length: Option<u64>,
+        mode: Option<u32>,
     ) -> anyhow::Result<u64> {
         let file = path.to_owned();
         let bar = self.bar.clone();
@@ -101,7 +114,7 @@ impl<'a> FileTransfers<'a> {
         let sent = body.length;
         ensure!(length.is_none_or(|length| length == sent), FileChanged(path.to_owned()));
 
-        let Err(error) = self.client.put_whole(&blob_path(self.container, name), &body).await
+        let Err(error) = self.client.put_whole(&blob_path(self.container, name), &body, mode).await
         else {
             return Ok(sent);
         };
@@ -115,7 +128,12 @@ impl<'a> FileTransfers<'a> {
         Err(error)
     }
 
-    pub(crate) async fn upload_in_blocks(&self, name: &str, path: &Path) -> anyhow::Result<u64> {
+    async fn upload_in_blocks(
+        &self,
+        name: &str,
+        path: &Path,
+        mode: Option<u32>,
+    ) -> anyhow::Result<u64> {
         // The list only saves work. It may be lost with the blob that this upload is to repair.
         let listed = self.client.block_ids(self.container, name).await;
         let stored_ids = listed.unwrap_or_else(|error| {
@@ -141,7 +159,9 @@ impl<'a> FileTransfers<'a> {
         let md5 = STANDARD.encode(md5.finish().await?);
 
         source.check_unchanged()?;
-        let headers = [("x-ms-blob-content-md5", md5.as_str())];
+        let mode = mode.map(mode_header);
+        let mut headers = vec![("x-ms-blob-content-md5", md5.as_str())];
+        headers.extend(mode.iter().map(|(header, value)| (header.as_str(), value.as_str())));
         self.client.commit_blocks(self.container, name, &ids, &headers).await?;
         Ok(length)
     }
@@ -233,7 +253,7 @@ impl Client {
         bar: &ProgressBar,
     ) -> anyhow::Result<()> {
         let transfers = FileTransfers::new(self, container, bar);
-        transfers.upload_whole(name, file, Some(length)).await.map(drop)
+        transfers.upload_whole(name, file, Some(length), None).await.map(drop)
     }
 }
 

@@ -196,6 +196,7 @@ impl Mirror {
             return Ok(());
         };
         InputOrigin::remember(client, &setup.mirror, &self.stage.job, &update.folders);
+        update.correct_modes(client).await?;
         if update.is_empty() {
             return Ok(());
         }

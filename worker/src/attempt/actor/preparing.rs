@@ -10,11 +10,14 @@ use crate::attempt::state_machine::AttemptEvent;
 use crate::attempt::upload::input_record::InputRecord;
 use crate::attempt::upload::store_rules::needs_input_record;
 use crate::attempt::{directories, fetch, mounts, redirect_output, sent_files, unpack};
+use crate::disk::layout::safe_relative_path;
 use crate::users::output_files;
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use lote_types::model::files::result_stamp::{Digest, StampedInputs};
 use lote_types::model::{AttemptOutcome, FailureInfo, OutputFile, ResourceFile, StoreRules};
 use lote_types::protocol::host::AttemptRole;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
 use tokio::task::JoinError;
@@ -34,6 +37,11 @@ impl AttemptSubject {
     pub(super) fn expected_contents(&self) -> &[Option<Digest>] {
         let stamped = self.stamped_inputs().filter(|_| !self.results().is_empty());
         stamped.map_or(&[], |stamped| &stamped.contents)
+    }
+
+    /// The inputs that need another mode than the one with which they are downloaded.
+    fn input_modes(&self) -> impl Iterator<Item = (&String, &u32)> {
+        self.stamped_inputs().into_iter().flat_map(|stamped| &stamped.modes)
     }
 
     pub(super) fn has_tree(&self) -> bool {
@@ -104,6 +112,7 @@ impl AttemptPlan {
         (self.resource_files().is_empty() || needs_only_downloads)
             && self.subject.file_sums().is_none()
             && !self.subject.records_inputs()
+            && self.subject.input_modes().next().is_none()
     }
 
     /// Whether [`AttemptPlan::finish_directories`] has to follow the downloads.
@@ -113,8 +122,23 @@ impl AttemptPlan {
         self.role() != AttemptRole::Application && !self.is_released_when_created()
     }
 
+    /// Call this before the tree is unpacked, so that no path can lead through a link. Blocks.
+    fn set_input_modes(&self) -> Result<(), FailureInfo> {
+        let working_dir = self.directories.working();
+        for (path, mode) in self.subject.input_modes() {
+            let Some(relative) = safe_relative_path(path) else { continue };
+            let permissions = Permissions::from_mode(mode & 0o777);
+            fs::set_permissions(working_dir.join(relative), permissions).map_err(|error| {
+                let message = format!("the mode of the input `{path}` could not be set: {error}");
+                fetch::local_failure(&error, "ResourceFileWriteFailed", message)
+            })?;
+        }
+        Ok(())
+    }
+
     /// Unpacks and records the inputs, and hands the directories to the task's user. Blocks.
     pub(super) fn finish_directories(&self) -> Result<(), FailureInfo> {
+        self.set_input_modes()?;
         if self.subject.has_tree() {
             unpack::unpack_archive(&self.directories)?;
         }

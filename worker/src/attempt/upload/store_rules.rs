@@ -8,7 +8,7 @@ use crate::transfer::Error;
 use lote_shared::file_names::as_text;
 use lote_shared::file_pattern::{SearchProblem, is_within, matches_path};
 use lote_types::model::files::result_stamp::{
-    Digest, MODE_METADATA, ResultStamp, STAMP_METADATA, StampExtras, TaskStamp, USUAL_MODE,
+    self, Digest, ResultStamp, STAMP_METADATA, StampExtras, TaskStamp, USUAL_MODE,
 };
 use lote_types::model::{FailureInfo, OutputFile, StoreRules};
 use lote_types::parse::file_templates::literal_path;
@@ -146,7 +146,7 @@ pub(super) fn mode_header(rules: &StoreRules, file: &File) -> Option<(String, St
     }
 
     let mode = file.metadata().ok()?.permissions().mode() & 0o777;
-    (mode != USUAL_MODE).then(|| (format!("x-ms-meta-{MODE_METADATA}"), format!("{mode:o}")))
+    (mode != USUAL_MODE).then(|| result_stamp::mode_header(mode))
 }
 
 fn is_unchanged_input(inputs: &InputRecord, working_dir: &Path, path: &Path) -> bool {

@@ -2,19 +2,20 @@
 //! copies, so a retry would give its tasks the old contents.
 
 use super::listing;
+use super::mirror::permission_bits;
 use crate::sent_files::origin_record::{load_for_container, save_for_container};
 use crate::submit::checksums::Checksums;
 use anyhow::{Context, bail};
 use lote_api::job_control::retry::RetryResponse;
 use lote_client::connection::outage_retry::with_retries;
-use lote_client::{BlobFingerprint, Client};
+use lote_client::{Client, ListedBlob};
 use lote_terminal::output::one_line;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-/// The files of a mirror, each with its content if that is known.
-type Copies = BTreeMap<String, Option<BlobFingerprint>>;
+/// The files of a mirror.
+type Copies = BTreeMap<String, ListedBlob>;
 
 /// Where the copies in a mirror come from. The record stays on this machine.
 #[derive(Debug, Serialize, Deserialize)]
@@ -48,9 +49,10 @@ impl InputOrigin {
         for (name, copy) in copies {
             let path = self.base.join(name);
             let file = path.metadata().ok().filter(|metadata| metadata.is_file());
-            let Some((file, copy)) = file.zip(*copy) else { continue };
+            let Some((file, content)) = file.zip(copy.fingerprint) else { continue };
 
-            if file.len() != copy.length || checksums.of(Path::new(name), &file)? != copy {
+            let has_other_mode = copy.details.mode.is_some_and(|mode| mode != permission_bits(&file));
+            if has_other_mode || file.len() != content.length || checksums.of(Path::new(name), &file)? != content {
                 return Ok(Some(path));
             }
         }
@@ -87,9 +89,8 @@ pub(crate) async fn find_changed_input(
         origin.base = std::env::current_dir().context("could not find the current folder")?;
     }
 
-    let listing = with_retries(|| client.intact_blobs_from(mirror, "")).await;
-    let listing = listing.context("could not list the inputs' copies")?.unwrap_or_default();
-    let copies = listing.into_iter().map(|(name, (_, content))| (name, content)).collect();
+    let listing = with_retries(|| client.detailed_blobs_from(mirror, "")).await;
+    let copies = listing.context("could not list the inputs' copies")?;
 
     let stage = origin.stage.clone();
     let changed = tokio::task::spawn_blocking(move || origin.find_changed(&copies)).await?;

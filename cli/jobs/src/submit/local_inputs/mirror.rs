@@ -18,6 +18,7 @@ use lote_types::format;
 use lote_types::spec::stored_job::{InputPath, is_folder};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 /// How a mirror differs from the local inputs.
@@ -30,6 +31,9 @@ pub(super) struct MirrorUpdate {
     /// The inputs that are whole folders.
     pub folders: Vec<String>,
     uploads: BTreeMap<String, Upload>,
+    /// The permission bits of the inputs whose copies differ only in those. That is no reason to
+    /// run a task again.
+    new_modes: BTreeMap<String, u32>,
     /// The copies whose originals are no longer inputs.
     extra: BTreeSet<String>,
 }
@@ -70,6 +74,7 @@ impl MirrorContents {
 
 struct Upload {
     length: u64,
+    mode: u32,
     /// From before the file was compared.
     stamp: FileStamp,
     is_new: bool,
@@ -94,38 +99,41 @@ impl MirrorUpdate {
         }
 
         // A signed-in user may not ask for a reserved container that does not exist yet.
-        let mut intact = BTreeMap::new();
-        if setup.mirrored_files > 0 {
-            let listing = with_retries(|| client.intact_blobs_from(&container, "")).await;
-            intact
-                .extend(listing.context("could not list the inputs' copies")?.unwrap_or_default());
-        }
-        let mut extra: BTreeSet<String> = intact.keys().cloned().collect();
-        if intact.len() as u64 != setup.mirrored_files {
-            let with_lost = with_retries(|| client.blobs_from(&container, "")).await?;
-            extra.extend(with_lost.unwrap_or_default().into_keys());
-        }
-        extra.retain(|name| !files.contains(name));
+        let (intact, with_lost) = if setup.mirrored_files > 0 {
+            let listings = tokio::try_join!(
+                with_retries(|| client.intact_blobs_from(&container, "")),
+                with_retries(|| client.detailed_blobs_from(&container, "")),
+            );
+            listings.context("could not list the inputs' copies")?
+        } else {
+            Default::default()
+        };
+        let intact = intact.unwrap_or_default();
+        let extra = with_lost.keys().filter(|name| !files.contains(*name)).cloned().collect();
 
         let mut checksums = Checksums::open(job, super::CHECKSUM_KIND)?;
         let mut contents = Vec::new();
         let mut uploads = BTreeMap::new();
+        let mut new_modes = BTreeMap::new();
         for name in &files {
             let metadata = read_metadata(name)?;
             let content = checksums.of(Path::new(name), &metadata)?;
             contents.push(content);
 
+            let mode = permission_bits(&metadata);
             let copy = intact.get(name);
             if copy.and_then(|(_, fingerprint)| *fingerprint) != Some(content) {
                 let stamp = file_stamp(&metadata);
                 uploads.insert(
                     name.clone(),
-                    Upload { length: content.length, stamp, is_new: copy.is_none() },
+                    Upload { length: content.length, mode, stamp, is_new: copy.is_none() },
                 );
+            } else if with_lost.get(name).and_then(|copy| copy.details.mode) != Some(mode) {
+                new_modes.insert(name.clone(), mode);
             }
         }
         checksums.save();
-        Ok(MirrorUpdate { container, files, contents, folders, uploads, extra })
+        Ok(MirrorUpdate { container, files, contents, folders, uploads, new_modes, extra })
     }
 
     pub fn contents(&self) -> MirrorContents {
@@ -133,6 +141,7 @@ impl MirrorUpdate {
         MirrorContents { container: self.container.clone(), files }
     }
 
+    /// Whether the copies have the right names and contents, whatever their modes.
     pub fn is_empty(&self) -> bool {
         self.uploads.is_empty() && self.extra.is_empty()
     }
@@ -179,12 +188,22 @@ impl MirrorUpdate {
         self.uploads.values().map(|upload| upload.length).sum()
     }
 
-    /// The container has to exist.
+    pub async fn correct_modes(&self, client: &Client) -> anyhow::Result<()> {
+        let changes = stream::iter(&self.new_modes).map(|(name, mode)| async move {
+            let changed = client.set_blob_mode(&self.container, name, *mode).await;
+            changed.with_context(|| format!("could not set the mode of the copy of ./{name}"))
+        });
+        changes.buffer_unordered(CONCURRENT_TRANSFERS_MAX).try_collect().await
+    }
+
+    /// Uploads and deletes copies. The container has to exist.
     pub async fn apply(&self, client: &Client) -> anyhow::Result<()> {
         let bar = progress_bar(self.bytes(), "uploaded")?;
         let transfers = &FileTransfers::new(client, &self.container, &bar);
         let uploads = stream::iter(&self.uploads).map(|(name, upload)| async move {
-            let uploaded = transfers.upload(name, Path::new(name), upload.length).await;
+            let uploaded = transfers
+                .upload_with_mode(name, Path::new(name), upload.length, Some(upload.mode))
+                .await;
             uploaded.with_context(|| format!("could not upload ./{name}"))?;
             ensure!(
                 file_stamp(&read_metadata(name)?) == upload.stamp,
@@ -207,6 +226,10 @@ impl MirrorUpdate {
         }
         Ok(())
     }
+}
+
+pub(super) fn permission_bits(metadata: &fs::Metadata) -> u32 {
+    metadata.mode() & 0o777
 }
 
 fn names_in<'i>(container: &str, inputs: &'i [String]) -> impl Iterator<Item = &'i str> {

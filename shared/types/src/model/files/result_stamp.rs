@@ -9,11 +9,22 @@ use std::str::FromStr;
 
 /// The name of the metadata item that holds a blob's [`ResultStamp`].
 pub const STAMP_METADATA: &str = "lote_result";
-/// The name of the metadata item that holds the permission bits of a result, in octal. A result
-/// with the [`USUAL_MODE`] lacks it.
+/// The name of the metadata item that holds the permission bits of a result, or of the copy of a
+/// local input, in octal. A result with the [`USUAL_MODE`] lacks it.
 pub const MODE_METADATA: &str = "lote_mode";
 /// The mode of a task's file, unless the task has chosen another.
 pub const USUAL_MODE: u32 = 0o644;
+
+/// The name and the value of the header that gives a blob its [`MODE_METADATA`].
+pub fn mode_header(mode: u32) -> (String, String) {
+    (format!("x-ms-meta-{MODE_METADATA}"), format!("{mode:o}"))
+}
+
+/// The permission bits that a blob with this metadata has recorded.
+pub fn find_mode(metadata: &[(String, String)]) -> Option<u32> {
+    let (_, text) = metadata.iter().find(|(name, _)| name == MODE_METADATA)?;
+    u32::from_str_radix(text, 8).ok().map(|mode| mode & 0o777)
+}
 
 const DIGEST_DIGITS: usize = 16;
 /// The number of fields that a stamp has before its [`StampExtras`].
@@ -258,6 +269,10 @@ pub struct StampedInputs {
     /// Set if the task is to be observed. Since version 19.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lists: Option<Box<ListTarget>>,
+    /// The permission bits of the inputs that differ from the other files of their folder, by
+    /// their paths in the working directory. Since version 20.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub modes: BTreeMap<String, u32>,
 }
 
 /// Where a worker stores the list of what a task has read, and what it adds to that list.
