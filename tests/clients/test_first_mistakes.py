@@ -16,7 +16,9 @@ def test_the_wrong_file_option_points_to_the_right_one(ann):
     ann("mkdir tables; touch data.csv tables/a")
     for options, code, advice in [
         ("--input data.csv", 0, "write `./data.csv`"),
-        ("--here --each tables/", 1, "`::: texts/*`"),
+        ("--here --each tables/ --store x", 1, "omit --input, --store"),
+        ("--each tables/ --input ./data.csv", 1, "add --store"),
+        ("--each tables/ --cwd tables", 1, "change to that folder"),
         ("--here --input tables", 0, "$AZ_BATCH_TASK_WORKING_DIR"),
         ("--file lote:tables/a", 1, "with --input"),
         ("--table lote:tables/a", 1, "lote storage cp"),

@@ -193,6 +193,19 @@ def test_lines_of_shell_share_a_file_only_in_one_folder(lote, tmp_path):
     assert code == 0 and "several tasks" not in said, said
 
 
+def test_the_tasks_of_local_files_and_folders_write_into_the_folder(lote, tmp_path):
+    for name in ("in/a b.txt", "in/c.txt", "in/.hidden"):
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).write_text("2\n1\n")
+
+    assert lote("submit", "--wait", "--each", "in/", "--shell", "sort {} >{.}.out")[0] == 0
+    assert lote("submit", "--wait", "--each", "in/c*.txt", "--shell", "echo {2} >{1.}.{2}", ":::", "x")[0] == 0
+    assert lote("submit", "--wait", "--each-folder", ".", "--shell", "echo {} >{}/name")[0] == 0
+
+    results = {name: text for name, text in files_in(tmp_path / "in").items() if text != "2\n1\n"}
+    assert results == {"a b.out": "1\n2\n", "c.out": "1\n2\n", "c.x": "x\n", "name": "in\n"}
+
+
 def test_a_command_gets_the_array_variables_that_it_names(lote, tmp_path):
     line = "echo $SLURM_ARRAY_TASK_COUNT >part$SLURM_ARRAY_TASK_ID"
     assert lote("submit", "--wait", "--array", "3-4", "--shell", line)[0] == 0

@@ -331,6 +331,10 @@ async fn create(client: &Client, job: &mut JobDescription) -> anyhow::Result<Cre
         return stored_job::create(client, job).await;
     }
 
+    if job.selects_in_place() {
+        stored_job::await_earlier_stages(client, job).await?;
+    }
+
     // The list is read first, so that an error in it leaves no job behind.
     let mut task_set = TasksToSubmit::from_job(job)?;
     let mut resumed = None;

@@ -121,9 +121,17 @@ impl SubmitArguments {
 
         let inputs = JobInputs::parse(&self.lists, &self.inputs)?;
         let store_in = self.store.store_in.as_deref().unwrap_or_default();
-        let is_stored = inputs.has_selection()
-            || inputs.has_local()
-            || has_stored_paths(&self.inputs, &self.store.patterns, store_in);
+        let has_stored_paths = has_stored_paths(&self.inputs, &self.store.patterns, store_in);
+
+        // What such tasks write would vanish with their scratch folders.
+        let runs_in_place = inputs.has_local_selection()
+            && !has_stored_paths
+            && self.store.is_empty()
+            && self.collect.is_empty()
+            && self.image.is_none();
+        let is_stored =
+            !runs_in_place && (inputs.has_selection() || inputs.has_local() || has_stored_paths);
+        let place = if runs_in_place { self.place.here_by_default() } else { self.place.clone() };
 
         let mut tasks = TaskTemplate {
             source: self.command_source(),
@@ -179,7 +187,7 @@ impl SubmitArguments {
             slurm: None,
             pool: self.pool,
             remote: self.remote,
-            place: self.place,
+            place,
             wants: self.wants,
             after: self.after,
             when: self.when,
@@ -196,6 +204,7 @@ impl SubmitArguments {
 impl JobDescription {
     /// Checks the options, and reads standard input and the script.
     pub(super) fn read_sources(&mut self, directives: DirectiveUse) -> anyhow::Result<()> {
+        self.check_selection()?;
         self.check_stored_options()?;
         for warning in file_warnings::check_options(self, Path::exists)? {
             note!("warning: {warning}");
@@ -204,6 +213,37 @@ impl JobDescription {
         self.tasks.input = self.tasks.read_input()?;
         self.script = directives.read_script(self)?;
         ignored_array::check(self)
+    }
+
+    /// Whether the job has a task for each of some local files, and works on them where they are.
+    pub(super) fn selects_in_place(&self) -> bool {
+        self.inputs.has_selection() && !self.is_stored
+    }
+
+    /// Refuses the options that do not fit the files of `--each` or `--each-folder`.
+    fn check_selection(&self) -> anyhow::Result<()> {
+        let lists = &self.tasks.lists;
+        let splits_list = lists.null || lists.colsep.is_some() || lists.header.is_some();
+        ensure!(
+            !(self.inputs.has_selection() && splits_list),
+            "-0, --colsep and --header apply to a local list, but this --each takes the names of \
+             files; download a stored list with `lote storage cp`"
+        );
+
+        if self.selects_in_place() {
+            ensure!(
+                !self.inputs.has_named(),
+                "with a local --each or --each-folder, the tasks run in your folder, where they \
+                 need no --input; remove it, or add --store to run the tasks in scratch folders \
+                 and keep their results"
+            );
+            ensure!(
+                self.place.is_here(),
+                "the paths of a local --each or --each-folder begin at the current folder, so the \
+                 job cannot have --cwd; change to that folder first"
+            );
+        }
+        Ok(())
     }
 
     /// Refuses the first option that only a stored job, or only another job, can have.
@@ -222,8 +262,7 @@ impl JobDescription {
             return Ok(());
         }
 
-        let JobDescription { tasks: TaskTemplate { lists, .. }, snapshot, .. } = self;
-        let splits_list = lists.null || lists.colsep.is_some() || lists.header.is_some();
+        let snapshot = &self.snapshot;
         let refusals = [
             (
                 snapshot.has_sync(),
@@ -243,15 +282,10 @@ impl JobDescription {
             (
                 self.place.is_shared() && self.inputs.has_local(),
                 "local files in --each, --each-folder and --input are copied to scratch folders, \
-                 so the job cannot have --here or --cwd; to work on the files where they are, end \
-                 the command with a list such as `::: texts/*`",
+                 so the job cannot have --here or --cwd; to work on the files where they are, omit \
+                 --input, --store and --collect",
             ),
             (self.place.is_shared(), checks::RUNS_IN_SCRATCH_FOLDERS),
-            (
-                self.inputs.has_selection() && splits_list,
-                "-0, --colsep and --header apply to a local list, but `--each lote:…` takes the \
-                 names of stored files; download a stored list with `lote storage cp`",
-            ),
         ];
         if let Some((_, reason)) = refusals.into_iter().find(|(is_refused, _)| *is_refused) {
             bail!(reason);

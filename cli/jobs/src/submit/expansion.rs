@@ -4,6 +4,7 @@ pub(super) mod column_names;
 pub(super) mod command_source;
 pub(super) mod list_file;
 pub mod lists;
+pub(super) mod selected_files;
 pub mod stdin;
 pub mod table;
 pub mod table_rows;

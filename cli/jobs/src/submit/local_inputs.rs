@@ -7,12 +7,13 @@ mod mirror;
 
 pub(crate) use changes::find_changed_input;
 pub use changes::refuse_changed_inputs;
-pub(super) use listing::check_below_current_folder;
+pub(super) use listing::{check_below_current_folder, list_candidates};
 pub(super) use mirror::MirrorContents;
 
+use super::expansion::selected_files::EmptySelection;
 use super::observation::ObservedJob;
 use super::resume::fetch_next_run;
-use super::stored_job::{EmptySelection, StoredSubmission};
+use super::stored_job::StoredSubmission;
 use super::{JobDescription, TasksToSubmit, generate_id};
 use crate::result_folder;
 use anyhow::{Context, anyhow, ensure};
@@ -59,13 +60,9 @@ impl StoredTasks {
     /// Changes nothing in the cluster. A dry run says what would be uploaded.
     pub async fn read(client: &Client, job: &mut JobDescription) -> anyhow::Result<StoredTasks> {
         let mut mirror = Mirror::open(client, job).await?;
-        let candidates = match job.inputs.selection().zip(job.inputs.local_pattern()) {
-            Some((selection, pattern)) => Some(listing::list_candidates(selection, pattern)?),
-            None => None,
-        };
-        let (mut stored, task_set) = match StoredSubmission::begin(client, job, candidates).await {
+        let (mut stored, task_set) = match StoredSubmission::begin(client, job).await {
             Err(error) if error.is::<EmptySelection>() => {
-                return Err(mirror.explain_empty_selection(job, &error));
+                return Err(mirror.explain_empty_selection(error));
             }
             begun => begun?,
         };
@@ -147,20 +144,9 @@ impl Mirror {
     }
 
     /// An empty selection resembles a typo or an unmounted disk, so it removes no result.
-    fn explain_empty_selection(
-        &self,
-        job: &JobDescription,
-        error: &anyhow::Error,
-    ) -> anyhow::Error {
-        let reason = match job.inputs.local_pattern() {
-            Some(pattern) => format!(
-                "`./{pattern}` selects nothing; --each takes the files that are not hidden, and \
-                 --each-folder the folders that have files"
-            ),
-            None => error.to_string(),
-        };
+    fn explain_empty_selection(&self, reason: anyhow::Error) -> anyhow::Error {
         let Some(results) = self.claimed_origin().and(self.stage.folder.as_ref()) else {
-            return anyhow!(reason);
+            return reason;
         };
 
         anyhow!(

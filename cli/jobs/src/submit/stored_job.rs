@@ -8,7 +8,7 @@ mod named_paths;
 mod remote_cluster;
 
 use super::checks::common_inputs::note_large_copies;
-use super::expansion::lists;
+use super::expansion::{lists, selected_files};
 use super::local_inputs::StoredTasks;
 use super::observation::{CheckedStage, StageObserver, earlier_stages};
 use super::options::start_conditions::AfterSpec;
@@ -24,8 +24,7 @@ use anyhow::{Context, bail, ensure};
 use local_digest::LocalFiles;
 use locale::InheritedLocale;
 use lote_api::job_control::retry::{CopiedFiles, DependentFiles};
-use lote_api::job_control::size_limits::LIST_TASKS_MAX;
-use lote_api::job_control::submission::{NextRun, Submission, warnings};
+use lote_api::job_control::submission::{NextRun, Submission};
 use lote_api::stored_jobs::local_facts::LocalFacts;
 use lote_api::stored_jobs::plan::{PlanRequest, SubmissionPlan};
 use lote_api::stored_jobs::problems::Problem;
@@ -44,7 +43,7 @@ use lote_types::model::JobState;
 use lote_types::parse::parallel_placeholders::placeholders;
 use lote_types::parse::sweep_templates::SweepTemplates;
 use lote_types::spec::DependencyEvent;
-use lote_types::spec::stored_job::{STORAGE_PREFIX, StoredJob};
+use lote_types::spec::stored_job::StoredJob;
 use remote_cluster::{RemoteCluster, fetch_runs};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -109,14 +108,6 @@ pub(super) fn check_list_size(
         return make::check_size(tasks, bytes);
     }
     Ok(check_size(stored, job.prunes, tasks, bytes)?)
-}
-
-/// The error for an `--each` or `--each-folder` that selects no input.
-#[derive(Debug, thiserror::Error)]
-#[error("{option}: {reason}")]
-pub(super) struct EmptySelection {
-    option: &'static str,
-    reason: String,
 }
 
 /// The plan of a stored job, with what its submission needs from this machine.
@@ -221,11 +212,9 @@ pub(super) struct StoredSubmission {
 
 impl StoredSubmission {
     /// Waits for the earlier stages if the tasks depend on what they store, and reads the tasks.
-    /// `--each` selects among `local_files`, if they are given.
     pub async fn begin(
         client: &Client,
         job: &JobDescription,
-        local_files: Option<Vec<String>>,
     ) -> anyhow::Result<(StoredSubmission, TasksToSubmit)> {
         let selection = job.inputs.selection();
         if selection.is_some() || job.resumes {
@@ -237,16 +226,14 @@ impl StoredSubmission {
             orphan_warnings.extend(check_results_of(client, &stage.id).await?);
         }
 
-        let option = if job.tasks.lists.each_folder.is_some() { "--each-folder" } else { "--each" };
-        let mut rows = None;
-        if let Some(selection) = selection {
-            // A length only tells an empty file from the marker of a stored folder.
-            let lengths = match local_files {
-                Some(names) => names.into_iter().map(|name| (name, 1)).collect(),
-                None => list_files(client, selection, option).await?,
-            };
-            rows = Some(select_rows(selection, lengths, option)?);
-        }
+        let rows = match selection {
+            Some(selection) if !job.inputs.has_local_selection() => {
+                let option = selected_files::option_name(job);
+                let lengths = list_files(client, selection, option).await?;
+                Some(selected_files::select_rows(selection, lengths, option)?)
+            }
+            _ => selected_files::select_local(job)?,
+        };
         let submission = StoredSubmission::for_known_tasks(client, job).await?;
 
         let task_set = TasksToSubmit::read(job, rows)?;
@@ -452,16 +439,20 @@ pub(super) async fn warn_if_outdated(client: &Client, job: &str, observer: Optio
     }
 }
 
-async fn await_earlier_stages(client: &Client, job: &JobDescription) -> anyhow::Result<()> {
+/// Waits for the jobs of `--after`, whose files decide which tasks the job has.
+pub(super) async fn await_earlier_stages(
+    client: &Client,
+    job: &JobDescription,
+) -> anyhow::Result<()> {
     let needs_whole_job = |stage: &AfterSpec| {
         stage.task.is_none()
             && ![DependencyEvent::Each, DependencyEvent::Started].contains(&stage.until)
     };
     ensure!(
         job.after.iter().all(needs_whole_job) && !job.when.after_any,
-        "with `--each {STORAGE_PREFIX}…` or --resume, the tasks depend on all that the jobs of \
-         --after store, so --after-any, `JOB/TASK`, `JOB:each` and `JOB:started` cannot be used; \
-         write --after JOB"
+        "if --each selects files, or a stored job is resumed, the tasks depend on all that the \
+         jobs of --after make, so --after-any, `JOB/TASK`, `JOB:each` and `JOB:started` cannot be \
+         used; write --after JOB"
     );
 
     for AfterSpec { id, .. } in &job.after {
@@ -511,33 +502,6 @@ async fn list_files(
     })?;
 
     Ok(blobs.into_iter().map(|(name, (length, _))| (name, length)).collect())
-}
-
-fn select_rows(
-    selection: FileSelection<'_>,
-    lengths: Vec<(String, u64)>,
-    option: &'static str,
-) -> anyhow::Result<Vec<Vec<String>>> {
-    if let Some(name) = selection.missed_by_case(lengths.iter().map(|(name, _)| name.as_str())) {
-        note!("warning: {}", one_line(&warnings::missed_by_case(name)));
-    }
-
-    if let Some(folder) = selection.matching_folder(lengths.iter().map(|(name, _)| name.as_str())) {
-        note!(
-            "--each gives a task for each file, but none for a folder such as `{}`; --each-folder \
-             gives a task for each subfolder",
-            one_line(folder)
-        );
-    }
-
-    let rows = selection.rows(lengths).map_err(|reason| EmptySelection { option, reason })?;
-    ensure!(
-        rows.len() <= LIST_TASKS_MAX,
-        "{option} selects {} inputs, but a job may have at most {LIST_TASKS_MAX} tasks; choose a \
-         folder or a narrower pattern",
-        rows.len()
-    );
-    Ok(rows)
 }
 
 fn count_done(plan: &ResumePlan) -> u64 {

@@ -1,7 +1,8 @@
 //! The files that `--each`, `--each-folder` and `--input` give a job's tasks.
 //!
 //! A local file reaches a task through the job's [mirror](crate::submit::local_inputs). It has the
-//! same name there, in the current folder, and in its task's folder.
+//! same name there, in the current folder, and in its task's folder. A job that could bring no
+//! result back from a scratch folder runs in the current folder instead, and has no mirror.
 
 use crate::submit::local_inputs::check_below_current_folder;
 use crate::submit::options::list_options::ListArguments;
@@ -30,7 +31,7 @@ pub(in crate::submit) struct JobInputs {
 struct Selection {
     /// Set if they are local.
     local_pattern: Option<String>,
-    /// `CONTAINER/PATTERN`. For local files, it is known together with the mirror.
+    /// `CONTAINER/PATTERN`. For local files, the container is empty unless the job has a mirror.
     stored_path: String,
     selects_folders: bool,
 }
@@ -70,12 +71,17 @@ impl JobInputs {
         self.selection.is_some()
     }
 
+    /// Whether `--each` or `--each-folder` selects local files.
+    pub fn has_local_selection(&self) -> bool {
+        self.local_pattern().is_some()
+    }
+
     pub fn has_named(&self) -> bool {
         !self.named.is_empty()
     }
 
     pub fn has_local(&self) -> bool {
-        self.local_pattern().is_some()
+        self.has_local_selection()
             || self.named.iter().any(|input| matches!(input, NamedInput::Local { .. }))
     }
 
@@ -135,7 +141,8 @@ impl Selection {
         }
 
         let pattern = local_name(typed).with_context(|| format!("{option} {typed}"))?;
-        Ok(Selection { local_pattern: Some(pattern), stored_path: String::new(), selects_folders })
+        let stored_path = format!("/{pattern}");
+        Ok(Selection { local_pattern: Some(pattern), stored_path, selects_folders })
     }
 }
 

@@ -5,7 +5,7 @@ use super::lists::{self, SweepList};
 use super::table::Header;
 use crate::snapshot::missing_program::{is_executable, is_in_search_path};
 use crate::submit::checks::sweep_checks;
-use crate::submit::expansion::{column_names, stdin, table_rows};
+use crate::submit::expansion::{column_names, selected_files, stdin, table_rows};
 use crate::submit::{JobDescription, TaskTemplate, stored_job};
 use anyhow::{anyhow, bail, ensure};
 use lote_api::job_control::size_limits::LIST_ROWS_MAX;
@@ -45,17 +45,18 @@ pub(in crate::submit) struct Sweep {
 impl TasksToSubmit {
     /// Reads the lists, and prints warnings about them.
     pub fn from_job(job: &JobDescription) -> anyhow::Result<TasksToSubmit> {
-        TasksToSubmit::read(job, None)
+        TasksToSubmit::read(job, selected_files::select_local(job)?)
     }
 
-    /// Like [`TasksToSubmit::from_job`]. `stored_rows` are the files of `--each lote:…`.
+    /// Like [`TasksToSubmit::from_job`]. `selected_rows` are the files or folders that `--each` or
+    /// `--each-folder` has selected.
     pub fn read(
         job: &JobDescription,
-        stored_rows: Option<Vec<Vec<String>>>,
+        selected_rows: Option<Vec<Vec<String>>>,
     ) -> anyhow::Result<TasksToSubmit> {
         check_lists(job)?;
 
-        if let Some(mut sweep) = Sweep::read(job, stored_rows)? {
+        if let Some(mut sweep) = Sweep::read(job, selected_rows)? {
             if job.is_stored {
                 let stored = stored_job::from_options(job, &sweep.templates);
                 stored_job::check_list_size(&stored, job, sweep.list.entries.len() as u64)?;
@@ -124,10 +125,11 @@ pub(in crate::submit) fn list_entries(tasks: &SubmissionTasks) -> &[SweepEntry] 
     }
 }
 
-/// The input that `--each lote:…` implies comes first.
+/// The input that the `--each` of a stored job implies comes first.
 fn typed_templates(job: &JobDescription) -> SweepTemplates {
     let name = if lists::has_lists(&job.tasks.command) { "{1}" } else { "{}" };
-    let implied = job.inputs.selection().map(|selection| selection.input_for(name));
+    let implied =
+        job.inputs.selection().filter(|_| job.is_stored).map(|selection| selection.input_for(name));
     let inputs = implied.into_iter().chain(job.inputs.paths()).collect();
 
     SweepTemplates {
@@ -214,12 +216,13 @@ fn check_lists(job: &JobDescription) -> anyhow::Result<()> {
         || job.tasks.lists.table.is_some()
         || job.tasks.lists.null
         || job.is_stored
+        || job.inputs.has_selection()
     {
         let has_local_list = job.tasks.list_file().is_some() && !job.inputs.has_selection();
         ensure!(
             job.tasks.array.is_none() && !has_local_list,
-            "`:::` cannot be combined with --array, --each or --table, except with `--each \
-             lote:…`; several `:::` lists give all combinations"
+            "`:::` cannot be combined with --array, --each or --table, unless --each selects \
+             files; several `:::` lists give all combinations"
         );
     }
 
@@ -243,7 +246,7 @@ impl Sweep {
     /// Returns `None` for a range or a single task.
     fn read(
         job: &JobDescription,
-        stored_rows: Option<Vec<Vec<String>>>,
+        selected_rows: Option<Vec<Vec<String>>>,
     ) -> anyhow::Result<Option<Sweep>> {
         let command = &job.tasks.command;
         let mut templates = typed_templates(job);
@@ -258,8 +261,8 @@ impl Sweep {
         let mut names = None;
         let mut table = None;
         let list = match job.tasks.list_file() {
-            _ if stored_rows.is_some() => {
-                stored_rows.map(|rows| lists::combine(rows, command)).transpose()?
+            _ if selected_rows.is_some() => {
+                selected_rows.map(|rows| lists::combine(rows, command)).transpose()?
             }
             Some(file) if job.tasks.lists.table.is_some() => {
                 let (sheet, version) =

@@ -19,7 +19,7 @@ pub(in crate::submit) fn check_below_current_folder(path: &str) -> anyhow::Resul
 }
 
 /// The names of the local files that a selection may select, in order.
-pub(super) fn list_candidates(
+pub(in crate::submit) fn list_candidates(
     selection: FileSelection<'_>,
     pattern: &str,
 ) -> anyhow::Result<Vec<String>> {

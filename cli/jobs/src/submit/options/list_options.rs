@@ -8,7 +8,8 @@ pub(in crate::submit) struct ListArguments {
     /// Run one task for each file of a folder or pattern, or for each line of a file. The files may
     /// be local, as in `texts/` and 'reads/*.fq', or stored, as in 'lote:photos/**/*.jpg'; `-` is
     /// the lines of standard input. The file's path or the line replaces `{}` in the command, and
-    /// is also in LOTE_ENTRY
+    /// is also in LOTE_ENTRY. With local files, and without --store, --collect or --image, the
+    /// tasks run as with --here
     #[arg(long, value_name = "PATH", group = "rows", conflicts_with = "array")]
     pub each: Option<PathBuf>,
     /// Run one task for each subfolder of this local or stored folder, or for each folder that

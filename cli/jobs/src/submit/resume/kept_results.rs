@@ -10,7 +10,7 @@ use crate::submit::expansion::command_source::CommandSource;
 use crate::submit::options::start_conditions::AfterSpec;
 use crate::submit::prepare::SubmitDestination;
 use crate::submit::stored_job::local_digest::find_programs;
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use lote_api::job_control::submission::warnings::find_variables;
 use lote_api::job_control::submission::{NextRun, SuccessfulRun};
 use lote_api::routes;
@@ -54,6 +54,12 @@ pub(super) async fn check(
     let kept_runs: BTreeSet<&str> = kept.iter().map(|task| task.run.as_str()).collect();
     let runs: Vec<&SuccessfulRun> =
         next_run.successes.iter().filter(|run| kept_runs.contains(run.id.as_str())).collect();
+    // Version 19 ran the same command line as a stored job, whose runs are not described.
+    ensure!(
+        !job.selects_in_place() || kept.is_empty() || !next_run.successes.is_empty(),
+        "--resume would keep tasks that ran in scratch folders, and wrote nothing into your \
+         folder; choose another --id"
+    );
     let Some(started) = runs.iter().map(|run| run.started).min() else { return Ok(Vec::new()) };
 
     let folder = normalize(job.place.cwd.as_deref().unwrap_or(Path::new(".")));
