@@ -134,11 +134,14 @@ def test_calls_get_the_callers_variables_unless_told_otherwise(monkeypatch):
     monkeypatch.setenv("SEED", "7")
     seed, job = seed_and_job()
     assert seed == "7"
-    assert "With --share" in job_command("set", job, "--share", "true").stderr
+    assert "SEED" not in job_command("tasks", job, "--output", "json").stdout
 
     with promise(RIGHTS_ARE_KEPT):
-        for options in ({"export_all": False}, {"no_export_all": True}, {"share": True}):
+        for options in ({"export_all": False}, {"no_export_all": True}):
             assert seed_and_job(**options)[0] is None, options
+
+        seed, shared = seed_and_job(share=True)
+        assert seed == "7" and "SEED" not in job_command("tasks", shared, "--output", "json").stdout
 
 
 def test_a_failed_call_is_not_retried_by_a_command(cluster):

@@ -94,6 +94,13 @@ def test_both_make_the_same_job_and_resume_the_other_ones(user, kind):
     assert made[0] == made[1]
 
 
+def test_a_plain_array_from_the_form_gets_slurms_variables(user):
+    form = {"id": "array@@", "many": "numbers", "numbers": "3-4", "command": "env | grep ARRAY_TASK"}
+    assert "<h1>New job" not in user.post_job(form)
+    user("wait array@@")
+    assert {"SLURM_ARRAY_TASK_ID=4", "SLURM_ARRAY_TASK_COUNT=2"} <= set(user("logs array@@ 4").split())
+
+
 def test_both_keep_the_results_of_local_code_until_a_variable_changes(user):
     user.upload("in@@", {"1": "one"})
     form = JOB | WITH_LOCAL_CODE

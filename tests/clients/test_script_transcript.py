@@ -45,12 +45,17 @@ VARYING_MEMBER = re.compile(
 )
 
 
+def is_array_variable(value) -> bool:
+    """The last release gives these to an array only if its command names them."""
+    return isinstance(value, dict) and str(value.get("name")).startswith("SLURM_ARRAY_")
+
+
 def steady(value):
     """Removes what differs from run to run."""
     if isinstance(value, dict):
         return {name: steady(member) for name, member in value.items() if not VARYING_MEMBER.fullmatch(name)}
     if isinstance(value, list):
-        return [steady(element) for element in value]
+        return [steady(element) for element in value if not is_array_variable(element)]
     if isinstance(value, str):
         for pattern, replacement in VARYING_TEXT.items():
             value = re.sub(pattern, replacement, value)

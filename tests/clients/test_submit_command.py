@@ -75,6 +75,7 @@ def test_variables_and_folders(lote, tmp_path):
     # Functions as `module` is one, and a folder that belongs to the login.
     login = {"BASH_FUNC_greet%%": '() {  echo "hello $1"\n}', "TMPDIR": "/missing"}
     assert lote("run", "--export-all", input='greet "a b"; echo ${TMPDIR-none}', env=login)[1] == "hello a b\nnone\n"
+    assert lote("run", "--here", input='greet "a b"; echo ${TMPDIR-none}', env=login)[1] == "hello a b\nnone\n"
 
 
 def test_a_script_by_standard_input(lote):

@@ -206,10 +206,11 @@ def test_the_tasks_of_local_files_and_folders_write_into_the_folder(lote, tmp_pa
     assert results == {"a b.out": "1\n2\n", "c.out": "1\n2\n", "c.x": "x\n", "name": "in\n"}
 
 
-def test_a_command_gets_the_array_variables_that_it_names(lote, tmp_path):
-    line = "echo $SLURM_ARRAY_TASK_COUNT >part$SLURM_ARRAY_TASK_ID"
-    assert lote("submit", "--wait", "--array", "3-4", "--shell", line)[0] == 0
-    assert files_in(tmp_path) == {"part3": "2\n", "part4": "2\n"}
+def test_every_task_of_an_array_gets_slurms_array_variables(lote, tmp_path):
+    line = "env | grep ARRAY_[TJ] | sort | cut -d= -f2 | xargs >part{}"
+    assert lote("submit", "--wait", "--id", "parts", "--array", "3-5:2", "--shell", line)[0] == 0
+    # The job's id, and then COUNT, ID, MAX, MIN and STEP.
+    assert files_in(tmp_path) == {"part3": "parts 2 3 5 3 2\n", "part5": "parts 2 5 5 3 2\n"}
 
 
 @pytest.mark.parametrize("form", ["line", "script"])

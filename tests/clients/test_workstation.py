@@ -63,7 +63,8 @@ def test_variables_come_along_unless_they_are_turned_off(ann):
 
     assert "With --allow-join" in ann("lote up --detach --allow-join --advertise 127.0.0.1")
     assert [seed(), seed("--no-export-all")] == ["7", ""]
-    assert "With --share" in ann("lote run --share true")
+    assert "--share" not in ann("lote run --share true"), "a job in her folder shows no such variable"
+    assert "With --share" in ann("touch sent; SEED=7 lote run --share --file sent -- true")
     assert "With --share" in ann("lote job set @last --share true")
     ann(r"printf '#SBATCH --export=NONE\ntest -z $SEED' | SEED=7 lote submit --wait")
 

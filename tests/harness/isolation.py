@@ -7,6 +7,9 @@ from pathlib import Path
 
 import pytest
 
+# A submission in a lab names the caller's variables with these endings on standard error.
+SECRET_SUFFIXES = ("TOKEN", "SECRET", "PASSWORD", "API_KEY", "ACCESS_KEY")
+
 
 def _listed(verb: str) -> tuple[str, ...]:
     lines = Path(__file__).with_name("variables.txt").read_text().splitlines()
@@ -16,7 +19,7 @@ def _listed(verb: str) -> tuple[str, ...]:
 def pytest_configure():
     dropped = _listed("drop")
     for name in os.environ.keys() - _listed("keep"):
-        if name.startswith(dropped):
+        if name.startswith(dropped) or name.upper().endswith(SECRET_SUFFIXES):
             del os.environ[name]
     os.environ.update(setting.split("=") for setting in _listed("set"))
     # These tools keep themselves in the caller's home, which the tests do not get.

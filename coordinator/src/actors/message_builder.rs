@@ -9,6 +9,7 @@ use super::panic_guard::catch_panic;
 use super::signed_urls::TaskIdentity;
 use super::{own_urls, packages, pool_mounts, store_urls, stored_launch, task_users};
 use crate::api::batch::upload_headers;
+use crate::api::native::job_control::submission::inherited_variables;
 use crate::auth::blob::sas::{self, ContainerSas};
 use crate::auth::rights::Right;
 use crate::auth::task_token::{self, JobToken};
@@ -236,6 +237,7 @@ impl MessageBuilder {
         let node_id = || engine.read(|cluster| Some(cluster.node(node)?.id.clone()));
         let mut part = self.assign_role(task, &mut spec);
 
+        inherited_variables::add_to_vouched_task(engine, task.job, &mut spec);
         if spec.is_person_optional && !engine.read(|cluster| task_users::runs_people(cluster, node))
         {
             spec.user_identity = UserIdentity::default();

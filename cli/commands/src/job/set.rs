@@ -9,7 +9,6 @@ use lote_api::routes;
 use lote_client::batch_types::{self, BatchJob, BatchTask, NameValue, add_members};
 use lote_client::common_options::{ClientOptions, client};
 use lote_client::jobs::{change_resources, first_task, labels, latest_runs, reference};
-use lote_client::local_cluster::personal_queue;
 use lote_client::reporting::applied_changes::AppliedChanges;
 use lote_client::{Client, encode_segment};
 use lote_shared::clock;
@@ -145,14 +144,7 @@ pub async fn main(arguments: &JobSetArguments) -> anyhow::Result<()> {
 
     let mut notes = Vec::new();
     if arguments.share == Some(true) {
-        if personal_queue::exports_all(&arguments.common.data_dir)? {
-            personal_queue::warn_about_exported_variables(
-                "--share",
-                "the other users of the cluster",
-            );
-        } else {
-            notes.extend(warning_about_variables(&client, &job, &runs).await?);
-        }
+        notes.extend(warning_about_variables(&client, &job, &runs).await?);
     }
 
     let mut constraints = BTreeMap::new();
@@ -230,7 +222,9 @@ async fn warning_about_variables(
 /// False for the variables that Lote sets or copies for every job.
 fn is_private(NameValue { name, .. }: &NameValue) -> bool {
     let (unbuffered, _) = Submission::UNBUFFERED_PYTHON;
-    !["HOME", "PATH", unbuffered].contains(&name.as_str()) && !name.starts_with("LOTE_")
+    !["HOME", "PATH", unbuffered].contains(&name.as_str())
+        && !name.starts_with("LOTE_")
+        && !name.starts_with("SLURM_ARRAY_")
 }
 
 /// Checks the deadline, and adds the new constraints of each run that has not ended. Returns a note

@@ -13,7 +13,8 @@ use std::path::{Path, PathBuf};
 
 /// The paths in a job's variables, command and script.
 pub fn paths_named_by(submission: &Submission, folder: &Path) -> Vec<PathBuf> {
-    let values = submission.environment.iter().map(|setting| &setting.value);
+    let variables = submission.environment.iter().chain(&submission.process.inherited_variables);
+    let values = variables.map(|setting| &setting.value);
     let from_variables = values.flat_map(std::env::split_paths);
 
     let (script, arguments) = script_and_arguments(submission, folder);

@@ -2,6 +2,6 @@
 //! variables.
 
 pub mod default_pool;
-mod remote_secrets;
 pub(super) mod script_variables;
+mod withheld_secrets;
 pub mod workdir_and_env;

@@ -8,7 +8,7 @@ use super::expansion::task_set::list_entries;
 use super::options::output;
 use super::options::output::PatternValues;
 use super::options::{remote_option, start_conditions};
-use super::placement::workdir_and_env::PlaceArguments;
+use super::placement::workdir_and_env::{PlaceArguments, TaskVariables};
 use super::placement::{default_pool, script_variables};
 use super::stored_job::local_digest::{self, LocalDigest, LocalFiles};
 use super::{JobDescription, TasksToSubmit, generate_id, notify, stored_job};
@@ -117,25 +117,6 @@ impl SubmitDestination {
             );
         }
 
-        let exports_all = if place.prefers_export_all() {
-            !personal_queue::has_turned_off_export(data_dir)?
-        } else {
-            personal_queue::exports_all(data_dir)?
-        };
-        // The variables of this machine would replace the `PATH` of an image.
-        let implies_variables = !job.tasks.has_image && exports_all;
-        if implies_variables && job.is_stored && (job.observed.is_none() || job.settings.share) {
-            place.export_path_by_default();
-        } else if implies_variables {
-            let is_implied = place.export_all_by_default();
-            if is_implied && job.settings.share {
-                personal_queue::warn_about_exported_variables(
-                    "--share",
-                    "the other users of the cluster",
-                );
-            }
-        }
-
         let person = if job.tasks.has_image {
             // A container runs as the user of its image.
             None
@@ -148,6 +129,8 @@ impl SubmitDestination {
             // already in a storage container.
             None
         };
+
+        choose_default_variables(&mut place, job, person.is_some())?;
         Ok(SubmitDestination { pool, pool_lookup, place, remotes, tree_container: None, person })
     }
 
@@ -172,6 +155,33 @@ impl SubmitDestination {
         };
         files.send(client, tree).await.context("could not send the files")
     }
+}
+
+/// Decides which of the submitter's variables the tasks get, unless the options do.
+fn choose_default_variables(
+    place: &mut PlaceArguments,
+    job: &JobDescription,
+    runs_as_submitter: bool,
+) -> anyhow::Result<()> {
+    let data_dir = &job.common.data_dir;
+    // The variables of this machine would replace the `PATH` of an image.
+    if job.tasks.has_image || personal_queue::has_turned_off_export(data_dir)? {
+        return Ok(());
+    }
+
+    if !(place.prefers_export_all() || personal_queue::exports_all(data_dir)?) {
+        if place.is_here() || (place.is_shared() && runs_as_submitter) {
+            place.export_for_folder();
+        }
+    } else if job.is_stored && (job.observed.is_none() || job.settings.share) {
+        place.export_path_by_default();
+    } else {
+        let is_implied = place.export_all_by_default();
+        if is_implied && job.settings.share && !place.is_shared() {
+            personal_queue::warn_about_exported_variables("--share", "the other users of the cluster");
+        }
+    }
+    Ok(())
 }
 
 /// A job that is ready to be submitted.
@@ -224,7 +234,7 @@ impl PreparedJob {
         process.output = output.files(client, place, person.as_ref(), &patterns).await?;
         let has_output_per_entry = output::resolve_entries(&mut tasks, place)?;
 
-        let mut environment = place.environment(&client.secret())?;
+        let TaskVariables { mut environment, chosen } = place.collect_variables(&client.secret())?;
         environment.extend(variables.iter().map(|own| (own.name.clone(), own.value.clone())));
         process.implied_variables = place.find_implied(&environment);
         let code = command_texts(job, command, &tasks);
@@ -236,6 +246,7 @@ impl PreparedJob {
         let division = script_variables::add(&mut environment, job, destination, &id, &local)?;
         let LocalDigest { digest, programs, files: mut local_files, project } = local;
         local_files.facts.division = division;
+        process.inherited_variables = place.take_inherited(&mut environment, &chosen);
 
         let settings =
             environment.into_iter().map(|(name, value)| EnvironmentSetting { name, value });

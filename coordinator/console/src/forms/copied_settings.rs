@@ -29,8 +29,6 @@ pub struct CopiedSettings {
     pub has_pipefail: bool,
     /// Whether it is a stored job whose tasks are not observed.
     pub is_unobserved: bool,
-    /// Which of Slurm's variables for the count and the bounds of its array a plain job has.
-    pub array_bounds: BTreeSet<&'static str>,
     pub left_out: BTreeSet<&'static str>,
 }
 
@@ -51,7 +49,6 @@ impl CopiedSettings {
             kept: Submission::default(),
             has_pipefail: false,
             is_unobserved: false,
-            array_bounds: BTreeSet::new(),
             left_out: BTreeSet::new(),
         }
     }
@@ -69,6 +66,9 @@ impl CopiedSettings {
         settings.read_start(&context.start);
         for task in tasks {
             settings.read_task(task)?;
+        }
+        if let Some(inherited) = job.inherited_variables.as_ref().filter(|_| context.is_own_job) {
+            settings.kept.process.inherited_variables.clone_from(&inherited.variables);
         }
 
         // In a real folder, an explicit `run` also accepts two copies of a task.
@@ -97,6 +97,7 @@ impl CopiedSettings {
             preparation,
             release,
             environment,
+            inherited_variables,
             metadata,
             slurm,
             snapshot,
@@ -146,6 +147,7 @@ impl CopiedSettings {
             (context.has_notification, "--notify"),
             // One user's choice must not publish another user's job.
             (is_shared && !context.is_own_job, "--share"),
+            (inherited_variables.is_some() && !context.is_own_job, "the submitter's variables"),
             // The earlier stages are checked again.
             (stored.as_ref().is_some_and(|stored| !stored.as_is.is_empty()), "--as-is"),
             // Only an operator grants this.

@@ -181,13 +181,19 @@ impl OriginalJob {
             Some(stored) => stored_files(stored, first)?,
             None => plain_files(job, first, template).ok_or(NotCopyable::HasMore)?,
         };
+        let of_array = variables_of_array(&task_values);
         let variables = job
             .environment
             .iter()
             .chain(first.environment.iter().filter(|variable| !has_variable(job, variable)))
-            .filter(|variable| !is_per_task(variable) && !is_added(job, variable));
+            .filter(|variable| !is_per_task(variable) && !is_added(job, variable))
+            .filter(|variable| {
+                !of_array
+                    .iter()
+                    .any(|(name, value)| *name == variable.name && *value == variable.value)
+            });
 
-        let mut form = JobFormData {
+        let form = JobFormData {
             // Under another id, the copy of a stored job could replace none of its results.
             id: stored.map(|_| job.id.to_string()).unwrap_or_default(),
             resumes: stored.is_some(),
@@ -213,7 +219,6 @@ impl OriginalJob {
         let copy = read_back(&form).filter(|copy| has_same_templates(copy, &form));
         let has_one_template = self.array.is_some() || form.each.is_some();
         if copy.is_some_and(|copy| has_one_template || makes_tasks(&copy, job, tasks)) {
-            hide_array_bounds(&mut form, &job.id);
             Ok(form)
         } else {
             Err(NotCopyable::Differ)
@@ -221,21 +226,11 @@ impl OriginalJob {
     }
 }
 
-/// Takes the variables that describe the job's array out of the form, so that they are computed
-/// from the numbers of the copy.
-fn hide_array_bounds(form: &mut JobFormData, job: &JobId) {
-    let TaskValues::Numbers(text) = &form.task_values else { return };
-    let Ok(numbers) = text.parse::<TaskNumbers>() else { return };
-
-    let [_task_number, bounds @ ..] = array_variables::of(numbers.ranges());
-    for (name, value) in bounds {
-        let bound = (name.to_owned(), value);
-        if form.variables.contains(&bound) {
-            form.variables.retain(|variable| *variable != bound);
-            let copied = form.copied.get_or_insert_with(|| CopiedSettings::empty(job.clone()));
-            copied.array_bounds.insert(name);
-        }
-    }
+/// The variables that Lote computes from these numbers, which the form must not fix for the copy.
+fn variables_of_array(task_values: &TaskValues) -> Vec<(&'static str, String)> {
+    let TaskValues::Numbers(text) = task_values else { return Vec::new() };
+    let numbers = text.parse::<TaskNumbers>().into_iter();
+    numbers.flat_map(|numbers| array_variables::of(numbers.ranges())).collect()
 }
 
 fn only_array(cluster: &Cluster, job: &JobRecord) -> Option<(TaskValues, TaskSpec)> {
@@ -402,8 +397,6 @@ fn makes_tasks(form: &JobFormData, job: &JobSpec, tasks: &[TaskSpec]) -> bool {
         return false;
     };
 
-    // A stored job has more variables from Lote.
-    let made_job = JobSpec { stored: job.stored.clone(), ..specs.job.clone() };
     let made: Vec<TaskSpec> = specs.single_tasks(true).map(|task| task.spec).collect();
     let patterns =
         |task: &TaskSpec| Vec::from_iter(task.output_files.iter().map(|file| file.pattern.clone()));
@@ -411,15 +404,18 @@ fn makes_tasks(form: &JobFormData, job: &JobSpec, tasks: &[TaskSpec]) -> bool {
         shell::split(&new.command_line) == shell::split(&old.command_line)
             && new.resource_files == old.resource_files
             && patterns(new) == patterns(old)
-            && variables_of(&made_job, new) == variables_of(job, old)
+            && variables_of(&specs.job, new) == variables_of(job, old)
     };
     made.len() == tasks.len() && made.iter().zip(tasks).all(is_same)
 }
 
 /// The variables that a task has from its user.
 fn variables_of<'a>(job: &'a JobSpec, task: &'a TaskSpec) -> BTreeMap<&'a str, &'a str> {
-    let all =
-        job.environment.iter().chain(&task.environment).filter(|variable| !is_added(job, variable));
+    // Earlier releases gave an array only some of Slurm's variables.
+    let is_from_user = |variable: &&EnvironmentSetting| {
+        !is_added(job, variable) && !array_variables::is_added(&variable.name, &variable.value)
+    };
+    let all = job.environment.iter().chain(&task.environment).filter(is_from_user);
     let given = all.filter(|variable| !is_per_task(variable)).chain(own_variable(task));
     given.map(|variable| (variable.name.as_str(), variable.value.as_str())).collect()
 }
@@ -562,9 +558,10 @@ mod tests {
         copy.task_values = TaskValues::Numbers("1-5".to_owned());
 
         let settings = copy.submission("k", None).unwrap().environment.into_iter();
-        let of_slurm = settings.filter(|setting| setting.name.starts_with("SLURM_"));
-        let variables = Vec::from_iter(of_slurm.map(|setting| (setting.name, setting.value)));
-        assert_eq!(variables, [chosen_max, variable("SLURM_ARRAY_TASK_COUNT", "5")]);
+        let bounds = settings.filter(|setting| array_variables::BOUNDS.contains(&&*setting.name));
+        let variables = Vec::from_iter(bounds.map(|setting| (setting.name, setting.value)));
+        let count = variable("SLURM_ARRAY_TASK_COUNT", "5");
+        assert_eq!(variables, [chosen_max, count, variable("SLURM_ARRAY_TASK_MIN", "1")]);
     }
 
     #[test]

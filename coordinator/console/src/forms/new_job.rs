@@ -308,19 +308,17 @@ impl JobFormData {
             ..self.copied.as_ref().map(|copied| copied.kept.clone()).unwrap_or_default()
         };
         submission.unbuffer_python();
-        self.add_array_variables(&mut submission);
+        add_array_variables(&mut submission);
         Ok(submission)
     }
+}
 
-    /// A stored job gets all of Slurm's array variables, and another job those of its original.
-    fn add_array_variables(&self, submission: &mut Submission) {
-        let SubmissionTasks::Numbers { ranges, .. } = &submission.tasks else { return };
-        for (name, value) in array_variables::of(ranges) {
-            let is_wanted = self.is_stored_job()
-                || self.copied.as_ref().is_some_and(|copied| copied.array_bounds.contains(name));
-            if is_wanted && submission.environment.iter().all(|setting| setting.name != name) {
-                submission.environment.push(EnvironmentSetting { name: name.to_owned(), value });
-            }
+/// Adds Slurm's array variables, except those that the user has set.
+fn add_array_variables(submission: &mut Submission) {
+    let SubmissionTasks::Numbers { ranges, .. } = &submission.tasks else { return };
+    for (name, value) in array_variables::of(ranges) {
+        if submission.environment.iter().all(|setting| setting.name != name) {
+            submission.environment.push(EnvironmentSetting { name: name.to_owned(), value });
         }
     }
 }

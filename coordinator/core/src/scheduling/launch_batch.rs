@@ -213,7 +213,8 @@ fn remove_preparation_variables(environment: &mut Vec<EnvironmentSetting>) {
 /// Builds the launch data that all attempts of a job share: the job's id and environment.
 fn shared_job_data(cluster: &Cluster, job: JobKey) -> Option<SharedJobData> {
     let JobRecord { id, spec, .. } = cluster.job(job)?;
-    let mut environment = spec.environment.clone();
+    let inherited = spec.inherited_variables.iter().flat_map(|inherited| &inherited.variables);
+    let mut environment: Vec<_> = inherited.chain(&spec.environment).cloned().collect();
     remove_preparation_variables(&mut environment);
 
     if let Some(preparation) = &spec.preparation {

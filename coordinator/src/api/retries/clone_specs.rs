@@ -70,6 +70,11 @@ impl<'a> SpecCopier<'a> {
         }
         access::authorize_new_job(principal, &mut spec)?;
 
+        // The copy's owner could add a task that prints them.
+        if spec.owner() != self.old.spec.owner() {
+            spec.inherited_variables = None;
+        }
+
         // `--share` does not share a project, and the copy's owner could add a task that reads it.
         if spec.project().is_some() && spec.owner() != self.old.spec.owner() {
             let reason = "The job has folders from its submitter's machine (--with), so only that \
@@ -318,6 +323,7 @@ fn reset_job(job: &mut JobSpec) {
         stored: _,
         metadata: _,
         environment: _,
+        inherited_variables: _,
         // A retry inherits these.
         display_name: _,
         pool: _,

@@ -322,7 +322,8 @@ impl Submission {
             || self.process.output.as_ref().is_some_and(|output| output.stdout.is_some());
         let uses_log = !is_redirected && self.terminal.is_none() && self.process.slurm.is_none();
 
-        if uses_log && self.environment.iter().all(|setting| setting.name != name) {
+        let mut variables = self.environment.iter().chain(&self.process.inherited_variables);
+        if uses_log && variables.all(|setting| setting.name != name) {
             self.environment.push(EnvironmentSetting { name: name.into(), value: value.into() });
         }
     }

@@ -2,6 +2,7 @@
 //! `task-execution.md` §11, §12).
 
 use super::folder_snapshot::Snapshot;
+use super::process::InheritedVariables;
 use super::slurm::SlurmJobOptions;
 use super::stored_job::{Project, StoredJob};
 use super::{PoolSpec, StartConditions, TaskSpec, is_default};
@@ -59,6 +60,9 @@ pub struct JobSpec {
     /// Environment variables for all tasks of the job (`commonEnvironmentSettings`).
     #[serde(default, skip_serializing_if = "is_default")]
     pub environment: Vec<EnvironmentSetting>,
+    /// All other variables take precedence over these. Since cluster version 20.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub inherited_variables: Option<Box<InheritedVariables>>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub metadata: Vec<MetadataItem>,
     /// The conditions that still keep the job, or some of its tasks, from starting.
@@ -191,6 +195,7 @@ impl JobSpec {
             preparation: None,
             release: None,
             notification: None,
+            inherited_variables: None,
             environment: Vec::new(),
             metadata: Vec::new(),
             start: None,

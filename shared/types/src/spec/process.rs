@@ -76,6 +76,10 @@ pub struct ProcessSettings {
     /// [`TaskSpec::implied_variables`](super::TaskSpec::implied_variables).
     #[serde(skip_serializing_if = "is_default")]
     pub implied_variables: ImpliedVariables,
+    /// Only in a submission; see [`InheritedVariables`]. A variable that the submission also has
+    /// among its ordinary ones stays an ordinary one below cluster version 20, which drops these.
+    #[serde(skip_serializing_if = "is_default")]
+    pub inherited_variables: Vec<EnvironmentSetting>,
     /// Whether to send the task's warning signal before a requeue too, so that a preemptible task
     /// can save its work.
     #[serde(skip_serializing_if = "is_default")]
@@ -169,6 +173,17 @@ pub struct ImpliedVariables {
     pub user: bool,
     pub logname: bool,
     pub path: bool,
+}
+
+/// The variables and functions that a job in its submitter's folder has from that user's shell by
+/// default. Only its tasks get them: no interface shows them, so sharing the job cannot either.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct InheritedVariables {
+    /// The Unix user for whom a worker has vouched at the submission.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub user: Option<u32>,
+    pub variables: Vec<EnvironmentSetting>,
 }
 
 impl ProcessSettings {

@@ -1,4 +1,4 @@
-//! Chooses which of Slurm's variables a script gets from `lote job submit` and `lote run`.
+//! Chooses which of Slurm's variables a job gets from `lote job submit` and `lote run`.
 //!
 //! The values come from the table that also serves `sbatch`. They are sent with the job, so those
 //! that describe the machine are missing.
@@ -21,15 +21,9 @@ use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-/// A program without `#SBATCH` lines gets at most these, because it could otherwise assume that it
-/// runs under Slurm.
-const ARRAY_VARIABLES: [&str; 5] = [
-    "SLURM_ARRAY_JOB_ID",
-    "SLURM_ARRAY_TASK_COUNT",
-    "SLURM_ARRAY_TASK_ID",
-    "SLURM_ARRAY_TASK_MAX",
-    "SLURM_ARRAY_TASK_MIN",
-];
+/// A program without `#SBATCH` lines gets only variables with this prefix, because it could
+/// otherwise assume that it runs under Slurm.
+const ARRAY_PREFIX: &str = "SLURM_ARRAY_";
 /// Scripts expect these to be missing unless their option was given.
 const OPTIONAL_VARIABLES: [&str; 3] =
     ["SLURM_ARRAY_TASK_ID", "SLURM_CPUS_PER_TASK", "SLURM_NTASKS"];
@@ -51,7 +45,7 @@ pub(in crate::submit) fn add(
         environment.get(name).is_some_and(|value| !destination.place.is_inherited(name, value))
     };
     let Some(script) = &job.script else {
-        let mut values: BTreeMap<&str, String> = command_array_variables(job).collect();
+        let mut values: BTreeMap<&str, String> = variables_of_array(job).collect();
         values.retain(|name, _| !set_by_user(environment, name));
         environment.extend(values.iter().map(|(name, value)| ((*name).to_owned(), value.clone())));
 
@@ -59,12 +53,13 @@ pub(in crate::submit) fn add(
         return Ok(find_division(&values, false));
     };
 
-    let always: BTreeSet<&str> = stored_array_variables(job).map(|(name, _)| name).collect();
+    let always: BTreeSet<&str> = variables_of_array(job).map(|(name, _)| name).collect();
     let mentioned: BTreeSet<&str> = find_mentions(&script.text).map(|(name, _)| name).collect();
     let mut used_values = BTreeMap::new();
     for (name, value) in slurm_variables(script, job, destination, id)? {
         let is_wanted = match script.kind {
-            ScriptKind::Plain => mentioned.contains(name) && ARRAY_VARIABLES.contains(&name),
+            // The tasks of a list have numbers only for a script that asks for them.
+            ScriptKind::Plain => mentioned.contains(name) && name.starts_with(ARRAY_PREFIX),
             ScriptKind::DirectivesIgnored => mentioned.contains(name),
             ScriptKind::DirectivesFollowed => {
                 mentioned.contains(name) || !misleads_launchers(name, job)
@@ -128,21 +123,10 @@ fn find_division(used_values: &BTreeMap<&str, String>, is_list: bool) -> Option<
         .then(|| Division { bounds: Digest::of(bounds), uses_list_numbers })
 }
 
-fn stored_array_variables(job: &JobDescription) -> impl Iterator<Item = (&'static str, String)> {
-    let numbers = job.tasks.array.iter().filter(|_| job.is_stored);
+/// Slurm's commands set these variables themselves.
+fn variables_of_array(job: &JobDescription) -> impl Iterator<Item = (&'static str, String)> {
+    let numbers = job.tasks.array.iter().filter(|_| job.slurm.is_none());
     numbers.flat_map(|numbers| array_variables::of(numbers.ranges()))
-}
-
-/// The array variables of a job without a script. A command that names one would otherwise do the
-/// same work in every task.
-fn command_array_variables(job: &JobDescription) -> impl Iterator<Item = (&'static str, String)> {
-    // Slurm's commands set these variables themselves.
-    let words = job.tasks.command.iter().filter(|_| job.slurm.is_none());
-    let mentioned: BTreeSet<&str> =
-        words.flat_map(|word| find_mentions(word)).map(|(name, _)| name).collect();
-
-    let all = job.tasks.array.iter().flat_map(|numbers| array_variables::of(numbers.ranges()));
-    all.filter(move |(name, _)| job.is_stored || mentioned.contains(name))
 }
 
 fn misleads_launchers(name: &str, job: &JobDescription) -> bool {

@@ -1,6 +1,6 @@
 //! Where the tasks of a submitted command run, and with which variables.
 
-use super::remote_secrets;
+use super::withheld_secrets;
 use crate::local_pool::HERE_METADATA_KEY;
 use crate::submit::options::env_file;
 use anyhow::{Context, ensure};
@@ -16,12 +16,12 @@ use lote_types::spec::process::{FUNCTION_PREFIX as FUNCTION, ImpliedVariables, P
 use lote_types::spec::slurm::variables::is_job_variable;
 use rustix::fs::Mode;
 use serde_json::Value;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct PlaceArguments {
-    /// Run in the current folder, with your PATH and HOME. If the machines do not have the folder,
+    /// Run in the current folder, with your variables. If the machines do not have the folder,
     /// Lote sends a copy of it (a snapshot) and copies the results back (`lote docs
     /// without-shared-files`)
     #[arg(long)]
@@ -40,8 +40,8 @@ pub struct PlaceArguments {
     /// Copy all your environment variables, except those that give access to the cluster
     #[arg(long)]
     export_all: bool,
-    /// Do not copy all your environment variables to the job. A personal queue copies them by
-    /// default
+    /// Do not copy all your environment variables to the job. They are copied by default with
+    /// --here, and in a personal queue
     #[arg(long, conflicts_with = "export_all")]
     no_export_all: bool,
     /// Make --export-all the default on any cluster, unless a personal queue has turned it off;
@@ -54,6 +54,9 @@ pub struct PlaceArguments {
     /// Whether `export_all` is a default, and was not typed.
     #[arg(skip)]
     is_export_implied: bool,
+    /// Whether the only reason for that default is that the tasks run in the submitter's folder.
+    #[arg(skip)]
+    is_export_implied_by_folder: bool,
     /// Whether the tasks get `PATH` and the locale, in place of an implied `--export-all`.
     #[arg(skip)]
     is_path_implied: bool,
@@ -67,6 +70,12 @@ pub struct PlaceArguments {
     /// Whether `--export-all` skips the variables that look like secrets.
     #[arg(skip)]
     pub(in crate::submit) skips_secrets: bool,
+}
+
+pub(in crate::submit) struct TaskVariables {
+    pub environment: BTreeMap<String, String>,
+    /// The names of those that the tasks would also get without `--export-all`.
+    pub chosen: BTreeSet<String>,
 }
 
 impl PlaceArguments {
@@ -105,6 +114,12 @@ impl PlaceArguments {
         self.is_export_implied = !(self.export_all || self.no_export_all || self.is_sbatch);
         self.export_all |= self.is_export_implied;
         self.is_export_implied
+    }
+
+    /// Like [`PlaceArguments::export_all_by_default`], for a task in the submitter's folder on a
+    /// cluster that other people run. The secrets stay behind.
+    pub(in crate::submit) fn export_for_folder(&mut self) {
+        self.is_export_implied_by_folder = self.export_all_by_default();
     }
 
     /// Passes on only `PATH` and the locale, unless the user has chosen the variables. This is for
@@ -216,6 +231,30 @@ impl PlaceArguments {
             && std::env::var(name).is_ok_and(|own_value| own_value == value)
     }
 
+    /// Returns the variables that a task in a real folder has only by default, which the cluster
+    /// shows to nobody.
+    ///
+    /// Cluster version 19 drops these, so those that it has always got also stay in `environment`.
+    pub(in crate::submit) fn take_inherited(
+        &self,
+        environment: &mut BTreeMap<String, String>,
+        chosen: &BTreeSet<String>,
+    ) -> Vec<EnvironmentSetting> {
+        if !(self.is_export_implied && self.is_shared()) {
+            return Vec::new();
+        }
+
+        let mut inherited = Vec::new();
+        environment.retain(|name, value| {
+            if chosen.contains(name) || !self.is_inherited(name, value) {
+                return true;
+            }
+            inherited.push(EnvironmentSetting { name: name.clone(), value: value.clone() });
+            !self.is_export_implied_by_folder
+        });
+        inherited
+    }
+
     /// Finds the variables that a task in a scratch folder has only by default. `environment` is
     /// the result of [`PlaceArguments::environment`].
     pub(in crate::submit) fn find_implied(
@@ -266,9 +305,18 @@ impl PlaceArguments {
         })
     }
 
+    /// The values of [`PlaceArguments::collect_variables`].
+    pub fn environment(&self, account_key: &str) -> anyhow::Result<BTreeMap<String, String>> {
+        Ok(self.collect_variables(account_key)?.environment)
+    }
+
     /// Merges the tasks' variables; later sources win: `--export-all`, `--here`, `--env-file`,
     /// single variables. `account_key` is the account key, which is withheld.
-    pub fn environment(&self, account_key: &str) -> anyhow::Result<BTreeMap<String, String>> {
+    pub(in crate::submit) fn collect_variables(
+        &self,
+        account_key: &str,
+    ) -> anyhow::Result<TaskVariables> {
+        let skips_secrets = self.skips_secrets || self.is_export_implied_by_folder;
         let mut environment = BTreeMap::new();
         let mut left_out = Vec::new();
         if self.export_all {
@@ -280,7 +328,7 @@ impl PlaceArguments {
                 withhold_credentials::is_credential_variable(name, value, account_key)
             });
             for (name, value) in copied {
-                if self.skips_secrets && variables::is_secret(&name) {
+                if skips_secrets && variables::is_secret(&name) {
                     left_out.push(name);
                 } else {
                     environment.insert(name, value);
@@ -298,8 +346,9 @@ impl PlaceArguments {
             }
         }
 
+        let mut chosen = BTreeMap::new();
         if self.here {
-            environment.extend(
+            chosen.extend(
                 own_variables().filter(|(name, _)| ["HOME", "PATH"].contains(&name.as_str())),
             );
         }
@@ -308,7 +357,7 @@ impl PlaceArguments {
             let text = text_encoding::read(file)?;
             let parsed = env_file::parse(&text, |name| std::env::var(name).ok());
             for (name, value) in parsed.with_context(|| format!("--env-file {}", file.display()))? {
-                environment.insert(checked_name(&name)?, value);
+                chosen.insert(checked_name(&name)?, value);
             }
 
             let is_set = |name: &str| std::env::var_os(name).is_some();
@@ -330,13 +379,16 @@ impl PlaceArguments {
                     })?,
                 ),
             };
-            environment.insert(checked_name(name)?, value);
+            chosen.insert(checked_name(name)?, value);
         }
+        environment.extend(chosen.clone());
 
         left_out.retain(|name| !environment.contains_key(name));
         left_out.sort();
-        remote_secrets::report(&left_out, if self.is_sbatch { "--export=ALL," } else { "--env " });
-        Ok(environment)
+        let receiver = if self.skips_secrets { "a remote" } else { "the job" };
+        let option = if self.is_sbatch { "--export=ALL," } else { "--env " };
+        withheld_secrets::report(&left_out, receiver, option);
+        Ok(TaskVariables { environment, chosen: chosen.into_keys().collect() })
     }
 
     pub fn folder(&self) -> anyhow::Result<Option<String>> {

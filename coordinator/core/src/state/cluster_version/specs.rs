@@ -47,6 +47,7 @@ pub(super) fn job_since(job: &JobSpec) -> ClusterVersion {
         uses_task_dependencies: _,
         allow_task_preemption: _,
         environment: _,
+        inherited_variables,
         metadata: _,
         is_resumed: _,
         may_idle: _,
@@ -63,6 +64,7 @@ pub(super) fn job_since(job: &JobSpec) -> ClusterVersion {
         manager.as_ref().map(|task| task_since(&task.spec)),
         preparation.as_ref().map(|task| task_since(&task.spec)),
         release.as_ref().map(|task| task_since(&task.spec)),
+        inherited_variables.is_some().then_some(ClusterVersion::V20),
     ];
     parts.into_iter().flatten().max().unwrap_or(OLDEST)
 }

@@ -83,6 +83,7 @@ pub fn spec(job: &mut ValidatedObject, id: JobId) -> Result<JobSpec, Error> {
         allow_task_preemption: job.boolean("allowTaskPreemption").unwrap_or(false),
         display_name: display_name(job)?,
         environment: environment(job, "commonEnvironmentSettings")?,
+        inherited_variables: None,
         metadata: metadata(job)?,
         others: job.extra_properties(&EXTRA_PROPERTIES),
     })

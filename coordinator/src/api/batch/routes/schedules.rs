@@ -163,6 +163,7 @@ fn keep_hidden_settings(stored: &JobSpec, job: &mut JobSpec) -> Result<(), Error
         manager,
         request,
         notification,
+        inherited_variables,
         faults,
         worker_protocol,
         // `apply_patch` has kept these.
@@ -200,6 +201,8 @@ fn keep_hidden_settings(stored: &JobSpec, job: &mut JobSpec) -> Result<(), Error
         metadata: _,
         others: _,
     } = stored;
+    job.inherited_variables.clone_from(inherited_variables);
+
     let Some(old) = manager else { return Ok(()) };
     let Some(new) = &mut job.manager else { return Ok(()) };
 

@@ -7,6 +7,7 @@
 //! (`state/jobs/partial_submission.rs`).
 
 mod draft_recipe;
+pub(crate) mod inherited_variables;
 pub mod input_and_store;
 mod moves;
 mod name_claim;
@@ -89,7 +90,8 @@ async fn post(
 ) -> Result<SubmissionReceipt, Error> {
     let agent = caller.agent.clone();
     let work = async move {
-        let (submission, person) = VouchedRequest::open(body, &api, &caller)?;
+        let (mut submission, person) = VouchedRequest::open(body, &api, &caller)?;
+        inherited_variables::remove_duplicates(&mut submission, api.engine.version());
         let mut receipt = submit(&api, &caller, &submission, person.as_ref()).await?;
         receipt.warnings.extend(remotes::status_warnings(&sources, &submission));
         Ok::<_, Error>(receipt)

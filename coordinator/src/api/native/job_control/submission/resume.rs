@@ -128,12 +128,13 @@ fn find_success(cluster: &Cluster, run: &JobRecord) -> Option<(SuccessfulRun, Ta
     let mut tasks = cluster.tasks_of(run.key, None);
     let task = tasks.find(|task| task_status(cluster, task) == TaskStatus::Done)?;
     let sent = run.spec.metadata.iter().find(|item| item.name == FILES_METADATA);
+    let inherited = run.spec.inherited_variables.iter().flat_map(|inherited| &inherited.variables);
     let success = SuccessfulRun {
         id: run.id.to_string(),
         folder: None,
         created: run.created,
         started: task.started.unwrap_or(run.created),
-        variables: run.spec.environment.iter().map(hash_variable).collect(),
+        variables: inherited.chain(&run.spec.environment).map(hash_variable).collect(),
         script: None,
         sent: sent.map(|item| item.value.clone()),
     };

@@ -4,7 +4,9 @@
 //! a schedule stores.
 
 use super::template::{self, span_from_secs};
-use super::{check_image, check_key, input_and_store, propose_once, specs, warnings};
+use super::{
+    check_image, check_key, inherited_variables, input_and_store, propose_once, specs, warnings,
+};
 use crate::actors::job_retention::{Uploads, uploaded_container_of_spec};
 use crate::api::batch::access::{self, AccessProperties};
 use crate::api::batch::requests::checks;
@@ -31,7 +33,8 @@ pub(super) async fn post(
     api: web::Data<BatchApi>,
     SignedJson(body): SignedJson<Value>,
 ) -> Result<ScheduleReceipt, Error> {
-    let (request, person) = VouchedRequest::open(body, &api, &caller)?;
+    let (mut request, person) = VouchedRequest::open::<ScheduleSubmission>(body, &api, &caller)?;
+    inherited_variables::remove_duplicates(&mut request.job, api.engine.version());
     let outcome = submit(&api, &caller, &request, person.as_ref()).await;
 
     // After any other error, the client repeats its request.
@@ -75,12 +78,10 @@ pub async fn submit(
     let principal = api.engine.read(|cluster| caller.who(cluster));
     let mut job = job_spec(&request.job, &principal, person)?;
     job.faults.tries_other_hosts = true;
-    job.faults.may_overlap =
-        job.faults.outlives_lease;
+    job.faults.may_overlap = job.faults.outlives_lease;
     if let Some(task) = &mut job.manager {
         task.retention = template::retention(&request.job);
-        task.spec.has_whole_inputs =
-            input_and_store::has_whole_inputs(&request.job);
+        task.spec.has_whole_inputs = input_and_store::has_whole_inputs(&request.job);
     }
 
     if let Some(notify) = &request.job.notification {

@@ -127,8 +127,7 @@ impl<'a> SubmissionSpecs<'a> {
 
         self.job.faults = FaultRules {
             outlives_lease,
-            may_overlap: outlives_lease
-                && (is_harmless || is_accepted),
+            may_overlap: outlives_lease && (is_harmless || is_accepted),
             runs_once: self.submission.no_requeue,
             tries_other_hosts: true,
         };
@@ -472,8 +471,9 @@ pub(super) fn notification_submission(
     submission: &Submission,
     notification: &Notification,
 ) -> Submission {
-    let ProcessSettings { folder, umask, functions, checks_tmpdir, slurm, .. } =
-        submission.process.clone();
+    let ProcessSettings {
+        folder, umask, functions, checks_tmpdir, inherited_variables, slurm, ..
+    } = submission.process.clone();
     let mails_about = if notification.is_mail { slurm } else { None };
 
     Submission {
@@ -487,6 +487,7 @@ pub(super) fn notification_submission(
             umask,
             functions,
             checks_tmpdir,
+            inherited_variables,
             mails_about,
             ..ProcessSettings::default()
         },

@@ -1,6 +1,6 @@
 //! Builds the spec of a [`Submission`]'s job, and the template of its tasks. Pure.
 
-use super::{estimate_size, input_and_store};
+use super::{estimate_size, inherited_variables, input_and_store};
 use crate::api::batch::requests::checks;
 use crate::api::batch::requests::task::{CommandSetup, MULTI_INSTANCE};
 use crate::api::error::{Code, Error};
@@ -51,6 +51,11 @@ pub(super) fn build(
     }
     variables.clone_from(&submission.environment);
 
+    for (index, variable) in submission.process.inherited_variables.iter().enumerate() {
+        checks::variable(&format!("process.inheritedVariables[{index}]"), variable)?;
+    }
+    job.inherited_variables = inherited_variables::for_job(submission, person);
+
     if let Some(person) = person {
         vouched_tasks::run_as(&mut task, person, principal)?;
         task.spec.is_person_optional = submission.is_person_optional;
@@ -60,7 +65,8 @@ pub(super) fn build(
 }
 
 fn check_size_of_variables(submission: &Submission) -> Result<(), Error> {
-    let all = || submission.environment.iter().chain(&submission.process.functions);
+    let Submission { environment, process, .. } = submission;
+    let all = || environment.iter().chain(&process.functions).chain(&process.inherited_variables);
     let bytes: usize = all().map(estimate_size).sum();
     if bytes > VARIABLE_BYTES_MAX
         && let Some(largest) = all().max_by_key(|variable| variable.value.len())
@@ -275,6 +281,7 @@ fn process_settings(submission: &Submission) -> Option<Box<ProcessSettings>> {
     let process = ProcessSettings {
         warns_of_requeue,
         implied_variables: Default::default(),
+        inherited_variables: Vec::new(),
         ..submission.process.clone()
     };
     (process != ProcessSettings::default()).then(|| Box::new(process))
