@@ -92,6 +92,41 @@ def test_a_script_by_standard_input(lote):
     assert "nothing to run" in lote("job", "submit", input="")[2]
 
 
+@pytest.mark.parametrize(("command", "comment"), [(["./job.sh"], b"plain"), (["sh", "job.sh"], b"Latin-1: \xe4")])
+def test_a_queued_batch_script_runs_as_it_was_submitted(lote, tmp_path, command, comment):
+    def submit(rate: int) -> str:
+        text = b"#!/bin/sh\n#SBATCH --time=5\n# %s\necho %d $0 $1\n" % (comment, rate)
+        (tmp_path / "job.sh").write_bytes(text)
+        (tmp_path / "job.sh").chmod(0o755)
+        return json.loads(lote("submit", "--here", "--hold", "--output", "json", *command, "a")[1])["job"]
+
+    def output(job: str) -> list[str]:
+        assert lote("wait", job)[0] == 0
+        return lote("logs", job)[1].split()
+
+    first, last = submit(1), submit(2)
+    for job in (first, last):
+        assert lote("job", "release", job)[0] == 0
+
+    assert output(first)[::2] == ["1", "a"]
+    assert output(last) == ["2", command[-1], "a"]
+    assert lote("retry", first, "--tasks", "1")[0] == 0
+    assert output(first) == ["2", command[-1], "a"]
+
+
+def test_the_retry_of_a_running_job_takes_todays_batch_script(lote, tmp_path, gate):
+    body = f"[ $SLURM_ARRAY_TASK_ID = 2 ] || exit 1\n{gate.wait}\n"
+    script(tmp_path / "job.sh", f"#!/bin/sh\n#SBATCH --array=1-2\n{body}")
+    assert lote("submit", "--here", "--id", "fixed", "./job.sh")[0] == 0
+    wait_for("the failure", lambda: "failure" in lote("job", "tasks", "fixed", "--output", "json")[1])
+
+    script(tmp_path / "new.sh", "#!/bin/sh\n")
+    (tmp_path / "new.sh").replace(tmp_path / "job.sh")
+    assert lote("retry", "fixed")[0] == 0
+    gate.open()
+    assert lote("wait", "fixed")[0] == 0
+
+
 def test_a_script_for_slurm_runs_as_its_lines_say(lote, tmp_path):
     lines = "#SBATCH -J fit --array=1-3%2 --time=5\n#SBATCH --partition=long --mem=100M\n"
     text = f"#!/bin/bash\n{lines}cd $SLURM_SUBMIT_DIR && echo sample $SLURM_ARRAY_TASK_ID\n"

@@ -12,6 +12,7 @@
 //!
 //! * [`directories`], [`mounts`], [`packages`]: the directories, shares and application packages.
 //! * [`fetch`], [`unpack`], [`sent_files`]: download the input files, unpack them and check hashes.
+//! * [`batch_script`]: provides the submitted version of a script that has changed since.
 //! * [`read_lists`]: stores the lists of what the tasks of stored jobs have read.
 //! * [`stamped_inputs`]: checks that the inputs of a stored job have not changed since its launch.
 //! * [`redirect_output`]: redirects the output to files of the task's user.
@@ -32,6 +33,7 @@
 
 pub mod actor;
 pub mod assigned_attempt;
+mod batch_script;
 pub mod container;
 mod coordination_command;
 mod diagnose;

@@ -25,6 +25,7 @@ mod observing;
 mod plan;
 mod preparing;
 mod reserve_resources;
+mod script_copy;
 mod shares;
 mod slurm;
 mod snapshot;
@@ -182,6 +183,8 @@ pub struct AttemptActor {
     bytes_from_workers: Arc<AtomicU64>,
     /// Whether the task cannot enter its implied `HOME`. It is set while the directories are made.
     needs_other_home: bool,
+    /// Whether the task's batch script has changed since the submission.
+    runs_script_copy: bool,
     /// Whether the attempt has its outcome, and is only cleaning up.
     is_done: bool,
 }
@@ -262,6 +265,7 @@ impl AttemptActor {
             transfer_timer: TransferTimer::default(),
             bytes_from_workers: Arc::default(),
             needs_other_home: false,
+            runs_script_copy: false,
             is_done: false,
         }
     }
@@ -355,6 +359,7 @@ impl AttemptActor {
             PreparationStep::VerifySentFiles => self.verify_sent_files(ctx),
             PreparationStep::MountSnapshot => self.prepare_mounts(ctx),
             PreparationStep::StartAzureProxy => self.prepare_azure_proxy(ctx),
+            PreparationStep::CompareBatchScript => self.compare_batch_script(ctx),
         }
     }
 

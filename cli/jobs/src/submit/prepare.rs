@@ -178,7 +178,10 @@ fn choose_default_variables(
     } else {
         let is_implied = place.export_all_by_default();
         if is_implied && job.settings.share && !place.is_shared() {
-            personal_queue::warn_about_exported_variables("--share", "the other users of the cluster");
+            personal_queue::warn_about_exported_variables(
+                "--share",
+                "the other users of the cluster",
+            );
         }
     }
     Ok(())
@@ -219,9 +222,12 @@ impl PreparedJob {
             }
         }
 
+        let batch_script = program.keep_batch_script(job, place);
+
         let can_be_vouched = || place.is_here() || program.files.can_be_summed();
         let person = destination.person.clone().filter(|_| can_be_vouched());
-        let mut process = ProcessSettings { start: program.start, ..place.process()? };
+        let mut process =
+            ProcessSettings { start: program.start, batch_script, ..place.process()? };
         if person.is_some() || job.slurm.is_some() {
             program.protect_inputs(&mut process)?;
         }
@@ -234,7 +240,8 @@ impl PreparedJob {
         process.output = output.files(client, place, person.as_ref(), &patterns).await?;
         let has_output_per_entry = output::resolve_entries(&mut tasks, place)?;
 
-        let TaskVariables { mut environment, chosen } = place.collect_variables(&client.secret())?;
+        let TaskVariables { mut environment, chosen } =
+            place.collect_variables(&client.secret())?;
         environment.extend(variables.iter().map(|own| (own.name.clone(), own.value.clone())));
         process.implied_variables = place.find_implied(&environment);
         let code = command_texts(job, command, &tasks);

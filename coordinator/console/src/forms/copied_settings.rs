@@ -244,6 +244,8 @@ impl CopiedSettings {
         ]);
 
         self.kept.process = process.as_deref().cloned().unwrap_or_default();
+        // Like a retry, the copy runs today's script.
+        self.kept.process.batch_script = None;
         Ok(())
     }
 

@@ -362,10 +362,10 @@ fn reset_job(job: &mut JobSpec) {
 fn reset_task(task: &mut TaskSpec) {
     let TaskSpec {
         others,
+        process,
         // `SpecCopier::copy_task` decides about these.
         user_identity: _,
         resource_files: _,
-        process: _,
         table_row: _,
         // A retry inherits these.
         id: _,
@@ -389,6 +389,11 @@ fn reset_task(task: &mut TaskSpec) {
 
     // No terminal is connected to a retry.
     others.set(Terminal::MEMBER, Value::Null);
+
+    // A retry takes today's files, because its user may have fixed the script.
+    if let Some(process) = process {
+        process.batch_script = None;
+    }
 }
 
 /// The ids of all tasks that run again.

@@ -152,6 +152,11 @@ impl TasksToRetry {
             spec.process.as_ref().and_then(|process| process.text.as_ref()).or_else(in_variable);
         self.has_text |= text.is_some();
 
+        // Only a new spec lets the task run today's script.
+        if spec.process.as_ref().is_some_and(|process| process.batch_script.is_some()) {
+            self.can_be_reactivated = false;
+        }
+
         if let Some(row) = &spec.table_row
             && self.tables.len() < TABLES_MAX
         {

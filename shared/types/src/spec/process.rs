@@ -44,6 +44,9 @@ pub struct ProcessSettings {
     /// files.
     #[serde(skip_serializing_if = "is_default")]
     pub text: Option<String>,
+    /// The script whose `#SBATCH` lines the submission has followed. Since cluster version 20.
+    #[serde(skip_serializing_if = "is_default")]
+    pub batch_script: Option<Box<BatchScript>>,
     /// The hashes with which a task that runs as its submitter checks that its resource files have
     /// not changed since they were sent.
     #[serde(skip_serializing_if = "is_default")]
@@ -120,6 +123,28 @@ impl ProgramKind {
 
     pub fn is_script(self) -> bool {
         self.file() == Some(SCRIPT_FILE)
+    }
+}
+
+/// A script in the user's files, as it was at the submission. If the file differs when a task
+/// starts, the task runs a copy of this version.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct BatchScript {
+    /// The word of the command that names the script.
+    pub path: String,
+    /// `None` if the copy is one of the task's resource files.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub text: Option<String>,
+}
+
+impl BatchScript {
+    /// The name of the copy in the task's working directory. Some interpreters need the extension.
+    pub fn copy_name(&self) -> String {
+        match Path::new(&self.path).extension() {
+            Some(extension) => format!("{SCRIPT_FILE}.{}", extension.to_string_lossy()),
+            None => SCRIPT_FILE.to_owned(),
+        }
     }
 }
 
@@ -242,6 +267,14 @@ impl ProcessSettings {
             self.text.as_deref().is_none_or(|text| is_text(text) && self.start.file().is_some()),
             "the script or the standard input must be at most 100000 bytes long, and must not \
              contain NUL characters",
+        )?;
+
+        let is_script = |script: &BatchScript| {
+            is_path(&script.path) && script.text.as_deref().is_none_or(is_text)
+        };
+        ensure(
+            self.batch_script.as_deref().is_none_or(is_script),
+            "a batch script needs a path, and its text must be at most 100000 bytes long",
         )?;
 
         let is_hash =

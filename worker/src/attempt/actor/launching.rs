@@ -162,6 +162,7 @@ impl AttemptActor {
 
     fn set_task_command(&self, task: &TaskSpec, spec: &mut ProcessSpec) -> Result<(), String> {
         spec.arguments = split_command(&task.command_line)?;
+        self.use_script_copy(&mut spec.arguments)?;
         spec.guest_command = self.step_command();
 
         let mut environment = self.environment_for(Some(task));

@@ -104,6 +104,7 @@ impl AttemptPlan {
             || self.mounted().is_some()
             || subject.file_sums().is_some()
             || subject.records_inputs()
+            || self.batch_script().is_some()
             || subject.azure_route().is_some();
 
         let steps = [
@@ -114,6 +115,7 @@ impl AttemptPlan {
             (PreparationStep::VerifySentFiles, subject.file_sums().is_some()),
             (PreparationStep::MountSnapshot, self.mounted().is_some()),
             (PreparationStep::StartAzureProxy, subject.proxy_route().is_some()),
+            (PreparationStep::CompareBatchScript, self.batch_script().is_some()),
         ];
         steps.into_iter().filter_map(|(step, is_needed)| is_needed.then_some(step)).collect()
     }

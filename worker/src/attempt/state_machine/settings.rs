@@ -70,4 +70,7 @@ pub enum PreparationStep {
     MountSnapshot,
     /// Find or start the proxy for Azure's host names.
     StartAzureProxy,
+    /// Find out whether the batch script has changed since the submission. It comes last, so that
+    /// the script has the least time to change before it runs.
+    CompareBatchScript,
 }

@@ -2,9 +2,10 @@
 
 use super::command_source::CommandSource;
 use crate::find_script::find_script;
-use crate::sent_files::FileSet;
+use crate::sent_files::{FileSet, FileSource};
 use crate::snapshot::missing_program::is_executable;
 use crate::submit::JobDescription;
+use crate::submit::options::script_options::{ScriptFile, ScriptKind};
 use crate::submit::placement::workdir_and_env::PlaceArguments;
 use anyhow::Context;
 use lote_client::text_encoding;
@@ -12,7 +13,7 @@ use lote_shared::file_pattern::matches_pattern;
 use lote_terminal::note;
 use lote_types::parse::shell;
 use lote_types::spec::process::{
-    FUNCTION_PREFIX, INPUT_FILE, ProcessSettings, ProgramKind, SCRIPT_FILE,
+    BatchScript, FUNCTION_PREFIX, INPUT_FILE, ProcessSettings, ProgramKind, SCRIPT_FILE,
 };
 use std::path::{Component, Path};
 
@@ -105,6 +106,29 @@ impl CommandWithFiles {
         Ok(CommandWithFiles { start, command, files })
     }
 
+    /// Keeps the version of the script whose `#SBATCH` lines the job follows, unless the tasks get
+    /// a copy anyway. A stored job compares its programs itself.
+    pub fn keep_batch_script(
+        &mut self,
+        job: &JobDescription,
+        place: &PlaceArguments,
+    ) -> Option<Box<BatchScript>> {
+        let script =
+            job.script.as_ref().filter(|script| script.kind == ScriptKind::DirectivesFollowed)?;
+        let ScriptFile { path, start } = script.file.as_ref()?;
+        let runs_users_file = place.is_shared() || path.is_absolute();
+        if !runs_users_file || job.is_stored || job.tasks.has_image {
+            return None;
+        }
+
+        let text = str::from_utf8(start).ok().filter(|text| can_be_embedded(text));
+        let kept = BatchScript { path: path.to_str()?.to_owned(), text: text.map(str::to_owned) };
+        if kept.text.is_none() {
+            self.files.by_name.insert(kept.copy_name(), FileSource::File(path.clone()));
+        }
+        Some(Box::new(kept))
+    }
+
     /// Protects the inputs of tasks that run as a person against tampering. A short script or input
     /// is embedded in the task, and files are checked against their hashes before the command
     /// starts.
@@ -113,9 +137,7 @@ impl CommandWithFiles {
             self.start.file().and_then(|name| Some((name, self.files.take_text(name)?)))
         {
             match String::from_utf8(text) {
-                Ok(text) if text.len() <= ProcessSettings::TEXT_MAX && !text.contains('\0') => {
-                    process.text = Some(text)
-                }
+                Ok(text) if can_be_embedded(&text) => process.text = Some(text),
                 Ok(text) => self.files.add_text(name, text.into_bytes()),
                 Err(error) => self.files.add_text(name, error.into_bytes()),
             }
@@ -126,6 +148,10 @@ impl CommandWithFiles {
         }
         Ok(())
     }
+}
+
+fn can_be_embedded(text: &str) -> bool {
+    text.len() <= ProcessSettings::TEXT_MAX && !text.contains('\0')
 }
 
 pub(in crate::submit) fn note_windows_line_endings(program: &Path) {

@@ -18,6 +18,7 @@ use lote_types::spec::slurm::SlurmJobOptions;
 use lote_types::spec::{DependencyTarget, StartConditions, UserHold};
 use std::fs::File;
 use std::io::Read;
+use std::path::PathBuf;
 
 /// Only this much of a script is read, because its options are at the top.
 pub(in crate::submit) const SCRIPT_BYTES_MAX: u64 = 1024 * 1024;
@@ -87,6 +88,16 @@ pub(in crate::submit) struct SubmittedScript {
     pub text: String,
     pub kind: ScriptKind,
     pub order: SlurmJobOptions,
+    /// `None` for a script from standard input.
+    pub file: Option<ScriptFile>,
+}
+
+#[derive(Debug)]
+pub(in crate::submit) struct ScriptFile {
+    /// The word of the command that names it.
+    pub path: PathBuf,
+    /// Its first [`SCRIPT_BYTES_MAX`] bytes, from which the options were read.
+    pub start: Vec<u8>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -101,11 +112,13 @@ impl SubmittedScript {
     /// Reads the script that came by standard input, or the file that the command runs.
     fn read(command: &[String], input: Option<&[u8]>) -> Option<SubmittedScript> {
         let mut bytes = Vec::new();
+        let mut file = None;
         match input {
             Some(input) if command.is_empty() => bytes.extend_from_slice(input),
             _ => {
-                let file = File::open(crate::find_script::find_batch_script(command)?).ok()?;
-                file.take(SCRIPT_BYTES_MAX).read_to_end(&mut bytes).ok()?;
+                let path = crate::find_script::find_batch_script(command)?;
+                File::open(path).ok()?.take(SCRIPT_BYTES_MAX).read_to_end(&mut bytes).ok()?;
+                file = Some(ScriptFile { path: path.to_owned(), start: bytes.clone() });
             }
         }
         let text = String::from_utf8_lossy(&text_encoding::normalize_script(bytes)).into_owned();
@@ -117,7 +130,12 @@ impl SubmittedScript {
             );
         }
 
-        Some(SubmittedScript { text, kind: ScriptKind::Plain, order: SlurmJobOptions::default() })
+        Some(SubmittedScript {
+            text,
+            kind: ScriptKind::Plain,
+            order: SlurmJobOptions::default(),
+            file,
+        })
     }
 }
 

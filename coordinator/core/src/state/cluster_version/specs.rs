@@ -145,6 +145,10 @@ pub(super) fn task_since(task: &TaskSpec) -> ClusterVersion {
         others: _,
     } = task;
 
+    if process.as_ref().is_some_and(|process| process.batch_script.is_some()) {
+        return ClusterVersion::V20;
+    }
+
     let has_collected = process.as_ref().is_some_and(|process| !process.collected.is_empty());
     if has_collected || file_templates.is_some() || *has_whole_inputs {
         return ClusterVersion::V19;

@@ -42,7 +42,7 @@ use lote_api::routes;
 use lote_core::state::command::{FirstTasks, JobWithTasks, TaskAdd, TaskArray};
 use lote_core::state::query::WaitReason;
 use lote_core::state::{
-    Action, Cluster, Command, CommandOutcome, IdempotencyKey, JobRecord,
+    Action, Cluster, ClusterVersion, Command, CommandOutcome, IdempotencyKey, JobRecord,
     Precondition,
 };
 use lote_types::model::{AccountId, AllTasksAction, JobId, JobKey, Person};
@@ -213,7 +213,13 @@ async fn complete_specs<'a>(
     let mut specs = SubmissionSpecs::new(submission, principal, person)?;
     specs.job.is_interactive = submission.terminal.is_some();
 
+    let version = api.engine.version();
     specs.task.spec.has_whole_inputs = input_and_store::has_whole_inputs(submission);
+    if version < ClusterVersion::V20
+        && let Some(process) = &mut specs.task.spec.process
+    {
+        process.batch_script = None;
+    }
     if let Some(stored) = &mut specs.job.stored {
         stored.checks_at_launch = AwaitedJobs::of(&submission.start) == AwaitedJobs::Whole;
     }
