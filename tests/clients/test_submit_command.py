@@ -78,6 +78,23 @@ def test_variables_and_folders(lote, tmp_path):
     assert lote("run", "--here", input='greet "a b"; echo ${TMPDIR-none}', env=login)[1] == "hello a b\nnone\n"
 
 
+def test_a_run_has_one_local_record_and_a_damaged_one_stops_its_retry(lote, tmp_path):
+    script(tmp_path / "fit.sh", "#!/bin/sh\nexit 1\n")
+    sweep = ["--id", "recorded", "--wait", "--file", "fit.sh", "--collect", "*.out", "./fit.sh", ":::", "a"]
+    assert lote("submit", *sweep)[0] == 1
+    (record,) = (Path.home() / ".local/state/lote/runs").iterdir()
+
+    intact = record.read_bytes()
+    record.write_bytes(intact[:-1])
+    code, _, said = lote("retry", "recorded")
+    assert code == 1 and f"could not load {record}" in said, said
+
+    record.write_bytes(intact)
+    script(tmp_path / "fit.sh", "#!/bin/sh\necho fixed >$1.out\n")
+    assert lote("retry", "recorded")[0] == 0
+    assert [path.read_text() for path in tmp_path.rglob("a.out")] == ["fixed\n"]
+
+
 def test_a_script_by_standard_input(lote):
     assert (
         lote("run", input="echo from $0 | sed s,/.*/,,\nread x || echo nothing\n")[1] == "from lote-script\nnothing\n"

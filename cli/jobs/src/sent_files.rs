@@ -7,6 +7,7 @@
 
 pub mod collect;
 pub mod keep_attributes;
+pub(crate) mod local_records;
 pub mod origin_record;
 
 use crate::snapshot::scan::{FolderScan, ScanPurpose};

@@ -119,6 +119,7 @@ pub async fn main(arguments: &RetryArguments) -> anyhow::Result<ExitCode> {
     if python_calls::is_executor_job(&client, name).await? {
         bail!(outcomes::python_retry_refused(&label));
     }
+    let collected = CollectRecord::load(&client, name).await?;
     refuse_changed_inputs(&client, &plan).await?;
 
     for table in table_rows::changed_tables(&plan.tables) {
@@ -144,8 +145,9 @@ pub async fn main(arguments: &RetryArguments) -> anyhow::Result<ExitCode> {
         labels::remember_retry(&job, name);
     }
 
-    let is_separate_job = arguments.id.is_some();
-    if let Some(collected) = CollectRecord::pass_on(&client, name, &job, is_separate_job).await {
+    if let Some(mut collected) = collected {
+        let is_separate_job = arguments.id.is_some();
+        collected.pass_on(&client, &job, is_separate_job).await;
         return wait_and_collect(&client, &job, &collected, output).await;
     }
     if arguments.wait {
@@ -271,6 +273,7 @@ async fn retry_with_changed_files(
 ) -> anyhow::Result<RetryResponse> {
     let name = request.part.clone().unwrap_or_else(|| request.job.clone());
     let original = client.get(&format!("/jobs/{}", encode_segment(&name))).await?;
+    let programs = ProgramRecord::load(client, &name).await?;
     let mut changes = match sent_files::job_container(&original) {
         Some(container) => Some(FileChanges::find(client, &name, container).await?),
         None => None,
@@ -290,7 +293,7 @@ async fn retry_with_changed_files(
 
     let retried = run(client, &request, plan).await?;
     if retried.job != name && retried.job != request.job {
-        ProgramRecord::renew(client, &name, &retried.job).await;
+        programs.renew(client, &retried.job).await;
     }
     if let Some(changes) = &changes {
         changes.remember(

@@ -1,10 +1,8 @@
 //! Records where a job's files came from, so that `lote job retry` can send the changed ones, and
 //! where its results went.
-//!
-//! The record stays on this machine. If it were in the job, other users of the account could edit
-//! it and make a retry upload any local file.
 
 use crate::sent_files::collect::collect_files;
+use crate::sent_files::local_records::RecordEntry;
 use crate::sent_files::{
     FileSet, FileSource, FingerprintedFiles, SentFile, fingerprint_files, is_private,
     list_sent_files,
@@ -12,22 +10,18 @@ use crate::sent_files::{
 use crate::submit::find_changed_input;
 use anyhow::{Context, anyhow};
 use lote_api::job_control::retry::{CopiedFiles, DependentChange, DependentFiles, NewFiles};
-use lote_client::batch_types::BatchJob;
-use lote_client::{Client, encode_segment, text_encoding};
+use lote_client::{Client, text_encoding};
 use lote_shared::clock;
 use lote_terminal::note;
 use lote_types::model::files::file::PRIVATE_FILES_PREFIX;
 use lote_types::spec::process::{INPUT_FILE as INPUT, SCRIPT_FILE as SCRIPT, SUMS_FILE, TREE_FILE};
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use shell_words::quote;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, DirBuilder, Metadata};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::fs::{self, Metadata};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// Maximum number of recorded jobs.
-const JOBS_MAX: usize = 500;
 /// Maximum number of recorded files per job.
 const FILES_MAX: usize = 10_000;
 /// Files above this size are read again only if their length or timestamp shows a change.
@@ -68,13 +62,10 @@ impl FileOrigins {
         FileOrigins { since, files, public_files }
     }
 
-    /// Saves the record for a job whose files are in `container`. A failure only loses the record,
-    /// so it is ignored.
+    /// Saves the record for a job whose files are in `container`.
     pub fn remember(&self, client: &Client, job: &str, container: &str) {
         if !self.files.is_empty() && self.files.len() <= FILES_MAX {
-            let _ = records_folder().and_then(|folder| {
-                write_record(self, &folder, &record_name(client, job, container))
-            });
+            RecordEntry::for_files(client, job, container).save(self);
         }
     }
 
@@ -119,24 +110,26 @@ impl CollectRecord {
             && let Ok(into) = std::env::current_dir()
         {
             let record = CollectRecord { job: job.to_owned(), patterns: patterns.to_vec(), into };
-            save_for_run(client, job, Self::KIND, &record).await;
+            record.save(client, job).await;
         }
     }
 
-    /// Gives the record of `run` to its `retry`, which may be retried in turn. Returns `None` if
-    /// there is none.
-    pub async fn pass_on(
-        client: &Client,
-        run: &str,
-        retry: &str,
-        is_separate_job: bool,
-    ) -> Option<CollectRecord> {
-        let mut record: CollectRecord = load_for_run(client, run, Self::KIND).await?;
+    pub async fn load(client: &Client, run: &str) -> anyhow::Result<Option<CollectRecord>> {
+        RecordEntry::for_run(client, run, Self::KIND).await?.load()
+    }
+
+    /// Gives the record to a `retry` of its run, which may be retried in turn.
+    pub async fn pass_on(&mut self, client: &Client, retry: &str, is_separate_job: bool) {
         if is_separate_job {
-            retry.clone_into(&mut record.job);
+            retry.clone_into(&mut self.job);
         }
-        save_for_run(client, retry, Self::KIND, &record).await;
-        Some(record)
+        self.save(client, retry).await;
+    }
+
+    async fn save(&self, client: &Client, run: &str) {
+        if let Ok(entry) = RecordEntry::for_run(client, run, Self::KIND).await {
+            entry.save(self);
+        }
     }
 
     /// Collects the files again, after the job has ended.
@@ -156,74 +149,6 @@ impl CollectRecord {
     }
 }
 
-/// Saves a record of this kind about a run. A failure only loses the record, so it is ignored.
-pub(crate) async fn save_for_run(client: &Client, run: &str, kind: &str, record: &impl Serialize) {
-    if let Some((folder, name)) = records_folder().zip(name_for_run(client, run, kind).await) {
-        write_record(record, &folder, &name);
-    }
-}
-
-pub(crate) async fn load_for_run<T: DeserializeOwned>(
-    client: &Client,
-    run: &str,
-    kind: &str,
-) -> Option<T> {
-    let name = name_for_run(client, run, kind).await?;
-    read_record(&records_folder()?, &name)
-}
-
-/// Saves the record about a container that all runs of a job share. A failure only loses the
-/// record, so it is ignored.
-pub(crate) fn save_for_container(client: &Client, container: &str, record: &impl Serialize) {
-    if let Some(folder) = records_folder() {
-        write_record(record, &folder, &record_name(client, "", container));
-    }
-}
-
-pub(crate) fn load_for_container<T: DeserializeOwned>(
-    client: &Client,
-    container: &str,
-) -> Option<T> {
-    read_record(&records_folder()?, &record_name(client, "", container))
-}
-
-/// The name covers the time of the run's creation, because a later job may get the same id.
-async fn name_for_run(client: &Client, run: &str, kind: &str) -> Option<String> {
-    let job: BatchJob = client.fetch(&format!("/jobs/{}", encode_segment(run))).await.ok()?;
-    Some(record_name(client, &job.id, &format!("{kind} {}", job.creation_time?)))
-}
-
-fn write_record(record: &impl Serialize, folder: &Path, name: &str) -> Option<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(folder).ok()?;
-    let entries = fs::read_dir(folder).ok()?.flatten();
-    let mut records: Vec<_> = entries
-        .filter_map(|entry| Some((entry.metadata().ok()?.modified().ok()?, entry.path())))
-        .collect();
-    records.sort();
-
-    for (_, oldest) in records.iter().take((records.len() + 1).saturating_sub(JOBS_MAX)) {
-        let _ = fs::remove_file(oldest);
-    }
-
-    fs::write(folder.join(name), serde_json::to_vec(record).ok()?).ok()
-}
-
-fn read_record<T: DeserializeOwned>(folder: &Path, name: &str) -> Option<T> {
-    serde_json::from_slice(&fs::read(folder.join(name)).ok()?).ok()
-}
-
-fn records_folder() -> Option<PathBuf> {
-    Some(lote_client::local_cluster::data_dir::state_home()?.join("lote/sent"))
-}
-
-fn record_name(client: &Client, job: &str, container: &str) -> String {
-    let mut hasher = blake3::Hasher::new();
-    for part in [&client.identity()[..], job.as_bytes(), container.as_bytes()] {
-        hasher.update(&(part.len() as u64).to_le_bytes()).update(part);
-    }
-    hasher.finalize().to_hex().to_string()
-}
-
 /// The local changes to a job's files since they were sent.
 #[derive(Debug)]
 pub struct FileChanges {
@@ -241,8 +166,7 @@ impl FileChanges {
         let uploaded = list_sent_files(client, container)
             .await
             .context("could not list the files of the job")?;
-        let origin = records_folder()
-            .and_then(|folder| read_record(&folder, &record_name(client, job, container)));
+        let origin = RecordEntry::for_files(client, job, container).load()?;
         let container = container.to_owned();
         tokio::task::spawn_blocking(move || FileChanges::compare(container, uploaded, origin))
             .await?
@@ -464,10 +388,6 @@ mod tests {
             .into_iter()
             .map(|(name, (_, facts))| (name, SentFile::Blob(facts)))
             .collect();
-        let state = at("state");
-        write_record(&origin, &state, "job").unwrap();
-        assert_eq!(read_record(&state, "job"), Some(origin.clone()));
-        assert_eq!(read_record::<FileOrigins>(&state, "other"), None);
         let metadata =
             |origin| FileChanges::compare("c".to_owned(), uploaded.clone(), origin).unwrap();
         assert!(metadata(Some(origin.clone())).is_empty());

@@ -3,7 +3,7 @@
 
 use super::listing;
 use super::mirror::permission_bits;
-use crate::sent_files::origin_record::{load_for_container, save_for_container};
+use crate::sent_files::local_records::RecordEntry;
 use crate::submit::checksums::Checksums;
 use anyhow::{Context, bail};
 use lote_api::job_control::retry::RetryResponse;
@@ -32,7 +32,7 @@ impl InputOrigin {
     pub fn remember(client: &Client, mirror: &str, stage: &str, folders: &[String]) {
         if let Ok(base) = std::env::current_dir() {
             let origin = InputOrigin { stage: stage.to_owned(), base, folders: folders.to_vec() };
-            save_for_container(client, mirror, &origin);
+            RecordEntry::for_mirror(client, mirror).save(&origin);
         }
     }
 
@@ -51,8 +51,12 @@ impl InputOrigin {
             let file = path.metadata().ok().filter(|metadata| metadata.is_file());
             let Some((file, content)) = file.zip(copy.fingerprint) else { continue };
 
-            let has_other_mode = copy.details.mode.is_some_and(|mode| mode != permission_bits(&file));
-            if has_other_mode || file.len() != content.length || checksums.of(Path::new(name), &file)? != content {
+            let has_other_mode =
+                copy.details.mode.is_some_and(|mode| mode != permission_bits(&file));
+            if has_other_mode
+                || file.len() != content.length
+                || checksums.of(Path::new(name), &file)? != content
+            {
                 return Ok(Some(path));
             }
         }
@@ -81,7 +85,7 @@ pub(crate) async fn find_changed_input(
     client: &Client,
     mirror: &str,
 ) -> anyhow::Result<Option<ChangedInput>> {
-    let Some(mut origin) = load_for_container::<InputOrigin>(client, mirror) else {
+    let Some(mut origin) = RecordEntry::for_mirror(client, mirror).load::<InputOrigin>()? else {
         return Ok(None);
     };
     // After a project has been moved, its user most likely works in its new folder.

@@ -73,7 +73,7 @@ pub(super) async fn check(
     };
     let change = if let Some(other) = find_other_folder(&runs, &folder) {
         Some(format!("that ran in another folder, `{}`", one_line(other)))
-    } else if let Some(program) = find_changed_program(client, &runs, kept, is_tasks_own).await {
+    } else if let Some(program) = find_changed_program(client, &runs, kept, is_tasks_own).await? {
         Some(format!("that were submitted before `{}` was changed", program.display()))
     } else if has_other_script(client, job, &runs).await {
         Some("that ran another script".to_owned())
@@ -217,7 +217,7 @@ async fn find_newer_script(client: &Client, job: &str) -> anyhow::Result<Option<
     let tasks = client.ask(routes::TASK_TABLE.at([job])).await?.tasks;
     let kept: Vec<&TaskRow> = tasks.iter().filter(|task| task.status == TaskStatus::Done).collect();
     let is_tasks_own = |program: &Path| program.is_relative() || is_sendable_folder(program);
-    Ok(find_changed_program(client, &runs, &kept, is_tasks_own).await)
+    find_changed_program(client, &runs, &kept, is_tasks_own).await
 }
 
 fn find_other_folder<'r>(runs: &[&'r SuccessfulRun], today: &Path) -> Option<&'r str> {
@@ -234,7 +234,7 @@ async fn find_changed_program(
     runs: &[&SuccessfulRun],
     kept: &[&TaskRow],
     is_tasks_own: impl Fn(&Path) -> bool,
-) -> Option<PathBuf> {
+) -> anyhow::Result<Option<PathBuf>> {
     let search_path = std::env::var("PATH").ok();
     for run in runs {
         let tasks = kept.iter().filter(|task| task.run == run.id).take(SEARCHED_TASKS_MAX);
@@ -245,7 +245,7 @@ async fn find_changed_program(
             continue;
         }
 
-        let record = ProgramRecord::load(client, &run.id).await;
+        let record = ProgramRecord::load(client, &run.id).await?;
         // A program that the submission did not find was made by the tasks, or by earlier jobs.
         let built = if record.is_from_here() { fetch_end(client, &run.id).await } else { None };
         let has_changed = |program: &PathBuf| {
@@ -253,10 +253,10 @@ async fn find_changed_program(
             record.differs(program).unwrap_or_else(is_newer)
         };
         if let Some(program) = programs.into_iter().find(has_changed) {
-            return Some(program);
+            return Ok(Some(program));
         }
     }
-    None
+    Ok(None)
 }
 
 /// Returns the end time of a run, or the current time if it is still running.

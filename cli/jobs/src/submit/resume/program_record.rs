@@ -3,7 +3,7 @@
 //! `touch` or `git checkout` for a change.
 
 use crate::local_programs;
-use crate::sent_files::origin_record::{load_for_run, save_for_run};
+use crate::sent_files::local_records::RecordEntry;
 use crate::submit::expansion::task_set::list_entries;
 use crate::submit::stored_job::local_digest::find_programs;
 use lote_api::job_control::submission::{Submission, SubmissionTasks};
@@ -57,8 +57,10 @@ impl ProgramRecord {
     }
 
     pub(in crate::submit) async fn save(&self, client: &Client, run: &str) {
-        if self.is_from_here() {
-            save_for_run(client, run, RECORD_KIND, self).await;
+        if self.is_from_here()
+            && let Ok(entry) = RecordEntry::for_run(client, run, RECORD_KIND).await
+        {
+            entry.save(self);
         }
     }
 
@@ -69,13 +71,13 @@ impl ProgramRecord {
     }
 
     /// The record is empty if the run was submitted elsewhere.
-    pub(super) async fn load(client: &Client, run: &str) -> ProgramRecord {
-        load_for_run(client, run, RECORD_KIND).await.unwrap_or_default()
+    pub async fn load(client: &Client, run: &str) -> anyhow::Result<ProgramRecord> {
+        Ok(RecordEntry::for_run(client, run, RECORD_KIND).await?.load()?.unwrap_or_default())
     }
 
-    /// Records today's versions of the programs of `run` for its `retry`.
-    pub async fn renew(client: &Client, run: &str, retry: &str) {
-        let ProgramRecord { folder, checksums } = ProgramRecord::load(client, run).await;
+    /// Records today's versions of the run's programs for its `retry`.
+    pub async fn renew(self, client: &Client, retry: &str) {
+        let ProgramRecord { folder, checksums } = self;
         ProgramRecord::read(folder, checksums.into_keys().collect()).save(client, retry).await;
     }
 
