@@ -92,7 +92,7 @@ def _hash_seed_words(env_file: Option) -> list[str]:
 
 
 def _prefers_export_all(keywords: Mapping[str, Option]) -> bool:
-    """Whether calls get all variables by default. Other users could read those of a shared job."""
+    """Whether calls get even the secret variables by default. Other users can read the logs of a shared job."""
     return keywords.get("export_all") is None and not keywords.get("no_export_all") and not keywords.get("share")
 
 
