@@ -76,7 +76,8 @@ async fn a_log_that_cannot_grow_fails_a_task_but_ends_no_service() {
     let task = bench.logging_to(disk.path(), "task", "printf begun >&2; trap 'exit 0' TERM; yes");
     bench.start(ProcessSpec { reserved_disk_bytes, ..task });
     assert_ne!(bench.exit("task").await.exit_code, 0);
-    assert!((6.0..6.6).contains(&mib_of("task")), "{}", mib_of("task"));
+    // What the pipe holds at the limit is copied too.
+    assert!((6.0..7.4).contains(&mib_of("task")), "{}", mib_of("task"));
     assert!(bench.read("task.err").contains("\nlote: error: the task's log has reached its limit"));
 
     let script = format!("({AWAIT_GO}; head -c 50M /dev/zero; echo alive >&2; sleep 1000) &");
