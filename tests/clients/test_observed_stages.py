@@ -171,8 +171,73 @@ def test_a_killed_tracer_neither_blinds_a_stage_nor_cuts_its_result(ann):
     assert "could not observe" not in ann(stage)
     assert "data` has changed" in ann(f"echo new >~/data; {stage}")
 
-    writer = f"(echo begun; while kill -0 $$; do :; done; {kill_tracer}; echo ended) >r &"
-    assert "its tracer has ended" in ann(f"cd fit; lote make cut --store r '{writer}'", 1)
+    kill_once = f"mkdir ~/again && {kill_tracer} && cat /dev/null"
+    writer = f"(echo begun; while kill -0 $$; do :; done; {kill_once}; echo ended) >r &"
+    ann(f"cd fit; lote make cut --store r --store-in ./out '{writer}'")
+    assert ann("cat fit/out/r").split() == ["begun", "ended"]
+
+
+# Each case has the programs that it needs, and a line in which a process traces another.
+DEBUGGERS = {
+    "sanitizer": ("cc", "~/sanitized"),
+    "gdb": ("gdb", 'gdb -batch -nx -ex run --args cat ~/data | grep "exited normally"'),
+    "strace": ("strace", "strace -f -o /dev/null cat ~/data"),
+}
+
+
+@pytest.mark.parametrize("name", DEBUGGERS)
+def test_a_task_that_uses_ptrace_runs_once_and_stays_observed(ann, name):
+    program, line = DEBUGGERS[name]
+    if not shutil.which(program):
+        pytest.skip(f"needs {program}")
+    if name == "sanitizer":
+        source = f'#include <unistd.h>\nint main(void) {{ return access("{ann.home}/data", R_OK); }}'
+        ann(f"echo '{source}' | cc -x c -fsanitize=address -o ~/sanitized -")
+    ann("lote up --detach; echo old >~/data")
+
+    stage = f"lote make debugged --store r 'echo run >>~/runs; {line}; touch r'"
+    said = ann(stage)
+    assert ann("cat ~/runs") == "run\n"
+
+    yama = Path("/proc/sys/kernel/yama/ptrace_scope")
+    if not yama.exists() or yama.read_text() == "0\n":
+        assert "could not observe" not in said
+        assert "data` has changed" in ann(f"echo new >~/data; {stage}")
+
+
+SIGNALLED = """import os, signal
+signal.signal(signal.SIGALRM, lambda *_: None)
+signal.setitimer(signal.ITIMER_REAL, 0.0005, 0.0005)
+assert all(os.path.exists("/etc/passwd") for _ in range(20_000))
+
+os.mkfifo("pipe")
+signal.signal(signal.SIGALRM, lambda *_: os._exit(0))
+signal.setitimer(signal.ITIMER_REAL, 0.1)
+open("pipe")
+"""
+
+
+def test_signals_interrupt_only_the_calls_that_they_would_without_an_observer(ann):
+    ann(f"lote up --detach; cat >signalled.py <<'END'\n{SIGNALLED}END")
+    assert "could not observe" not in ann("lote make signalled --store r 'python3 signalled.py; touch r'")
+
+
+def test_tasks_share_an_observer_that_ends_when_it_is_idle(ann):
+    ann("lote up --detach")
+    line = "grep TracerPid /proc/self/status >{}.r"
+    ann(f"lote make few --array 1-12 --max-parallel 1 --store {{}}.r --store-in ./out '{line}'")
+
+    assert int(ann("sort -u out/*.r | wc -l")) < 6
+    wait_for("the observers' end", lambda: not ann("pgrep -x lote-observer || true"), 60)
+
+
+def test_in_a_lab_an_observer_runs_as_the_user_of_its_task(user):
+    observer = "/proc/$(grep TracerPid /proc/self/status | cut -f2)"
+    user(f"make ids@@ --store r 'grep -hE \"^(Uid|Gid|Groups|CapEff):\" /proc/self/status {observer}/status >r'")
+
+    lines = user.files("ids@@")["r"].splitlines()
+    with promise(RIGHTS_ARE_KEPT):
+        assert len(lines) == 8 and lines[:4] == lines[4:]
 
 
 def test_a_machine_that_forbids_tracing_runs_its_stages_unobserved(ann):

@@ -179,8 +179,8 @@ fn check_observation(target: &CheckTarget<'_>) -> CheckOutcome {
                 "`lote make` cannot observe a task, because {reason}; it compares only what the \
                  task was sent"
             ),
-            "allow ptrace and seccomp: set `sysctl kernel.yama.ptrace_scope` to 1 or less, and run \
-             the worker outside any sandbox that forbids them",
+            "use Linux 5.5 or later on x86-64, set `sysctl kernel.yama.ptrace_scope` to 1 or less, \
+             and run the worker outside any sandbox that forbids ptrace or seccomp",
         ),
     }
 }

@@ -376,6 +376,18 @@ impl AttemptTable {
         true
     }
 
+    /// Notes that the attempt's processes were killed from outside. Unless the exit code shows
+    /// that, the exit gets a cause for which the worker runs the task again.
+    pub fn note_interruption(&mut self, key: &str) {
+        let Some(entry) = self.entries.get_mut(key) else { return };
+        let EntryPhase::MainExited { exit, .. } = entry.phase else { return };
+
+        let ending = entry.ending.get_or_insert(AttemptEnding::new(ExitCause::Itself, 0));
+        if exit.code != SIGKILL_EXIT_CODE && ending.cause == ExitCause::Itself {
+            ending.cause = ExitCause::Asked;
+        }
+    }
+
     /// Ends the wait for an attempt's leftovers, and notes what they were still doing.
     pub fn end_leftovers(&mut self, key: &str, now_ms: u64) {
         let wait = self.entries.get_mut(key).and_then(|entry| entry.leftover_wait.take());

@@ -26,6 +26,8 @@ const DEADLINE_GRACE_MS: u64 = 200;
 /// A process that survives SIGKILL this long is stuck in the kernel; the attempt's exit is then
 /// reported with a count of survivors.
 const UNKILLABLE_AFTER_MS: u64 = 10_000;
+/// An observer is killed if a main process that SIGKILL has hit is not reaped within this time.
+const OBSERVER_HANGS_AFTER_MS: u64 = 2_000;
 /// The shutdown of a keeper that has lost its directory or its worker.
 const UNATTENDED_SHUTDOWN: ShutdownReason = ShutdownReason::Keeper { grace_ms: LEFTOVER_GRACE_MS };
 
@@ -52,6 +54,7 @@ pub(super) fn run(keeper: &Arc<Keeper>) {
             keeper.record_exit(&mut state, &exit);
         }
         keeper.replace_stuck_spawners(&mut state, now_ms);
+        keeper.end_idle_observers(now_ms);
         // The disk may have begun to hang while the recorder wrote these events' exits.
         if state.records.is_writing() && !state.table.outbox.is_empty() {
             keeper.wake_writer.notify_all();
@@ -192,6 +195,7 @@ fn send_due_signals(
 ) {
     let Some(entry) = state.table.entries.get_mut(key) else { return };
     let main_pid = entry.main_pid();
+    let has_main_exited = entry.has_main_exited();
     let Some(ending) = &mut entry.ending else { return };
 
     let send = |signal: Signal| {
@@ -220,6 +224,9 @@ fn send_due_signals(
         Some(sigterm_ms) if now_ms >= sigterm_ms.saturating_add(ending.grace_ms) => {
             send(Signal::KILL);
             let sigkill_ms = *ending.sigkill_ms.get_or_insert(now_ms);
+            if !has_main_exited && now_ms > sigkill_ms + OBSERVER_HANGS_AFTER_MS {
+                keeper.kill_observer_of(key);
+            }
             if now_ms > sigkill_ms + UNKILLABLE_AFTER_MS {
                 keeper.finish(
                     state,

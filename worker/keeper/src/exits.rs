@@ -45,7 +45,10 @@ impl Keeper {
         let may_be_doubted = self.lock().table.may_hold_exit(process, now_ms);
         let handles_sigterm = may_be_doubted && process_tree::handles_sigterm(process);
 
-        self.helpers.forget(process);
+        if self.helpers.forget(process) {
+            self.on_helper_exit(process);
+        }
+
         let Some(child) = sys::reap(process) else { return };
         let has_orphans = has_live_orphans();
         let end = ChildExit {
@@ -110,6 +113,7 @@ impl Keeper {
         }
 
         self.check_kernel_oom(state, key);
+        self.release_observer(state, key, now_ms);
         self.release(state, key, survivors == 0);
         self.complete_logs_of(state, key, Completion::Close);
         if let Some(exit) = state.table.finish(key, survivors, now_ms) {

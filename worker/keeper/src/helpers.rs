@@ -1,4 +1,5 @@
-//! The keeper's children that belong to no attempt, such as its [`watchdog`](crate::watchdog).
+//! The keeper's children that belong to no attempt: its [`watchdog`](crate::watchdog), and the
+//! [`observers`](crate::observers).
 //!
 //! A helper is started by a thread that never exits, because a child of the main thread would look
 //! like a leftover of an attempt.
@@ -42,15 +43,23 @@ impl Helpers {
         self.0.lock().contains(&pid)
     }
 
-    /// Call this before a child is reaped, which frees its id.
-    pub fn forget(&self, pid: u32) {
-        self.0.lock().remove(&pid);
+    /// Call this before a child is reaped, which frees its id. Returns whether it was a helper.
+    pub fn forget(&self, pid: u32) -> bool {
+        self.0.lock().remove(&pid)
+    }
+
+    pub fn kill(&self, pid: u32) {
+        self.0.lock().get(&pid).into_iter().for_each(kill);
     }
 
     pub fn kill_all(&self) {
-        for pid in self.0.lock().iter().filter_map(|pid| Pid::from_raw(pid.cast_signed())) {
-            let _ = kill_process(pid, Signal::KILL);
-        }
+        self.0.lock().iter().for_each(kill);
+    }
+}
+
+fn kill(pid: &u32) {
+    if let Some(pid) = Pid::from_raw(pid.cast_signed()) {
+        let _ = kill_process(pid, Signal::KILL);
     }
 }
 

@@ -41,6 +41,7 @@ pub mod launch;
 pub mod leftovers;
 mod log;
 pub mod monitoring;
+pub mod observers;
 mod pid_records;
 pub mod process;
 pub mod protocol;
@@ -67,6 +68,7 @@ use helpers::Helpers;
 use isolation::cgroups::Cgroups;
 use launch::spawn::ProcessHandles;
 use log::log_line;
+use observers::Observers;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use pid_records::{PidFile, PidRecords};
 use process::ProcessSpec;
@@ -111,6 +113,8 @@ struct Keeper {
     cgroups: Option<Cgroups>,
     logs: TaskLogs,
     helpers: Helpers,
+    /// Locked after `state`, and before `helpers`.
+    observers: Observers,
     watchdog: Watchdog,
     state: Mutex<KeeperState>,
     /// Locked before `state`, and held during the write, so that changes reach the file in order.

@@ -16,7 +16,7 @@ use std::path::PathBuf;
 
 /// The version of this keeper, which says what it supports of [`ProcessSpec`]. A worker replaces
 /// only a keeper of a lower level, so a release that fixes the keeper has to raise it too.
-pub(crate) const LEVEL: u32 = 9;
+pub(crate) const LEVEL: u32 = 10;
 
 /// The path for output that is discarded.
 pub(crate) const DEV_NULL: &str = "/dev/null";

@@ -8,6 +8,7 @@ use super::isolation::{core_pinning, priorities, private_tmp};
 use super::journal::Journal;
 use super::launch::{exec_in_task, spawner_threads, terminals};
 use super::monitoring::{measure_usage, memory_watch, sample_usage};
+use super::observers::Observers;
 use super::pid_records::{self, PidFile, PidRecords};
 use super::protocol::sockets::listen;
 use super::protocol::wire::AttemptExit;
@@ -173,6 +174,7 @@ fn open_keeper(directory: &Path, lock_file: File) -> Result<(Keeper, Recorder), 
         cgroups,
         logs: TaskLogs::new().map_err(context("could not watch the tasks' logs"))?,
         helpers: Helpers::default(),
+        observers: Observers::default(),
         watchdog,
         state: Mutex::new(state),
         pid_file: Mutex::new(pid_file),

@@ -196,7 +196,7 @@ pub struct ExecCall<'a> {
     pub inherited: &'a [RawFd],
     /// The setup steps, which also look up the program. The process is forked, and the keeper does
     /// not wait for the steps.
-    pub setup: Option<&'a PreparedSetup>,
+    pub setup: Option<&'a PreparedSetup<'a>>,
     /// If set, a process with setup steps shares the keeper's memory instead of being forked. The
     /// process first writes its id here, and the spawn call blocks until the steps finish.
     pub pid_slot: Option<&'a AtomicU32>,

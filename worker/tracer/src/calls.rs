@@ -1,11 +1,19 @@
-//! The system calls at which a task stops, and the seccomp filter that selects them.
+//! The system calls that wait for the observer, and the seccomp filter that selects them.
 
-use libc::{c_long, sock_filter};
+use crate::sys::{PTRACE_ATTACH, PTRACE_SEIZE, PTRACE_TRACEME};
+use libc::c_long;
+use lote_keeper::observers::messages::{FilterInstruction, UNOBSERVED_MARK};
+use std::collections::BTreeMap;
 
 /// `AUDIT_ARCH_X86_64` and `AUDIT_ARCH_AARCH64`.
 pub const ARCHITECTURE: u32 = if cfg!(target_arch = "x86_64") { 0xC000_003E } else { 0xC000_00B7 };
 /// The calls of the x32 interface have this bit.
-pub const FOREIGN_NUMBER_MIN: u32 = 0x4000_0000;
+const FOREIGN_NUMBER_MIN: u32 = 0x4000_0000;
+/// `set_thread_area`, `exit` and `exit_group` of i386. Every 32-bit program makes one of them, and
+/// no signal makes these fail in practice, although the guard does not restart them.
+const FOREIGN_CALLS: [u32; 3] = [243, 1, 252];
+
+pub type Arguments = [u64; 6];
 
 /// The positions of the arguments that name a path.
 #[derive(Debug, Clone, Copy)]
@@ -33,10 +41,15 @@ pub enum Call {
     Rename(PathArgument, PathArgument),
     Link(PathArgument, PathArgument),
     List,
-    /// Paths no longer mean the same for the task as for the tracer.
+    Enter(PathArgument),
+    EnterDescriptor,
+    /// Paths no longer mean the same for the task as for the observer.
     Mount,
-    /// A process can have only one tracer.
+    /// Starts tracing a thread, which can have only one tracer.
     Debug,
+    /// Installs a seccomp filter with a listener, of which a thread can have only one.
+    Listen,
+    Exit,
 }
 
 const fn plain(text: usize) -> PathArgument {
@@ -55,7 +68,8 @@ const CALLS: &[(c_long, Call)] = &[
     (libc::SYS_faccessat, Call::Look(at(0))),
     (libc::SYS_faccessat2, Call::Look(at(0))),
     (libc::SYS_readlinkat, Call::LookAtLink(at(0))),
-    (libc::SYS_chdir, Call::Look(plain(0))),
+    (libc::SYS_chdir, Call::Enter(plain(0))),
+    (libc::SYS_fchdir, Call::EnterDescriptor),
     (libc::SYS_execve, Call::Execute(plain(0))),
     (libc::SYS_execveat, Call::Execute(at(0))),
     (libc::SYS_getdents64, Call::List),
@@ -74,8 +88,8 @@ const CALLS: &[(c_long, Call)] = &[
     (libc::SYS_setns, Call::Mount),
     (libc::SYS_open_by_handle_at, Call::Mount),
     (libc::SYS_ptrace, Call::Debug),
-    // Only with `CLONE_UNTRACED`, which the sanitizers of C compilers use.
-    (libc::SYS_clone, Call::Debug),
+    (libc::SYS_seccomp, Call::Listen),
+    (libc::SYS_exit_group, Call::Exit),
 ];
 
 #[cfg(target_arch = "x86_64")]
@@ -99,50 +113,120 @@ const OLDER_CALLS: &[(c_long, Call)] = &[
 #[cfg(not(target_arch = "x86_64"))]
 const OLDER_CALLS: &[(c_long, Call)] = &[];
 
-pub fn find(number: u64) -> Option<Call> {
-    let mut calls = CALLS.iter().chain(OLDER_CALLS);
-    calls.find(|(known, _)| known.cast_unsigned() == number).map(|(_, call)| *call)
+/// Returns `None` for the call of a 32-bit program, and for one that the filter lets pass.
+pub fn find(architecture: u32, number: c_long) -> Option<Call> {
+    let mut calls = CALLS.iter().chain(OLDER_CALLS).filter(|_| architecture == ARCHITECTURE);
+    calls.find(|(known, _)| *known == number).map(|(_, call)| *call)
 }
 
-/// A program of another architecture stops at every call, so that the tracer learns of it.
-pub fn filter() -> Vec<sock_filter> {
-    // The offsets in `struct seccomp_data`. The lower half of an argument comes first.
-    const NUMBER: u32 = 0;
-    const ARCH: u32 = 4;
-    const ARGUMENTS: u32 = 16;
+// The offsets in `struct seccomp_data`. The lower half of an argument comes first.
+const NUMBER_OFFSET: u32 = 0;
+const ARCHITECTURE_OFFSET: u32 = 4;
+const ARGUMENTS_OFFSET: u32 = 16;
 
-    let instruction = |code: u32, k, jt, jf| sock_filter { code: code as u16, jt, jf, k };
-    let load = |offset| instruction(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, offset, 0, 0);
-    let skip_unless = |test, value, count| instruction(libc::BPF_JMP | test, value, 0, count);
-    let answer = |action| instruction(libc::BPF_RET, action, 0, 0);
-    let stop = answer(libc::SECCOMP_RET_TRACE);
-    let allow = answer(libc::SECCOMP_RET_ALLOW);
+/// A filter, which is written from its end because its jumps lead only forwards.
+#[derive(Default)]
+struct FilterBuilder(Vec<FilterInstruction>);
 
-    let mut program = vec![
-        load(ARCH),
-        instruction(libc::BPF_JMP | libc::BPF_JEQ, ARCHITECTURE, 1, 0),
-        stop,
-        load(NUMBER),
-        skip_unless(libc::BPF_JGE, FOREIGN_NUMBER_MIN, 1),
-        stop,
-        // A ring opens files without system calls. Programs fall back, as on an older kernel.
-        skip_unless(libc::BPF_JEQ, libc::SYS_io_uring_setup as u32, 1),
-        answer(libc::SECCOMP_RET_ERRNO | libc::ENOSYS.cast_unsigned()),
-    ];
-    for (number, call) in CALLS.iter().chain(OLDER_CALLS) {
-        let by_flag = |position: usize, flag: i32, if_set, otherwise| {
-            let test = skip_unless(libc::BPF_JSET, flag.cast_unsigned(), 1);
-            vec![load(ARGUMENTS + 8 * position as u32), test, if_set, otherwise]
+/// The position of an instruction, counted from the end of the filter.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Label(usize);
+
+impl FilterBuilder {
+    fn add(&mut self, code: u32, value: u32, targets: Option<[Label; 2]>) -> Label {
+        let distance = |Label(position)| {
+            u8::try_from(self.0.len() - position - 1).expect("the filter is short")
         };
-        let block = match call {
-            // The C library implements `fstat` in this way.
-            Call::LookWithFlags(_, flags) => by_flag(*flags, libc::AT_EMPTY_PATH, allow, stop),
-            _ if *number == libc::SYS_clone => by_flag(0, libc::CLONE_UNTRACED, stop, allow),
-            _ => vec![stop],
-        };
-        program.push(skip_unless(libc::BPF_JEQ, *number as u32, block.len() as u8));
-        program.extend(block);
+        let [skip_if_true, skip_if_false] = targets.map_or([0; 2], |it| it.map(distance));
+        self.0.push(FilterInstruction { code: code as u16, skip_if_true, skip_if_false, value });
+        Label(self.0.len() - 1)
     }
-    program.push(allow);
-    program
+
+    fn answer(&mut self, action: u32) -> Label {
+        self.add(libc::BPF_RET, action, None)
+    }
+
+    fn jump(&mut self, test: u32, value: u32, if_true: Label, if_false: Label) -> Label {
+        self.add(libc::BPF_JMP | test, value, Some([if_true, if_false]))
+    }
+
+    /// Loads a word for the instruction that was added last.
+    fn load(&mut self, offset: u32) -> Label {
+        self.add(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, offset, None)
+    }
+
+    fn load_argument(&mut self, position: usize) -> Label {
+        self.load(ARGUMENTS_OFFSET + 8 * position as u32)
+    }
+
+    fn if_flag(&mut self, position: usize, flag: u32, if_set: Label, otherwise: Label) -> Label {
+        self.jump(libc::BPF_JSET, flag, if_set, otherwise);
+        self.load_argument(position)
+    }
+
+    fn if_any(&mut self, values: &[u32], if_equal: Label, otherwise: Label) -> Label {
+        values.iter().fold(otherwise, |next, it| self.jump(libc::BPF_JEQ, *it, if_equal, next))
+    }
+
+    /// Leads each range of numbers, given by its first one, to its label. The kernel runs a new
+    /// filter once for each number of a call, so a search tree makes each task start sooner.
+    fn search(&mut self, ranges: &[(u32, Label)]) -> Label {
+        if let [(_, only)] = ranges {
+            return *only;
+        }
+
+        let (lower, upper) = ranges.split_at(ranges.len() / 2);
+        let upper_tree = self.search(upper);
+        let lower_tree = self.search(lower);
+        self.jump(libc::BPF_JGE, upper[0].0, upper_tree, lower_tree)
+    }
+}
+
+pub fn filter() -> Vec<FilterInstruction> {
+    let mut filter = FilterBuilder::default();
+    let allow = filter.answer(libc::SECCOMP_RET_ALLOW);
+    let notify = filter.answer(libc::SECCOMP_RET_USER_NOTIF);
+    let refuse = filter.answer(libc::SECCOMP_RET_ERRNO | libc::ENOSYS.cast_unsigned());
+
+    filter.jump(libc::BPF_JEQ, (UNOBSERVED_MARK >> 32) as u32, allow, notify);
+    let check_upper_half = filter.load(ARGUMENTS_OFFSET + 8 * 5 + 4);
+    filter.jump(libc::BPF_JEQ, UNOBSERVED_MARK as u32, check_upper_half, notify);
+    let watch = filter.load_argument(5);
+
+    // A ring opens files without system calls. Programs fall back, as on an older kernel.
+    let mut targets = BTreeMap::from([(libc::SYS_io_uring_setup as u32, refuse)]);
+    for (number, call) in CALLS.iter().chain(OLDER_CALLS) {
+        let target = match call {
+            // The C library implements `fstat` in this way.
+            Call::LookWithFlags(_, flags) => {
+                filter.if_flag(*flags, libc::AT_EMPTY_PATH.cast_unsigned(), allow, watch)
+            }
+            Call::Listen => {
+                filter.if_flag(1, libc::SECCOMP_FILTER_FLAG_NEW_LISTENER as u32, watch, allow)
+            }
+            Call::Debug => {
+                let requests = [PTRACE_TRACEME, PTRACE_ATTACH, PTRACE_SEIZE].map(|it| it as u32);
+                filter.if_any(&requests, watch, allow);
+                filter.load_argument(0)
+            }
+            _ => watch,
+        };
+        targets.insert(*number as u32, target);
+    }
+
+    let mut ranges = BTreeMap::from([(0, allow), (FOREIGN_NUMBER_MIN, notify)]);
+    for (number, target) in targets {
+        ranges.extend([(number, target), (number + 1, allow)]);
+    }
+    let mut ranges = Vec::from_iter(ranges);
+    ranges.dedup_by_key(|(_, target)| *target);
+    filter.search(&ranges);
+    let native = filter.load(NUMBER_OFFSET);
+
+    filter.if_any(&FOREIGN_CALLS, notify, allow);
+    let foreign = filter.load(NUMBER_OFFSET);
+    filter.jump(libc::BPF_JEQ, ARCHITECTURE, native, foreign);
+    filter.load(ARCHITECTURE_OFFSET);
+
+    filter.0.into_iter().rev().collect()
 }

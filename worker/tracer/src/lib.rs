@@ -1,44 +1,39 @@
-//! Records what a task reads, with ptrace and a seccomp filter.
+//! The observer: a helper of the keeper that records what tasks read, one task at a time.
 //!
-//! ```text
-//!   keeper ─┬─► lote observe SETTINGS COMMAND… ─► exec ─► the task, and its children
-//!           └─► the tracer, a clone of that process ◄──── stops at each call that names a path
-//! ```
+//! [`lote_keeper::observers`] starts it, and hands it each task's seccomp listener. Each call that
+//! names a path then arrives as a notification ([`calls`]), and continues once the [`recorder`] has
+//! looked at that path. ptrace sees no calls: it is only a [`guard`] against signals that would
+//! make them fail.
 //!
-//! The tracer is the task's sibling, so the keeper still gets the task's own signals and exit code.
-//! It writes a [`Trace`] before the keeper learns of the last exit, or when the keeper stops the
-//! background processes. Until then the file is empty, and the tracer's death kills them all. So an
-//! empty file always means that the task has to run again.
+//! The observer writes a [`Trace`] before the keeper can learn of the task's end. Until then the
+//! file holds none, and the observer's death kills the task. So a task that was killed without a
+//! trace has to run again.
 
 mod calls;
 mod follow;
+mod guard;
 mod places;
 mod recorder;
 mod sys;
+mod trace_file;
 
+use follow::{Follower, ObservedTask};
+use guard::ChildSignals;
+pub use lote_keeper::observers::messages::COMMAND;
+use lote_keeper::observers::messages::{Greeting, OWN_PROGRAM, ObserverUser, TaskHeader};
 use lote_reads::trace::Trace;
-use rustix::fs::FallocateFlags;
+use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recv, recvmsg};
 use serde::{Deserialize, Serialize};
 use std::ffi::OsString;
-use std::fs::{self, File};
-use std::io::{self, ErrorKind, Read, Write};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
-use std::os::unix::net::UnixStream;
-use std::os::unix::process::CommandExt;
-use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode};
+use std::io::{self, ErrorKind, IoSliceMut, Write};
+use std::mem::MaybeUninit;
+use std::os::fd::OwnedFd;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use trace_file::TraceFile;
 
-/// The first argument of `lote` that selects [`run`].
-pub const COMMAND: &str = "observe";
-/// In a process that the keeper starts, this is the keeper's own program. It can be executed even
-/// if the file has been replaced, or is in a folder that the task's user cannot enter.
-pub const OWN_PROGRAM: &str = "/proc/self/exe";
-
-/// The exit codes of a shell for a program that cannot be executed, or does not exist.
-const CANNOT_RUN: u8 = 126;
-const NOT_FOUND: u8 = 127;
-/// Room for most traces, which is taken at the start in case the disk fills up.
-const RESERVED_BYTES: u64 = 256 << 10;
+/// More than a socket's default buffer, which limits a datagram.
+const DATAGRAM_BYTES_MAX: usize = 1 << 20;
 
 /// A keeper outlives an upgrade, so its program may get these from a later worker.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -52,6 +47,8 @@ pub struct TraceSettings {
     pub project_folders: Vec<PathBuf>,
     /// The worker's data folder, whose paths change with each pool.
     pub worker_folder: Option<PathBuf>,
+
+    // Only the tracer of a keeper of version 19 reads the rest, because it executes the command.
     /// Begins the message for a command that cannot be executed.
     pub failure_message: String,
     /// A file to write in that case, with its content.
@@ -61,98 +58,85 @@ pub struct TraceSettings {
 }
 
 impl TraceSettings {
-    /// The words that precede the task's command.
+    /// The words before a task's command that ask the keeper to observe it.
     pub fn prefix(&self) -> serde_json::Result<[String; 3]> {
         Ok([OWN_PROGRAM.to_owned(), COMMAND.to_owned(), serde_json::to_string(self)?])
     }
 }
 
-/// Becomes the task's command, and returns only if that fails. `arguments` follow [`COMMAND`]. The
-/// process must have a single thread.
+/// Runs an observer. `arguments` follow [`COMMAND`]. The process must have a single thread.
 pub fn run(arguments: &[OsString]) -> ExitCode {
     let parse = |text: &OsString| serde_json::from_slice(text.as_encoded_bytes()).ok();
-    let (Some(settings), [_, program, arguments @ ..]) =
-        (arguments.first().and_then(parse), arguments)
-    else {
+    let (Some(user), [_]) = (arguments.first().and_then(parse), arguments) else {
         let _ = writeln!(io::stderr(), "lote: only a worker can run `lote {COMMAND}`");
-        return ExitCode::from(CANNOT_RUN);
+        return ExitCode::FAILURE;
     };
 
-    if let Err(error) = start_tracer(&settings) {
-        // The worker takes a missing file for a task that was not observed too.
-        let reason = format!("its machine does not allow ptrace: {error}");
-        let _ = write_trace(&settings.output, &Trace::Blind(reason));
-    }
-
-    let mut error = Command::new(program).args(arguments).exec();
-    if settings.falls_back_to_sh && error.kind() == ErrorKind::NotFound {
-        error = Command::new("/bin/sh").args(arguments).exec();
-    }
-    let _ = writeln!(io::stderr(), "{} `{}`: {error}", settings.failure_message, program.display());
-    if let Some((path, letter)) = &settings.failure_mark {
-        let _ = fs::write(path, [*letter]);
-    }
-    ExitCode::from(if error.kind() == ErrorKind::NotFound { NOT_FOUND } else { CANNOT_RUN })
+    // The keeper kills the task of an observer that exits, and the worker explains that.
+    if serve(&user).is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-fn start_tracer(settings: &TraceSettings) -> io::Result<()> {
-    let output = open_trace(&settings.output)?;
-    let _ = rustix::fs::fallocate(output, FallocateFlags::KEEP_SIZE, 0, RESERVED_BYTES);
+fn serve(user: &ObserverUser) -> io::Result<()> {
+    user.switch_to()?;
+    rustix::thread::set_name(c"lote-observer")?;
+    let child_signals = ChildSignals::block_all_others()?;
 
-    let task = rustix::process::getpid().as_raw_nonzero().get();
-    let loses_privileges =
-        !rustix::process::geteuid().is_root() && !rustix::thread::no_new_privs()?;
-    let (mut task_end, mut tracer_end) = UnixStream::pair()?;
-
-    let tracer = sys::start_sibling(move || {
-        let places = places::Places::new(settings);
-        sys::leave_task(&tracer_end);
-
-        let attached = tracer_end.read_exact(&mut [0]).and_then(|()| sys::attach(task));
-        let errno = attached.as_ref().map_or_else(|it| it.raw_os_error().unwrap_or(-1), |()| 0);
-        if tracer_end.write_all(&errno.to_le_bytes()).is_ok() && attached.is_ok() {
-            drop(tracer_end);
-            follow::Follower::new(task, places, loses_privileges).run(&settings.output);
+    let greeting = match find_obstacle() {
+        None => Greeting::Ready { filter: calls::filter() },
+        Some(reason) => {
+            Greeting::Unable { trace: Trace::Blind(reason).encode().map_err(io::Error::other)? }
         }
-    })?;
+    };
+    io::stdout().write_all(&serde_json::to_vec(&greeting)?)?;
+    io::stdout().flush()?;
 
-    sys::allow_tracer(tracer);
-    task_end.write_all(&[0])?;
-    let mut errno = [0; 4];
-    task_end.read_exact(&mut errno)?;
-    if errno != [0; 4] {
-        return Err(io::Error::from_raw_os_error(i32::from_le_bytes(errno)));
+    let mut datagram = vec![0; DATAGRAM_BYTES_MAX];
+    while let Some(task) = peek_at_next_task(&mut datagram)? {
+        Follower::new(task)?.run(&child_signals)?;
+
+        // Let go of the task's mounts, and then show the keeper that the next task may come.
+        rustix::process::chdir("/")?;
+        recv(io::stdin(), &mut [0_u8; 1], RecvFlags::empty())?;
     }
-
-    // A tracer that never sees a call reports the task as unobserved.
-    let _ = sys::install_filter(&calls::filter());
     Ok(())
 }
 
-/// The file is overwritten in place, because ext4 syncs a file that is truncated or replaced.
-fn open_trace(path: &Path) -> io::Result<File> {
-    File::options().write(true).create(true).truncate(false).mode(0o600).open(path)
-}
+/// Returns `None` once the keeper has closed the socket.
+fn peek_at_next_task(datagram: &mut [u8]) -> io::Result<Option<ObservedTask>> {
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(3))];
+    let mut control = RecvAncillaryBuffer::new(&mut space);
+    let parts = &mut [IoSliceMut::new(datagram)];
+    let length = recvmsg(io::stdin(), parts, &mut control, RecvFlags::PEEK)?.bytes;
+    let Some((header, text)) = TaskHeader::decode(&datagram[..length]) else { return Ok(None) };
 
-fn write_trace(path: &Path, trace: &Trace) -> io::Result<()> {
-    let too_large = || Trace::Blind("it uses too many files".to_owned()).encode();
-    let bytes = trace.encode().or_else(|_| too_large()).map_err(io::Error::other)?;
-    open_trace(path)?.write_all_at(&bytes, 0)
-}
-
-/// Traces a trivial command, and returns why that did not work. Only `lote` may call this.
-pub fn find_obstacle() -> Option<String> {
-    let try_tracing = || {
-        let output = tempfile::NamedTempFile::new()?;
-        let settings = TraceSettings { output: output.path().into(), ..TraceSettings::default() };
-        let [program, arguments @ ..] = settings.prefix()?;
-        Command::new(program).args(arguments).args(["/bin/sh", "-c", ":"]).status()?;
-        io::Result::Ok(Trace::decode(&fs::read(output.path())?))
+    let descriptors: Vec<OwnedFd> = match control.drain().next() {
+        Some(RecvAncillaryMessage::ScmRights(descriptors)) => descriptors.collect(),
+        _ => Vec::new(),
     };
-    match try_tracing() {
-        Ok(Some(Trace::Observed { .. })) => None,
-        Ok(Some(Trace::Blind(reason) | Trace::BlindForNow(reason))) => Some(reason),
-        Ok(None | Some(Trace::Conflict)) => Some("the tracer was killed".to_owned()),
-        Err(error) => Some(format!("the tracer could not be started: {error}")),
+    let [listener, root, trace] =
+        <[OwnedFd; 3]>::try_from(descriptors).map_err(|_| ErrorKind::InvalidData)?;
+
+    let description = serde_json::from_slice(text)?;
+    Ok(Some(ObservedTask { header, description, listener, root, trace: TraceFile::new(trace) }))
+}
+
+/// Returns why this process could not observe a task.
+pub fn find_obstacle() -> Option<String> {
+    if !guard::IS_SUPPORTED {
+        return Some("its machine has no x86-64 processor".to_owned());
+    }
+
+    let tried = sys::TrialProcess::start(&calls::filter())
+        .and_then(|process| Ok((process.filter_result()?, process)));
+    match tried {
+        Err(error) => Some(format!("its observer could not start a process: {error}")),
+        Ok((Err(error), _)) if error.kind() == ErrorKind::InvalidInput => {
+            Some("its machine needs Linux 5.5 or later".to_owned())
+        }
+        Ok((Err(error), _)) => Some(format!("its machine does not allow seccomp filters: {error}")),
+        Ok((Ok(()), process)) => {
+            let error = sys::seize(process.pid).err()?;
+            Some(format!("its machine does not allow ptrace: {error}"))
+        }
     }
 }

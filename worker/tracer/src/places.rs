@@ -1,8 +1,9 @@
 //! Sorts paths by whose files they are.
 
 use crate::TraceSettings;
+use lote_keeper::observers::messages::TaskDescription;
 use lote_shared::snapshots::index::split;
-use std::os::unix::ffi::OsStringExt;
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 /// Each path takes the area of the first of these folders that it is in.
@@ -54,13 +55,21 @@ pub struct Places {
 }
 
 impl Places {
-    /// Reads the task's variables. Blocks.
-    pub fn new(settings: &TraceSettings) -> Places {
-        let real = |path: &Path| {
-            path.canonicalize().unwrap_or_else(|_| path.to_owned()).into_os_string().into_vec()
+    /// `find_folder` returns the path of an existing folder without links.
+    pub fn new(
+        settings: &TraceSettings,
+        task: &TaskDescription,
+        mut find_folder: impl FnMut(&[u8]) -> Option<Vec<u8>>,
+    ) -> Places {
+        let own_temporary_folder =
+            task.temporary_folders.iter().find_map(|folder| find_folder(folder.as_bytes()));
+        let mut real = |path: &Path| {
+            let path = path.as_os_str().as_bytes();
+            find_folder(path).unwrap_or_else(|| path.to_vec())
         };
-        let variable = |name| std::env::var_os(name).map(|folder| real(Path::new(&folder)));
-        let mut task_folders = settings.task_folders.iter().map(|folder| real(folder));
+        let home = task.home.as_ref().map(|folder| real(Path::new(folder)));
+        let mut task_folders =
+            Vec::from_iter(settings.task_folders.iter().map(|it| real(it))).into_iter();
         let task_folder = task_folders.next();
 
         // The worker's folder has the task's, and may itself be in the project.
@@ -69,16 +78,15 @@ impl Places {
         areas.extend(settings.project_folders.iter().map(|it| (real(it), Some(Area::Project))));
         // The home of a service's account may be below `/var/lib`.
         let is_own_folder = |home: &Vec<u8>| home.iter().filter(|byte| **byte == b'/').count() > 2;
-        areas.extend(variable("HOME").filter(is_own_folder).map(|it| (it, Some(Area::Machine))));
+        areas.extend(home.filter(is_own_folder).map(|it| (it, Some(Area::Machine))));
         areas.extend(SYSTEM_AREAS.map(|(folder, area)| (folder.into(), area)));
 
         let temporary_folders = TEMPORARY_FOLDERS.map(Vec::from).into_iter();
-        let search_path = std::env::var("PATH").unwrap_or_default();
         Places {
             task_folder,
             areas,
-            temporary_folders: temporary_folders.chain(variable("TMPDIR")).collect(),
-            search_folders: lote_reads::disk::search_folders(&search_path),
+            temporary_folders: temporary_folders.chain(own_temporary_folder).collect(),
+            search_folders: lote_reads::disk::search_folders(&task.search_path),
         }
     }
 

@@ -4,8 +4,12 @@ mod resolve;
 #[cfg(test)]
 mod tests;
 
+pub use resolve::TaskRoot;
+
+use crate::TraceSettings;
 use crate::places::{Area, Places};
 use libc::pid_t;
+use lote_keeper::observers::messages::TaskDescription;
 use lote_reads::comparison::Found;
 use lote_reads::disk;
 use lote_reads::list::{Entry, Fact, Listing, Place, ending};
@@ -13,7 +17,8 @@ use lote_reads::trace::Trace;
 use lote_shared::snapshots::index::{as_path, parents, split};
 use resolve::Resolver;
 use std::collections::{BTreeMap, BTreeSet};
-use std::os::unix::ffi::OsStringExt;
+use std::os::unix::ffi::OsStrExt;
+use std::path::PathBuf;
 
 /// Beyond this number of paths, the files of a machine are recorded folder by folder.
 const PATHS_MAX: usize = 100_000;
@@ -51,10 +56,12 @@ struct WrittenPath {
 }
 
 impl Recorder {
-    pub fn new(places: Places) -> Recorder {
+    pub fn new(settings: &TraceSettings, task: &TaskDescription, root: TaskRoot) -> Recorder {
+        let mut resolver = Resolver::new(root);
+        let places = Places::new(settings, task, |path| resolver.find_folder(path));
         Recorder {
             places,
-            resolver: Resolver::default(),
+            resolver,
             paths_max: PATHS_MAX,
             facts: BTreeMap::new(),
             listings: BTreeMap::new(),
@@ -64,6 +71,17 @@ impl Recorder {
             commands: BTreeMap::new(),
             version: 0,
         }
+    }
+
+    /// Returns the observer's path for the file that a path of the task leads to, and records
+    /// nothing.
+    pub fn locate(&mut self, thread: pid_t, path: &[u8]) -> PathBuf {
+        let real = self.resolver.resolve(thread, path, true).path;
+        self.path(&real)
+    }
+
+    fn path(&self, real: &[u8]) -> PathBuf {
+        self.resolver.root.path(real)
     }
 
     /// Returns whether nothing is at the path.
@@ -98,7 +116,7 @@ impl Recorder {
         if found == Found::Folder {
             self.resolver.forget_folders();
             // Only an empty folder can be removed or replaced.
-            if !as_path(&real).read_dir().is_ok_and(|mut entries| entries.next().is_none()) {
+            if !self.path(&real).read_dir().is_ok_and(|mut entries| entries.next().is_none()) {
                 return;
             }
         }
@@ -151,7 +169,7 @@ impl Recorder {
             return;
         }
 
-        if let Ok(names) = disk::list(as_path(folder)) {
+        if let Ok(names) = disk::list(&self.path(folder)) {
             let place = self.place(area, folder);
             self.listings.insert(listed.to_vec(), (place, Listing { names, is_import }));
             self.version += 1;
@@ -180,7 +198,7 @@ impl Recorder {
                 && (self.has_written(path) || self.is_in_own_folder(path))
             {
                 // What others add to the task's own folder later may be meant for it.
-                let Ok(last_names) = disk::list(as_path(path)) else { continue };
+                let Ok(last_names) = disk::list(&self.path(path)) else { continue };
                 names = last_names;
             }
             add(path, *place, Fact::Listing(Listing { names, is_import }));
@@ -203,8 +221,8 @@ impl Recorder {
             Fact::Missing if self.is_in_own_folder(path) => {
                 let is_in_lasting_folder = parents(path)
                     .filter(|parent| self.written.contains_key(*parent))
-                    .all(|parent| disk::look(as_path(parent)) == Found::Folder);
-                is_in_lasting_folder && disk::look(as_path(path)) == Found::Missing
+                    .all(|parent| disk::look(&self.path(parent)) == Found::Folder);
+                is_in_lasting_folder && disk::look(&self.path(path)) == Found::Missing
             }
             _ => true,
         }
@@ -218,12 +236,12 @@ impl Recorder {
             Found::Link(_) => self.facts.contains_key(path),
             _ => false,
         };
-        !(*is_outside && was_used && disk::look(as_path(path)) == *before)
+        !(*is_outside && was_used && disk::look(&self.path(path)) == *before)
     }
 
     fn outcome_of_write(&self, path: &[u8]) -> Option<Fact> {
         let was_read = self.opened.contains(path);
-        match disk::look(as_path(path)) {
+        match disk::look(&self.path(path)) {
             _ if !self.has_written(path) => None,
             // Temporary names would give each task a list of its own.
             Found::Missing if self.places.is_temporary(path) => None,
@@ -307,7 +325,7 @@ impl Recorder {
     fn summarize(&mut self, path: &[u8], place: Place) -> bool {
         let (folder, _) = split(path);
         if !self.summaries.contains_key(folder) {
-            let Ok(digest) = disk::summarize(as_path(folder)) else { return false };
+            let Ok(digest) = disk::summarize(&self.path(folder)) else { return false };
             self.summaries.insert(folder.to_vec(), (place, Fact::Summary(digest)));
             self.version += 1;
         }
@@ -346,8 +364,9 @@ impl Recorder {
         let (folder, name) = split(path);
         let folders = &self.places.search_folders;
         if !self.commands.contains_key(name) && folders.iter().any(|it| it == as_path(folder)) {
-            let program = disk::find_program(as_path(name), folders);
-            self.commands.insert(name.to_vec(), program.map(|it| it.into_os_string().into_vec()));
+            let mut folders = folders.iter().map(|folder| folder.as_os_str().as_bytes());
+            let program = folders.find_map(|folder| self.resolver.find_program(name, folder));
+            self.commands.insert(name.to_vec(), program);
             self.version += 1;
         }
     }

@@ -5,6 +5,7 @@ use super::user_setup::PreparedSetup;
 use super::users::acting_with_groups;
 use crate::isolation::core_pinning::with_affinity;
 use crate::isolation::mounts::Namespaces;
+use crate::observers::attachment::Attachment;
 use crate::process::{DEV_NULL, ProcessSpec};
 use crate::protocol::wire::SpawnError;
 use crate::sys;
@@ -37,6 +38,7 @@ pub struct ProcessHandles {
     pub inherited: Vec<Arc<File>>,
     pub namespaces: Option<Arc<Namespaces>>,
     pub control_group: Option<Arc<File>>,
+    pub attachment: Option<Attachment>,
     /// See [`sys::ExecCall::pid_slot`].
     pub pid_slot: Option<Arc<AtomicU32>>,
 }
@@ -74,8 +76,9 @@ pub(crate) fn spawn_after(
     let program = program_path(spec)?;
     let arguments = spec.arguments.iter().map(c_string).collect::<Result<Vec<_>, _>>()?;
     let environment = marked_environment(spec, marker)?;
-    let setup =
-        spec.setup.as_ref().map(|setup| PreparedSetup::new(setup, spec, &arguments, &environment));
+    let attachment = handles.attachment.as_ref();
+    let prepare = |setup| PreparedSetup::new(setup, spec, &arguments, &environment, attachment);
+    let setup = spec.setup.as_deref().map(prepare);
     let setup = setup.transpose().map_err(nul_failure)?;
 
     let mut inherited: Vec<RawFd> = handles.inherited.iter().map(AsRawFd::as_raw_fd).collect();
@@ -236,7 +239,7 @@ fn find_program(spec: &ProcessSpec, name: Option<&String>) -> Result<PathBuf, Sp
     }
 }
 
-fn variable<'a>(spec: &'a ProcessSpec, wanted: &str) -> Option<&'a str> {
+pub(crate) fn variable<'a>(spec: &'a ProcessSpec, wanted: &str) -> Option<&'a str> {
     let (_, value) = spec.environment.iter().rfind(|(name, _)| name == wanted)?;
     Some(value)
 }

@@ -197,6 +197,8 @@ impl Keeper {
             }
         };
 
+        self.assign_observer(&mut spec, &mut handles);
+
         let spec = Arc::new(spec);
         let pid_slot = Arc::new(AtomicU32::new(0));
         let shares_memory = spec.setup.is_some() && vfork_choice::is_safe_for(&spec);
@@ -300,6 +302,7 @@ impl Keeper {
             return self.finish(state, key, 0, sys::boottime_ms());
         }
 
+        self.release_observer(state, key, sys::boottime_ms());
         self.release(state, key, true);
         self.complete_logs_of(state, key, Completion::Close);
         state.terminals.remove(key);

@@ -8,7 +8,9 @@
 
 #![allow(unsafe_code)]
 
+use crate::observers::attachment::{Attachment, unobserved_call};
 use crate::process::{ProcessSpec, UserSetup};
+use libc::c_long;
 use lote_types::model::OutputTo;
 use lote_types::spec::process::ProcessLimit;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -22,6 +24,7 @@ use std::{io, ptr};
 const CANNOT_RUN: i32 = 126;
 /// The exit code that shells use for a program that does not exist.
 pub const NOT_FOUND: i32 = 127;
+const OBSERVER_FAILURE: &str = "lote: could not hand this task to its observer";
 const NO_ERRNO: i32 = -1;
 const SHELL: &CStr = c"/bin/sh";
 /// How many descriptors are closed one by one where the kernel has no `close_range`.
@@ -83,7 +86,7 @@ struct PreparedEnvironment {
 }
 
 /// A [`UserSetup`] in the form that system calls take.
-pub struct PreparedSetup {
+pub struct PreparedSetup<'a> {
     file: Option<(PreparedPath, Vec<u8>)>,
     umask: Option<u32>,
     folder: Option<PreparedPath>,
@@ -93,6 +96,7 @@ pub struct PreparedSetup {
     streams: Vec<PreparedOutput>,
     output_flags: i32,
     tmpdir: Option<CString>,
+    attachment: Option<&'a Attachment>,
     limits: Vec<(Resource, Rlimit)>,
     /// The paths at which the program may be, in the order of `PATH`.
     programs: Vec<CString>,
@@ -112,7 +116,7 @@ fn capped_limit(limit: ProcessLimit, requested: Option<u64>) -> (Resource, Rlimi
 }
 
 /// The paths at which a shell would look for a program.
-fn program_paths(name: &str, search_path: &str) -> Vec<String> {
+pub fn program_paths(name: &str, search_path: &str) -> Vec<String> {
     if name.is_empty() || name.contains('/') {
         return vec![name.to_owned()];
     }
@@ -194,7 +198,7 @@ impl PreparedEnvironment {
     }
 }
 
-impl PreparedSetup {
+impl<'a> PreparedSetup<'a> {
     /// Prepares the steps. `arguments` and `environment` must come from `spec`, and must outlive
     /// the steps.
     pub(crate) fn new(
@@ -202,7 +206,8 @@ impl PreparedSetup {
         spec: &ProcessSpec,
         arguments: &[CString],
         environment: &[CString],
-    ) -> Result<PreparedSetup, NulError> {
+        attachment: Option<&'a Attachment>,
+    ) -> Result<PreparedSetup<'a>, NulError> {
         let environment = PreparedEnvironment::new(setup, environment)?;
         let variable = |name: &str| spec.environment.iter().rfind(|(known, _)| known == name);
         let variable = |name: &str| variable(name).map(|(_, value)| value.as_str());
@@ -245,6 +250,7 @@ impl PreparedSetup {
             streams,
             output_flags: libc::O_WRONLY | libc::O_CREAT | libc::O_APPEND | truncate,
             tmpdir: tmpdir.map(CString::new).transpose()?,
+            attachment,
             limits: limits.collect(),
             programs: programs.into_iter().map(CString::new).collect::<Result<_, _>>()?,
             program_failure: failure_message(setup, "run", &format!("`{name}`")),
@@ -322,6 +328,11 @@ impl PreparedSetup {
             }
 
             let lacks_tmpdir = self.tmpdir.as_deref().is_some_and(|folder| !is_folder(folder));
+
+            // A low limit on open files would hinder this step.
+            if let Some(Err(error)) = self.attachment.map(|attachment| attachment.attach()) {
+                self.fail(SetupStep::Program, OBSERVER_FAILURE, error.raw_os_error(), CANNOT_RUN);
+            }
             for (resource, limit) in &self.limits {
                 // Cannot fail: the soft limit is at most the hard limit, which stays.
                 let _ = setrlimit(*resource, *limit);
@@ -352,17 +363,15 @@ impl PreparedSetup {
         unsafe {
             let program_argv = shell_argv.add(1);
             for program in &self.programs {
-                libc::execve(program.as_ptr(), program_argv, environment);
+                execute_file(program, program_argv, environment);
                 match errno() {
                     libc::ENOENT | libc::ENOTDIR => {}
                     // Skip a folder of `PATH` that the user cannot search.
-                    libc::EACCES
-                        if self.programs.len() > 1
-                            && libc::access(program.as_ptr(), libc::F_OK) == -1 => {}
+                    libc::EACCES if self.programs.len() > 1 && !exists(program) => {}
                     libc::EACCES => reason = libc::EACCES,
                     libc::ENOEXEC => {
                         self.arguments[1].set(program.as_ptr());
-                        libc::execve(SHELL.as_ptr(), shell_argv, environment);
+                        execute_file(SHELL, shell_argv, environment);
                         self.fail(SetupStep::Program, &self.program_failure, errno(), CANNOT_RUN);
                     }
                     other => {
@@ -373,7 +382,7 @@ impl PreparedSetup {
 
             if self.falls_back_to_sh {
                 self.arguments[1].set(SHELL.as_ptr());
-                libc::execve(SHELL.as_ptr(), program_argv, environment);
+                execute_file(SHELL, program_argv, environment);
             }
         }
 
@@ -398,22 +407,44 @@ impl PreparedSetup {
         write_all(2, message.as_bytes());
         write_all(2, reason.map_or("\n", String::as_str).as_bytes());
 
-        // SAFETY: a plain system call on a string. The forked child must not return into the
-        // keeper's code.
+        if let Some(attachment) = self.attachment {
+            attachment.remove_trace();
+        }
+
+        // SAFETY: plain system calls on a string and on numbers. The forked child must not return
+        // into the keeper's code.
         unsafe {
             if let Some(failure_mark) = &self.failure_mark {
-                write_all(
-                    libc::open(
-                        failure_mark.as_ptr(),
-                        libc::O_WRONLY | libc::O_CREAT | libc::O_EXCL,
-                        0o644,
-                    ),
-                    &[step as u8],
-                );
+                let path = failure_mark.as_ptr() as c_long;
+                let flags = libc::O_WRONLY | libc::O_CREAT | libc::O_EXCL;
+                let arguments = [libc::AT_FDCWD.into(), path, flags.into(), 0o644];
+                write_all(unobserved_call(libc::SYS_openat, arguments) as i32, &[step as u8]);
             }
+
+            unobserved_call(libc::SYS_exit_group, [exit_code.into(), 0, 0, 0]);
             libc::_exit(exit_code)
         }
     }
+}
+
+/// Returns only if that fails.
+///
+/// # Safety
+/// Both lists must end in null.
+unsafe fn execute_file(
+    program: &CStr,
+    arguments: *const *const libc::c_char,
+    environment: *const *const libc::c_char,
+) {
+    let pointers = [program.as_ptr() as c_long, arguments as c_long, environment as c_long, 0];
+    // SAFETY: the caller vouches for the lists.
+    unsafe { unobserved_call(libc::SYS_execve, pointers) };
+}
+
+fn exists(path: &CStr) -> bool {
+    let arguments = [libc::AT_FDCWD.into(), path.as_ptr() as c_long, libc::F_OK.into(), 0];
+    // SAFETY: a plain system call on a string.
+    unsafe { unobserved_call(libc::SYS_faccessat, arguments) == 0 }
 }
 
 /// Closes all descriptors but the standard streams and `kept`.

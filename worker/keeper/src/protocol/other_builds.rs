@@ -28,6 +28,8 @@ const LOG_LIMIT_LEVEL: u32 = 7;
 const CUT_OFF_BOUNDS_LEVEL: u32 = 7;
 /// The first level whose keepers' program has the tracer of stored jobs.
 const TRACER_LEVEL: u32 = 8;
+/// The first level whose keepers have a pool of observers, instead of a tracer in each task.
+const OBSERVER_POOL_LEVEL: u32 = 10;
 
 /// The settings of a process that a keeper supports.
 #[derive(Debug, Clone, Copy, Default)]
@@ -75,6 +77,10 @@ impl KeeperFeatures {
 
     pub fn has_tracer(self) -> bool {
         self.level >= TRACER_LEVEL
+    }
+
+    pub fn has_observer_pool(self) -> bool {
+        self.level >= OBSERVER_POOL_LEVEL
     }
 
     /// Notes the feature that an event announces, if any.

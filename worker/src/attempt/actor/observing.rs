@@ -1,4 +1,4 @@
-//! Runs the task of a stored job under the tracer, and stores the list of what it has read.
+//! Has the keeper observe the task of a stored job, and stores the list of what it has read.
 
 use super::{AttemptActor, AttemptPlan, AttemptSubject};
 use crate::attempt::read_lists::EncodedPart;
@@ -7,6 +7,7 @@ use crate::disk::layout::TRACE_FILE;
 use crate::node_files::open_below;
 use crate::transfer::cluster_store::ClusterStore;
 use lote_keeper::launch::user_setup::SetupStep;
+use lote_keeper::observers::messages::OWN_PROGRAM;
 use lote_keeper::process::ProcessSpec;
 use lote_keeper::protocol::wire::ExitCause;
 use lote_reads::list::{BYTES_MAX, ListPart};
@@ -21,12 +22,14 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// The tracer is one of the task's processes, so the memory limit is raised by this much.
+/// Under a keeper of version 19, the tracer is one of the task's processes, so the memory limit is
+/// raised by this much.
 const TRACER_MEMORY_MIB: u64 = 8;
 const SIGKILL_EXIT_CODE: i32 = 128 + libc::SIGKILL;
-const TRACER_CONFLICT: &str = "the task started a debugger or a set-user-ID program, so it has to \
-                               start again unobserved; with --no-observe, tasks start that way";
-const TRACER_KILLED: &str = "the process that observes the task (`lote observe`) was killed, and \
+const TRACER_CONFLICT: &str = "the task started a set-user-ID program or a sandbox that cannot be \
+                               observed, so it has to start again unobserved; with --no-observe, \
+                               tasks start that way";
+const TRACER_KILLED: &str = "the process that observes the task (`lote-observer`) was killed, and \
                              the task with it; with --no-observe, tasks have no such process";
 
 /// Why a tracer has ended before its task, which was therefore killed.
@@ -60,9 +63,10 @@ impl AttemptPlan {
             let reason = "the task supervisor (keeper) on its machine is older than the worker";
             Some(Trace::BlindForNow(reason.to_owned()))
         } else if self.host.read_lists.is_untraceable(target.run) {
-            blind("the job starts a debugger or a set-user-ID program")
+            blind("the job starts a set-user-ID program or a sandbox")
         } else if self.credentials().is_some()
-            && !std::fs::metadata(lote_tracer::OWN_PROGRAM).is_ok_and(may_others_run)
+            && !self.host.keeper_features.has_observer_pool()
+            && !std::fs::metadata(OWN_PROGRAM).is_ok_and(may_others_run)
         {
             blind("its user may not run the worker's program")
         } else {
@@ -165,7 +169,9 @@ impl AttemptActor {
             spec.wrapped_program = Some(spec.arguments.first().cloned().unwrap_or_default());
         }
         spec.arguments.splice(..0, settings.prefix().map_err(|error| error.to_string())?);
-        spec.memory_mib = spec.memory_mib.map(|mib| mib + TRACER_MEMORY_MIB);
+        if !self.host.keeper_features.has_observer_pool() {
+            spec.memory_mib = spec.memory_mib.map(|mib| mib + TRACER_MEMORY_MIB);
+        }
         Ok(())
     }
 

@@ -5,6 +5,10 @@ use lote_reads::comparison::Found;
 use lote_reads::disk;
 use lote_shared::snapshots::index::{as_path, split};
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
 
 /// The kernel's limit.
 const LINKS_MAX: usize = 40;
@@ -23,8 +27,28 @@ const NETWORK_FILE_SYSTEMS: [u32; 11] = [
     0x1803_1977,
 ];
 
+/// Leads to the files as the task sees them, which may have mounts of its own. The default is the
+/// observer's own root.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct TaskRoot(&'static [u8]);
+
+impl TaskRoot {
+    /// Makes the task's root the observer's working directory. Only root could make it its root.
+    pub fn enter(root: OwnedFd) -> io::Result<TaskRoot> {
+        rustix::process::fchdir(root)?;
+        Ok(TaskRoot(b"./"))
+    }
+
+    /// The observer's path for one of the task. A link on its way could lead out of the task's
+    /// root, so the path must have been resolved.
+    pub fn path(self, real: &[u8]) -> PathBuf {
+        as_path(&[self.0, real].concat()).to_owned()
+    }
+}
+
 #[derive(Default)]
 pub struct Resolver {
+    pub root: TaskRoot,
     /// The paths that are known to be folders.
     folders: BTreeSet<Vec<u8>>,
     network_folders: BTreeMap<Vec<u8>, bool>,
@@ -39,6 +63,30 @@ pub struct Resolved {
 }
 
 impl Resolver {
+    pub fn new(root: TaskRoot) -> Resolver {
+        Resolver { root, ..Resolver::default() }
+    }
+
+    /// Returns the path of an existing folder without links.
+    pub fn find_folder(&mut self, path: &[u8]) -> Option<Vec<u8>> {
+        let Resolved { path, found, .. } = self.resolve(0, path, true);
+        let path = if path.is_empty() { b"/".to_vec() } else { path };
+        (found == Found::Folder).then_some(path)
+    }
+
+    /// Gives the same answer as [`disk::find_program`] would in the task.
+    pub fn find_program(&mut self, name: &[u8], folder: &[u8]) -> Option<Vec<u8>> {
+        let folder = self.find_folder(folder)?;
+        let path = [folder.strip_suffix(b"/").unwrap_or(&folder), name].join(&b'/');
+
+        let Resolved { path: real, found: Found::File(_), .. } = self.resolve(0, &path, true)
+        else {
+            return None;
+        };
+        let is_executable = self.root.path(&real).metadata().ok()?.mode() & 0o111 != 0;
+        is_executable.then_some(path)
+    }
+
     pub fn resolve(&mut self, thread: pid_t, path: &[u8], follows_last: bool) -> Resolved {
         let mut resolved = Resolved { path: Vec::new(), found: Found::Folder, links: Vec::new() };
         let Resolved { path: real, found, links } = &mut resolved;
@@ -59,7 +107,7 @@ impl Resolver {
                 continue;
             }
 
-            match disk::look(as_path(real)) {
+            match disk::look(&self.root.path(real)) {
                 Found::Folder => _ = self.folders.insert(real.clone()),
                 Found::Link(target)
                     if (follows_last || !remaining.is_empty()) && links.len() < LINKS_MAX =>
@@ -96,7 +144,8 @@ impl Resolver {
             return *known;
         }
 
-        let found = as_path(folder).ancestors().find_map(|path| rustix::fs::statfs(path).ok());
+        let path = self.root.path(folder);
+        let found = path.ancestors().find_map(|path| rustix::fs::statfs(path).ok());
         let is_network = found.is_some_and(|it| NETWORK_FILE_SYSTEMS.contains(&(it.f_type as u32)));
         self.network_folders.insert(folder.to_vec(), is_network);
         is_network

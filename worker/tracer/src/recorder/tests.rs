@@ -1,5 +1,4 @@
 use super::*;
-use crate::TraceSettings;
 use std::fs;
 use std::os::unix::fs::symlink;
 
@@ -24,7 +23,7 @@ impl Task {
             worker_folder: Some(root.join("worker")),
             ..TraceSettings::default()
         };
-        let recorder = Recorder::new(Places::new(&settings));
+        let recorder = Recorder::new(&settings, &TaskDescription::default(), TaskRoot::default());
         Task { root: format!("{}/", root.display()), recorder, _folder: folder }
     }
 
