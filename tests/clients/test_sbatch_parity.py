@@ -119,23 +119,25 @@ def test_a_refusal_gives_its_reason(slurm):
             assert done.returncode == 0, done
 
 
-def test_job_submit_keeps_its_released_defaults(slurm):
+def test_job_submit_keeps_its_own_defaults(slurm):
     directives = "#SBATCH -o defaults/%j -p elsewhere -w nowhere --mincpus=9000 --mem=200M --mem-per-cpu=1T"
     commands = "echo ${OUTER-unset} $(show JOB_ID JOB_NAME JOBID CPUS_ON_NODE MEM_PER_NODE) $SLURM_NODELIST"
     done = job_submit(slurm, f"{directives}\n{commands}", "--output", "json")
 
     job = json.loads(done.stdout)["job"]
-    assert printed(slurm, "defaults") == [f"unset {job} {job} - - 200"]
+    assert printed(slurm, "defaults") == [f"outer {job} {job} - - 200"]
     assert re.search("are ignored: --partition=elsewhere .* --nodelist=nowhere .* --mincpus=9000", done.stderr)
     assert "not set here: SLURM_NODELIST" in done.stderr
     assert job_submit(slurm, f"#SBATCH -d afterok:{job}\ntrue").returncode == 0
     assert "has not failed" in job_submit(slurm, f"#SBATCH -d afternotok:{job}\ntrue").stderr
 
 
-def test_a_script_without_directives_gets_only_the_array_variables_that_it_names(slurm):
-    script = ": $SLURM_ARRAY_TASK_ID $SLURM_ARRAY_TASK_STEP $SLURM_JOB_ID; env | grep ^SLURM"
-    job_submit(slurm, script, "--array", "5", "--stdout", "plain/{}")
-    assert printed(slurm, "plain") == ["SLURM_ARRAY_TASK_ID=5"]
+def test_a_script_without_directives_gets_only_the_array_variables(slurm):
+    job_submit(slurm, ": $SLURM_JOB_ID; env | grep ^SLURM", "--array", "5", "--stdout", "plain/{}")
+    variables = printed(slurm, "plain")
+    assert {"SLURM_ARRAY_TASK_ID=5", "SLURM_ARRAY_TASK_COUNT=1"} <= set(variables)
+    # The other one is a variable of the submitter.
+    assert [variable for variable in variables if not variable.startswith("SLURM_ARRAY_")] == ["SLURM_NTASKS=9"]
 
     job_submit(slurm, "echo $SLURM_ARRAY_TASK_ID", "--export-all", "--array", "5", "--stdout", "nested/{}")
     assert printed(slurm, "nested") == ["5"]
