@@ -199,7 +199,7 @@ def test_an_older_cluster_is_upgraded_while_it_is_stopped(lote_cluster, folder, 
     with monkeypatch.context() as before:
         before.setenv("LOTE_BIN", str(released))
         cluster = lote_cluster(coordinators=3, workers=1, lease=LEASE)
-    wait_for("three voters", lambda: len(cluster.voters()) == 3, 60)
+        wait_for("three voters", lambda: len(cluster.voters()) == 3, 60)
     first, second, third = cluster.coordinators.values()
 
     def lote(line: str, program: Path | None = None) -> subprocess.CompletedProcess:
