@@ -27,7 +27,7 @@ from ._waiting_jobs import WaitingJobs
 P = ParamSpec("P")
 T = TypeVar("T")
 
-#: The number of workers that a library is told if the user has set no limit.
+#: The number of workers that the executor reports to libraries if the user has set no limit.
 DEFAULT_WIDTH = 64
 
 

@@ -1,4 +1,4 @@
-"""Tells warm tasks whether another job waits for room, so that they stay only while that costs nobody anything."""
+"""Tells warm tasks whether another job waits for room, so that they do not delay it."""
 
 from __future__ import annotations
 

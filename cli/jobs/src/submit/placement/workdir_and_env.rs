@@ -232,7 +232,7 @@ impl PlaceArguments {
     }
 
     /// Returns the variables that a task in a real folder has only by default, which the cluster
-    /// shows to nobody.
+    /// never shows.
     ///
     /// Cluster version 19 drops these, so those that it has always got also stay in `environment`.
     pub(in crate::submit) fn take_inherited(
