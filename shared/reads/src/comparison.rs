@@ -4,6 +4,7 @@
 //! Some differences count only if the task's code names them, which [`code`] finds out.
 
 mod absent_data;
+mod changed_variables;
 mod code;
 mod look_alikes;
 mod paths;
@@ -14,13 +15,16 @@ mod written;
 
 use crate::list::{FileContent, FileStamp, ListPart};
 use crate::project::ProjectFiles;
-use crate::{disk, variables};
-use code::{CodeSearch, Question, Suspects};
+use crate::disk;
+pub use changed_variables::ChangedVariables;
+pub use code::Suspects;
+use code::{CodeSearch, Question};
 use look_alikes::LookAlikes;
 pub use look_alikes::Resemblance;
 use lote_shared::snapshots::index::as_path;
 use lote_types::model::files::result_stamp::{Digest, ListId};
 use paths::PathComparison;
+pub use paths::{is_by_product_name, is_python_module};
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -256,28 +260,17 @@ fn judge_variables(
         }
     }
 
-    let names: BTreeSet<&String> = part.variables.keys().chain(command.variables.keys()).collect();
-    let differing = names.into_iter().filter(|name| {
-        part.variables.get(*name) != command.variables.get(*name)
-            && variables::may_count(name)
-            && !command.ignored_variables.contains(*name)
-    });
-    for name in differing {
-        let variable = Change::Variable(name.clone());
-        if name == "PATH" {
-            *change =
-                change.take().or_else(|| find_other_program(part, surroundings, command, files));
-        } else if variables::may_describe_terminal(name) {
-            suspects.add(Question::UserVariable, name, variable);
-        } else if variables::always_counts(name) || part.blindness.is_some() {
-            change.get_or_insert(variable);
-        } else {
-            suspects.add(Question::Variable, variables::word(name), variable.clone());
-            if let Some(word) = variables::first_word(name) {
-                suspects.add(Question::FirstWord, word, variable);
-            }
-        }
+    let changed = ChangedVariables::between(
+        &part.variables,
+        &command.variables,
+        &command.ignored_variables,
+        part.blindness.is_none(),
+    );
+    *change = change.take().or(changed.certain.map(Change::Variable));
+    if changed.has_other_path {
+        *change = change.take().or_else(|| find_other_program(part, surroundings, command, files));
     }
+    suspects.extend(changed.suspects);
 
     for name in &command.dropped_variables {
         suspects.add(Question::OwnName, name, Change::Dropped(name.clone()));

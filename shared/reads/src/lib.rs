@@ -8,9 +8,11 @@
 //! ```
 //!
 //! A list says what its task saw, so the client needs no memory of its own. Only [`disk`] does I/O.
+//! A task in its user's folder has a [`journal`] instead of a list.
 
 pub mod comparison;
 pub mod disk;
+pub mod journal;
 pub mod list;
 pub mod project;
 pub mod trace;

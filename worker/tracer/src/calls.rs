@@ -35,8 +35,16 @@ pub enum Call {
     /// A pointer to the flags follows the path.
     OpenHow(PathArgument),
     Execute(PathArgument),
-    /// Creates or removes a name.
-    Write(PathArgument),
+    /// `creat`, which is `open` with fixed flags.
+    Create(PathArgument),
+    /// Creates a link or a special file.
+    MakeName(PathArgument),
+    MakeFolder(PathArgument),
+    Remove(PathArgument),
+    /// The length follows the path.
+    Truncate(PathArgument),
+    /// The filter lets the call pass unless its length may be 0.
+    TruncateDescriptor,
     SetMode(PathArgument),
     Rename(PathArgument, PathArgument),
     Link(PathArgument, PathArgument),
@@ -73,10 +81,12 @@ const CALLS: &[(c_long, Call)] = &[
     (libc::SYS_execve, Call::Execute(plain(0))),
     (libc::SYS_execveat, Call::Execute(at(0))),
     (libc::SYS_getdents64, Call::List),
-    (libc::SYS_mkdirat, Call::Write(at(0))),
-    (libc::SYS_mknodat, Call::Write(at(0))),
-    (libc::SYS_unlinkat, Call::Write(at(0))),
-    (libc::SYS_symlinkat, Call::Write(at(1))),
+    (libc::SYS_mkdirat, Call::MakeFolder(at(0))),
+    (libc::SYS_mknodat, Call::MakeName(at(0))),
+    (libc::SYS_unlinkat, Call::Remove(at(0))),
+    (libc::SYS_symlinkat, Call::MakeName(at(1))),
+    (libc::SYS_truncate, Call::Truncate(plain(0))),
+    (libc::SYS_ftruncate, Call::TruncateDescriptor),
     (libc::SYS_fchmodat, Call::SetMode(at(0))),
     (libc::SYS_renameat, Call::Rename(at(0), at(2))),
     (libc::SYS_renameat2, Call::Rename(at(0), at(2))),
@@ -100,12 +110,12 @@ const OLDER_CALLS: &[(c_long, Call)] = &[
     (libc::SYS_access, Call::Look(plain(0))),
     (libc::SYS_readlink, Call::LookAtLink(plain(0))),
     (libc::SYS_getdents, Call::List),
-    (libc::SYS_creat, Call::Write(plain(0))),
-    (libc::SYS_mkdir, Call::Write(plain(0))),
-    (libc::SYS_mknod, Call::Write(plain(0))),
-    (libc::SYS_unlink, Call::Write(plain(0))),
-    (libc::SYS_rmdir, Call::Write(plain(0))),
-    (libc::SYS_symlink, Call::Write(plain(1))),
+    (libc::SYS_creat, Call::Create(plain(0))),
+    (libc::SYS_mkdir, Call::MakeFolder(plain(0))),
+    (libc::SYS_mknod, Call::MakeName(plain(0))),
+    (libc::SYS_unlink, Call::Remove(plain(0))),
+    (libc::SYS_rmdir, Call::Remove(plain(0))),
+    (libc::SYS_symlink, Call::MakeName(plain(1))),
     (libc::SYS_chmod, Call::SetMode(plain(0))),
     (libc::SYS_rename, Call::Rename(plain(0), plain(1))),
     (libc::SYS_link, Call::Link(plain(0), plain(1))),
@@ -201,6 +211,7 @@ pub fn filter() -> Vec<FilterInstruction> {
             Call::LookWithFlags(_, flags) => {
                 filter.if_flag(*flags, libc::AT_EMPTY_PATH.cast_unsigned(), allow, watch)
             }
+            Call::TruncateDescriptor => filter.if_flag(1, u32::MAX, allow, watch),
             Call::Listen => {
                 filter.if_flag(1, libc::SECCOMP_FILTER_FLAG_NEW_LISTENER as u32, watch, allow)
             }

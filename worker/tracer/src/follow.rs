@@ -8,9 +8,13 @@
 mod decode;
 
 use self::decode::{CallDecoder, Obstacle};
+use crate::TraceSettings;
 use crate::calls::{self, Call};
 use crate::guard::{ChildSignals, Guard};
-use crate::recorder::{Recorder, TaskRoot};
+use crate::journal_writer::JournalWriter;
+use crate::operation::Witness;
+use crate::recorder::Recorder;
+use crate::resolve::TaskRoot;
 use crate::sys::{self, Event, Listener, Notification};
 use crate::trace_file::TraceFile;
 use libc::pid_t;
@@ -54,14 +58,19 @@ pub struct Follower {
 impl Follower {
     pub fn new(task: ObservedTask) -> io::Result<Follower> {
         let ObservedTask { header, description, listener, root, trace } = task;
-        let settings = serde_json::from_str(&description.settings)?;
-        let recorder = Recorder::new(&settings, &description, TaskRoot::enter(root)?);
+        let settings: TraceSettings = serde_json::from_str(&description.settings)?;
+        let root = TaskRoot::enter(root)?;
+        let witness: Box<dyn Witness> = if settings.journal.is_some() {
+            Box::new(JournalWriter::open(&settings, &description, root))
+        } else {
+            Box::new(Recorder::new(&settings, &description, root))
+        };
 
         Ok(Follower {
             task: header.pid,
             listener: Listener::new(listener),
             guard: Guard::default(),
-            decoder: CallDecoder::new(recorder, header.has_lost_privileges),
+            decoder: CallDecoder::new(witness, header.has_lost_privileges),
             trace_file: trace,
             program_paths: Some(program_paths(&description.program, &description.search_path)),
             executing: BTreeSet::from([header.pid]),
@@ -124,7 +133,12 @@ impl Follower {
             let recorded = self.decoder.on_start(thread, &paths);
             self.heed(recorded)?;
         }
-        self.record_call(notification, call)?;
+        let recorded = self.record_call(notification, call)?;
+        if matches!(recorded, Err(Obstacle::ListsRecord)) {
+            self.listener.answer_with_zero(notification.id);
+            return Ok(());
+        }
+        self.heed(recorded)?;
 
         if matches!(call, Some(Call::Exit)) {
             self.has_ended |= thread == self.task;
@@ -140,7 +154,7 @@ impl Follower {
         Ok(())
     }
 
-    fn record_call(&mut self, notification: &Notification, call: Option<Call>) -> io::Result<()> {
+    fn record_call(&mut self, notification: &Notification, call: Option<Call>) -> io::Result<Result<(), Obstacle>> {
         let thread = notification.thread;
         if self.executing.remove(&thread) {
             let recorded = self.decoder.on_executed(thread);
@@ -148,7 +162,7 @@ impl Follower {
         }
 
         let Some(call) = call else {
-            return self.heed(Err(Obstacle::Hidden("it runs a 32-bit program")));
+            return Ok(Err(Obstacle::Hidden("it runs a 32-bit program")));
         };
         if matches!(call, Call::Execute(_)) && !self.guard.traces(thread) {
             self.executing.insert(thread);
@@ -156,10 +170,9 @@ impl Follower {
 
         let may_conflict = matches!(call, Call::Execute(_) | Call::Listen);
         if self.blindness.is_some() && !may_conflict {
-            return Ok(());
+            return Ok(Ok(()));
         }
-        let recorded = self.decoder.on_call(thread, call, &notification.arguments);
-        self.heed(recorded)
+        Ok(self.decoder.on_call(thread, call, &notification.arguments))
     }
 
     fn on_event(&mut self, thread: pid_t, event: Event) -> io::Result<()> {
@@ -207,13 +220,13 @@ impl Follower {
                 self.blindness = Some("it starts a set-user-ID program or a sandbox");
             }
             Err(Obstacle::Hidden(reason)) => _ = self.blindness.get_or_insert(reason),
-            Err(Obstacle::Harmless) | Ok(()) => {}
+            Err(Obstacle::Harmless | Obstacle::ListsRecord) | Ok(()) => {}
         }
         Ok(())
     }
 
     fn has_changes(&self) -> bool {
-        self.has_ended && self.saved != Some((self.decoder.recorder.version, self.blindness))
+        self.has_ended && self.saved != Some((self.decoder.witness.version(), self.blindness))
     }
 
     fn save_changes(&mut self) -> io::Result<()> {
@@ -221,9 +234,8 @@ impl Follower {
             return Ok(());
         }
 
-        let recorder = &self.decoder.recorder;
-        self.saved = Some((recorder.version, self.blindness));
-        let blind = |reason: &str| Trace::Blind(reason.to_owned());
-        self.trace_file.write(&self.blindness.map_or_else(|| recorder.trace(), blind))
+        let witness = &mut self.decoder.witness;
+        self.saved = Some((witness.version(), self.blindness));
+        self.trace_file.write(&witness.save(self.blindness))
     }
 }

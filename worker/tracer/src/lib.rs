@@ -8,12 +8,17 @@
 //! The observer writes a [`Trace`] before the keeper can learn of the task's end. Until then the
 //! file holds none, and the observer's death kills the task. So a task that was killed without a
 //! trace has to run again.
+//!
+//! For a task in its user's folder, the [`journal_writer`] takes the recorder's place.
 
 mod calls;
 mod follow;
 mod guard;
+mod journal_writer;
+mod operation;
 mod places;
 mod recorder;
+mod resolve;
 mod sys;
 mod trace_file;
 
@@ -47,6 +52,8 @@ pub struct TraceSettings {
     pub project_folders: Vec<PathBuf>,
     /// The worker's data folder, whose paths change with each pool.
     pub worker_folder: Option<PathBuf>,
+    /// Set if the task's folder is its user's. The trace is then empty.
+    pub journal: Option<JournalSettings>,
 
     // Only the tracer of a keeper of version 19 reads the rest, because it executes the command.
     /// Begins the message for a command that cannot be executed.
@@ -55,6 +62,13 @@ pub struct TraceSettings {
     pub failure_mark: Option<(PathBuf, u8)>,
     /// Whether to run `/bin/sh` in place of a program that does not exist.
     pub falls_back_to_sh: bool,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct JournalSettings {
+    /// The name of the file in [`lote_reads::journal::FOLDER`].
+    pub name: String,
+    pub machine: String,
 }
 
 impl TraceSettings {

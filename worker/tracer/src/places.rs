@@ -2,7 +2,8 @@
 
 use crate::TraceSettings;
 use lote_keeper::observers::messages::TaskDescription;
-use lote_shared::snapshots::index::split;
+use lote_reads::list::ending;
+use lote_shared::snapshots::index::{as_path, split};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
@@ -32,6 +33,7 @@ const SYSTEM_AREAS: [(&str, Option<Area>); 23] = [
     ("/var/run", Some(Area::System)),
     ("/var/spool", Some(Area::System)),
 ];
+const CODE_ENDINGS: [&[u8]; 7] = [b".so", b".py", b".R", b".pm", b".rb", b".js", b".jar"];
 const TEMPORARY_FOLDERS: [&str; 3] = ["/tmp", "/var/tmp", "/dev/shm"];
 /// Every Java process looks at the files of all others there.
 const JAVA_COUNTERS: &[u8] = b"/tmp/hsperfdata_";
@@ -46,10 +48,11 @@ pub enum Area {
 }
 
 pub struct Places {
-    task_folder: Option<Vec<u8>>,
+    pub task_folder: Option<Vec<u8>>,
+    pub home: Option<Vec<u8>>,
     /// The first folder that has a path decides its area. `None` leaves the path out.
     areas: Vec<(Vec<u8>, Option<Area>)>,
-    temporary_folders: Vec<Vec<u8>>,
+    pub temporary_folders: Vec<Vec<u8>>,
     /// The folders of the task's `PATH`.
     pub search_folders: Vec<PathBuf>,
 }
@@ -78,12 +81,13 @@ impl Places {
         areas.extend(settings.project_folders.iter().map(|it| (real(it), Some(Area::Project))));
         // The home of a service's account may be below `/var/lib`.
         let is_own_folder = |home: &Vec<u8>| home.iter().filter(|byte| **byte == b'/').count() > 2;
-        areas.extend(home.filter(is_own_folder).map(|it| (it, Some(Area::Machine))));
+        areas.extend(home.clone().filter(is_own_folder).map(|it| (it, Some(Area::Machine))));
         areas.extend(SYSTEM_AREAS.map(|(folder, area)| (folder.into(), area)));
 
         let temporary_folders = TEMPORARY_FOLDERS.map(Vec::from).into_iter();
         Places {
             task_folder,
+            home,
             areas,
             temporary_folders: temporary_folders.chain(own_temporary_folder).collect(),
             search_folders: lote_reads::disk::search_folders(&task.search_path),
@@ -122,12 +126,27 @@ impl Places {
         levels.iter().find_map(|(top, start)| Some([start.as_bytes(), below(path, top)?].concat()))
     }
 
+    /// Returns the name that a task looks up, if the path is in a folder of its `PATH`.
+    pub fn command_name<'p>(&self, path: &'p [u8]) -> Option<&'p [u8]> {
+        let (folder, name) = split(path);
+        self.search_folders.iter().any(|it| it == as_path(folder)).then_some(name)
+    }
+
     pub fn is_temporary(&self, path: &[u8]) -> bool {
         self.temporary_folders.iter().any(|folder| below(path, folder).is_some())
     }
 }
 
-fn below<'p>(path: &'p [u8], folder: &[u8]) -> Option<&'p [u8]> {
+/// Whether a file of the system may name variables.
+pub fn is_code(path: &[u8]) -> bool {
+    let (folder, name) = split(path);
+    ending(name).is_some_and(|ending| CODE_ENDINGS.contains(&ending))
+        || name.windows(4).any(|part| part == b".so.")
+        || folder.ends_with(b"/bin")
+        || folder.ends_with(b"/etc/R")
+}
+
+pub fn below<'p>(path: &'p [u8], folder: &[u8]) -> Option<&'p [u8]> {
     let rest = path.strip_prefix(folder)?;
     if rest.is_empty() { Some(rest) } else { rest.strip_prefix(b"/") }
 }

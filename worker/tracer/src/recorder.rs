@@ -1,36 +1,24 @@
 //! Looks at each path just before the task does, and keeps what was there the first time.
 
-mod resolve;
 #[cfg(test)]
 mod tests;
 
-pub use resolve::TaskRoot;
-
 use crate::TraceSettings;
-use crate::places::{Area, Places};
+use crate::operation::{Access, OpenFlags, Operation, Witness};
+use crate::places::{Area, Places, is_code};
+use crate::resolve::{Resolver, TaskRoot};
 use libc::pid_t;
 use lote_keeper::observers::messages::TaskDescription;
 use lote_reads::comparison::Found;
 use lote_reads::disk;
-use lote_reads::list::{Entry, Fact, Listing, Place, ending};
+use lote_reads::list::{Entry, Fact, Listing, Place};
 use lote_reads::trace::Trace;
-use lote_shared::snapshots::index::{as_path, parents, split};
-use resolve::Resolver;
+use lote_shared::snapshots::index::{parents, split};
 use std::collections::{BTreeMap, BTreeSet};
-use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
 /// Beyond this number of paths, the files of a machine are recorded folder by folder.
 const PATHS_MAX: usize = 100_000;
-const CODE_ENDINGS: [&[u8]; 7] = [b".so", b".py", b".R", b".pm", b".rb", b".js", b".jar"];
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Access {
-    Look,
-    /// Does not follow a link at the end of the path.
-    Link,
-    Execute,
-}
 
 /// All maps have the paths as a list has them.
 pub struct Recorder {
@@ -45,7 +33,7 @@ pub struct Recorder {
     opened: BTreeSet<Vec<u8>>,
     commands: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
     /// Grows whenever the trace may have changed.
-    pub version: u64,
+    version: u64,
 }
 
 struct WrittenPath {
@@ -53,6 +41,42 @@ struct WrittenPath {
     is_outside: bool,
     /// What was there before the first write.
     before: Found,
+}
+
+impl Witness for Recorder {
+    fn record(&mut self, thread: pid_t, operation: Operation<'_>) {
+        match operation {
+            Operation::Look(path, access) => _ = self.read(thread, path, access),
+            Operation::Open(path, flags) => self.open(thread, path, flags),
+            Operation::MakeName(path) | Operation::MakeFolder(path) | Operation::Remove(path) => {
+                self.write(thread, path, Access::Link);
+            }
+            Operation::SetMode(path) => self.touch(thread, path),
+            Operation::Link { source, target } => {
+                self.touch(thread, source);
+                self.write(thread, target, Access::Link);
+            }
+            Operation::Rename { source, target } => {
+                self.move_away(thread, source);
+                self.write(thread, target, Access::Link);
+            }
+            Operation::List { folder, is_import } => self.list(folder, is_import),
+            // The file was noted when the task opened it.
+            Operation::EmptyOpenFile(_) => {}
+        }
+    }
+
+    fn resolver(&mut self) -> &mut Resolver {
+        &mut self.resolver
+    }
+
+    fn version(&self) -> u64 {
+        self.version
+    }
+
+    fn save(&mut self, blindness: Option<&str>) -> Trace {
+        blindness.map_or_else(|| self.trace(), |reason| Trace::Blind(reason.to_owned()))
+    }
 }
 
 impl Recorder {
@@ -73,25 +97,31 @@ impl Recorder {
         }
     }
 
-    /// Returns the observer's path for the file that a path of the task leads to, and records
-    /// nothing.
-    pub fn locate(&mut self, thread: pid_t, path: &[u8]) -> PathBuf {
-        let real = self.resolver.resolve(thread, path, true).path;
-        self.path(&real)
-    }
-
     fn path(&self, real: &[u8]) -> PathBuf {
         self.resolver.root.path(real)
     }
 
+    fn open(&mut self, thread: pid_t, path: &[u8], flags: OpenFlags) {
+        let access = flags.access();
+        let is_missing = if flags.reads() {
+            self.read_content(thread, path, access)
+        } else {
+            !flags.empties() && self.read(thread, path, access)
+        };
+
+        if flags.empties() || flags.only_writes() || (is_missing && flags.creates()) {
+            self.write(thread, path, access);
+        }
+    }
+
     /// Returns whether nothing is at the path.
-    pub fn read(&mut self, thread: pid_t, path: &[u8], access: Access) -> bool {
+    fn read(&mut self, thread: pid_t, path: &[u8], access: Access) -> bool {
         let (_, is_missing) = self.look_up(thread, path, access);
         is_missing
     }
 
     /// Like [`Recorder::read`], for a file whose bytes the task may read.
-    pub fn read_content(&mut self, thread: pid_t, path: &[u8], access: Access) -> bool {
+    fn read_content(&mut self, thread: pid_t, path: &[u8], access: Access) -> bool {
         let (real, is_missing) = self.look_up(thread, path, access);
 
         // A file that the task has overwritten without a look has no fact, and is no input.
@@ -111,7 +141,7 @@ impl Recorder {
     }
 
     /// Notes a name that the task creates, empties or removes. The call may yet fail.
-    pub fn write(&mut self, thread: pid_t, path: &[u8], access: Access) {
+    fn write(&mut self, thread: pid_t, path: &[u8], access: Access) {
         let (real, found) = self.resolve(thread, path, access);
         if found == Found::Folder {
             self.resolver.forget_folders();
@@ -139,7 +169,7 @@ impl Recorder {
     }
 
     /// Notes a file whose metadata the task changes.
-    pub fn touch(&mut self, thread: pid_t, path: &[u8]) {
+    fn touch(&mut self, thread: pid_t, path: &[u8]) {
         let (real, found) = self.resolve(thread, path, Access::Look);
         self.note(&real, found, Access::Look);
         if let Some((_, Fact::File(stamp))) = self.facts.get_mut(&real) {
@@ -149,7 +179,7 @@ impl Recorder {
     }
 
     /// If a rename fails, `mv` reads the source. So that must not count as the task's own.
-    pub fn move_away(&mut self, thread: pid_t, path: &[u8]) {
+    fn move_away(&mut self, thread: pid_t, path: &[u8]) {
         let (real, found) = self.resolve(thread, path, Access::Link);
         if found == Found::Folder {
             self.resolver.forget_folders();
@@ -160,7 +190,7 @@ impl Recorder {
     }
 
     /// `folder` has no links in it.
-    pub fn list(&mut self, folder: &[u8], is_import: bool) {
+    fn list(&mut self, folder: &[u8], is_import: bool) {
         let Some((area, listed)) = self.places.classify(folder) else { return };
         if area == Area::System || !folder.starts_with(b"/") {
             return;
@@ -176,7 +206,7 @@ impl Recorder {
         }
     }
 
-    pub fn trace(&self) -> Trace {
+    fn trace(&self) -> Trace {
         let mut entries = Vec::new();
         let mut add = |path: &[u8], place, fact| {
             entries.push(Entry { path: path.to_vec(), place, fact });
@@ -361,24 +391,14 @@ impl Recorder {
 
     /// Notes what `PATH` gives for a name that the task looks up in one of its folders.
     fn note_command(&mut self, path: &[u8]) {
-        let (folder, name) = split(path);
-        let folders = &self.places.search_folders;
-        if !self.commands.contains_key(name) && folders.iter().any(|it| it == as_path(folder)) {
-            let mut folders = folders.iter().map(|folder| folder.as_os_str().as_bytes());
-            let program = folders.find_map(|folder| self.resolver.find_program(name, folder));
+        if let Some(name) = self.places.command_name(path)
+            && !self.commands.contains_key(name)
+        {
+            let program = self.resolver.find_command(name, &self.places.search_folders);
             self.commands.insert(name.to_vec(), program);
             self.version += 1;
         }
     }
-}
-
-/// Whether a file of the system may name variables.
-fn is_code(path: &[u8]) -> bool {
-    let (folder, name) = split(path);
-    ending(name).is_some_and(|ending| CODE_ENDINGS.contains(&ending))
-        || name.windows(4).any(|part| part == b".so.")
-        || folder.ends_with(b"/bin")
-        || folder.ends_with(b"/etc/R")
 }
 
 /// What a task has read of Python's files. Other programs look at folders as an import does.

@@ -87,6 +87,11 @@ impl Listener {
         let _ = self.answer(id, 0, libc::SECCOMP_USER_NOTIF_FLAG_CONTINUE as u32);
     }
 
+    /// Lets the call return 0 without being made.
+    pub fn answer_with_zero(&self, id: u64) {
+        let _ = self.answer(id, 0, 0);
+    }
+
     /// Makes a thread that has been [interrupted](interrupt) stop, and then repeat its call.
     pub fn let_repeat(&self, id: u64) {
         let _ = self.answer(id, -ERESTARTNOINTR, 0);

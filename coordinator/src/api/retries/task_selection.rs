@@ -130,9 +130,14 @@ impl TasksToRetry {
         };
         for batch in units.chunks(READ_BATCH_SIZE) {
             for CopyUnit::One(task) | CopyUnit::Array(task, _) in batch {
-                selected.inspect_spec(
-                    &engine.task_spec(job.account, *task)?.ok_or(Code::TaskNotFound)?,
-                );
+                let spec = engine.task_spec(job.account, *task)?.ok_or(Code::TaskNotFound)?;
+                if spec.process.as_ref().is_some_and(|process| process.journal.is_some()) {
+                    return Err(Error::new(Code::OperationInvalidForCurrentState).because(
+                        "the job belongs to a stage in your folder, whose record would miss the \
+                         retry; repeat its `lote make` command, which runs the failed tasks again",
+                    ));
+                }
+                selected.inspect_spec(&spec);
             }
             tokio::task::yield_now().await;
         }

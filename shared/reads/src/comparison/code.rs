@@ -1,10 +1,11 @@
 //! Finds out whether a task's code names a variable, a module or an ending.
 
-use super::paths::{Location, PathComparison};
+use super::paths::{Location, PathComparison, module_name};
 use super::{Change, Found, LocalFiles, Origin, StageCommand};
 use crate::list::{Entry, Fact, ListPart};
 use crate::words::{self, Edges};
 use lote_types::model::files::result_stamp::{Digest, ListId};
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
@@ -22,6 +23,8 @@ pub(super) enum Question {
     UserVariable,
     /// A module, in all Python code.
     Module,
+    /// A module, in the lines of all Python code that import something.
+    Import,
     /// This and the following questions concern only the user's own code.
     FirstWord,
     OwnName,
@@ -36,11 +39,51 @@ pub(super) enum Question {
 
 /// The changes that count only if the code has their words.
 #[derive(Default)]
-pub(super) struct Suspects(BTreeMap<Question, BTreeMap<String, Change>>);
+pub struct Suspects(BTreeMap<Question, BTreeMap<String, Change>>);
 
 impl Suspects {
-    pub fn add(&mut self, question: Question, word: &str, change: Change) {
+    pub(super) fn add(&mut self, question: Question, word: &str, change: Change) {
         self.0.entry(question).or_default().entry(word.to_owned()).or_insert(change);
+    }
+
+    pub(super) fn extend(&mut self, others: Suspects) {
+        for (question, changes) in others.0 {
+            for (word, change) in changes {
+                self.add(question, &word, change);
+            }
+        }
+    }
+
+    /// A new module in a folder that Python's import has listed.
+    pub fn of_module(path: PathBuf) -> Suspects {
+        let name = module_name(path.file_name().unwrap_or_default().as_encoded_bytes());
+        let mut suspects = Suspects::default();
+        suspects.add(Question::Import, &name, Change::Appeared(path));
+        suspects
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns a change that a line of shell names.
+    pub fn find_in_line(&self, line: &str) -> Option<&Change> {
+        let mut questions = self.0.iter();
+        questions.find_map(|(question, changes)| {
+            question.find_change(line.as_bytes(), changes, CodeKind::Own)
+        })
+    }
+
+    /// Returns a change that a file names. `read_text` is called only if the file may name one.
+    pub fn find_in_file(
+        &self,
+        entry: &Entry,
+        read_text: impl FnOnce() -> Vec<u8>,
+    ) -> Option<&Change> {
+        let text = LazyCell::new(read_text);
+        let mut questions = self.0.iter().filter(|(question, _)| question.concerns(entry));
+        questions
+            .find_map(|(question, changes)| question.find_change(&text, changes, CodeKind::of(entry)))
     }
 }
 
@@ -202,9 +245,20 @@ impl Question {
             Question::Variable => true,
             Question::UserVariable => !entry.is_installed(),
             // A script in `PATH` has no ending.
-            Question::Module => entry.path.ends_with(b".py") || !entry.is_installed(),
+            Question::Module | Question::Import => {
+                entry.path.ends_with(b".py") || !entry.is_installed()
+            }
             _ => CodeKind::of(entry) == CodeKind::Own,
         }
+    }
+
+    fn find_change<'c>(
+        self,
+        text: &[u8],
+        changes: &'c BTreeMap<String, Change>,
+        kind: CodeKind,
+    ) -> Option<&'c Change> {
+        changes.get(&self.find(text, &Vec::from_iter(changes.keys().cloned()), kind)?)
     }
 
     fn find(self, text: &[u8], words: &[String], kind: CodeKind) -> Option<String> {
@@ -216,7 +270,7 @@ impl Question {
                 Edges::Identifier
             }
             _ if is_compiled => return None,
-            (Question::Module | Question::OwnImport, _) => Edges::Identifier,
+            (Question::Module | Question::Import | Question::OwnImport, _) => Edges::Identifier,
             (Question::FirstWord, _) => Edges::Part,
             (Question::Ending, _) => Edges::Pattern,
             (Question::EndingBelow, _) => {
@@ -227,7 +281,7 @@ impl Question {
         };
 
         let words = Vec::from_iter(words.iter().map(String::as_str));
-        let found = if self == Question::OwnImport {
+        let found = if matches!(self, Question::Import | Question::OwnImport) {
             let lines = text.split(|byte| *byte == b'\n');
             let mut imports =
                 lines.filter(|line| words::find(line, &["import"], Edges::Part).is_some());

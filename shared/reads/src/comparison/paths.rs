@@ -275,14 +275,14 @@ pub(super) fn has_same_stamp(earlier: FileStamp, today: FileStamp, is_volatile: 
     earlier == FileStamp { changed_ns, ..today }
 }
 
-pub(super) fn is_by_product_name(name: &[u8]) -> bool {
+pub fn is_by_product_name(name: &[u8]) -> bool {
     matches!(name, b"__pycache__" | b".git" | b"nohup.out")
         || name.starts_with(b".lote")
         || name.ends_with(b"~")
         || name.ends_with(b".swp")
 }
 
-fn is_python_module(path: &Path, files: &mut dyn LocalFiles) -> bool {
+pub fn is_python_module(path: &Path, files: &mut dyn LocalFiles) -> bool {
     let is_module = |name: &[u8]| ending(name).is_some_and(|end| MODULE_ENDINGS.contains(&end));
     match files.look(path) {
         Found::Folder => files.list(path).unwrap_or_default().iter().any(|name| is_module(name)),

@@ -47,6 +47,10 @@ pub struct ProcessSettings {
     /// The script whose `#SBATCH` lines the submission has followed. Since cluster version 20.
     #[serde(skip_serializing_if = "is_default")]
     pub batch_script: Option<Box<BatchScript>>,
+    /// Set for a stage of `lote make` in `folder`. The tasks are observed, and the names of their
+    /// journals begin with this word. Since cluster version 20.
+    #[serde(skip_serializing_if = "is_default")]
+    pub journal: Option<Box<str>>,
     /// The hashes with which a task that runs as its submitter checks that its resource files have
     /// not changed since they were sent.
     #[serde(skip_serializing_if = "is_default")]
@@ -275,6 +279,12 @@ impl ProcessSettings {
         ensure(
             self.batch_script.as_deref().is_none_or(is_script),
             "a batch script needs a path, and its text must be at most 100000 bytes long",
+        )?;
+
+        let is_word = |word: &str| word.bytes().all(|byte| byte.is_ascii_alphanumeric());
+        ensure(
+            self.journal.as_deref().is_none_or(|word| is_word(word) && self.folder.is_some()),
+            "a journal needs a working folder, and its name must consist of letters and digits",
         )?;
 
         let is_hash =

@@ -1,4 +1,5 @@
-//! Has the keeper observe the task of a stored job, and stores the list of what it has read.
+//! Has the keeper observe the task of a stored job, and stores the list of what it has read. A task
+//! of `lote make` in its user's folder is observed too, but its observer writes the journal itself.
 
 use super::{AttemptActor, AttemptPlan, AttemptSubject};
 use crate::attempt::read_lists::EncodedPart;
@@ -10,12 +11,13 @@ use lote_keeper::launch::user_setup::SetupStep;
 use lote_keeper::observers::messages::OWN_PROGRAM;
 use lote_keeper::process::ProcessSpec;
 use lote_keeper::protocol::wire::ExitCause;
+use lote_reads::journal::JournalName;
 use lote_reads::list::{BYTES_MAX, ListPart};
 use lote_reads::trace::{Trace, TracedTask};
 use lote_reads::variables;
-use lote_tracer::TraceSettings;
+use lote_tracer::{JournalSettings, TraceSettings};
 use lote_types::model::FailureInfo;
-use lote_types::model::files::result_stamp::{ListId, ListTarget};
+use lote_types::model::files::result_stamp::{Digest, ListId, ListTarget};
 use lote_types::spec::folder_snapshot::ProjectMount;
 use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::PermissionsExt;
@@ -40,13 +42,27 @@ pub(super) enum TracerExit {
 }
 
 impl AttemptPlan {
-    /// Returns `None` unless the task is observed.
+    /// Returns `None` unless the task belongs to a stored job, and is observed.
     fn list_target(&self) -> Option<&ListTarget> {
         self.subject.stamped_inputs()?.lists.as_deref()
     }
 
+    /// Returns `None` unless the task belongs to a stage in its user's folder.
+    fn journal_name(&self) -> Option<JournalName<'_>> {
+        let AttemptSubject::Task(work) = &self.subject else { return None };
+        let job = self.process()?.journal.as_deref()?;
+        let attempt = work.launch.attempt.attempt.0;
+        Some(JournalName { job, task: work.launch.spec.id.as_str(), attempt })
+    }
+
+    /// Identifies the tasks that were submitted together. Returns `None` unless they are observed.
+    fn observed_run(&self) -> Option<u64> {
+        let of_journal = || self.journal_name().map(|name| Digest::of([name.job]).0);
+        self.list_target().map(|target| target.run).or_else(of_journal)
+    }
+
     pub(super) fn trace_path(&self) -> Option<PathBuf> {
-        self.list_target().map(|_| self.directories.directory.join(TRACE_FILE))
+        self.observed_run().map(|_| self.directories.directory.join(TRACE_FILE))
     }
 
     fn is_in_project(&self) -> bool {
@@ -54,15 +70,19 @@ impl AttemptPlan {
     }
 
     /// Returns the trace of a task that runs without the tracer, which says why.
-    fn tracing_obstacle(&self, target: &ListTarget) -> Option<Trace> {
+    fn tracing_obstacle(&self, run: u64) -> Option<Trace> {
         let blind = |reason: &str| Some(Trace::Blind(reason.to_owned()));
         let may_others_run = |program: std::fs::Metadata| program.permissions().mode() & 5 == 5;
+        let features = self.host.keeper_features;
+        let has_observer =
+            features.has_observer_pool() || (features.has_tracer() && self.journal_name().is_none());
+
         if !self.sees_machine_files() {
             blind("its node has an operating system of its own")
-        } else if !self.host.keeper_features.has_tracer() {
+        } else if !has_observer {
             let reason = "the task supervisor (keeper) on its machine is older than the worker";
             Some(Trace::BlindForNow(reason.to_owned()))
-        } else if self.host.read_lists.is_untraceable(target.run) {
+        } else if self.host.read_lists.is_untraceable(run) {
             blind("the job starts a set-user-ID program or a sandbox")
         } else if self.credentials().is_some()
             && !self.host.keeper_features.has_observer_pool()
@@ -79,7 +99,7 @@ impl AttemptPlan {
         let trace = match self.read_trace() {
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 let unexplained = || Trace::BlindForNow("its tracer did not start".to_owned());
-                self.tracing_obstacle(target).unwrap_or_else(unexplained)
+                self.tracing_obstacle(target.run).unwrap_or_else(unexplained)
             }
             trace => trace?,
         };
@@ -127,7 +147,7 @@ impl AttemptPlan {
             return None;
         };
 
-        match self.list_target().map(|_| self.read_trace())? {
+        match self.observed_run().map(|_| self.read_trace())? {
             Ok(Trace::Conflict) => Some(TracerExit::Conflict),
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => Some(TracerExit::Killed),
             _ => None,
@@ -138,10 +158,10 @@ impl AttemptPlan {
 impl AttemptActor {
     pub(super) fn wrap_in_tracer(&self, spec: &mut ProcessSpec) -> Result<(), String> {
         let plan = &self.plan;
-        let Some((target, output)) = plan.list_target().zip(plan.trace_path()) else {
+        let Some((run, output)) = plan.observed_run().zip(plan.trace_path()) else {
             return Ok(());
         };
-        if plan.tracing_obstacle(target).is_some() {
+        if plan.tracing_obstacle(run).is_some() {
             return Ok(());
         }
 
@@ -152,6 +172,14 @@ impl AttemptActor {
             task_folders.push(project_folders.remove(0));
         }
 
+        let journal = plan.journal_name().map(|name| JournalSettings {
+            name: name.to_string(),
+            machine: self.host.read_lists.machine.clone(),
+        });
+        if let Some(process) = plan.process().filter(|_| journal.is_some()) {
+            task_folders = Vec::from_iter(process.folder.iter().map(PathBuf::from));
+        }
+
         let user_and_host = format!("{} on {}", plan.user_name(), self.host.name);
         let failure_mark = spec.setup.as_ref().and_then(|setup| setup.failure_mark.as_ref());
         let settings = TraceSettings {
@@ -159,6 +187,7 @@ impl AttemptActor {
             task_folders,
             project_folders,
             worker_folder: Some(self.host.data_dir.clone()),
+            journal,
             failure_message: format!("lote: this task runs as {user_and_host}, who cannot run"),
             failure_mark: failure_mark.map(|path| (path.into(), SetupStep::Program as u8)),
             falls_back_to_sh: spec.setup.as_ref().is_some_and(|setup| setup.falls_back_to_sh),
@@ -193,15 +222,15 @@ impl AttemptActor {
         end: ProcessEnd,
         exit: Option<TracerExit>,
     ) -> ProcessEnd {
-        let (ProcessEnd::Exited { survivors, .. }, Some(exit), Some(target)) =
-            (&end, exit, self.plan.list_target())
+        let (ProcessEnd::Exited { survivors, .. }, Some(exit), Some(run)) =
+            (&end, exit, self.plan.observed_run())
         else {
             return end;
         };
 
         let why = match exit {
             TracerExit::Conflict => {
-                self.host.read_lists.stop_tracing(target.run);
+                self.host.read_lists.stop_tracing(run);
                 TRACER_CONFLICT
             }
             TracerExit::Killed => TRACER_KILLED,

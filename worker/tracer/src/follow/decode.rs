@@ -1,10 +1,12 @@
-//! Decodes the calls of a task, and passes their paths to the [`Recorder`].
+//! Decodes the calls of a task, and passes their paths to a [`Witness`].
 
 use crate::calls::{Arguments, Call, PathArgument};
-use crate::recorder::{Access, Recorder};
+use crate::operation::{Access, OpenFlags, Operation, Witness};
 use crate::sys;
 use libc::pid_t;
+use lote_reads::journal::RECORD_FOLDER;
 use lote_shared::machine_id::is_nosuid;
+use lote_shared::snapshots::index::split;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
@@ -18,7 +20,7 @@ const MEMORY_DEVICES: u32 = 1;
 const LOOKS_BEFORE_IMPORT: u8 = 3;
 
 pub struct CallDecoder {
-    pub recorder: Recorder,
+    pub witness: Box<dyn Witness>,
     threads: BTreeMap<pid_t, RecentCalls>,
     /// Whether the filter keeps set-ID programs from privileges that they would otherwise get.
     loses_privileges: bool,
@@ -50,6 +52,8 @@ pub enum Obstacle {
     Conflict,
     /// The call fails, or its thread has been killed.
     Harmless,
+    /// The call lists the record of `lote make`, which has to look empty.
+    ListsRecord,
 }
 
 impl From<io::Error> for Obstacle {
@@ -62,9 +66,9 @@ impl From<io::Error> for Obstacle {
 }
 
 impl CallDecoder {
-    pub fn new(recorder: Recorder, loses_privileges: bool) -> CallDecoder {
+    pub fn new(witness: Box<dyn Witness>, loses_privileges: bool) -> CallDecoder {
         let working_folder = WorkingFolder::Unread;
-        CallDecoder { recorder, threads: BTreeMap::new(), loses_privileges, working_folder }
+        CallDecoder { witness, threads: BTreeMap::new(), loses_privileges, working_folder }
     }
 
     /// Records the search for the task's program, which the filter has let pass.
@@ -73,7 +77,7 @@ impl CallDecoder {
             let path = self.make_absolute(thread, None, path.clone().into_bytes())?;
             self.on_execute(thread, &path)?;
 
-            let file = self.recorder.locate(thread, &path);
+            let file = self.witness.resolver().locate(thread, &path);
             if file.is_file() && rustix::fs::access(&file, rustix::fs::Access::EXEC_OK).is_ok() {
                 break;
             }
@@ -84,7 +88,7 @@ impl CallDecoder {
     /// Records the program that a thread now runs, which for a script is its interpreter.
     pub fn on_executed(&mut self, thread: pid_t) -> Result<(), Obstacle> {
         self.forget_thread(thread);
-        self.recorder.read(thread, &read_link(thread, "exe")?, Access::Execute);
+        self.witness.record(thread, Operation::Look(&read_link(thread, "exe")?, Access::Execute));
         Ok(())
     }
 
@@ -131,33 +135,60 @@ impl CallDecoder {
             Call::Open(argument) | Call::OpenHow(argument) => {
                 let flags = read_open_flags(thread, call, arguments, argument)?;
                 let path = self.read_path(thread, arguments, argument)?;
-                self.on_open(thread, path, flags);
+                self.on_open(thread, path, OpenFlags(flags));
             }
             Call::List => {
                 let folder = read_link(thread, &format!("fd/{}", number(0)))?;
+                if split(&folder).1 == RECORD_FOLDER.as_bytes() && self.witness.hides_record() {
+                    return Err(Obstacle::ListsRecord);
+                }
                 let is_import = self.threads.get(&thread).is_some_and(|it| it.is_importing);
-                self.recorder.list(&folder, is_import);
+                self.witness.record(thread, Operation::List { folder: &folder, is_import });
             }
 
-            Call::Write(argument) => {
+            Call::Create(argument) => {
                 let path = path_of(argument)?;
-                self.recorder.write(thread, &path, Access::Link);
+                self.witness.record(thread, Operation::Open(&path, OpenFlags::REPLACE));
+            }
+            Call::Truncate(argument) => {
+                let path = path_of(argument)?;
+                let flags = if arguments[1] == 0 { OpenFlags::REPLACE } else { OpenFlags::AMEND };
+                self.witness.record(thread, Operation::Open(&path, flags));
+            }
+            Call::TruncateDescriptor if arguments[1] != 0 => {}
+            Call::TruncateDescriptor => {
+                let path = read_link(thread, &format!("fd/{}", number(0)))?;
+                self.witness.record(thread, Operation::EmptyOpenFile(&path));
+            }
+            Call::MakeName(argument) => {
+                let path = path_of(argument)?;
+                self.witness.record(thread, Operation::MakeName(&path));
+            }
+            Call::MakeFolder(argument) => {
+                let path = path_of(argument)?;
+                self.witness.record(thread, Operation::MakeFolder(&path));
+            }
+            Call::Remove(argument) => {
+                let path = path_of(argument)?;
+                self.witness.record(thread, Operation::Remove(&path));
             }
             Call::SetMode(argument) => {
                 let path = path_of(argument)?;
-                self.recorder.touch(thread, &path);
+                self.witness.record(thread, Operation::SetMode(&path));
             }
-            Call::Link(source, target) => {
-                let source = path_of(source)?;
-                let target = path_of(target);
-                self.recorder.touch(thread, &source);
-                self.recorder.write(thread, &target?, Access::Link);
-            }
+            // A link to an unnamed file, which `O_TMPFILE` has made, has no path as its source.
+            Call::Link(source, target) => match (path_of(source), path_of(target)?) {
+                (Err(Obstacle::Harmless), target) => {
+                    self.witness.record(thread, Operation::MakeName(&target));
+                }
+                (source, target) => {
+                    self.witness.record(thread, Operation::Link { source: &source?, target: &target });
+                }
+            },
             Call::Rename(source, target) => {
                 let source = path_of(source)?;
-                let target = path_of(target);
-                self.recorder.move_away(thread, &source);
-                self.recorder.write(thread, &target?, Access::Link);
+                let target = path_of(target)?;
+                self.witness.record(thread, Operation::Rename { source: &source, target: &target });
             }
         }
         Ok(())
@@ -175,11 +206,11 @@ impl CallDecoder {
                 && rustix::fs::major(file.rdev()) != MEMORY_DEVICES;
             file.file_type().is_fifo() || is_slow_device
         };
-        may_wait && self.recorder.locate(thread, &path).metadata().is_ok_and(is_slow)
+        may_wait && self.witness.resolver().locate(thread, &path).metadata().is_ok_and(is_slow)
     }
 
     fn on_look(&mut self, thread: pid_t, path: Vec<u8>, access: Access) {
-        self.recorder.read(thread, &path, access);
+        self.witness.record(thread, Operation::Look(&path, access));
 
         let recent = self.threads.entry(thread).or_default();
         let earlier_looks = if recent.path == path { recent.looks } else { 0 };
@@ -188,7 +219,7 @@ impl CallDecoder {
         recent.path = path;
     }
 
-    fn on_open(&mut self, thread: pid_t, (path, is_absolute): (Vec<u8>, bool), flags: i32) {
+    fn on_open(&mut self, thread: pid_t, (path, is_absolute): (Vec<u8>, bool), flags: OpenFlags) {
         let recent = self.threads.entry(thread).or_default();
         recent.is_importing = is_absolute
             && recent.path == path
@@ -196,28 +227,16 @@ impl CallDecoder {
             && recent.imported.insert(path.clone());
         recent.looks = 0;
 
-        let access = if flags & libc::O_NOFOLLOW == 0 { Access::Look } else { Access::Link };
-        let opens_content = flags & (libc::O_DIRECTORY | libc::O_PATH) == 0;
-        let empties = opens_content && flags & libc::O_TRUNC != 0;
-        let only_writes = opens_content && flags & 0b11 == libc::O_WRONLY;
-        let is_missing = if opens_content && !empties && !only_writes {
-            self.recorder.read_content(thread, &path, access)
-        } else {
-            !empties && self.recorder.read(thread, &path, access)
-        };
-
-        if empties || only_writes || (is_missing && flags & libc::O_CREAT != 0) {
-            self.recorder.write(thread, &path, access);
-        }
+        self.witness.record(thread, Operation::Open(&path, flags));
     }
 
     fn on_execute(&mut self, thread: pid_t, path: &[u8]) -> Result<(), Obstacle> {
         if self.loses_privileges
-            && would_gain_privileges(thread, &self.recorder.locate(thread, path))
+            && would_gain_privileges(thread, &self.witness.resolver().locate(thread, path))
         {
             return Err(Obstacle::Conflict);
         }
-        self.recorder.read(thread, path, Access::Execute);
+        self.witness.record(thread, Operation::Look(path, Access::Execute));
         Ok(())
     }
 

@@ -1,4 +1,5 @@
 use super::*;
+use lote_shared::snapshots::index::as_path;
 use std::fs;
 use std::os::unix::fs::symlink;
 

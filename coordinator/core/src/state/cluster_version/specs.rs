@@ -145,7 +145,7 @@ pub(super) fn task_since(task: &TaskSpec) -> ClusterVersion {
         others: _,
     } = task;
 
-    if process.as_ref().is_some_and(|process| process.batch_script.is_some()) {
+    if process.as_ref().is_some_and(|it| it.batch_script.is_some() || it.journal.is_some()) {
         return ClusterVersion::V20;
     }
 

@@ -74,8 +74,18 @@ impl Resolver {
         (found == Found::Folder).then_some(path)
     }
 
+    /// Returns the observer's path for the file that a path of the task leads to.
+    pub fn locate(&mut self, thread: pid_t, path: &[u8]) -> PathBuf {
+        let real = self.resolve(thread, path, true).path;
+        self.root.path(&real)
+    }
+
     /// Gives the same answer as [`disk::find_program`] would in the task.
-    pub fn find_program(&mut self, name: &[u8], folder: &[u8]) -> Option<Vec<u8>> {
+    pub fn find_command(&mut self, name: &[u8], folders: &[PathBuf]) -> Option<Vec<u8>> {
+        folders.iter().find_map(|it| self.find_program(name, it.as_os_str().as_encoded_bytes()))
+    }
+
+    fn find_program(&mut self, name: &[u8], folder: &[u8]) -> Option<Vec<u8>> {
         let folder = self.find_folder(folder)?;
         let path = [folder.strip_suffix(b"/").unwrap_or(&folder), name].join(&b'/');
 
