@@ -3,25 +3,21 @@
 
 use crate::shell::forward::ForwardArguments;
 use crate::submit::SubmitArguments;
-use crate::submit::make::MakeArguments;
 use crate::submit::shell::ShellArguments;
+use crate::submit::submitter::Submitter;
 use lote_client::async_runtime::block_on;
 use std::process::ExitCode;
 
-pub fn run(arguments: SubmitArguments) -> anyhow::Result<ExitCode> {
-    block_on(crate::submit::run::main(arguments))?
+pub fn run(arguments: SubmitArguments, stored: &dyn Submitter) -> anyhow::Result<ExitCode> {
+    block_on(crate::submit::run::main(arguments, stored))?
 }
 
-pub fn submit(arguments: SubmitArguments) -> anyhow::Result<ExitCode> {
-    block_on(crate::submit::submit(arguments))?
+pub fn submit(arguments: SubmitArguments, stored: &dyn Submitter) -> anyhow::Result<ExitCode> {
+    block_on(crate::submit::submit(arguments, stored))?
 }
 
-pub fn make(arguments: MakeArguments) -> anyhow::Result<ExitCode> {
-    block_on(crate::submit::make::main(arguments))?
-}
-
-pub fn shell(arguments: ShellArguments) -> anyhow::Result<ExitCode> {
-    block_on(crate::submit::shell::main(arguments))?
+pub fn shell(arguments: ShellArguments, stored: &dyn Submitter) -> anyhow::Result<ExitCode> {
+    block_on(crate::submit::shell::main(arguments, stored))?
 }
 
 pub fn forward(arguments: &ForwardArguments) -> anyhow::Result<ExitCode> {

@@ -7,7 +7,7 @@ pub(crate) mod full_disk;
 pub(crate) mod gpu_note;
 mod last_output;
 pub mod progress;
-pub(crate) mod pruning;
+pub mod pruning;
 pub mod stored_files;
 pub mod task;
 mod task_events;

@@ -3,8 +3,8 @@
 //! when its job has ended.
 
 use crate::follow::stored_files;
-use crate::sent_files::fingerprint_file;
 use lote_client::Client;
+use lote_files::sent_files::fingerprint_file;
 use lote_terminal::note;
 use lote_terminal::output::one_line;
 use lote_types::model::files::result_stamp::Digest;
@@ -21,7 +21,7 @@ pub(crate) fn checksum(program: &Path) -> std::io::Result<Vec<u8>> {
 }
 
 /// Whether a program differs from its record; `None` if that cannot be checked here. Blocks.
-pub(crate) fn differs(program: &str, recorded: Option<Digest>) -> Option<bool> {
+pub fn differs(program: &str, recorded: Option<Digest>) -> Option<bool> {
     Some(recorded? != Digest::of([checksum(Path::new(program)).ok()?]))
 }
 

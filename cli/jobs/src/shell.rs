@@ -107,7 +107,7 @@ pub(crate) async fn attach_terminal(
             // Handle Ctrl-C again, because some programs close their terminal and keep running.
             tokio::select! {
                 task = follow::task::wait_until_ended(client, job, SHELL_TASK_ID) => {
-                    crate::snapshot::pull::pull_and_report(client, job, false).await?;
+                    lote_files::snapshot::pull::pull_and_report(client, job, false).await?;
                     task_exit_code(&task?)
                 }
                 code = interrupts.next() => Ok(ExitCode::from(code)),

@@ -1,68 +1,57 @@
 //! `lote job submit`: a command, once or for each number of a range or line of a file, as the tasks
 //! of a job.
 
-mod checks;
-mod checksums;
-mod description;
+pub mod awaited_jobs;
+pub mod checks;
+pub mod description;
 pub mod expansion;
-mod local_inputs;
-pub mod make;
+pub mod local_digest;
 pub mod notify;
-mod observation;
 pub mod options;
+pub mod own_code;
 pub mod placement;
-mod prepare;
-mod resume;
+pub mod prepare;
+pub mod resume;
 pub mod run;
 pub mod schedule;
 pub mod send;
 pub mod shell;
-mod stored_job;
+pub mod stored_spec;
+pub mod submitter;
 
-pub(crate) use local_inputs::find_changed_input;
-pub use local_inputs::refuse_changed_inputs;
-
-use self::checks::{common_inputs, dry_run, sweep_checks};
 use self::expansion::lists;
 pub use self::options::availability::SubmittingCommand;
 use self::options::{output, start_conditions};
 use self::options::{remote_option, store_option};
 pub use self::resume::{ProgramRecord, warn_about_newer_script};
+use self::submitter::{CreatedJob, Submitter};
 pub use description::JobDescription;
 use description::TaskTemplate;
 
-use crate::follow::progress::StoredResume;
-use crate::sent_files::origin_record::FileOrigins;
-use crate::sent_files::{FileOptions, collect, origin_record};
-use crate::snapshot::pull::EndedRuns;
-use crate::{follow, local_time, snapshot};
+use crate::follow;
 use anyhow::ensure;
 use clap::builder::TypedValueParser;
-use expansion::task_set::TasksToSubmit;
-use lote_api::errors::Code;
+pub use expansion::task_set::TasksToSubmit;
 use lote_api::file_storage::applications::parse_reference;
-use lote_api::job_control::submission::{Submission, SubmissionReceipt};
-use lote_api::routes;
 use lote_client::common_options::{ClientOptions, client, print_json_value};
 use lote_client::jobs::labels;
 use lote_client::reporting::hints;
-use lote_client::{Client, has_code};
+use lote_files::sent_files::{FileOptions, collect, origin_record};
+use lote_files::snapshot;
+use lote_files::snapshot::pull::EndedRuns;
 use lote_shared::clock;
 use lote_terminal::output::OutputFormat;
-use lote_terminal::{note, say};
+use lote_terminal::say;
 use lote_types::model::{JobLabel, PackageReference};
 use lote_types::parse::array_ranges::TaskNumbers;
 use lote_types::parse::duration::Seconds;
-use observation::StageObserver;
 use options::list_options::ListArguments;
 use options::observe_options::ObserveArguments;
 use options::resources::ResourceArguments;
-use options::script_options::DirectiveUse;
+pub use options::script_options::DirectiveUse;
 use options::start_conditions::AfterSpec;
 use options::typed_options::TypedOptions;
 use placement::workdir_and_env::PlaceArguments;
-use prepare::{PreparedJob, SubmitDestination};
-use resume::ResumedJob;
 use serde_json::json;
 use std::num::NonZeroU32;
 use std::path::Path;
@@ -76,7 +65,7 @@ const ID_PREFIX_MAX: usize = 48;
 pub struct SubmitArguments {
     // This field is the first, because clap removes each value that it stores in a field.
     #[command(flatten)]
-    typed: TypedOptions,
+    pub typed: TypedOptions,
     /// Pool to run the job in, which does not have to exist yet [default: the pool marked with
     /// `lote pool set --default`, or else the oldest that a user created]
     #[arg(long)]
@@ -91,7 +80,7 @@ pub struct SubmitArguments {
         value_name = "LINE",
         value_parser = clap::builder::NonEmptyStringValueParser::new()
     )]
-    shell: Option<String>,
+    pub shell: Option<String>,
     /// Print each task's command without submitting the job
     #[arg(long)]
     dry_run: bool,
@@ -106,7 +95,7 @@ pub struct SubmitArguments {
     /// When the job has succeeded, delete its obsolete results: those whose inputs are gone, and
     /// those that a task no longer makes. Needs `lote:` paths, --store, --resume and --wait
     #[arg(long, requires_all = ["resume", "wait", "patterns"])]
-    prune: bool,
+    pub prune: bool,
     /// Accept the results of this earlier stage although it has failed or is outdated; can be
     /// repeated. With --resume, the job's own id keeps tasks that had another script or variable
     #[arg(long, value_name = "STAGE")]
@@ -122,7 +111,7 @@ pub struct SubmitArguments {
     /// Run each task in a container from this image, using the worker's podman or docker. Files
     /// that are sent with the job are available in the container
     #[arg(long, conflicts_with_all = ["here", "cwd", "stdout", "stderr"])]
-    image: Option<String>,
+    pub image: Option<String>,
     /// Give each task this application package (`lote app`); can be repeated. Its folder is in the
     /// variable AZ_BATCH_APP_PACKAGE_NAME, or AZ_BATCH_APP_PACKAGE_NAME_1_0 for NAME:1.0
     #[arg(long = "app", value_name = "NAME[:VERSION]", value_parser = parse_reference)]
@@ -191,16 +180,16 @@ pub struct SubmitArguments {
     #[command(flatten)]
     snapshot: snapshot::SnapshotArguments,
     #[command(flatten)]
-    files: FileOptions,
+    pub files: FileOptions,
     /// Give each task a local or stored file or folder, e.g. `./ref.fa`, './reads/{sample}.fq' or
     /// `lote:genome/`; can be repeated. `ref=lote:genome/` places the files in the folder `ref`. In
     /// a job without any `./` or `lote:` path, a final `*` matches the rest of a name
     #[arg(long = "input", value_name = "./PATH|lote:PATH")]
-    inputs: Vec<String>,
+    pub inputs: Vec<String>,
     #[command(flatten)]
-    store: store_option::StoreArguments,
+    pub store: store_option::StoreArguments,
     #[command(flatten)]
-    output: output::OutputArguments,
+    pub output: output::OutputArguments,
     /// Send standard input to the command. A job of one task gets the data of a shell's pipeline
     /// even without this option
     #[arg(long)]
@@ -222,10 +211,14 @@ pub struct SubmitArguments {
     /// becomes a task: `gzip ::: *.txt`, `convert {} {.}.png ::: *.jpg`. `:::: FILE` without a
     /// command runs each line of the file with bash
     #[arg(trailing_var_arg = true)]
-    command: Vec<String>,
+    pub command: Vec<String>,
 }
 
-pub async fn submit(mut arguments: SubmitArguments) -> anyhow::Result<ExitCode> {
+/// `stored` submits the job if it has `lote:` paths or local inputs.
+pub async fn submit(
+    mut arguments: SubmitArguments,
+    stored: &dyn Submitter,
+) -> anyhow::Result<ExitCode> {
     ensure!(
         arguments.wait || arguments.collect.is_empty(),
         "--collect needs --wait; to download the files later, use `lote job collect JOB PATTERN`"
@@ -234,11 +227,12 @@ pub async fn submit(mut arguments: SubmitArguments) -> anyhow::Result<ExitCode> 
     arguments.take_piped_input()?;
     let mut job = arguments.into_description()?;
     job.read_sources(DirectiveUse::Follow)?;
+    let submitter = submitter::choose(&job, stored);
     if job.settings.dry_run {
         if job.is_stored {
             job.resolve_references(&client(&job.common)?).await?;
         }
-        return dry_run::print(&mut job).await;
+        return submitter.preview(&mut job).await;
     }
 
     let started_at = clock::wall();
@@ -248,14 +242,16 @@ pub async fn submit(mut arguments: SubmitArguments) -> anyhow::Result<ExitCode> 
         Some(id) if job.waits => EndedRuns::fetch(&client, id).await,
         _ => EndedRuns::default(),
     };
-    let CreatedJob { id, count, resume, observer } = create(&client, &mut job).await?;
+    let CreatedJob { id, count, resume, final_check } = submitter.create(&client, &mut job).await?;
     if job.waits {
         origin_record::CollectRecord::remember(&client, &id, &job.collect).await;
         let output = job.common.output;
         let exit_code =
             follow::progress::wait_and_prune(&client, &id, output, resume.as_ref(), &earlier_runs)
                 .await;
-        stored_job::warn_if_outdated(&client, &id, observer.filter(|_| count > 0)).await;
+        if let Some(check) = final_check {
+            check.await;
+        }
         collect::collect_files(&client, &id, &job.collect, Path::new("."), Some(started_at))
             .await?;
         return exit_code;
@@ -283,12 +279,12 @@ pub fn new_job_id() -> String {
     job_id_from_name("job")
 }
 
-fn generate_id(name: Option<&str>) -> String {
+pub fn generate_id(name: Option<&str>) -> String {
     name.map_or_else(new_job_id, job_id_from_name)
 }
 
 /// Generates a unique job id from a name that several jobs may share.
-fn job_id_from_name(name: &str) -> String {
+pub fn job_id_from_name(name: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
     let name: String =
         name.chars().take(ID_PREFIX_MAX).map(|c| if is_plain(c) { c } else { '-' }).collect();
@@ -310,160 +306,4 @@ impl SubmitArguments {
 /// The options of `lote submit`, for the checks that look them up by name.
 fn option_definitions() -> clap::Command {
     <SubmitArguments as clap::Args>::augment_args(clap::Command::new("submit"))
-}
-
-/// Creates the job with all of its tasks, and returns its id.
-pub async fn create_job(client: &Client, job: &mut JobDescription) -> anyhow::Result<String> {
-    Ok(create(client, job).await?.id)
-}
-
-struct CreatedJob {
-    id: String,
-    /// The number of submitted tasks.
-    count: u64,
-    resume: Option<StoredResume>,
-    /// Set if the job's tasks are observed.
-    observer: Option<StageObserver>,
-}
-
-async fn create(client: &Client, job: &mut JobDescription) -> anyhow::Result<CreatedJob> {
-    if job.is_stored {
-        return stored_job::create(client, job).await;
-    }
-
-    if job.selects_in_place() {
-        stored_job::await_earlier_stages(client, job).await?;
-    }
-
-    // The list is read first, so that an error in it leaves no job behind.
-    let mut task_set = TasksToSubmit::from_job(job)?;
-    let mut resumed = None;
-    if let Some(id) = job.resumed_id() {
-        resumed = ResumedJob::find(client, id, job, &mut task_set).await?;
-        if let Some(input) = resumed.as_ref().and(job.inputs.stored().next()) {
-            note!(
-                "warning: --resume has not compared the files of --input, so a changed file keeps \
-                 its old result; a job with `--input lote:{input}` compares them"
-            );
-        }
-        if task_set.tasks.count() == 0 {
-            return Ok(CreatedJob { id: id.to_owned(), count: 0, resume: None, observer: None });
-        }
-    }
-
-    let overwritten_file = task_set.overwritten_file.take();
-    let earlier_remotes = resumed.as_ref().and_then(ResumedJob::remotes);
-    let destination = SubmitDestination::for_job(client, job, earlier_remotes).await?;
-    let PreparedJob { mut submission, origin, person, results, .. } =
-        PreparedJob::build(client, job, task_set, &destination).await?;
-    if let Some(resumed) = &resumed {
-        submission.start.after.extend_from_slice(resumed.dependencies());
-    }
-    if destination.place.is_here() {
-        if submission.remotes.is_some() {
-            remote_option::check_before_snapshot(client, person.as_ref(), &mut submission).await?;
-        }
-        snapshot::choose_placement(client, &job.snapshot, person.as_ref(), &mut submission).await?;
-    }
-
-    // In a snapshot, each task has its own file, and a conflict fails the task.
-    if let Some((path, folder)) = overwritten_file.zip(submission.process.folder.as_ref())
-        && submission.snapshot.is_none()
-    {
-        let pools = client.ask(routes::LIST_POOL_RULES).await?;
-        let has_private_tmp = job.tasks.has_image
-            || pools.iter().any(|view| {
-                view.pool.eq_ignore_ascii_case(&destination.pool) && view.rules.private_tmp
-            });
-        sweep_checks::refuse_overwriting(&path, folder.as_ref(), has_private_tmp)?;
-    }
-
-    if let Some(slurm) = job.slurm.as_ref() {
-        slurm.allow_division(&mut submission);
-    }
-
-    let mut folder_warning = None;
-    if let Some(resumed) = resumed {
-        resumed.apply(client, &mut submission).await?;
-    } else if let Some(folder) = &results
-        && job.id.is_some()
-    {
-        folder_warning = store_option::check_occupied(client, folder).await;
-    }
-    common_inputs::note_large_copies(client, &submission).await;
-
-    // Reading the programs takes time, so only a job that is likely to be resumed does that.
-    let is_named_sweep = job.id.is_some() && job.tasks.is_sweep() && job.slurm.is_none();
-    let programs = (job.resumes || is_named_sweep).then(|| ProgramRecord::of(&submission));
-
-    let run = SentRun::new(&submission, origin);
-    let receipt = send::send_run(client, person.as_ref(), submission, &job.after).await?;
-    if let Some(programs) = programs {
-        programs.save(client, &run.id).await;
-    }
-    if let Some(warning) = folder_warning {
-        note!("warning: {warning}");
-    }
-    Ok(run.announce(client, job, &destination, &receipt).await)
-}
-
-/// What is needed of a submission after it has been sent.
-struct SentRun {
-    job: String,
-    /// The id of the run, which differs from the job's if it is resumed.
-    id: String,
-    count: u64,
-    sent_container: Option<String>,
-    origin: FileOrigins,
-    needs_pull: bool,
-}
-
-impl SentRun {
-    fn new(submission: &Submission, origin: FileOrigins) -> SentRun {
-        SentRun {
-            job: submission.resumes.as_ref().map_or(&submission.id, |resume| &resume.job).clone(),
-            id: submission.id.clone(),
-            count: submission.tasks.count(),
-            sent_container: submission.sent.clone(),
-            origin,
-            needs_pull: submission.snapshot.iter().any(|snapshot| snapshot.courier.is_none()),
-        }
-    }
-
-    /// Remembers where the accepted run's files come from, and says what keeps it from starting.
-    async fn announce(
-        self,
-        client: &Client,
-        job: &JobDescription,
-        destination: &SubmitDestination,
-        receipt: &SubmissionReceipt,
-    ) -> CreatedJob {
-        let SentRun { job: id, id: run_id, count, sent_container, origin, needs_pull } = self;
-        if let Some(container) = sent_container.as_ref().filter(|_| count > 0) {
-            origin.remember(client, &run_id, container);
-        }
-
-        labels::look_up(client, &id).await;
-        if needs_pull && !job.waits {
-            snapshot::pull::note_pull_needed(&id).print_as_note(job.common.output);
-        }
-        if let Some(slurm) = job.slurm.as_ref() {
-            let _ = slurm.number.set(receipt.number);
-        } else if job.when.hold && count > 0 {
-            labels::look_up(client, &run_id).await;
-            note!("the job is held; `lote job release {run_id}` lets it start");
-        }
-        if let Some(begin) = job.when.begin {
-            note!("the job will start no earlier than {}", local_time::format_local(begin));
-        }
-        if destination.pool_lookup.as_ref().is_err_and(|error| has_code(error, Code::PoolNotFound))
-        {
-            note!(
-                "there is no pool `{}` yet; the job will wait until the pool is created",
-                destination.pool
-            );
-        }
-
-        CreatedJob { id, count, resume: None, observer: None }
-    }
 }

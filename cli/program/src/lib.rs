@@ -37,6 +37,7 @@ use std::process::ExitCode;
 use lote_client::async_runtime::block_on;
 use lote_commands::job;
 use lote_jobs::{entry_points, submit};
+use lote_stages::stored::StoredJobs;
 
 /// The state machine makes many small allocations. With mimalloc a coordinator needs a fifth less
 /// CPU than with the system allocator.
@@ -130,7 +131,7 @@ enum LoteCommand {
     Submit(submit::SubmitArguments),
     /// Make a stage of a pipeline: run only the tasks whose results are missing or outdated,
     /// and exit with 0 only if all results are current.
-    Make(submit::make::MakeArguments),
+    Make(lote_stages::make::MakeArguments),
     /// Manage application packages for pools and tasks.
     #[command(subcommand)]
     App(app::AppCommand),
@@ -432,11 +433,11 @@ fn run_command(command: LoteCommand, slurm: ExternalSubcommands) -> anyhow::Resu
         LoteCommand::Person(person) => person::main(person),
         LoteCommand::Limit(limit) => limit::main(limit),
         LoteCommand::Fairshare(fairshare) => fairshare::main(fairshare),
-        LoteCommand::Run(submit) => entry_points::run(submit),
-        LoteCommand::Shell(shell) => entry_points::shell(shell),
+        LoteCommand::Run(submit) => entry_points::run(submit, &StoredJobs),
+        LoteCommand::Shell(shell) => entry_points::shell(shell, &StoredJobs),
         LoteCommand::Forward(forward) => entry_points::forward(&forward),
-        LoteCommand::Submit(submit) => entry_points::submit(submit),
-        LoteCommand::Make(make) => entry_points::make(make),
+        LoteCommand::Submit(submit) => entry_points::submit(submit, &StoredJobs),
+        LoteCommand::Make(make) => lote_stages::make::main(make),
         LoteCommand::Token(token) => members::token(token),
         LoteCommand::Host(host) => members::host(host),
         LoteCommand::Node(node) => node::main(node),

@@ -13,9 +13,9 @@ mod tests;
 mod unsent_files;
 mod written;
 
+use crate::disk;
 use crate::list::{FileContent, FileStamp, ListPart};
 use crate::project::ProjectFiles;
-use crate::disk;
 pub use changed_variables::ChangedVariables;
 pub use code::Suspects;
 use code::{CodeSearch, Question};

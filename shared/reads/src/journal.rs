@@ -26,14 +26,30 @@ pub enum Event {
         temporary_folders: Vec<Vec<u8>>,
     },
     /// The first use of this kind.
-    Used { path: Vec<u8>, usage: Usage, before: Sighting, route: Route },
-    Listed { path: Vec<u8>, names: Vec<Vec<u8>>, lister: Lister, route: Route },
+    Used {
+        path: Vec<u8>,
+        usage: Usage,
+        before: Sighting,
+        route: Route,
+    },
+    Listed {
+        path: Vec<u8>,
+        names: Vec<Vec<u8>>,
+        lister: Lister,
+        route: Route,
+    },
     /// Code of the system, which is only searched for the names of variables and modules.
     Library(Vec<u8>),
     /// What `PATH` gave for a name.
-    Command { name: Vec<u8>, program: Option<Vec<u8>> },
+    Command {
+        name: Vec<u8>,
+        program: Option<Vec<u8>>,
+    },
     /// A written path as the task has left it. A later event replaces an earlier one.
-    Left { path: Vec<u8>, after: Sighting },
+    Left {
+        path: Vec<u8>,
+        after: Sighting,
+    },
     /// The observer has missed something, for this reason.
     Blind(String),
     /// The journal is complete if this is its last event.

@@ -154,7 +154,11 @@ impl Follower {
         Ok(())
     }
 
-    fn record_call(&mut self, notification: &Notification, call: Option<Call>) -> io::Result<Result<(), Obstacle>> {
+    fn record_call(
+        &mut self,
+        notification: &Notification,
+        call: Option<Call>,
+    ) -> io::Result<Result<(), Obstacle>> {
         let thread = notification.thread;
         if self.executing.remove(&thread) {
             let recorded = self.decoder.on_executed(thread);

@@ -317,7 +317,8 @@ impl JournalWriter {
     fn hash(&self, real: &[u8], bytes: u64) -> Option<[u8; 32]> {
         // The file may have been replaced by a named pipe.
         let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
-        let file = File::options().read(true).custom_flags(flags).open(self.resolver.root.path(real));
+        let file =
+            File::options().read(true).custom_flags(flags).open(self.resolver.root.path(real));
         match EntryContent::of_file(file.ok()?.take(bytes)).ok()? {
             EntryContent::File { hash, .. } => Some(hash),
             _ => None,

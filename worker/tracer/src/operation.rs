@@ -16,10 +16,19 @@ pub enum Operation<'a> {
     MakeFolder(&'a [u8]),
     Remove(&'a [u8]),
     SetMode(&'a [u8]),
-    Link { source: &'a [u8], target: &'a [u8] },
-    Rename { source: &'a [u8], target: &'a [u8] },
+    Link {
+        source: &'a [u8],
+        target: &'a [u8],
+    },
+    Rename {
+        source: &'a [u8],
+        target: &'a [u8],
+    },
     /// `folder` has no links in it.
-    List { folder: &'a [u8], is_import: bool },
+    List {
+        folder: &'a [u8],
+        is_import: bool,
+    },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

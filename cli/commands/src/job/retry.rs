@@ -12,12 +12,13 @@ use lote_client::jobs::retry::{plan, run};
 use lote_client::jobs::{labels, python_calls, reference};
 use lote_client::reporting::hints;
 use lote_client::{Client, encode_segment};
+use lote_files::local_inputs::changes::refuse_changed_inputs;
+use lote_files::sent_files;
+use lote_files::sent_files::origin_record::{CollectRecord, FileChanges, renew_dependent_files};
 use lote_jobs::follow::progress::INTERRUPTED_EXIT_CODE;
-use lote_jobs::sent_files::origin_record::{CollectRecord, FileChanges, renew_dependent_files};
 use lote_jobs::submit::expansion::table_rows;
-use lote_jobs::submit::refuse_changed_inputs;
 use lote_jobs::submit::{ProgramRecord, warn_about_newer_script};
-use lote_jobs::{follow, local_programs, sent_files};
+use lote_jobs::{follow, local_programs};
 use lote_terminal::output::OutputFormat;
 use lote_terminal::{note, output, say};
 use lote_types::parse::array_ranges::TaskNumbers;
@@ -289,7 +290,7 @@ async fn retry_with_changed_files(
     if let Some(changes) = changes.as_mut().filter(|changes| !changes.is_empty()) {
         request.files = Some(changes.send(client).await?);
     }
-    request.snapshot = lote_jobs::snapshot::retake_for_retry(client, &name).await?;
+    request.snapshot = lote_files::snapshot::retake_for_retry(client, &name).await?;
 
     let retried = run(client, &request, plan).await?;
     if retried.job != name && retried.job != request.job {

@@ -13,7 +13,7 @@ use anyhow::{Context, bail, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use indicatif::{ProgressBar, ProgressStyle};
 use lote_client::{BlobFingerprint, Client, FileChanged, FileTransfers, ListedBlob, error_status};
-use lote_jobs::sent_files::{fingerprint_file, keep_attributes};
+use lote_files::sent_files::{fingerprint_file, keep_attributes};
 use lote_terminal::note;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};

@@ -13,7 +13,7 @@ const STAGES_MAX: usize = 20;
 
 /// The earliest stage before `job` that its failure can be traced to. The search stops at a stage
 /// that cannot be read, because the result only improves a message.
-pub(super) async fn find(client: &Client, job: &str) -> Option<String> {
+pub async fn find(client: &Client, job: &str) -> Option<String> {
     let mut origin = failed_predecessor(client, job).await?;
     for _ in 1..STAGES_MAX {
         let Some(earlier) = failed_predecessor(client, &origin).await else { break };

@@ -242,7 +242,7 @@ fn has_reached_time_limit(row: &FailureSummary) -> bool {
     cause == Some(EndCause::TimeLimit)
 }
 
-pub(crate) fn lacks_only_results(row: &FailureSummary) -> bool {
+pub fn lacks_only_results(row: &FailureSummary) -> bool {
     row.exit_code == Some(0) && row.code == "FileUploadMiscError" && !row.is_server_error
 }
 

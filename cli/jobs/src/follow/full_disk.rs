@@ -13,7 +13,7 @@ use std::time::Duration;
 const POLL_DELAYS_MS: [u64; 3] = [0, 20, 80];
 
 /// `task` is the job's only task, and has ended.
-pub(crate) async fn explain(client: &Client, job: &str, task: &Value) {
+pub async fn explain(client: &Client, job: &str, task: &Value) {
     let task = batch_types::read::<BatchTask>(task);
     if !task.is_ok_and(|task| task.execution_info.failure_code() == "FailureExitCode") {
         return;

@@ -5,7 +5,6 @@ use super::pruning::Pruning;
 use super::task_events::TaskEventPoller;
 use super::time_left::Countdown;
 use super::{failure_origin, failures, stored_files, usage_summary};
-use crate::snapshot::pull::{self, EndedRuns};
 use anyhow::{Context, ensure};
 use indicatif::{ProgressBar, ProgressStyle};
 use lote_api::command_codes::CommandCode;
@@ -19,6 +18,7 @@ use lote_client::jobs::{details, labels, python_calls, waiting_reason};
 use lote_client::reporting::error_report::{CodedMessage, command_error};
 use lote_client::reporting::{api_error, hints};
 use lote_client::{Client, interrupts};
+use lote_files::snapshot::pull::{self, EndedRuns};
 use lote_terminal::output::OutputFormat;
 use lote_terminal::{note, outln, say};
 use lote_types::model::JobState;
@@ -46,7 +46,7 @@ enum WaitOutcome {
 }
 
 /// A stored job that this very command has submitted with `--resume`.
-pub(crate) struct StoredResume {
+pub struct StoredResume {
     pub pruning: Option<Pruning>,
     /// `None` if the submission has saved no recipe.
     pub recipe_serial: Option<u64>,
@@ -141,7 +141,7 @@ async fn wait_and_report(
 }
 
 /// A job that a command has followed to its end.
-pub(crate) struct EndedJob {
+pub struct EndedJob {
     counts: ReportedTaskCounts,
     /// See [`of_last_submission`].
     own_tasks: Option<u64>,
@@ -155,7 +155,7 @@ pub(crate) struct EndedJob {
 impl EndedJob {
     /// Waits for a stage of `lote make`, and shows only the `tasks` that it has today. Returns
     /// `None` after Ctrl-C.
-    pub(crate) async fn wait_for_stage(
+    pub async fn wait_for_stage(
         client: &Client,
         job: &str,
         tasks: u64,
@@ -218,7 +218,7 @@ impl EndedJob {
 
     /// Whether some task has succeeded, and all others have run and failed. `is_skippable` has to
     /// accept each row of `failures`.
-    pub(crate) fn has_only_failures(&self, is_skippable: impl Fn(&FailureSummary) -> bool) -> bool {
+    pub fn has_only_failures(&self, is_skippable: impl Fn(&FailureSummary) -> bool) -> bool {
         let ReportedTaskCounts { active, running, failed, .. } = self.counts;
         self.has_successful_task()
             && failed > 0
@@ -228,7 +228,7 @@ impl EndedJob {
 
     /// Whether name conflicts explain the job's failure. A cancellation or another failure rules
     /// that out, unless the job has reached its limit of failures.
-    pub(crate) fn has_failed_over_names(&self) -> bool {
+    pub fn has_failed_over_names(&self) -> bool {
         let conflicts = self.failures.iter().filter(|row| failures::is_name_conflict(row)).count();
         let has_no_other_cause = conflicts == self.failures.len() && self.counts.active == 0;
         conflicts > 0 && (has_no_other_cause || self.has_reached_max_failures)

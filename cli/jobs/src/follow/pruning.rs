@@ -17,14 +17,14 @@ use std::io::IsTerminal;
 const CONCURRENT_DELETIONS_MAX: usize = 64;
 
 /// A submission that has asked for pruning.
-pub(crate) struct Pruning {
+pub struct Pruning {
     pub request: PruneRequest,
     /// The number of the job's results before the submission.
     pub results_before: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum PruneOutcome {
+pub enum PruneOutcome {
     /// The number of the files that were obsolete.
     Deleted(u64),
     /// A warning has given the reason why nothing may be deleted.
@@ -104,7 +104,7 @@ fn read_plan(plan: PrunePlan) -> Option<(Vec<ObsoleteFile>, u64)> {
 }
 
 /// Deletes the files that are still unchanged, and names each of them.
-pub(crate) async fn delete(
+pub async fn delete(
     client: &Client,
     folder: &StoredFolder,
     files: &[ObsoleteFile],

@@ -21,7 +21,7 @@ pub async fn fetch_with_stages(client: &Client, job: &str) -> anyhow::Result<Job
 
 /// Like [`fetch_with_stages`], for the `lote make` that has saved the recipe with this serial. The
 /// answer's `warnings` and `notes` leave out what its `check` has.
-pub(crate) async fn fetch_for_make(
+pub async fn fetch_for_make(
     client: &Client,
     job: &str,
     recipe_serial: u64,
@@ -42,7 +42,7 @@ async fn fetch_from(
 }
 
 /// Prints the account of a job that has ended. Returns whether results are outdated or missing.
-pub(crate) async fn report(client: &Client, job: &str, has_failures: bool) -> bool {
+pub async fn report(client: &Client, job: &str, has_failures: bool) -> bool {
     let files = match fetch_with_stages(client, job).await {
         Ok(files) => files,
         Err(error) => {
@@ -80,7 +80,7 @@ fn report_results(results: &StoredResults, job: &str, has_failures: bool) -> boo
 }
 
 /// Warns of results whose inputs the job no longer has.
-pub(crate) async fn warn_about_orphans(client: &Client, job: &str) {
+pub async fn warn_about_orphans(client: &Client, job: &str) {
     match fetch(client, job).await.map(|files| files.results?.orphaned_message(job)) {
         Ok(None) => {}
         Ok(Some(message)) => note!("warning: {message}"),
@@ -121,7 +121,7 @@ pub fn describe(files: &JobFiles, job: &str) -> Vec<String> {
     lines
 }
 
-pub(crate) fn summarize(results: &StoredResults) -> String {
+pub fn summarize(results: &StoredResults) -> String {
     let noun = if results.tasks == 1 { "task" } else { "tasks" };
     let verb = if results.tasks_with_results == 1 || results.tasks == 1 { "has" } else { "have" };
     let mut line = format!(

@@ -54,7 +54,7 @@ pub(super) struct Countdown {
 
 impl Countdown {
     /// Describes the time left, if tasks run and it is known.
-    pub(super) async fn describe(
+    pub async fn describe(
         &mut self,
         client: &Client,
         job: &str,

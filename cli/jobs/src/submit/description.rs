@@ -2,15 +2,13 @@
 
 mod inputs;
 
-pub(super) use inputs::{JobInputs, is_local_path};
+pub use inputs::{JobInputs, is_local_path};
 
 use super::SubmitArguments;
 use super::checks::{file_warnings, ignored_array};
 use super::expansion::command_source::CommandSource;
 use super::expansion::lists;
-use super::make::StageSettings;
 use super::notify;
-use super::observation::ObservedJob;
 use super::options::list_options::ListArguments;
 use super::options::observe_options::ObserveArguments;
 use super::options::output::OutputArguments;
@@ -23,17 +21,17 @@ use super::options::start_conditions::{AfterSpec, StartArguments};
 use super::options::store_option::StoreArguments;
 use super::options::typed_options::TypedOptions;
 use super::placement::workdir_and_env::PlaceArguments;
-use crate::sent_files::FileOptions;
-use crate::snapshot::SnapshotArguments;
 use anyhow::{bail, ensure};
 use lote_api::job_control::submission::Submission;
-use lote_api::stored_jobs::local_facts::Locale;
+use lote_api::stored_jobs::local_facts::{Locale, StageOrigin};
 use lote_api::stored_jobs::{checks, has_stored_paths};
 use lote_client::Client;
 use lote_client::common_options::ClientOptions;
 use lote_client::connection::outage_retry::with_retries;
 use lote_client::identity::secret_arguments;
 use lote_client::jobs::reference;
+use lote_files::sent_files::FileOptions;
+use lote_files::snapshot::SnapshotArguments;
 use lote_terminal::note;
 use lote_types::parse::array_ranges::TaskNumbers;
 use lote_types::parse::duration::Seconds;
@@ -42,49 +40,65 @@ use std::path::Path;
 #[derive(Debug, Default)]
 pub struct JobDescription {
     /// `None` until one is generated.
-    pub(super) id: Option<String>,
-    pub(super) tasks: TaskTemplate,
-    pub(super) inputs: JobInputs,
+    pub id: Option<String>,
+    pub tasks: TaskTemplate,
+    pub inputs: JobInputs,
     /// The script that the job runs, unless it comes from Slurm's commands.
-    pub(super) script: Option<SubmittedScript>,
+    pub script: Option<SubmittedScript>,
     /// The members of the submission that come straight from options.
-    pub(super) settings: Submission,
+    pub settings: Submission,
 
     /// Whether the job's inputs and results are named files in the cluster's storage.
-    pub(super) is_stored: bool,
-    pub(super) resumes: bool,
-    pub(super) waits: bool,
-    pub(super) prunes: bool,
+    pub is_stored: bool,
+    pub resumes: bool,
+    pub waits: bool,
+    pub prunes: bool,
     /// The jobs whose results are accepted unchecked, in lower case.
-    pub(super) as_is: Vec<String>,
-    pub(super) observe: ObserveArguments,
+    pub as_is: Vec<String>,
+    pub observe: ObserveArguments,
     /// Set once the cluster has said that it can observe the stored job.
-    pub(super) observed: Option<ObservedJob>,
+    pub observed: Option<ObservedJob>,
     /// The locale that the stored job's earlier tasks have inherited.
-    pub(super) earlier_locale: Option<Locale>,
+    pub earlier_locale: Option<Locale>,
     /// Set by `lote make`.
-    pub(super) stage: Option<StageSettings>,
+    pub stage: Option<StageSettings>,
     /// Set by `sbatch`, `srun` and `salloc`.
     pub slurm: Option<SlurmSettings>,
 
-    pub(super) pool: Option<String>,
-    pub(super) remote: RemoteArguments,
-    pub(super) place: PlaceArguments,
+    pub pool: Option<String>,
+    pub remote: RemoteArguments,
+    pub place: PlaceArguments,
     pub wants: ResourceArguments,
-    pub(super) after: Vec<AfterSpec>,
-    pub(super) when: StartArguments,
-    pub(super) notify: Option<String>,
+    pub after: Vec<AfterSpec>,
+    pub when: StartArguments,
+    pub notify: Option<String>,
 
-    pub(super) files: FileOptions,
-    pub(super) snapshot: SnapshotArguments,
-    pub(super) store: StoreArguments,
-    pub(super) collect: Vec<String>,
-    pub(super) common: ClientOptions,
+    pub files: FileOptions,
+    pub snapshot: SnapshotArguments,
+    pub store: StoreArguments,
+    pub collect: Vec<String>,
+    pub common: ClientOptions,
+}
+
+/// What `lote make` adds to the options of a job.
+#[derive(Debug, Clone)]
+pub struct StageSettings {
+    pub origin: StageOrigin,
+    /// Whether outdated results are set aside before their tasks have run.
+    pub frees_names: bool,
+    pub skips_failed: bool,
+}
+
+/// What the cluster knows about a job that is observed.
+#[derive(Debug, Clone, Copy)]
+pub struct ObservedJob {
+    /// Whether its earlier tasks have run without the user's variables.
+    pub was_unobserved: bool,
 }
 
 /// What the tasks of a job run, and for which values.
 #[derive(Debug, Default)]
-pub(super) struct TaskTemplate {
+pub struct TaskTemplate {
     pub source: CommandSource,
     /// The command with its `:::` lists. A line of `--shell` is part of it.
     pub command: Vec<String>,
@@ -114,7 +128,7 @@ impl TaskTemplate {
 impl SubmitArguments {
     /// First re-executes the program if the arguments contain a secret. The description is complete
     /// after [`JobDescription::read_sources`].
-    pub(super) fn into_description(self) -> anyhow::Result<JobDescription> {
+    pub fn into_description(self) -> anyhow::Result<JobDescription> {
         if self.notify.as_deref().is_some_and(notify::is_url) {
             secret_arguments::hide_argument("--notify", notify::VARIABLE, self.command.len())?;
         }
@@ -203,7 +217,7 @@ impl SubmitArguments {
 
 impl JobDescription {
     /// Checks the options, and reads standard input and the script.
-    pub(super) fn read_sources(&mut self, directives: DirectiveUse) -> anyhow::Result<()> {
+    pub fn read_sources(&mut self, directives: DirectiveUse) -> anyhow::Result<()> {
         self.check_selection()?;
         self.check_stored_options()?;
         for warning in file_warnings::check_options(self, Path::exists)? {
@@ -325,12 +339,12 @@ impl JobDescription {
     }
 
     /// The id of the job that `--resume` continues.
-    pub(super) fn resumed_id(&self) -> Option<&str> {
+    pub fn resumed_id(&self) -> Option<&str> {
         self.id.as_deref().filter(|_| self.resumes)
     }
 
     /// Replaces `@17`, `@last` and names in the options that refer to an existing job.
-    pub(super) async fn resolve_references(&mut self, client: &Client) -> anyhow::Result<()> {
+    pub async fn resolve_references(&mut self, client: &Client) -> anyhow::Result<()> {
         for after in &mut self.after {
             after.id = with_retries(|| reference::resolve_dependency(client, &after.id)).await?;
         }

@@ -3,14 +3,14 @@
 pub(super) mod availability;
 pub mod env_file;
 pub mod getopt;
-pub(super) mod list_options;
+pub mod list_options;
 pub mod observe_options;
 pub mod output;
 pub(super) mod remote_option;
 pub mod resources;
-pub(super) mod script_options;
+pub mod script_options;
 pub mod slurm;
 pub mod slurm_settings;
 pub mod start_conditions;
 pub(super) mod store_option;
-pub(super) mod typed_options;
+pub mod typed_options;

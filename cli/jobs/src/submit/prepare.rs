@@ -5,17 +5,13 @@ use super::checks::file_warnings;
 use super::expansion::command_source::CommandSource;
 use super::expansion::task_command::CommandWithFiles;
 use super::expansion::task_set::list_entries;
+use super::local_digest::{self, LocalDigest, LocalFiles};
 use super::options::output;
 use super::options::output::PatternValues;
 use super::options::{remote_option, start_conditions};
 use super::placement::workdir_and_env::{PlaceArguments, TaskVariables};
 use super::placement::{default_pool, script_variables};
-use super::stored_job::local_digest::{self, LocalDigest, LocalFiles};
-use super::{JobDescription, TasksToSubmit, generate_id, notify, stored_job};
-use crate::sent_files::FileSet;
-use crate::sent_files::origin_record::FileOrigins;
-use crate::snapshot;
-use crate::snapshot::project::SentProject;
+use super::{JobDescription, TasksToSubmit, generate_id, notify, stored_spec};
 use anyhow::{Context, anyhow, ensure};
 use lote_api::job_control::submission::{Submission, SubmissionTasks};
 use lote_api::stored_jobs::checks;
@@ -23,6 +19,10 @@ use lote_client::batch_types::{self, BatchPool};
 use lote_client::identity::run_as_submitter::VouchedSubmitter;
 use lote_client::local_cluster::personal_queue;
 use lote_client::{Client, encode_segment};
+use lote_files::sent_files::FileSet;
+use lote_files::sent_files::origin_record::FileOrigins;
+use lote_files::snapshot;
+use lote_files::snapshot::project::SentProject;
 use lote_terminal::note;
 use lote_terminal::output::one_line;
 use lote_types::model::files::result_stamp::DigestHasher;
@@ -197,12 +197,12 @@ pub struct PreparedJob {
     /// The folder in which the tasks store their results.
     pub results: Option<StoredFolder>,
     /// Empty unless the job is a stored job.
-    pub(super) local_files: LocalFiles,
+    pub local_files: LocalFiles,
 }
 
 impl PreparedJob {
     /// Builds the submission and uploads its files.
-    pub(super) async fn build(
+    pub async fn build(
         client: &Client,
         job: &JobDescription,
         task_set: TasksToSubmit,
@@ -272,7 +272,7 @@ impl PreparedJob {
             digest,
             results: results.clone(),
             observation: job.observed.map(|_| Observation { sent: programs }),
-            ..stored_job::from_options(job, &templates)
+            ..stored_spec::from_options(job, &templates)
         });
         let mut submission = Submission {
             is_person_optional: !place.is_here() && process.output.is_none(),

@@ -12,7 +12,6 @@ pub use program_record::ProgramRecord;
 
 use super::expansion::task_set::list_entries;
 use super::{JobDescription, TasksToSubmit};
-use crate::sent_files::origin_record::renew_dependent_files;
 use anyhow::{Context, ensure};
 use earlier_stages::EarlierStage;
 use lote_api::errors::Code;
@@ -23,6 +22,7 @@ use lote_api::routes;
 use lote_api::task_details::task_table::{TaskRow, TaskStatus};
 use lote_client::jobs::{labels, latest_runs};
 use lote_client::{Client, has_code};
+use lote_files::sent_files::origin_record::renew_dependent_files;
 use lote_terminal::note;
 use lote_terminal::output::one_line;
 use lote_types::model::RemoteChoice;
@@ -35,7 +35,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// An additional run of an existing job.
 #[derive(Debug)]
-pub(super) struct ResumedJob {
+pub struct ResumedJob {
     run: NextRun,
     resume: ResumeTarget,
     dependencies: Vec<JobDependency>,
@@ -43,7 +43,7 @@ pub(super) struct ResumedJob {
 
 impl ResumedJob {
     /// Removes the tasks that need not run from `task_set`. `None`: the job is new.
-    pub(super) async fn find(
+    pub async fn find(
         client: &Client,
         id: &str,
         job: &JobDescription,
@@ -94,7 +94,7 @@ impl ResumedJob {
     }
 
     /// The remotes that the run keeps unless `--remote` names others.
-    pub(super) fn remotes(&self) -> Option<&RemoteChoice> {
+    pub fn remotes(&self) -> Option<&RemoteChoice> {
         self.run.remotes.as_ref()
     }
 
@@ -105,11 +105,7 @@ impl ResumedJob {
 
     /// Makes the submission a run of this job, and sends the changed files of its skipped
     /// dependents.
-    pub(super) async fn apply(
-        self,
-        client: &Client,
-        submission: &mut Submission,
-    ) -> anyhow::Result<()> {
+    pub async fn apply(self, client: &Client, submission: &mut Submission) -> anyhow::Result<()> {
         if !submission.dry_run {
             submission.dependent_files =
                 renew_dependent_files(client, &self.run.dependent_containers).await?;
@@ -122,7 +118,7 @@ impl ResumedJob {
 
 /// Names the run that would resume the job; `None` if the job does not exist. Call this before
 /// listing the job's tasks, so that a concurrent run that the list misses causes an id conflict.
-pub(super) async fn fetch_next_run(client: &Client, job: &str) -> anyhow::Result<Option<NextRun>> {
+pub async fn fetch_next_run(client: &Client, job: &str) -> anyhow::Result<Option<NextRun>> {
     match client.ask(routes::NEXT_RUN.at([job])).await {
         Err(error) if has_code(&error, Code::JobNotFound) => Ok(None),
         response => response.map(Some),

@@ -1,19 +1,19 @@
 //! `lote run`: runs a command on a pool as if it were local. It forwards input, output and the exit
 //! code, and a signal that ends `lote` also ends the command.
 
-use super::checks::dry_run;
 use super::expansion::stdin;
-use super::{DirectiveUse, JobDescription, SubmitArguments, create, generate_id};
+use super::submitter::{self, Submitter};
+use super::{DirectiveUse, JobDescription, SubmitArguments, generate_id};
 use crate::follow;
 use crate::follow::task::{CLOSED_PIPE_EXIT_CODE, cancel_job, task_exit_code};
-use crate::sent_files::collect;
-use crate::sent_files::origin_record::CollectRecord;
 use anyhow::{bail, ensure};
 use lote_api::job_status::job_filter::{QueueFilter, TaskDetail};
 use lote_client::Client;
 use lote_client::batch_types::{self, BatchTask};
 use lote_client::common_options::client;
 use lote_client::interrupts::Interrupts;
+use lote_files::sent_files::collect;
+use lote_files::sent_files::origin_record::CollectRecord;
 use lote_shared::clock;
 use lote_terminal::{Output, note};
 use lote_types::model::EndCause;
@@ -41,7 +41,10 @@ impl fmt::Display for NotStartedInTime {
     }
 }
 
-pub async fn main(mut arguments: SubmitArguments) -> anyhow::Result<ExitCode> {
+pub async fn main(
+    mut arguments: SubmitArguments,
+    stored: &dyn Submitter,
+) -> anyhow::Result<ExitCode> {
     if !arguments.stdin && !arguments.no_stdin {
         arguments.stdin = arguments.program().is_some_and(|program| stdin::should_forward(program));
     }
@@ -52,14 +55,15 @@ pub async fn main(mut arguments: SubmitArguments) -> anyhow::Result<ExitCode> {
         "`lote run` is for one task; use `lote submit --wait` for several tasks"
     );
     job.read_sources(DirectiveUse::Ignore("`lote run`"))?;
+    let submitter = submitter::choose(&job, stored);
     if job.settings.dry_run {
-        return dry_run::print(&mut job).await;
+        return submitter.preview(&mut job).await;
     }
 
     let started_at = clock::wall();
     let client = client(&job.common)?;
     job.resolve_references(&client).await?;
-    let task = match run_attached(&client, &mut job, |_| {}).await? {
+    let task = match run_attached(&client, submitter, &mut job, |_| {}).await? {
         ControlFlow::Continue(task) => task,
         ControlFlow::Break(code) => return Ok(code),
     };
@@ -97,10 +101,11 @@ fn explain_end(job: &JobDescription, id: &str, task: &BatchTask) {
 /// called when the task has started.
 pub async fn run_attached(
     client: &Client,
+    submitter: &dyn Submitter,
     job: &mut JobDescription,
     on_start: impl FnOnce(&JobDescription),
 ) -> anyhow::Result<ControlFlow<ExitCode, Value>> {
-    let (id, mut interrupts) = match submit_and_await_start(client, job).await? {
+    let (id, mut interrupts) = match submit_and_await_start(client, submitter, job).await? {
         ControlFlow::Continue(started) => started,
         ControlFlow::Break(code) => return Ok(ControlFlow::Break(code)),
     };
@@ -114,7 +119,7 @@ pub async fn run_attached(
             output.await?
         };
 
-        let pulled = crate::snapshot::pull::pull_and_report(client, &id, job.slurm.is_some());
+        let pulled = lote_files::snapshot::pull::pull_and_report(client, &id, job.slurm.is_some());
         pulled.await.map(|()| task)
     });
     tokio::select! {
@@ -143,6 +148,7 @@ pub async fn run_attached(
 /// Returns the job's id and the signal listener, or an exit code if a signal arrived first.
 pub async fn submit_and_await_start(
     client: &Client,
+    submitter: &dyn Submitter,
     job: &mut JobDescription,
 ) -> anyhow::Result<ControlFlow<ExitCode, (String, Interrupts)>> {
     ensure!(!job.resumes, "--resume works only with `lote submit`");
@@ -153,7 +159,7 @@ pub async fn submit_and_await_start(
     // Catch signals from here on, because there may be a job to cancel.
     let mut interrupts = Interrupts::listen()?;
     let started = async {
-        create(client, job).await?;
+        submitter.create(client, job).await?;
         await_start(client, job, &id).await
     };
     tokio::select! {

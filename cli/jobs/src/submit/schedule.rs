@@ -2,13 +2,13 @@
 
 use super::prepare::{PreparedJob, SubmitDestination};
 use super::{DirectiveUse, JobDescription, SubmitArguments, TasksToSubmit};
-use crate::snapshot;
 use anyhow::bail;
 use lote_api::job_control::schedule::{ScheduleReceipt, ScheduleSubmission, UnschedulableOption};
 use lote_api::routes;
 use lote_client::Client;
 use lote_client::connection::outage_retry::with_retries;
 use lote_client::identity::run_as_submitter::{VouchedSubmitter, vouched_request};
+use lote_files::snapshot;
 use lote_terminal::note;
 
 /// Fills the job of `request` from the options, uploads its files, and sends the request.

@@ -41,7 +41,7 @@ impl fmt::Display for UnconfirmedSubmission {
 }
 
 /// Like [`send_submission`], but explains why the next run of a resumed job exists already.
-pub(crate) async fn send_run(
+pub async fn send_run(
     client: &Client,
     person: Option<&VouchedSubmitter>,
     submission: Submission,
@@ -132,7 +132,7 @@ pub(crate) async fn send_submission(
     Ok(receipt)
 }
 
-pub(super) fn warn_about_inputs(unmatched: &[UnmatchedInput], is_stored_job: bool) {
+pub fn warn_about_inputs(unmatched: &[UnmatchedInput], is_stored_job: bool) {
     for warning in warnings::unmatched_inputs(unmatched, is_stored_job) {
         note!("warning: {warning}");
     }

@@ -1,5 +1,6 @@
 //! `lote shell`: submits a task that is attached to the local terminal.
 
+use super::submitter::{self, Submitter};
 use super::{
     DirectiveUse, JobDescription, SubmitArguments, SubmittingCommand, job_id_from_name, run,
 };
@@ -34,7 +35,7 @@ pub struct ShellArguments {
     submit: SubmitArguments,
 }
 
-pub async fn main(arguments: ShellArguments) -> anyhow::Result<ExitCode> {
+pub async fn main(arguments: ShellArguments, stored: &dyn Submitter) -> anyhow::Result<ExitCode> {
     let ShellArguments { attach, mut submit } = arguments;
     SubmittingCommand::Shell.check(&submit.typed)?;
     LocalTerminal::look()?;
@@ -71,13 +72,14 @@ pub async fn main(arguments: ShellArguments) -> anyhow::Result<ExitCode> {
 
     job.read_sources(DirectiveUse::Unread)?;
     job.resolve_references(&client).await?;
-    submit_and_attach(&client, &mut job, |_| {}).await
+    submit_and_attach(&client, submitter::choose(&job, stored), &mut job, |_| {}).await
 }
 
 /// Creates the job, and attaches to its terminal until it ends or the user detaches. `on_start` is
 /// called when the task has started.
 pub async fn submit_and_attach(
     client: &Client,
+    submitter: &dyn Submitter,
     job: &mut JobDescription,
     on_start: impl FnOnce(&JobDescription),
 ) -> anyhow::Result<ExitCode> {
@@ -88,7 +90,7 @@ pub async fn submit_and_attach(
     let size = TerminalSize { rows: terminal.rows, columns: terminal.columns };
     job.settings.terminal = Some(Terminal { size, term: terminal.term });
 
-    let (id, mut interrupts) = match run::submit_and_await_start(client, job).await? {
+    let (id, mut interrupts) = match run::submit_and_await_start(client, submitter, job).await? {
         ControlFlow::Continue(started) => started,
         ControlFlow::Break(code) => return Ok(code),
     };

@@ -15,6 +15,7 @@ use lote_jobs::submit::options::getopt::{OptionSpec, ignored, works};
 use lote_jobs::submit::options::slurm::OPTIONS;
 use lote_jobs::submit::run::{run_attached, submit_and_await_start};
 use lote_jobs::submit::shell::submit_and_attach;
+use lote_jobs::submit::submitter::PlainJobs;
 use lote_steps::inherited_environment::variable;
 use lote_steps::launcher::terminal_size;
 use lote_terminal::{Output, errln};
@@ -180,16 +181,17 @@ async fn attach(
     let on_granted = |job: &JobDescription| report("Granted", job);
 
     let code = match mode {
-        AttachMode::Terminal => submit_and_attach(client, job, on_granted).await?,
-        AttachMode::Command(_) => match run_attached(client, job, on_granted).await? {
+        AttachMode::Terminal => submit_and_attach(client, &PlainJobs, job, on_granted).await?,
+        AttachMode::Command(_) => match run_attached(client, &PlainJobs, job, on_granted).await? {
             ControlFlow::Continue(task) => {
                 task_exit_code(&task).unwrap_or_else(|error| invocation::finish(Err(error.into())))
             }
             ControlFlow::Break(code) => code,
         },
         AttachMode::Detached => {
-            let started =
-                submit_and_await_start(client, job).await?.map_continue(|_| on_granted(job));
+            let started = submit_and_await_start(client, &PlainJobs, job)
+                .await?
+                .map_continue(|_| on_granted(job));
             return Ok(started.break_value().unwrap_or(ExitCode::SUCCESS));
         }
     };

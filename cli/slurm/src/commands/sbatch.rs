@@ -15,10 +15,10 @@ pub use script::JobScript;
 use crate::invocation::{self, EarlyExit, SlurmCommand, SlurmInvocation};
 use lote_api::errors::Code;
 use lote_client::known_code;
-use lote_jobs::submit;
 use lote_jobs::submit::options::slurm::{OPTIONS, find_foreign_array, find_foreign_directive};
 use lote_jobs::submit::run::NotStartedInTime;
 use lote_jobs::submit::send::UnconfirmedSubmission;
+use lote_jobs::submit::submitter::{PlainJobs, Submitter};
 use lote_terminal::{errln, outln};
 use std::process::ExitCode;
 
@@ -98,7 +98,7 @@ async fn run(invocation: SlurmInvocation) -> Result<u8, EarlyExit> {
     let mode = if options.has("test-only") { SubmitMode::Test } else { SubmitMode::Batch };
     let (client, mut job) = prepare(script, &options, mode).await?;
     let id =
-        submit::create_job(&client, &mut job).await.map_err(|error| submission_failure(&error))?;
+        PlainJobs.create(&client, &mut job).await.map_err(|error| submission_failure(&error))?.id;
     if mode == SubmitMode::Test {
         errln!("sbatch: the job would be accepted");
         return Ok(0);
@@ -120,7 +120,7 @@ async fn run(invocation: SlurmInvocation) -> Result<u8, EarlyExit> {
     }
 
     let code = wait::wait_for_job(&client, number).await;
-    lote_jobs::snapshot::pull::pull_and_report(&client, &id, true).await?;
+    lote_files::snapshot::pull::pull_and_report(&client, &id, true).await?;
     Ok(code)
 }
 

@@ -13,7 +13,7 @@ use lote_api::routes;
 use lote_api::task_details::running_tasks::SignalRequest;
 use lote_client::jobs::signal;
 use lote_client::{Client, has_any_code};
-use lote_jobs::snapshot::cancelled_files;
+use lote_files::snapshot::cancelled_files;
 use lote_jobs::submit::options::getopt::ValueKind::{Nothing, Value};
 use lote_jobs::submit::options::getopt::{OptionSpec, ignored, refused, works};
 use lote_terminal::errln;

@@ -82,8 +82,9 @@ impl Suspects {
     ) -> Option<&Change> {
         let text = LazyCell::new(read_text);
         let mut questions = self.0.iter().filter(|(question, _)| question.concerns(entry));
-        questions
-            .find_map(|(question, changes)| question.find_change(&text, changes, CodeKind::of(entry)))
+        questions.find_map(|(question, changes)| {
+            question.find_change(&text, changes, CodeKind::of(entry))
+        })
     }
 }
 

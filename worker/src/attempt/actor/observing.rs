@@ -74,8 +74,8 @@ impl AttemptPlan {
         let blind = |reason: &str| Some(Trace::Blind(reason.to_owned()));
         let may_others_run = |program: std::fs::Metadata| program.permissions().mode() & 5 == 5;
         let features = self.host.keeper_features;
-        let has_observer =
-            features.has_observer_pool() || (features.has_tracer() && self.journal_name().is_none());
+        let has_observer = features.has_observer_pool()
+            || (features.has_tracer() && self.journal_name().is_none());
 
         if !self.sees_machine_files() {
             blind("its node has an operating system of its own")

@@ -182,7 +182,8 @@ impl CallDecoder {
                     self.witness.record(thread, Operation::MakeName(&target));
                 }
                 (source, target) => {
-                    self.witness.record(thread, Operation::Link { source: &source?, target: &target });
+                    self.witness
+                        .record(thread, Operation::Link { source: &source?, target: &target });
                 }
             },
             Call::Rename(source, target) => {

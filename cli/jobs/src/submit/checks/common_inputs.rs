@@ -13,7 +13,7 @@ const COPIED_BYTES_MAX: u64 = 10 << 30;
 const COPIED_FILES_MAX: u64 = 100_000;
 
 /// `submission` has only the tasks that will run.
-pub(in crate::submit) async fn note_large_copies(client: &Client, submission: &Submission) {
+pub async fn note_large_copies(client: &Client, submission: &Submission) {
     let tasks = submission.tasks.count();
     if tasks < 2 {
         return;

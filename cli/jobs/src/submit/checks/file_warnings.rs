@@ -15,7 +15,7 @@ use std::path::Path;
 const NODE_VARIABLES: [&str; 6] = ["PATH", "LANG", "PWD", "OLDPWD", "SHLVL", "_"];
 
 /// `code` is the command with its script. `is_set_here` says whether the submitter has a variable.
-pub(in crate::submit) fn check(
+pub fn check(
     submission: &Submission,
     code: &str,
     is_set_here: impl Fn(&str) -> bool,
@@ -125,7 +125,7 @@ fn check_wildcards(inputs: &[String]) -> Option<String> {
 }
 
 /// Whether a variable that `code` reads gets its value neither from a node nor from that code.
-pub(in crate::submit) fn is_from_submitter(name: &str, code: &str) -> bool {
+pub fn is_from_submitter(name: &str, code: &str) -> bool {
     let is_from_node = NODE_VARIABLES.contains(&name)
         || ["AZ_BATCH_", "LOTE_", "SLURM_"].iter().any(|prefix| name.starts_with(prefix));
     let is_assigned = code.contains(&format!("{name}=")) || code.contains(&format!("{name} in"));

@@ -1,10 +1,10 @@
 //! Refuses a job of one task whose script asks for an array, because only one part would run.
 
-use crate::find_script::find_batch_script;
 use crate::submit::JobDescription;
 use crate::submit::options::script_options::SCRIPT_BYTES_MAX;
 use crate::submit::options::slurm::{find_foreign_array, parse_directives};
 use anyhow::bail;
+use lote_files::find_script::find_batch_script;
 use lote_types::parse::array_ranges::TaskNumbers;
 use lote_types::parse::shell;
 use std::fs::File;
@@ -15,7 +15,7 @@ const INDEX_VARIABLES: [&str; 5] =
     ["SLURM_ARRAY_TASK_ID", "PBS_ARRAY_INDEX", "PBS_ARRAYID", "SGE_TASK_ID", "LSB_JOBINDEX"];
 
 /// Call this after the script's directives have been applied.
-pub(in crate::submit) fn check(job: &JobDescription) -> anyhow::Result<()> {
+pub fn check(job: &JobDescription) -> anyhow::Result<()> {
     let line = job.tasks.shell_line.as_deref().unwrap_or_default();
     let is_given = |name: &&str| line.contains(&format!("{name}=")) || job.place.passes(name);
     if job.tasks.is_sweep() || job.inputs.has_selection() || INDEX_VARIABLES.iter().any(is_given) {

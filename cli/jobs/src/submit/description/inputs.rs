@@ -1,12 +1,12 @@
 //! The files that `--each`, `--each-folder` and `--input` give a job's tasks.
 //!
-//! A local file reaches a task through the job's [mirror](crate::submit::local_inputs). It has the
+//! A local file reaches a task through the job's [mirror](lote_files::local_inputs). It has the
 //! same name there, in the current folder, and in its task's folder. A job that could bring no
 //! result back from a scratch folder runs in the current folder instead, and has no mirror.
 
-use crate::submit::local_inputs::check_below_current_folder;
 use crate::submit::options::list_options::ListArguments;
 use anyhow::{Context, ensure};
+use lote_files::local_inputs::listing::check_below_current_folder;
 use lote_shared::file_selection::FileSelection;
 use lote_types::model::files::file::FILES_PREFIX;
 use lote_types::spec::stored_job::{InputPath, STORAGE_PREFIX, split_path, without_prefix};
@@ -16,7 +16,7 @@ use std::path::Path;
 const WILDCARDS: [char; 3] = ['*', '?', '['];
 
 #[derive(Debug, Default)]
-pub(in crate::submit) struct JobInputs {
+pub struct JobInputs {
     selection: Option<Selection>,
     /// The values of `--input`.
     named: Vec<NamedInput>,
@@ -171,7 +171,7 @@ impl NamedInput {
 }
 
 /// Whether a path cannot begin with the name of a container.
-pub(in crate::submit) fn is_local_path(path: &str) -> bool {
+pub fn is_local_path(path: &str) -> bool {
     ["", ".", ".."].contains(&split_path(path).0) && !path.is_empty()
 }
 

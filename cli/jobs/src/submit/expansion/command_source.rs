@@ -7,7 +7,7 @@ use std::io::IsTerminal;
 
 /// What the tasks of a job run.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(in crate::submit) enum CommandSource {
+pub enum CommandSource {
     /// A program and its arguments.
     Words,
     /// The line of `--shell`.
@@ -20,7 +20,7 @@ pub(in crate::submit) enum CommandSource {
 }
 
 /// Whether a shell has nothing to run in this text, because it has only blanks and comments.
-pub(in crate::submit) fn is_empty_command(text: &str) -> bool {
+pub fn is_empty_command(text: &str) -> bool {
     text.lines().map(str::trim_start).all(|line| line.is_empty() || line.starts_with('#'))
 }
 
@@ -42,7 +42,7 @@ impl SubmitArguments {
     }
 
     /// What the job runs, for messages; `None` for a script, or if its inputs are its commands.
-    pub(in crate::submit) fn program(&self) -> Option<&String> {
+    pub fn program(&self) -> Option<&String> {
         match self.command_source() {
             CommandSource::Words => self.command.first(),
             CommandSource::ShellLine => self.shell.as_ref(),
@@ -51,7 +51,7 @@ impl SubmitArguments {
     }
 
     /// Refuses the data of a shell's pipeline, which `lote make` does not send.
-    pub(in crate::submit) fn refuse_piped_input(&self) -> anyhow::Result<()> {
+    pub fn refuse_piped_input(&self) -> anyhow::Result<()> {
         ensure!(
             self.no_stdin || self.reads_list_from_stdin() || !stdin::has_own_data()?,
             "`lote make` does not send standard input; save the data in a file, and name that with \

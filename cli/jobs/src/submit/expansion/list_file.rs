@@ -12,7 +12,7 @@ use std::io::Read;
 use std::path::Path;
 
 /// The file name that means standard input.
-pub(in crate::submit) const STDIN: &str = "-";
+pub const STDIN: &str = "-";
 const CHUNK_BYTES: usize = 1 << 20;
 /// Linux passes a program no argument and no variable of even half this size.
 const ROW_BYTES_MAX: usize = 256 << 10;
@@ -31,11 +31,7 @@ pub(in crate::submit) fn display_name(file: &Path) -> String {
     if file == Path::new(STDIN) { "standard input".to_owned() } else { file.display().to_string() }
 }
 
-pub(in crate::submit) fn read_text(
-    file: &Path,
-    header_lines: usize,
-    rows_max: usize,
-) -> anyhow::Result<String> {
+pub fn read_text(file: &Path, header_lines: usize, rows_max: usize) -> anyhow::Result<String> {
     let bytes = read_bytes(file, ListFormat::Lines { header_lines }, rows_max)?;
     let hint = if bytes.ends_with(&[0]) { " (the output of `find -print0` needs -0)" } else { "" };
     text_encoding::decode(&bytes)

@@ -1,7 +1,7 @@
 //! The inputs of a list of tasks: the lines of `--each`, the rows of `--table`, or the arguments
 //! after `:::`, by the rules of GNU parallel.
 
-pub(in crate::submit) use super::list_file::STDIN;
+pub use super::list_file::STDIN;
 use super::list_file::{ListFormat, check_row_count, display_name, read_bytes, read_text};
 use super::table::{self, Header, InputTable};
 use super::table_rows;
@@ -113,7 +113,7 @@ pub(in crate::submit) fn read_null_terminated(file: &Path) -> anyhow::Result<Vec
     Ok(values)
 }
 
-pub(in crate::submit) fn is_list_separator(word: &str) -> bool {
+pub fn is_list_separator(word: &str) -> bool {
     [":::", ":::+", "::::", "::::+"].contains(&word)
 }
 
@@ -135,7 +135,7 @@ pub(in crate::submit) fn names_stdin(command: &[String]) -> bool {
 }
 
 /// The words after each `::::`.
-pub(in crate::submit) fn list_files(command: &[String]) -> impl Iterator<Item = &String> {
+pub fn list_files(command: &[String]) -> impl Iterator<Item = &String> {
     let lists = command.chunk_by(|_, next| !is_list_separator(next));
     lists.filter(|list| list[0].starts_with("::::")).flat_map(|list| &list[1..])
 }

@@ -1,10 +1,10 @@
 //! Finds the files or folders for each of which `--each` or `--each-folder` gives a job a task.
 
 use crate::submit::JobDescription;
-use crate::submit::local_inputs::list_candidates;
 use anyhow::ensure;
 use lote_api::job_control::size_limits::LIST_TASKS_MAX;
 use lote_api::job_control::submission::warnings;
+use lote_files::local_inputs::listing::list_candidates;
 use lote_shared::file_selection::FileSelection;
 use lote_terminal::note;
 use lote_terminal::output::one_line;
@@ -12,16 +12,14 @@ use lote_terminal::output::one_line;
 /// The error for an `--each` or `--each-folder` that selects no input.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(in crate::submit) struct EmptySelection(String);
+pub struct EmptySelection(String);
 
-pub(in crate::submit) fn option_name(job: &JobDescription) -> &'static str {
+pub fn option_name(job: &JobDescription) -> &'static str {
     if job.tasks.lists.each_folder.is_some() { "--each-folder" } else { "--each" }
 }
 
 /// Returns a row for each task; `None` unless the job selects local files. Blocks.
-pub(in crate::submit) fn select_local(
-    job: &JobDescription,
-) -> anyhow::Result<Option<Vec<Vec<String>>>> {
+pub fn select_local(job: &JobDescription) -> anyhow::Result<Option<Vec<Vec<String>>>> {
     let Some((selection, pattern)) = job.inputs.selection().zip(job.inputs.local_pattern()) else {
         return Ok(None);
     };
@@ -39,7 +37,7 @@ pub(in crate::submit) fn select_local(
 }
 
 /// `lengths` has the name and the length of each candidate, in the order of the names.
-pub(in crate::submit) fn select_rows(
+pub fn select_rows(
     selection: FileSelection<'_>,
     lengths: Vec<(String, u64)>,
     option: &'static str,

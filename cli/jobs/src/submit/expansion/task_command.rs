@@ -1,14 +1,14 @@
 //! Builds the command line that nodes run, and finds the files that it needs.
 
 use super::command_source::CommandSource;
-use crate::find_script::find_script;
-use crate::sent_files::{FileSet, FileSource};
-use crate::snapshot::missing_program::is_executable;
 use crate::submit::JobDescription;
 use crate::submit::options::script_options::{ScriptFile, ScriptKind};
 use crate::submit::placement::workdir_and_env::PlaceArguments;
 use anyhow::Context;
 use lote_client::text_encoding;
+use lote_files::find_script::find_script;
+use lote_files::sent_files::{FileSet, FileSource};
+use lote_files::snapshot::missing_program::is_executable;
 use lote_shared::file_pattern::matches_pattern;
 use lote_terminal::note;
 use lote_types::parse::shell;
@@ -154,7 +154,7 @@ fn can_be_embedded(text: &str) -> bool {
     text.len() <= ProcessSettings::TEXT_MAX && !text.contains('\0')
 }
 
-pub(in crate::submit) fn note_windows_line_endings(program: &Path) {
+pub fn note_windows_line_endings(program: &Path) {
     if text_encoding::has_crlf_shebang(program) {
         note!(
             "`{0}` has Windows line endings, so the interpreter in its first line will not be \

@@ -3,14 +3,14 @@
 use super::command_source::{CommandSource, is_empty_command, shell_command};
 use super::lists::{self, SweepList};
 use super::table::Header;
-use crate::snapshot::missing_program::{is_executable, is_in_search_path};
 use crate::submit::checks::sweep_checks;
 use crate::submit::expansion::{column_names, selected_files, stdin, table_rows};
-use crate::submit::{JobDescription, TaskTemplate, stored_job};
+use crate::submit::{JobDescription, TaskTemplate, stored_spec};
 use anyhow::{anyhow, bail, ensure};
 use lote_api::job_control::size_limits::LIST_ROWS_MAX;
 use lote_api::job_control::submission::SubmissionTasks;
 use lote_api::stored_jobs::plan::RECIPE_TASKS_MAX;
+use lote_files::snapshot::missing_program::{is_executable, is_in_search_path};
 use lote_terminal::output::one_line;
 use lote_terminal::{Output, note};
 use lote_types::model::OutputTo;
@@ -24,7 +24,7 @@ use std::path::Path;
 
 /// The tasks of a job, and the templates that they share.
 #[derive(Clone)]
-pub(in crate::submit) struct TasksToSubmit {
+pub struct TasksToSubmit {
     pub tasks: SubmissionTasks,
     /// They refer to columns by number, and the command lacks its `:::` lists.
     pub templates: SweepTemplates,
@@ -58,8 +58,8 @@ impl TasksToSubmit {
 
         if let Some(mut sweep) = Sweep::read(job, selected_rows)? {
             if job.is_stored {
-                let stored = stored_job::from_options(job, &sweep.templates);
-                stored_job::check_list_size(&stored, job, sweep.list.entries.len() as u64)?;
+                let stored = stored_spec::from_options(job, &sweep.templates);
+                stored_spec::check_list_size(&stored, job, sweep.list.entries.len() as u64)?;
             }
 
             sweep.check_values(job)?;

@@ -108,7 +108,7 @@ impl SubmittingCommand {
         self.absent_options().any(|(absent, _)| absent == id)
     }
 
-    pub(in crate::submit) fn check(self, typed: &TypedOptions) -> anyhow::Result<()> {
+    pub fn check(self, typed: &TypedOptions) -> anyhow::Result<()> {
         for (id, absence) in self.absent_options() {
             if let Refused(reason) = absence
                 && typed.has(id)

@@ -4,7 +4,7 @@ use crate::submit::expansion::lists;
 use std::path::{Path, PathBuf};
 
 #[derive(Debug, Default, clap::Args)]
-pub(in crate::submit) struct ListArguments {
+pub struct ListArguments {
     /// Run one task for each file of a folder or pattern, or for each line of a file. The files may
     /// be local, as in `texts/` and 'reads/*.fq', or stored, as in 'lote:photos/**/*.jpg'; `-` is
     /// the lines of standard input. The file's path or the line replaces `{}` in the command, and

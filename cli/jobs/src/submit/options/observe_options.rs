@@ -1,6 +1,6 @@
 //! `--no-observe` and `--ignore`: what a stored job's results are compared by.
 
-use crate::snapshot::python_environments::normalize;
+use lote_files::snapshot::python_environments::normalize;
 use std::path::{Path, PathBuf};
 
 #[derive(Debug, Clone, Default, clap::Args)]
@@ -9,7 +9,7 @@ pub struct ObserveArguments {
     /// and the programs that the command names. The tasks get PATH and the locale, but not your
     /// other variables
     #[arg(long)]
-    pub(in crate::submit) no_observe: bool,
+    pub no_observe: bool,
     /// Do not run a stored job's tasks again because of this file, folder or variable, e.g.
     /// `runs.db` or '$SEED'; can be repeated
     #[arg(long, value_name = "PATH|$NAME", conflicts_with = "no_observe")]
@@ -22,12 +22,12 @@ impl ObserveArguments {
         self.no_observe || !self.ignore.is_empty()
     }
 
-    pub(in crate::submit) fn ignored_variables(&self) -> impl Iterator<Item = String> {
+    pub fn ignored_variables(&self) -> impl Iterator<Item = String> {
         self.ignore.iter().filter_map(|item| item.strip_prefix('$')).map(str::to_owned)
     }
 
     /// A list has both a link and its target, so a link stands for both. Blocks.
-    pub(in crate::submit) fn ignored_paths(&self) -> Vec<PathBuf> {
+    pub fn ignored_paths(&self) -> Vec<PathBuf> {
         let typed = self.ignore.iter().filter(|item| !item.starts_with('$')).map(Path::new);
         let forms = |path: &Path| {
             let in_real_folder = std::path::absolute(path)

@@ -21,7 +21,7 @@ pub struct RemoteArguments {
 }
 
 impl RemoteArguments {
-    pub(in crate::submit) fn new(choice: Option<RemoteChoice>) -> RemoteArguments {
+    pub fn new(choice: Option<RemoteChoice>) -> RemoteArguments {
         RemoteArguments { remotes: choice.into_iter().collect() }
     }
 

@@ -21,7 +21,7 @@ use std::io::Read;
 use std::path::PathBuf;
 
 /// Only this much of a script is read, because its options are at the top.
-pub(in crate::submit) const SCRIPT_BYTES_MAX: u64 = 1024 * 1024;
+pub const SCRIPT_BYTES_MAX: u64 = 1024 * 1024;
 
 const DEFAULTS: RequestDefaults<'static> =
     RequestDefaults { export: "NONE", mail_user: "", cores: None, job_naming: JobNaming::Ids };
@@ -84,7 +84,7 @@ const EQUIVALENTS: [(&str, &str); 9] = [
 
 /// The script that a job runs, with the facts that its Slurm variables have to reflect.
 #[derive(Debug)]
-pub(in crate::submit) struct SubmittedScript {
+pub struct SubmittedScript {
     pub text: String,
     pub kind: ScriptKind,
     pub order: SlurmJobOptions,
@@ -116,7 +116,7 @@ impl SubmittedScript {
         match input {
             Some(input) if command.is_empty() => bytes.extend_from_slice(input),
             _ => {
-                let path = crate::find_script::find_batch_script(command)?;
+                let path = lote_files::find_script::find_batch_script(command)?;
                 File::open(path).ok()?.take(SCRIPT_BYTES_MAX).read_to_end(&mut bytes).ok()?;
                 file = Some(ScriptFile { path: path.to_owned(), start: bytes.clone() });
             }
@@ -141,7 +141,7 @@ impl SubmittedScript {
 
 /// What a command does with the `#SBATCH` lines of its script.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::submit) enum DirectiveUse {
+pub enum DirectiveUse {
     Follow,
     /// The command with this name says that it ignores them, as `srun` does.
     Ignore(&'static str),

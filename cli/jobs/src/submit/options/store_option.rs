@@ -16,11 +16,11 @@ pub struct StoreArguments {
     /// `out/*.csv` or `tables/`; can be repeated. In a job with `lote:` paths, results keep their
     /// paths, and a task fails if it has none. Other jobs store them under `JOB/TASK/`
     #[arg(long = "store", value_name = "PATTERN")]
-    pub(in crate::submit) patterns: Vec<String>,
+    pub patterns: Vec<String>,
     /// Where --store puts the results; the container is created if necessary [default: JOB/ in the
     /// container `results`, or for a signed-in user in lote-results-ID, where ID is the user id]
     #[arg(long, value_name = "lote:CONTAINER[/FOLDER]")]
-    pub(in crate::submit) store_in: Option<String>,
+    pub store_in: Option<String>,
 }
 
 impl StoreArguments {

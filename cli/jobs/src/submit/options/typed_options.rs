@@ -6,7 +6,7 @@ use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 
 #[derive(Debug, Default)]
-pub(in crate::submit) struct TypedOptions {
+pub struct TypedOptions {
     /// The ids of the arguments on the command line.
     ids: Vec<String>,
     /// The id and the value of each of them that has a `{`.

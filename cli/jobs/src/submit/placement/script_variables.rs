@@ -3,15 +3,15 @@
 //! The values come from the table that also serves `sbatch`. They are sent with the job, so those
 //! that describe the machine are missing.
 
-use crate::snapshot::project::ProjectListing;
 use crate::submit::JobDescription;
-use crate::submit::observation::may_be_code;
+use crate::submit::local_digest::{LocalDigest, LocalFiles};
 use crate::submit::options::script_options::{SCRIPT_BYTES_MAX, ScriptKind, SubmittedScript};
 use crate::submit::options::slurm::ArrayRequest;
+use crate::submit::own_code::may_be_code;
 use crate::submit::prepare::SubmitDestination;
-use crate::submit::stored_job::local_digest::{LocalDigest, LocalFiles};
 use lote_api::stored_jobs::array_variables;
 use lote_api::stored_jobs::local_facts::Division;
+use lote_files::snapshot::project::ProjectListing;
 use lote_terminal::note;
 use lote_types::model::files::result_stamp::Digest;
 use lote_types::spec::slurm::variables::JobAllocation;
@@ -30,7 +30,7 @@ const OPTIONAL_VARIABLES: [&str; 3] =
 
 /// Adds Slurm's variables to the environment of the job `id`, and tells the user about those that
 /// the script reads in vain. Returns how the job may divide its work by them. Blocks.
-pub(in crate::submit) fn add(
+pub fn add(
     environment: &mut BTreeMap<String, String>,
     job: &JobDescription,
     destination: &SubmitDestination,

@@ -5,7 +5,7 @@ use lote_terminal::note;
 use std::sync::Once;
 
 /// Lists the variables that `receiver` does not get. `option` sends one of them.
-pub(super) fn report(names: &[String], receiver: &str, option: &str) {
+pub fn report(names: &[String], receiver: &str, option: &str) {
     // A resume collects the variables twice.
     static REPORT: Once = Once::new();
 

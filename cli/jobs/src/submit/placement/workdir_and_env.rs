@@ -69,10 +69,10 @@ pub struct PlaceArguments {
     skips_slurm_job: bool,
     /// Whether `--export-all` skips the variables that look like secrets.
     #[arg(skip)]
-    pub(in crate::submit) skips_secrets: bool,
+    pub skips_secrets: bool,
 }
 
-pub(in crate::submit) struct TaskVariables {
+pub struct TaskVariables {
     pub environment: BTreeMap<String, String>,
     /// The names of those that the tasks would also get without `--export-all`.
     pub chosen: BTreeSet<String>,
@@ -129,7 +129,7 @@ impl PlaceArguments {
     }
 
     /// The variables of [`PlaceArguments::export_path_by_default`].
-    pub(in crate::submit) fn implied_variables(&self) -> impl Iterator<Item = (String, String)> {
+    pub fn implied_variables(&self) -> impl Iterator<Item = (String, String)> {
         own_variables().filter(|(name, _)| self.is_path_implied && is_inherited_variable(name))
     }
 
@@ -173,7 +173,7 @@ impl PlaceArguments {
     }
 
     /// Whether the tasks get all variables, or the user has asked that they do not.
-    pub(in crate::submit) fn has_chosen_variables(&self) -> bool {
+    pub fn has_chosen_variables(&self) -> bool {
         self.export_all || self.no_export_all
     }
 

@@ -3,13 +3,12 @@
 
 use super::program_record::{ProgramRecord, SEARCHED_TASKS_MAX};
 use super::{command_words, fetch_next_run};
-use crate::snapshot::python_environments::normalize;
 use crate::submit::JobDescription;
 use crate::submit::checks::file_warnings::is_from_submitter;
 use crate::submit::expansion::command_source::CommandSource;
+use crate::submit::local_digest::find_programs;
 use crate::submit::options::start_conditions::AfterSpec;
 use crate::submit::prepare::SubmitDestination;
-use crate::submit::stored_job::local_digest::find_programs;
 use anyhow::{Context, bail, ensure};
 use lote_api::job_control::submission::warnings::find_variables;
 use lote_api::job_control::submission::{NextRun, SuccessfulRun};
@@ -20,6 +19,7 @@ use lote_client::batch_types::{BatchJob, JobTaskCounts};
 use lote_client::jobs::latest_runs;
 use lote_client::reporting::api_error::format_error;
 use lote_client::{BlobFingerprint, Client, encode_segment, error_status, text_encoding};
+use lote_files::snapshot::python_environments::normalize;
 use lote_reads::variables::may_count;
 use lote_terminal::note;
 use lote_terminal::output::one_line;
@@ -39,7 +39,7 @@ const ADVICE: &str = "to run all tasks again, choose another --id. `lote make` c
 
 /// Refuses to keep tasks that had another folder or script, or another value of a variable that the
 /// command names. Returns warnings about lesser doubts. `templates` are those of the job.
-pub(super) async fn check(
+pub async fn check(
     client: &Client,
     job: &JobDescription,
     templates: &SweepTemplates,

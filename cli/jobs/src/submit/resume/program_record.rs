@@ -3,11 +3,11 @@
 //! `touch` or `git checkout` for a change.
 
 use crate::local_programs;
-use crate::sent_files::local_records::RecordEntry;
 use crate::submit::expansion::task_set::list_entries;
-use crate::submit::stored_job::local_digest::find_programs;
+use crate::submit::local_digest::find_programs;
 use lote_api::job_control::submission::{Submission, SubmissionTasks};
 use lote_client::Client;
+use lote_files::local_records::RecordEntry;
 use lote_types::model::files::result_stamp::Digest;
 use lote_types::parse::parallel_placeholders::fill_number;
 use lote_types::spec::folder_snapshot::is_sendable_folder;
@@ -30,7 +30,7 @@ pub struct ProgramRecord {
 
 impl ProgramRecord {
     /// Reads the user's own programs that the tasks name. Blocks.
-    pub(in crate::submit) fn of(submission: &Submission) -> ProgramRecord {
+    pub fn of(submission: &Submission) -> ProgramRecord {
         let entries = list_entries(&submission.tasks).iter().take(SEARCHED_TASKS_MAX);
         let mut words = submission.command.clone();
         words.extend(entries.flat_map(|entry| entry.command.clone()));
@@ -56,7 +56,7 @@ impl ProgramRecord {
         ProgramRecord { folder, checksums }
     }
 
-    pub(in crate::submit) async fn save(&self, client: &Client, run: &str) {
+    pub async fn save(&self, client: &Client, run: &str) {
         if self.is_from_here()
             && let Ok(entry) = RecordEntry::for_run(client, run, RECORD_KIND).await
         {
@@ -82,7 +82,7 @@ impl ProgramRecord {
     }
 
     /// Whether the program at this path has other content now; `None` if that is unknown. Blocks.
-    pub(super) fn differs(&self, program: &Path) -> Option<bool> {
+    pub fn differs(&self, program: &Path) -> Option<bool> {
         local_programs::differs(program.to_str()?, self.checksums.get(program).copied())
     }
 }

@@ -1,11 +1,11 @@
 //! Finds placeholders that stay as they were typed: in a single task, in a script or in an option.
 //! Pure.
 
-use crate::find_script::{INTERPRETERS, PYTHON};
 use crate::submit::TaskTemplate;
 use crate::submit::expansion::column_names;
 use crate::submit::expansion::command_source::{CommandSource, is_empty_command};
 use crate::submit::expansion::task_set::Sweep;
+use lote_files::find_script::{INTERPRETERS, PYTHON};
 use lote_types::parse::braces::{Braced, find_braced};
 use lote_types::parse::parallel_placeholders::Placeholder;
 use lote_types::parse::script::{SHELLS, program_name};

@@ -75,7 +75,7 @@ impl Directive {
     }
 
     /// Parses the value, or a part of it. The error names the directive.
-    pub(super) fn parse<T: FromStr<Err: fmt::Display>>(&self, text: &str) -> anyhow::Result<T> {
+    pub fn parse<T: FromStr<Err: fmt::Display>>(&self, text: &str) -> anyhow::Result<T> {
         text.parse().map_err(|error| anyhow!("{}: {error}", self.location()))
     }
 }

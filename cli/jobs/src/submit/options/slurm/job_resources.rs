@@ -58,7 +58,7 @@ pub struct JobSize {
 }
 
 impl SizeRequest {
-    pub(super) fn read(directives: &Directives) -> anyhow::Result<SizeRequest> {
+    pub fn read(directives: &Directives) -> anyhow::Result<SizeRequest> {
         // In Slurm, 0 means all of a machine's memory. Here that equals making no memory request.
         let memory = |option: &str| match directives.value(option) {
             Some(size) if size.trim_end_matches(char::is_alphabetic) == "0" => Ok(None),

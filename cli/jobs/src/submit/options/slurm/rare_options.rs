@@ -9,7 +9,7 @@ use lote_types::spec::slurm::{RareOptions, priority_of_nice};
 /// Slurm's priorities are positive, so its commands add this to Lote's.
 pub const PRIORITY_BASE: i64 = 1_000;
 
-pub(super) fn read(
+pub fn read(
     directives: &Directives,
     user: &str,
     warnings: &mut Vec<String>,

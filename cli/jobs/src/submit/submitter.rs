@@ -1,0 +1,211 @@
+//! Takes a job from its description to the cluster: its tasks, their placement, and the request.
+
+use super::awaited_jobs::await_earlier_stages;
+use super::checks::{common_inputs, dry_run, sweep_checks};
+use super::options::{remote_option, store_option};
+use super::prepare::{PreparedJob, SubmitDestination};
+use super::resume::{ProgramRecord, ResumedJob};
+use super::{JobDescription, TasksToSubmit, send};
+use crate::follow::progress::StoredResume;
+use crate::local_time;
+use async_trait::async_trait;
+use futures::future::LocalBoxFuture;
+use lote_api::errors::Code;
+use lote_api::job_control::submission::{Submission, SubmissionReceipt};
+use lote_api::routes;
+use lote_client::jobs::labels;
+use lote_client::{Client, has_code};
+use lote_files::sent_files::origin_record::FileOrigins;
+use lote_files::snapshot;
+use lote_terminal::note;
+use std::process::ExitCode;
+
+/// Submits one kind of job. The crate of stages implements this for stored jobs.
+#[async_trait(?Send)]
+pub trait Submitter {
+    /// Prints the tasks that would run, and changes nothing.
+    async fn preview(&self, job: &mut JobDescription) -> anyhow::Result<ExitCode>;
+
+    /// Returns once the cluster has the job with all of its tasks.
+    async fn create(&self, client: &Client, job: &mut JobDescription)
+    -> anyhow::Result<CreatedJob>;
+}
+
+pub struct CreatedJob {
+    pub id: String,
+    /// The number of submitted tasks.
+    pub count: u64,
+    pub resume: Option<StoredResume>,
+    /// What a command that waits for the job does when it has ended.
+    pub final_check: Option<LocalBoxFuture<'static, ()>>,
+}
+
+/// Submits every job that is not a stored job.
+pub struct PlainJobs;
+
+#[async_trait(?Send)]
+impl Submitter for PlainJobs {
+    async fn preview(&self, job: &mut JobDescription) -> anyhow::Result<ExitCode> {
+        dry_run::print(job).await
+    }
+
+    async fn create(
+        &self,
+        client: &Client,
+        job: &mut JobDescription,
+    ) -> anyhow::Result<CreatedJob> {
+        create(client, job).await
+    }
+}
+
+pub fn choose<'s>(job: &JobDescription, stored: &'s dyn Submitter) -> &'s dyn Submitter {
+    if job.is_stored { stored } else { &PlainJobs }
+}
+
+async fn create(client: &Client, job: &JobDescription) -> anyhow::Result<CreatedJob> {
+    if job.selects_in_place() {
+        await_earlier_stages(client, job).await?;
+    }
+
+    // The list is read first, so that an error in it leaves no job behind.
+    let mut task_set = TasksToSubmit::from_job(job)?;
+    let mut resumed = None;
+    if let Some(id) = job.resumed_id() {
+        resumed = ResumedJob::find(client, id, job, &mut task_set).await?;
+        if let Some(input) = resumed.as_ref().and(job.inputs.stored().next()) {
+            note!(
+                "warning: --resume has not compared the files of --input, so a changed file keeps \
+                 its old result; a job with `--input lote:{input}` compares them"
+            );
+        }
+        if task_set.tasks.count() == 0 {
+            return Ok(CreatedJob { id: id.to_owned(), count: 0, resume: None, final_check: None });
+        }
+    }
+
+    submit_tasks(client, job, task_set, resumed).await
+}
+
+/// Places and sends a job whose tasks have been read.
+pub async fn submit_tasks(
+    client: &Client,
+    job: &JobDescription,
+    mut task_set: TasksToSubmit,
+    resumed: Option<ResumedJob>,
+) -> anyhow::Result<CreatedJob> {
+    let overwritten_file = task_set.overwritten_file.take();
+    let earlier_remotes = resumed.as_ref().and_then(ResumedJob::remotes);
+    let destination = SubmitDestination::for_job(client, job, earlier_remotes).await?;
+    let PreparedJob { mut submission, origin, person, results, .. } =
+        PreparedJob::build(client, job, task_set, &destination).await?;
+    if let Some(resumed) = &resumed {
+        submission.start.after.extend_from_slice(resumed.dependencies());
+    }
+    if destination.place.is_here() {
+        if submission.remotes.is_some() {
+            remote_option::check_before_snapshot(client, person.as_ref(), &mut submission).await?;
+        }
+        snapshot::choose_placement(client, &job.snapshot, person.as_ref(), &mut submission).await?;
+    }
+
+    // In a snapshot, each task has its own file, and a conflict fails the task.
+    if let Some((path, folder)) = overwritten_file.zip(submission.process.folder.as_ref())
+        && submission.snapshot.is_none()
+    {
+        let pools = client.ask(routes::LIST_POOL_RULES).await?;
+        let has_private_tmp = job.tasks.has_image
+            || pools.iter().any(|view| {
+                view.pool.eq_ignore_ascii_case(&destination.pool) && view.rules.private_tmp
+            });
+        sweep_checks::refuse_overwriting(&path, folder.as_ref(), has_private_tmp)?;
+    }
+
+    if let Some(slurm) = job.slurm.as_ref() {
+        slurm.allow_division(&mut submission);
+    }
+
+    let mut folder_warning = None;
+    if let Some(resumed) = resumed {
+        resumed.apply(client, &mut submission).await?;
+    } else if let Some(folder) = &results
+        && job.id.is_some()
+    {
+        folder_warning = store_option::check_occupied(client, folder).await;
+    }
+    common_inputs::note_large_copies(client, &submission).await;
+
+    // Reading the programs takes time, so only a job that is likely to be resumed does that.
+    let is_named_sweep = job.id.is_some() && job.tasks.is_sweep() && job.slurm.is_none();
+    let programs = (job.resumes || is_named_sweep).then(|| ProgramRecord::of(&submission));
+
+    let run = SentRun::new(&submission, origin);
+    let receipt = send::send_run(client, person.as_ref(), submission, &job.after).await?;
+    if let Some(programs) = programs {
+        programs.save(client, &run.id).await;
+    }
+    if let Some(warning) = folder_warning {
+        note!("warning: {warning}");
+    }
+    Ok(run.announce(client, job, &destination, &receipt).await)
+}
+
+/// What is needed of a submission after it has been sent.
+pub struct SentRun {
+    pub job: String,
+    /// The id of the run, which differs from the job's if it is resumed.
+    id: String,
+    count: u64,
+    sent_container: Option<String>,
+    origin: FileOrigins,
+    needs_pull: bool,
+}
+
+impl SentRun {
+    pub fn new(submission: &Submission, origin: FileOrigins) -> SentRun {
+        SentRun {
+            job: submission.resumes.as_ref().map_or(&submission.id, |resume| &resume.job).clone(),
+            id: submission.id.clone(),
+            count: submission.tasks.count(),
+            sent_container: submission.sent.clone(),
+            origin,
+            needs_pull: submission.snapshot.iter().any(|snapshot| snapshot.courier.is_none()),
+        }
+    }
+
+    /// Remembers where the accepted run's files come from, and says what keeps it from starting.
+    pub async fn announce(
+        self,
+        client: &Client,
+        job: &JobDescription,
+        destination: &SubmitDestination,
+        receipt: &SubmissionReceipt,
+    ) -> CreatedJob {
+        let SentRun { job: id, id: run_id, count, sent_container, origin, needs_pull } = self;
+        if let Some(container) = sent_container.as_ref().filter(|_| count > 0) {
+            origin.remember(client, &run_id, container);
+        }
+
+        labels::look_up(client, &id).await;
+        if needs_pull && !job.waits {
+            snapshot::pull::note_pull_needed(&id).print_as_note(job.common.output);
+        }
+        if let Some(slurm) = job.slurm.as_ref() {
+            let _ = slurm.number.set(receipt.number);
+        } else if job.when.hold && count > 0 {
+            labels::look_up(client, &run_id).await;
+            note!("the job is held; `lote job release {run_id}` lets it start");
+        }
+        if let Some(begin) = job.when.begin {
+            note!("the job will start no earlier than {}", local_time::format_local(begin));
+        }
+        if destination.pool_lookup.as_ref().is_err_and(|error| has_code(error, Code::PoolNotFound))
+        {
+            note!(
+                "there is no pool `{}` yet; the job will wait until the pool is created",
+                destination.pool
+            );
+        }
+
+        CreatedJob { id, count, resume: None, final_check: None }
+    }
+}

@@ -1,0 +1,174 @@
+//! This machine's files, as a comparison sees them. Blocking.
+
+use lote_files::result_folder::{self, DeliveryRecord};
+use lote_files::snapshot::hash_cache::HashCache;
+use lote_reads::comparison::{Found, LocalFiles};
+use lote_reads::disk;
+use lote_reads::list::{FileContent, FileStamp};
+use lote_shared::snapshots::index::EntryContent;
+use lote_types::model::files::result_stamp::Digest;
+use rustix::fs::OFlags;
+use std::collections::BTreeMap;
+use std::fs::{File, Metadata};
+use std::io::{self, Read, Seek};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+/// A larger file that is read in place is compared by its stamp alone, and is not searched.
+const FILE_BYTES_MAX: u64 = 256 << 20;
+/// One comparison hashes at most this much of unchanged files. The next one continues.
+const REMEMBERED_BYTES_MAX: u64 = 1 << 30;
+/// A larger file is searched only if it is compiled code or a script.
+const DATA_BYTES_MAX: u64 = 1 << 20;
+
+pub(crate) struct DiskFiles {
+    /// Has each file under its path and its stamp, so that it keeps the versions that lists name.
+    cache: HashCache<FileContent>,
+    found: BTreeMap<PathBuf, Found>,
+    contents: BTreeMap<PathBuf, Option<FileContent>>,
+    stages: BTreeMap<PathBuf, Option<String>>,
+    hashed_bytes: u64,
+}
+
+impl DiskFiles {
+    /// `name` tells the stage's cache from all others.
+    pub fn open(name: &str) -> DiskFiles {
+        DiskFiles { cache: HashCache::open(Path::new(name)), ..DiskFiles::without_cache() }
+    }
+
+    pub fn without_cache() -> DiskFiles {
+        let cache = HashCache::empty();
+        DiskFiles {
+            cache,
+            found: BTreeMap::new(),
+            contents: BTreeMap::new(),
+            stages: BTreeMap::new(),
+            hashed_bytes: 0,
+        }
+    }
+
+    pub fn save(mut self) {
+        self.cache.save();
+    }
+
+    fn read_content(&mut self, path: &Path) -> io::Result<FileContent> {
+        let metadata = path.symlink_metadata()?;
+        let stamp = disk::stamp(&metadata);
+        let hash = || {
+            let (file, _) = open_regular(path, OFlags::NOFOLLOW)?;
+            let content = EntryContent::of_file((&file).take(stamp.bytes))?;
+            self.hashed_bytes += stamp.bytes;
+
+            // The hash is remembered under the stamp, so the file must still have that.
+            match content {
+                EntryContent::File { hash, .. } if disk::stamp(&file.metadata()?) == stamp => {
+                    Ok(FileContent { hash, is_program: metadata.mode() & 0o100 != 0 })
+                }
+                _ => Err(io::Error::other("the file is being changed")),
+            }
+        };
+        self.cache.get_or_read(&version_key(path, stamp), &metadata, hash)
+    }
+
+    fn is_small(&mut self, path: &Path) -> bool {
+        matches!(self.look(path), Found::File(stamp) if stamp.bytes <= FILE_BYTES_MAX)
+    }
+}
+
+impl LocalFiles for DiskFiles {
+    fn look(&mut self, path: &Path) -> Found {
+        self.found.entry(path.to_owned()).or_insert_with(|| disk::look(path)).clone()
+    }
+
+    fn list(&mut self, folder: &Path) -> Option<Vec<Vec<u8>>> {
+        disk::list(folder).ok()
+    }
+
+    fn summarize(&mut self, folder: &Path) -> Option<Digest> {
+        disk::summarize(folder).ok()
+    }
+
+    fn find_program(&mut self, name: &Path, folders: &[PathBuf]) -> Option<PathBuf> {
+        disk::find_program(name, folders)
+    }
+
+    fn content(&mut self, path: &Path) -> Option<FileContent> {
+        if let Some(known) = self.contents.get(path) {
+            return *known;
+        }
+
+        let content = self.read_content(path).ok();
+        self.contents.insert(path.to_owned(), content);
+        content
+    }
+
+    fn remember(&mut self, path: &Path) {
+        let Found::File(stamp) = self.look(path) else { return };
+        let is_known = self.cache.recall(&version_key(path, stamp)).is_some();
+        if !is_known && self.is_small(path) && self.hashed_bytes < REMEMBERED_BYTES_MAX {
+            self.content(path);
+        }
+    }
+
+    fn is_only_touched(&mut self, path: &Path, earlier: FileStamp) -> bool {
+        let known = self.cache.recall(&version_key(path, earlier));
+        known.is_some() && self.is_small(path) && self.content(path) == known
+    }
+
+    fn text(&mut self, path: &Path) -> Vec<u8> {
+        read_text(path).unwrap_or_default()
+    }
+
+    fn delivering_stage(&mut self, folder: &Path) -> Option<String> {
+        let read = |folder: &PathBuf| {
+            let record = result_folder::is_marked(folder).then(|| DeliveryRecord::read(folder));
+            Some(record?.ok()?.stage.to_ascii_lowercase())
+        };
+        self.stages.entry(folder.to_owned()).or_insert_with_key(read).clone()
+    }
+}
+
+fn version_key(path: &Path, stamp: FileStamp) -> PathBuf {
+    let FileStamp { inode, bytes, modified_ns, changed_ns } = stamp;
+    path.join(format!("{inode} {bytes} {modified_ns} {}", changed_ns.unwrap_or(0)))
+}
+
+/// Opening a pipe would block, and opening a device may have effects.
+fn open_regular(path: &Path, flags: OFlags) -> io::Result<(File, Metadata)> {
+    let follows = !flags.contains(OFlags::NOFOLLOW);
+    let metadata = if follows { path.metadata()? } else { path.symlink_metadata()? };
+    if !metadata.is_file() {
+        return Err(io::ErrorKind::InvalidInput.into());
+    }
+
+    let flags = flags | OFlags::NONBLOCK | OFlags::NOCTTY;
+    Ok((File::options().read(true).custom_flags(flags.bits().cast_signed()).open(path)?, metadata))
+}
+
+fn read_text(path: &Path) -> io::Result<Vec<u8>> {
+    let (mut file, metadata) = open_regular(path, OFlags::empty())?;
+    let ending = path.extension().unwrap_or_default();
+    let mut text = Vec::new();
+
+    if ending == "jar" {
+        let mut archive = zip::ZipArchive::new(io::BufReader::new(file))?;
+        for index in 0..archive.len() {
+            let room = FILE_BYTES_MAX.saturating_sub(text.len() as u64);
+            archive.by_index(index)?.take(room).read_to_end(&mut text)?;
+        }
+        return Ok(text);
+    }
+
+    if metadata.len() > DATA_BYTES_MAX {
+        let mut start = [0; 4];
+        file.read_exact(&mut start)?;
+        file.rewind()?;
+        let is_code =
+            start == *b"\x7fELF" || start.starts_with(b"#!") || ending == "py" || ending == "js";
+        if !is_code || metadata.len() > FILE_BYTES_MAX {
+            return Ok(text);
+        }
+    }
+    file.take(FILE_BYTES_MAX).read_to_end(&mut text)?;
+    Ok(text)
+}

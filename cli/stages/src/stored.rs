@@ -1,0 +1,75 @@
+//! Jobs with `lote:` paths or local inputs, whose tasks run in scratch folders. Each module uses
+//! only those below it.
+//!
+//! * `make`: `lote make` with `--store`.
+//! * `dry_run`: prints what a job would do.
+//! * `tasks`: reads a job's tasks, and mirrors its local inputs.
+//! * `submission`: has the job planned, and sends it.
+//! * `observation`: compares what earlier tasks have read.
+//! * `delivered_inputs`, `remote_cluster` and `origin`: what a plan needs from this machine.
+
+mod delivered_inputs;
+mod dry_run;
+pub(crate) mod make;
+mod observation;
+pub(crate) mod origin;
+mod remote_cluster;
+mod submission;
+mod tasks;
+
+use anyhow::bail;
+use async_trait::async_trait;
+use futures::FutureExt;
+use lote_client::Client;
+use lote_client::common_options::client;
+use lote_jobs::submit::JobDescription;
+use lote_jobs::submit::prepare::SubmitDestination;
+use lote_jobs::submit::send::UnconfirmedSubmission;
+use lote_jobs::submit::submitter::{CreatedJob, Submitter};
+use std::process::ExitCode;
+use submission::{PendingJob, warn_if_outdated};
+use tasks::StoredTasks;
+
+/// Submits the stored jobs that are no stages of `lote make`.
+pub struct StoredJobs;
+
+#[async_trait(?Send)]
+impl Submitter for StoredJobs {
+    async fn preview(&self, job: &mut JobDescription) -> anyhow::Result<ExitCode> {
+        let client = client(&job.common)?;
+        let StoredTasks { stored, task_set, .. } = StoredTasks::read(&client, job).await?;
+        let destination = SubmitDestination::find(&client, job, None).await?;
+        let planned = stored.plan(&client, job, task_set.clone(), &destination).await?.job;
+
+        dry_run::print_effects(&planned);
+        dry_run::print_planned(job, task_set, planned)
+    }
+
+    async fn create(
+        &self,
+        client: &Client,
+        job: &mut JobDescription,
+    ) -> anyhow::Result<CreatedJob> {
+        let StoredTasks { stored, task_set, mirror } = StoredTasks::read(client, job).await?;
+        if let Some(problem) = mirror.find_name_conflict()? {
+            bail!("{}; choose another --id", problem.message);
+        }
+
+        let submitted = async {
+            mirror.upload(client).await?;
+            PendingJob::plan(client, job, stored, task_set).await?.submit(client, job).await
+        };
+        let submitted = submitted.await;
+        let is_refused = submitted.as_ref().is_err_and(|it| !it.is::<UnconfirmedSubmission>());
+        if is_refused && !job.resumes {
+            mirror.discard(client).await;
+        }
+
+        let (mut created, observer) = submitted?;
+        if let Some(observer) = observer.filter(|_| created.count > 0) {
+            let check = warn_if_outdated(client.clone(), created.id.clone(), observer);
+            created.final_check = Some(check.boxed_local());
+        }
+        Ok(created)
+    }
+}
