@@ -101,7 +101,7 @@ def write_sample(anna: Desk, name: str, genome: str) -> None:
 
 
 def test_two_users_run_the_guides_script_at_once(lab, person):
-    (script,) = re.findall(r"```bash\n(.*?)```", (PROJECT / "docs/guides/pipeline.md").read_text(), re.DOTALL)
+    _, script = re.findall(r"```bash\n(.*?)```", (PROJECT / "docs/guides/pipeline.md").read_text(), re.DOTALL)
 
     def as_user(name: str, lines: str) -> tuple[int, str]:
         enter = f"exec 2>&1; export HOME=$HOME/{name}; mkdir -p ~/words/texts; chmod 700 ~; cd ~/words"

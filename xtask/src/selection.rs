@@ -160,6 +160,7 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     "test_front_ends.py::test_an_unchanged_resume_runs_nothing_after_the_upgrade",
     "test_make.py::test_the_stages_of_version_17",
     // These tests run a pipeline again after each of many changes. CI has `test_make.py`.
+    "test_folder_histories.py::test_many_histories",
     "test_stored_pipeline.py::test_a_resumed_pipeline_equals_a_fresh_one",
     "test_stored_pipeline.py::test_make_exits_with_0_only_if",
     // These tests each start the demo's six members, as the short suite does.

@@ -49,7 +49,8 @@ pub enum JobCommand {
     #[command(hide = true, aliases = ["status", "info"])]
     Show {
         /// The job: @NUMBER, @last, its id or its name. In a terminal, you can omit this argument.
-        /// With `lote:PATH`, show how that stored file was made, and whether it is current
+        /// With a result of `lote make`, or with `lote:PATH`, show how that file was made, and
+        /// whether it is current
         #[arg(default_value = "@last")]
         job: String,
         #[command(flatten)]
@@ -142,7 +143,7 @@ pub enum JobCommand {
 pub fn main(command: JobCommand) -> anyhow::Result<ExitCode> {
     lote_client::async_runtime::block_on(async move {
         match command {
-            JobCommand::Submit(submit) => return submit::submit(*submit).await,
+            JobCommand::Submit(submit) => return submit::submit(*submit, &StoredJobs).await,
             JobCommand::Wait { all: true, common, .. } => return wait::wait_for_own(&common).await,
             JobCommand::Wait { job, common, .. } => {
                 return wait::wait_for_named(&common, &job, false).await;

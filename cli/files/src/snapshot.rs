@@ -118,7 +118,8 @@ impl SnapshotArguments {
         Ok(patterns)
     }
 
-    fn extra_folders(&self) -> Vec<PathBuf> {
+    /// The folders of `--with` and `LOTE_WITH`.
+    pub fn extra_folders(&self) -> Vec<PathBuf> {
         let from_env = std::env::var_os("LOTE_WITH").unwrap_or_default();
         std::env::split_paths(&from_env)
             .filter(|path| !path.as_os_str().is_empty())
@@ -209,7 +210,11 @@ pub async fn choose_placement(
 
     let policy = options.policy()?;
     let Some(folder) = submission.process.folder.clone() else { return Ok(()) };
-    let sync_patterns = options.sync_patterns(&folder)?;
+    let mut sync_patterns = options.sync_patterns(&folder)?;
+    // The record of `lote make` has to learn of each file that comes back.
+    if submission.process.journal.is_some() && !sync_patterns.is_empty() {
+        sync_patterns.push(format!("./{}/", lote_reads::journal::FOLDER));
+    }
 
     if submission.remotes.is_some() {
         return send_for_remotes(client, options, person, &folder, sync_patterns, submission).await;

@@ -57,16 +57,9 @@ fn explain_make_usage(error: &clap::Error, argv: &[OsString]) -> Option<&'static
         return None;
     }
 
-    let has_option =
-        |start: &[u8]| argv.iter().any(|word| word.as_encoded_bytes().starts_with(start));
-    if !has_option(b"--store") {
-        // The user may have typed `lote make -j4` or `lote make all`.
-        Some("this command makes a stage of a pipeline; `lote run make` runs the program `make`")
-    } else if error.kind() == ErrorKind::MissingRequiredArgument {
-        Some("put all options before the line; if --file is the last, write `--` after its files")
-    } else {
-        None
-    }
+    // The user may have typed `lote make -j4`.
+    let hint = "this command makes a stage of a pipeline; `lote run make` runs the program `make`";
+    (error.kind() == ErrorKind::UnknownArgument).then_some(hint)
 }
 
 /// Prints the error of a command, and where to look or what to do next.

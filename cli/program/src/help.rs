@@ -135,9 +135,9 @@ lote submit --time-limit 2h --after prepare < fit.sh",
     ),
     (
         "make",
-        "lote make loud --each texts/ --store '{/.}.out' 'tr a-z A-Z <{} >{/.}.out'
-lote make book --input lote:loud/ --store book.txt --store-in ./out 'cat *.out >book.txt'
-lote make sims --with . --array 1-100 --store '{}.csv' 'python3 sim.py {} >{}.csv'",
+        "lote make count --each 'texts/*.gz' 'zcat {} | wc -w > out/{/.}.n'
+lote make total 'cat out/*.n > total.txt'
+lote make loud --each lote:texts/ --store '{/.}.out' 'tr a-z A-Z <{} >{/.}.out'",
     ),
     (
         "job retry",

@@ -96,7 +96,8 @@ enum LoteCommand {
     /// Show the state of a job, and why its tasks are waiting.
     Show {
         /// The job: @NUMBER, @last, its id or its name. In a terminal, you can omit this argument.
-        /// With `lote:PATH`, show how that stored file was made, and whether it is current
+        /// With a result of `lote make`, or with `lote:PATH`, show how that file was made, and
+        /// whether it is current
         #[arg(default_value = "@last")]
         job: String,
         #[command(flatten)]

@@ -55,17 +55,8 @@ impl DiskFiles {
         let metadata = path.symlink_metadata()?;
         let stamp = disk::stamp(&metadata);
         let hash = || {
-            let (file, _) = open_regular(path, OFlags::NOFOLLOW)?;
-            let content = EntryContent::of_file((&file).take(stamp.bytes))?;
             self.hashed_bytes += stamp.bytes;
-
-            // The hash is remembered under the stamp, so the file must still have that.
-            match content {
-                EntryContent::File { hash, .. } if disk::stamp(&file.metadata()?) == stamp => {
-                    Ok(FileContent { hash, is_program: metadata.mode() & 0o100 != 0 })
-                }
-                _ => Err(io::Error::other("the file is being changed")),
-            }
+            hash_file(path, &metadata)
         };
         self.cache.get_or_read(&version_key(path, stamp), &metadata, hash)
     }
@@ -125,6 +116,21 @@ impl LocalFiles for DiskFiles {
             Some(record?.ok()?.stage.to_ascii_lowercase())
         };
         self.stages.entry(folder.to_owned()).or_insert_with_key(read).clone()
+    }
+}
+
+/// The hash is remembered under the file's stamp, so this fails if the file no longer has that.
+pub(crate) fn hash_file(path: &Path, metadata: &Metadata) -> io::Result<FileContent> {
+    let (file, _) = open_regular(path, OFlags::NOFOLLOW)?;
+    let content = EntryContent::of_file((&file).take(metadata.len()))?;
+
+    match content {
+        EntryContent::File { hash, .. }
+            if disk::stamp(&file.metadata()?) == disk::stamp(metadata) =>
+        {
+            Ok(FileContent { hash, is_program: metadata.mode() & 0o100 != 0 })
+        }
+        _ => Err(io::Error::other("the file is being changed")),
     }
 }
 

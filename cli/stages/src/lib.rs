@@ -2,6 +2,7 @@
 //! only those below it.
 //!
 //! * [`make`]: the options of `lote make`, which choose between the two kinds of stage.
+//! * [`folder`]: stages in the user's folder.
 //! * [`stored`]: jobs and stages whose inputs and results are in the cluster's storage.
 //! * `shell_line`: makes a stage's line fail when one of its commands fails.
 //! * `disk_files`: this machine's files, as a comparison sees them.
@@ -9,6 +10,7 @@
 #![deny(clippy::print_stdout, clippy::print_stderr, reason = "use `lote_terminal::streams`")]
 
 mod disk_files;
+pub mod folder;
 pub mod make;
 mod shell_line;
 pub mod stored;

@@ -1,5 +1,9 @@
-//! The options of `lote make`, and the options of `lote submit` that they stand for.
+//! `lote make`: its options, which choose between the two kinds of stage, and the options of `lote
+//! submit` that they stand for.
 
+use crate::folder;
+use crate::folder::make::FolderStage;
+use crate::folder::tidy::Tidying;
 use crate::shell_line;
 use crate::stored;
 use crate::stored::make::LocalFolder;
@@ -12,32 +16,92 @@ use lote_jobs::submit::description::{StageSettings, is_local_path};
 use lote_jobs::submit::expansion::lists;
 use lote_jobs::submit::stored_spec::check_stage_size;
 use lote_jobs::submit::{DirectiveUse, JobDescription, SubmitArguments, SubmittingCommand};
+use lote_terminal::output::OutputFormat;
 use lote_types::spec::stored_job::{STORAGE_PREFIX, is_container_name};
 use std::process::ExitCode;
 
 /// The length of the longest name of a container.
 const NAME_BYTES_MAX: usize = 63;
 
+/// The ids of the arguments that a command without a line may have.
+const OPTIONS_WITHOUT_LINE: [&str; 7] =
+    ["stage", "prune", "drop", "dry_run", "output", "data_dir", "no_stdin"];
+
+/// The ids of the options that a stage in the user's folder lacks, with the reasons.
+const OPTIONS_OF_STORED_STAGES: [(&[&str], &str); 5] = [
+    (
+        &["inputs", "files", "folder", "store_in"],
+        "without --store PATTERN, the tasks run in your folder, where they need no --input, --file, \
+         --folder or --store-in; remove that option, or add --store",
+    ),
+    (
+        &["image"],
+        "Lote cannot observe a task in a container, so a stage with --image needs --store PATTERN \
+         for its results",
+    ),
+    (
+        &["no_observe"],
+        "a stage in your folder knows its inputs and results only by observing them; remove \
+         --no-observe, or add --store PATTERN",
+    ),
+    (&["cwd"], "a stage runs in the current folder; remove --cwd, and change to that folder first"),
+    (
+        &["stdout", "stderr"],
+        "a stage would not count the file of --stdout or --stderr as a result; redirect the output \
+         in the line, as in 'sort {} > {}.out'",
+    ),
+];
+
 #[derive(Debug, clap::Args)]
 #[command(mut_args(adapt_option))]
 pub struct MakeArguments {
-    /// Name of the stage. It is the job's id, and later stages read its results as `lote:NAME/`
+    /// Name of the stage. Without any argument, the command lists the stages of this folder. With
+    /// --store, later stages read the results as `lote:NAME/`
     #[arg(value_name = "NAME")]
-    stage: String,
+    stage: Option<String>,
     #[command(flatten)]
     submit: SubmitArguments,
+    /// Before a task runs again, move the files that it has made to .lote-make/old/. A program that
+    /// refuses to overwrite a file, or that adds to one, needs this
+    #[arg(long, conflicts_with = "patterns")]
+    fresh: bool,
+    /// Run all tasks, including those that are current
+    #[arg(long)]
+    force: bool,
     /// Go on without the tasks whose command fails: set their old results aside, and exit with 0 if
     /// some task has succeeded. Later stages name the skipped inputs
     #[arg(long)]
     skip_failed: bool,
+    /// Move all results of this stage to .lote-make/old/, and forget the stage
+    #[arg(long, requires = "stage", conflicts_with_all = ["command", "prune"])]
+    drop: bool,
     // Lote's other commands read this as --no-stdin, but make and Snakemake as a dry run.
     #[arg(short = 'n', hide = true)]
     has_short_no_stdin: bool,
 }
 
+/// What a command asks for.
+enum Request {
+    Overview(OutputFormat),
+    Tidy {
+        tidying: Tidying,
+        is_dry_run: bool,
+    },
+    Folder(Box<FolderStage>),
+    /// A stage with `--store`, and the folder to which its results are delivered.
+    Stored(Box<JobDescription>, Option<LocalFolder>),
+}
+
 pub fn main(arguments: MakeArguments) -> anyhow::Result<ExitCode> {
-    let (job, local_folder) = arguments.into_stage()?;
-    block_on(stored::make::run(job, local_folder))?
+    let request = arguments.into_request()?;
+    block_on(async {
+        match request {
+            Request::Overview(output) => folder::overview::print(output).await,
+            Request::Tidy { tidying, is_dry_run } => folder::tidy::run(tidying, is_dry_run).await,
+            Request::Folder(stage) => folder::make::run(*stage).await,
+            Request::Stored(job, local_folder) => stored::make::run(*job, local_folder).await,
+        }
+    })?
 }
 
 /// Fits an option of `lote submit` to `lote make`.
@@ -45,13 +109,18 @@ fn adapt_option(option: Arg) -> Arg {
     let id = option.get_id().to_string();
     let option = if SubmittingCommand::Make.hides(&id) { option.hide(true) } else { option };
     match id.as_str() {
-        "command" => option.required(true).value_name("LINE").help(
+        "command" => option.value_name("LINE").help(
             "Command line for bash, in single quotes. A task fails at the first command that \
              fails, even inside a pipe. Each argument after `:::` becomes a task",
         ),
-        "patterns" => option.required(true).help(
-            "Store the matching files or folders that a task makes, e.g. `{.}.png`, `out/*.csv` or \
-             `tables/`; can be repeated. A task fails if it has none",
+        "patterns" => option.help(
+            "Run the tasks in scratch folders, and store the matching files or folders that each \
+             makes in the cluster, e.g. `{.}.png`, `out/*.csv` or `tables/`; can be repeated. A \
+             task fails if it has none",
+        ),
+        "ignore" => option.help(
+            "Do not run tasks again, or stop, because of this file, folder or variable, e.g. \
+             `cache/` or '$SEED'; can be repeated",
         ),
         "store_in" => option.value_name("./FOLDER|lote:PATH").help(
             "Also download the results into this local folder, or store them in another container \
@@ -63,8 +132,8 @@ fn adapt_option(option: Arg) -> Arg {
         ),
         "no_stdin" => option.short(None),
         "prune" => option.requires(Resettable::<clap::Id>::Reset).help(
-            "When all tasks have succeeded, delete the results whose inputs are gone, instead of \
-             only setting them aside",
+            "Move the results whose tasks are gone to .lote-make/old/; without a line, do only \
+             that. With --store, delete such results when all tasks have succeeded",
         ),
         "resume" => option.requires(Resettable::<clap::Id>::Reset),
         _ => option,
@@ -72,19 +141,89 @@ fn adapt_option(option: Arg) -> Arg {
 }
 
 impl MakeArguments {
-    /// Returns the stage's job, and the folder to which its results are delivered.
-    fn into_stage(self) -> anyhow::Result<(JobDescription, Option<LocalFolder>)> {
-        let MakeArguments { stage: name, skip_failed, has_short_no_stdin, mut submit } = self;
+    fn into_request(mut self) -> anyhow::Result<Request> {
         ensure!(
-            !has_short_no_stdin,
+            !self.has_short_no_stdin,
             "`lote make` has no -n; write --dry-run to see what would run, or remove -n to run the \
              stage"
         );
-        SubmittingCommand::Make.check(&submit.typed)?;
-        submit.refuse_piped_input()?;
+        SubmittingCommand::Make.check(&self.submit.typed)?;
+        let Some(name) = self.stage.clone().filter(|_| !self.submit.command.is_empty()) else {
+            return self.into_request_without_line();
+        };
+        self.submit.refuse_piped_input()?;
 
-        let line = take_line(&mut submit.command)?;
-        submit.shell = Some(shell_line::with_error_checks(&line, submit.image.is_some())?);
+        let line = take_line(&mut self.submit.command)?;
+        self.submit.shell =
+            Some(shell_line::with_error_checks(&line, self.submit.image.is_some())?);
+        if self.submit.store.is_empty() {
+            self.into_folder_stage(name)
+        } else {
+            self.into_stored_stage(name)
+        }
+    }
+
+    fn into_request_without_line(self) -> anyhow::Result<Request> {
+        let MakeArguments { stage, drop, submit, .. } = self;
+        let is_plain = submit.typed.ids().all(|id| OPTIONS_WITHOUT_LINE.contains(&id));
+        let is_dry_run = submit.typed.has("dry_run");
+
+        match stage {
+            Some(name) if is_plain && drop => {
+                Ok(Request::Tidy { tidying: Tidying::Drop(name), is_dry_run })
+            }
+            name if is_plain && submit.prune => {
+                Ok(Request::Tidy { tidying: Tidying::Prune(name), is_dry_run })
+            }
+            None if is_plain => Ok(Request::Overview(submit.common.output)),
+            _ if submit.typed.has("files") => {
+                bail!(
+                    "put all options before the line; if --file is the last, write `--` after its files"
+                )
+            }
+            _ => bail!(
+                "a stage needs a name and a line, as in `lote make total 'cat *.n > total.txt'`; \
+                 `lote run make` runs the program `make`"
+            ),
+        }
+    }
+
+    fn into_folder_stage(self, name: String) -> anyhow::Result<Request> {
+        let is_plain = |letter: char| letter.is_alphanumeric() || "._-".contains(letter);
+        ensure!(
+            !name.is_empty() && name.chars().all(is_plain),
+            "`{name}` cannot name a stage; the first argument is a name of letters, digits, `.`, \
+             `_` and `-`, and the line follows it"
+        );
+        for (ids, reason) in OPTIONS_OF_STORED_STAGES {
+            ensure!(!ids.iter().any(|id| self.submit.typed.has(id)), reason);
+        }
+
+        let settings = self.settings()?;
+        let MakeArguments { submit, fresh, force, skip_failed, .. } = self;
+        let mut job =
+            JobDescription { waits: true, stage: Some(settings), ..submit.into_description()? };
+        ensure!(
+            !job.is_stored,
+            "a stage with `{STORAGE_PREFIX}` paths needs --store PATTERN for its results"
+        );
+        job.place = job.place.here_by_default();
+        job.settings.name = Some(name.clone());
+        read_sources(&mut job)?;
+
+        let stage =
+            FolderStage { name, job, is_fresh: fresh, is_forced: force, skips_failed: skip_failed };
+        Ok(Request::Folder(Box::new(stage)))
+    }
+
+    fn into_stored_stage(self, name: String) -> anyhow::Result<Request> {
+        let settings = self.settings()?;
+        let MakeArguments { mut submit, force, .. } = self;
+        ensure!(
+            !(force && (submit.typed.has("no_observe") || submit.image.is_some())),
+            "--force works only for tasks that are observed; to run these again, change the line, \
+             for example by adding a comment"
+        );
 
         let store_in = &mut submit.store.store_in;
         let local_path = store_in.take_if(|folder| is_local_path(folder));
@@ -105,22 +244,32 @@ impl MakeArguments {
             id: Some(name),
             resumes: true,
             waits: true,
-            stage: Some(StageSettings {
-                origin: current_origin()?,
-                frees_names: false,
-                skips_failed: skip_failed,
-            }),
+            stage: Some(settings),
             ..submit.into_description()?
         };
-        job.read_sources(DirectiveUse::Follow)?;
-        ensure!(
-            job.after.is_empty() && !job.when.hold,
-            "`lote make` starts its job at once; remove the script's #SBATCH lines for \
-             --dependency and --hold, or use `lote submit`"
-        );
-        job.tasks.array.iter().try_for_each(|numbers| check_stage_size(numbers.count(), 0))?;
-        Ok((job, local_folder))
+        read_sources(&mut job)?;
+        Ok(Request::Stored(Box::new(job), local_folder))
     }
+
+    fn settings(&self) -> anyhow::Result<StageSettings> {
+        Ok(StageSettings {
+            origin: current_origin()?,
+            frees_names: false,
+            skips_failed: self.skip_failed,
+            is_forced: self.force,
+        })
+    }
+}
+
+/// Reads the script of a stage, and refuses what it asks for in vain.
+fn read_sources(job: &mut JobDescription) -> anyhow::Result<()> {
+    job.read_sources(DirectiveUse::Follow)?;
+    ensure!(
+        job.after.is_empty() && !job.when.hold,
+        "`lote make` starts its job at once; remove the script's #SBATCH lines for --dependency and \
+         --hold, or use `lote submit`"
+    );
+    job.tasks.array.iter().try_for_each(|numbers| check_stage_size(numbers.count(), 0))
 }
 
 /// Removes the line of shell from the words after the options, which leaves their `:::` lists.
@@ -177,7 +326,11 @@ mod tests {
 
     fn convert(typed: &str) -> anyhow::Result<JobDescription> {
         let words = shell_words::split(&format!("make {typed}"))?;
-        Ok(Typed::try_parse_from(words)?.make.into_stage()?.0)
+        match Typed::try_parse_from(words)?.make.into_request()? {
+            Request::Folder(stage) => Ok(stage.job),
+            Request::Stored(job, _) => Ok(*job),
+            Request::Overview(_) | Request::Tidy { .. } => bail!("no stage"),
+        }
     }
 
     #[test]
@@ -195,9 +348,26 @@ mod tests {
     }
 
     #[test]
+    fn a_stage_without_store_runs_in_the_current_folder() {
+        let job =
+            convert("loud --no-stdin --prune --ignore cache 'echo {} >{}.out' ::: a").unwrap();
+        assert!(job.place.is_here() && job.prunes && !job.is_stored && !job.resumes);
+        assert_eq!(job.settings.name.as_deref(), Some("loud"));
+    }
+
+    #[test]
     fn mistakes_are_refused_with_their_remedies() {
         for (typed, expected) in [
-            ("loud 'touch o'", "--store <PATTERN>"),
+            ("all", "`lote run make`"),
+            ("--each src/ 'touch o'", "a name and a line"),
+            ("'touch o' ::: a", "nothing to run"),
+            ("'a b' 'touch o'", "cannot name a stage"),
+            ("loud --each lote:texts/ 'touch o'", "needs --store"),
+            ("loud --input ./src 'touch o'", "remove that option"),
+            ("loud --image alpine 'touch o'", "needs --store"),
+            ("loud --stdout o 'true'", "redirect the output"),
+            ("loud --fresh --store o 'touch o'", "cannot be used with"),
+            ("loud --force --no-observe --store o 'touch o'", "change the line"),
             ("loud --store o touch o", "put the line in single quotes"),
             ("loud --store o 'touch o' --prune", "all options before it"),
             ("loud --store o ::: a", "nothing to run"),

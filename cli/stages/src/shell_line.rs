@@ -24,6 +24,8 @@ use std::path::Path;
 
 /// A container runs `/bin/sh`, which may end at an option that it does not know.
 const IMAGE_PREFIX: &str = "set -e; (set -o pipefail) 2>/dev/null && set -o pipefail; ";
+pub(crate) const SKIPS_NOTHING: &str = "--skip-failed skips nothing, unless some task succeeds and \
+                                        all others fail in their own command";
 /// How shells and common languages report a file or module that they cannot find.
 const MISSING_FILE_MESSAGES: [&str; 4] =
     ["No such file or directory", "No module named", "Cannot find module", "cannot open"];

@@ -48,6 +48,8 @@ pub enum Change {
     Sent,
     /// The task was not observed, but may be now.
     Unobserved,
+    /// Nothing has changed, but the user has asked for all tasks.
+    Forced,
     /// The list itself is missing or damaged.
     Lost,
 }

@@ -85,6 +85,10 @@ pub(crate) async fn show_job(
     job: String,
     ClientOptions { data_dir, output }: ClientOptions,
 ) -> anyhow::Result<()> {
+    if lote_stages::folder::history::show(&job, output)? {
+        return Ok(());
+    }
+
     let client = Client::from_data_dir(&data_dir)?;
     // The id of a schedule's job has a colon too, but never a slash.
     if let Some(path) = job.strip_prefix(STORAGE_PREFIX).filter(|path| path.contains('/')) {

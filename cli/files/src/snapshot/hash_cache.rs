@@ -151,6 +151,16 @@ impl<T: Clone + PartialEq + Serialize + DeserializeOwned> HashCache<T> {
         self.known.remove(&path_key(path));
     }
 
+    /// Like [`HashCache::save`], for a command that has looked up only some of the files.
+    pub fn save_with_unused(&mut self) {
+        if self.used.iter().any(|(key, entry)| self.known.get(key) != Some(entry)) {
+            let mut all = self.known.clone();
+            all.append(&mut self.used);
+            self.used = all;
+            self.save();
+        }
+    }
+
     /// Saves the hashes that were looked up, and drops the unused hashes.
     pub fn save(&mut self) {
         if let Some(file) = self.file.as_ref().filter(|_| self.used != self.known)

@@ -6,6 +6,7 @@ use crate::result_folder;
 use anyhow::Context;
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
 use lote_client::text_encoding;
+use lote_reads::journal::{self, RECORD_FOLDER};
 use lote_shared::snapshots::write_back::DRAFT_PREFIX;
 use lote_shared::snapshots::{PRIVATE_NAMES, is_conflicts_folder};
 use lote_types::protocol::folder::MARKER_PREFIX;
@@ -37,6 +38,7 @@ pub enum Exclusion {
 pub fn stays_below_named_path(entry: &DirEntry) -> bool {
     is_private_name(entry.file_name())
         || entry.file_name() == BYTECODE_FOLDER
+        || entry.file_name() == RECORD_FOLDER
         || is_link_to_private(entry)
 }
 
@@ -149,6 +151,15 @@ impl IgnoreRules {
             || name.starts_with(DRAFT_PREFIX)
         {
             return Some(Exclusion::Internal);
+        }
+
+        // The tasks of `lote make` need only the empty folder for their journals.
+        if let Some(record) = path.ancestors().find(|it| it.ends_with(RECORD_FOLDER)) {
+            let is_needed = is_folder
+                && self.project.is_none()
+                && record.parent() == Some(&self.root)
+                && self.root.join(journal::FOLDER).starts_with(path);
+            return (!is_needed).then_some(Exclusion::Internal);
         }
 
         // As in git, the innermost file with a matching line decides.

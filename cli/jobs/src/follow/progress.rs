@@ -211,6 +211,11 @@ impl EndedJob {
         self.counts.failed + self.counts.active == 0
     }
 
+    /// The number of the tasks that have failed or not run.
+    pub fn unsuccessful_count(&self) -> u64 {
+        self.counts.failed + self.counts.active
+    }
+
     /// A task whose results were current already counts too.
     pub fn has_successful_task(&self) -> bool {
         of_last_submission(self.counts, self.own_tasks).succeeded > 0

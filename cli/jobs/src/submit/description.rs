@@ -87,6 +87,8 @@ pub struct StageSettings {
     /// Whether outdated results are set aside before their tasks have run.
     pub frees_names: bool,
     pub skips_failed: bool,
+    /// Whether all tasks run, even the current ones.
+    pub is_forced: bool,
 }
 
 /// What the cluster knows about a job that is observed.
@@ -262,6 +264,9 @@ impl JobDescription {
 
     /// Refuses the first option that only a stored job, or only another job, can have.
     fn check_stored_options(&self) -> anyhow::Result<()> {
+        if !self.is_stored && self.stage.is_some() {
+            return Ok(());
+        }
         if !self.is_stored {
             ensure!(
                 !self.prunes,
@@ -270,8 +275,8 @@ impl JobDescription {
             );
             ensure!(
                 !self.observe.is_any_given(),
-                "--ignore and --no-observe apply only to a stored job, because Lote does not \
-                 observe what other jobs read"
+                "--ignore and --no-observe apply only to a stored job or a stage, because Lote does \
+                 not observe what other jobs read"
             );
             return Ok(());
         }

@@ -226,8 +226,9 @@ impl PreparedJob {
 
         let can_be_vouched = || place.is_here() || program.files.can_be_summed();
         let person = destination.person.clone().filter(|_| can_be_vouched());
+        let journal = job.settings.process.journal.clone();
         let mut process =
-            ProcessSettings { start: program.start, batch_script, ..place.process()? };
+            ProcessSettings { start: program.start, batch_script, journal, ..place.process()? };
         if person.is_some() || job.slurm.is_some() {
             program.protect_inputs(&mut process)?;
         }

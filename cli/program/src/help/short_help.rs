@@ -33,28 +33,28 @@ const COMMON_JOB_OPTIONS: &str = "  --name NAME         Name to show in the queu
   --here              Run in the current folder (the default with `lote up`)
   --shell LINE        Run a bash command line, with pipes and redirections";
 
-pub const MAKE_USAGE: &str = "lote make NAME [OPTIONS] --store PATTERN LINE [::: INPUT...]";
+pub const MAKE_USAGE: &str = "lote make NAME [OPTIONS] LINE [::: INPUT...]";
 
 fn make_help() -> String {
     format!(
         "\
-Make a stage of a pipeline: run only the tasks whose stored results are missing
-or outdated, and exit with 0 only if all results are current.
+Make a stage of a pipeline: run only the tasks whose results are missing or
+outdated, and exit with 0 only if all results are current.
 
 Usage: {MAKE_USAGE}
 
-  --store PATTERN     The files that each task makes; they go to lote:NAME/
-  --each lote:PATH    Run one task for each stored file
+  --each PATTERN      Run one task for each file, such as 'texts/*.gz'
   --table FILE        Run one task for each row; {{sample}} stands for a column
-  --input lote:PATH   Give each task this stored file or folder
-  --with .            Run the tasks in a copy of your project
   --cores N           Cores for each task; likewise --memory 8G and --gpus 1
-  --prune             Delete the results whose stored inputs are gone
+  --fresh             Set a task's former files aside before it runs again
+  --prune             Set aside the results whose tasks are gone
   --dry-run           Print the tasks that would run, and why
+  --store PATTERN     Keep these results in the cluster's storage instead
 
 Examples:
-  lote make loud --each lote:texts/ --store '{{.}}.out' 'tr a-z A-Z <{{}} >{{.}}.out'
-  lote make book --input lote:loud/ --store book.txt 'cat *.out >book.txt'
+  lote make count --each 'texts/*.gz' 'zcat {{}} | wc -w > out/{{/.}}.n'
+  lote make total 'cat out/*.n > total.txt'
+  lote make           # lists the stages, and what would run
 
 `lote make --help` lists all options."
     )

@@ -67,7 +67,10 @@ pub(crate) async fn run(
 /// Lets the next plan set aside all results that may be in the way. Returns `false` if the last
 /// plan has done that already.
 fn begin_freeing_names(job: &mut JobDescription) -> bool {
-    job.stage.as_mut().is_some_and(|stage| !std::mem::replace(&mut stage.frees_names, true))
+    let Some(stage) = &mut job.stage else { return false };
+    // All tasks have run once, so the next plan takes only the failed ones.
+    stage.is_forced = false;
+    !std::mem::replace(&mut stage.frees_names, true)
 }
 
 /// A stage before its submission.

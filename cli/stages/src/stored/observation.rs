@@ -19,7 +19,7 @@ use lote_jobs::submit::JobDescription;
 use lote_jobs::submit::checks::file_warnings::is_from_submitter;
 use lote_jobs::submit::own_code::{OwnCode, may_be_code};
 use lote_jobs::submit::placement::workdir_and_env::PlaceArguments;
-use lote_reads::comparison::{LocalFiles, StageCommand, Surroundings};
+use lote_reads::comparison::{Change, LocalFiles, StageCommand, Surroundings};
 use lote_reads::project::ProjectFiles;
 use lote_reads::variables;
 use lote_reads::words::{self, Edges};
@@ -46,6 +46,8 @@ pub(super) struct StageObserver {
     common_inputs: Vec<String>,
     /// The files of `--each`, until their code has been fetched.
     each: Option<String>,
+    /// Whether the first check finds all lists outdated.
+    is_forced: bool,
 }
 
 impl StageObserver {
@@ -111,6 +113,7 @@ impl StageObserver {
             environment,
             common_inputs: stored.inputs.iter().filter(is_common).cloned().collect(),
             each: stored.each.clone(),
+            is_forced: job.stage.as_ref().is_some_and(|stage| stage.is_forced),
         }))
     }
 
@@ -159,6 +162,11 @@ impl StageObserver {
             comparison = fetched.compare(&self.surroundings, Some(&self.command));
         }
 
+        if self.is_forced && !self.command.has_run {
+            for list in fetched.lists.used.keys() {
+                comparison.changes.entry(*list).or_insert(Change::Forced);
+            }
+        }
         self.command.has_run = true;
 
         let as_text = |path: &PathBuf| path.to_string_lossy().into_owned();

@@ -107,7 +107,7 @@ impl CommandWithFiles {
     }
 
     /// Keeps the version of the script whose `#SBATCH` lines the job follows, unless the tasks get
-    /// a copy anyway. A stored job compares its programs itself.
+    /// a copy anyway. A stage or a stored job compares its programs itself.
     pub fn keep_batch_script(
         &mut self,
         job: &JobDescription,
@@ -117,7 +117,7 @@ impl CommandWithFiles {
             job.script.as_ref().filter(|script| script.kind == ScriptKind::DirectivesFollowed)?;
         let ScriptFile { path, start } = script.file.as_ref()?;
         let runs_users_file = place.is_shared() || path.is_absolute();
-        if !runs_users_file || job.is_stored || job.tasks.has_image {
+        if !runs_users_file || job.is_stored || job.stage.is_some() || job.tasks.has_image {
             return None;
         }
 

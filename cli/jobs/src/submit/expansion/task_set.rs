@@ -148,7 +148,8 @@ fn print_warnings(warnings: &[String]) {
 
 /// The line does what a shell does, so the hint is left out of the logs of scripts.
 fn print_pipefail_hint(job: &JobDescription, sweep: Option<&Sweep>) {
-    let has_pipefail = job.is_stored && job.tasks.source == CommandSource::ShellLine;
+    let has_pipefail =
+        (job.is_stored || job.stage.is_some()) && job.tasks.source == CommandSource::ShellLine;
     if Output::Stderr.is_terminal()
         && !has_pipefail
         && let Some(hint) = sweep_checks::pipefail_hint(&job.tasks, sweep)

@@ -63,7 +63,7 @@ const ABSENT_OPTIONS: [(&[&str], &[SubmittingCommand], Absence); 15] = [
         &[Schedule],
         Hidden,
     ),
-    (&["here", "cwd", "sync", "stdout", "stderr", "append"], &[Make], Hidden),
+    (&["here", "cwd", "stdout", "stderr", "append"], &[Make], Hidden),
     (
         &["after", "after_any"],
         &[Make],

@@ -27,7 +27,7 @@ impl RemoteArguments {
 
     /// The job's remotes; `None` if it runs only on local machines. Without the option, a resumed
     /// job keeps its `earlier` remotes.
-    pub(in crate::submit) fn choice(&self, earlier: Option<&RemoteChoice>) -> Option<RemoteChoice> {
+    pub fn choice(&self, earlier: Option<&RemoteChoice>) -> Option<RemoteChoice> {
         if self.remotes.is_empty() {
             return earlier.cloned();
         }

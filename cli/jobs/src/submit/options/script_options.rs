@@ -86,10 +86,10 @@ const EQUIVALENTS: [(&str, &str); 9] = [
 #[derive(Debug)]
 pub struct SubmittedScript {
     pub text: String,
-    pub kind: ScriptKind,
+    pub(in crate::submit) kind: ScriptKind,
     pub order: SlurmJobOptions,
     /// `None` for a script from standard input.
-    pub file: Option<ScriptFile>,
+    pub(in crate::submit) file: Option<ScriptFile>,
 }
 
 #[derive(Debug)]

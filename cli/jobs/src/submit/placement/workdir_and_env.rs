@@ -104,7 +104,7 @@ impl PlaceArguments {
 
     /// Turns `--here` on, unless the options name another folder.
     #[must_use]
-    pub(in crate::submit) fn here_by_default(&self) -> PlaceArguments {
+    pub fn here_by_default(&self) -> PlaceArguments {
         PlaceArguments { here: self.here || self.cwd.is_none(), ..self.clone() }
     }
 
@@ -308,6 +308,13 @@ impl PlaceArguments {
     /// The values of [`PlaceArguments::collect_variables`].
     pub fn environment(&self, account_key: &str) -> anyhow::Result<BTreeMap<String, String>> {
         Ok(self.collect_variables(account_key)?.environment)
+    }
+
+    /// The most variables that a task in the submitter's folder gets, on any cluster.
+    pub fn expected_variables(&self) -> anyhow::Result<TaskVariables> {
+        let mut place = self.clone();
+        place.export_all_by_default();
+        place.collect_variables("")
     }
 
     /// Merges the tasks' variables; later sources win: `--export-all`, `--here`, `--env-file`,

@@ -236,10 +236,7 @@ impl SubmittedStage {
         };
         if !ended.has_only_failures(is_skippable) {
             if !ended.has_succeeded() {
-                note!(
-                    "--skip-failed skips nothing, unless some task succeeds and all others fail in \
-                     their own command"
-                );
+                note!("{}", shell_line::SKIPS_NOTHING);
             }
             return Ok(false);
         }

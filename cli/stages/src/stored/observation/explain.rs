@@ -142,7 +142,7 @@ pub(super) fn to_problem(
         | Change::Mixed(path)
         | Change::Program(path) => Some(path.to_string_lossy().into_owned()),
         Change::Variable(name) | Change::Dropped(name) => Some(format!("${name}")),
-        Change::Sent | Change::Unobserved | Change::Lost => None,
+        Change::Sent | Change::Unobserved | Change::Forced | Change::Lost => None,
     };
     Problem { kind: ProblemKind::Outdated, job: job.to_owned(), count, example, message, remedy }
 }
@@ -169,6 +169,7 @@ pub(super) fn describe(change: &Change) -> String {
         Change::Program(name) => format!("PATH finds another `{}`", name.display()),
         Change::Sent => "the project, or a program that the command names, has changed".to_owned(),
         Change::Unobserved => "the last run could not be observed".to_owned(),
+        Change::Forced => "you have given --force".to_owned(),
         Change::Lost => "the list of what a task has read is lost".to_owned(),
     }
 }
@@ -214,6 +215,7 @@ fn advise(change: &Change, has_project: bool) -> String {
         | Change::Program(_)
         | Change::Sent
         | Change::Unobserved
+        | Change::Forced
         | Change::Lost => "repeat this command".to_owned(),
     }
 }

@@ -1,0 +1,389 @@
+//! Turns the journal of one attempt into what it has read and written. Pure.
+
+use super::files::FolderFiles;
+use super::paths::{FilePath, is_outside, is_within, parents};
+use super::record::{Content, Listing, ListingPurpose, Reads, Run, WriteKind, Written};
+use lote_reads::journal::{Event, Lister, Route, Sighting, SizeAndTime, Usage};
+use lote_reads::words::{self, Edges};
+use lote_shared::snapshots::index::split;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// What is known about a job's attempts apart from their journals.
+pub struct JobContext<'a> {
+    pub files: &'a dyn FolderFiles,
+    /// The ids by which workers know this machine.
+    pub machines: &'a [String],
+    /// See [`PendingJob::is_remote`](super::record::PendingJob::is_remote).
+    pub is_remote: bool,
+    pub sent_folders: &'a [FilePath],
+    /// Gives the patterns that a line's own shell may expand; none if it may look for any name.
+    pub find_patterns: &'a dyn Fn(&str) -> Vec<String>,
+}
+
+#[derive(Default)]
+pub struct Attempt {
+    pub reads: Reads,
+    pub written: BTreeMap<FilePath, Written>,
+    pub uses: BTreeMap<FilePath, PathUse>,
+    /// All that it has changed, including caches and the files that it has removed again.
+    pub touched: BTreeSet<FilePath>,
+    /// Those of `touched` that are in temporary or hidden folders, and no results.
+    pub caches: BTreeSet<FilePath>,
+    pub logs: Vec<FilePath>,
+    /// Why the journal is incomplete.
+    pub blindness: Option<String>,
+}
+
+/// All that an attempt has done with one path.
+pub struct PathUse {
+    /// In the order of their first times.
+    pub usages: Vec<Usage>,
+    pub before: Sighting,
+    before_write: Option<Sighting>,
+    /// `None` if the task was killed, or has not written the path.
+    after: Option<Sighting>,
+    route: Route,
+}
+
+/// The events of one attempt, grouped by path.
+#[derive(Default)]
+struct Journal {
+    is_from_this_machine: bool,
+    home: Option<FilePath>,
+    temporary_folders: Vec<FilePath>,
+    uses: BTreeMap<FilePath, PathUse>,
+    listings: BTreeMap<FilePath, (Vec<Vec<u8>>, Lister, Route)>,
+    /// It has the commands and the libraries.
+    reads: Reads,
+    blindness: Option<String>,
+}
+
+impl Attempt {
+    /// `former` are the task's earlier runs.
+    pub fn read(events: Vec<Event>, line: &str, former: &[Run], job: &JobContext<'_>) -> Attempt {
+        let mut journal = Journal::group(events, job);
+        let mut attempt = Attempt {
+            reads: std::mem::take(&mut journal.reads),
+            blindness: journal.blindness.take(),
+            ..Attempt::default()
+        };
+        attempt.add_listings(&journal, line, job);
+
+        let made_folders = journal
+            .uses
+            .iter()
+            .filter(|(_, it)| it.before == Sighting::Missing && it.after == Some(Sighting::Folder));
+        let former_paths = former.iter().flat_map(|run| &run.written);
+        let former_folders = former_paths.filter(|(_, it)| it.kind == WriteKind::Folder);
+        let own_folders: BTreeSet<&[u8]> = (made_folders.map(|(path, _)| &path[..]))
+            .chain(former_folders.map(|(path, _)| &path[..]))
+            .filter(|folder| !journal.is_cache(folder, true, line))
+            .collect();
+
+        for (path, usage) in &journal.uses {
+            let is_folder =
+                usage.before == Sighting::Folder || usage.after == Some(Sighting::Folder);
+            let is_cache = journal.is_cache(path, is_folder, line)
+                && !usage.route.is_from_folder
+                && !parents(path).any(|parent| own_folders.contains(parent));
+            let was_written = former.iter().any(|run| run.written.contains_key(path));
+            attempt.add_use(path, usage, is_cache, was_written, job.files);
+        }
+
+        attempt.uses = journal.uses;
+        attempt.exempt_cleared_folders();
+        if !journal.is_from_this_machine {
+            attempt.drop_foreign_paths(job);
+        }
+        attempt
+    }
+
+    fn add_listings(&mut self, journal: &Journal, line: &str, job: &JobContext<'_>) {
+        let is_module = |path: &&FilePath| path.ends_with(b".py");
+        let code_folders: BTreeSet<&[u8]> =
+            journal.uses.keys().filter(is_module).map(|path| split(path).0).collect();
+
+        for (folder, (names, lister, route)) in &journal.listings {
+            let is_comparable = journal.is_from_this_machine || job.shares(folder, *route);
+            // Other programs keep adding names to these.
+            let is_volatile = journal.temporary_folders.contains(folder)
+                || (journal.is_in_user_cache(folder) && !route.is_from_folder);
+            if !is_comparable || is_volatile {
+                continue;
+            }
+
+            // Other programs may look at a folder as an import does.
+            let has_code = folder.is_empty() || code_folders.contains(&folder[..]);
+            let purpose = match lister {
+                _ if folder.ends_with(b"-packages") => ListingPurpose::PythonImport,
+                Lister::PythonImport if has_code => ListingPurpose::PythonImport,
+                Lister::Shell => {
+                    // Without a match, the pattern may have come from a file or a command.
+                    let patterns = ListingPurpose::Patterns((job.find_patterns)(line));
+                    let has_match = names.iter().any(|name| patterns.counts(name));
+                    if has_match { patterns } else { ListingPurpose::Any }
+                }
+                _ => ListingPurpose::Any,
+            };
+
+            let names = names.iter().filter(|name| purpose.counts(name)).cloned().collect();
+            self.reads.listings.insert(folder.clone(), Listing { names, purpose });
+        }
+    }
+
+    fn add_use(
+        &mut self,
+        path: &FilePath,
+        usage: &PathUse,
+        is_cache: bool,
+        was_written_by_task: bool,
+        files: &dyn FolderFiles,
+    ) {
+        let PathUse { usages, before, .. } = usage;
+        if path.ends_with(b".log") && usage.only_appends() {
+            self.touched.insert(path.clone());
+            self.logs.push(path.clone());
+            return;
+        }
+        if usages.contains(&Usage::Execute) && *before != Sighting::Missing {
+            self.reads.programs.insert(path.clone());
+        }
+        if usage.before_write.is_none() {
+            // Programs probe their caches for names, and fill them at any time.
+            let is_probe = is_cache && is_outside(path) && *before == Sighting::Folder;
+            if !is_probe {
+                self.reads.files.insert(path.clone(), files.content_at(path, before));
+            }
+            return;
+        }
+
+        let left = usage
+            .after
+            .as_ref()
+            .map_or_else(|| files.content(path), |after| files.content_at(path, after));
+        let after =
+            usage.after.as_ref().map_or_else(|| files.size_and_time(path), Sighting::size_and_time);
+        // `touch`, `flock` and `2>>` would make such an empty file anew.
+        let is_marker = was_written_by_task
+            && usage.begins_with_amending()
+            && [before.size_and_time(), after].iter().all(|it| it.is_some_and(|it| it.bytes == 0));
+
+        if !is_marker && usage.is_unchanged(&left, files.size_and_time(path)) {
+            if left == Content::Missing {
+                self.touched.insert(path.clone());
+            } else {
+                self.reads.files.insert(path.clone(), left);
+            }
+            return;
+        }
+
+        self.touched.insert(path.clone());
+        let existed = !is_marker && !matches!(before, Sighting::Missing | Sighting::Folder);
+        if is_cache {
+            self.caches.insert(path.clone());
+            // A hidden file of the project, such as git's index, is an input too.
+            if !is_outside(path) && existed && usage.reads_former_content() {
+                self.reads.files.insert(path.clone(), files.content(path));
+            }
+            return;
+        }
+
+        let replaces = usages.iter().any(|it| matches!(it, Usage::Replace | Usage::Remove));
+        let kind = if left == Content::Folder || *before == Sighting::Folder {
+            WriteKind::Folder
+        } else if !existed {
+            WriteKind::Made
+        } else if !replaces {
+            WriteKind::Amended
+        } else if usage.reads_former_content() || left == Content::Missing {
+            WriteKind::Edited
+        } else {
+            WriteKind::Made
+        };
+        let before = match usage.before_write {
+            Some(Sighting::File(file)) if kind == WriteKind::Amended => Some(file),
+            _ => None,
+        };
+        let appends = usages[0] == Usage::Append && !replaces;
+        self.written.insert(path.clone(), Written { kind, left, after, before, replaces, appends });
+    }
+
+    /// A task that lists, removes or makes a folder may clear it before it appends there.
+    fn exempt_cleared_folders(&mut self) {
+        let may_clear = |folder: &[u8]| {
+            let listing = self.reads.listings.get(folder);
+            let usages = self.uses.get(folder).map_or(&[][..], |usage| &usage.usages);
+            listing.is_some_and(|listing| listing.purpose != ListingPurpose::PythonImport)
+                || usages.contains(&Usage::Remove)
+                || (usages.first() == Some(&Usage::Look) && usages.contains(&Usage::MakeFolder))
+        };
+
+        for (path, written) in self.written.iter_mut().filter(|(_, written)| written.appends) {
+            written.appends = !parents(path).chain([split(path).0]).any(may_clear);
+        }
+    }
+
+    /// Another machine has files of its own under the same paths. What it has read is still compared
+    /// if this machine has the same.
+    fn drop_foreign_paths(&mut self, job: &JobContext<'_>) {
+        let is_shared =
+            |path: &[u8]| self.uses.get(path).is_some_and(|it| job.shares(path, it.route));
+        self.written.retain(|path, _| is_shared(path));
+        self.reads
+            .files
+            .retain(|path, content| is_shared(path) || job.files.content(path) == *content);
+        self.reads.commands.clear();
+    }
+}
+
+impl JobContext<'_> {
+    /// Whether a path means the same file on another machine.
+    fn shares(&self, path: &[u8], route: Route) -> bool {
+        !is_outside(path) || route.is_on_network || self.is_sent(path)
+    }
+
+    fn is_sent(&self, path: &[u8]) -> bool {
+        self.sent_folders.iter().any(|folder| is_within(path, folder))
+    }
+
+    /// Whether a journal may make Lote look at this path.
+    fn may_name(&self, path: &[u8]) -> bool {
+        let leaves_folder = path.split(|byte| *byte == b'/').any(|name| name == b"..");
+        !leaves_folder && (!self.is_remote || !is_outside(path) || self.is_sent(path))
+    }
+}
+
+impl Journal {
+    fn group(events: Vec<Event>, job: &JobContext<'_>) -> Journal {
+        let mut journal = Journal::default();
+        if events.last() != Some(&Event::End) {
+            journal.blindness = Some("its journal is incomplete".to_owned());
+        }
+
+        for event in events {
+            match event {
+                Event::Used { path, .. } | Event::Listed { path, .. } | Event::Library(path)
+                    if !job.may_name(&path) => {}
+                Event::Start { machine, home, temporary_folders } => {
+                    journal.is_from_this_machine =
+                        !job.is_remote && job.machines.contains(&machine);
+                    journal.home = home;
+                    journal.temporary_folders = temporary_folders;
+                }
+                Event::Used { path, usage, before, route } => {
+                    let known = journal.uses.entry(path).or_insert_with(|| PathUse {
+                        usages: Vec::new(),
+                        before: before.clone(),
+                        before_write: None,
+                        after: None,
+                        route,
+                    });
+                    known.add(usage, before, route);
+                }
+                Event::Listed { path, names, lister, route } => {
+                    let known = journal.listings.entry(path).or_insert((names, lister, route));
+                    if known.1 != lister {
+                        known.1 = Lister::Program;
+                    }
+                }
+                Event::Left { path, after } => {
+                    if let Some(known) = journal.uses.get_mut(&path) {
+                        known.after = Some(after);
+                    }
+                }
+                Event::Library(path) => _ = journal.reads.libraries.insert(path),
+                Event::Command { name, program } => {
+                    _ = journal.reads.commands.insert(name, program)
+                }
+                Event::Blind(reason) => journal.blindness = Some(reason),
+                Event::End => {}
+            }
+        }
+        journal
+    }
+
+    fn below_home<'p>(&self, path: &'p [u8]) -> Option<&'p [u8]> {
+        path.strip_prefix(&self.home.as_ref()?[..])?.strip_prefix(b"/")
+    }
+
+    fn is_in_user_cache(&self, path: &[u8]) -> bool {
+        self.below_home(path).is_some_and(|below| is_within(below, b".cache"))
+    }
+
+    /// Whether a path is in a temporary or hidden folder that the line does not name.
+    fn is_cache(&self, path: &[u8], is_folder: bool, line: &str) -> bool {
+        let is_named = |text: &[u8]| {
+            str::from_utf8(text)
+                .is_ok_and(|it| words::find(line.as_bytes(), &[it], Edges::Part).is_some())
+        };
+
+        let below = if is_outside(path) { self.below_home(path) } else { Some(path) };
+        let Some(below) = below else {
+            let top = self.temporary_folders.iter().find(|top| is_within(path, top));
+            let mut inner = parents(path).chain([path]);
+            return top.is_some_and(|top| !inner.any(|it| it.len() > top.len() && is_named(it)));
+        };
+
+        // In the home folder, hidden files hold the state of programs too.
+        let folders = if is_folder || is_outside(path) { below } else { split(below).0 };
+        let hidden = folders.split(|byte| *byte == b'/').find(|name| name.starts_with(b"."));
+        hidden.is_some_and(|name| !is_named(name))
+    }
+}
+
+impl PathUse {
+    fn add(&mut self, usage: Usage, found: Sighting, route: Route) {
+        // A look is not hashed as a read is.
+        let is_better = found.size_and_time() == self.before.size_and_time()
+            && matches!(found, Sighting::File(file) if file.hash.is_some());
+        if is_better && self.before_write.is_none() {
+            self.before = found.clone();
+        }
+
+        if usage.is_write() {
+            self.before_write.get_or_insert(found);
+        }
+        self.route.is_from_folder |= route.is_from_folder;
+        self.usages.push(usage);
+    }
+
+    pub fn reads(&self) -> bool {
+        self.usages.iter().any(|usage| matches!(usage, Usage::Read | Usage::Execute))
+    }
+
+    /// Whether the task has read the file before it emptied or removed it.
+    pub fn reads_former_content(&self) -> bool {
+        let usages = self.usages.iter();
+        let mut earlier = usages.take_while(|it| !matches!(it, Usage::Replace | Usage::Remove));
+        earlier.any(|usage| matches!(usage, Usage::Read | Usage::Execute))
+    }
+
+    fn only_appends(&self) -> bool {
+        self.usages.contains(&Usage::Append)
+            && self.usages.iter().all(|usage| matches!(usage, Usage::Append | Usage::Look))
+    }
+
+    fn begins_with_amending(&self) -> bool {
+        let first_write = self.usages.iter().find(|usage| usage.is_write());
+        matches!(first_write, Some(Usage::Amend | Usage::Append)) && self.usages[0] != Usage::Look
+    }
+
+    /// Whether the writes have failed, or have left no trace.
+    fn is_unchanged(&self, left: &Content, today: Option<SizeAndTime>) -> bool {
+        match (&self.before, &self.after) {
+            (Sighting::File(before), Some(Sighting::File(after))) => {
+                let has_same_hash = before.hash.zip(after.hash).is_none_or(|(a, b)| a == b);
+                has_same_hash
+                    && before.size_and_time == after.size_and_time
+                    && before.inode == after.inode
+            }
+            (Sighting::File(before), None) => today == Some(before.size_and_time),
+            // `ln -sf` makes the same link anew.
+            (Sighting::Link(_), _) if self.usages.contains(&Usage::Remove) => false,
+            (Sighting::Link(target), _) => *left == Content::Link(target.clone()),
+            (Sighting::Missing, _) => *left == Content::Missing,
+            (Sighting::Folder, _) => *left == Content::Folder,
+            (Sighting::File(_), Some(_)) => false,
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! The only way in which the rules see the disk.
+
+use super::record::Content;
+use lote_reads::journal::{Sighting, SizeAndTime};
+
+/// A path may have another state only after [`FolderFiles::forget`].
+pub trait FolderFiles {
+    fn content(&self, path: &[u8]) -> Content;
+
+    /// Returns `None` unless the path is a file.
+    fn size_and_time(&self, path: &[u8]) -> Option<SizeAndTime>;
+
+    /// The names in a folder; none if it cannot be listed.
+    fn list(&self, folder: &[u8]) -> Vec<Vec<u8>>;
+
+    /// The paths that `--each` or `--each-folder` selects.
+    fn select(&self, pattern: &str, selects_folders: bool) -> Vec<String>;
+
+    /// The text in which the names of variables and modules are searched.
+    fn text(&self, path: &[u8]) -> Vec<u8>;
+
+    fn is_python_module(&self, path: &[u8]) -> bool;
+
+    /// The program that a `PATH` gives for a name.
+    fn find_program(&self, name: &[u8], search_path: &str) -> Option<Vec<u8>>;
+
+    /// Must be called for a path that Lote has changed.
+    fn forget(&self, path: &[u8]);
+
+    fn is_empty_file(&self, path: &[u8]) -> bool {
+        self.size_and_time(path).is_some_and(|file| file.bytes == 0)
+    }
+
+    /// What a path had when an observer saw it, as far as that can still be known.
+    fn content_at(&self, path: &[u8], sighting: &Sighting) -> Content {
+        let file = match sighting {
+            Sighting::Missing => return Content::Missing,
+            Sighting::Folder => return Content::Folder,
+            Sighting::Link(target) => return Content::Link(target.clone()),
+            Sighting::File(file) => file,
+        };
+
+        let today = self.content(path);
+        match file.hash {
+            Some(hash) => {
+                let is_program = matches!(today, Content::File { is_program: true, .. });
+                Content::File { hash: shorten_hash(hash), is_program }
+            }
+            None if self.size_and_time(path) == Some(file.size_and_time) => today,
+            None => Content::Unknown,
+        }
+    }
+}
+
+/// Half of a hash tells versions apart, and halves the record.
+pub fn shorten_hash(hash: [u8; 32]) -> [u8; 16] {
+    std::array::from_fn(|index| hash[index])
+}

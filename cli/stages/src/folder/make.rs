@@ -1,0 +1,459 @@
+//! `lote make NAME LINE` without `--store`: runs the tasks that are not current, and exits with 0
+//! only if the results are those of a fresh run.
+
+use super::files::FolderFiles;
+use super::jobs::{self, Waited};
+use super::paths::{FilePath, display, is_outside};
+use super::plan::{Planner, Reason};
+use super::record::{Outcome, PendingJob, Task, TaskValues};
+use super::set_aside::{self, Moves};
+use super::settle::{JobEnd, update_sources};
+use super::stops::{self, Stop};
+use super::tasks::StageTasks;
+use super::workspace::{JobJournals, Workspace};
+use crate::shell_line::SKIPS_NOTHING;
+use anyhow::Context;
+use lote_client::common_options::{client, print_json_value};
+use lote_jobs::follow::progress::{EndedJob, INTERRUPTED_EXIT_CODE};
+use lote_jobs::submit::checks::dry_run::print_commands;
+use lote_jobs::submit::send::UnconfirmedSubmission;
+use lote_jobs::submit::submitter::submit_tasks;
+use lote_jobs::submit::{JobDescription, job_id_from_name};
+use lote_reads::journal::Event;
+use lote_terminal::note;
+use lote_terminal::output::{OutputFormat, one_line};
+use serde_json::json;
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::ffi::OsStringExt;
+use std::process::ExitCode;
+
+/// The tasks that have to run.
+type Plan = BTreeMap<TaskValues, Reason>;
+
+/// A stage as its command describes it.
+pub(crate) struct FolderStage {
+    pub name: String,
+    pub job: JobDescription,
+    /// `--fresh`: the former files of the tasks that have to run are set aside first.
+    pub is_fresh: bool,
+    pub is_forced: bool,
+    pub skips_failed: bool,
+}
+
+/// One command of a stage.
+struct Making {
+    stage: FolderStage,
+    tasks: StageTasks,
+    /// The tasks that this command has submitted.
+    submitted: BTreeSet<TaskValues>,
+    /// The id of its last job.
+    job: Option<String>,
+}
+
+pub(crate) async fn run(stage: FolderStage) -> anyhow::Result<ExitCode> {
+    if stage.job.settings.dry_run {
+        return preview(stage).await;
+    }
+
+    let interrupted = ExitCode::from(INTERRUPTED_EXIT_CODE);
+    let workspace = jobs::take_over(Workspace::create()?, |name| name == stage.name).await?;
+    let Some(mut workspace) = workspace else { return Ok(interrupted) };
+    let tasks = StageTasks::read(&mut workspace, &stage.name, &stage.job)?;
+
+    let mut making = Making { stage, tasks, submitted: BTreeSet::new(), job: None };
+    let stop = match making.make(workspace).await {
+        Ok(true) => None,
+        Ok(false) => return Ok(interrupted),
+        Err(error) => Some(error.downcast::<Stop>()?),
+    };
+    making.report(stop)
+}
+
+async fn preview(stage: FolderStage) -> anyhow::Result<ExitCode> {
+    let mut workspace = Workspace::open()?;
+    jobs::settle_ended_jobs(&mut workspace).await?;
+    let tasks = StageTasks::read(&mut workspace, &stage.name, &stage.job)?;
+    let making = Making { stage, tasks, submitted: BTreeSet::new(), job: None };
+    let FolderStage { name, job, is_fresh, .. } = &making.stage;
+
+    let plan = making.plan(&workspace);
+    making.print_plan(&workspace, &plan);
+    let pipeline = workspace.pipeline();
+    for earlier in pipeline.upstream(name) {
+        if !Planner::new(pipeline.other(earlier), None).predict_work().is_empty() {
+            note!("more tasks may have to run after `{earlier}`, which is not current");
+        }
+    }
+
+    if job.prunes {
+        Moves::find(&pipeline, &making.prunable_runs(&workspace), false).print_preview();
+    }
+    if *is_fresh {
+        Moves::find(&pipeline, &making.runs_of(&workspace, plan.keys()), true).print_preview();
+    } else if let Err(stop) = making.check_before_run(&workspace, &plan) {
+        note!("warning: the stage would stop, because {stop}");
+    }
+
+    let Some((task_set, tasks)) = making.tasks.subset(|values| plan.contains_key(values)) else {
+        return Ok(ExitCode::SUCCESS);
+    };
+    let reasons = tasks.iter().map(|task| plan[&task.values].to_string()).collect();
+    print_commands(job, &task_set, None, reasons)
+}
+
+impl Making {
+    /// Returns `false` after Ctrl-C. The error is a [`Stop`] if the results are not current.
+    async fn make(&mut self, mut workspace: Workspace) -> anyhow::Result<bool> {
+        self.prune_if_asked(&mut workspace)?;
+
+        // A task may make another one of its stage outdated.
+        loop {
+            let plan = self.plan(&workspace);
+            if self.stage.is_fresh {
+                let runs = self.runs_of(&workspace, plan.keys());
+                let moves = Moves::find(&workspace.pipeline(), &runs, true);
+                // The other writers of a shared file then have to run too.
+                if !moves.perform(&mut workspace)?.is_empty() {
+                    continue;
+                }
+            }
+
+            workspace.save()?;
+            self.check_before_run(&workspace, &plan)?;
+            if !plan.is_empty() || self.submitted.is_empty() {
+                self.print_plan(&workspace, &plan);
+            }
+            if plan.is_empty() {
+                break;
+            }
+
+            let Some((settled, ended)) = self.run_job(workspace, &plan).await? else {
+                return Ok(false);
+            };
+            workspace = settled;
+            if !ended.has_succeeded() {
+                self.skip_failed_tasks(&mut workspace, &plan, &ended)?;
+            }
+        }
+
+        self.prune_if_asked(&mut workspace)?;
+        update_sources(&mut workspace.record, &self.stage.name, &workspace.files);
+        workspace.save()?;
+        self.check_after_run(&workspace)?;
+        Ok(true)
+    }
+
+    /// The tasks that have to run, apart from those that this command has submitted.
+    fn plan(&self, workspace: &Workspace) -> Plan {
+        let mut plan: Plan = if self.stage.is_forced {
+            self.tasks.all.iter().map(|task| (task.values.clone(), Reason::Forced)).collect()
+        } else {
+            self.find_outdated_tasks(workspace)
+        };
+
+        // Without --fresh, such a task would only use the same file again.
+        let is_futile =
+            |reason: &Reason| matches!(reason, Reason::UsedFormer(_)) && !self.stage.is_fresh;
+        plan.retain(|values, reason| !self.submitted.contains(values) && !is_futile(reason));
+        plan
+    }
+
+    fn find_outdated_tasks(&self, workspace: &Workspace) -> Plan {
+        let pipeline = workspace.pipeline();
+        let mut planner =
+            Planner::new(pipeline.called(&self.stage.name), Some(&self.tasks.environment));
+        planner.outdated_tasks().into_iter().map(|(values, it)| (values.clone(), it)).collect()
+    }
+
+    fn print_plan(&self, workspace: &Workspace, plan: &Plan) {
+        let name = &self.stage.name;
+        let done = self.tasks.all.len() - plan.len();
+        let mut text = format!("{name}: {done} done, {} to run", plan.len());
+
+        let mut reasons = self.tasks.all.iter().filter_map(|task| plan.get(&task.values));
+        if let Some(reason) = reasons.find(|reason| **reason != Reason::New) {
+            text += &format!(" ({reason})");
+        }
+
+        if !self.prunable_runs(workspace).is_empty() {
+            let count = workspace.pipeline().called(name).left_over_files().len();
+            if count > 0 {
+                text +=
+                    &format!("; {count} left over, which `lote make --prune {name}` sets aside");
+            }
+        }
+        note!("{text}");
+    }
+
+    fn recorded_tasks<'w>(
+        &self,
+        workspace: &'w Workspace,
+        values: impl IntoIterator<Item = &'w TaskValues>,
+    ) -> Vec<&'w Task> {
+        let tasks = &workspace.record.stages[&self.stage.name].tasks;
+        values.into_iter().filter_map(|values| tasks.get(values)).collect()
+    }
+
+    fn runs_of<'w>(
+        &self,
+        workspace: &'w Workspace,
+        values: impl IntoIterator<Item = &'w TaskValues>,
+    ) -> BTreeSet<u64> {
+        let runs = self.recorded_tasks(workspace, values).into_iter().flat_map(|task| &task.runs);
+        runs.map(|run| run.serial).collect()
+    }
+
+    fn prunable_runs(&self, workspace: &Workspace) -> BTreeSet<u64> {
+        workspace.record.stages[&self.stage.name].prunable_runs().collect()
+    }
+
+    fn prune_if_asked(&self, workspace: &mut Workspace) -> anyhow::Result<()> {
+        if self.stage.job.prunes {
+            let runs = self.prunable_runs(workspace);
+            set_aside::prune(workspace, runs)?;
+        }
+        Ok(())
+    }
+
+    fn check_before_run(&self, workspace: &Workspace, plan: &Plan) -> Result<(), Stop> {
+        if plan.is_empty() {
+            return Ok(());
+        }
+
+        let pipeline = workspace.pipeline();
+        let tasks = self.recorded_tasks(workspace, plan.keys());
+        stops::check_before_run(pipeline.called(&self.stage.name), &tasks)
+    }
+
+    /// Runs the planned tasks, and returns the record with their runs; `None` after Ctrl-C.
+    async fn run_job(
+        &mut self,
+        mut workspace: Workspace,
+        plan: &Plan,
+    ) -> anyhow::Result<Option<(Workspace, EndedJob)>> {
+        let client = client(&self.stage.job.common)?;
+        let (task_set, tasks) =
+            self.tasks.subset(|values| plan.contains_key(values)).context("there is no task")?;
+        let pending = PendingJob { tasks, ..self.describe_job(&workspace, plan)? };
+
+        let FolderStage { name, job, .. } = &mut self.stage;
+        job.id = Some(pending.id.clone());
+        job.settings.process.journal = Some(pending.journal.as_str().into());
+        workspace.record.stage_mut(name).job = Some(pending.clone());
+        workspace.save()?;
+
+        if let Err(error) = submit_tasks(&client, job, task_set, None).await {
+            // If tasks may have started, the next command has to ask the cluster.
+            if !error.is::<UnconfirmedSubmission>()
+                && JobJournals::find(&pending.journal)?.is_empty()
+            {
+                workspace.record.stage_mut(name).job = None;
+                workspace.save()?;
+            }
+            return Err(error);
+        }
+        self.submitted.extend(plan.keys().cloned());
+        self.job = Some(pending.id.clone());
+        drop(workspace);
+
+        let Waited::Ended(ended) = jobs::wait(&client, &pending.id, self.tasks.all.len()).await?
+        else {
+            return Ok(None);
+        };
+        let end = JobEnd { was_followed: true, ..jobs::fetch_end(&client, &pending).await? };
+
+        // Another command may have taken over.
+        let mut workspace = Workspace::open()?;
+        let recorded = workspace.record.stages.get(name).context("the stage has been dropped")?;
+        if recorded.job.as_ref().is_some_and(|job| job.id == pending.id) {
+            jobs::record_end(&mut workspace, name, &end)?;
+        }
+        let Some(mut workspace) = jobs::take_over(workspace, |other| other == name).await? else {
+            return Ok(None);
+        };
+        self.tasks.assign_to(workspace.record.stage_mut(name));
+
+        let ended = ended?;
+        if job.common.output == OutputFormat::Text {
+            ended.print(&client, &pending.id).await;
+        }
+        Ok(Some((workspace, ended)))
+    }
+
+    fn describe_job(&self, workspace: &Workspace, plan: &Plan) -> anyhow::Result<PendingJob> {
+        let FolderStage { name, job, .. } = &self.stage;
+        let pipeline = workspace.pipeline();
+        let view = pipeline.called(name);
+        let mut planner = Planner::new(view, Some(&self.tasks.environment));
+
+        let mut continued_runs = BTreeSet::new();
+        for task in self.recorded_tasks(workspace, plan.keys()) {
+            for run in task.runs.iter().filter(|run| Some(run.command) == task.command) {
+                if view.used_former_files(run).next().is_none()
+                    && planner.judge_inputs(run).is_none()
+                {
+                    continued_runs.insert(run.serial);
+                }
+            }
+        }
+
+        let data_dir = std::path::absolute(&job.common.data_dir)?;
+        let sent_folders =
+            job.snapshot.extra_folders().into_iter().flat_map(|it| it.canonicalize());
+        Ok(PendingJob {
+            id: job_id_from_name(name),
+            data_dir: data_dir.to_string_lossy().into_owned(),
+            journal: format!("{:016x}", rand::random::<u64>()),
+            tasks: Vec::new(),
+            variables: self.tasks.environment.variables.clone(),
+            continued_runs,
+            is_remote: job.remote.choice(None).is_some(),
+            sent_folders: sent_folders.map(|it| it.into_os_string().into_vec()).collect(),
+        })
+    }
+
+    /// Stops the stage, unless `--skip-failed` applies.
+    fn skip_failed_tasks(
+        &self,
+        workspace: &mut Workspace,
+        plan: &Plan,
+        ended: &EndedJob,
+    ) -> anyhow::Result<()> {
+        let tasks = &workspace.record.stages[&self.stage.name].tasks;
+        let latest_run = |values: &TaskValues| tasks.get(values).and_then(Task::selected_run);
+        let has_failed =
+            |it: &&TaskValues| latest_run(it).is_none_or(|run| run.outcome == Outcome::Failed);
+        let failed = Vec::from_iter(plan.keys().filter(has_failed).cloned());
+
+        let count = ended.unsuccessful_count();
+        let job = self.job.clone().unwrap_or_default();
+        if failed.iter().filter_map(latest_run).any(|run| run.has_met_former_files) {
+            return Err(Stop::FailedOverFormerFiles { count, job }.into());
+        }
+
+        let is_skippable = ended.has_only_failures(|row| row.code == "FailureExitCode");
+        if !self.stage.skips_failed || !is_skippable {
+            if self.stage.skips_failed {
+                note!("{}", SKIPS_NOTHING);
+            }
+            return Err(Stop::Failed { count, job }.into());
+        }
+
+        let runs = self.runs_of(workspace, &failed);
+        let tasks = &mut workspace.record.stage_mut(&self.stage.name).tasks;
+        for values in &failed {
+            tasks.entry(values.clone()).and_modify(|task| task.is_skipped = true);
+        }
+        set_aside::prune(workspace, runs)
+    }
+
+    fn check_after_run(&self, workspace: &Workspace) -> anyhow::Result<()> {
+        let name = &self.stage.name;
+        let pipeline = workspace.pipeline();
+        let view = pipeline.called(name);
+        self.print_remarks(workspace);
+
+        check_running_stages(workspace, name)?;
+        stops::check_after_run(view, &self.stage.job.as_is)?;
+        if self.submitted.is_empty() {
+            return Ok(());
+        }
+
+        let mut planner = Planner::new(view, Some(&self.tasks.environment));
+        let mut outdated = planner.outdated_tasks().into_iter();
+        let is_expected = |values: &TaskValues, reason: &Reason| {
+            *reason == Reason::Unobserved || view.stage.tasks[values].is_skipped
+        };
+        match outdated.find(|(values, reason)| !is_expected(values, reason)) {
+            Some((_, reason)) => Err(Stop::ChangedDuringRun(reason).into()),
+            None => Ok(()),
+        }
+    }
+
+    fn print_remarks(&self, workspace: &Workspace) {
+        let stages = &workspace.record.stages;
+        let stage = &stages[&self.stage.name];
+
+        let changed: BTreeMap<&String, &FilePath> =
+            stage.selected_runs().flat_map(|run| &run.changed_stages).collect();
+        for (other, path) in changed {
+            note!(
+                "warning: this stage changes `{}`, so `{other}` makes it again each time; join the \
+                 two lines in one stage",
+                display(path)
+            );
+        }
+
+        let mut reasons = stage.selected_runs().filter_map(|run| match &run.outcome {
+            Outcome::Unobserved(reason) => Some(reason),
+            _ => None,
+        });
+        if let Some(reason) = reasons.next() {
+            let count = 1 + reasons.count();
+            note!(
+                "warning: {count} of the tasks could not be observed, because {}; such a task runs \
+                 every time, and later stages take its results for source data",
+                one_line(reason)
+            );
+        }
+
+        let pipeline = workspace.pipeline();
+        for name in pipeline.upstream(&self.stage.name).chain([self.stage.name.as_str()]) {
+            let mut skipped = stages[name].tasks.iter().filter(|(_, task)| task.is_skipped);
+            if let Some((first, _)) = skipped.next() {
+                let count = 1 + skipped.count();
+                note!(
+                    "`{name}` has skipped {count} of its tasks, such as `{}`",
+                    display(first.text.as_bytes())
+                );
+            }
+        }
+    }
+
+    fn report(&self, stop: Option<Stop>) -> anyhow::Result<ExitCode> {
+        let name = &self.stage.name;
+        if self.stage.job.common.output == OutputFormat::Json {
+            let describe =
+                |stop: &Stop| json!({ "kind": stop.kind(), "message": stop.to_string() });
+            print_json_value(&json!({
+                "stage": name,
+                "job": self.job,
+                "tasks": self.tasks.all.len(),
+                "submitted": self.submitted.len(),
+                "current": stop.is_none(),
+                "problems": Vec::from_iter(stop.iter().map(describe)),
+            }))?;
+        }
+
+        let Some(stop) = stop else { return Ok(ExitCode::SUCCESS) };
+        note!("the stage `{name}` is not current: {stop}");
+        Ok(ExitCode::FAILURE)
+    }
+}
+
+/// The record does not know yet what the tasks of other stages are writing, but their journals do.
+fn check_running_stages(workspace: &Workspace, name: &str) -> anyhow::Result<()> {
+    let stage = &workspace.record.stages[name];
+    for (other, job) in
+        workspace.record.stages.iter().filter_map(|(it, stage)| Some((it, stage.job.as_ref()?)))
+    {
+        let parts = stage.reads_of_all(stage.selected_runs());
+        let read: BTreeSet<&FilePath> = parts.iter().flat_map(|reads| reads.read_files()).collect();
+        let journals = JobJournals::find(&job.journal)?;
+
+        for task in &job.tasks {
+            for event in journals.read(&task.id)?.into_iter().flatten() {
+                if let Event::Used { path, usage, .. } = event
+                    && usage.is_write()
+                    && read.contains(&path)
+                    && !is_outside(&path)
+                    && !stage.is_ignored(&path)
+                    && workspace.files.content(&path).is_file()
+                {
+                    return Err(Stop::StillWritten { path, other: other.clone() }.into());
+                }
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,363 @@
+//! What Lote remembers about the stages of a folder. It is a stored format, so its enums grow at the
+//! end.
+
+use super::paths::{FilePath, is_within, join};
+use lote_reads::comparison::is_by_product_name;
+use lote_reads::journal::{FileSighting, SizeAndTime};
+use lote_shared::file_pattern::matches_path;
+use lote_shared::snapshots::PRIVATE_NAMES;
+use lote_types::model::files::result_stamp::Digest;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The digests of the values of a task's variables, by their names.
+pub type Variables = BTreeMap<String, Digest>;
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Record {
+    /// The key of the digests of variables.
+    pub salt: Digest,
+    pub stages: BTreeMap<String, Stage>,
+    /// The `*.log` files to which tasks have only appended.
+    pub logs: BTreeSet<FilePath>,
+    /// The last number that a stage or a run has got.
+    pub last_serial: u64,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Stage {
+    /// Orders the stages by their first command.
+    pub serial: u64,
+    pub tasks: BTreeMap<TaskValues, Task>,
+    /// Where the last command took its tasks from.
+    pub origin: TaskOrigin,
+    /// The paths and patterns of `--ignore`.
+    pub ignored: Vec<FilePath>,
+    /// The stages whose results its tasks have read.
+    pub sources: BTreeSet<String>,
+
+    /// What many runs have in common is kept once, under its digest.
+    pub shared_reads: BTreeMap<Digest, Reads>,
+    pub variables: BTreeMap<Digest, Variables>,
+
+    /// The job whose journals have not been read yet. It is saved before it is submitted.
+    pub job: Option<PendingJob>,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub enum TaskOrigin {
+    /// The command line, or a list that cannot be read again.
+    #[default]
+    Command,
+    /// The pattern of `--each` or `--each-folder`.
+    Selection { pattern: String, selects_folders: bool },
+    /// A list or a table, with its content at that time.
+    File(FilePath, Content),
+}
+
+/// Identifies a task in its stage, whatever its line is.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct TaskValues {
+    pub text: String,
+    /// How many earlier tasks of the list have the same values.
+    pub repetition: u32,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Task {
+    /// The digest of its filled-in line. It is `None` if the last command had no such task.
+    pub command: Option<Digest>,
+    /// The file or folder for which `--each` or `--each-folder` has made the task.
+    pub input: Option<FilePath>,
+    /// Whether `--skip-failed` has left the task out.
+    pub is_skipped: bool,
+    /// Its latest run, and the earlier ones whose files are still there, the oldest first.
+    pub runs: Vec<Run>,
+}
+
+/// One attempt of a task.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Run {
+    pub serial: u64,
+    /// See [`Task::command`].
+    pub command: Digest,
+    pub line: String,
+    pub outcome: Outcome,
+
+    pub reads: Reads,
+    /// Keys of [`Stage::shared_reads`].
+    pub shared_reads: Vec<Digest>,
+    /// A key of [`Stage::variables`].
+    pub variables: Digest,
+    pub written: BTreeMap<FilePath, Written>,
+
+    /// The files of the task's outdated runs that this one has used, as it has left them.
+    pub used: BTreeMap<FilePath, Content>,
+    /// The other stages whose results it has changed, each with one such file.
+    pub changed_stages: BTreeMap<String, FilePath>,
+    /// Whether it has found files of the task's former runs.
+    pub has_met_former_files: bool,
+    /// Whether it has removed or rewritten a file that no task has made.
+    pub has_consumed_input: bool,
+    /// Whether a later run has taken its place, so that it cannot be current again.
+    pub is_replaced: bool,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Outcome {
+    Succeeded,
+    #[default]
+    Failed,
+    /// It has succeeded, but could not be observed, for this reason.
+    Unobserved(String),
+    /// It has succeeded, but has lost a result since.
+    Incomplete,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Reads {
+    pub files: BTreeMap<FilePath, Content>,
+    /// Those of `files` that the task has executed.
+    pub programs: BTreeSet<FilePath>,
+    pub listings: BTreeMap<FilePath, Listing>,
+    /// What `PATH` gave for each name.
+    pub commands: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
+    /// Code of the system, which is not compared.
+    pub libraries: BTreeSet<FilePath>,
+}
+
+/// What a path has. A link is not followed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Content {
+    Missing,
+    Folder,
+    Link(Vec<u8>),
+    File {
+        hash: [u8; 16],
+        is_program: bool,
+    },
+    /// A file that is too large to hash, or may not be read.
+    Unhashed(SizeAndTime),
+    /// A file that had changed again before Lote could look at it. No path ever has this.
+    Unknown,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Listing {
+    /// Those that count.
+    pub names: BTreeSet<Vec<u8>>,
+    pub purpose: ListingPurpose,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ListingPurpose {
+    Any,
+    PythonImport,
+    /// The line's own shell was looking for the names that match one of these.
+    Patterns(Vec<String>),
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Written {
+    pub kind: WriteKind,
+    /// What the stage's tasks have left at the path.
+    pub left: Content,
+    /// The file as this run has left it.
+    pub after: Option<SizeAndTime>,
+    /// The file before the first of the stage's tasks added to it.
+    pub before: Option<FileSighting>,
+    /// Whether the run has emptied or removed what was there.
+    pub replaces: bool,
+    /// Whether it would add to the file if that was still there.
+    pub appends: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum WriteKind {
+    Folder,
+    /// The file has nothing of what was there before.
+    Made,
+    /// The run has added to an existing file, or changed a part of it.
+    Amended,
+    /// The run has read an existing file and then replaced it, or has removed it.
+    Edited,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct PendingJob {
+    pub id: String,
+    /// The data folder of its cluster.
+    pub data_dir: String,
+    /// Begins the names of its journals.
+    pub journal: String,
+    pub tasks: Vec<PendingTask>,
+    pub variables: Variables,
+    /// The serials of the former runs whose line and reads were unchanged at the submission.
+    pub continued_runs: BTreeSet<u64>,
+    /// Whether the job may run on a remote, whose journals must not name other files of this
+    /// machine.
+    pub is_remote: bool,
+    /// The folders of `--with`.
+    pub sent_folders: Vec<FilePath>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct PendingTask {
+    /// Its id in the job.
+    pub id: String,
+    pub values: TaskValues,
+    pub command: Digest,
+    pub line: String,
+}
+
+impl Record {
+    pub fn next_serial(&mut self) -> u64 {
+        self.last_serial += 1;
+        self.last_serial
+    }
+
+    pub fn stage_mut(&mut self, name: &str) -> &mut Stage {
+        if !self.stages.contains_key(name) {
+            let stage = Stage { serial: self.next_serial(), ..Stage::default() };
+            self.stages.insert(name.to_owned(), stage);
+        }
+        self.stages.get_mut(name).expect("the stage has just been added")
+    }
+}
+
+impl Stage {
+    pub fn is_ignored(&self, path: &[u8]) -> bool {
+        self.ignored.iter().any(|ignored| {
+            let texts = str::from_utf8(ignored).ok().zip(str::from_utf8(path).ok());
+            is_within(path, ignored) || texts.is_some_and(|(it, path)| matches_path(it, path))
+        })
+    }
+
+    pub fn selected_runs(&self) -> impl Iterator<Item = &Run> {
+        self.tasks.values().filter_map(Task::selected_run)
+    }
+
+    /// The serials of the runs that `--prune` takes.
+    pub fn prunable_runs(&self) -> impl Iterator<Item = u64> {
+        self.tasks.values().flat_map(Task::prunable_runs).map(|run| run.serial)
+    }
+
+    /// All parts of what a run has read.
+    pub fn reads_of<'a>(&'a self, run: &'a Run) -> impl Iterator<Item = &'a Reads> {
+        let shared = run.shared_reads.iter().filter_map(|key| self.shared_reads.get(key));
+        std::iter::once(&run.reads).chain(shared)
+    }
+
+    /// What these runs have read, with each shared part once.
+    pub fn reads_of_all<'a>(&'a self, runs: impl Iterator<Item = &'a Run>) -> Vec<&'a Reads> {
+        let mut parts = Vec::new();
+        let mut keys = BTreeSet::new();
+        for run in runs {
+            parts.push(&run.reads);
+            keys.extend(&run.shared_reads);
+        }
+        parts.extend(keys.into_iter().filter_map(|key| self.shared_reads.get(key)));
+        parts
+    }
+
+    /// Drops the runs that are outdated and have no files, and all that only they have needed.
+    pub fn drop_unneeded(&mut self) {
+        for task in self.tasks.values_mut() {
+            let selected = task.selected_run().map(|run| run.serial);
+            task.runs.retain(|run| Some(run.serial) == selected || !run.written.is_empty());
+        }
+        self.tasks.retain(|_, task| task.command.is_some() || !task.runs.is_empty());
+
+        let runs = || self.tasks.values().flat_map(|task| &task.runs);
+        let reads: BTreeSet<Digest> = runs().flat_map(|run| &run.shared_reads).copied().collect();
+        let variables: BTreeSet<Digest> = runs().map(|run| run.variables).collect();
+        self.shared_reads.retain(|key, _| reads.contains(key));
+        self.variables.retain(|key, _| variables.contains(key));
+    }
+}
+
+impl Task {
+    /// The run of today's line, which may have failed or be outdated.
+    pub fn selected_run(&self) -> Option<&Run> {
+        self.runs.iter().rfind(|run| Some(run.command) == self.command && !run.is_replaced)
+    }
+
+    fn is_selected(&self, run: &Run) -> bool {
+        self.selected_run().is_some_and(|selected| selected.serial == run.serial)
+    }
+
+    /// Whether a fresh run would not make the files of this one.
+    pub fn is_left_over(&self, run: &Run) -> bool {
+        !(self.is_selected(run) || (run.has_consumed_input && run.outcome == Outcome::Succeeded))
+    }
+
+    /// Whether another run has done the task's work without this one's files.
+    pub fn is_superseded(&self, run: &Run) -> bool {
+        let supersedes = |other: &Run| {
+            (other.serial > run.serial || self.is_selected(other))
+                && matches!(other.outcome, Outcome::Succeeded | Outcome::Unobserved(_))
+                && other.used.is_empty()
+        };
+        !self.is_selected(run) && self.runs.iter().any(supersedes)
+    }
+
+    /// The runs whose files `--prune` takes. Those of a task that has yet to succeed stay.
+    pub fn prunable_runs(&self) -> impl Iterator<Item = &Run> {
+        let is_done_with = |run: &Run| self.command.is_none() || self.is_superseded(run);
+        self.runs.iter().filter(move |run| self.is_left_over(run) && is_done_with(run))
+    }
+}
+
+impl Run {
+    /// The written paths that are no folders.
+    pub fn files(&self) -> impl Iterator<Item = (&FilePath, &Written)> {
+        self.written.iter().filter(|(_, written)| written.kind != WriteKind::Folder)
+    }
+
+    pub fn lose_result(&mut self, path: &[u8]) {
+        if self.written.remove(path).is_some() && self.outcome == Outcome::Succeeded {
+            self.outcome = Outcome::Incomplete;
+        }
+    }
+}
+
+impl Reads {
+    /// The paths that were files or links.
+    pub fn read_files(&self) -> impl Iterator<Item = &FilePath> {
+        self.files.iter().filter(|(_, content)| content.is_file()).map(|(path, _)| path)
+    }
+
+    /// The paths that listings have shown to the task's own code.
+    pub fn listed_paths(&self) -> impl Iterator<Item = FilePath> {
+        let listings = self.listings.iter();
+        let seen = listings.filter(|(_, listing)| listing.purpose != ListingPurpose::PythonImport);
+        seen.flat_map(|(folder, it)| it.names.iter().map(|name| join(folder, name)))
+    }
+}
+
+impl Content {
+    /// A link counts as a file.
+    pub fn is_file(&self) -> bool {
+        !matches!(self, Content::Missing | Content::Folder)
+    }
+}
+
+impl ListingPurpose {
+    /// Whether the task may care about this name.
+    pub fn counts(&self, name: &[u8]) -> bool {
+        let is_left_out = PRIVATE_NAMES.iter().any(|private| name == private.as_bytes())
+            || is_by_product_name(name);
+        match self {
+            _ if is_left_out => false,
+            ListingPurpose::Any => true,
+            ListingPurpose::PythonImport => {
+                let endings: [&[u8]; 4] = [b".py", b".pyc", b".so", b".pth"];
+                !name.contains(&b'.') || endings.iter().any(|ending| name.ends_with(ending))
+            }
+            ListingPurpose::Patterns(patterns) => {
+                let name = String::from_utf8_lossy(name);
+                patterns.iter().any(|pattern| matches_path(pattern, &name))
+            }
+        }
+    }
+}

@@ -1,0 +1,216 @@
+"""Without `--store`, `lote make` runs a stage in the user's folder, and its results are those of a fresh run."""
+
+from __future__ import annotations
+
+import json
+import re
+
+import pytest
+from harness import folder_stages, workstation
+from harness.folder_stages import Project, stage
+from harness.promises import NOTHING_IS_LOST, NOTHING_RUNS_TWICE, promise
+from lote_cluster import wait_for
+
+pytestmark = pytest.mark.once
+
+desk = folder_stages.desk
+project = folder_stages.project
+ann = workstation.ann
+
+COUNT = stage("count", "wc -w < {} > out/{/.}.n", "--each 'texts/*.txt'")
+TOTAL = stage("total", "cat out/*.n > total.txt")
+
+
+def add_texts(project: Project) -> None:
+    project("mkdir texts out; echo to be >texts/a.txt; echo no no no >texts/b.txt")
+
+
+def test_only_the_tasks_whose_files_have_changed_run(project):
+    add_texts(project)
+    assert (project.ran(COUNT), project.ran(TOTAL), project.words("total.txt")) == (2, 1, "2 3")
+
+    project("touch texts/* notes.md out/unrelated; echo or not >texts/a.txt")
+    assert (project.ran(COUNT), project.ran(TOTAL)) == (1, 0)
+
+    project("rm out/a.n; echo yes >texts/c.txt")
+    assert "--as-is count" in project.stops(TOTAL, "earlierOutdated")
+    assert (project.ran(COUNT), project.ran(TOTAL), project.words("total.txt")) == (2, 1, "2 3 1")
+    assert project.ran(f"--force {COUNT}") == 3
+
+
+def test_a_copy_is_current_and_needs_no_cluster(project):
+    add_texts(project)
+    project(f"lote make {COUNT}; lote make {TOTAL}; cp -r . {project.path}-copy")
+
+    copy = Project(project.desk, f"{project.path.name}-copy")
+    assert copy.ran(f"--data-dir /nowhere {COUNT}") + copy.ran(f"--data-dir /nowhere {TOTAL}") == 0
+    assert "mkdir .lote-make" in copy("cd texts; lote make inner true", 1)
+
+
+def test_a_task_sees_the_real_folder_without_the_record(project):
+    project("seq 200000 >big; touch -d 2020-01-01 big; echo secret >key; chmod 600 key")
+    project.ran(stage("misc", "sort -n big | head -1 > first; date -r big +%Y > year; gzip -k key"))
+    project.ran(stage("all", "n=$(find . -type f | wc -l); echo $n > n"))
+
+    assert [project.words(name) for name in ["first", "year", "n"]] == ["1", "2020", "5"]
+    assert project("stat -c %a key.gz") == "600\n"
+
+
+def test_scripts_modules_programs_and_named_variables_count(project):
+    project.write("fit.py", "import os, helper\nprint(helper.K * int(os.environ.get('RATE', '1')))\n")
+    project.write("helper.py", "K = 2\n")
+    fit = stage("fit", "python3 -B fit.py > fit.out")
+
+    def ran(before: str = "") -> int:
+        return json.loads(project(f"{before} lote make --output json {fit} 2>/dev/null"))["submitted"]
+
+    assert (ran(), ran("touch plot.py; QUITE_UNRELATED=1")) == (1, 0)
+    assert (ran("echo K = 30 >helper.py;"), ran("RATE=5"), project.words("fit.out")) == (1, 1, "150")
+    assert "RATE" not in project("lote make --dry-run --ignore '$RATE' " + fit)
+
+    project("mkdir bin; printf '#!/bin/sh\\necho other\\n' >bin/python3; chmod +x bin/python3")
+    assert (ran("RATE=5 PATH=$PWD/bin:$PATH"), project.words("fit.out")) == (1, "other")
+
+
+def test_a_left_over_result_stays_but_is_not_merged(project):
+    add_texts(project)
+    project(f"lote make {COUNT}; lote make {TOTAL}; rm texts/a.txt")
+    assert project.ran(COUNT) == 0
+
+    message = project.stops(TOTAL, "leftOver")
+    assert project.ran(f"--as-is count {TOTAL}") == 0
+    assert "would set aside `out/a.n`" in project("lote make --prune --dry-run")
+    assert project.words("out/a.n") == "2"
+
+    project(re.search("`(lote make .*?)`", message)[1])
+    assert (project.ran(TOTAL), project.words("total.txt"), project.set_aside("out/a.n")) == (1, "3", ["2"])
+
+
+def test_an_edited_result_and_a_consumed_input_survive(project):
+    report = stage("report", "cp in report")
+    project(f"echo 1 >in; lote make {report}; echo remark >>report; echo 2 >in")
+    with promise(NOTHING_IS_LOST):
+        project.stops(f"--force {report}", "edited")
+        project.ran(f"--fresh {report}")
+        assert (project.words("report"), project.set_aside("report")) == ("2", ["1 remark"])
+
+    filing = stage("file", "mv {} done/", "--each 'inbox/*'")
+    project("mkdir inbox done; echo letter >inbox/a")
+    assert (project.ran(filing), project.ran(filing)) == (1, 0)
+    project("lote make --prune; lote make --drop report")
+    with promise(NOTHING_IS_LOST):
+        assert (project.words("done/a"), project.set_aside("report")) == ("letter", ["1 remark", "2"])
+
+
+def test_a_shared_file_gets_each_row_once(project):
+    rows = stage("rows", "cat {} >> all.csv", "--each 'in/*'")
+    project("mkdir in; echo a1 >in/a; echo b1 >in/b")
+    assert (project.ran(rows), project.ran(rows)) == (2, 0)
+
+    project("echo a2 >in/a")
+    project.stops(rows, "secondAppend")
+    assert (project.ran(f"--fresh {rows}"), project("sort all.csv")) == (2, "a2\nb1\n")
+
+    project.stops(stage("clash", "echo {} | tee same") + " ::: 1 22", "overwritten")
+
+
+def test_a_pattern_that_matches_its_own_former_result_stops_the_stage(project):
+    sizes = stage("sizes", "wc -l *.txt > sizes.txt")
+    project(f"seq 2 >a.txt; lote make {sizes}; seq 3 >a.txt")
+    project.stops(sizes, "usedFormer")
+    assert (project.ran(f"--fresh {sizes}"), project.words("sizes.txt")) == (1, "3 a.txt")
+
+
+def test_a_failed_task_may_resume_but_not_pass_off_half_a_result(project):
+    # No task is compared by a file in /run.
+    switch = f"/run/{project.path.name}"
+    lazy = stage("lazy", f"[ -e out ] || {{ echo half > out; test -e {switch}; echo whole >> out; }}")
+    long = stage("long", f"[ -e ckpt ] || cp seed ckpt; cat ckpt > result; test -e {switch}")
+    project("echo 7 >seed")
+    job = project.make(lazy, 1)["job"]
+    project.stops(long, "failed")
+    assert "repeat its `lote make` command" in project(f"lote retry {job}", 1)
+
+    project.desk.as_root(f"touch {switch}")
+    assert (project.ran(long), project.ran(long), project.words("result")) == (1, 0, "7")
+    project.stops(lazy, "usedFormer")
+    assert (project.ran(f"--fresh {lazy}"), project.words("out")) == (1, "half whole")
+
+    project("echo 8 >seed")
+    project.stops(long, "usedFormer")
+
+
+def test_skipped_tasks_leave_nothing_for_a_later_stage(project):
+    add_texts(project)
+    picky = stage("count", "wc -w < {} > out/{/.}.n; grep -q no {}", "--each 'texts/*.txt'")
+    project.stops(picky, "failed")
+    project.stops(TOTAL, "earlierOutdated")
+
+    project.ran(f"--skip-failed {picky}")
+    assert "`count` has skipped 1 of its tasks" in project(f"lote make {TOTAL}")
+    assert project.words("total.txt") == "3"
+
+
+@pytest.mark.parametrize("options", ["", "--bring always"])
+def test_the_next_command_takes_over_from_a_killed_one(project, gate, options):
+    project("mkdir in out; echo a1 >in/a; echo b1 >in/b")
+    slow = stage("slow", f"cat {{}} > out/{{/}}; {gate.wait}; echo >> runs-{{/}}.log", f"{options} --each 'in/*'")
+    project(f"lote make {slow} >/dev/null 2>&1 </dev/null & echo $! >../client")
+    wait_for("a task to start", gate.waiting)
+    project("kill -9 $(cat ../client)")
+    gate.open()
+
+    with promise(NOTHING_RUNS_TWICE):
+        assert (project.ran(slow), project("cat runs-*.log | wc -l")) == (0, "2\n")
+    project("echo a2 >in/a")
+    assert (project.ran(slow), project.words("out/a")) == (1, "a2")
+
+
+def test_stages_run_side_by_side_but_read_nothing_half_written(project, gate):
+    slow = stage("slow", f"echo half > slow.out; {gate.wait}; echo whole >> slow.out")
+    project(f"lote make {slow} >/dev/null 2>&1 </dev/null &")
+    wait_for("the task to start", gate.waiting)
+
+    assert project.ran(stage("quick", "echo 1 > quick.out")) == 1
+    project.stops(stage("copy", "cp slow.out copy.out"), "stillWritten")
+    gate.open()
+    assert project.ran(slow) == 0
+
+
+def test_the_pipeline_and_the_history_of_a_file_are_shown(project):
+    add_texts(project)
+    project(f"lote make {COUNT}; lote make {TOTAL}; echo more >>texts/a.txt")
+
+    stages = json.loads(project("cd out; lote make --output json"))["stages"]
+    assert [(it["name"], it["toRun"], it["reason"], it["waitsFor"]) for it in stages] == [
+        ("count", 1, "`texts/a.txt` has changed", []),
+        ("total", 0, None, ["count"]),
+    ]
+    assert "may run after count" in project("lote make")
+
+    files = json.loads(project("lote show total.txt --output json"))["files"]
+    assert [(it["path"], it["line"], it["inputs"], it["problem"]) for it in files] == [
+        ("total.txt", "cat out/*.n > total.txt", ["out/a.n", "out/b.n"], None),
+        ("out/a.n", "wc -w < texts/a.txt > out/a.n", ["texts/a.txt"], "`texts/a.txt` has changed"),
+        ("out/b.n", "wc -w < texts/b.txt > out/b.n", ["texts/b.txt"], None),
+    ]
+    assert "cat" in files[0]["programs"]
+
+
+def test_a_task_that_cannot_be_observed_runs_every_time(project):
+    hidden = stage("hidden", "unshare -rm true; echo 1 > out")
+    assert "could not be observed" in project(f"lote make {hidden}")
+    assert project.ran(hidden) == 1
+
+
+def test_each_stage_may_run_on_another_machine(ann):
+    ann("lote up --detach --lan")
+    ann.add_machine()
+    project = Project(ann)
+    add_texts(project)
+
+    assert (project.ran(f"--host spare {COUNT}"), project.ran(f"--host desk {TOTAL}")) == (2, 1)
+    assert (project.ran(COUNT), project.ran(f"--host spare {TOTAL}")) == (0, 0)
+    project("echo one >texts/b.txt")
+    assert (project.ran(f"--host desk {COUNT}"), project.ran(f"--host spare {TOTAL}")) == (1, 1)
+    assert project.words("total.txt") == "2 1"
