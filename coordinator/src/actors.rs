@@ -27,6 +27,7 @@ pub mod host_session;
 pub mod input_locator;
 pub mod job_retention;
 mod leader_actors;
+mod line_pipefail;
 pub mod message_builder;
 pub(crate) mod own_urls;
 mod packages;

@@ -187,8 +187,8 @@ def test_results_keep_their_modes_and_get_one_time(user):
 
 def test_a_stored_jobs_line_has_pipefail(user):
     job = "submit --wait --store o --store-in lote:piped@@ --shell"
-    assert "set +o pipefail;" in user(f"{job} 'yes | head -1 >o'", 1)
-    user(f"{job} 'set +o pipefail; yes | head -1 >o'")
+    assert "set +o pipefail;" in user(f"{job} 'yes | tee log | head -1 >o'", 1)
+    user(f"{job} 'yes | head -1 >o'")
 
 
 @pytest.mark.parametrize("option", ["--store", "--collect"])

@@ -5,7 +5,6 @@ from __future__ import annotations
 import csv
 import os
 import random
-import re
 import shlex
 import subprocess
 from pathlib import Path
@@ -30,6 +29,10 @@ ALWAYS_SAFE = [
     ["--shell", "printf %s '{}'"],
     ["--shell", 'printf %s "{}"'],
     ["--shell", "value={}; head -c -1 <<END\n$value\nEND"],
+    ["--shell", "head -c -1 <<END\n{}\nEND"],
+    ["--shell", "true;# don't\nprintf %s {}"],
+    ["--shell", "label=$'it\\'s'; printf %s {}"],
+    ["--shell", 'v="$(case x in x) printf %s. "{}";; esac)"; printf %s "${v%.}"'],
     ["--shell", 'ssh host printf %s "$(printf %q {})"'],
 ]
 PARSED_AGAIN = [
@@ -42,9 +45,10 @@ PARSED_AGAIN = [
     ["--shell", 'sh -c "printf %s {}"'],
     ["--shell", f"python3 -Sc \"{PYTHON}('{{}}')\""],
     ["--shell", "ssh host \"printf %s '{}'\""],
+    ["--shell", "head -c -1 <<'END'\n{}\nEND"],
 ]
-#: Only whole numbers may stand in the first, and no value of a list in the second.
-NEVER_TEXT = [["--shell", "printf %s $(({}))"], ["--shell", "head -c -1 <<END\n{}\nEND"]]
+#: Only whole numbers may stand here.
+NEVER_TEXT = [["--shell", "printf %s $(({}))"]]
 #: Like `ssh`, this gives a shell the words after the host as one line.
 SSH = '#!/bin/bash\nwhile [ "$1" != host ]; do shift; done; shift; exec bash -c "$*"\n'
 
@@ -96,7 +100,7 @@ def test_a_value_arrives_unchanged_or_is_refused(tmp_path, seed):
         planned = run(
             binary(), "submit", "--dry-run", *with_source(chance, tmp_path, command, hostile_value(chance, 2))
         )
-        assert planned.returncode == 1 and re.search("as an expression|here-document", planned.stderr), command
+        assert planned.returncode == 1 and "as an expression" in planned.stderr, command
 
 
 @pytest.mark.parametrize("source", ["local files", "stored files", "local folders", "lists", "console"])

@@ -506,9 +506,17 @@ def test_only_another_users_unchecked_results_count_as_source_data(user, lab, tm
     assert earliest(user, BOOK) == ("unknown", "loud@@")
 
 
+def test_a_reader_that_stops_early_changes_no_answer(user):
+    line = "yes {} | head -1 >{}.out; if yes | grep -q y; then echo found; else echo missed; fi >>{}.out"
+    user(f"make early@@ --store {{}}.out '{line}' ::: 'a b'")
+
+    assert user.files("early@@") == {"a b.out": "a b\nfound\n"}
+    assert "trap" not in str(user.show("early@@")) + user("job tasks early@@ --output json")
+
+
 def test_mistakes_in_the_line_are_explained(user):
-    assert "set +o pipefail" in user("make head@@ --store out 'yes | head -1 >out'", 1)
-    user("make head@@ --store out 'set +o pipefail; yes | head -1 >out'")
+    assert "set +o pipefail" in user("make head@@ --store out 'yes | tee log | head -1 >out'", 1)
+    user("make head@@ --store out 'set +o pipefail; yes | tee log | head -1 >out'")
     assert "`touch`" in user("make empty@@ --store out true", 1)
     for line in ["make -j4", "make all", "make"]:
         assert "`lote run make`" in user(line, 2)

@@ -164,33 +164,18 @@ def test_tasks_may_not_overwrite_one_file_of_a_real_folder(lote, tmp_path, input
     assert sorted(files_in(tmp_path)) == ["all", "all1", "all2"]
 
 
-@pytest.mark.parametrize("inputs", [[":::", "1", "2"], ["--array", "1-2"]])
-def test_an_overwritten_file_is_found_behind_a_variable_or_a_fixed_folder(lote, tmp_path, inputs):
-    (tmp_path / "out").mkdir()
-    # A task that submits a sweep has its own values of these two variables of Lote.
-    variables = {"RESULTS": "out", "HOME": str(tmp_path), "LOTE_ARRAY_INDEX": "7", "LOTE_ENTRY": "7"}
-
-    def submit(line: str, *options: str):
-        return lote("submit", "--wait", "--export-all", *options, "--shell", line, *inputs, env=variables)
-
-    for line in ("echo {} >|out/all", 'echo {} >"$RESULTS"/all', "cd {} && pwd >~/all", "cd out && echo {} >all"):
-        code, _, said = submit(line)
-        assert code == 1 and "several tasks would replace" in said, (line, said)
-
-    assert "several tasks would replace `~/all`" in submit("echo {} >~/all", "--cwd", "out")[2]
-
-    assert submit("RESULTS=out/a{}; echo {} >$RESULTS")[0] == 0
-    assert submit("echo {} >$RESULTS", "--env", "RESULTS=out/b{}")[0] == 0
-    assert submit("echo {} >$RESULTS/c$LOTE_ARRAY_INDEX$LOTE_ENTRY")[0] == 0
-    assert sorted(files_in(tmp_path / "out")) == ["a1", "a2", "b1", "b2", "c1", "c2"]
-
-
-def test_lines_of_shell_share_a_file_only_in_one_folder(lote, tmp_path):
+def test_a_file_that_may_be_the_tasks_own_is_not_refused(lote, tmp_path):
     for name in "ab":
         (tmp_path / name).mkdir()
-    assert "several tasks would replace" in lote("submit", ":::", "cd a && pwd >all", "cd a && ls >all")[2]
-    code, _, said = lote("submit", "--wait", ":::", "cd a && pwd >all", "cd b && pwd >all")
-    assert code == 0 and "several tasks" not in said, said
+    assert "several tasks would replace `all`" in lote("submit", ":::", "pwd >all", "ls >./all")[2]
+
+    for words in (
+        [":::", "cd a && pwd >all", "cd b && pwd >all"],
+        ["--shell", "cd {} && sort all > sorted", ":::", "a", "b"],
+        ["--shell", "exec 9>lock; flock 9; echo {} >>all", ":::", "a", "b"],
+    ):
+        code, _, said = lote("submit", "--wait", *words)
+        assert code == 0 and "several tasks" not in said, said
 
 
 def test_the_tasks_of_local_files_and_folders_write_into_the_folder(lote, tmp_path):
@@ -236,12 +221,12 @@ def test_an_array_of_any_size_fills_and_escapes_placeholders(lote, count):
 
 
 def test_a_script_from_standard_input_gets_the_values_as_arguments(lote, tmp_path):
-    script = 'touch "$1.out"; echo {}\n'
+    script = 'touch "$1.out"\n'
     code, _, said = lote("submit", "--wait", ":::", "a", input=script)
     assert code == 1 and "--stdin" in said and "-n" in said
 
-    code, _, said = lote("submit", "--wait", "--stdin", ":::", "a", "b", input=script)
-    assert code == 0 and "`{}` is not replaced in a script" in said
+    assert "`{}` is not replaced in a script" in lote("submit", "--dry-run", "--stdin", ":::", "a", input="x {}\n")[2]
+    assert lote("submit", "--wait", "--stdin", ":::", "a", "b", input=script)[0] == 0
     assert sorted(files_in(tmp_path)) == ["a.out", "b.out"]
 
 

@@ -5,7 +5,7 @@
 
 use anyhow::{Context, ensure};
 use lote_api::job_status::jobs::FailureSummary;
-use lote_api::stored_jobs::BASH_PREFIX;
+use lote_api::stored_jobs::{BASH_PREFIX, IMAGE_PREFIX};
 use lote_files::snapshot::missing_program::is_executable;
 use lote_jobs::follow::failures::lacks_only_results;
 use lote_jobs::submit::JobDescription;
@@ -14,16 +14,14 @@ use lote_jobs::submit::expansion::task_command::note_windows_line_endings;
 use lote_jobs::submit::local_digest::find_programs;
 use lote_jobs::submit::options::script_options::SCRIPT_BYTES_MAX;
 use lote_jobs::submit::options::slurm::parse_directives;
+use lote_sweeps::shell_line::ShellLine;
 use lote_terminal::note;
 use lote_types::model::EnvironmentSetting;
-use lote_types::parse::script::ShellLine;
 use lote_types::spec::folder_snapshot::is_sendable_folder;
 use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 
-/// A container runs `/bin/sh`, which may end at an option that it does not know.
-const IMAGE_PREFIX: &str = "set -e; (set -o pipefail) 2>/dev/null && set -o pipefail; ";
 pub(crate) const SKIPS_NOTHING: &str = "--skip-failed skips nothing, unless some task succeeds and \
                                         all others fail in their own command";
 /// How shells and common languages report a file or module that they cannot find.
@@ -37,11 +35,20 @@ pub(crate) fn with_error_checks(line: &str, has_image: bool) -> anyhow::Result<S
     if Path::new(line).is_file() {
         return Ok(line.to_owned());
     }
+
+    let parsed = ShellLine::parse(line);
+    if line.contains('|') && !parsed.has_known_structure() {
+        note!(
+            "warning: Lote cannot parse the line, so a reader that stops early, such as `head` or \
+             `grep -q`, fails its pipeline, even in the condition of `if`; check the syntax, or \
+             move the commands into a script"
+        );
+    }
     if !has_image {
         return Ok(format!("{BASH_PREFIX}{line}"));
     }
 
-    if ShellLine::parse(line).has_pipe() {
+    if parsed.has_pipe() {
         note!(
             "warning: if the image's `sh` lacks `pipefail`, a task succeeds even if a command \
              before `|` fails; write the output to a file instead of a pipe"

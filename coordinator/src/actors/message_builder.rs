@@ -7,7 +7,9 @@
 
 use super::panic_guard::catch_panic;
 use super::signed_urls::TaskIdentity;
-use super::{own_urls, packages, pool_mounts, store_urls, stored_launch, task_users};
+use super::{
+    line_pipefail, own_urls, packages, pool_mounts, store_urls, stored_launch, task_users,
+};
 use crate::api::batch::upload_headers;
 use crate::api::native::job_control::submission::inherited_variables;
 use crate::auth::blob::sas::{self, ContainerSas};
@@ -284,6 +286,9 @@ impl MessageBuilder {
             let storage = StorageReader { engine, account: task.account, person: owner.clone() };
             stored_launch::narrow_inputs(&storage, &mut spec, url);
         }
+
+        let stored = fingerprinters.of(task.job).map(|fingerprinter| fingerprinter.job());
+        line_pipefail::prepare(&mut spec.command_line, stored);
 
         // Renew first: the store is known by its original address, which signing may replace.
         if !spec.output_files.is_empty() {

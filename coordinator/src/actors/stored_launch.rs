@@ -9,7 +9,6 @@ use crate::stored_jobs::fingerprint::{Fingerprinter, input_path};
 use lote_core::state::Cluster;
 use lote_types::model::files::result_stamp::{ListTarget, StampedInputs, TaskStamp};
 use lote_types::model::{NodeKey, ResourceSource, StoreRules};
-use lote_types::parse::shell;
 use lote_types::spec::TaskSpec;
 use lote_types::spec::stored_job::{InputPath, is_folder};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -30,9 +29,6 @@ pub(super) fn prepare(
         Ok(fingerprint) => fingerprint,
         Err(reason) => return refuse_inputs(spec, reason),
     };
-    if fingerprinter.job().has_pipefail {
-        add_pipefail(spec);
-    }
 
     let job = fingerprinter.job().id.clone();
     let hash = if has_old_start { fingerprint.hash.with_old_start() } else { fingerprint.hash };
@@ -57,19 +53,6 @@ pub(super) fn prepare(
 fn refuse_inputs(spec: &mut TaskSpec, reason: String) {
     spec.assignment.get_or_insert_default().store_rules = StoreRules::WithoutInputs(reason);
     spec.resource_files.clear();
-}
-
-/// Changes a command of the form `SHELL -c LINE …`. A `sh` may end at an option that it does not
-/// know.
-fn add_pipefail(spec: &mut TaskSpec) {
-    let mut words = shell::split(&spec.command_line).unwrap_or_default();
-    if let [program, option, line, ..] = &mut words[..]
-        && option == "-c"
-    {
-        let test = if program == "bash" { "" } else { "(set -o pipefail) 2>/dev/null && " };
-        *line = format!("{test}set -o pipefail; {line}");
-        spec.command_line = shell::join(&words);
-    }
 }
 
 /// Makes the inputs of an ordinary job match whole parts of a path, because a worker knows only

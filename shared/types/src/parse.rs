@@ -8,10 +8,8 @@ pub mod glob;
 pub mod hostlist;
 mod memory;
 pub mod parallel_placeholders;
-pub mod script;
 pub mod shell;
 pub mod slurm_file_patterns;
-pub mod sweep_templates;
 pub mod timestamp;
 
 pub use memory::MemorySize;

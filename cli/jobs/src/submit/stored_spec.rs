@@ -5,8 +5,8 @@ use super::expansion::lists;
 use anyhow::ensure;
 use lote_api::stored_jobs::plan::{RECIPE_TASKS_MAX, REQUEST_BYTES_MAX};
 use lote_api::stored_jobs::submitting::check_size;
+use lote_sweeps::templates::SweepTemplates;
 use lote_types::parse::parallel_placeholders::placeholders;
-use lote_types::parse::sweep_templates::SweepTemplates;
 use lote_types::spec::stored_job::StoredJob;
 
 /// Describes the job as far as its options do.

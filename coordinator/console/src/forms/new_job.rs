@@ -7,15 +7,17 @@ use lote_api::stored_jobs::local_facts::form_digest;
 use lote_api::stored_jobs::{array_variables, has_stored_paths};
 use lote_coordinator::api::blob::reserved_containers::RESULTS;
 use lote_shared::file_selection::FileSelection;
+use lote_sweeps::programs::{SHELLS, program_name};
+use lote_sweeps::quoting;
+use lote_sweeps::templates::SweepTemplates;
+use lote_sweeps::value_rules::ValueRules;
 use lote_types::model::files::file::FILES_PREFIX;
 use lote_types::model::{EnvironmentSetting, PackageReference, TaskResources};
 use lote_types::parse::array_ranges::TaskNumbers;
 use lote_types::parse::duration::Seconds;
 use lote_types::parse::file_templates::{FileTemplates, RowSource};
 use lote_types::parse::parallel_placeholders::SweepList;
-use lote_types::parse::script::{self, ValueRules};
 use lote_types::parse::shell;
-use lote_types::parse::sweep_templates::SweepTemplates;
 use lote_types::spec::stored_job::{STORAGE_PREFIX, StoredFolder, StoredJob, without_prefix};
 
 /// Maximum number of tasks that are created individually.
@@ -201,7 +203,7 @@ impl JobFormData {
                 templates.check_rows(&list.entries, rules, self.each.is_some())?;
 
                 let line = self.words.last().filter(|_| is_line);
-                if let Some(words) = line.and_then(|line| script::with_arguments(line, lines)) {
+                if let Some(words) = line.and_then(|line| quoting::with_arguments(line, lines)) {
                     self.words = words;
                 }
                 Ok(())
@@ -224,7 +226,7 @@ impl JobFormData {
 
     /// The command as the form shows it, without what [`JobFormData::prepare_templates`] adds.
     pub fn typed_command(&self) -> String {
-        let typed = script::without_arguments(&shell::join(&self.words));
+        let typed = quoting::without_arguments(&shell::join(&self.words));
         let words = typed.as_deref().and_then(shell::split);
         shell::display_command(words.as_ref().unwrap_or(&self.words))
     }
@@ -238,8 +240,7 @@ impl JobFormData {
         // The leader changes only a line of shell.
         let keeps_pipefail = self.copied.as_ref().is_some_and(|copied| copied.has_pipefail);
         let has_pipefail = self.words.first().is_some_and(|program| {
-            program == "/bin/sh"
-                || (keeps_pipefail && script::SHELLS.contains(&script::program_name(program)))
+            program == "/bin/sh" || (keeps_pipefail && SHELLS.contains(&program_name(program)))
         });
 
         StoredJob {

@@ -139,7 +139,7 @@ pub fn has_placeholder(word: &str) -> bool {
 
 /// Whether the text between two braces is a placeholder that only GNU parallel has, mostly with
 /// `--plus`.
-pub(super) fn is_unsupported_form(inside: &str) -> bool {
+pub fn is_unsupported_form(inside: &str) -> bool {
     let column = inside.strip_prefix('-').unwrap_or(inside);
     let modifier = column.trim_start_matches(|letter: char| letter.is_ascii_digit());
 
@@ -159,7 +159,7 @@ pub(super) fn is_unsupported_form(inside: &str) -> bool {
 }
 
 /// The text for which doubled braces stand, if single ones would be replaced or refused.
-pub(super) fn unescape(braced: &Braced<'_>) -> Option<String> {
+pub fn unescape(braced: &Braced<'_>) -> Option<String> {
     let is_escape = braced.is_escaped()
         && (Placeholder::parse(braced.inside).is_some() || is_unsupported_form(braced.inside));
     is_escape.then(|| braced.with_value(""))
@@ -232,7 +232,7 @@ pub fn fill_text(text: &str, values: &[String], number: usize) -> String {
 }
 
 /// Like [`fill_text`], but each value passes through `quote`.
-pub(super) fn fill_with(
+pub fn fill_with(
     text: &str,
     values: &[String],
     number: usize,

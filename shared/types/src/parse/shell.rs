@@ -85,7 +85,7 @@ fn quote_with_escapes(word: &str) -> String {
 }
 
 /// Whether a shell reads the word as it is, without quotes.
-pub(super) fn is_plain(word: &str) -> bool {
+pub fn is_plain(word: &str) -> bool {
     let rest = word.replace("{}", "");
     let is_safe = |c: char| c.is_ascii_alphanumeric() || "-_./,:@+%=".contains(c);
     !word.is_empty() && !word.starts_with(['=', '%']) && rest.chars().all(is_safe)

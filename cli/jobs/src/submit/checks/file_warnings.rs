@@ -6,6 +6,7 @@ use anyhow::bail;
 use lote_api::job_control::submission::Submission;
 use lote_api::job_control::submission::warnings::{find_variables, unused_versions};
 use lote_client::reporting::hints::explain_url;
+use lote_sweeps::shell_line::ShellLine;
 use lote_types::parse::file_templates::literal_path;
 use lote_types::parse::parallel_placeholders::placeholders;
 use lote_types::spec::stored_job::{STORAGE_PREFIX, split_path, without_prefix};
@@ -128,8 +129,8 @@ fn check_wildcards(inputs: &[String]) -> Option<String> {
 pub fn is_from_submitter(name: &str, code: &str) -> bool {
     let is_from_node = NODE_VARIABLES.contains(&name)
         || ["AZ_BATCH_", "LOTE_", "SLURM_"].iter().any(|prefix| name.starts_with(prefix));
-    let is_assigned = code.contains(&format!("{name}=")) || code.contains(&format!("{name} in"));
-    !is_from_node && !is_assigned
+    let is_assigned = || code.contains(name) && ShellLine::parse(code).sets_variable(name);
+    !is_from_node && !is_assigned()
 }
 
 /// Outside a personal queue, a stored job does not inherit the submitter's variables.
@@ -187,6 +188,7 @@ mod tests {
     fn a_stored_job_lacks_the_submitters_variables() {
         let stored = || json!({ "stored": {} });
         assert!(warnings(stored(), "fit --seed \"$SEED\"").ends_with("--env SEED"));
+        assert!(warnings(stored(), "fit SEED=$SEED").ends_with("--env SEED"));
         assert_eq!(warnings(stored(), "SEED=1; echo $SEED $PATH $1 $NF"), "");
         assert_eq!(warnings(json!({}), "echo $SEED"), "");
     }

@@ -5,8 +5,8 @@ use crate::submit::options::script_options::SCRIPT_BYTES_MAX;
 use crate::submit::options::slurm::{find_foreign_array, parse_directives};
 use anyhow::bail;
 use lote_files::find_script::find_batch_script;
+use lote_sweeps::shell_line::ShellLine;
 use lote_types::parse::array_ranges::TaskNumbers;
-use lote_types::parse::shell;
 use std::fs::File;
 use std::io::Read;
 
@@ -15,15 +15,18 @@ const INDEX_VARIABLES: [&str; 5] =
     ["SLURM_ARRAY_TASK_ID", "PBS_ARRAY_INDEX", "PBS_ARRAYID", "SGE_TASK_ID", "LSB_JOBINDEX"];
 
 /// Call this after the script's directives have been applied.
-pub fn check(job: &JobDescription) -> anyhow::Result<()> {
-    let line = job.tasks.shell_line.as_deref().unwrap_or_default();
-    let is_given = |name: &&str| line.contains(&format!("{name}=")) || job.place.passes(name);
+pub(in crate::submit) fn check(job: &JobDescription) -> anyhow::Result<()> {
+    let line = ShellLine::parse(job.tasks.shell_line.as_deref().unwrap_or_default());
+    let is_given = |name: &&str| {
+        let mut words = line.commands().iter().flatten();
+        words.any(|word| word.starts_with(&format!("{name}="))) || job.place.passes(name)
+    };
     if job.tasks.is_sweep() || job.inputs.has_selection() || INDEX_VARIABLES.iter().any(is_given) {
         return Ok(());
     }
 
     let own_script = job.script.iter().map(|script| script.text.clone());
-    for text in own_script.chain(read_scripts_of(line)) {
+    for text in own_script.chain(read_scripts_of(&line)) {
         let directives = parse_directives(&text);
         if let Some(array) = directives.iter().find(|directive| directive.option == "array") {
             bail!(
@@ -66,13 +69,12 @@ fn equivalent_options(directive: &str, script: &str) -> String {
 }
 
 /// The beginnings of the scripts that the commands of a line of shell run.
-fn read_scripts_of(line: &str) -> impl Iterator<Item = String> {
-    line.split([';', '|', '&', '(', ')', '\n']).filter_map(|command| {
-        let mut words = shell::split(command)?;
+fn read_scripts_of(line: &ShellLine<'_>) -> impl Iterator<Item = String> {
+    line.commands().iter().filter_map(|words| {
         let is_prefix = |word: &&String| word.contains('=') || ["exec", "time"].contains(&&***word);
-        words.drain(..words.iter().take_while(is_prefix).count());
+        let command = &words[words.iter().take_while(is_prefix).count()..];
 
-        let path = find_batch_script(&words).filter(|path| path.is_file())?;
+        let path = find_batch_script(command).filter(|path| path.is_file())?;
         let mut bytes = Vec::new();
         File::open(path).ok()?.take(SCRIPT_BYTES_MAX).read_to_end(&mut bytes).ok()?;
         Some(String::from_utf8_lossy(&bytes).into_owned())

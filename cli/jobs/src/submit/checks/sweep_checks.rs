@@ -1,11 +1,8 @@
 //! Finds the mistakes with which a sweep succeeds and gives wrong results, beyond those of
 //! [`SweepTemplates`]. Pure, except for [`refuse_overwriting`].
-//!
-//! A finding is a warning if it rests on a guess about another program's arguments.
 
 mod placeholders;
 mod redirections;
-mod shell_syntax;
 
 pub use redirections::refuse_overwriting;
 
@@ -14,11 +11,10 @@ use crate::submit::expansion::task_set::Sweep;
 use crate::submit::options::slurm::parse_directives;
 use crate::submit::{JobDescription, TaskTemplate};
 use anyhow::bail;
+use lote_sweeps::shell_line::ShellLine;
+use lote_sweeps::templates::SweepTemplates;
 use lote_types::model::OutputTo;
-use lote_types::parse::parallel_placeholders::{fill_path, has_placeholder};
-use lote_types::parse::script::ShellLine;
-use lote_types::parse::sweep_templates::SweepTemplates;
-use redirections::SharedRedirection;
+use lote_types::parse::parallel_placeholders::{fill, fill_path, has_placeholder};
 use std::collections::BTreeSet;
 
 #[derive(Debug, Default)]
@@ -33,15 +29,12 @@ impl SweepFindings {
     fn new(
         job: &JobDescription,
         mut warnings: Vec<String>,
-        shared: Option<SharedRedirection>,
+        overwritten_file: Option<String>,
     ) -> SweepFindings {
-        let Some(SharedRedirection { path, is_certain }) = shared else {
-            return SweepFindings { warnings, overwritten_file: None };
-        };
-        if !is_certain || job.settings.dry_run {
-            warnings.push(shared_redirection_warning(&path));
+        if job.settings.dry_run {
+            warnings.extend(overwritten_file.as_deref().map(shared_redirection_warning));
         }
-        SweepFindings { warnings, overwritten_file: is_certain.then_some(path) }
+        SweepFindings { warnings, overwritten_file }
     }
 }
 
@@ -54,7 +47,7 @@ pub fn check_list(job: &JobDescription, sweep: &Sweep) -> anyhow::Result<SweepFi
     }))?;
 
     let mut warnings = placeholders::check_list(tasks, sweep);
-    warnings.extend(shell_syntax::check_list(tasks, &sweep.list));
+    warnings.extend(check_program_placeholder(tasks, sweep));
     warnings.extend(check_parallel_habits(tasks, sweep));
     warnings.extend(check_joined_values(tasks, sweep));
     warnings.extend(check_unused_values(tasks, sweep));
@@ -69,8 +62,7 @@ pub fn check_without_list(
     is_input_piped: bool,
 ) -> anyhow::Result<SweepFindings> {
     let tasks = &job.tasks;
-    let mut warnings = placeholders::check_without_list(tasks, is_input_piped);
-    warnings.extend(shell_syntax::check_range(tasks));
+    let warnings = placeholders::check_without_list(tasks, is_input_piped);
 
     let mut shared = None;
     if tasks.array.as_ref().is_some_and(|numbers| numbers.count() > 1) {
@@ -101,6 +93,27 @@ pub fn pipefail_hint(tasks: &TaskTemplate, sweep: Option<&Sweep>) -> Option<Stri
              the line with `set -o pipefail;`{condition}"
         )
     })
+}
+
+/// GNU parallel runs a value as shell code if its placeholder begins the command.
+fn check_program_placeholder(tasks: &TaskTemplate, sweep: &Sweep) -> Option<String> {
+    let program = match tasks.source {
+        CommandSource::Words => sweep.list.command.first()?.clone(),
+        CommandSource::ShellLine => {
+            ShellLine::parse(sweep.list.command.last()?).commands().first()?[0].clone()
+        }
+        CommandSource::InputLines | CommandSource::Script => return None,
+    };
+    if !program.starts_with('{') || !has_placeholder(&program) {
+        return None;
+    }
+
+    let mut values = sweep.list.entries.iter().flat_map(|values| fill(&program, values, 1));
+    let value = values.find(|value| value.contains(char::is_whitespace))?;
+    Some(format!(
+        "`{value}` is treated as the name of a program; to run each input as a shell command, omit \
+         the command, or begin the --shell argument with `eval`"
+    ))
 }
 
 /// Finds arguments that Lote accepts, but reads differently from GNU parallel.

@@ -3,10 +3,10 @@
 
 pub use super::list_file::STDIN;
 use super::list_file::{ListFormat, check_row_count, display_name, read_bytes, read_text};
-use super::table::{self, Header, InputTable};
 use super::table_rows;
 use anyhow::{Context, ensure};
 use lote_api::job_control::size_limits::{LIST_ROWS_MAX, LIST_TASKS_MAX};
+use lote_sweeps::table::{self, Header, InputTable};
 use lote_terminal::note;
 use lote_terminal::output::one_line;
 pub use lote_types::parse::parallel_placeholders::SweepList;

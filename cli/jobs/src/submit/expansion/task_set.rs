@@ -2,22 +2,24 @@
 
 use super::command_source::{CommandSource, is_empty_command, shell_command};
 use super::lists::{self, SweepList};
-use super::table::Header;
 use crate::submit::checks::sweep_checks;
-use crate::submit::expansion::{column_names, selected_files, stdin, table_rows};
+use crate::submit::expansion::{selected_files, stdin, table_rows};
 use crate::submit::{JobDescription, TaskTemplate, stored_spec};
 use anyhow::{anyhow, bail, ensure};
 use lote_api::job_control::size_limits::LIST_ROWS_MAX;
 use lote_api::job_control::submission::SubmissionTasks;
 use lote_api::stored_jobs::plan::RECIPE_TASKS_MAX;
 use lote_files::snapshot::missing_program::{is_executable, is_in_search_path};
+use lote_sweeps::column_names;
+use lote_sweeps::shell_line::ShellLine;
+use lote_sweeps::table::Header;
+use lote_sweeps::templates::SweepTemplates;
+use lote_sweeps::value_rules::ValueRules;
 use lote_terminal::output::one_line;
 use lote_terminal::{Output, note};
 use lote_types::model::OutputTo;
 use lote_types::parse::file_templates::{FileTemplates, RowSource};
 use lote_types::parse::parallel_placeholders::{SweepEntry, fill_path, fill_plain};
-use lote_types::parse::script::{ShellLine, ValueRules};
-use lote_types::parse::sweep_templates::SweepTemplates;
 use lote_types::spec::stored_job::split_path;
 use lote_types::spec::table_row::TableVersion;
 use std::path::Path;

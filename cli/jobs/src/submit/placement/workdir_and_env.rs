@@ -156,17 +156,6 @@ impl PlaceArguments {
         typed
     }
 
-    /// The variables of this command line and its environment that tasks in a real folder have in
-    /// common: one that is not copied is unset in all. Typed values keep their placeholders.
-    pub(in crate::submit) fn common_variables(&self) -> BTreeMap<String, String> {
-        let may_have_own_home = self.cwd.is_some();
-        let is_common = |name: &str| !(is_per_task(name) || (name == "HOME" && may_have_own_home));
-
-        let copied = own_variables().filter(|(name, _)| is_common(name));
-        let typed = self.typed_variables().into_iter().map(|typed| (typed.name, typed.value));
-        copied.chain(typed).collect()
-    }
-
     /// Whether `--env` names this variable.
     pub(in crate::submit) fn passes(&self, name: &str) -> bool {
         self.variables.iter().any(|variable| variable.split('=').next() == Some(name))
@@ -440,13 +429,6 @@ fn checked_name(name: &str) -> anyhow::Result<String> {
 fn is_exportable(name: &str) -> bool {
     const SHELL_VARIABLES: [&str; 4] = ["_", "OLDPWD", "PWD", "SHLVL"];
     is_variable_name(name) && !SHELL_VARIABLES.contains(&name) && !name.starts_with("AZ_BATCH_")
-}
-
-/// Whether a task may have its own value of a variable, even if the submitter's is copied.
-fn is_per_task(name: &str) -> bool {
-    let is_from_cluster = ["LOTE_", "SLURM_"].iter().any(|prefix| name.starts_with(prefix));
-    let is_from_machine = ["HOSTNAME", "TMPDIR"].contains(&name) || name.ends_with("_DEVICES");
-    is_from_cluster || is_from_machine || !is_exportable(name)
 }
 
 #[cfg(test)]

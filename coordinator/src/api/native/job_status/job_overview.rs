@@ -15,10 +15,10 @@ use actix_web::web;
 use lote_api::job_status::job_overview::{AwaitedMachine, JobOverview, SilentMachine};
 use lote_api::{routes, wording};
 use lote_core::state::{Cluster, HostRecord, HostState, JobRecord, LatestRun, TaskRecord};
+use lote_sweeps::quoting;
 use lote_types::model::{
     EndCause, FailureInfo, JobKey, TaskKey, TaskState, Timestamp, WAITED_FOR_STORAGE_PROPERTY,
 };
-use lote_types::parse::script;
 use lote_types::protocol::disk_health::DiskState;
 use lote_types::protocol::session::lost_after_ms;
 use lote_types::spec::{FailureLimit, TaskSpec};
@@ -162,7 +162,7 @@ fn script_commands(spec: &TaskSpec) -> Option<String> {
 }
 
 fn template_text(template: &str) -> String {
-    cut_command(script::without_arguments(template).as_deref().unwrap_or(template))
+    cut_command(quoting::without_arguments(template).as_deref().unwrap_or(template))
 }
 
 fn cut_command(command: &str) -> String {

@@ -2,21 +2,23 @@
 //! Pure.
 
 use crate::submit::TaskTemplate;
-use crate::submit::expansion::column_names;
 use crate::submit::expansion::command_source::{CommandSource, is_empty_command};
 use crate::submit::expansion::task_set::Sweep;
+use lote_api::job_control::submission::warnings::find_variables;
 use lote_files::find_script::{INTERPRETERS, PYTHON};
+use lote_sweeps::column_names;
+use lote_sweeps::programs::{SHELLS, program_name};
+use lote_sweeps::shell_line::ShellLine;
 use lote_types::parse::braces::{Braced, find_braced};
 use lote_types::parse::parallel_placeholders::Placeholder;
-use lote_types::parse::script::{SHELLS, program_name};
 
 /// Options whose braces are data, or are checked with the command.
 const OPTIONS_WITH_OWN_RULES: [&str; 4] = ["colsep", "each", "shell", "table"];
 /// The other options whose placeholders a sweep replaces.
 const TEMPLATE_OPTIONS: [&str; 5] = ["env", "input", "stderr", "stdout", "store"];
-/// Programs that give `{}` in their arguments a meaning of their own.
-const PROGRAMS_WITH_BRACES: [&str; 8] =
-    ["fd", "fdfind", "find", "jq", "lote", "parallel", "rush", "xargs"];
+/// The variables from which a script of a sweep can read its task's input or number.
+const INPUT_VARIABLES: [&str; 5] =
+    ["1", "AZ_BATCH_TASK_ID", "LOTE_ARRAY_INDEX", "LOTE_ENTRY", "SLURM_ARRAY_TASK_ID"];
 
 pub fn check_list(tasks: &TaskTemplate, sweep: &Sweep) -> Vec<String> {
     let mut warnings = Vec::from_iter(check_column_variables(&sweep.list.command, &sweep.names));
@@ -41,55 +43,22 @@ fn is_placeholder(braced: &Braced<'_>) -> bool {
 
 /// Finds `${sample}` where the column `{sample}` is meant.
 fn check_column_variables(command: &[String], names: &[String]) -> Option<String> {
-    let text = command.join(" ");
+    let text = command.join("\n");
     let name = names.iter().find(|name| {
-        let is_assigned =
-            text.contains(&format!("{name}=")) || text.contains(&format!("{name} in"));
-        text.contains(&format!("${{{name}}}")) && !is_assigned
+        text.contains(&format!("${{{name}}}")) && !ShellLine::parse(&text).sets_variable(name)
     })?;
     Some(format!("`${{{name}}}` is a shell variable; write `{{{name}}}` to use the table's column"))
 }
 
-/// Finds a placeholder in shell code or in a command that has no values for it. Braces are common
-/// in other code, so the search ends where such code may begin.
-fn find_likely_placeholder(text: &str) -> Option<&str> {
-    let mut program = "";
-    for word in text.split([' ', '\t', '\n', '|', ';', '(']) {
-        let is_interpreter = INTERPRETERS.contains(&program) || program.starts_with(PYTHON);
-        let starts_code = is_interpreter && !SHELLS.contains(&program) && is_code_option(word);
-        if starts_code || word.contains("{\"") || PROGRAMS_WITH_BRACES.contains(&program_name(word))
-        {
-            return None;
-        }
-
-        let mut placeholders = find_braced(word).filter(is_placeholder);
-        if let Some(placeholder) = placeholders.find(|braced| !is_repetition(braced)) {
-            return Some(placeholder.text);
-        }
-
-        if !word.starts_with('-') {
-            program = program_name(word);
-        }
-    }
-    None
-}
-
-/// Whether an interpreter's next argument is code, as after `python -c` or `perl -pe`.
-fn is_code_option(word: &str) -> bool {
-    word == "-" || word.starts_with("<<") || (word.starts_with('-') && word.ends_with(['c', 'e']))
-}
-
-/// Whether the braces are likely the `{3}` of a regular expression.
-fn is_repetition(braced: &Braced<'_>) -> bool {
-    braced.inside.starts_with(|letter: char| letter.is_ascii_digit())
-        && braced
-            .before
-            .ends_with(|letter: char| letter.is_alphanumeric() || "]).".contains(letter))
-}
-
+/// Many programs give `{}` or `{3}` a meaning of their own, so a placeholder counts only if it has
+/// a modifier, or if a pipe offers the values for it.
 fn check_single_task(command: &[String], is_input_piped: bool) -> Option<String> {
-    let text = command.join(" ");
-    let placeholder = find_likely_placeholder(&text)?;
+    let is_meant = |braced: &Braced<'_>| {
+        braced.inside.ends_with(['.', '/', '#']) || (is_input_piped && braced.inside.is_empty())
+    };
+    let found = command.iter().flat_map(|word| find_braced(word));
+    let placeholder = found.filter(is_placeholder).find(is_meant)?.text;
+
     let remedy = if is_input_piped {
         "`lote submit COMMAND :::: -` creates a task for each line of standard input"
     } else {
@@ -100,7 +69,8 @@ fn check_single_task(command: &[String], is_input_piped: bool) -> Option<String>
     ))
 }
 
-/// Checks the shell script of a sweep. `variable` has each task's input.
+/// Checks the shell script of a sweep, unless it reads its input from a variable such as
+/// `variable`.
 fn check_script(tasks: &TaskTemplate, variable: &str) -> Option<String> {
     if tasks.source != CommandSource::Script {
         return None;
@@ -110,13 +80,14 @@ fn check_script(tasks: &TaskTemplate, variable: &str) -> Option<String> {
     let first_line = script.lines().next()?;
     let is_for_shell = !first_line.starts_with("#!")
         || first_line.split_whitespace().any(|word| SHELLS.contains(&program_name(word)));
-    if !is_for_shell {
+    let variables = find_variables(&script);
+    if !is_for_shell || INPUT_VARIABLES.iter().any(|name| variables.contains(name)) {
         return None;
     }
 
     let commands: String =
         script.split_inclusive('\n').filter(|line| !is_empty_command(line)).collect();
-    let placeholder = find_likely_placeholder(&commands)?;
+    let placeholder = find_braced(&commands).find(is_placeholder)?.text;
     Some(format!("`{placeholder}` is not replaced in a script; use \"${variable}\" instead"))
 }
 
@@ -156,20 +127,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn braces_of_other_programs_are_no_placeholders() {
-        for (command, expected) in [
-            ("gzip {}", Some("{}")),
-            ("python train.py --rate={1}", Some("{1}")),
-            ("bash -c awk '{print}' < {} > out", Some("{}")),
-            ("sh -c convert x {.}.png", Some("{.}")),
-            ("find . -exec rm {} ;", None),
-            ("bash -c ls|xargs -I{} echo {}", None),
-            ("/usr/bin/python3.13 -u -c print({})", None),
-            ("perl -pe s/a{}//", None),
-            ("grep -E [0-9]{3}-a{2} ${1}", None),
-            ("curl -d {\"a\": {}}", None),
+    fn a_single_task_is_warned_only_of_braces_that_are_meant_for_lote() {
+        for (command, is_input_piped, is_warned) in [
+            ("convert x {.}.png", false, true),
+            ("gzip {}", true, true),
+            ("find . -exec rm {} ;", false, false),
+            ("grep -E [0-9]{3} ${1} ${#}", true, false),
         ] {
-            assert_eq!(find_likely_placeholder(command), expected, "{command}");
+            let warning = check_single_task(&[command.to_owned()], is_input_piped);
+            assert_eq!(warning.is_some(), is_warned, "{command}");
         }
     }
 }

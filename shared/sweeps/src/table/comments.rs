@@ -75,7 +75,7 @@ pub(super) fn skip_comments(
 
 #[cfg(test)]
 mod tests {
-    use crate::submit::expansion::table::{Header, InputTable};
+    use crate::table::{Header, InputTable};
 
     /// The first cells of the rows that run, and all messages.
     fn parse(text: &str, header: Option<Header>, template: &str) -> (String, String) {

@@ -4,33 +4,39 @@
 //! parse its argument again: a shell, `ssh`, Python, awk or a reader of JSON. Only the first two
 //! are recognised. For all others, the quotes around a placeholder show what would end the value.
 
-use super::commands::{remote_code_index, shell_script_index};
-use super::{Quoting, ShellLine};
-use crate::parse::braces::find_braced;
-use crate::parse::parallel_placeholders::{Placeholder, placeholders};
+use crate::programs::{SHELLS, program_name, remote_code_index, shell_script_index};
+use crate::shell_line::{HereDocument, LinePlaceholder, Quoting, ShellLine, is_escaping};
+use lote_types::parse::parallel_placeholders::{fill_text, has_placeholder, placeholders};
+use lote_types::parse::shell;
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 /// The characters that a shell interprets anywhere in a word without quotes.
 const SHELL_CHARACTERS: &str = " \t\n'\"\\$`;&|<>()*?[{";
 /// Shells inside shells are followed to this depth.
 const NESTED_SHELLS_MAX: usize = 8;
+/// Before a number, this makes bash ignore its leading zeros.
+const DECIMAL_PREFIX: &str = "10#";
 
 /// What a command demands of the values of its placeholders.
 #[derive(Debug, Default)]
 pub struct ValueRules {
     /// Each placeholder with a place in which it stands.
-    places: Vec<(String, Place)>,
-    /// The placeholders in or after a here-document, each once.
-    in_document: Vec<String>,
-    has_quoted_delimiter: bool,
+    places: BTreeSet<(String, Place)>,
+    /// The lines of here-documents that have placeholders, each with the document's delimiter.
+    document_lines: BTreeSet<(String, String)>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Place {
-    /// Between two of these quotes inside an argument.
-    Quoted(char),
+    /// Where Lote does not know how the shell reads a value.
+    Unknown,
     /// In shell code that Lote does not quote. `None` is outside of quotes.
     ShellCode(Option<char>),
+    /// Between two of these quotes inside an argument.
+    Quoted(char),
+    /// In a here-document, where the value is pasted as it is.
+    Document,
     Arithmetic {
         has_decimal_prefix: bool,
     },
@@ -55,12 +61,8 @@ impl ValueRules {
 
     /// Adds the rules for a text that reaches a program as it is.
     pub fn add_text(&mut self, text: &str) {
-        let quoted = find_quoted(text);
-        for braced in find_braced(text).filter(|braced| Placeholder::of(braced).is_some()) {
-            let position = braced.before.len();
-            for (_, quote) in quoted.iter().filter(|(range, _)| range.contains(&position)) {
-                self.add(braced.text, Place::Quoted(*quote));
-            }
+        for (range, quote) in find_quoted(text) {
+            self.add(&text[range], Place::Quoted(quote));
         }
     }
 
@@ -98,38 +100,57 @@ impl ValueRules {
             return;
         }
 
-        let line = ShellLine::parse(code);
-        // Here, `${}` gets a value too.
-        for token in line.0.iter().filter(|token| token.is_placeholder || token.text == "{}") {
-            let quote = match token.quoting {
-                Quoting::SingleQuotes => Some('\''),
-                Quoting::DoubleQuotes => Some('"'),
-                Quoting::Words | Quoting::Comment => None,
+        let line = ShellLine::parse_argument(code);
+        for LinePlaceholder { braced, context } in &line.placeholders {
+            let place = match context.quoting {
+                Quoting::Words | Quoting::Comment => Place::ShellCode(None),
+                Quoting::SingleQuotes | Quoting::DollarQuotes => Place::ShellCode(Some('\'')),
+                Quoting::DoubleQuotes | Quoting::Document => Place::ShellCode(Some('"')),
+                Quoting::LiteralDocument | Quoting::Unknown => continue,
             };
-            self.add(token.text, Place::ShellCode(quote));
+            self.add(braced.text, place);
             // A backtick ends a substitution even between single quotes.
-            if token.depth > 0 && code.contains('`') {
-                self.add(token.text, Place::ShellCode(Some('`')));
+            if context.is_in_backticks {
+                self.add(braced.text, Place::ShellCode(Some('`')));
             }
         }
         self.add_line(&line, depth);
     }
 
     fn add_line(&mut self, line: &ShellLine<'_>, depth: usize) {
-        for placeholder in line.placeholders_in_document() {
-            self.has_quoted_delimiter |= line.has_quoted_delimiter();
-            if !self.in_document.iter().any(|known| known == placeholder) {
-                self.in_document.push(placeholder.to_owned());
+        for LinePlaceholder { braced, context } in &line.placeholders {
+            if context.is_arithmetic {
+                let has_decimal_prefix = braced.before.ends_with(DECIMAL_PREFIX);
+                self.add(braced.text, Place::Arithmetic { has_decimal_prefix });
+            }
+            match context.quoting {
+                Quoting::LiteralDocument => self.add(braced.text, Place::Document),
+                Quoting::Unknown => self.add(braced.text, Place::Unknown),
+                _ => {}
             }
         }
-        for placeholder in line.evaluated_placeholders() {
-            let has_decimal_prefix = placeholder.has_decimal_prefix;
-            self.add(placeholder.text, Place::Arithmetic { has_decimal_prefix });
+
+        if depth >= NESTED_SHELLS_MAX {
+            self.add(line.text, Place::Unknown);
+            return;
+        }
+        for command in line.commands() {
+            self.add_command(command, depth);
         }
 
-        if depth < NESTED_SHELLS_MAX {
-            for command in line.commands() {
-                self.add_command(&command, depth);
+        // A document may reach a shell through a pipe or a file, so any shell of the line counts.
+        let is_shell = |word: &String| SHELLS.contains(&program_name(word)) || word == "ssh";
+        let has_shell = line.commands().iter().flatten().any(is_shell);
+        for HereDocument { body, delimiter } in &line.documents {
+            let text = &line.text[body.clone()];
+            let templates = text.lines().filter(|template| has_placeholder(template));
+            self.document_lines
+                .extend(templates.map(|template| (template.to_owned(), delimiter.clone())));
+
+            if has_shell {
+                self.add_code(text, depth + 1);
+            } else {
+                self.add_text(text);
             }
         }
     }
@@ -137,40 +158,10 @@ impl ValueRules {
     /// Checks the values of a list's tasks. With `are_files`, the first value of each is a file that
     /// Lote has selected. The error is a message for the user.
     pub fn check_list(&self, rows: &[Vec<String>], are_files: bool) -> Result<(), String> {
-        if !self.in_document.is_empty() {
-            return Err(self.explain_document(rows.iter().any(|values| values.len() > 1)));
-        }
         rows.iter().try_for_each(|values| self.check(values, are_files))
     }
 
-    fn explain_document(&self, has_columns: bool) -> String {
-        let mut assignments = Vec::new();
-        let mut references = Vec::new();
-        for (index, text) in self.in_document.iter().enumerate() {
-            let name = if index == 0 { "value".to_owned() } else { format!("value{}", index + 1) };
-            let is_whole_row =
-                placeholders(text).any(|(_, used)| matches!(used, Placeholder::Value(None, _)));
-            let quote = if has_columns && is_whole_row { "\"" } else { "" };
-            assignments.push(format!("{name}={quote}{text}{quote};"));
-            references.push(format!("${{{name}}}"));
-        }
-
-        let mut remedy = format!(
-            "begin the line with `{}`, and write {} there",
-            assignments.join(" "),
-            references.join(" and ")
-        );
-        if self.has_quoted_delimiter {
-            remedy = format!(
-                "pass it as an argument, as in python3 - {} <<'EOF'. Or remove the quotes of the \
-                 delimiter, {remedy}",
-                self.in_document.join(" ")
-            );
-        }
-        format!("a value cannot be quoted in or after a here-document; {remedy}")
-    }
-
-    /// Checks a number of an array. It is safe even in a here-document.
+    /// Checks a number of an array.
     pub fn check_number(&self, number: String) -> Result<(), String> {
         self.check(&[number], false)
     }
@@ -188,6 +179,22 @@ impl ValueRules {
                 return Err(place.explain(text, value));
             }
         }
+        self.check_document_ends(values)
+    }
+
+    fn check_document_ends(&self, values: &[String]) -> Result<(), String> {
+        for (template, delimiter) in &self.document_lines {
+            let line = fill_text(template, values, 1);
+            // Inside `$( )`, bash also ends a document at a line such as `EOF)`.
+            let rest = line.trim_start_matches('\t').strip_prefix(delimiter);
+            if rest.is_some_and(|rest| rest.is_empty() || rest.contains(')')) {
+                return Err(format!(
+                    "the value `{}` would end its here-document; choose another delimiter than \
+                     `{delimiter}`",
+                    values.join(" ").replace(char::is_control, "\u{fffd}")
+                ));
+            }
+        }
         Ok(())
     }
 }
@@ -196,6 +203,9 @@ impl Place {
     /// Whether the value stays what it is.
     fn keeps(self, value: &str) -> bool {
         match self {
+            Place::Unknown => shell::is_plain(value) && !value.contains('{'),
+            // After `<<-`, the shell removes the tabs at the start of a line.
+            Place::Document => !value.contains('\n') && !value.starts_with('\t'),
             Place::Quoted('"') | Place::ShellCode(Some('"')) => {
                 !value.contains(['"', '\\', '\n', '\r', '$', '`'])
             }
@@ -221,6 +231,16 @@ impl Place {
         let is_number = value.trim().parse::<i128>().is_ok();
         let value = value.replace(char::is_control, "\u{fffd}");
         match self {
+            Place::Unknown => format!(
+                "the value `{value}` needs quotes, but Lote cannot parse the shell syntax around \
+                 `{placeholder}`; check that syntax, or pass the value with --env \
+                 'VALUE={placeholder}' and write \"$VALUE\""
+            ),
+            Place::Document => format!(
+                "the value `{value}` would not stay text in a here-document; remove the quotes of \
+                 the delimiter, or pass the value as an argument, as in python3 - {placeholder} \
+                 <<'EOF'"
+            ),
             Place::Quoted(quote) => format!(
                 "the value `{value}` would not stay text between the quotes of \
                  {quote}{placeholder}{quote}; pass the value as an argument of its own, as in \
@@ -273,10 +293,7 @@ fn find_quoted(text: &str) -> Vec<(Range<usize>, char)> {
 /// The position of the first of the quotes from `start` on that no backslash escapes.
 fn find_unescaped(text: &str, start: usize, quotes: &[char]) -> Option<usize> {
     let mut positions = text[start..].match_indices(quotes).map(|(offset, _)| start + offset);
-    positions.find(|position| {
-        let backslashes = text[..*position].bytes().rev().take_while(|byte| *byte == b'\\');
-        backslashes.count().is_multiple_of(2)
-    })
+    positions.find(|position| !is_escaping(&text[..*position]))
 }
 
 #[cfg(test)]

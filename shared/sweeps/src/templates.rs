@@ -1,16 +1,17 @@
 //! The texts of a sweep that may have placeholders, and the mistakes for which it is refused. The
 //! commands and the console share these rules. Errors are messages for the user.
 
-use super::array_ranges::TaskNumbers;
-use super::braces::{Braced, find_braced, replace_braced};
-use super::file_templates::FileTemplates;
-use super::parallel_placeholders::{
+use crate::programs::program_name;
+use crate::value_rules::ValueRules;
+use lote_types::model::{EnvironmentSetting, OutputTo};
+use lote_types::parse::array_ranges::TaskNumbers;
+use lote_types::parse::braces::{Braced, find_braced, replace_braced};
+use lote_types::parse::file_templates::FileTemplates;
+use lote_types::parse::parallel_placeholders::{
     Placeholder, SweepEntry, column_index, fill_number, fill_text, fill_with, has_escape,
     has_placeholder, is_unsupported_form, placeholders,
 };
-use super::script::{ValueRules, program_name};
-use crate::model::{EnvironmentSetting, OutputTo};
-use crate::spec::stored_job::InputPath;
+use lote_types::spec::stored_job::InputPath;
 
 /// A worker replaces this in the value of a variable by the task's id.
 const TASK_ID_REFERENCE: &str = "${AZ_BATCH_TASK_ID}";

@@ -4,11 +4,11 @@
 mod comments;
 mod detect_layout;
 
-pub(in crate::submit) use detect_layout::InputTable;
+pub use detect_layout::InputTable;
 
+use crate::templates::explain_missing_column;
 use anyhow::{Context, bail, ensure};
 use lote_types::parse::parallel_placeholders::placeholders;
-use lote_types::parse::sweep_templates::explain_missing_column;
 
 /// The separators that errors suggest, each as it is typed.
 const SEPARATORS: [(&str, &str); 5] =
@@ -33,7 +33,7 @@ pub enum Header {
 
 impl Header {
     /// The number of lines that are known to be no rows before the file is parsed.
-    pub(in crate::submit) fn known_lines(self) -> usize {
+    pub fn known_lines(self) -> usize {
         match self {
             Header::Absent => 0,
             Header::Present => 1,

@@ -1,5 +1,4 @@
 use super::*;
-use crate::parse::shell;
 
 /// The refusal of a selected file; empty if there is none. A line begins with `$ `.
 fn refusal(command: &str, value: &str) -> String {
@@ -25,6 +24,14 @@ fn a_value_is_refused_only_where_it_would_not_stay_text() {
         ("curl -d '{\"name\": \"{}\"}'", "O'Brien", "a\nb", "between the quotes"),
         ("$ echo $(({} + 1))", "12", "010", "write `10#{}`"),
         ("$ echo $((10#{} + 1))", "010", "a[$(id)]", "as an expression"),
+        ("$ cat <<'E'\n{}\nE", "$a `b` \\", "a\nb", "in a here-document"),
+        ("$ cat <<END\n{}\nEND", "E", "END", "would end its here-document"),
+        ("$ python3 <<E\nopen('{}')\nE", "a $b", "it's", "between the quotes"),
+        ("$ cat <<E | sh\nrm ./{}\nE", "a", "a b", "split or interpret"),
+        ("sh -c 'cat <<E\n{}\nE'", "a b", "$a", "split or interpret"),
+        ("$ cat <<E\n`cat ./{}`\nE", "a.txt", "a b", "cannot parse"),
+        ("$ cat <<E; cat ./{}\nE", "a.txt", "a b", "--env 'VALUE={}'"),
+        ("$ echo \"${f%{}}\" ${a[{}]}", ".txt", "*", "cannot parse"),
         ("$ cat {} > {.}.out", "in/-n", "-n", "write `./{}`"),
     ] {
         assert_eq!(refusal(command, kept), "", "{command}");
@@ -43,6 +50,7 @@ fn any_value_may_stand_where_nothing_parses_it() {
         "rsync -e ssh ./{} host:{}",
         "$ cat \"./{}\" < {} > '{.}.out'",
         "$ ssh host cat \"$(printf %q ./{})\"",
+        "$ cat <<END\nDear {}\nEND\ncat ./{} >out <<<{}",
         "$ value={}; cat <<END\n$value\nEND",
     ] {
         assert_eq!(refusal(command, "-a 'b' \"$(c)\" \\\n"), "", "{command}");
@@ -50,22 +58,21 @@ fn any_value_may_stand_where_nothing_parses_it() {
 }
 
 #[test]
-fn the_remedy_for_a_here_document_keeps_each_value() {
-    for (line, remedy) in [
-        ("cat <<E\n{2} {1} {2}\nE", "`value={2}; value2={1};`, and write ${value} and ${value2}"),
-        ("cat <<E\n{}\nE", "; begin the line with `value=\"{}\";`"),
-        ("cat <<- 'E'\n{1}\nE", "python3 - {1} <<'EOF'. Or remove the quotes"),
+fn only_placeholders_that_bash_evaluates_need_numbers() {
+    for (line, expected) in [
+        ("echo $(({1} + 9)) {2}", "{1}"),
+        ("echo \"$(( 2 * ({1} + 1) )) {2}\" $[{3}]", "{1}{3}"),
+        ("(( {1} > 1 )) && (echo {2})", "{1}"),
+        ("for ((i = 0; i < {1}; i++)); do echo {2}; done", "{1}"),
+        ("echo $(( $(wc -l < {1}) + `cat {2}` + {3} ))", "{3}"),
+        ("echo '$(( {1} ))' \"(( {2} ))\"", ""),
+        ("[[ {1} -gt \"{2}\" && -f {3} ]] && [ {4} -gt 1 ]", "{1}{2}"),
+        ("[[ $(wc -l < {1}) -gt 1 || {2} == a ]]", ""),
+        ("x=$(if [[ 1 -lt {1} ]]; then echo {2}; fi)", "{1}"),
+        ("cat <<E\n$(({1} + 1)) {2}\nE", "{1}"),
     ] {
-        let rows = [vec!["0.1".to_owned(), "7".to_owned()]];
-        let refusal = ValueRules::for_line(line).check_list(&rows, false).unwrap_err();
-        assert!(refusal.contains(remedy), "{refusal}");
+        let places = ValueRules::for_line(line).places.into_iter();
+        let evaluated = places.filter(|(_, place)| matches!(place, Place::Arithmetic { .. }));
+        assert_eq!(evaluated.map(|(text, _)| text).collect::<String>(), expected, "{line}");
     }
-}
-
-#[test]
-fn a_here_document_takes_only_the_numbers_of_an_array() {
-    let line = "cat <<END\nDear {}\nEND";
-    assert!(refusal(&format!("$ {line}"), "a").contains("here-document"));
-    assert!(refusal(&format!("sh -c '{line}'"), "a").contains("here-document"));
-    assert_eq!(ValueRules::for_line(line).check_number("07".to_owned()), Ok(()));
 }

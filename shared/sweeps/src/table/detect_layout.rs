@@ -8,9 +8,9 @@ use super::{
     Header, InputRow, SAMPLE_LINES, check_values, count_titles, split_rows, split_with_sentinel,
     suggest_separator, unescape_separator,
 };
-use crate::submit::expansion::column_names;
+use crate::column_names;
+use crate::templates::explain_missing_column;
 use anyhow::{bail, ensure};
-use lote_types::parse::sweep_templates::explain_missing_column;
 
 /// No text has this separator, so it yields one column.
 const ONE_COLUMN: &str = "\0";

@@ -1,0 +1,58 @@
+//! Rewrites a line of shell for which Lote has chosen `pipefail`, so that a reader which stops
+//! early fails no pipeline. This happens at the launch, so the job shows the line as it was typed,
+//! and no fingerprint covers the change.
+
+use lote_api::stored_jobs::{BASH_PREFIX, FOLDER_STAGE_PREFIX, IMAGE_PREFIX};
+use lote_sweeps::pipefail::forgive_early_readers;
+use lote_types::parse::shell;
+use lote_types::spec::stored_job::StoredJob;
+
+/// Changes a command of the form `SHELL -c LINE …`. `stored` is the task's job, if that is a stored
+/// one. Any other task keeps the `pipefail` that its user has written.
+pub(super) fn prepare(command_line: &mut String, stored: Option<&StoredJob>) {
+    let needs_option = stored.is_some_and(|job| job.has_pipefail);
+    // The assignments of a task's values may precede the prefix.
+    let is_stage = match stored {
+        Some(_) => command_line.contains(BASH_PREFIX) || command_line.contains(IMAGE_PREFIX),
+        None => command_line.contains(FOLDER_STAGE_PREFIX),
+    };
+    if !needs_option && !is_stage {
+        return;
+    }
+
+    let mut words = shell::split(command_line).unwrap_or_default();
+    if let [program, option, line, ..] = &mut words[..]
+        && option == "-c"
+    {
+        *line = forgive_early_readers(line);
+        if needs_option {
+            // A `sh` may end at an option that it does not know.
+            let test = if program == "bash" { "" } else { "(set -o pipefail) 2>/dev/null && " };
+            *line = format!("{test}set -o pipefail; {line}");
+        }
+        *command_line = shell::join(&words);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_line_with_lotes_own_pipefail_is_rewritten() {
+        let stage = StoredJob::default();
+        let with_option = StoredJob { has_pipefail: true, ..StoredJob::default() };
+        for (prefix, stored, is_rewritten) in [
+            ("", Some(&with_option), true),
+            (BASH_PREFIX, Some(&stage), true),
+            (IMAGE_PREFIX, Some(&stage), true),
+            (FOLDER_STAGE_PREFIX, None, true),
+            ("", Some(&stage), false),
+            (BASH_PREFIX, None, false),
+        ] {
+            let mut command_line = format!("bash -c '{prefix}yes | head'");
+            prepare(&mut command_line, stored);
+            assert_eq!(command_line.contains("trap"), is_rewritten, "{command_line}");
+        }
+    }
+}
