@@ -11,6 +11,7 @@ import tarfile
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from hashlib import sha256
 from pathlib import Path
 
 import pytest
@@ -19,7 +20,7 @@ from harness.unix_users import new_user_id
 from lote_cluster import processes_naming
 
 REPOSITORY = Path(__file__).parents[2]
-DEBIAN = REPOSITORY / "target/clients/node-system.tar"
+NODE_SOURCES = REPOSITORY / "deploy/node"
 FIRST_SUBORDINATE_ID = 500_000_000
 #: Runs in a mount namespace of its own, so that the machine gets no new user. It hides the sockets of other tests'
 #: labs, which the user's commands would prefer to a personal queue.
@@ -178,17 +179,19 @@ def debian_base() -> bytes:
 
 
 def debian() -> bytes:
-    """The files of `deploy/node/Containerfile` on Debian. The first call takes minutes."""
-    if DEBIAN.exists():
-        return DEBIAN.read_bytes()
+    """The files of `deploy/node/Containerfile` on Debian. The first call after a change there takes minutes."""
+    sources = b"".join(path.read_bytes() for path in sorted(NODE_SOURCES.rglob("*")) if path.is_file())
+    cached = REPOSITORY / f"target/clients/node-system-{sha256(sources).hexdigest()[:12]}.tar"
+    if cached.exists():
+        return cached.read_bytes()
 
     with podman_of("root") as podman:
         podman.add_image("debian", debian_base())
         options = ["--pull-never", "--network=host", "--build-arg=BASE=localhost/debian", "--tag=node"]
-        podman.call("build", *options, str(REPOSITORY / "deploy/node"))
+        podman.call("build", *options, str(NODE_SOURCES))
 
-        DEBIAN.parent.mkdir(parents=True, exist_ok=True)
-        draft = DEBIAN.with_suffix(f".{os.getpid()}")
+        cached.parent.mkdir(parents=True, exist_ok=True)
+        draft = cached.with_suffix(f".{os.getpid()}")
         podman.call("export", f"--output={draft}", podman.call("create", "localhost/node", "true").strip())
-        draft.rename(DEBIAN)
-    return DEBIAN.read_bytes()
+        draft.rename(cached)
+    return cached.read_bytes()

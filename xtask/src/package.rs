@@ -42,7 +42,7 @@ const SYSTEMD_UNITS: [&str; 6] = [
 
 /// The manual's files outside `docs`. They keep their relative paths, so that links between pages
 /// work.
-const MANUAL_FILES: [&str; 9] = [
+const MANUAL_FILES: [&str; 14] = [
     "README.md",
     "ARCHITECTURE.md",
     "CONTRIBUTING.md",
@@ -52,6 +52,11 @@ const MANUAL_FILES: [&str; 9] = [
     "deploy/grafana.json",
     "deploy/kubernetes.yml",
     "deploy/node/Containerfile",
+    "deploy/node/docker/containers.conf",
+    "deploy/node/docker/docker",
+    "deploy/node/docker/registries.conf",
+    "deploy/node/docker/service",
+    "deploy/node/docker/storage.conf",
 ];
 
 /// Builds all packages. Uses the binaries in `programs` if given; otherwise builds binaries that

@@ -137,6 +137,7 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     // This test submits a job more than 100 times.
     "test_current_results.py::test_a_job_is_resumed_every_night",
     // These tests each start a queue whose nodes are containers.
+    "test_node_docker.py",
     "test_node_image_builds.py::test_a_start_task_installs",
     "test_node_image_builds.py::test_two_workers_take_turns",
     "test_node_system_pools.py::test_a_new_image_changes",

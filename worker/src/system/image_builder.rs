@@ -25,7 +25,15 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::process::Child;
 
-const CONTAINERFILE: &str = include_str!("../../../deploy/node/Containerfile");
+/// The files of `deploy/node`, each with its path there.
+const CONTEXT_FILES: [(&str, &str); 6] = [
+    ("Containerfile", include_str!("../../../deploy/node/Containerfile")),
+    ("docker/containers.conf", include_str!("../../../deploy/node/docker/containers.conf")),
+    ("docker/docker", include_str!("../../../deploy/node/docker/docker")),
+    ("docker/registries.conf", include_str!("../../../deploy/node/docker/registries.conf")),
+    ("docker/service", include_str!("../../../deploy/node/docker/service")),
+    ("docker/storage.conf", include_str!("../../../deploy/node/docker/storage.conf")),
+];
 /// The options of `timeout` for a pull or a build. Podman gets time to remove its container.
 const TIME_LIMIT: [&str; 3] = ["--signal=HUP", "--kill-after=30s", "1h"];
 const BUILD_OPTIONS: [&str; 5] =
@@ -125,7 +133,7 @@ impl ImageBuilder {
         run_podman(&[&BUILD_OPTIONS[..], &[&base, &tag, &folder]].concat(), &log).await
     }
 
-    /// Empties the log, and returns a folder that has only the Containerfile.
+    /// Empties the log, and returns a folder that has only the files of the build.
     async fn prepare_files(&self, log: PathBuf) -> io::Result<tempfile::TempDir> {
         let log_folder = self.log_folder.clone();
         blocking(move || {
@@ -133,7 +141,10 @@ impl ImageBuilder {
             File::create(log)?;
 
             let context = tempfile::tempdir_in(log_folder)?;
-            fs::write(context.path().join("Containerfile"), CONTAINERFILE)?;
+            fs::create_dir(context.path().join("docker"))?;
+            for (path, content) in CONTEXT_FILES {
+                fs::write(context.path().join(path), content)?;
+            }
             Ok(context)
         })
         .await
