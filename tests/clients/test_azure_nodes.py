@@ -83,6 +83,29 @@ def test_the_log_of_a_jobs_only_task_needs_no_task_id(lab):
     assert lab.lote("logs", "first") == "hello\n"
 
 
+def test_a_failed_start_task_is_named_although_its_node_runs_tasks(own_cluster, tmp_path):
+    cluster = own_cluster("unawaited", workers=1)
+    cluster.start()
+    operator = RawBatch(cluster.endpoints)
+    start = {"commandLine": shell("exit 43"), "waitForSuccess": False}
+    operator.send("POST", "/pools", body={**POOL, "startTask": start}).expect(201)
+    lote = typed(cluster.data_dir, tmp_path)
+
+    def said(*arguments: str) -> str:
+        return "".join(lote(*arguments)[1:])
+
+    failure = "its start task failed, but the node runs tasks anyway"
+    wait_for("the failure", lambda: failure in said("inspect", "pool", "p"))
+    program = Path(__file__).parents[1] / "cluster/azure_programs/one_task.py"
+    assert failure in said("azure", "--", sys.executable, str(program), "j", "p", '{"commandLine": "/bin/true"}')
+
+    (node,) = operator.send("GET", "/pools/p/nodes").json()["value"]
+    assert lote("wait", "j")[0] == 0
+    for line in ("pool list", "node list p", f"inspect node p {node['id']}", "show j", "job failures j", "inspect task j 1"):
+        assert failure in said(*line.split()), line
+    assert "exit code 43" in said("show", "j")
+
+
 def test_the_shared_directory_leaves_the_path_when_a_user_signs_in(lab, tmp_path):
     anna = Person(lab, tmp_path, "anna", new_user_id())
     for caller, job in [(anna, "hers"), (RawBatch(lab.endpoints), "operators")]:

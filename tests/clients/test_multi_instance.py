@@ -102,6 +102,18 @@ def test_spec_e_m4_a_coordination_that_fails(sdk, gang, tmp_path):
     failure_of(gang.completed(missing), "CommandProgramNotFound")
 
 
+@pytest.mark.parametrize("is_primary", ["true", "false"])
+def test_the_error_of_a_coordination_is_shown(sdk, gang, cluster, is_primary):
+    coordination = f"[ $AZ_BATCH_IS_CURRENT_NODE_MASTER != {is_primary} ] || {{ echo no scratch >&2; exit 9; }}"
+    task = gang.run("/bin/true", **on(sdk, 2, coordination))
+
+    reason = "the coordination command failed: no scratch"
+    wait_for("the reason", lambda: reason in cluster.lote("job", "failures", gang.id))
+    assert "coordination command of subtask" in inspected(cluster, gang, task.id)
+    if is_primary == "true":
+        assert gang.stderr(task.id) == "no scratch\n"
+
+
 def test_spec_e_m5_what_coordination_leaves_lives_until_the_end(sdk, gang, gate, second_gate):
     daemon = second_gate.wait
     id = gang.add_shell(gate.wait, **on(sdk, 3, f"setsid {daemon} > /dev/null 2>&1 &"))

@@ -6,8 +6,10 @@
 //! itself. The keeper then treats the attempt like any running one: an expired lease or a kill ends
 //! it, and a restarted worker finds the attempt and its marker file again.
 
+use super::failure_line::LENGTH_MAX;
 use crate::disk::layout::{NodeLayout, TaskLayout};
 use lote_types::model::AttemptRef;
+use rustix::fs::{CWD, RenameFlags, renameat_with};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -52,6 +54,22 @@ pub fn streams(directories: &TaskLayout, subtask_number: u16) -> (PathBuf, PathB
     }
 }
 
+/// Gives the output of the primary's failed coordination command the usual names, under which every
+/// command looks for a failure. Does nothing if the task's own command has started. Blocking.
+pub fn expose_primary_streams(directories: &TaskLayout) {
+    let (stdout, stderr) = streams(directories, 0);
+    for (from, to) in [(stdout, directories.stdout()), (stderr, directories.stderr())] {
+        // A command that could not start has no files.
+        let _ = renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE);
+    }
+}
+
+/// Makes clear that a line of output is not from the task's own command.
+pub fn label_failure(line: &str) -> String {
+    let separator = if line.is_empty() { "" } else { ": " };
+    format!("the coordination command failed{separator}{line}").chars().take(LENGTH_MAX).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -64,5 +82,19 @@ mod tests {
         assert!(is_marked(marker.path(), Some(owner)));
         assert!(!is_marked(marker.path(), Some(owner + 1)));
         assert!(!marker.path().exists());
+    }
+
+    #[test]
+    fn the_output_of_the_tasks_own_command_is_never_replaced() {
+        let folder = tempfile::tempdir().unwrap();
+        let directories = TaskLayout { directory: folder.path().to_owned() };
+        let (stdout, stderr) = streams(&directories, 0);
+        std::fs::write(stdout, "coordination").unwrap();
+        std::fs::write(stderr, "coordination").unwrap();
+        std::fs::write(directories.stdout(), "own").unwrap();
+
+        expose_primary_streams(&directories);
+        assert_eq!(std::fs::read_to_string(directories.stdout()).unwrap(), "own");
+        assert_eq!(std::fs::read_to_string(directories.stderr()).unwrap(), "coordination");
     }
 }

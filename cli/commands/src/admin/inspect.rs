@@ -184,6 +184,7 @@ async fn print_job(client: &Client, id: &str, output: OutputFormat) -> anyhow::R
     print_outside_pipe(file_lines.chain(history_lines));
     print_outside_pipe(failure_table.map(|table| format!("\n{table}")));
     failures::print_explanations(client, id, &failure_rows).await;
+    failures::print_start_task_failure(client, &job.pool).await;
     Ok(())
 }
 
@@ -254,6 +255,7 @@ async fn print_task(
     let mut notes: Vec<String> = attempts.iter().filter_map(describe_machine).collect();
     notes.extend(attempts.iter().filter_map(describe_transfers));
     notes.extend(attempts.iter().filter_map(describe_peer_downloads));
+    let pool = task_details.pool.clone();
     let text = render_task(task_details, &command, &machines);
 
     response["command"] = command.command_line.into();
@@ -262,6 +264,7 @@ async fn print_task(
     print_result(output, &response, &text)?;
     if matches!(output, OutputFormat::Text) {
         print_outside_pipe(notes);
+        failures::print_start_task_failure(client, &pool).await;
     }
     Ok(())
 }

@@ -6,7 +6,7 @@ use lote_api::job_status::jobs::{FailureGroupList, FailureSummary};
 use lote_api::routes;
 use lote_client::batch_types::BatchTask;
 use lote_client::common_options::{
-    ClientOptions, client, plain_failure_with_cause, stdout_is_terminal,
+    ClientOptions, client, plain_failure_with_cause, plain_sentence, stdout_is_terminal,
 };
 use lote_client::jobs::latest_runs::LatestRuns;
 use lote_client::jobs::{details, python_calls, reference};
@@ -30,6 +30,8 @@ const FIRST_RUN_GROUP_MAX: u32 = 1_000;
 /// Poll interval for a task's last output, which arrives shortly after the task's end.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const POLLS_MAX: u32 = 20;
+/// The start of the line that Lote adds to the log of a task that it kills.
+const OWN_ERROR_PREFIX: &str = "lote: error: ";
 
 pub(crate) const CLOSED_PIPE_HINT: &str = "exit code 141 means that a command such as `head` \
     closed a pipe early; if that is intended, begin the line with `set +o pipefail;`";
@@ -133,20 +135,22 @@ pub(crate) async fn fetch_task_ids(
     }
 }
 
-/// Formats an exit code with the signal that it stands for. `failure_code` is the failure's error
-/// code.
-fn format_exit_code(code: Option<i32>, failure_code: &str) -> String {
+/// Formats a group's exit code with the signal that it stands for.
+fn format_exit_code(group: &FailureSummary) -> String {
+    let Some(code) = group.exit_code else { return "-".to_owned() };
+
+    // Do not name a signal that Lote has sent, because the failure already gives the reason.
+    if group.code != "FailureExitCode" || group.said.starts_with(OWN_ERROR_PREFIX) {
+        return code.to_string();
+    }
     let signal = match code {
-        None => return "-".to_owned(),
-        // Do not name a signal that the cluster sent, because the failure already gives the reason.
-        Some(code) if failure_code != "FailureExitCode" => return code.to_string(),
-        Some(134) => "SIGABRT",
-        Some(137) => "SIGKILL, often out of memory",
-        Some(139) => "SIGSEGV",
-        Some(143) => "SIGTERM",
-        Some(code) => return code.to_string(),
+        134 => "SIGABRT",
+        137 => "SIGKILL, often out of memory",
+        139 => "SIGSEGV",
+        143 => "SIGTERM",
+        _ => return code.to_string(),
     };
-    format!("{} ({signal})", code.unwrap_or_default())
+    format!("{code} ({signal})")
 }
 
 const HEADINGS: [&str; 6] = ["FAILED", "GROUP", "TASKS", "EXIT CODE", "WHY", "LAST OUTPUT"];
@@ -163,7 +167,7 @@ fn row(group: &FailureSummary) -> Vec<String> {
         group.count.to_string(),
         or_dash(NonZeroU32::new(group.group)),
         or_dash((!labels.is_empty()).then_some(tasks)),
-        format_exit_code(group.exit_code, &group.code),
+        format_exit_code(group),
         if group.code.is_empty() {
             "-".to_owned()
         } else {
@@ -209,6 +213,19 @@ pub async fn print_explanations(client: &Client, job: &str, rows: &[FailureSumma
         && stored_files::fetch(client, job).await.is_ok_and(|files| files.is_stored_job)
     {
         note!("{CLOSED_PIPE_HINT}");
+    }
+}
+
+/// Names a failed start task after which a node of the pool runs tasks anyway. Its tasks may then
+/// fail for no visible reason, or succeed without a result.
+pub async fn print_start_task_failure(client: &Client, pool: &str) {
+    // The pool may have been deleted.
+    let Ok(details) = client.ask(routes::INSPECT_POOL.at([pool])).await else { return };
+
+    let mut working_nodes = details.nodes.iter().filter(|node| node.takes_tasks);
+    let failed = working_nodes.find_map(|node| Some((&node.node, node.failure.as_ref()?)));
+    if let Some((node, failure)) = failed {
+        note!("{}", plain_sentence(&format!("pool {pool}: {node}: {failure}")));
     }
 }
 
@@ -310,6 +327,9 @@ pub async fn show(common: &ClientOptions, job: &str) -> anyhow::Result<()> {
     output::print_result(common.output, &answer, &text)?;
     if common.output == output::OutputFormat::Text {
         print_explanations(&client, job, &rows).await;
+        if let Ok(details) = details(&client, job).await {
+            print_start_task_failure(&client, &details.pool).await;
+        }
         if groups.iter().any(|row| row.group > FIRST_RUN_GROUP_MAX) {
             note!("each retry or resume of a job numbers its groups from 1001, 2001 and so on");
         }
@@ -347,6 +367,12 @@ mod tests {
         let late =
             json!({ "exitCode": 137, "code": "TaskEnded", "said": "The maximum execution time" });
         assert_eq!(row(&read(late))[3], "137");
+        let loud = json!({
+            "exitCode": 137,
+            "code": "FailureExitCode",
+            "said": "lote: error: the task's log has reached its limit",
+        });
+        assert_eq!(row(&read(loud))[3], "137");
         let listed =
             json!({ "group": 1, "count": 1, "tasks": ["2"], "names": { "2": "broken.txt" } });
         assert_eq!(row(&read(listed))[2], "2 (broken.txt)");

@@ -22,6 +22,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(10);
 const LAST_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 const PROBLEMS_SHOWN_MAX: usize = 1_000;
 const JOBS_SHOWN_MAX: usize = 10;
+const FORMULA_INTERVAL_MINUTES_MIN: u64 = 5;
 /// Azure passes the GPUs unasked. Here other jobs may have reserved them.
 const GPU_ADVICE: &str = "unlike on Azure, its containers get GPUs only if they ask for them; add \
                           `--gpus all` to the tasks' containerRunOptions";
@@ -101,11 +102,13 @@ impl<'a> ProblemReporter<'a> {
                 continue;
             }
 
-            if let Some(details) = self.fetch_details(&pool.id).await
-                && has_waiting_tasks(&details)
-            {
-                self.show_once(&pool.id, find_problems(&details));
-                self.show_once(&pool.id, find_untried_formula(&details));
+            if let Some(details) = self.fetch_details(&pool.id).await {
+                if has_waiting_tasks(&details) {
+                    self.show_once(&pool.id, find_problems(&details));
+                    self.show_once(&pool.id, find_untried_formula(&details));
+                }
+                // Tasks may have run without what a failed start task was to install.
+                self.show_once(&pool.id, find_node_problems(&details));
             }
             self.show_once(&pool.id, find_gpu_problem(&pool));
         }
@@ -160,12 +163,15 @@ fn find_problems(pool: &PoolDetails) -> Vec<PoolProblem> {
     reasons.extend(pool.nodes.iter().filter_map(|node| node.delay.clone()));
 
     let of_pool = reasons.into_iter().map(|text| PoolProblem { cause: text.clone(), text });
-    let of_nodes = pool.nodes.iter().filter_map(|node| {
+    of_pool.chain(find_formula_wait(pool)).chain(find_node_problems(pool)).collect()
+}
+
+fn find_node_problems(pool: &PoolDetails) -> impl Iterator<Item = PoolProblem> {
+    pool.nodes.iter().filter_map(|node| {
         let failure = node.failure.as_ref()?;
         let text = format!("{}: {failure}", node.node);
         Some(PoolProblem { cause: failure.replace(&node.node, ""), text })
-    });
-    of_pool.chain(find_formula_wait(pool)).chain(of_nodes).collect()
+    })
 }
 
 fn has_waiting_tasks(pool: &PoolDetails) -> bool {
@@ -207,12 +213,44 @@ fn find_untried_formula(pool: &PoolDetails) -> Option<PoolProblem> {
 fn find_formula_wait(pool: &PoolDetails) -> Option<PoolProblem> {
     const CAUSE: &str = "its tasks are waiting, because it has no nodes";
 
-    let formula = awaited_formula(pool).filter(|formula| formula.last_run.is_some())?;
-    let next_run = local_time::format_local(Timestamp::parse(formula.next_run.as_ref()?)?);
-    let text = format!(
-        "{CAUSE}, and its autoscale formula does not run again until {next_run}, as on Azure; for \
-         a shorter wait, make the formula keep one node, or lower autoScaleEvaluationInterval to \
-         as little as 5 minutes"
+    let formula = awaited_formula(pool)?;
+    let last_run = Timestamp::parse(formula.last_run.as_ref()?)?;
+    let next_run = Timestamp::parse(formula.next_run.as_ref()?)?;
+
+    let mut text = format!(
+        "{CAUSE}, and its autoscale formula does not run again until {}, as on Azure; for a \
+         shorter wait, make the formula keep one node",
+        local_time::format_local(next_run)
     );
+    if next_run.since_ms(last_run) / 60_000 > FORMULA_INTERVAL_MINUTES_MIN {
+        text += &format!(
+            ", or lower autoScaleEvaluationInterval to as little as \
+             {FORMULA_INTERVAL_MINUTES_MIN} minutes"
+        );
+    }
     Some(PoolProblem { cause: CAUSE.to_owned(), text })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shorter_interval_is_advised_only_if_azure_allows_one() {
+        for (minutes, is_advised) in [(5, false), (15, true)] {
+            let formula = FormulaRun {
+                last_run: Some(Timestamp(0).to_string()),
+                next_run: Some(Timestamp(minutes * 60_000).to_string()),
+                ..FormulaRun::default()
+            };
+            let pool = PoolDetails {
+                scaled_by_formula: Some(formula),
+                tasks_ready: Some(1),
+                ..PoolDetails::default()
+            };
+
+            let text = find_formula_wait(&pool).unwrap().text;
+            assert_eq!(text.contains("autoScaleEvaluationInterval"), is_advised, "{text}");
+        }
+    }
 }

@@ -324,6 +324,8 @@ fn detail_head(request: &PageRequest, details: &NodeDetails, pool: &str, name: &
     });
     let enable_question =
         is_drained.then_some("This node's machine is drained. Let new tasks start on it anyway?");
+    let start_task_failure =
+        details.failure.as_ref().filter(|failure| !details.errors.contains(failure));
 
     html! {
         div.head {
@@ -368,6 +370,7 @@ fn detail_head(request: &PageRequest, details: &NodeDetails, pool: &str, name: &
             }
         }
         @if awaits_reboot { p.note { "The node will restart when its tasks have ended." } }
+        @if let Some(failure) = start_task_failure { p.warning { (format::sentence(failure)) } }
         @for error in &details.errors { p.warning { (error) } }
     }
 }

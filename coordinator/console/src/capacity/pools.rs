@@ -113,6 +113,7 @@ pub async fn detail_page(request: &PageRequest, id: &str) -> Option<HtmlPage> {
         .filter(|node| node.state == NodeState::StartTaskFailed)
         .map(|node| node.node.as_str())
         .collect();
+    let unprepared_node = nodes.iter().find(|node| node.takes_tasks && node.failure.is_some());
 
     let delete_question = "Delete the pool? Its nodes first store their logs and the files that \
                            are kept. Its jobs will wait for a new pool with the same name.";
@@ -148,6 +149,12 @@ pub async fn detail_page(request: &PageRequest, id: &str) -> Option<HtmlPage> {
                     targets: &[("pool", id)],
                     confirmation: None
                 }))
+            }
+        }
+        @if let Some(node) = unprepared_node {
+            p.warning {
+                "A node runs tasks although its start task has failed. "
+                a href=(link(&["nodes", id, &node.node])) { "See the start task's log" } "."
             }
         }
     };
@@ -229,6 +236,8 @@ fn render_size(request: &PageRequest, id: &str, details: &PoolDetails, pool: &Va
                 code { "lote host drain MACHINE" }
                 " takes a machine out of service."
             }
+        } @else if formula.is_empty() && !request.visitor.may_act {
+            p { "This pool has a fixed size of " (counted(details.target.into(), "node")) "." }
         } @else if formula.is_empty() {
             (form(
                 request,

@@ -1,9 +1,12 @@
 //! Examines the end of an attempt, and the files of a failed one for the cause of the failure.
 
 use super::AttemptActor;
+use crate::attempt::coordination_command;
 use crate::attempt::diagnose::{self, DiagnosisSources};
 use crate::attempt::state_machine::{AttemptEvent, ProcessEnd};
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
+use lote_keeper::protocol::wire::ExitCause;
+use lote_types::protocol::host::AttemptRole;
 use std::time::Duration;
 
 /// The time limit for examining a failed attempt's files.
@@ -32,7 +35,12 @@ impl AttemptActor {
 
         let plan = self.plan.clone();
         let end = failure.clone();
-        let examine = move || (diagnose::examine(&sources), plan.find_tracer_exit(&end));
+        let examine = move || {
+            if matches!(plan.role(), AttemptRole::Coordination { number: 0, .. }) {
+                coordination_command::expose_primary_streams(&plan.directories);
+            }
+            (diagnose::examine(&sources), plan.find_tracer_exit(&end))
+        };
         let diagnosis = crate::spans::spawn_blocking(examine);
         let diagnosis = tokio::time::timeout(DIAGNOSIS_TIMEOUT, diagnosis);
         ctx.spawn(diagnosis.into_actor(self).map(move |result, actor, ctx| {
@@ -44,7 +52,12 @@ impl AttemptActor {
             let (findings, tracer_exit) = result.ok().and_then(Result::ok).unwrap_or_default();
             let failure = actor.detect_container_failure(failure, findings.stderr_tail());
             let (failure, failure_line) = findings.apply_to(failure);
-            actor.failure_line = failure_line;
+            let has_exited = matches!(failure, ProcessEnd::Exited { cause: ExitCause::Itself, .. });
+            actor.failure_line = if has_exited && actor.plan.is_users_coordination() {
+                coordination_command::label_failure(&failure_line)
+            } else {
+                failure_line
+            };
             actor.failed_step = findings.failed_step;
 
             let failure = actor.detect_launch_failure(failure);

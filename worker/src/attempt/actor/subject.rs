@@ -10,6 +10,7 @@ use lote_types::model::{
 use lote_types::protocol::host::AttemptRole;
 use lote_types::spec::StartTask;
 use lote_types::spec::process::{FileSums, ProcessSettings};
+use lote_types::spec::slurm::GATHER_COMMAND;
 use std::sync::Arc;
 
 /// The task or start task that an attempt runs.
@@ -90,6 +91,13 @@ impl AttemptPlan {
             AttemptSubject::Task(work) => work.launch.part,
             AttemptSubject::Start { .. } => AttemptRole::Whole,
         }
+    }
+
+    /// Whether the attempt runs a coordination command that the user has written, and not Lote.
+    pub(super) fn is_users_coordination(&self) -> bool {
+        let AttemptSubject::Task(work) = &self.subject else { return false };
+        matches!(work.launch.part, AttemptRole::Coordination { .. })
+            && work.launch.spec.command_line != GATHER_COMMAND
     }
 
     /// The user's files to which the attempt's output is redirected, if any.

@@ -1,5 +1,4 @@
-//! Explains failures that keep nodes from running tasks: gives the reason, or the command that
-//! shows it.
+//! Explains failures in the preparation of nodes: gives the reason, or the command that shows it.
 
 use crate::api::batch::BatchCaller;
 use lote_core::state::{Cluster, JobRecord, NodeRecord};
@@ -7,32 +6,50 @@ use lote_types::model::pools::node_system::AutoImage;
 use lote_types::model::{FailureInfo, FaultSubject, NodeState, task_directory};
 use lote_types::protocol::host::NodePhase;
 
-/// Why a node cannot run tasks, if something has failed there.
+/// The states in which a failure keeps a node from running tasks.
+const FAILED_STATES: [NodeState; 2] = [NodeState::StartTaskFailed, NodeState::Unusable];
+
+/// What has failed on a node. A node that does not wait for its start task runs tasks nevertheless.
 pub(crate) fn node_failure(
     cluster: &Cluster,
     caller: &BatchCaller,
     node: &NodeRecord,
 ) -> Option<String> {
-    let pool = &cluster.pool(node.pool)?.id;
-    let info = node.start_task.as_ref().filter(|_| node.state == NodeState::StartTaskFailed);
-    if let Some(failure) = info.and_then(|info| info.failure.as_ref()) {
-        let exit_code = info.and_then(|info| info.exit_code);
-        let detail = describe_failure(
-            exit_code,
-            failure,
-            &format!("{pool} {}", node.id),
-            caller.may_read_pools(cluster),
-        );
-        let hint = failure.details.iter().find(|(name, _)| name == FailureInfo::HINT);
-        let hint = hint.map(|(_, hint)| format!(". {hint}")).unwrap_or_default();
-        return Some(format!("its start task failed: {detail}{hint}"));
-    }
+    let start_failure = || start_task_failure(cluster, caller, node);
+    let first_error = || {
+        let error = node.errors.first()?;
+        Some(format!("{}: {}", error.code, error.message))
+    };
 
-    let has_failed = [NodeState::StartTaskFailed, NodeState::Unusable].contains(&node.state);
-    node.errors
-        .first()
-        .filter(|_| has_failed)
-        .map(|error| format!("{}: {}", error.code, error.message))
+    match node.state {
+        NodeState::StartTaskFailed => {
+            let failure = start_failure().map(|detail| format!("its start task failed: {detail}"));
+            failure.or_else(first_error)
+        }
+        NodeState::Unusable => first_error(),
+        NodeState::Idle | NodeState::Running | NodeState::Offline => Some(format!(
+            "its start task failed, but the node runs tasks anyway, because the pool does not set \
+             waitForSuccess: {}",
+            start_failure()?
+        )),
+        _ => None,
+    }
+}
+
+/// Describes how the latest run of a node's start task has failed.
+fn start_task_failure(
+    cluster: &Cluster,
+    caller: &BatchCaller,
+    node: &NodeRecord,
+) -> Option<String> {
+    let info = node.start_task.as_ref()?;
+    let failure = info.failure.as_ref()?;
+    let file = format!("{} {}", cluster.pool(node.pool)?.id, node.id);
+    let detail = describe_failure(info.exit_code, failure, &file, caller.may_read_pools(cluster));
+
+    let hint = failure.details.iter().find(|(name, _)| name == FailureInfo::HINT);
+    let hint = hint.map(|(_, hint)| format!(". {hint}")).unwrap_or_default();
+    Some(format!("{detail}{hint}"))
 }
 
 /// The worker's note about its builds, for a starting node whose image the worker builds.
@@ -47,7 +64,7 @@ pub(crate) fn start_delay(cluster: &Cluster, node: &NodeRecord) -> Option<String
     Some(note.message.clone())
 }
 
-/// The first node failure in a job's pool.
+/// The first failure that keeps a node of a job's pool from running tasks.
 pub(crate) fn first_pool_failure(
     cluster: &Cluster,
     caller: &BatchCaller,
@@ -57,7 +74,8 @@ pub(crate) fn first_pool_failure(
     let describe = |node: &NodeRecord| {
         Some(format!("node {}: {}", node.id, node_failure(cluster, caller, node)?))
     };
-    cluster.nodes_of(pool.key, None).find_map(describe)
+    let nodes = cluster.nodes_of(pool.key, None);
+    nodes.filter(|node| FAILED_STATES.contains(&node.state)).find_map(describe)
 }
 
 /// Describes how a job's preparation task failed, on the first node where it failed.

@@ -24,7 +24,9 @@ use lote_core::scheduling::{
 };
 use lote_core::state::query::WaitReason;
 use lote_core::state::{Cluster, JobRecord, PoolRecord, TaskPlace, TaskRecord};
-use lote_types::model::{JobId, JobState, NodeKey, PoolKey, ResizeError, TaskId, TaskKey};
+use lote_types::model::{
+    FailureInfo, JobId, JobState, NodeKey, PoolKey, ResizeError, TaskId, TaskKey,
+};
 use lote_types::protocol::results_delivery::ResultsReport;
 use lote_types::spec::DependencyEvent;
 use serde_json::json;
@@ -222,7 +224,7 @@ fn describe_task(
         requeues: task.requeue_count,
         restarts: cluster.restart_count(task),
         restarted_because: cluster.restart_cause(task.key).map(|cause| cause.to_string()),
-        failure: failure.map(|failure| format!("{}: {}", failure.code, failure.message)),
+        failure: failure.map(|failure| describe_failure(failure)),
         ran_in: cluster.ran_in(task.key).map(|warm_task| warm_task.id.to_string()),
         attempts_given: task.attempt.0,
         attempts: Vec::new(),
@@ -301,6 +303,17 @@ fn paired_jobs(cluster: &Cluster, job: &JobRecord) -> Vec<String> {
     let dependencies = job.spec.start.iter().flat_map(|start| &start.after);
     let per_task = dependencies.filter(|dependency| dependency.until == DependencyEvent::Each);
     per_task.filter_map(|dependency| Some(cluster.job(dependency.found?)?.id.to_string())).collect()
+}
+
+/// Names the subtask in which a task has failed, because its own command is then not the cause.
+fn describe_failure(failure: &FailureInfo) -> String {
+    let text = format!("{}: {}", failure.code, failure.message);
+    match failure.details.iter().find(|(name, _)| name == "SubtaskId") {
+        Some((_, number)) => {
+            format!("{text} (in the downloads or the coordination command of subtask {number})")
+        }
+        None => text,
+    }
 }
 
 /// Summarises the task's large input files in Lote's own storage, and how many of their bytes each
