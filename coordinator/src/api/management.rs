@@ -18,6 +18,7 @@ mod pool_json_mapping;
 mod pools;
 mod providers;
 mod storage_accounts;
+mod vm_sizes;
 
 use super::batch::http_response::{BatchResponse, BatchResponseBody};
 use super::batch::operations::Operation;
@@ -279,9 +280,7 @@ async fn dispatch(
         ("GET", ["locations", _, "quotas"]) => {
             Ok(ManagementResponse::ok(json!({ "accountQuota": 1 })))
         }
-        ("GET", ["locations", _, "virtualmachineskus"]) => {
-            Ok(ManagementResponse::ok(accounts::sizes()))
-        }
+        ("GET", ["locations", _, "virtualmachineskus"]) => vm_sizes::list(&call),
         ("GET", ["locations", _, "pooloperationresults", _]) => {
             pools::deletion_status(&call, rest[3]).await
         }

@@ -43,6 +43,8 @@ use tokio::net::{TcpListener, TcpStream};
 
 /// The pause after a failed `accept`, which usually means that no file descriptor is free.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// Microsoft's storage account in which `az` looks for updates. Its user needs no note about that.
+const AZ_UPDATES_ACCOUNT: &str = "azcliprod";
 
 type BoxedError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -236,7 +238,7 @@ impl AzureProxy {
             return Ok(Destination::OtherHost(other_hosts::connect(target, None).await?));
         }
 
-        if host.belongs_to_azure() {
+        if host.belongs_to_azure() && host.storage_account() != Some(AZ_UPDATES_ACCOUNT) {
             let advice = host.storage_account().map_or_else(String::new, |account| {
                 format!(
                     ". If `{account}` is an account of this cluster too, run `lote azure` with its \

@@ -26,7 +26,9 @@ def account() -> None:
     assert client.batch_account.get(*PLACE).name == PLACE[1]
     assert client.batch_account.get_keys(*PLACE).primary == os.environ["AZURE_BATCH_ACCESS_KEY"]
     sizes = {size.name for size in client.location.list_supported_virtual_machine_skus("anywhere")}
-    assert "standard_d2s_v3" in sizes
+    assert "Standard_D2s_v3" in sizes
+    family = client.location.list_supported_virtual_machine_skus("anywhere", filter="familyName eq 'standardBSFamily'")
+    assert [size.name for size in family] == ["Standard_B1s", "Standard_B2s"]
     try:
         client.batch_account.get("my-group", "another")
     except ResourceNotFoundError:

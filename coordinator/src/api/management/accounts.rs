@@ -1,4 +1,4 @@
-//! Management routes for accounts, their keys, and the capabilities of a location.
+//! Management routes for accounts and their keys.
 
 use super::{
     ManagementCall, ManagementResponse, creation, is_behind_azure_proxy, providers,
@@ -9,7 +9,6 @@ use crate::api::batch::request_context::Query;
 use crate::api::error::{Code, Error};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use lote_core::scheduling::Catalogue;
 use lote_core::state::{Cluster, POOLS_MAX};
 use lote_types::model::azure_names::{REGION, SUBSCRIPTION_HEADER, batch_host};
 use serde_json::{Value, json};
@@ -94,21 +93,7 @@ fn list_resources(
     subscription: &str,
 ) -> Result<ManagementResponse, Error> {
     let name = &context.caller.name;
-    let query = Query::parse(context.request.query_string());
-    let filter = query.get("$filter").unwrap_or_default().to_ascii_lowercase();
-
-    let mut is_selected = true;
-    for condition in filter.split_terminator(" and ") {
-        let (actual, wanted) = match condition.trim_matches(['(', ')', ' ']).split_once(" eq ") {
-            Some(("resourcetype", wanted)) => (ACCOUNT_TYPE, wanted),
-            Some(("name", wanted)) => (name.as_str(), wanted),
-            _ => {
-                let reason = "$filter can only compare `resourceType` and `name`, with `eq`.";
-                return Err(Error::new(Code::InvalidQueryParameterValue).because(reason));
-            }
-        };
-        is_selected &= wanted.trim_matches('\'').eq_ignore_ascii_case(actual);
-    }
+    let is_selected = matches_filter(context, &[("resourceType", ACCOUNT_TYPE), ("name", name)])?;
 
     let group = format!("/subscriptions/{subscription}/resourceGroups/lote");
     let account = json!({
@@ -118,6 +103,31 @@ fn list_resources(
         "location": REGION,
     });
     Ok(ManagementResponse::ok(json!({ "value": is_selected.then_some(account).as_slice() })))
+}
+
+/// Whether an item with these properties and values passes the request's `$filter`.
+pub(super) fn matches_filter(
+    context: &ManagementCall<'_>,
+    properties: &[(&str, &str)],
+) -> Result<bool, Error> {
+    let query = Query::parse(context.request.query_string());
+    let filter = query.get("$filter").unwrap_or_default().to_ascii_lowercase();
+    let compare = |condition: &str| {
+        let (name, wanted) = condition.trim_matches(['(', ')', ' ']).split_once(" eq ")?;
+        let (_, actual) = properties.iter().find(|(known, _)| known.eq_ignore_ascii_case(name))?;
+        Some(wanted.trim_matches('\'').eq_ignore_ascii_case(actual))
+    };
+
+    let mut is_selected = true;
+    for condition in filter.split_terminator(" and ") {
+        let Some(is_equal) = compare(condition) else {
+            let names = Vec::from_iter(properties.iter().map(|(name, _)| format!("`{name}`")));
+            let reason = format!("$filter can only compare {}, with `eq`.", names.join(" and "));
+            return Err(Error::new(Code::InvalidQueryParameterValue).because(reason));
+        };
+        is_selected &= is_equal;
+    }
+    Ok(is_selected)
 }
 
 pub fn render(context: &ManagementCall<'_>) -> Value {
@@ -177,25 +187,4 @@ pub(super) fn encoded_keys(context: &ManagementCall<'_>) -> Result<[Option<Strin
     });
 
     Ok([0, 1].map(|index: usize| keys.get(index).or(keys.first()).map(|key| STANDARD.encode(key))))
-}
-
-/// Lists the VM sizes that have the same cores and memory as on Azure. Any other size name is
-/// accepted too.
-pub fn sizes() -> Value {
-    let catalogue = Catalogue::default();
-    let size_json = |name: &str| {
-        let size_json = catalogue.size(name);
-        let gib = size_json.memory_mib as f64 / 1024.0;
-        json!({
-            "name": name,
-            "familyName": "",
-            "capabilities": [
-                { "name": "vCPUs", "value": size_json.cores.to_string() },
-                { "name": "MemoryGB", "value": gib.to_string() },
-            ],
-        })
-    };
-
-    let sizes: Vec<Value> = catalogue.names().map(size_json).collect();
-    json!({ "value": sizes })
 }
