@@ -539,7 +539,7 @@ def test_make_exits_with_0_only_if_its_results_equal_a_local_computation(user, s
     check_all_changes(MadePipeline, user, seed)
 
 
-def test_pruning_warns_of_a_conflict_that_it_may_not_resolve(user):
+def test_pruning_sets_aside_what_may_be_in_the_way_of_a_merged_input(user):
     job = "submit --id one@@ --resume --wait --prune --each lote:in@@/ --store {.}.*.o --store-in lote:one@@ "
     job += "--shell 'cp {} {.}.$(cat {}).o'"
     user.upload("in@@", {"b.txt": "1", "b.csv": "2"})
@@ -547,11 +547,11 @@ def test_pruning_warns_of_a_conflict_that_it_may_not_resolve(user):
 
     user.upload("in@@", {"b.md": "1"})
     user("storage rm lote:in@@/b.txt lote:in@@/b.csv")
-    said = user(job, 1)
-    (warning,) = re.findall(r"warning: a new task has the same --store patterns.*\n.*", said)
-    user.follow_advice(warning)
-    user(job)
+    (aside,) = re.findall(r"but moves 2 files to `(.*)`", user(job))
     assert set(user.files("one@@")) == {"b.1.o"}
+
+    user(f"storage cp {aside} ./aside")
+    assert sorted(path.name for path in (user.folder / "aside").rglob("*.o")) == ["b.1.o", "b.2.o"]
 
 
 def test_pruning_runs_a_job_whose_names_do_not_collide(user):

@@ -14,7 +14,7 @@
 
 mod deliver;
 mod finish;
-mod moves;
+pub(super) mod moves;
 mod outcome;
 
 use super::dry_run;

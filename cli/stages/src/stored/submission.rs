@@ -92,6 +92,11 @@ impl PendingJob {
         let folder_warning = planned.foreign_files_warning();
         let has_orphans = planned.selected.stored.iter().any(|stored| !stored.dropped.is_empty());
 
+        // `lote make` has taken its own moves, so these are the ones that `--prune` needs.
+        if let Some(plan) = planned.plan.moves.take() {
+            make::moves::perform(client, &stage, planned.next_run(), &plan.moves).await?;
+        }
+
         let submitted = planned.submit(&RemoteCluster { client, after: &job.after }).await?;
         let recipe_serial = submitted.recipe_serial.unwrap_or_else(|error| {
             note!(

@@ -9,16 +9,17 @@ use crate::stored_jobs::aside::AsideFolder;
 use crate::stored_jobs::earlier_stages::{EarlierStages, direct_stages};
 use crate::stored_jobs::stage::{Stage, StageReader, read_stages};
 use actix_web::web;
-use lote_api::file_storage::job_files::{COMMAND_PATHS_MAX, count_files, removal_line};
+use lote_api::file_storage::job_files::count_files;
 use lote_api::job_control::submission::Submission;
 use lote_api::stored_jobs::aside::{
-    AsideReport, MoveKind, ResultMove, find_replaced, find_unreplaced, is_leftover,
+    AsideReport, MoveKind, MovePlan, ResultMove, find_replaced, find_unreplaced, is_leftover,
 };
 use lote_api::stored_jobs::plan::SubmissionPlan;
 use lote_api::stored_jobs::pruning::{
     ObsoleteFile, PruneConditions, PruneObstacle, PrunePlan, PruneRequest, find_predecessors,
     find_unconfirmed, has_input_aside, is_prunable,
 };
+use lote_api::stored_jobs::recipe::StageId;
 use lote_api::stored_jobs::results::ResultFile;
 use lote_api::stored_jobs::state::{JudgedFile, Verdict};
 use lote_core::state::reply::RecordVersion;
@@ -149,8 +150,8 @@ fn check_conditions(
     PrunePlan::Delete { files, kept }
 }
 
-/// Lists the files to delete before the tasks of `submission` can run. Warns if a task may
-/// fail because of a file that only the user may delete.
+/// Lists the files to delete before the tasks of `submission` can run. Those that may be in the
+/// way, but that only the user may delete, are set aside.
 pub(super) fn clear_the_way(
     reader: &StageReader<'_>,
     stage: &Stage,
@@ -179,20 +180,28 @@ pub(super) fn clear_the_way(
         return Ok(());
     }
 
-    let Some(folder) = &recipe.job.results else { return Ok(()) };
-    let shown = files.unconfirmed.iter().take(COMMAND_PATHS_MAX);
-    let paths: Vec<String> = shown.map(|judged| folder.path_of(&judged.file.name)).collect();
-    let Some(first) = paths.first() else { return Ok(()) };
+    let aside = AsideFolder::of(&StageId::of(&recipe.job), reader.caller.person.as_ref());
+    if let Some(aside) = aside.filter(|_| plan.check.problems.is_empty()) {
+        set_aside(&aside, &files.unconfirmed, plan);
+    }
+    Ok(())
+}
 
+fn set_aside(aside: &AsideFolder, files: &[&JudgedFile<'_>], plan: &mut SubmissionPlan) {
+    let Some(first) = files.first() else { return };
     plan.warnings.push(format!(
         "a new task has the same --store patterns as several tasks whose inputs are gone, so it \
-         may need the names of their results, such as `{first}`. These are most of the job's \
-         results, so --prune does not delete them in advance. If the task fails, and the inputs \
-         were deleted on purpose, delete {} with this command, and repeat yours:{}",
-        count_files(paths.len() as u64),
-        removal_line(&paths)
+         may need the names of their results, such as `{}`. These are most of the job's results, \
+         so --prune does not delete them, but moves {} to `{}`",
+        aside.results.path_of(&first.file.name),
+        count_files(files.len() as u64),
+        aside.folder
     ));
-    Ok(())
+
+    // Only `lote make` keeps the records with which a result could come back.
+    let withdraw = |judged: &&JudgedFile<'_>| ResultMove::new(MoveKind::Withdraw, judged.file);
+    let moves = files.iter().map(withdraw).collect();
+    plan.moves = Some(MovePlan { moves, ..MovePlan::default() });
 }
 
 fn obsolete_file(judged: &JudgedFile<'_>) -> ObsoleteFile {
