@@ -153,6 +153,18 @@ def test_a_runaway_file_costs_only_its_task(small_disk, gate):
     assert gate.waiting()
 
 
+def test_the_job_whose_many_files_fill_the_disk_is_named(small_disk, gate):
+    small_disk.start()
+    job = with_a_job(small_disk)
+    job.add(shell(f"for n in $(seq 30); do head -c 10M /dev/zero >log-$n; done; {gate.wait}"))
+    wait_for("the files", gate.waiting)
+
+    with open(small_disk.home / "filler", "wb") as filler:
+        os.posix_fallocate(filler.fileno(), 0, shutil.disk_usage(small_disk.home).free - (48 << 20))
+    job.add("/bin/true")
+    wait_for("the advice", lambda: "the largest job there is `j`" in small_disk.lote("status"))
+
+
 def test_a_redirected_runaway_log_is_kept_and_named(small_disk, monkeypatch):
     monkeypatch.setenv("LOTE_TASK_USERS", "worker")
     small_disk.start()

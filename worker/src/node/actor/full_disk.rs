@@ -13,6 +13,8 @@ use std::time::Duration;
 
 /// How soon a low disk is checked again.
 const RECHECK_DELAY: Duration = Duration::from_secs(1);
+/// A job is named instead of the largest file if it takes this many times as much space.
+const SPREAD_JOB_FACTOR: u64 = 4;
 
 #[derive(Debug, Default)]
 pub(super) struct DiskChecks {
@@ -121,10 +123,17 @@ impl NodeActor {
     }
 }
 
-/// Names no file that is small beside the space that is lacking. Blocking.
+/// Names no file that is small beside the space that is lacking. Names a job's folder instead of a
+/// file if the space is spread over many files of that job. Blocking.
 fn find_largest_file(host: &HostContext, root: &Path, disk: DiskStatus) -> FullWorkerDisk {
-    let mut files = large_files::largest(&root.join("workitems"), 1);
+    let jobs_folder = root.join("workitems");
+    let (mut files, jobs) = large_files::largest_files_and_folders(&jobs_folder, 1, |file| {
+        file.ancestors().find(|folder| folder.parent() == Some(&jobs_folder)).unwrap_or(file)
+    });
     files.extend(host.disk_watch.logs_of_culprits());
+
+    let file_bytes = files.iter().map(|file| file.bytes).max().unwrap_or(0);
+    files.extend(jobs.into_iter().filter(|job| job.bytes / SPREAD_JOB_FACTOR > file_bytes));
 
     let lacking_bytes = disk.kept.bytes.saturating_sub(disk.free.bytes);
     let notable_bytes = NOTABLE_BYTES.max(lacking_bytes / 10);

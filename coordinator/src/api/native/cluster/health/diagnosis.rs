@@ -562,12 +562,18 @@ fn remedy_for_full_worker(disk: &FullWorkerDisk) -> String {
     } else {
         "rm".to_owned()
     };
-    format!(
-        "the largest file of its tasks has {}; if it is not needed, run `{command} {}` on that \
-         machine",
-        size(disk.largest_bytes),
-        quoted(file)
-    )
+    let bytes = size(disk.largest_bytes);
+    let removal = format!("run `{command} {}` on that machine", quoted(file));
+
+    match file.rsplit_once("/root/workitems/").filter(|(_, job)| !job.contains('/')) {
+        Some((_, job)) => format!(
+            "the largest job there is `{job}`, whose files have {bytes}; if they are not needed, \
+             delete the job, or {removal}"
+        ),
+        None => {
+            format!("the largest file of its tasks has {bytes}; if it is not needed, {removal}")
+        }
+    }
 }
 
 impl HealthInputs {

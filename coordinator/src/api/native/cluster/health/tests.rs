@@ -131,6 +131,7 @@ fn only_the_operator_learns_which_file_keeps_a_worker_closed() {
     for (file, command) in [
         (of_task, "`lote disk remove --data-dir '/data/my worker' '/data/my worker/nodes/$1'`"),
         (Some("/home/ann/slurm-1.out"), "`rm /home/ann/slurm-1.out`"),
+        (Some("/data/my worker/nodes/n/root/workitems/loud"), "the largest job there is `loud`"),
         (None, "`lote disk show --data-dir '/data/my worker'`"),
     ] {
         assert!(with(file, true).contains(command), "{}", with(file, true));
