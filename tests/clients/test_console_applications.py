@@ -7,7 +7,7 @@ import zipfile
 from pathlib import Path
 
 import pytest
-from browsing import expect, faults, link, press, settled
+from browsing import expect, faults, link, press, settled, sign_in
 from harness.console_forms import create, farm, job_of, written
 from harness.promises import RIGHTS_ARE_KEPT, promise
 from harness.signed_in import link as link_of_user
@@ -79,6 +79,21 @@ def test_two_versions_reach_a_pool_and_a_job(farm, visit, tmp_path):
     settled(page, "/applications/tool").get_by_role("button", name="Delete …").click()
     expect(page.locator("#applications")).to_contain_text("None.")
     expect(settled(page, "/storage?container=lote-applications").locator("#blobs")).to_contain_text("Nothing here.")
+
+
+def test_an_empty_zip_and_a_version_of_dots_are_refused(farm, browser, tmp_path):
+    zipfile.ZipFile(tmp_path / "empty.zip", "w").close()
+    # The browser logs a refusal, which `visit` forbids.
+    page = settled(sign_in(browser.new_context().new_page(), link(farm)), "/applications")
+    page.get_by_label("Name").fill("hollow")
+    page.get_by_label("Zip file").set_input_files(tmp_path / "empty.zip")
+
+    for version, refusal in [("..", "cannot be the name"), ("1", "it has no files")]:
+        page.get_by_label("Version", exact=True).fill(version)
+        page.get_by_role("button", name="Upload").click()
+        expect(page.locator("#said")).to_contain_text(refusal, timeout=60_000)
+    assert "hollow" not in farm.lote("app", "list")
+    page.context.close()
 
 
 def test_only_its_owner_changes_an_application(people, visit, tmp_path):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import shutil
@@ -245,6 +246,35 @@ def test_schedules(farm, visit):
     press(page, "Delete …")
     page.wait_for_url(re.compile("/lote/ui/schedules$"))
     playwright.expect(page.locator("#schedules")).to_contain_text("None.", timeout=20_000)
+
+
+def test_a_schedule_starts_at_a_time_of_day_in_the_browsers_zone(farm, browser):
+    with browser.new_context(timezone_id="Asia/Tokyo") as context:
+        page = settled(sign_in(context.new_page(), link(farm)), "/new/schedule")
+        page.get_by_label("Name").fill("nightly")
+        page.get_by_label("Command").fill("true")
+        page.get_by_label("Pool").fill("farm")
+        page.get_by_label("First job").fill("02:00")
+        create(page)
+        page.wait_for_url(re.compile("/lote/ui/schedules/nightly"))
+
+    first_time = farm.sdk.get_schedule("nightly").schedule.do_not_run_until
+    farm.sdk.delete_schedule("nightly")
+    assert f"{first_time:%H:%M}" == "17:00"
+
+
+def test_a_backslash_stays_in_the_name_of_an_uploaded_file(farm, visit, tmp_path):
+    (tmp_path / "odd").mkdir()
+    (tmp_path / "odd/back\\slash.txt").touch()
+    page = settled(visit(link(farm)), "/storage")
+    page.get_by_label("New container").fill("slashes")
+    press(page, "Create")
+
+    settled(page, "/storage?container=slashes")
+    page.get_by_label("Upload a folder").set_input_files(tmp_path / "odd")
+    playwright.expect(page.locator(".upload [role=status]")).to_have_text("1 file was uploaded.")
+    listed = json.loads(farm.lote("storage", "ls", "slashes/odd/", "--output", "json"))
+    assert [os.path.basename(entry["name"]) for entry in listed] == ["back\\slash.txt"]
 
 
 def test_a_copy_keeps_the_folder_and_the_script(farm, visit):

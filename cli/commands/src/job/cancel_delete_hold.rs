@@ -87,7 +87,7 @@ impl JobAction {
             }
             JobAction::Hold => {
                 start_conditions::change(client, job, &StartChange::Hold(Vec::new())).await?;
-                Ok(outcomes::JOB_HELD.to_owned())
+                Ok(outcomes::job_held("run `lote job release`"))
             }
             JobAction::Release => {
                 let before = start_conditions::change(client, job, &StartChange::Proceed).await?;
@@ -96,7 +96,11 @@ impl JobAction {
                 {
                     labels::look_up(client, awaited.as_str()).await;
                 }
-                Ok(outcomes::job_released(&before, labels::label))
+                Ok(outcomes::job_released(
+                    &before,
+                    labels::label,
+                    "release it again to start it now",
+                ))
             }
         }
     }

@@ -16,6 +16,27 @@ const send = async (form, body) => {
   return { answer, page: new DOMParser().parseFromString(text, "text/html") };
 };
 
+/** The next moment at which the browser's clock shows a time such as 02:00; nothing for any other text. */
+const nextTimeOfDay = (text) => {
+  const [, hours, minutes] = text.trim().match(/^([01]?\d|2[0-3]):([0-5]\d)$/) ?? [];
+  if (!hours) return undefined;
+  const at = new Date();
+  if (at.setHours(hours, minutes, 0, 0) < Date.now()) {
+    at.setDate(at.getDate() + 1);
+    at.setHours(hours, minutes);
+  }
+  return `${at.toISOString().slice(0, 16)}Z`;
+};
+
+/** What is typed. A time of day gets its date here, because the coordinator does not know the user's time zone. */
+const read = (form, submitter) => {
+  const body = new URLSearchParams(new FormData(form, submitter));
+  for (const field of form.querySelectorAll("[data-moments] input")) {
+    body.set(field.name, nextTimeOfDay(field.value) ?? field.value);
+  }
+  return body;
+};
+
 const enableButtons = (form, isEnabled) => {
   for (const button of form.querySelectorAll("button")) button.disabled = !isEnabled;
 };
@@ -27,7 +48,7 @@ document.addEventListener("submit", async (event) => {
   if (!form.matches("form.fields")) return;
   event.preventDefault();
   // A disabled button adds no value to its form, so read the form first.
-  const body = new URLSearchParams(new FormData(form, event.submitter));
+  const body = read(form, event.submitter);
   enableButtons(form, false);
   const sent = await send(form, body);
   if (sent?.answer.redirected) {
@@ -52,7 +73,7 @@ document.addEventListener("input", (event) => {
   clearTimeout(due);
   due = setTimeout(async () => {
     const number = ++asked;
-    const body = new URLSearchParams(new FormData(form));
+    const body = read(form);
     body.set("look", "command");
     const answer = await fetch(form.action, { method: "POST", body }).catch(() => undefined);
     const text = answer?.ok ? await answer.text().catch(() => undefined) : undefined;

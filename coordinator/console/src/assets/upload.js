@@ -104,6 +104,10 @@ export const uploadPackage = async (form, say) => {
   if ((await file.slice(0, 2).text()) !== "PK") return `${file.name} is not a zip file. Create one with \`zip -r\`.`;
 
   const names = [form.elements.application, form.elements.version].map((field) => encodeURIComponent(field.value.trim()));
+  // The browser would resolve these as parts of the address.
+  const dots = names.find((name) => name === "." || name === "..");
+  if (dots) return `“${dots}” cannot be the name of an application or a version. Choose one with letters or digits.`;
+
   let sent = 0;
   return store([input.dataset.package, ...names].join("/"), file, (bytes) => {
     sent += bytes;
@@ -111,12 +115,15 @@ export const uploadPackage = async (form, say) => {
   });
 };
 
+/** The path of a chosen file. Chromium turns a backslash in the file's name into a slash there. */
+const pathOf = (file) => file.webkitRelativePath.slice(0, -file.name.length) + file.name;
+
 const place = () => document.querySelector("[data-upload]");
 
 document.addEventListener("change", async (event) => {
   const part = event.target.closest("[data-upload]");
   if (!part) return;
-  const files = [...event.target.files].map((file) => ({ name: file.webkitRelativePath || file.name, file }));
+  const files = [...event.target.files].map((file) => ({ name: pathOf(file), file }));
   event.target.value = "";
   if (files.length) await bring(part, files);
 });

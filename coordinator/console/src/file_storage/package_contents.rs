@@ -73,10 +73,13 @@ pub async fn render(request: &PageRequest, package: &PackageRecord) -> Markup {
 /// Checks an uploaded zip as `lote app package add` does, and gives the reason if it is refused.
 pub async fn check(request: &PageRequest, zip: Manifest) -> Result<(), String> {
     // Read the directory without the zip library first; see `entry_names`.
-    if fetch(request, zip).await?.is_none() {
+    let Some(contents) = fetch(request, zip).await? else {
         return Err("it is damaged, or has too many files for an upload from a browser; `lote \
                     app package add` takes larger packages"
             .to_owned());
+    };
+    if contents.file_count == 0 {
+        return Err("it has no files".to_owned());
     }
 
     let reader = read::StoredFileReader::new(&request.console.blobs.storage.chunks, zip);

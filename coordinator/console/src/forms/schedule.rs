@@ -31,12 +31,12 @@ pub fn fields(request: &PageRequest, values: &FormValues) -> Markup {
             "Every",
             "The interval between jobs, e.g. 10m, 1h or 1d; if empty, only one job is created"
         ))
-        div.row {
+        div.row data-moments {
             (field(
                 "start_after",
                 "First job",
-                "A time such as 2030-12-24T02:00Z, or a delay such as 8h; if empty, the first job \
-                 starts now"
+                "A time such as 02:00 or 2030-12-24T02:00Z, or a delay such as 8h; if empty, the \
+                 first job starts now"
             ))
             (field(
                 "end",

@@ -32,7 +32,7 @@ async fn change_start(
 
 pub async fn hold(request: &PageRequest, job: &str) -> Result<ActionOutcome, Error> {
     change_start(request, job, StartChange::Hold(Vec::new())).await?;
-    report(request, job, outcomes::JOB_HELD)
+    report(request, job, &outcomes::job_held("press “Release”"))
 }
 
 /// Ends a hold. A second `lote job release` would remove the job's other conditions, but a second
@@ -55,7 +55,8 @@ fn report_release(
     job: &str,
     before: &StartConditions,
 ) -> Result<ActionOutcome, Error> {
-    let outcome = outcomes::job_released(before, |awaited| job_labels::label(request, awaited));
+    let label = |awaited: &str| job_labels::label(request, awaited);
+    let outcome = outcomes::job_released(before, label, "“Start now” ends that wait");
     report(request, job, &outcome)
 }
 
@@ -70,6 +71,9 @@ pub async fn cancel_tasks(
 ) -> Result<ActionOutcome, Error> {
     let selected = task_selection::selected_tasks(request, form, job).await?;
     let cancelled = task_selection::cancel(request, job, &selected).await?;
+    if cancelled == 0 {
+        return ActionOutcome::message("Nothing was cancelled, because these tasks have ended.");
+    }
 
     let label = job_labels::label(request, job);
     ActionOutcome::message(&format!("Lote is {}.", outcomes::tasks_cancelled(cancelled, &label)))

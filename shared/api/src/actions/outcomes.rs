@@ -6,8 +6,6 @@ use crate::cluster::members::MemberRemoval;
 use lote_types::format::size;
 use lote_types::spec::{DependencyTarget, StartConditions};
 
-pub const JOB_HELD: &str =
-    "is on hold and will not start any more tasks until you run `lote job release`";
 pub const JOB_DELETED: &str = "is being removed";
 
 /// What to do instead of retrying a job of `lote.Executor`.
@@ -16,8 +14,18 @@ pub const PYTHON_RETRY_ADVICE: &str = "to repeat a call of lote.Executor, submit
 pub const RETRY_KEEPS_INPUT: &str = "the retry uses the same standard input as the original job; \
                                      if the input has changed, submit the job again";
 
-/// Describes the release of a job that had these start conditions. `label` names an awaited job.
-pub fn job_released(before: &StartConditions, label: impl Fn(&str) -> String) -> String {
+/// `how_to_release` names the command or the button, as in "press Release".
+pub fn job_held(how_to_release: &str) -> String {
+    format!("is on hold and will not start any more tasks until you {how_to_release}")
+}
+
+/// Describes the release of a job that had these start conditions. `label` names an awaited job,
+/// and `how_to_start` the command or the button that ends the wait for it.
+pub fn job_released(
+    before: &StartConditions,
+    label: impl Fn(&str) -> String,
+    how_to_start: &str,
+) -> String {
     let awaited_job = before.unmet().next().map(|dependency| match &dependency.on {
         DependencyTarget::Id(id) => format!("the job {}", label(id.as_str())),
         DependencyTarget::Number(_) | DependencyTarget::Singleton => {
@@ -28,10 +36,9 @@ pub fn job_released(before: &StartConditions, label: impl Fn(&str) -> String) ->
     match awaited_job.or(before.not_before.map(|at| format!("its begin time, {at}"))) {
         None => "continues".to_owned(),
         Some(condition) if !before.has_hold() => format!("starts without waiting for {condition}"),
-        Some(condition) => format!(
-            "has been released, but is still waiting for {condition}; release it again to start \
-             it now"
-        ),
+        Some(condition) => {
+            format!("has been released, but is still waiting for {condition}; {how_to_start}")
+        }
     }
 }
 

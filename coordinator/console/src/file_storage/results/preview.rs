@@ -195,10 +195,12 @@ fn text(file: &ResultFile, text: &str) -> Markup {
 }
 
 /// `None` if the file is no table. Spreadsheets also write CSV with semicolons or tabs, so the
-/// separator that finds the most columns in the header counts.
+/// separator that finds the most columns in the first row counts. A comment does not show it.
 fn table_separator(path: &str, text: &str) -> Option<u8> {
-    let column_count =
-        |separator: &u8| parse_table(text, *separator).next().map(|header| header.len());
+    let is_comment = |row: &csv::StringRecord| row.get(0).is_some_and(|cell| cell.starts_with('#'));
+    let column_count = |separator: &u8| {
+        parse_table(text, *separator).find(|row| !is_comment(row)).map(|row| row.len())
+    };
     match path.rsplit_once('.')?.1.to_lowercase().as_str() {
         "tsv" => Some(b'\t'),
         "csv" => [b'\t', b';', b','].into_iter().max_by_key(column_count),
@@ -248,6 +250,7 @@ mod tests {
         assert_eq!(cells("a.CSV", b"a;b\n1,5;\"two\nlines\""), ["a|b", "1,5|two\nlines"]);
         assert_eq!(cells("a.csv", b"\xef\xbb\xbf\"a;b;c, d\",e"), ["a;b;c, d|e"]);
         assert_eq!(cells("a.tsv", b"(x,y,z)\tb\n5\" disk\t"), ["(x,y,z)|b", "5\" disk|"]);
+        assert_eq!(cells("a.csv", b"# by tool; seed 3\na,b"), ["# by tool; seed 3", "a|b"]);
         assert!(cells("a.csv", b"").is_empty());
         assert_eq!(table_separator("a.txt", "a,b"), None);
     }
