@@ -178,6 +178,7 @@ def test_what_cannot_be_pickled_is_named():
         expected = {
             "argument 2 of `echo`": pool.submit(echo, 1, guard),
             "the argument `lock` of `echo`": pool.submit(echo, lock=guard),
+            "it is a future; pass its `result()`": pool.submit(echo, futures.Future()),
             "the variable `guard` of `lambda`": pool.submit(lambda: guard),
             "the result of `new_lock`": pool.submit(new_lock),
             "raised Diverged(<unlocked _thread.lock": pool.submit(lambda: throw(Diverged, new_lock())),

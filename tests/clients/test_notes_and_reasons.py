@@ -117,9 +117,31 @@ def test_a_child_that_was_not_waited_for_counts_as_used_time(ann, gate):
     assert int(used_ms) >= child_ticks * 10 > 100
 
 
+def test_a_sites_partition_is_ignored(ann):
+    said = ann("lote slurm sbatch --wait -p long -o /dev/null --wrap true")
+    assert "--partition=long is ignored" in said
+
+
+def test_mistaken_options_get_fitting_advice(ann):
+    said = ann("lote make stage --force --store out 'touch out'", 2)
+    assert "lote storage rm" in said and "similar argument" not in said
+
+    assert "the file is JSON" in ann("""echo '[{"a": 1, "b": 2}]' >rows; lote submit --table rows echo {a}""", 1)
+    assert "--gpus replaces" in ann("lote submit --hold --gpus 1 --env CUDA_VISIBLE_DEVICES=6 true")
+
+
+def test_oversized_input_is_refused_with_its_limit(ann):
+    assert "larger than 16 MiB" in ann("truncate -s 900M ~/env; lote submit --env-file ~/env true", 1)
+    assert "larger than 256 MiB" in ann("ulimit -d 450000; lote submit --stdin cat </dev/zero", 1)
+    assert "128 MiB of commands" in ann(f"lote make big --array 1-200000 --store {{}} 'touch {{}} #{'x' * 30_000}'", 1)
+
+    (ann.home / "small").mkdir()
+    ann.as_root(f"mount -t tmpfs -o size=8m,mode=777 none {ann.home}/small")
+    assert "set TMPDIR" in ann("TMPDIR=~/small lote storage cp /dev/zero lote:box/zeros", 1)
+
+
 def test_unusual_surroundings_and_arguments(ann):
     assert "machine" in ann("env -u HOME lote pool list")
-    assert "is larger than" in ann("truncate -s 1025M ~/env; ulimit -d 900000; lote submit --env-file ~/env true", 1)
 
     nightly = "lote schedule create nightly --replace --every 1d --start-after 2099-07-01T00:30Z true"
     assert "daylight" in ann(f"TZ=CET-1CEST,M3.5.0,M10.5.0/3 {nightly}")

@@ -82,6 +82,8 @@ def test_a_folder_goes_up_and_down(storage, unique):
     storage("rm", f"{box}/in/a")
     storage("rm", "--yes", f"{box}/in")
     assert [one["name"] for one in storage("ls", box)] == ["again/"]
+    storage("rm", "--yes", f"{box}/again")
+    assert "has no files" in storage("cp", f"lote:{box}/", "./down", code=1)
     storage("rm", "--yes", box)
     assert {"name": box} not in storage("ls")
 

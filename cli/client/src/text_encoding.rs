@@ -7,6 +7,8 @@ use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 
+const FIRST_READ_BYTES: u64 = 64 << 10;
+
 /// Reads and decodes a text file.
 pub fn read(file: &Path) -> anyhow::Result<String> {
     // A generated file may be large. Only a device or a pipe can be endless.
@@ -14,20 +16,39 @@ pub fn read(file: &Path) -> anyhow::Result<String> {
 }
 
 /// Like [`read`], with another limit. The limit also stops endless input, such as `/dev/zero`.
-pub(crate) fn read_up_to(file: &Path, bytes_max: u64) -> anyhow::Result<String> {
+pub fn read_up_to(file: &Path, bytes_max: u64) -> anyhow::Result<String> {
     decode(&read_bytes(file, bytes_max)?)
         .with_context(|| format!("could not read {}", file.display()))
 }
 
+/// Fills the empty `bytes` with at most `bytes_max` bytes. Returns whether `input` has more.
+pub fn read_limited(
+    mut input: impl Read,
+    bytes_max: u64,
+    bytes: &mut Vec<u8>,
+) -> std::io::Result<bool> {
+    loop {
+        // On its own, `read_to_end` could double the buffer to twice the limit.
+        let length = bytes.len() as u64;
+        let step = length.max(FIRST_READ_BYTES).min(bytes_max - length);
+        if step == 0 {
+            return Ok(input.read(&mut [0])? > 0);
+        }
+
+        bytes.try_reserve_exact(step as usize)?;
+        if (input.by_ref().take(step).read_to_end(bytes)? as u64) < step {
+            return Ok(false);
+        }
+    }
+}
+
 pub fn read_bytes(file: &Path, bytes_max: u64) -> anyhow::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    let has_more = File::open(file).and_then(|mut opened| {
+    let has_more = File::open(file).and_then(|opened| {
         if opened.metadata()?.len() > bytes_max {
             return Ok(true);
         }
-        (&mut opened).take(bytes_max).read_to_end(&mut bytes)?;
-        // One more byte in `bytes` would double its memory.
-        Ok(bytes.len() as u64 == bytes_max && opened.read(&mut [0])? > 0)
+        read_limited(opened, bytes_max, &mut bytes)
     });
     let has_more = has_more.with_context(|| format!("could not read {}", file.display()))?;
     ensure!(!has_more, "{} is larger than {} MiB; split it", file.display(), bytes_max >> 20);

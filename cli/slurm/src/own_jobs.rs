@@ -10,11 +10,15 @@ use lote_api::job_status::job_views::JobList;
 use lote_client::common_options::ClientOptions;
 use lote_client::local_cluster::{data_dir, personal_queue};
 
+/// Whether the commands talk to the caller's personal queue.
+pub fn is_personal_queue() -> bool {
+    let folder = ClientOptions::from_environment().data_dir;
+    personal_queue::is_own(&folder) && !data_dir::is_member(&folder)
+}
+
 /// The caller's name, if the commands talk to the caller's personal queue.
 fn queue_user() -> Option<String> {
-    let folder = ClientOptions::from_environment().data_dir;
-    let is_personal = personal_queue::is_own(&folder) && !data_dir::is_member(&folder);
-    is_personal.then(|| user_names::current().1)
+    is_personal_queue().then(|| user_names::current().1)
 }
 
 /// Lets a filter for the user of a personal queue match all of that user's jobs.

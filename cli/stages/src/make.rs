@@ -221,8 +221,8 @@ impl MakeArguments {
         let MakeArguments { mut submit, force, .. } = self;
         ensure!(
             !(force && (submit.typed.has("no_observe") || submit.image.is_some())),
-            "--force works only for tasks that are observed; to run these again, change the line, \
-             for example by adding a comment"
+            "--force works only for tasks that are observed; to run these again, delete their \
+             results with `lote storage rm {STORAGE_PREFIX}{name}/`"
         );
 
         let store_in = &mut submit.store.store_in;
@@ -269,7 +269,10 @@ fn read_sources(job: &mut JobDescription) -> anyhow::Result<()> {
         "`lote make` starts its job at once; remove the script's #SBATCH lines for --dependency and \
          --hold, or use `lote submit`"
     );
-    job.tasks.array.iter().try_for_each(|numbers| check_stage_size(numbers.count(), 0))
+
+    let Some(numbers) = &job.tasks.array else { return Ok(()) };
+    let line_bytes = job.tasks.shell_line.as_ref().map_or(0, String::len) as u64;
+    check_stage_size(numbers.count(), numbers.count().saturating_mul(line_bytes))
 }
 
 /// Removes the line of shell from the words after the options, which leaves their `:::` lists.
@@ -367,7 +370,7 @@ mod tests {
             ("loud --image alpine 'touch o'", "needs --store"),
             ("loud --stdout o 'true'", "redirect the output"),
             ("loud --fresh --store o 'touch o'", "cannot be used with"),
-            ("loud --force --no-observe --store o 'touch o'", "change the line"),
+            ("loud --force --no-observe --store o 'touch o'", "`lote storage rm lote:loud/`"),
             ("loud --store o touch o", "put the line in single quotes"),
             ("loud --store o 'touch o' --prune", "all options before it"),
             ("loud --store o ::: a", "nothing to run"),

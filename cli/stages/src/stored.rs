@@ -6,11 +6,13 @@
 //! * `tasks`: reads a job's tasks, and mirrors its local inputs.
 //! * `submission`: has the job planned, and sends it.
 //! * `observation`: compares what earlier tasks have read.
+//! * `moves`: sets results aside, and brings them back.
 //! * `delivered_inputs`, `remote_cluster` and `origin`: what a plan needs from this machine.
 
 mod delivered_inputs;
 mod dry_run;
 pub(crate) mod make;
+mod moves;
 mod observation;
 pub(crate) mod origin;
 mod remote_cluster;

@@ -418,7 +418,14 @@ pub(crate) async fn read_body(
 }
 
 async fn collect_body(request: &HttpRequest, payload: &mut dev::Payload) -> Result<Bytes, Error> {
-    let too_large = || Error::new(Code::RequestBodyTooLarge).with("MaxLimit", BODY_MAX.to_string());
+    let too_large = || {
+        let reason = format!(
+            "A request can have at most {} MiB, including its command lines and environment \
+             variables; pass large values in files, or add fewer tasks at once.",
+            BODY_MAX >> 20
+        );
+        Error::new(Code::RequestBodyTooLarge).with("MaxLimit", BODY_MAX.to_string()).because(reason)
+    };
     let announced = request.headers().get("content-length").and_then(|length| length.to_str().ok());
     let announced = announced.and_then(|length| length.parse::<u64>().ok()).unwrap_or(0);
     if announced > BODY_MAX as u64 {

@@ -124,11 +124,11 @@ fn the_manual_has_all_sizes() {
             format!("{} MiB", size_limits::INPUT_BYTES_MAX / MIB),
         ),
         (
-            "a file given to `--each`, `--table`, `::::` or `--env-file`",
+            "a file given to `--each`, `--table` or `::::`",
             format!("{} MiB", number(size_limits::LIST_FILE_BYTES_MAX / MIB)),
         ),
         (
-            "a pipe given to `--env-file` or `--config`",
+            "a file given to `--env-file`, or a pipe given to `--config`",
             format!("{} MiB", size_limits::TEXT_FILE_BYTES_MAX / MIB),
         ),
         ("nodes of a multi-instance task", number(state::INSTANCES_MAX.into())),

@@ -11,6 +11,7 @@ import pickle
 import traceback
 import weakref
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass
 from types import FunctionType
@@ -101,8 +102,10 @@ def split(
             pickler.dump(item)
             ends.append(file.tell())
     except Exception as error:
-        culprit = next((label for label, suspect in suspects if not _can_pickle(suspect)), "a call")
-        raise pickle.PicklingError(f"{culprit} of `{name}` cannot be sent: {error}") from error
+        culprits = ((label, suspect) for label, suspect in suspects if not _can_pickle(suspect))
+        label, culprit = next(culprits, ("a call", None))
+        reason = "it is a future; pass its `result()` instead" if isinstance(culprit, Future) else error
+        raise pickle.PicklingError(f"{label} of `{name}` cannot be sent: {reason}") from error
 
     parts = (part_of(file.getvalue()), *arrays) if not leading else _cut(file.getbuffer(), ends, arrays)
     return Pickled(

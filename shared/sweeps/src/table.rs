@@ -7,8 +7,9 @@ mod detect_layout;
 pub use detect_layout::InputTable;
 
 use crate::templates::explain_missing_column;
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use lote_types::parse::parallel_placeholders::placeholders;
+use serde::de::IgnoredAny;
 
 /// The separators that errors suggest, each as it is typed.
 const SEPARATORS: [(&str, &str); 5] =
@@ -104,6 +105,13 @@ pub fn parse(
     warnings.extend(check_values(&rows));
 
     Ok((rows.into_iter().map(|row| row.cells).collect(), warnings))
+}
+
+/// The error for a text that could not be read as a table, if it is JSON or has JSON on each line.
+pub(super) fn explain_json(text: &str) -> Option<anyhow::Error> {
+    let mut values = serde_json::Deserializer::from_str(text).into_iter::<IgnoredAny>();
+    let is_json = text.trim_start().starts_with(['[', '{']) && values.all(|value| value.is_ok());
+    is_json.then(|| anyhow!("the file is JSON, which is not read as a table; convert it to CSV"))
 }
 
 /// The separator that `--colsep` means.

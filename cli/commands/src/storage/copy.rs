@@ -9,15 +9,17 @@ use super::location::{CopyDirection, RemotePath, check_mirror, decide_direction,
 use super::mirror::ExtraFiles;
 use super::names::{self, find_clash, is_folder_marker, local_name};
 use super::partial_file::PartialFile;
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use indicatif::{ProgressBar, ProgressStyle};
 use lote_client::{BlobFingerprint, Client, FileChanged, FileTransfers, ListedBlob, error_status};
 use lote_files::sent_files::{fingerprint_file, keep_attributes};
+use lote_shared::disk_monitor::MeasuredSpace;
 use lote_terminal::note;
+use lote_types::format;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Read};
 use std::os::fd::AsRawFd;
 use std::path::{Component, Path, PathBuf};
 use tokio::task::spawn_blocking;
@@ -26,6 +28,8 @@ use tokio::task::spawn_blocking;
 /// fewer large ones run at once.
 const CONCURRENT_TRANSFERS_MAX: usize = 32;
 const CONCURRENT_REMOTE_COPIES_MAX: usize = 4;
+/// The temporary copy of a pipe leaves this part of the free space to other programs.
+const SPOOL_RESERVE_DIVISOR: u64 = 10;
 
 /// The length and any known checksum of stored files, by relative name.
 type RemoteFiles = BTreeMap<String, (u64, Option<BlobFingerprint>)>;
@@ -89,6 +93,14 @@ async fn list_remote_sources(client: &Client, from: &RemotePath) -> anyhow::Resu
         );
     }
     Ok(blobs)
+}
+
+/// The error for a source without files. Only a container can exist and be empty.
+async fn explain_missing_source(client: &Client, from: &RemotePath) -> anyhow::Error {
+    if from.name.is_empty() && client.has_blobs(&from.container, "").await.is_ok() {
+        return anyhow!("there is nothing to copy, because the container `{from}` has no files");
+    }
+    anyhow!("there is no `{from}` on the cluster{}", wildcard_hint(&from.name))
 }
 
 /// The target name of a single file. As with `cp`, a file that is copied into a folder keeps its
@@ -155,7 +167,20 @@ fn spool(source: &Path) -> anyhow::Result<Option<File>> {
 
     let context = || format!("could not save {} in a temporary file", source.display());
     let mut copy = tempfile::tempfile().with_context(context)?;
-    io::copy(&mut File::open(source).with_context(context)?, &mut copy).with_context(context)?;
+    let folder = std::env::temp_dir();
+    let free_bytes = MeasuredSpace::measure_blocking(&folder).with_context(context)?.free_bytes;
+    let bytes_max = free_bytes - free_bytes / SPOOL_RESERVE_DIVISOR;
+
+    let mut input = File::open(source).with_context(context)?.take(bytes_max + 1);
+    let copied_bytes = io::copy(&mut input, &mut copy).with_context(context)?;
+    ensure!(
+        copied_bytes <= bytes_max,
+        "{} delivers more than {}, which is all that may be saved in {} before the upload; if it \
+         has an end, set TMPDIR to a folder on a larger disk",
+        source.display(),
+        format::size(bytes_max),
+        folder.display()
+    );
     Ok(Some(copy))
 }
 
@@ -321,7 +346,9 @@ async fn download(
     options: CopyOptions,
 ) -> anyhow::Result<CopyReport> {
     let mut blobs = list_remote_sources(client, from).await?;
-    ensure!(!blobs.is_empty(), "there is no `{from}` on the cluster{}", wildcard_hint(&from.name));
+    if blobs.is_empty() {
+        return Err(explain_missing_source(client, from).await);
+    }
     blobs.retain(|name, blob| !is_folder_marker(name, blob.length));
     check_local_names(&blobs, from)?;
     if to.as_os_str() == "-" {
@@ -440,7 +467,9 @@ async fn copy_remote(
     // An empty container exists, but an empty folder does not.
     let exists = !blobs.is_empty()
         || (from.name.is_empty() && client.blobs_from(&from.container, "").await?.is_some());
-    ensure!(exists, "there is no `{from}` on the cluster{}", wildcard_hint(&from.name));
+    if !exists {
+        return Err(explain_missing_source(client, from).await);
+    }
 
     let (source_prefix, prefix) = if blobs.contains_key("") {
         let file_name = from.name.rsplit('/').next().unwrap_or_default();

@@ -243,6 +243,9 @@ impl PreparedJob {
 
         let TaskVariables { mut environment, chosen } =
             place.collect_variables(&client.secret())?;
+        if job.wants.gpus.is_some() && chosen.contains("CUDA_VISIBLE_DEVICES") {
+            note!("warning: --gpus replaces your CUDA_VISIBLE_DEVICES with the task's own GPUs");
+        }
         environment.extend(variables.iter().map(|own| (own.name.clone(), own.value.clone())));
         process.implied_variables = place.find_implied(&environment);
         let code = command_texts(job, command, &tasks);

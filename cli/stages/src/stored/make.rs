@@ -14,10 +14,9 @@
 
 mod deliver;
 mod finish;
-pub(super) mod moves;
 mod outcome;
 
-use super::dry_run;
+use super::{dry_run, moves};
 use super::origin::{current_origin, is_gone};
 use super::submission::{PendingJob, StoredSubmission};
 use super::tasks::{Mirror, StoredTasks};

@@ -1,7 +1,7 @@
 //! Submits a stored job: a job with `lote:` paths or local inputs. This module
 //! gathers the job and shows its plan, and [`lote_api::stored_jobs::submitting`] has the steps.
 
-use super::delivered_inputs;
+use super::{delivered_inputs, moves};
 use super::observation::{CheckedStage, StageObserver, earlier_stages};
 use super::remote_cluster::RemoteCluster;
 use anyhow::{Context, bail};
@@ -94,7 +94,7 @@ impl PendingJob {
 
         // `lote make` has taken its own moves, so these are the ones that `--prune` needs.
         if let Some(plan) = planned.plan.moves.take() {
-            make::moves::perform(client, &stage, planned.next_run(), &plan.moves).await?;
+            moves::perform(client, &stage, planned.next_run(), &plan.moves).await?;
         }
 
         let submitted = planned.submit(&RemoteCluster { client, after: &job.after }).await?;

@@ -11,5 +11,5 @@ pub const SCRIPT_BYTES_MAX: u64 = 4 << 20;
 pub const INPUT_BYTES_MAX: u64 = 256 << 20;
 /// A list of `--each`, `--table` or `::::`, and any other regular text file.
 pub const LIST_FILE_BYTES_MAX: u64 = 1 << 30;
-/// A pipe or a device in place of another text file, such as that of `--env-file`.
+/// The file of `--env-file`, and a pipe or a device in place of another text file.
 pub const TEXT_FILE_BYTES_MAX: u64 = 16 << 20;

@@ -58,7 +58,9 @@ pub(in crate::submit) fn read_table_file(
 
     let header_lines = header.unwrap_or(Header::Present).known_lines();
     let text = read_text(file, header_lines, rows_max).context("--table")?;
-    let sheet = InputTable::parse(&text, separator, header, templates).context(option.clone())?;
+    let sheet = InputTable::parse(&text, separator, header, templates)
+        .map_err(|error| table::explain_json(&text).unwrap_or(error))
+        .context(option.clone())?;
     for warning in &sheet.warnings {
         note!("{option}: {}", one_line(warning));
     }

@@ -10,11 +10,11 @@
 use anyhow::{Context, ensure};
 use lote_api::job_control::size_limits::INPUT_BYTES_MAX;
 use lote_sweeps::programs::program_name;
+use lote_client::text_encoding;
 use lote_terminal::note;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::Pid;
 use std::fs;
-use std::io::Read;
 use std::os::fd::AsFd;
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
@@ -219,14 +219,11 @@ pub fn is_ready_soon() -> bool {
 /// Reads standard input to its end.
 pub fn read() -> anyhow::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    std::io::stdin()
-        .lock()
-        .take(INPUT_BYTES_MAX + 1)
-        .read_to_end(&mut bytes)
+    let has_more = text_encoding::read_limited(std::io::stdin(), INPUT_BYTES_MAX, &mut bytes)
         .context("could not read standard input")?;
 
     ensure!(
-        bytes.len() as u64 <= INPUT_BYTES_MAX,
+        !has_more,
         "standard input is larger than {} MiB; send a file with --file. `lote submit -n` ignores \
          standard input",
         INPUT_BYTES_MAX >> 20

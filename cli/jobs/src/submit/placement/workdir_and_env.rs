@@ -4,6 +4,7 @@ use super::withheld_secrets;
 use crate::local_pool::HERE_METADATA_KEY;
 use crate::submit::options::env_file;
 use anyhow::{Context, ensure};
+use lote_api::job_control::size_limits::TEXT_FILE_BYTES_MAX;
 use lote_api::stored_jobs::local_facts::{form_digest, is_inherited_variable};
 use lote_client::batch_types::{self, BatchPool};
 use lote_client::identity::withhold_credentials;
@@ -350,7 +351,7 @@ impl PlaceArguments {
         }
 
         if let Some(file) = &self.env_file {
-            let text = text_encoding::read(file)?;
+            let text = text_encoding::read_up_to(file, TEXT_FILE_BYTES_MAX)?;
             let parsed = env_file::parse(&text, |name| std::env::var(name).ok());
             for (name, value) in parsed.with_context(|| format!("--env-file {}", file.display()))? {
                 chosen.insert(checked_name(&name)?, value);

@@ -5,7 +5,7 @@ use super::{COMMAND, JobScript, dependency_problem, failure, submission_failure}
 use crate::commands::srun;
 use crate::formats::user_names;
 use crate::invocation::{self, EarlyExit};
-use crate::{array_elements, partitions};
+use crate::{array_elements, own_jobs, partitions};
 use lote_api::capacity::partitions::{Partition, Partitions};
 use lote_api::job_control::change_resources::HOW_TO_SHARE_GPUS;
 use lote_client::Client;
@@ -55,7 +55,7 @@ pub async fn prepare(
         partition.hosts.retain(|host| host.remote.is_none());
     }
 
-    let requested_pool = partitions.named(&job.request.partitions).map(str::to_owned);
+    let requested_pool = job.choose_pool(&partitions);
     let target_pool = requested_pool.as_deref().or_else(|| partitions.default_partition());
     let partition = partitions.partitions.iter().find(|candidate| {
         Some(candidate.pool.as_str()) == target_pool && candidate.state == PoolState::Active
@@ -204,6 +204,19 @@ impl JobDraft {
             }
             ClusterChoice::Remotes(remotes) => Ok(Some(remotes)),
         }
+    }
+
+    /// The pool that `--partition` names. A personal queue ignores an unknown one, so that it runs
+    /// the scripts of a site unchanged.
+    fn choose_pool(&mut self, partitions: &Partitions) -> Option<String> {
+        let pool = partitions.named(&self.request.partitions)?.to_owned();
+        let exists = partitions.partitions.iter().any(|partition| partition.pool == pool);
+        if exists || !own_jobs::is_personal_queue() {
+            return Some(pool);
+        }
+
+        self.warn(format!("--partition={pool} is ignored, because your queue has no such pool"));
+        None
     }
 
     fn apply_qos(&mut self, partition: Option<&Partition>) {

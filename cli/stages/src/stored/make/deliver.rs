@@ -6,7 +6,7 @@
 //! so the next command can complete a delivery that was killed at any moment. A power cut is no
 //! different, because each of these steps is synced before the next.
 
-use super::moves;
+use crate::stored::moves;
 use anyhow::{Context, anyhow, bail, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use lote_api::file_storage::job_files::{COMMAND_LINE_START, count_files};

@@ -1,7 +1,7 @@
 //! Submits a stage whose plan has no problem, and follows it to its checked and delivered results.
 
 use super::deliver::LocalFolder;
-use super::moves;
+use crate::stored::moves;
 use super::outcome::MakeOutcome;
 use crate::shell_line;
 use crate::stored::observation::{StageObserver, earlier_stages};

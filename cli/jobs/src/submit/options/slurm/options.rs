@@ -229,7 +229,8 @@ pub const OPTIONS: &[OptionSpec] = &[
         "partition",
         'p',
         Value,
-        "the pool to run in; given a list, Lote uses the first pool that exists",
+        "the pool to run in; given a list, Lote uses the first pool that exists. A personal queue \
+         ignores an unknown pool",
     ),
     ignored("power", ' ', Value, "the machine's own settings apply"),
     ignored("prefer", ' ', Value, "use --constraint to choose hosts"),

@@ -22,7 +22,7 @@ use std::collections::BTreeSet;
 const CONCURRENT_DELETIONS_MAX: usize = 64;
 
 /// Performs the moves in their order. `next_run` is the run with which they were planned.
-pub(in crate::submit) async fn perform(
+pub(super) async fn perform(
     client: &Client,
     stage: &StageId,
     next_run: Option<&str>,
