@@ -101,7 +101,8 @@ def test_a_failed_start_task_is_named_although_its_node_runs_tasks(own_cluster, 
 
     (node,) = operator.send("GET", "/pools/p/nodes").json()["value"]
     assert lote("wait", "j")[0] == 0
-    for line in ("pool list", "node list p", f"inspect node p {node['id']}", "show j", "job failures j", "inspect task j 1"):
+    of_pool = ["pool list", "node list p", f"inspect node p {node['id']}"]
+    for line in [*of_pool, "show j", "job failures j", "inspect task j 1"]:
         assert failure in said(*line.split()), line
     assert "exit code 43" in said("show", "j")
 

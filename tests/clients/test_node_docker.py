@@ -83,7 +83,7 @@ def test_a_container_uploads_a_blob_to_azures_host_name(systems, image):
         # The container borrows the node's curl. Without the proxy, the name would lead to Azure itself.
         run = f"docker run --rm -v /usr:/usr:ro -v /lib:/lib:ro -v /lib64:/lib64:ro {image}"
         upload = f'/usr/bin/curl -fsS -H x-ms-blob-type:BlockBlob -T /etc/system "{url}"'
-        script = f"{run} /bin/sh -c \"test -n \\\"\\$https_proxy\\\"\" && {run} {upload}"
+        script = f'{run} /bin/sh -c "test -n \\"\\$https_proxy\\"" && {run} {upload}'
         task = json.dumps({"commandLine": shell(script), "userIdentity": {"autoUser": {"elevationLevel": "admin"}}})
 
         program = [sys.executable, REPOSITORY / "tests/cluster/azure_programs/one_task.py", "azure", "p", task]
