@@ -123,9 +123,6 @@ def test_a_sites_partition_is_ignored(ann):
 
 
 def test_mistaken_options_get_fitting_advice(ann):
-    said = ann("lote make stage --force --store out 'touch out'", 2)
-    assert "lote storage rm" in said and "similar argument" not in said
-
     assert "the file is JSON" in ann("""echo '[{"a": 1, "b": 2}]' >rows; lote submit --table rows echo {a}""", 1)
     assert "--gpus replaces" in ann("lote submit --hold --gpus 1 --env CUDA_VISIBLE_DEVICES=6 true")
 

@@ -1,7 +1,7 @@
 //! Reports why a command failed: in words, and with `--output json` also by a code.
 
 use clap::ArgMatches;
-use clap::error::{ContextKind, ErrorKind};
+use clap::error::ErrorKind;
 use lote_api::command_codes::CommandCode;
 use lote_client::reporting::api_error::ApiError;
 use lote_client::reporting::error_report::CodedMessage;
@@ -49,14 +49,6 @@ pub fn print_usage_error(error: &clap::Error, argv: &[OsString]) -> u8 {
             .report_as_error(guess_output_format(argv));
     }
     u8::try_from(error.exit_code()).unwrap_or(u8::MAX)
-}
-
-/// Removes clap's tip for `--force`, which would name any option with similar letters.
-pub fn without_tip_for_force(mut error: clap::Error) -> clap::Error {
-    if error.get(ContextKind::InvalidArg).is_some_and(|option| option.to_string() == "--force") {
-        error.remove(ContextKind::SuggestedArg);
-    }
-    error
 }
 
 /// Explains the mistakes with `lote make` that clap's message leaves obscure.

@@ -276,8 +276,7 @@ fn parse(argv: &[OsString]) -> Result<(LoteArguments, OutputFormat), clap::Error
     // Laying out the help of all commands is slow, and only help and errors need it.
     let mut matches = help::parser()
         .try_get_matches_from(argv)
-        .or_else(|_| help::command_for_arguments(argv).try_get_matches_from(argv))
-        .map_err(failure::without_tip_for_force)?;
+        .or_else(|_| help::command_for_arguments(argv).try_get_matches_from(argv))?;
 
     // A script whose variable is empty must fail, and not read another job.
     if is_default(&matches, "job") && !stdout_is_terminal() {

@@ -2,20 +2,25 @@
 //! early fails no pipeline. This happens at the launch, so the job shows the line as it was typed,
 //! and no fingerprint covers the change.
 
-use lote_api::stored_jobs::{BASH_PREFIX, FOLDER_STAGE_PREFIX, IMAGE_PREFIX};
+use lote_api::stored_jobs::{BASH_PREFIX, IMAGE_PREFIX};
 use lote_sweeps::pipefail::forgive_early_readers;
 use lote_types::parse::shell;
+use lote_types::spec::TaskSpec;
 use lote_types::spec::stored_job::StoredJob;
 
 /// Changes a command of the form `SHELL -c LINE …`. `stored` is the task's job, if that is a stored
-/// one. Any other task keeps the `pipefail` that its user has written.
-pub(super) fn prepare(command_line: &mut String, stored: Option<&StoredJob>) {
-    let needs_option = stored.is_some_and(|job| job.has_pipefail);
+/// one. A task of neither such a job nor a stage keeps the `pipefail` that its user has written.
+pub(super) fn prepare(task: &mut TaskSpec, stored: Option<&StoredJob>) {
+    let has_journal = task.process.as_ref().is_some_and(|process| process.journal.is_some());
+    if stored.is_some() || has_journal {
+        rewrite(&mut task.command_line, stored.is_some_and(|job| job.has_pipefail));
+    }
+}
+
+/// With `needs_option`, the line does not set `pipefail` itself.
+fn rewrite(command_line: &mut String, needs_option: bool) {
     // The assignments of a task's values may precede the prefix.
-    let is_stage = match stored {
-        Some(_) => command_line.contains(BASH_PREFIX) || command_line.contains(IMAGE_PREFIX),
-        None => command_line.contains(FOLDER_STAGE_PREFIX),
-    };
+    let is_stage = command_line.contains(BASH_PREFIX) || command_line.contains(IMAGE_PREFIX);
     if !needs_option && !is_stage {
         return;
     }
@@ -40,18 +45,14 @@ mod tests {
 
     #[test]
     fn only_a_line_with_lotes_own_pipefail_is_rewritten() {
-        let stage = StoredJob::default();
-        let with_option = StoredJob { has_pipefail: true, ..StoredJob::default() };
-        for (prefix, stored, is_rewritten) in [
-            ("", Some(&with_option), true),
-            (BASH_PREFIX, Some(&stage), true),
-            (IMAGE_PREFIX, Some(&stage), true),
-            (FOLDER_STAGE_PREFIX, None, true),
-            ("", Some(&stage), false),
-            (BASH_PREFIX, None, false),
+        for (prefix, needs_option, is_rewritten) in [
+            ("", true, true),
+            (BASH_PREFIX, false, true),
+            (IMAGE_PREFIX, false, true),
+            ("", false, false),
         ] {
             let mut command_line = format!("bash -c '{prefix}yes | head'");
-            prepare(&mut command_line, stored);
+            rewrite(&mut command_line, needs_option);
             assert_eq!(command_line.contains("trap"), is_rewritten, "{command_line}");
         }
     }

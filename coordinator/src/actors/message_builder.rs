@@ -288,7 +288,7 @@ impl MessageBuilder {
         }
 
         let stored = fingerprinters.of(task.job).map(|fingerprinter| fingerprinter.job());
-        line_pipefail::prepare(&mut spec.command_line, stored);
+        line_pipefail::prepare(&mut spec, stored);
 
         // Renew first: the store is known by its original address, which signing may replace.
         if !spec.output_files.is_empty() {

@@ -34,9 +34,6 @@ use serde::{Deserialize, Serialize};
 pub const BASH_PREFIX: &str = "set -eo pipefail; ";
 /// The same for a container, whose `/bin/sh` may end at an option that it does not know.
 pub const IMAGE_PREFIX: &str = "set -e; (set -o pipefail) 2>/dev/null && set -o pipefail; ";
-/// The same for a stage that is no stored job. By its last command, which does nothing, the leader
-/// distinguishes it from a line in which the user has set `pipefail`.
-pub const FOLDER_STAGE_PREFIX: &str = "set -eo pipefail; : lote make; ";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

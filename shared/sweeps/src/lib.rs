@@ -8,6 +8,7 @@
 //! | [`programs`] | finds the shell code among a command's arguments |
 //! | [`shell_line`] | parses a line of shell; no other module reads its syntax |
 //! | [`quoting`] | fills values into a parsed line |
+//! | [`name_patterns`] | finds the names that a line's shell may look for in a folder |
 //! | [`pipefail`] | keeps a reader that stops early from failing its pipeline |
 //! | [`value_rules`] | refuses the values that would not stay text |
 //! | [`templates`] | checks all texts of a sweep that may have placeholders |
@@ -15,6 +16,7 @@
 //! | [`table`] | reads the text of a list or a table |
 
 pub mod column_names;
+pub mod name_patterns;
 pub mod pipefail;
 pub mod programs;
 pub mod quoting;

@@ -27,6 +27,8 @@ pub struct ShellLine<'a> {
     pub(crate) documents: Vec<HereDocument>,
     pub(crate) pipe_writers: Vec<PipeWriter>,
     commands: Vec<Vec<String>>,
+    /// The words of loops and redirections, which the shell expands like arguments.
+    pub(crate) other_words: Vec<String>,
     replaced_files: Vec<String>,
     own_variables: BTreeSet<&'a str>,
     has_known_structure: bool,

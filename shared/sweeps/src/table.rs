@@ -108,7 +108,7 @@ pub fn parse(
 }
 
 /// The error for a text that could not be read as a table, if it is JSON or has JSON on each line.
-pub(super) fn explain_json(text: &str) -> Option<anyhow::Error> {
+pub fn explain_json(text: &str) -> Option<anyhow::Error> {
     let mut values = serde_json::Deserializer::from_str(text).into_iter::<IgnoredAny>();
     let is_json = text.trim_start().starts_with(['[', '{']) && values.all(|value| value.is_ok());
     is_json.then(|| anyhow!("the file is JSON, which is not read as a table; convert it to CSV"))

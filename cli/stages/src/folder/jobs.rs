@@ -10,6 +10,7 @@ use super::workspace::{JobJournals, Workspace};
 use anyhow::Context;
 use lote_api::errors::Code;
 use lote_api::job_control::retry::JobRuns;
+use lote_api::job_control::submission::warnings::find_variables;
 use lote_api::routes;
 use lote_api::task_details::task_table::TaskStatus;
 use lote_client::connection::outage_retry::with_retries;
@@ -18,6 +19,7 @@ use lote_client::{Client, has_code};
 use lote_files::snapshot::pull::{self, EndedRuns};
 use lote_jobs::follow::progress::EndedJob;
 use lote_shared::machine_id;
+use lote_sweeps::name_patterns;
 use lote_terminal::note;
 use lote_types::model::JobState;
 use std::collections::BTreeSet;
@@ -123,7 +125,7 @@ pub fn record_end(workspace: &mut Workspace, name: &str, end: &JobEnd) -> anyhow
         machines: &[machine_id::with_name(&machine), machine],
         is_remote: job.is_remote,
         sent_folders: &sent_folders,
-        find_patterns: &|_line| Vec::new(),
+        find_patterns: &find_patterns,
     };
     settle(&mut workspace.record, name, end, &context, |task| journals.read(task))
         .context("could not read a task's journal")?;
@@ -131,6 +133,12 @@ pub fn record_end(workspace: &mut Workspace, name: &str, end: &JobEnd) -> anyhow
     workspace.save()?;
     journals.remove();
     Ok(())
+}
+
+/// A pattern may also come from one of the user's variables.
+fn find_patterns(line: &str) -> Vec<String> {
+    let values = find_variables(line).into_iter().filter_map(|name| std::env::var(name).ok());
+    name_patterns::find(line, &Vec::from_iter(values))
 }
 
 /// Settles the jobs of killed commands that have ended. A job whose cluster cannot be asked now

@@ -16,10 +16,10 @@ mod deliver;
 mod finish;
 mod outcome;
 
-use super::{dry_run, moves};
 use super::origin::{current_origin, is_gone};
 use super::submission::{PendingJob, StoredSubmission};
 use super::tasks::{Mirror, StoredTasks};
+use super::{dry_run, moves};
 use crate::shell_line;
 use anyhow::ensure;
 pub(crate) use deliver::LocalFolder;

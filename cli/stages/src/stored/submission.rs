@@ -1,9 +1,9 @@
 //! Submits a stored job: a job with `lote:` paths or local inputs. This module
 //! gathers the job and shows its plan, and [`lote_api::stored_jobs::submitting`] has the steps.
 
-use super::{delivered_inputs, moves};
 use super::observation::{CheckedStage, StageObserver, earlier_stages};
 use super::remote_cluster::RemoteCluster;
+use super::{delivered_inputs, moves};
 use anyhow::{Context, bail};
 use lote_api::job_control::retry::{CopiedFiles, DependentFiles};
 use lote_api::job_control::submission::{NextRun, Submission};

@@ -92,7 +92,11 @@ impl<'a> Reader<'a, '_> {
         let variable = self.variable_of(node);
         match node.kind() {
             "simple_expansion" | "expansion" => self.read_variables.extend(variable),
-            "for_statement" => self.note_assignment(variable),
+            "for_statement" => {
+                self.note_assignment(variable);
+                let values = Vec::from_iter(node.children_by_field_name("value", &mut node.walk()));
+                self.line.other_words.extend(self.join_words(&values));
+            }
             _ => {}
         }
 

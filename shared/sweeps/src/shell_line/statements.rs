@@ -130,7 +130,10 @@ impl Reader<'_, '_> {
                     // The grammar takes the arguments after a redirection for further targets.
                     let mut cursor = token.walk();
                     let mut targets = token.children_by_field_name("destination", &mut cursor);
-                    let target = targets.next().filter(|_| self.replaces_output(*token));
+                    let target = targets.next();
+                    self.line.other_words.extend(target.map(|file| unquote(file, self.line.text)));
+
+                    let target = target.filter(|_| self.replaces_output(*token));
                     replaced_files.extend(target.filter(|file| is_literal(*file, self.masked)));
                     arguments.extend(targets);
                 }
@@ -169,7 +172,7 @@ impl Reader<'_, '_> {
     }
 
     /// The grammar divides some words, such as `$a/b$c.d`.
-    fn join_words(&self, tokens: &[Node<'_>]) -> Vec<String> {
+    pub(super) fn join_words(&self, tokens: &[Node<'_>]) -> Vec<String> {
         let words = tokens.chunk_by(|token, next| token.end_byte() == next.start_byte());
         let text_of = |token: &Node<'_>| unquote(*token, self.line.text);
         words.map(|word| word.iter().map(text_of).collect()).collect()

@@ -9,8 +9,8 @@
 
 use anyhow::{Context, ensure};
 use lote_api::job_control::size_limits::INPUT_BYTES_MAX;
-use lote_sweeps::programs::program_name;
 use lote_client::text_encoding;
+use lote_sweeps::programs::program_name;
 use lote_terminal::note;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::Pid;

@@ -1,9 +1,9 @@
 //! Submits a stage whose plan has no problem, and follows it to its checked and delivered results.
 
 use super::deliver::LocalFolder;
-use crate::stored::moves;
 use super::outcome::MakeOutcome;
 use crate::shell_line;
+use crate::stored::moves;
 use crate::stored::observation::{StageObserver, earlier_stages};
 use crate::stored::submission::{PendingJob, save_recipe};
 use anyhow::Context;

@@ -1,0 +1,96 @@
+//! Finds the patterns for which a line's own shell may list a folder, such as `*.csv`.
+//!
+//! They may match more names than the shell's do, but not fewer. So quotes are ignored, and whatever
+//! the shell computes becomes `*`.
+
+use crate::shell_line::ShellLine;
+use std::collections::BTreeSet;
+
+/// After one of these, the shell may expand patterns that the line does not have, or in other ways.
+const OPAQUE_COMMANDS: [&str; 4] = [".", "eval", "shopt", "source"];
+const WILDCARDS: [char; 3] = ['*', '?', '['];
+
+/// Returns a pattern for each part of a path that has a wildcard. It returns none if the shell may
+/// look for any name. `values` are those of the variables that the line reads.
+pub fn find(line: &str, values: &[String]) -> Vec<String> {
+    let line = ShellLine::parse_filled(line);
+    let is_opaque = |command: &Vec<String>| {
+        let program = command.iter().find(|word| !word.contains('='));
+        program.is_some_and(|program| OPAQUE_COMMANDS.contains(&program.as_str()))
+    };
+    if !line.has_known_structure() || line.commands().iter().any(is_opaque) {
+        return Vec::new();
+    }
+
+    let mut patterns = BTreeSet::new();
+    let words = line.commands().iter().flatten().chain(&line.other_words).chain(values);
+    for word in words.filter(|word| word.contains(WILDCARDS)) {
+        // An assignment may give several patterns to a variable.
+        let assigned = word.split_once('=').map_or(word.as_str(), |(_, value)| value);
+        let listed = assigned.split(|letter: char| letter.is_whitespace() || "()".contains(letter));
+        for text in listed.chain([word.as_str()]) {
+            patterns.extend(patterns_of(text));
+        }
+    }
+    patterns.into_iter().collect()
+}
+
+fn patterns_of(word: &str) -> Vec<String> {
+    let mut patterns = Vec::new();
+    let mut pattern = String::new();
+    let mut has_wildcard = false;
+
+    let mut letters = word.chars().chain(['/']).peekable();
+    while let Some(letter) = letters.next() {
+        match letter {
+            '/' if std::mem::take(&mut has_wildcard) => patterns.push(std::mem::take(&mut pattern)),
+            '/' => pattern.clear(),
+            '*' | '?' | '[' | '{' | '$' => {
+                has_wildcard |= WILDCARDS.contains(&letter);
+                if letter == '$' {
+                    while letters.next_if(|it| it.is_ascii_alphanumeric() || *it == '_').is_some() {
+                    }
+                }
+                let closing = match letter {
+                    '[' => Some(']'),
+                    '{' => Some('}'),
+                    _ => None,
+                };
+                if let Some(closing) = closing
+                    && letters.clone().any(|it| it == closing)
+                {
+                    let inside =
+                        String::from_iter(letters.by_ref().take_while(|it| *it != closing));
+                    has_wildcard |= inside.contains(WILDCARDS) && !pattern.ends_with('*');
+                }
+                if !pattern.ends_with('*') {
+                    pattern.push('*');
+                }
+            }
+            _ => pattern.push(letter),
+        }
+    }
+    patterns
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_patterns_cover_what_the_shell_may_expand() {
+        for (line, expected) in [
+            ("cat out/*.n > total.txt", "*.n"),
+            ("s=a; cat fq/${s}_R?.fq runs/*/x$s > $s.both", "* *_R*.fq"),
+            ("for f in data/a[0-9].{csv,tsv}; do wc $f < b*; done", "a*.* b*"),
+            ("p='*.a *.b'; ls $p", "*.a *.b p=*.a *.b"),
+            ("x=$(cat year=20*/part)", "20* year=20*"),
+            ("cat ${f%.*}.idx *.bam", "*.bam"),
+            ("cat a b", ""),
+            (". ./steps.sh; cat *.n", ""),
+        ] {
+            assert_eq!(find(line, &[]).join(" "), expected, "{line}");
+        }
+        assert_eq!(find("cat $FILES", &["in/*.txt".to_owned()]), ["*.txt"]);
+    }
+}
