@@ -22,8 +22,8 @@ desk = folder_stages.desk
 
 STEPS = 6
 STOPS_MAX = 8
-#: Tasks are not compared by the files in /run, so a fault can be planted there.
-HOOK = "/run/hook"
+#: Tasks are not compared by a file in /run whose path they hide, so a fault can be planted there.
+HOOK = "/r''un/hook"
 BODY = f'{{ . {HOOK} {{}}; . ./f.sh; echo VERSION; sed "s/^/{{/}} $k /" {{}}; }}'
 #: How the first stage's tasks write their results.
 STYLES = [

@@ -122,8 +122,8 @@ def test_a_pattern_that_matches_its_own_former_result_stops_the_stage(project):
 
 
 def test_a_failed_task_may_resume_but_not_pass_off_half_a_result(project):
-    # No task is compared by a file in /run.
-    switch = f"/run/{project.path.name}"
+    # No task is compared by a file in /run whose path it hides.
+    switch = f"/r''un/{project.path.name}"
     lazy = stage("lazy", f"[ -e out ] || {{ echo half > out; test -e {switch}; echo whole >> out; }}")
     long = stage("long", f"[ -e ckpt ] || cp seed ckpt; cat ckpt > result; test -e {switch}")
     project("echo 7 >seed")

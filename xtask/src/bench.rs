@@ -53,6 +53,8 @@ pub enum Bench {
     /// Tasks a second that one leader hands out to hosts which start no processes, and what each
     /// costs it.
     Leader,
+    /// A map and a merge by `lote make` in the user's folder, beside GNU make and Snakemake.
+    FolderStages,
     /// How long each kind of request keeps everybody else from the state, with a million tasks.
     Lock,
     /// `squeue --me` and `scancel --me` behind 15 000 jobs and a million tasks of others; needs GNU
@@ -129,6 +131,7 @@ impl Bench {
             Bench::Project => Some("project.py"),
             Bench::Remote => Some("remote.py"),
             Bench::Replays => Some("replays.py"),
+            Bench::FolderStages => Some("folder_stages.py"),
             Bench::Stages => Some("stages.py"),
             Bench::Transfer => Some("transfer.py"),
             Bench::Volume => Some("volume.py"),

@@ -1,25 +1,23 @@
 //! This machine's files, as a comparison sees them. Blocking.
 
+mod code_text;
+
 use lote_files::result_folder::{self, DeliveryRecord};
 use lote_files::snapshot::hash_cache::HashCache;
 use lote_reads::comparison::{Found, LocalFiles};
-use lote_reads::disk;
+use lote_reads::disk::{self, HASHED_BYTES_MAX, SharedFolders};
 use lote_reads::list::{FileContent, FileStamp};
 use lote_shared::snapshots::index::EntryContent;
 use lote_types::model::files::result_stamp::Digest;
 use rustix::fs::OFlags;
 use std::collections::BTreeMap;
 use std::fs::{File, Metadata};
-use std::io::{self, Read, Seek};
+use std::io::{self, Read};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-/// A larger file that is read in place is compared by its stamp alone, and is not searched.
-const FILE_BYTES_MAX: u64 = 256 << 20;
 /// One comparison hashes at most this much of unchanged files. The next one continues.
 const REMEMBERED_BYTES_MAX: u64 = 1 << 30;
-/// A larger file is searched only if it is compiled code or a script.
-const DATA_BYTES_MAX: u64 = 1 << 20;
 
 pub(crate) struct DiskFiles {
     /// Has each file under its path and its stamp, so that it keeps the versions that lists name.
@@ -27,6 +25,7 @@ pub(crate) struct DiskFiles {
     found: BTreeMap<PathBuf, Found>,
     contents: BTreeMap<PathBuf, Option<FileContent>>,
     stages: BTreeMap<PathBuf, Option<String>>,
+    shared_folders: SharedFolders,
     hashed_bytes: u64,
 }
 
@@ -43,6 +42,7 @@ impl DiskFiles {
             found: BTreeMap::new(),
             contents: BTreeMap::new(),
             stages: BTreeMap::new(),
+            shared_folders: SharedFolders::default(),
             hashed_bytes: 0,
         }
     }
@@ -62,13 +62,13 @@ impl DiskFiles {
     }
 
     fn is_small(&mut self, path: &Path) -> bool {
-        matches!(self.look(path), Found::File(stamp) if stamp.bytes <= FILE_BYTES_MAX)
+        matches!(self.look(path), Found::File(stamp) if stamp.bytes <= HASHED_BYTES_MAX)
     }
 }
 
 impl LocalFiles for DiskFiles {
     fn look(&mut self, path: &Path) -> Found {
-        self.found.entry(path.to_owned()).or_insert_with(|| disk::look(path)).clone()
+        self.found.entry(path.to_owned()).or_insert_with(|| self.shared_folders.look(path)).clone()
     }
 
     fn list(&mut self, folder: &Path) -> Option<Vec<Vec<u8>>> {
@@ -106,8 +106,12 @@ impl LocalFiles for DiskFiles {
         known.is_some() && self.is_small(path) && self.content(path) == known
     }
 
-    fn text(&mut self, path: &Path) -> Vec<u8> {
-        read_text(path).unwrap_or_default()
+    fn text(&mut self, path: &Path) -> Option<Vec<u8>> {
+        // A file that cannot be opened is compared by other means.
+        let opened = open_regular(path, OFlags::empty());
+        opened.map_or(Some(Vec::new()), |(file, metadata)| {
+            code_text::read(path, file, metadata.len()).ok()
+        })
     }
 
     fn delivering_stage(&mut self, folder: &Path) -> Option<String> {
@@ -149,32 +153,4 @@ fn open_regular(path: &Path, flags: OFlags) -> io::Result<(File, Metadata)> {
 
     let flags = flags | OFlags::NONBLOCK | OFlags::NOCTTY;
     Ok((File::options().read(true).custom_flags(flags.bits().cast_signed()).open(path)?, metadata))
-}
-
-fn read_text(path: &Path) -> io::Result<Vec<u8>> {
-    let (mut file, metadata) = open_regular(path, OFlags::empty())?;
-    let ending = path.extension().unwrap_or_default();
-    let mut text = Vec::new();
-
-    if ending == "jar" {
-        let mut archive = zip::ZipArchive::new(io::BufReader::new(file))?;
-        for index in 0..archive.len() {
-            let room = FILE_BYTES_MAX.saturating_sub(text.len() as u64);
-            archive.by_index(index)?.take(room).read_to_end(&mut text)?;
-        }
-        return Ok(text);
-    }
-
-    if metadata.len() > DATA_BYTES_MAX {
-        let mut start = [0; 4];
-        file.read_exact(&mut start)?;
-        file.rewind()?;
-        let is_code =
-            start == *b"\x7fELF" || start.starts_with(b"#!") || ending == "py" || ending == "js";
-        if !is_code || metadata.len() > FILE_BYTES_MAX {
-            return Ok(text);
-        }
-    }
-    file.take(FILE_BYTES_MAX).read_to_end(&mut text)?;
-    Ok(text)
 }

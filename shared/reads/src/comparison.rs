@@ -87,8 +87,9 @@ pub trait LocalFiles {
     /// Whether the file is known to have had today's content when it had this stamp.
     fn is_only_touched(&mut self, path: &Path, earlier: FileStamp) -> bool;
 
-    /// The text in which names are searched. It is empty for a large file that is no code.
-    fn text(&mut self, path: &Path) -> Vec<u8>;
+    /// The text in which names are searched. It is empty for a large file that is no code, and
+    /// `None` for code that cannot be read.
+    fn text(&mut self, path: &Path) -> Option<Vec<u8>>;
 
     /// The stage that delivers its results into this folder, in lower case.
     fn delivering_stage(&mut self, folder: &Path) -> Option<String>;

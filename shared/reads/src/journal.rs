@@ -9,8 +9,6 @@ use serde::{Deserialize, Serialize};
 /// The folder in which `lote make` keeps its record of a pipeline.
 pub const RECORD_FOLDER: &str = ".lote-make";
 pub const FOLDER: &str = ".lote-make/journals";
-/// A larger file is compared by its size and time.
-pub const HASHED_BYTES_MAX: u64 = 256 << 20;
 
 const VERSION: u8 = 1;
 const EVENT_BYTES_MAX: u32 = 1 << 30;
@@ -84,9 +82,8 @@ pub enum Sighting {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileSighting {
     pub size_and_time: SizeAndTime,
-    /// The inode and the time of its last change mean something only within one journal.
+    /// It means something only within one journal.
     pub inode: u64,
-    pub changed_ns: i64,
     /// Set where size and time would not do, as for a file that has only just been written.
     pub hash: Option<[u8; 32]>,
 }

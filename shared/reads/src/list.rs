@@ -66,7 +66,7 @@ pub enum Fact {
     Missing,
     Folder,
     Link(Vec<u8>),
-    /// A file that was sent.
+    /// A file that was sent, or that was read in place just after it had been written.
     Content(FileContent),
     /// A file that was read in place.
     File(FileStamp),

@@ -3,12 +3,24 @@
 use lote_types::model::files::result_stamp::Digest;
 
 /// These differ between two logins of the same user.
-const SESSION_NAMES: [&str; 21] = [
+const SESSION_NAMES: [&str; 58] = [
     "_",
     "COLORTERM",
+    "DBUS_SESSION_BUS_ADDRESS",
     "DISPLAY",
     "EDITOR",
+    "HISTCONTROL",
+    "HISTFILE",
+    "HISTFILESIZE",
+    "HISTSIZE",
     "HOSTNAME",
+    "LC_TERMINAL",
+    "LC_TERMINAL_VERSION",
+    "LESS",
+    "LESSCHARSET",
+    "LESSCLOSE",
+    "LESSHISTFILE",
+    "LESSOPEN",
     "LOGNAME",
     "LS_COLORS",
     "MAIL",
@@ -20,29 +32,39 @@ const SESSION_NAMES: [&str; 21] = [
     "PWD",
     "SHELL",
     "SHLVL",
+    "SSH_AGENT_PID",
+    "SSH_ASKPASS",
+    "SSH_AUTH_SOCK",
+    "SSH_CLIENT",
+    "SSH_CONNECTION",
+    "SSH_TTY",
     "STY",
+    "TERM",
+    "TERMCAP",
+    "TERMINFO",
+    "TERMINFO_DIRS",
+    "TERM_PROGRAM",
+    "TERM_PROGRAM_VERSION",
+    "TERM_SESSION_ID",
     "TMPDIR",
+    "TMUX",
+    "TMUX_PANE",
     "USER",
     "VISUAL",
+    "WAYLAND_DISPLAY",
     "XAUTHORITY",
-];
-const SESSION_PREFIXES: [&str; 15] = [
-    "DBUS_",
-    "HISTCONTROL",
-    "HISTFILE",
-    "HISTSIZE",
-    "LC_TERMINAL",
-    "LESS",
-    "LOTE_",
-    "SSH_",
-    "TMUX",
-    "WAYLAND_",
-    "XDG_CURRENT",
-    "XDG_RUNTIME",
+    "XDG_CURRENT_DESKTOP",
+    "XDG_RUNTIME_DIR",
     "XDG_SEAT",
-    "XDG_SESSION",
-    "XDG_VT",
+    "XDG_SEAT_PATH",
+    "XDG_SESSION_CLASS",
+    "XDG_SESSION_DESKTOP",
+    "XDG_SESSION_ID",
+    "XDG_SESSION_TYPE",
+    "XDG_VTNR",
 ];
+/// Installed software has most other words of this length by chance.
+const WELL_KNOWN_SHORT_NAMES: [&str; 6] = ["AR", "AS", "CC", "CI", "FC", "LD"];
 /// Terminals set these, but users also choose them for their own parameters.
 const TERMINAL_NAMES: [&str; 3] = ["COLUMNS", "LINES", "WINDOW"];
 const SECRET_SUFFIXES: [&str; 5] = ["TOKEN", "SECRET", "PASSWORD", "API_KEY", "ACCESS_KEY"];
@@ -65,9 +87,7 @@ pub fn is_secret(name: &str) -> bool {
 pub fn may_count(name: &str) -> bool {
     // Slurm's other variables describe the job's name and resources.
     let describes_job = name.starts_with("SLURM_") && !name.starts_with("SLURM_ARRAY_TASK_");
-    let is_of_session = SESSION_NAMES.contains(&name)
-        || SESSION_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
-        || matches!(name.split('_').next(), Some("TERM" | "TERMCAP" | "TERMINFO"));
+    let is_of_session = SESSION_NAMES.contains(&name) || name.starts_with("LOTE_");
     !describes_job && !is_of_session && !is_secret(name)
 }
 
@@ -78,6 +98,11 @@ pub fn is_locale(name: &str) -> bool {
 /// Libraries read these only to lay out their messages.
 pub(crate) fn may_describe_terminal(name: &str) -> bool {
     TERMINAL_NAMES.contains(&name)
+}
+
+/// Whether a name means nothing if only installed software has it.
+pub(crate) fn counts_only_in_own_code(name: &str) -> bool {
+    may_describe_terminal(name) || (name.len() < 3 && !WELL_KNOWN_SHORT_NAMES.contains(&name))
 }
 
 /// The C library reads these for every program.
@@ -114,7 +139,9 @@ mod tests {
         for name in ["TERM", "TERM_PROGRAM", "SSH_TTY", "SLURM_JOB_NAME", "LC_TERMINAL"] {
             assert!(!may_count(name), "{name}");
         }
-        for name in ["TERMS", "HISTOGRAM_BINS", "SLURM_ARRAY_TASK_COUNT", "HOME"] {
+        for name in
+            ["TERM_FREQ", "LESSON", "SSH_USER", "HISTOGRAM_BINS", "SLURM_ARRAY_TASK_COUNT", "HOME"]
+        {
             assert!(may_count(name), "{name}");
         }
     }

@@ -15,15 +15,12 @@ use lote_reads::disk;
 use lote_reads::journal::{self, Event, FileSighting, Lister, Route, Sighting, SizeAndTime, Usage};
 use lote_reads::list::FileStamp;
 use lote_reads::trace::Trace;
-use lote_shared::clock;
-use lote_shared::snapshots::index::{EntryContent, join, split};
+use lote_shared::snapshots::index::{join, split};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
-use std::io::{Read, Write};
+use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 
-/// A file that is younger than this could change again without getting a new time.
-const YOUNG_MS: i64 = 2_000;
 /// A file that the task writes or only looks at is hashed up to this size.
 const SMALL_BYTES_MAX: u64 = 1 << 20;
 const BUFFER_BYTES_MAX: usize = 1 << 20;
@@ -291,7 +288,7 @@ impl JournalWriter {
 
     /// Returns `None` for a special file, and for a path that the task may not look at.
     fn sight(&self, real: &[u8], found: &Found, usage: Usage) -> Option<Sighting> {
-        let FileStamp { inode, bytes, modified_ns, changed_ns } = match found {
+        let stamp @ FileStamp { inode, bytes, modified_ns, .. } = match found {
             Found::Missing => return Some(Sighting::Missing),
             Found::Folder => return Some(Sighting::Folder),
             Found::Link(target) => return Some(Sighting::Link(target.clone())),
@@ -299,30 +296,20 @@ impl JournalWriter {
             Found::File(stamp) => *stamp,
         };
 
-        let is_young = clock::wall().0.cast_signed() - modified_ns / 1_000_000 < YOUNG_MS;
+        let is_young = disk::is_young(stamp);
         let is_hashed = match usage {
-            Usage::Read | Usage::Execute => is_young && bytes <= journal::HASHED_BYTES_MAX,
+            Usage::Read | Usage::Execute => is_young && bytes <= disk::HASHED_BYTES_MAX,
             // A later command has to see whether the user has reset the file.
             Usage::Amend | Usage::Append => bytes <= SMALL_BYTES_MAX,
             _ => is_young && bytes <= SMALL_BYTES_MAX,
         };
+        let content =
+            is_hashed.then(|| disk::hash(&self.resolver.root.path(real), bytes)).flatten();
         Some(Sighting::File(FileSighting {
             size_and_time: SizeAndTime { bytes, modified_ns },
             inode,
-            changed_ns: changed_ns.unwrap_or_default(),
-            hash: is_hashed.then(|| self.hash(real, bytes)).flatten(),
+            hash: content.map(|content| content.hash),
         }))
-    }
-
-    fn hash(&self, real: &[u8], bytes: u64) -> Option<[u8; 32]> {
-        // The file may have been replaced by a named pipe.
-        let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
-        let file =
-            File::options().read(true).custom_flags(flags).open(self.resolver.root.path(real));
-        match EntryContent::of_file(file.ok()?.take(bytes)).ok()? {
-            EntryContent::File { hash, .. } => Some(hash),
-            _ => None,
-        }
     }
 }
 

@@ -29,6 +29,7 @@ use lote_keeper::observers::messages::{Greeting, OWN_PROGRAM, ObserverUser, Task
 use lote_reads::trace::Trace;
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recv, recvmsg};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::io::{self, ErrorKind, IoSliceMut, Write};
 use std::mem::MaybeUninit;
@@ -39,6 +40,8 @@ use trace_file::TraceFile;
 
 /// More than a socket's default buffer, which limits a datagram.
 const DATAGRAM_BYTES_MAX: usize = 1 << 20;
+/// The settings have to fit into a datagram.
+const NAMED_PATHS_MAX: usize = 500;
 
 /// A keeper outlives an upgrade, so its program may get these from a later worker.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -52,6 +55,8 @@ pub struct TraceSettings {
     pub project_folders: Vec<PathBuf>,
     /// The worker's data folder, whose paths change with each pool.
     pub worker_folder: Option<PathBuf>,
+    /// The absolute paths in the task's command. They count even in the system's folders.
+    pub named_paths: Vec<PathBuf>,
     /// Set if the task's folder is its user's. The trace is then empty.
     pub journal: Option<JournalSettings>,
 
@@ -69,6 +74,25 @@ pub struct JournalSettings {
     /// The name of the file in [`lote_reads::journal::FOLDER`].
     pub name: String,
     pub machine: String,
+}
+
+/// Finds the absolute paths in the words of a command, which may be lines of shell. A path ends
+/// before the first name that has a wildcard or a variable.
+pub fn find_named_paths(words: &[String]) -> Vec<PathBuf> {
+    let is_separator = |letter: char| letter.is_whitespace() || "\"'`<>|&;()=:,".contains(letter);
+    let texts = words.iter().flat_map(|word| word.split(is_separator));
+    let literal_start = |text: &str| {
+        let end = text.find(['*', '?', '[', '{', '$']).and_then(|at| text[..at].rfind('/'));
+        PathBuf::from(&text[..end.unwrap_or(text.len())])
+    };
+
+    let paths: BTreeSet<PathBuf> =
+        texts.filter(|it| it.starts_with('/')).map(literal_start).collect();
+    paths
+        .into_iter()
+        .filter(|path| places::is_in_system_folder(path))
+        .take(NAMED_PATHS_MAX)
+        .collect()
 }
 
 impl TraceSettings {
@@ -152,5 +176,17 @@ pub fn find_obstacle() -> Option<String> {
             let error = sys::seize(process.pid).err()?;
             Some(format!("its machine does not allow ptrace: {error}"))
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_line_names_files_and_folders_of_the_system() {
+        let line = "cat '/etc/app.conf' /var/lib/data/run*/x </proc/stat /home/a a/usr/b --in=/usr/share/dict";
+        let found = find_named_paths(&["bash".to_owned(), line.to_owned()]);
+        assert_eq!(found, ["/etc/app.conf", "/usr/share/dict", "/var/lib/data"].map(PathBuf::from));
     }
 }

@@ -4,11 +4,11 @@ use crate::TraceSettings;
 use lote_keeper::observers::messages::TaskDescription;
 use lote_reads::list::ending;
 use lote_shared::snapshots::index::{as_path, split};
-use std::os::unix::ffi::OsStrExt;
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
 /// Each path takes the area of the first of these folders that it is in.
-const SYSTEM_AREAS: [(&str, Option<Area>); 23] = [
+const SYSTEM_AREAS: [(&str, Option<Area>); 21] = [
     ("/dev/shm", Some(Area::Machine)),
     ("/run/media", Some(Area::Machine)),
     ("/usr/local", Some(Area::Machine)),
@@ -29,9 +29,7 @@ const SYSTEM_AREAS: [(&str, Option<Area>); 23] = [
     ("/var/db", Some(Area::System)),
     ("/var/lib", Some(Area::System)),
     ("/var/lock", Some(Area::System)),
-    ("/var/log", Some(Area::System)),
     ("/var/run", Some(Area::System)),
-    ("/var/spool", Some(Area::System)),
 ];
 const CODE_ENDINGS: [&[u8]; 7] = [b".so", b".py", b".R", b".pm", b".rb", b".js", b".jar"];
 const TEMPORARY_FOLDERS: [&str; 3] = ["/tmp", "/var/tmp", "/dev/shm"];
@@ -82,6 +80,11 @@ impl Places {
         // The home of a service's account may be below `/var/lib`.
         let is_own_folder = |home: &Vec<u8>| home.iter().filter(|byte| **byte == b'/').count() > 2;
         areas.extend(home.clone().filter(is_own_folder).map(|it| (it, Some(Area::Machine))));
+        let named = settings
+            .named_paths
+            .iter()
+            .filter_map(|it| Some(as_path(&real(it.parent()?)).join(it.file_name()?)));
+        areas.extend(named.map(|path| (path.into_os_string().into_vec(), Some(Area::Machine))));
         areas.extend(SYSTEM_AREAS.map(|(folder, area)| (folder.into(), area)));
 
         let temporary_folders = TEMPORARY_FOLDERS.map(Vec::from).into_iter();
@@ -135,6 +138,12 @@ impl Places {
     pub fn is_temporary(&self, path: &[u8]) -> bool {
         self.temporary_folders.iter().any(|folder| below(path, folder).is_some())
     }
+}
+
+/// Whether a path is in one of the folders in which only programs count.
+pub fn is_in_system_folder(path: &Path) -> bool {
+    let area = SYSTEM_AREAS.iter().find(|(top, _)| path.starts_with(top));
+    area.is_some_and(|(_, area)| *area == Some(Area::System))
 }
 
 /// Whether a file of the system may name variables.

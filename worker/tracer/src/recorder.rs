@@ -11,7 +11,7 @@ use libc::pid_t;
 use lote_keeper::observers::messages::TaskDescription;
 use lote_reads::comparison::Found;
 use lote_reads::disk;
-use lote_reads::list::{Entry, Fact, Listing, Place};
+use lote_reads::list::{Entry, Fact, FileContent, Listing, Place};
 use lote_reads::trace::Trace;
 use lote_shared::snapshots::index::{parents, split};
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,6 +31,8 @@ pub struct Recorder {
     written: BTreeMap<Vec<u8>, WrittenPath>,
     /// The files among `facts` that the task has opened to read them.
     opened: BTreeSet<Vec<u8>>,
+    /// The contents of those whose stamps would not show a further change.
+    young_files: BTreeMap<Vec<u8>, FileContent>,
     commands: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
     /// Grows whenever the trace may have changed.
     version: u64,
@@ -92,6 +94,7 @@ impl Recorder {
             summaries: BTreeMap::new(),
             written: BTreeMap::new(),
             opened: BTreeSet::new(),
+            young_files: BTreeMap::new(),
             commands: BTreeMap::new(),
             version: 0,
         }
@@ -125,10 +128,21 @@ impl Recorder {
         let (real, is_missing) = self.look_up(thread, path, access);
 
         // A file that the task has overwritten without a look has no fact, and is no input.
-        if self.facts.contains_key(&real) && self.opened.insert(real) {
+        if self.facts.contains_key(&real) && self.opened.insert(real.clone()) {
+            self.hash_if_young(real);
             self.version += 1;
         }
         is_missing
+    }
+
+    fn hash_if_young(&mut self, real: Vec<u8>) {
+        if let Some((_, Fact::File(stamp))) = self.facts.get(&real)
+            && disk::is_young(*stamp)
+            && stamp.bytes <= disk::HASHED_BYTES_MAX
+            && let Some(content) = disk::hash(&self.path(&real), stamp.bytes)
+        {
+            self.young_files.insert(real, content);
+        }
     }
 
     /// Notes what is at the path. Returns the path without links, and whether nothing is there.
@@ -213,8 +227,11 @@ impl Recorder {
         };
 
         for (path, (place, fact)) in self.facts.iter().chain(&self.summaries) {
+            // An inode of 0 marks a file that has changed while the task ran.
+            let is_steady = matches!(fact, Fact::File(stamp) if stamp.inode != 0);
+            let content = self.young_files.get(path).filter(|_| is_steady);
             if self.is_input(path, fact) {
-                add(path, *place, fact.clone());
+                add(path, *place, content.map_or_else(|| fact.clone(), |it| Fact::Content(*it)));
             }
         }
         let imports = ImportEvidence::new(&self.facts);
@@ -273,8 +290,9 @@ impl Recorder {
         let was_read = self.opened.contains(path);
         match disk::look(&self.path(path)) {
             _ if !self.has_written(path) => None,
-            // Temporary names would give each task a list of its own.
-            Found::Missing if self.places.is_temporary(path) => None,
+            // Temporary names would give each task a list of its own. But the commits of a
+            // database's other users are in its `-wal`.
+            Found::Missing if self.places.is_temporary(path) && !path.ends_with(b"-wal") => None,
             Found::Missing if was_read => Some(Fact::Updated(None)),
             Found::File(stamp) if was_read => Some(Fact::Updated(Some(stamp))),
             _ => Some(Fact::Written),

@@ -2,9 +2,9 @@
 
 use libc::pid_t;
 use lote_reads::comparison::Found;
-use lote_reads::disk;
+use lote_reads::disk::{self, SharedFolders};
 use lote_shared::snapshots::index::{as_path, split};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
@@ -12,20 +12,6 @@ use std::path::PathBuf;
 
 /// The kernel's limit.
 const LINKS_MAX: usize = 40;
-/// The magic numbers of NFS, SMB, Lustre, GPFS, Ceph, BeeGFS, AFS, PanFS and WekaFS.
-const NETWORK_FILE_SYSTEMS: [u32; 11] = [
-    0x0000_6969,
-    0xFF53_4D42,
-    0xFE53_4D42,
-    0x0BD0_0BD0,
-    0x4750_4653,
-    0x00C3_6400,
-    0x1983_0326,
-    0x5346_414F,
-    0x6B41_4653,
-    0xAAD7_AAEA,
-    0x1803_1977,
-];
 
 /// Leads to the files as the task sees them, which may have mounts of its own. The default is the
 /// observer's own root.
@@ -51,7 +37,7 @@ pub struct Resolver {
     pub root: TaskRoot,
     /// The paths that are known to be folders.
     folders: BTreeSet<Vec<u8>>,
-    network_folders: BTreeMap<Vec<u8>, bool>,
+    shared_folders: SharedFolders,
 }
 
 pub struct Resolved {
@@ -117,7 +103,11 @@ impl Resolver {
                 continue;
             }
 
-            match disk::look(&self.root.path(real)) {
+            // Most paths are those of the system's libraries, for which a second call would be waste.
+            let path = self.root.path(real);
+            let is_plain =
+                !remaining.is_empty() || real.starts_with(b"/usr/") || real.starts_with(b"/etc/");
+            match if is_plain { disk::look(&path) } else { self.shared_folders.look(&path) } {
                 Found::Folder => _ = self.folders.insert(real.clone()),
                 Found::Link(target)
                     if (follows_last || !remaining.is_empty()) && links.len() < LINKS_MAX =>
@@ -148,17 +138,9 @@ impl Resolver {
         self.folders.clear();
     }
 
-    /// A missing folder counts as on the file system of the nearest existing one.
+    /// Whether other machines may share a folder's file system.
     pub fn is_on_network(&mut self, folder: &[u8]) -> bool {
-        if let Some(known) = self.network_folders.get(folder) {
-            return *known;
-        }
-
-        let path = self.root.path(folder);
-        let found = path.ancestors().find_map(|path| rustix::fs::statfs(path).ok());
-        let is_network = found.is_some_and(|it| NETWORK_FILE_SYSTEMS.contains(&(it.f_type as u32)));
-        self.network_folders.insert(folder.to_vec(), is_network);
-        is_network
+        self.shared_folders.contains(&self.root.path(folder))
     }
 }
 

@@ -103,6 +103,9 @@ impl Attempt {
         let code_folders: BTreeSet<&[u8]> =
             journal.uses.keys().filter(is_module).map(|path| split(path).0).collect();
 
+        let reads_package_metadata =
+            journal.uses.keys().any(|path| split(path).0.ends_with(b".dist-info"));
+
         for (folder, (names, lister, route)) in &journal.listings {
             let is_comparable = journal.is_from_this_machine || job.shares(folder, *route);
             // Other programs keep adding names to these.
@@ -115,7 +118,9 @@ impl Attempt {
             // Other programs may look at a folder as an import does.
             let has_code = folder.is_empty() || code_folders.contains(&folder[..]);
             let purpose = match lister {
-                _ if folder.ends_with(b"-packages") => ListingPurpose::PythonImport,
+                _ if folder.ends_with(b"-packages") && !reads_package_metadata => {
+                    ListingPurpose::PythonImport
+                }
                 Lister::PythonImport if has_code => ListingPurpose::PythonImport,
                 Lister::Shell => {
                     // Without a match, the pattern may have come from a file or a command.
@@ -145,6 +150,11 @@ impl Attempt {
             self.logs.push(path.clone());
             return;
         }
+        if path.ends_with(b"-shm") {
+            // Every reader of an SQLite database writes this index of its `-wal`.
+            self.logs.push(path.clone());
+            return;
+        }
         if usages.contains(&Usage::Execute) && *before != Sighting::Missing {
             self.reads.programs.insert(path.clone());
         }
@@ -169,7 +179,8 @@ impl Attempt {
             && [before.size_and_time(), after].iter().all(|it| it.is_some_and(|it| it.bytes == 0));
 
         if !is_marker && usage.is_unchanged(&left, files.size_and_time(path)) {
-            if left == Content::Missing {
+            // The commits of a database's other users are in its `-wal`.
+            if left == Content::Missing && !path.ends_with(b"-wal") {
                 self.touched.insert(path.clone());
             } else {
                 self.reads.files.insert(path.clone(), left);

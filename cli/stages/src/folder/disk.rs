@@ -7,8 +7,8 @@ use crate::disk_files::{DiskFiles, hash_file};
 use lote_files::local_inputs::listing::list_candidates;
 use lote_files::snapshot::hash_cache::HashCache;
 use lote_reads::comparison::{LocalFiles, is_python_module};
-use lote_reads::disk;
-use lote_reads::journal::{HASHED_BYTES_MAX, RECORD_FOLDER, SizeAndTime};
+use lote_reads::disk::{self, HASHED_BYTES_MAX, SharedFolders};
+use lote_reads::journal::{RECORD_FOLDER, SizeAndTime};
 use lote_reads::list::FileContent;
 use lote_shared::file_selection::FileSelection;
 use lote_shared::snapshots::index::{as_path, modified_ns};
@@ -21,6 +21,7 @@ use std::path::{Path, PathBuf};
 pub struct DiskFolder {
     hashes: RefCell<HashCache<FileContent>>,
     states: RefCell<HashMap<FilePath, (Content, Option<SizeAndTime>)>>,
+    shared_folders: RefCell<SharedFolders>,
     listings: RefCell<HashMap<FilePath, Vec<Vec<u8>>>>,
 }
 
@@ -30,6 +31,7 @@ impl DiskFolder {
         DiskFolder {
             hashes: RefCell::new(HashCache::open(&root.join(RECORD_FOLDER))),
             states: RefCell::default(),
+            shared_folders: RefCell::default(),
             listings: RefCell::default(),
         }
     }
@@ -47,6 +49,7 @@ impl DiskFolder {
     /// Forgets what it has seen, because tasks may have written since.
     pub fn look_again(&mut self) {
         self.states.get_mut().clear();
+        self.shared_folders.take();
         self.listings.get_mut().clear();
     }
 
@@ -61,7 +64,9 @@ impl DiskFolder {
     }
 
     fn look(&self, path: &Path) -> (Content, Option<SizeAndTime>) {
-        let Ok(metadata) = path.symlink_metadata() else { return (Content::Missing, None) };
+        let Ok(metadata) = self.shared_folders.borrow_mut().metadata(path) else {
+            return (Content::Missing, None);
+        };
         if metadata.is_dir() {
             return (Content::Folder, None);
         }
@@ -113,7 +118,7 @@ impl FolderFiles for DiskFolder {
         rows.unwrap_or_default().into_iter().flatten().collect()
     }
 
-    fn text(&self, path: &[u8]) -> Vec<u8> {
+    fn text(&self, path: &[u8]) -> Option<Vec<u8>> {
         DiskFiles::without_cache().text(to_path(path))
     }
 

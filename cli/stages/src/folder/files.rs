@@ -16,8 +16,9 @@ pub trait FolderFiles {
     /// The paths that `--each` or `--each-folder` selects.
     fn select(&self, pattern: &str, selects_folders: bool) -> Vec<String>;
 
-    /// The text in which the names of variables and modules are searched.
-    fn text(&self, path: &[u8]) -> Vec<u8>;
+    /// The text in which the names of variables and modules are searched; `None` for code that cannot
+    /// be read.
+    fn text(&self, path: &[u8]) -> Option<Vec<u8>>;
 
     fn is_python_module(&self, path: &[u8]) -> bool;
 

@@ -18,7 +18,7 @@ pub struct Record {
     /// The key of the digests of variables.
     pub salt: Digest,
     pub stages: BTreeMap<String, Stage>,
-    /// The `*.log` files to which tasks have only appended.
+    /// The files that tasks write but that are no results, such as logs to which they only append.
     pub logs: BTreeSet<FilePath>,
     /// The last number that a stage or a run has got.
     pub last_serial: u64,

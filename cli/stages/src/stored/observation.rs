@@ -127,7 +127,7 @@ impl StageObserver {
         }
 
         let mut disk = DiskFiles::without_cache();
-        let mut code = texts.iter().cloned().chain(files.iter().map(|path| disk.text(path)));
+        let mut code = texts.iter().cloned().chain(files.iter().filter_map(|path| disk.text(path)));
         code.find_map(|text| {
             // The C library's names are in every compiled program.
             if text.contains(&0) {

@@ -38,10 +38,12 @@ impl ChangedVariables {
             let variable = Change::Variable(name.clone());
             if name == "PATH" {
                 changed.has_other_path = true;
-            } else if variables::may_describe_terminal(name) {
-                changed.suspects.add(Question::UserVariable, name, variable);
-            } else if variables::always_counts(name) || !knows_code {
+            } else if variables::always_counts(name)
+                || !(knows_code || variables::may_describe_terminal(name))
+            {
                 changed.certain.get_or_insert_with(|| name.clone());
+            } else if variables::counts_only_in_own_code(name) {
+                changed.suspects.add(Question::UserVariable, name, variable);
             } else {
                 changed.suspects.add(Question::Variable, variables::word(name), variable.clone());
                 if let Some(word) = variables::first_word(name) {

@@ -70,7 +70,7 @@ impl Suspects {
     pub fn find_in_line(&self, line: &str) -> Option<&Change> {
         let mut questions = self.0.iter();
         questions.find_map(|(question, changes)| {
-            question.find_change(line.as_bytes(), changes, CodeKind::Own)
+            question.find_change(Some(line.as_bytes()), changes, CodeKind::Own)
         })
     }
 
@@ -78,12 +78,12 @@ impl Suspects {
     pub fn find_in_file(
         &self,
         entry: &Entry,
-        read_text: impl FnOnce() -> Vec<u8>,
+        read_text: impl FnOnce() -> Option<Vec<u8>>,
     ) -> Option<&Change> {
         let text = LazyCell::new(read_text);
         let mut questions = self.0.iter().filter(|(question, _)| question.concerns(entry));
         questions.find_map(|(question, changes)| {
-            question.find_change(&text, changes, CodeKind::of(entry))
+            question.find_change(text.as_deref(), changes, CodeKind::of(entry))
         })
     }
 }
@@ -179,9 +179,9 @@ impl<'a> CodeSearch<'a> {
         }
 
         let in_command = self.command.and_then(|command| {
-            let find = |text: &[u8]| question.find(text, &words, CodeKind::Own);
-            (command.texts.iter().find_map(|text| find(text)))
-                .or_else(|| command.files.iter().find_map(|path| find(&files.text(path))))
+            let find = |text: Option<&[u8]>| question.find(text, &words, CodeKind::Own);
+            (command.texts.iter().find_map(|text| find(Some(text))))
+                .or_else(|| command.files.iter().find_map(|path| find(files.text(path).as_deref())))
         });
         self.has_searched = true;
         self.searches.push(Search {
@@ -211,7 +211,8 @@ impl<'a> CodeSearch<'a> {
         let found = entries.find_map(|entry| {
             let Location::At(path) = self.paths.locate(entry, origin, files) else { return None };
             let kind = CodeKind::of(entry);
-            let search = |path: &PathBuf| question.find(&files.text(Path::new(path)), words, kind);
+            let search =
+                |path: &PathBuf| question.find(files.text(Path::new(path)).as_deref(), words, kind);
             by_file.entry(path).or_insert_with_key(search).clone()
         });
         by_part.insert(digest, found.clone());
@@ -255,14 +256,20 @@ impl Question {
 
     fn find_change<'c>(
         self,
-        text: &[u8],
+        text: Option<&[u8]>,
         changes: &'c BTreeMap<String, Change>,
         kind: CodeKind,
     ) -> Option<&'c Change> {
         changes.get(&self.find(text, &Vec::from_iter(changes.keys().cloned()), kind)?)
     }
 
-    fn find(self, text: &[u8], words: &[String], kind: CodeKind) -> Option<String> {
+    /// Code without a text may name any variable.
+    fn find(self, text: Option<&[u8]>, words: &[String], kind: CodeKind) -> Option<String> {
+        let Some(text) = text else {
+            let is_variable = matches!(self, Question::Variable | Question::UserVariable);
+            return words.first().filter(|_| is_variable).cloned();
+        };
+
         let is_compiled = text.starts_with(PROGRAM_MAGIC);
         let edges = match (self, kind) {
             (Question::Variable, CodeKind::Own) if is_compiled => Edges::Any,

@@ -147,7 +147,9 @@ impl PathComparison<'_> {
             }
             (Fact::Listing(_), Found::Missing) if self.is_written(&path) => true,
             (_, Found::Missing) => return Some(Change::Gone(path)),
-            (Fact::Content(_), _) if self.is_left_out(&path) => return Some(Change::Gone(path)),
+            (Fact::Content(_), _) if entry.is_sent() && self.is_left_out(&path) => {
+                return Some(Change::Gone(path));
+            }
 
             (Fact::Folder, Found::Folder) => true,
             (Fact::Summary(digest), Found::Folder) => files.summarize(&path) == Some(*digest),

@@ -57,9 +57,11 @@ impl LocalFiles for Machine {
         self.touched.contains(path)
     }
 
-    fn text(&mut self, path: &Path) -> Vec<u8> {
-        self.accessed.insert(path.to_owned());
-        self.files.get(path).copied().unwrap_or_default().into()
+    fn text(&mut self, path: &Path) -> Option<Vec<u8>> {
+        Some({
+            self.accessed.insert(path.to_owned());
+            self.files.get(path).copied().unwrap_or_default().into()
+        })
     }
 
     fn delivering_stage(&mut self, folder: &Path) -> Option<String> {

@@ -15,7 +15,7 @@ use lote_reads::journal::JournalName;
 use lote_reads::list::{BYTES_MAX, ListPart};
 use lote_reads::trace::{Trace, TracedTask};
 use lote_reads::variables;
-use lote_tracer::{JournalSettings, TraceSettings};
+use lote_tracer::{JournalSettings, TraceSettings, find_named_paths};
 use lote_types::model::FailureInfo;
 use lote_types::model::files::result_stamp::{Digest, ListId, ListTarget};
 use lote_types::spec::folder_snapshot::ProjectMount;
@@ -187,6 +187,7 @@ impl AttemptActor {
             task_folders,
             project_folders,
             worker_folder: Some(self.host.data_dir.clone()),
+            named_paths: find_named_paths(&spec.arguments),
             journal,
             failure_message: format!("lote: this task runs as {user_and_host}, who cannot run"),
             failure_mark: failure_mark.map(|path| (path.into(), SetupStep::Program as u8)),

@@ -9,13 +9,15 @@ use lote_shared::machine_id::is_nosuid;
 use lote_shared::snapshots::index::split;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::io;
+use std::io::{self, Read};
 use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::Path;
 
 /// The major number of `/dev/null`, `/dev/urandom` and the other devices that never block.
 const MEMORY_DEVICES: u32 = 1;
+/// The kernel reads no more of a script.
+const INTERPRETER_LINE_BYTES: usize = 256;
 /// Python's import looks at a new folder this often, by its absolute path, before it lists it.
 const LOOKS_BEFORE_IMPORT: u8 = 3;
 
@@ -232,12 +234,17 @@ impl CallDecoder {
     }
 
     fn on_execute(&mut self, thread: pid_t, path: &[u8]) -> Result<(), Obstacle> {
-        if self.loses_privileges
-            && would_gain_privileges(thread, &self.witness.resolver().locate(thread, path))
-        {
+        let program = self.witness.resolver().locate(thread, path);
+        if self.loses_privileges && would_gain_privileges(thread, &program) {
             return Err(Obstacle::Conflict);
         }
         self.witness.record(thread, Operation::Look(path, Access::Execute));
+
+        // The kernel follows the links of this path without a call of the task.
+        if let Some(interpreter) = read_interpreter(&program) {
+            let interpreter = self.make_absolute(thread, None, interpreter)?;
+            self.witness.record(thread, Operation::Look(&interpreter, Access::Execute));
+        }
         Ok(())
     }
 
@@ -292,6 +299,17 @@ impl CallDecoder {
 /// Reads a link below `/proc/THREAD`.
 fn read_link(thread: pid_t, name: &str) -> io::Result<Vec<u8>> {
     Ok(fs::read_link(format!("/proc/{thread}/{name}"))?.into_os_string().into_vec())
+}
+
+/// The path in the `#!` line of a script.
+fn read_interpreter(program: &Path) -> Option<Vec<u8>> {
+    // Opening a device may have effects.
+    program.metadata().ok().filter(fs::Metadata::is_file)?;
+    let mut start = [0; INTERPRETER_LINE_BYTES];
+    let length = fs::File::open(program).ok()?.read(&mut start).ok()?;
+
+    let line = start[..length].strip_prefix(b"#!")?.trim_ascii_start();
+    line.split(u8::is_ascii_whitespace).next().map(<[u8]>::to_vec)
 }
 
 fn read_open_flags(
