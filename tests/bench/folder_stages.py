@@ -48,7 +48,9 @@ class Bench:
     def run(self, script: str, cwd: Path) -> None:
         variables = {"PATH": f"{binary().parent}:/usr/bin:/bin", "HOME": str(self.folder), "LOTE_DISCOVER": "false"}
         variables["LOTE_DATA_DIR"] = str(self.folder / "queue")
-        done = subprocess.run(["sh", "-ec", script], cwd=cwd, env=variables, input=b"", capture_output=True, check=False)
+        done = subprocess.run(
+            ["sh", "-ec", script], cwd=cwd, env=variables, input=b"", capture_output=True, check=False
+        )
         assert done.returncode == 0, f"{script}: {done.stdout}{done.stderr}"
 
     def time(self, row: str, side: str, script: str, project: Path) -> None:

@@ -84,6 +84,54 @@ def test_a_stage_notices_edits_of_what_its_task_has_made(ann):
     assert ann("cat fit/out/r").split() == ["2", "3"]
 
 
+SQL = "/usr/bin/python3 -c 'import sqlite3, sys; print(*sqlite3.connect(sys.argv[1]).execute(sys.argv[2]))' ~/runs.db"
+# Each case has a set-up, a line, and a change after which the line has to run again.
+DOUBTFUL_CHANGES = {
+    "an edit that keeps the size and the time": (
+        "echo 1 >~/rate; touch -r ~/rate ~/time",
+        "cat ~/rate",
+        "echo 2 >~/rate; touch -r ~/time ~/rate",
+    ),
+    "a link in a #! line": (
+        (
+            "mkdir ~/v1 ~/v2; cp /bin/true ~/v1/run; cp /bin/echo ~/v2/run; ln -s v1 ~/now; "
+            'echo "#!$HOME/now/run" >fit; chmod +x fit'
+        ),
+        "./fit",
+        "ln -sfn v2 ~/now",
+    ),
+    "a file of the system that the line names": ("echo 1 >/run/data/n", "cat /run/data/n", "echo 22 >/run/data/n"),
+    "a commit that is only in the -wal": (
+        f"{SQL} 'pragma journal_mode=wal'; {SQL} 'create table t(v)'",
+        f"{SQL} 'select count(*) from t'",
+        (
+            "/usr/bin/python3 -c \"import os, sqlite3; db = sqlite3.connect('$HOME/runs.db'); "
+            "db.execute('insert into t values(1)'); db.commit(); os._exit(0)\""
+        ),
+    ),
+}
+
+
+@pytest.mark.parametrize("options", ["", "--store r"])
+def test_a_doubt_about_a_file_causes_a_run(ann, options):
+    ann.as_root("mkdir -m 777 /run/data")
+    ann("lote up --detach")
+    for number, (case, (set_up, line, change)) in enumerate(DOUBTFUL_CHANGES.items()):
+        stage = f"lote make case{number} {options} {shlex.quote(f'{line} >r')}"
+        ann(f"mkdir {number}; cd {number}; {set_up}; {stage}")
+        assert "0 to run" in ann(f"cd {number}; {stage}"), case
+        assert "1 to run" in ann(f"cd {number}; {change}; {stage} || true"), case
+
+
+def test_force_runs_a_current_stored_stage_again(ann):
+    stage = "lote make %s draw --store {} --store-in ./out 'echo $RANDOM$RANDOM >{}' ::: a b"
+    first = ann(f"lote up --detach >/dev/null; {stage % ''} >/dev/null 2>&1; cat out/*").split()[-2:]
+
+    assert "2 to run" in ann(stage % "--force")
+    assert "0 to run" in ann(stage % "")
+    assert not set(first) & set(ann("cat out/*").split())
+
+
 def test_a_variable_that_a_script_of_a_sweep_names_counts(ann):
     ann("lote up --detach; mkdir scripts; echo 'echo $SEED' >scripts/a.sh")
     stage = "lote make seeds --each scripts/ --store r 'sh {} >r'"

@@ -67,6 +67,21 @@ def test_the_page_on_remotes(project):
     follow("docs/guides/remotes.md", project.run)
 
 
+def test_a_stage_in_your_folder_runs_on_a_remote_and_stays_current(project):
+    script = """
+        lote make loud --remote gpu1 'tr a-z A-Z <{} >{}.out; hostname >{}.host' ::: input other 2>&1
+        lote make book 'cat *.out >book' 2>&1
+    """
+    project.write("other", "more\n")
+    project.run(script)
+    assert (project.read("book"), project.read("input.host")) == ("DATA\nMORE", REMOTE)
+    assert project.run(script).count(", 0 to run") == 2
+
+    project.write("other", "new\n")
+    assert "loud: 1 done, 1 to run (`other` has changed)" in project.run(script)
+    assert project.read("book") == "DATA\nNEW"
+
+
 def test_a_job_runs_on_a_remote_only_if_it_names_it(project):
     assert "is copied (" not in project.run("lote run true 2>&1")
     assert project.run("lote run hostname").strip() == LOCAL

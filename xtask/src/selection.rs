@@ -102,6 +102,7 @@ pub const CI_CLUSTER_TESTS: &[&str] = &[
     "test_multi_user_cluster.py",
     "test_ssh_remotes.py::test_a_dangling_link_leads_to_data_on_the_remote",
     "test_remote_submissions.py::test_the_page_on_remotes",
+    "test_remote_submissions.py::test_a_stage_in_your_folder_runs_on_a_remote_and_stays_current",
     "test_remote_submissions.py::test_a_job_runs_on_a_remote_only_if_it_names_it",
     "test_remote_submissions.py::test_a_retry_and_a_resumed_job_keep_their_remote",
     "test_remote_isolation.py",

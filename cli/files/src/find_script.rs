@@ -5,11 +5,11 @@ use std::path::Path;
 
 /// Programs that take a script as an argument. Their names may end in a version, as in
 /// `python3.13`.
-pub const INTERPRETERS: [&str; 14] = [
+const INTERPRETERS: [&str; 14] = [
     "Rscript", "bash", "dash", "fish", "julia", "ksh", "lua", "node", "octave", "perl", "php",
     "ruby", "sh", "zsh",
 ];
-pub const PYTHON: &str = "python";
+const PYTHON: &str = "python";
 
 /// The script that a command runs, as its program or by an interpreter.
 pub fn find_script(command: &[String]) -> Option<&Path> {

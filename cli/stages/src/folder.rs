@@ -34,5 +34,7 @@ mod set_aside;
 mod settle;
 mod stops;
 mod tasks;
+#[cfg(test)]
+mod tests;
 pub(crate) mod tidy;
 mod workspace;

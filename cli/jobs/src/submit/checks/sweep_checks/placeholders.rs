@@ -5,7 +5,6 @@ use crate::submit::TaskTemplate;
 use crate::submit::expansion::command_source::{CommandSource, is_empty_command};
 use crate::submit::expansion::task_set::Sweep;
 use lote_api::job_control::submission::warnings::find_variables;
-use lote_files::find_script::{INTERPRETERS, PYTHON};
 use lote_sweeps::column_names;
 use lote_sweeps::programs::{SHELLS, program_name};
 use lote_sweeps::shell_line::ShellLine;
