@@ -30,7 +30,10 @@ pub(super) fn mask(line: &str, hidden: impl Iterator<Item = Range<usize>>) -> St
 
     let mut position = 0;
     while position < bytes.len() {
-        let begins_line = position > 0 && bytes[position - 1] == b'\n';
+        let previous = bytes[..position].last().copied().unwrap_or(b' ');
+        let begins_line = previous == b'\n';
+        let continues_word = previous.is_ascii_alphanumeric() || b"{_".contains(&previous);
+
         let (replacement, length): (&[u8], usize) = match &bytes[position..] {
             // The grammar skips an escaped blank, and joins `\word` to the line before it.
             [b'\\', b' ' | b'\t', ..] => (&[MASK, MASK], 2),
@@ -39,6 +42,8 @@ pub(super) fn mask(line: &str, hidden: impl Iterator<Item = Range<usize>>) -> St
             // It lacks `<>`, and accepts no `<<<` after another redirection.
             [b'<', b'<', b'<', ..] => (b"<  ", 3),
             [b'<', b'>', ..] => (b"< ", 2),
+            // It accepts no variable after the base of a number.
+            [b'1', b'0', b'#', b'$', ..] if !continues_word => (b"10+", 3),
             _ => (&[], 1),
         };
         bytes[position..position + replacement.len()].copy_from_slice(replacement);

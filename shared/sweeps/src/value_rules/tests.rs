@@ -51,6 +51,7 @@ fn any_value_may_stand_where_nothing_parses_it() {
         "$ cat \"./{}\" < {} > '{.}.out'",
         "$ ssh host cat \"$(printf %q ./{})\"",
         "$ cat <<END\nDear {}\nEND\ncat ./{} >out <<<{}",
+        "$ echo $((10#$a + 1)) ./{}",
         "$ value={}; cat <<END\n$value\nEND",
     ] {
         assert_eq!(refusal(command, "-a 'b' \"$(c)\" \\\n"), "", "{command}");
