@@ -102,6 +102,12 @@ def test_an_edited_result_and_a_consumed_input_survive(project):
         assert (project.words("done/a"), project.set_aside("report")) == ("letter", ["1 remark", "2"])
 
 
+def test_a_rerun_may_replace_its_own_links_and_folders(project):
+    build = stage("build", "ln -sf in link; t=$(mktemp -d); cp link $t/x; rm -rf result; mv $t result")
+    project(f"echo 1 >in; lote make {build}; echo 2 >in")
+    assert (project.ran(build), project.ran(build), project.words("result/x")) == (1, 0, "2")
+
+
 def test_a_shared_file_gets_each_row_once(project):
     rows = stage("rows", "cat {} >> all.csv", "--each 'in/*'")
     project("mkdir in; echo a1 >in/a; echo b1 >in/b")
@@ -204,7 +210,7 @@ def test_a_task_that_cannot_be_observed_runs_every_time(project):
 
 
 def test_each_stage_may_run_on_another_machine(ann):
-    ann("lote up --detach --lan")
+    ann("lote up --detach --allow-join --advertise 127.0.0.1")
     ann.add_machine()
     project = Project(ann)
     add_texts(project)

@@ -9,8 +9,8 @@ use crate::stored;
 use crate::stored::make::LocalFolder;
 use crate::stored::origin::current_origin;
 use anyhow::{bail, ensure};
-use clap::Arg;
 use clap::builder::Resettable;
+use clap::{Arg, Args, Command};
 use lote_client::async_runtime::block_on;
 use lote_jobs::submit::description::{StageSettings, is_local_path};
 use lote_jobs::submit::expansion::lists;
@@ -165,7 +165,10 @@ impl MakeArguments {
 
     fn into_request_without_line(self) -> anyhow::Result<Request> {
         let MakeArguments { stage, drop, submit, .. } = self;
-        let is_plain = submit.typed.ids().all(|id| OPTIONS_WITHOUT_LINE.contains(&id));
+        let definition = MakeArguments::augment_args(Command::new("make"));
+        let ids = definition.get_arguments().map(|argument| argument.get_id().as_str());
+        let is_plain =
+            ids.filter(|id| submit.typed.has(id)).all(|id| OPTIONS_WITHOUT_LINE.contains(&id));
         let is_dry_run = submit.typed.has("dry_run");
 
         match stage {

@@ -109,7 +109,7 @@ pub(crate) fn explain_missing_files(failures: &[FailureSummary]) -> Option<&'sta
         |row: &FailureSummary| MISSING_FILE_MESSAGES.iter().any(|text| row.said.contains(text));
     failures.iter().any(lacks_file).then_some(
         "a task has only its inputs and the scripts that the line names; `--with .` sends your \
-         whole folder",
+         whole folder, and without --store the stage runs in it",
     )
 }
 

@@ -59,14 +59,13 @@ impl Witness for JournalWriter {
 
             // The descriptor may be that of a file without a name.
             Operation::EmptyOpenFile(path) if !self.written.contains_key(path) => {}
-            Operation::EmptyOpenFile(path) | Operation::MakeName(path) => {
-                self.note(thread, path, Access::Link, Usage::Replace);
-            }
+            Operation::EmptyOpenFile(path) => self.note(thread, path, Access::Link, Usage::Replace),
+            Operation::MakeName(path) => self.make_name(thread, path),
             Operation::MakeFolder(path) => self.note(thread, path, Access::Link, Usage::MakeFolder),
             Operation::Remove(path) => self.note(thread, path, Access::Link, Usage::Remove),
             Operation::Link { source, target } => {
                 self.note(thread, source, Access::Link, Usage::Read);
-                self.note(thread, target, Access::Link, Usage::Replace);
+                self.make_name(thread, target);
             }
             Operation::Rename { source, target } => self.rename(thread, source, target),
         }
@@ -175,6 +174,13 @@ impl JournalWriter {
                 note(if flags.appends() { Usage::Append } else { Usage::Amend });
             }
         }
+    }
+
+    /// The call fails if the name exists.
+    fn make_name(&mut self, thread: pid_t, path: &[u8]) {
+        let (real, found) = self.resolve(thread, path, Access::Link);
+        let usage = if found == Found::Missing { Usage::Replace } else { Usage::Look };
+        self.note_real(path, &real, &found, usage);
     }
 
     /// Renaming a folder reads and removes all that is in it, and writes that under the new name.

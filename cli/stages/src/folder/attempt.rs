@@ -390,8 +390,7 @@ impl PathUse {
             }
             (Sighting::File(before), None) => today == Some(before.size_and_time),
             // `ln -sf` makes the same link anew.
-            (Sighting::Link(_), _) if self.usages.contains(&Usage::Remove) => false,
-            (Sighting::Link(target), _) => *left == Content::Link(target.clone()),
+            (Sighting::Link(_), _) => false,
             (Sighting::Missing, _) => *left == Content::Missing,
             (Sighting::Folder, _) => *left == Content::Folder,
             (Sighting::File(_), Some(_)) => false,

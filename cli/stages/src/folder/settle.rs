@@ -18,8 +18,8 @@ use lote_types::protocol::codec;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 
-const NO_JOURNAL: &str = "its machine cannot observe tasks, or it starts a set-user-ID program or \
-                          a sandbox";
+const NO_JOURNAL: &str = "its machine cannot observe tasks, it does not run as your user, or it \
+                          starts a set-user-ID program or a sandbox";
 
 /// What the cluster says about a job that has ended.
 #[derive(Debug, Default)]
@@ -176,7 +176,9 @@ impl Settlement<'_> {
 
         let remade = attempt.written.iter().filter(|(_, it)| it.kind != WriteKind::Amended);
         self.remade.extend(remade.map(|(path, _)| path.clone()));
-        self.record.logs.extend(attempt.logs.drain(..));
+        let logs =
+            attempt.logs.drain(..).filter(|path| self.files.content(path) != Content::Missing);
+        self.record.logs.extend(logs);
     }
 
     fn follow_former_runs(&mut self, values: &TaskValues, attempt: &mut Attempt, run: &mut Run) {

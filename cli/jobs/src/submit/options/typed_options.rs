@@ -18,10 +18,6 @@ impl TypedOptions {
         self.ids.iter().any(|typed| typed == id)
     }
 
-    pub fn ids(&self) -> impl Iterator<Item = &str> {
-        self.ids.iter().map(String::as_str)
-    }
-
     /// The long name and the value of each option that has a `{`.
     pub fn with_braces(&self) -> Vec<(String, &str)> {
         if self.with_braces.is_empty() {

@@ -190,7 +190,7 @@ fn advise(change: &Change, has_project: bool) -> String {
             let send = if path.ancestors().any(result_folder::is_marked) {
                 "it is the result of another stage, so name its folder with `--input ./FOLDER/`"
             } else if !has_project {
-                "send your folder with `--with .`"
+                "remove --store, so that the stage runs in your folder, or send that with `--with .`"
             } else if path.starts_with(&current) {
                 "send it with a line `!NAME` in .loteignore"
             } else {
