@@ -155,8 +155,8 @@ impl ValueRules {
         }
     }
 
-    /// Checks the values of a list's tasks. With `are_files`, the first value of each is a file that
-    /// Lote has selected. The error is a message for the user.
+    /// Checks the values of a list's tasks. With `are_files`, the first value of each is a file
+    /// that Lote has selected. The error is a message for the user.
     pub fn check_list(&self, rows: &[Vec<String>], are_files: bool) -> Result<(), String> {
         rows.iter().try_for_each(|values| self.check(values, are_files))
     }
