@@ -129,7 +129,7 @@ def test_mistaken_options_get_fitting_advice(ann):
 
 def test_oversized_input_is_refused_with_its_limit(ann):
     assert "larger than 16 MiB" in ann("truncate -s 900M ~/env; lote submit --env-file ~/env true", 1)
-    assert "larger than 256 MiB" in ann("ulimit -d 450000; lote submit --stdin cat </dev/zero", 1)
+    assert "larger than 256 MiB" in ann("ulimit -d 750000; lote submit --stdin cat </dev/zero", 1)
     assert "128 MiB of commands" in ann(f"lote make big --array 1-200000 --store {{}} 'touch {{}} #{'x' * 30_000}'", 1)
 
     (ann.home / "small").mkdir()
