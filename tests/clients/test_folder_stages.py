@@ -209,6 +209,22 @@ def test_a_task_that_cannot_be_observed_runs_every_time(project):
     assert project.ran(hidden) == 1
 
 
+def test_a_task_that_reads_a_package_runs_every_time(project):
+    project("mkdir app; echo 1 >app/rate; lote app package add rates 1 app --default")
+    copy = stage("copy", "cp $AZ_BATCH_APP_PACKAGE_rates/rate copied", "--app rates")
+    assert "reads an application package" in project(f"lote make {copy}")
+
+    project("echo 2 >app/rate; lote app package add rates 2 app --default")
+    assert (project.ran(copy), project.words("copied")) == (1, "2")
+
+
+def test_the_caches_of_a_task_make_no_stage_outdated(project):
+    project.write("tool.sh", "ls -a . ~/.tool >/dev/null; mkdir -p .state; echo $$ >.state/$$; echo $$ >~/.tool/$$\n")
+    project("mkdir -p ~/.tool")
+    names, tool = stage("names", "ls > names"), stage("tool", "sh tool.sh; sort names > sorted")
+    assert [project.ran(each) for each in [names, tool, names, tool]] == [1, 1, 0, 0]
+
+
 def test_each_stage_may_run_on_another_machine(ann):
     ann("lote up --detach --allow-join --advertise 127.0.0.1")
     ann.add_machine()

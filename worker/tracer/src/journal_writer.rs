@@ -20,10 +20,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
 
 /// A file that the task writes or only looks at is hashed up to this size.
 const SMALL_BYTES_MAX: u64 = 1 << 20;
 const BUFFER_BYTES_MAX: usize = 1 << 20;
+const NODE_FILE_REASON: &str =
+    "it reads an application package or another file of its node, which only --store compares";
 
 pub struct JournalWriter {
     places: Places,
@@ -38,6 +41,10 @@ pub struct JournalWriter {
     listed: BTreeSet<(Vec<u8>, Lister)>,
     /// The paths that the task has written, each with its last [`Event::Left`].
     written: BTreeMap<Vec<u8>, Option<Found>>,
+
+    /// The folder of the task's node, and the task's own directory in it.
+    node_folders: Option<[Vec<u8>; 2]>,
+    has_read_node_file: bool,
 
     commands: BTreeSet<Vec<u8>>,
     /// The arguments of the task's first process, which its subshells share.
@@ -98,7 +105,7 @@ impl Witness for JournalWriter {
         }
         self.written = written;
 
-        if let Some(reason) = blindness {
+        if let Some(reason) = blindness.or(self.has_read_node_file.then_some(NODE_FILE_REASON)) {
             self.add(&Event::Blind(reason.to_owned()));
         }
         self.add(&Event::End);
@@ -125,6 +132,10 @@ impl JournalWriter {
             options.open(path).ok()
         });
 
+        let mut real = |path: &Path| resolver.find_folder(path.as_os_str().as_encoded_bytes());
+        let own_directory = settings.output.parent().and_then(&mut real);
+        let node_folders = real(&journal.node_folder).zip(own_directory).map(<[_; 2]>::from);
+
         let start = Event::Start {
             machine: journal.machine,
             home: places.home.clone(),
@@ -139,6 +150,8 @@ impl JournalWriter {
             used: BTreeSet::new(),
             listed: BTreeSet::new(),
             written: BTreeMap::new(),
+            node_folders,
+            has_read_node_file: false,
             commands: BTreeSet::new(),
             shell_arguments: None,
         };
@@ -259,6 +272,12 @@ impl JournalWriter {
         if usage == Usage::Remove && *found == Found::Folder {
             self.resolver.forget_folders();
         }
+        if let (Some([node, own]), Found::File(_)) = (&self.node_folders, found)
+            && matches!(usage, Usage::Read | Usage::Execute)
+        {
+            self.has_read_node_file |= below(real, node).is_some() && below(real, own).is_none();
+        }
+
         let Some((area, path)) = self.places.classify(real) else { return };
         let is_record = below(path, journal::RECORD_FOLDER.as_bytes()).is_some();
         if real.is_empty() || is_record || !self.used.insert((real.to_vec(), usage)) {

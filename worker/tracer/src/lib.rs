@@ -74,6 +74,8 @@ pub struct JournalSettings {
     /// The name of the file in [`lote_reads::journal::FOLDER`].
     pub name: String,
     pub machine: String,
+    /// The folder of the task's node, whose packages and shared files no client can compare.
+    pub node_folder: PathBuf,
 }
 
 /// Finds the absolute paths in the words of a command, which may be lines of shell. A path ends

@@ -117,7 +117,7 @@ impl<'a> StageView<'a> {
     /// stage would not find it.
     pub fn comes_later(&self, path: &[u8]) -> bool {
         let pipeline = self.pipeline;
-        if pipeline.record.logs.contains(path) || self.stage.is_ignored(path) {
+        if pipeline.record.by_products.contains(path) || self.stage.is_ignored(path) {
             return true;
         }
 

@@ -19,7 +19,7 @@ pub struct Record {
     pub salt: Digest,
     pub stages: BTreeMap<String, Stage>,
     /// The files that tasks write but that are no results, such as logs to which they only append.
-    pub logs: BTreeSet<FilePath>,
+    pub by_products: BTreeSet<FilePath>,
     /// The last number that a stage or a run has got.
     pub last_serial: u64,
 }

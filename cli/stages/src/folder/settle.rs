@@ -13,6 +13,7 @@ use super::record::{
     WriteKind, Written,
 };
 use lote_reads::journal::{Event, FileSighting, SizeAndTime, Usage};
+use lote_shared::snapshots::index::split;
 use lote_types::model::files::result_stamp::Digest;
 use lote_types::protocol::codec;
 use serde::Serialize;
@@ -48,8 +49,10 @@ struct Settlement<'a> {
     /// See [`Succession::new`].
     own_files: BTreeSet<FilePath>,
     new_runs: Vec<NewRun>,
-    /// What the job's tasks have written for themselves: caches, and files that are gone again.
-    scratch: BTreeSet<FilePath>,
+    /// What the job's tasks have written, and is gone again.
+    gone: BTreeSet<FilePath>,
+    /// What they have left in temporary and hidden folders.
+    caches: BTreeSet<FilePath>,
     /// The paths that they have replaced, and not only added to.
     remade: BTreeSet<FilePath>,
 }
@@ -76,7 +79,8 @@ pub fn settle<E>(
         files,
         own_files,
         new_runs: Vec::new(),
-        scratch: BTreeSet::new(),
+        gone: BTreeSet::new(),
+        caches: BTreeSet::new(),
         remade: BTreeSet::new(),
     };
 
@@ -169,16 +173,25 @@ impl Settlement<'_> {
     }
 
     fn note_writes(&mut self, attempt: &mut Attempt) {
-        let gone = attempt.touched.iter().filter(|it| self.files.content(it) == Content::Missing);
-        self.scratch.extend(gone.cloned());
-        let outside_caches = attempt.caches.iter().filter(|path| is_outside(path));
-        self.scratch.extend(outside_caches.cloned());
+        for path in &attempt.touched {
+            match self.files.content(path) {
+                Content::Missing => _ = self.gone.insert(path.clone()),
+                _ if !attempt.caches.contains(path) => {}
+                content => {
+                    self.caches.insert(path.clone());
+                    // A folder such as `.pytest_cache` is no news for the stages that list its parent.
+                    if content == Content::Folder && split(path).1.starts_with(b".") {
+                        self.record.by_products.insert(path.clone());
+                    }
+                }
+            }
+        }
 
         let remade = attempt.written.iter().filter(|(_, it)| it.kind != WriteKind::Amended);
         self.remade.extend(remade.map(|(path, _)| path.clone()));
         let logs =
             attempt.logs.drain(..).filter(|path| self.files.content(path) != Content::Missing);
-        self.record.logs.extend(logs);
+        self.record.by_products.extend(logs);
     }
 
     fn follow_former_runs(&mut self, values: &TaskValues, attempt: &mut Attempt, run: &mut Run) {
@@ -292,7 +305,8 @@ impl Settlement<'_> {
         }
     }
 
-    /// Drops the reads that a fresh run would not have, and shares the listings.
+    /// Drops the reads that a fresh run would not have, and shares the listings. What the job has
+    /// done to its caches must not make it outdated.
     fn finish_reads(&mut self) {
         let pipeline = Pipeline::new(self.record, self.files);
         // A compiler may look at every file of its folder.
@@ -302,22 +316,37 @@ impl Settlement<'_> {
         let looked_at = self.new_runs.iter().flat_map(|new| &new.looked_at);
         let later: BTreeSet<FilePath> = looked_at.filter(is_later).cloned().collect();
 
+        let mut caches_by_folder: BTreeMap<&[u8], Vec<&[u8]>> = BTreeMap::new();
+        for (folder, name) in self.caches.iter().map(|path| split(path)) {
+            caches_by_folder.entry(folder).or_default().push(name);
+        }
+
         let stage = self.record.stage_mut(self.name);
         for new in &self.new_runs {
             let Some(run) = new.find_in(&mut stage.tasks) else { continue };
             for path in new.looked_at.iter().filter(|path| later.contains(*path)) {
                 run.reads.files.remove(path);
             }
-            run.reads.files.retain(|path, _| !self.scratch.contains(path));
+            run.reads.files.retain(|path, content| {
+                let is_cache = self.caches.contains(path);
+                if is_cache {
+                    *content = self.files.content(path);
+                }
+                !(self.gone.contains(path) || (is_cache && is_outside(path)))
+            });
 
             let mut listings = std::mem::take(&mut run.reads.listings);
-            listings.retain(|folder, _| !self.scratch.contains(folder));
+            listings.retain(|folder, _| !self.gone.contains(folder));
             for (folder, listing) in &mut listings {
                 // Without the stage's own files, its tasks have seen the same names.
                 listing.names.retain(|name| {
                     let path = join(folder, name);
-                    !self.scratch.contains(&path) && !self.own_files.contains(&path)
+                    !self.gone.contains(&path) && !self.own_files.contains(&path)
                 });
+
+                let caches = caches_by_folder.get(&folder[..]).into_iter().flatten();
+                let counted = caches.filter(|name| listing.purpose.counts(name));
+                listing.names.extend(counted.map(|name| name.to_vec()));
             }
 
             let listed = Reads { listings, ..Reads::default() };

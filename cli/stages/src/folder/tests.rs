@@ -171,6 +171,8 @@ fn only_what_a_task_has_depended_on_makes_it_outdated() {
         ("append:run.log write:out", "run.log", true),
         ("write:/tmp/scratch write:out", "/tmp/scratch", true),
         ("write:/home/.cache/a write:out", "/home/.cache/a", true),
+        ("list:.state write:.state/a write:out", ".state/b", false),
+        ("list:/home/.tool write:/home/.tool/a write:out", "/home/.tool/a", true),
         ("write:/data/out", "/data/out", false),
         ("write:part read:part remove:part write:out", "other", true),
         ("read:db-wal append:db-wal remove:db-wal write:out", "db-wal", false),

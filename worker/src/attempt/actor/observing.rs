@@ -175,6 +175,7 @@ impl AttemptActor {
         let journal = plan.journal_name().map(|name| JournalSettings {
             name: name.to_string(),
             machine: self.host.read_lists.machine.clone(),
+            node_folder: plan.node.layout.root.clone(),
         });
         if let Some(process) = plan.process().filter(|_| journal.is_some()) {
             task_folders = Vec::from_iter(process.folder.iter().map(PathBuf::from));
