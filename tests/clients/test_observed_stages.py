@@ -146,6 +146,18 @@ def test_a_later_stage_notices_what_an_earlier_one_has_read(ann):
     assert "job `first` is outdated" in ann(f"echo new >~/data; {second}", 1)
 
 
+@pytest.mark.parametrize("source", ["name.sh", "in/a"])
+def test_a_later_stage_notices_a_change_of_what_an_earlier_one_was_sent(ann, source):
+    ann("lote up --detach; mkdir in; echo 'cat in/*' >name.sh; echo old >in/a")
+    first = "lote make first --input in/ --store a 'sh name.sh >a'"
+    second = "lote make second --input lote:first/ --store b 'cp a b'"
+    ann(f"{first}; {second}")
+
+    said = ann(f"echo 'echo new' >{source}; {second}", 1)
+    assert f"job `first` is outdated, because `{source}` has changed" in said
+    ann(f"{first}; {second}")
+
+
 def test_array_tasks_get_their_numbers_and_run_again_if_they_read_a_changed_bound(ann):
     ann("lote up --detach")
     stage = "lote make seeds --array 1-%d --store {} --store-in ./out 'echo $SLURM_ARRAY_TASK_%s >{}'"
@@ -368,3 +380,20 @@ def test_in_a_lab_another_user_learns_nothing_from_the_lists_of_a_shared_stage(l
             other(f"storage ls {container}", 1)
         for line in (f"show {job}", f"show {job} --output json", f"inspect task {job} 1 --output json"):
             assert "private-plan" not in other(line)
+
+
+def test_a_waiting_submission_fails_if_a_task_lacked_a_file_of_the_folder(ann):
+    ann("lote up --detach; echo 7 >rate")
+    job = "lote submit --wait --store r %s --shell 'name=ra; cat ${name}te >r || echo 1 >r'"
+
+    assert "looked for `rate`" in ann(job % "--id lacking", 1)
+    ann(job % "--id ignoring --ignore rate")
+
+
+def test_a_library_path_into_the_project_is_passed(ann):
+    ann("lote up --detach; mkdir -p project/src")
+    ann("""cd project; export PERL5LIB=$PWD/src R_LIBS=/elsewhere
+        lote submit --id j --wait --with . --store r --store-in lote:out --shell 'env >r'""")
+
+    variables = ann("lote storage cp lote:out/r . >/dev/null 2>&1; cat r")
+    assert "/project/src\n" in variables and "R_LIBS" not in variables

@@ -4,6 +4,7 @@
 //! Each rule is a function from the source tree to complaints that name a file and a line. The
 //! rules see only files that git tracks or would add, so they skip `target/` and `.lote/`.
 
+mod import_cycles;
 mod manual;
 mod races;
 
@@ -72,6 +73,7 @@ pub fn check() -> Result<()> {
         check_named_tests,
         check_citations,
         check_dependencies,
+        import_cycles::check,
         manual::check_links,
         manual::check_wording,
         manual::check_line_widths,

@@ -1,10 +1,11 @@
 //! Compares local files with stored ones, and reads only those that have changed. Blocks.
 
-use crate::sent_files::fingerprint_file;
 use crate::snapshot::hash_cache::HashCache;
+use anyhow::Context;
 use indicatif::{ProgressBar, ProgressStyle};
 use lote_client::BlobFingerprint;
-use std::fs::Metadata;
+use lote_types::content::Md5Hasher;
+use std::fs::{File, Metadata};
 use std::path::{Path, PathBuf};
 
 /// Small files that travel together share the syncs of the cluster's log.
@@ -48,4 +49,12 @@ pub fn progress_bar(bytes: u64, done: &'static str) -> anyhow::Result<ProgressBa
     Ok(ProgressBar::new(bytes)
         .with_style(ProgressStyle::with_template(template)?)
         .with_message(done))
+}
+
+pub fn fingerprint_file(path: &Path) -> anyhow::Result<BlobFingerprint> {
+    let context = || format!("could not read {}", path.display());
+    let mut hasher = Md5Hasher::default();
+    let mut file = File::open(path).with_context(context)?;
+    let length = std::io::copy(&mut file, &mut hasher).with_context(context)?;
+    Ok(BlobFingerprint { length, md5: hasher.finish() })
 }

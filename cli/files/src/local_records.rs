@@ -24,9 +24,11 @@ use std::path::{Path, PathBuf};
 const RECORDS_MAX: usize = 500;
 const RUNS_FOLDER: &str = "lote/runs";
 const MIRRORS_FOLDER: &str = "lote/mirrors";
+const STAGES_FOLDER: &str = "lote/stages";
 /// Version 19 has a file for each entry here. They are read, but never written.
 const VERSION_19_FOLDER: &str = "lote/sent";
 const FILES_KIND: &str = "files";
+const STAGE_KIND: &str = "stage";
 
 /// The entries of one file, by their kinds.
 type Record = BTreeMap<String, Entry>;
@@ -72,6 +74,15 @@ impl RecordEntry {
         RecordEntry {
             path: Path::new(MIRRORS_FOLDER).join(file_name(&[&cluster, container.as_bytes()])),
             ..RecordEntry::new(&cluster, "", FILES_KIND, container.to_owned())
+        }
+    }
+
+    /// The entry about the last submission of a stage, however many runs have followed it.
+    pub fn for_stage(client: &Client, job: &str) -> RecordEntry {
+        let cluster = client.identity();
+        RecordEntry {
+            path: Path::new(STAGES_FOLDER).join(file_name(&[&cluster, job.as_bytes()])),
+            ..RecordEntry::new(&cluster, job, STAGE_KIND, job.to_owned())
         }
     }
 

@@ -9,6 +9,7 @@ pub mod collect;
 pub mod keep_attributes;
 pub mod origin_record;
 
+use crate::checksums::fingerprint_file;
 use crate::snapshot::scan::{FolderScan, ScanPurpose};
 use crate::snapshot::{ignored_inputs, upload};
 use anyhow::{Context, bail, ensure};
@@ -432,14 +433,6 @@ pub(super) fn fingerprint_files(
         Ok((name, (content, fingerprint)))
     };
     files.into_iter().map(with_fingerprint).collect()
-}
-
-pub fn fingerprint_file(path: &Path) -> anyhow::Result<BlobFingerprint> {
-    let context = || format!("could not read {}", path.display());
-    let mut hasher = Md5Hasher::default();
-    let mut file = File::open(path).with_context(context)?;
-    let length = std::io::copy(&mut file, &mut hasher).with_context(context)?;
-    Ok(BlobFingerprint { length, md5: hasher.finish() })
 }
 
 /// A file as it was sent for a job.

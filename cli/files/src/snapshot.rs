@@ -7,6 +7,7 @@ pub mod doctor_folder;
 pub mod hash_cache;
 pub(crate) mod ignore_rules;
 pub(crate) mod ignored_inputs;
+mod mentions;
 pub mod missing_program;
 mod needed_libc;
 mod placement;
@@ -15,6 +16,7 @@ pub mod project;
 pub mod pull;
 pub mod python_environments;
 pub mod scan;
+mod sendable;
 mod stored_snapshot;
 mod submission_notes;
 mod take_snapshot;
@@ -460,7 +462,7 @@ fn check_snapshot(folder: &str, probe: &FolderProbeResults) -> anyhow::Result<()
     const ALTERNATIVE: &str = "to send the files to a scratch folder instead, run `lote submit` \
                                with `--folder .` in place of `--here`";
 
-    scan::check_sendable(&fs::canonicalize(folder).with_context(|| display_path(folder))?)?;
+    sendable::check_sendable(&fs::canonicalize(folder).with_context(|| display_path(folder))?)?;
 
     ensure!(
         probe.container.is_some(),
@@ -584,5 +586,5 @@ fn is_callers_folder(snapshot: &Snapshot, path: &str) -> bool {
         && path.is_dir()
         && (hash_cache::exists_for(path)
             || std::env::current_dir()
-                .is_ok_and(|current| current == path && scan::check_sendable(path).is_ok()))
+                .is_ok_and(|current| current == path && sendable::check_sendable(path).is_ok()))
 }

@@ -4,7 +4,7 @@
 
 use crate::follow::stored_files;
 use lote_client::Client;
-use lote_files::sent_files::fingerprint_file;
+use lote_files::checksums::fingerprint_file;
 use lote_terminal::note;
 use lote_terminal::output::one_line;
 use lote_types::model::files::result_stamp::Digest;

@@ -1,10 +1,24 @@
 //! `lote job submit`: a command, once or for each number of a range or line of a file, as the tasks
 //! of a job.
+//!
+//! A submission passes through these modules in this order, and none of them uses a later one:
+//!
+//! 1. [`options`] reads the command line, with [`lists`] and [`stdin`].
+//! 2. [`description`] turns the options into a [`JobDescription`].
+//! 3. [`sources`] completes that from standard input and `#SBATCH` lines, after some [`checks`].
+//! 4. [`expansion`] makes its tasks.
+//! 5. [`placement`] finds their pool and user. For a stored job, [`local_digest`] comes before.
+//! 6. [`prepare`] fills the submission, and uploads its files.
+//! 7. [`submitter`] adds what [`resume`] has found, and has [`send`] post the result.
+//!
+//! This module, [`run`], [`shell`] and [`schedule`] are the commands that take these steps.
 
 pub mod awaited_jobs;
 pub mod checks;
 pub mod description;
+pub mod dry_run;
 pub mod expansion;
+pub mod lists;
 pub mod local_digest;
 pub mod notify;
 pub mod options;
@@ -16,13 +30,12 @@ pub mod run;
 pub mod schedule;
 pub mod send;
 pub mod shell;
-pub mod stored_spec;
+pub mod sources;
+pub mod stdin;
 pub mod submitter;
 
-use self::expansion::lists;
 pub use self::options::availability::SubmittingCommand;
-use self::options::{output, start_conditions};
-use self::options::{remote_option, store_option};
+use self::options::{output, remote_option, start_conditions, store_option};
 pub use self::resume::{ProgramRecord, warn_about_newer_script};
 use self::submitter::{CreatedJob, Submitter};
 pub use description::JobDescription;
@@ -47,12 +60,12 @@ use lote_types::parse::array_ranges::TaskNumbers;
 use lote_types::parse::duration::Seconds;
 use options::list_options::ListArguments;
 use options::observe_options::ObserveArguments;
+use options::place_options::PlaceArguments;
 use options::resources::ResourceArguments;
-pub use options::script_options::DirectiveUse;
 use options::start_conditions::AfterSpec;
 use options::typed_options::TypedOptions;
-use placement::workdir_and_env::PlaceArguments;
 use serde_json::json;
+pub use sources::DirectiveUse;
 use std::num::NonZeroU32;
 use std::path::Path;
 use std::process::ExitCode;
@@ -249,12 +262,13 @@ pub async fn submit(
         let exit_code =
             follow::progress::wait_and_prune(&client, &id, output, resume.as_ref(), &earlier_runs)
                 .await;
-        if let Some(check) = final_check {
-            check.await;
-        }
+        let verdict = match final_check {
+            Some(check) => check.await,
+            None => Ok(()),
+        };
         collect::collect_files(&client, &id, &job.collect, Path::new("."), Some(started_at))
             .await?;
-        return exit_code;
+        return exit_code.and_then(|code| verdict.map(|()| code));
     }
 
     match job.common.output {

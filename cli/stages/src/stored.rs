@@ -16,6 +16,7 @@ mod moves;
 mod observation;
 pub(crate) mod origin;
 mod remote_cluster;
+mod sources;
 mod submission;
 mod tasks;
 
@@ -25,11 +26,11 @@ use futures::FutureExt;
 use lote_client::Client;
 use lote_client::common_options::client;
 use lote_jobs::submit::JobDescription;
-use lote_jobs::submit::prepare::SubmitDestination;
+use lote_jobs::submit::placement::destination::SubmitDestination;
 use lote_jobs::submit::send::UnconfirmedSubmission;
 use lote_jobs::submit::submitter::{CreatedJob, Submitter};
 use std::process::ExitCode;
-use submission::{PendingJob, warn_if_outdated};
+use submission::{PendingJob, check_ended_job};
 use tasks::StoredTasks;
 
 /// Submits the stored jobs that are no stages of `lote make`.
@@ -69,7 +70,7 @@ impl Submitter for StoredJobs {
 
         let (mut created, observer) = submitted?;
         if let Some(observer) = observer.filter(|_| created.count > 0) {
-            let check = warn_if_outdated(client.clone(), created.id.clone(), observer);
+            let check = check_ended_job(client.clone(), created.id.clone(), observer);
             created.final_check = Some(check.boxed_local());
         }
         Ok(created)

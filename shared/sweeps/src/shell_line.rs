@@ -7,9 +7,7 @@
 //! The grammar refuses a few valid lines and misreads others. In a line that it refuses, or whose
 //! tree is implausible, every placeholder has [`Quoting::Unknown`], and nothing else is found.
 
-mod documents;
 mod reader;
-mod statements;
 mod syntax_tree;
 mod words;
 

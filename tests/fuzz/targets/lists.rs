@@ -4,7 +4,7 @@
 
 use libfuzzer_sys::fuzz_target;
 use lote_fuzz::bounded;
-use lote_jobs::submit::expansion::lists::from_command;
+use lote_jobs::submit::lists::from_command;
 
 fuzz_target!(|text: &str| {
     let words: Vec<String> = text.split(' ').map(str::to_owned).collect();

@@ -16,7 +16,7 @@ use lote_files::local_inputs::changes::refuse_changed_inputs;
 use lote_files::sent_files;
 use lote_files::sent_files::origin_record::{CollectRecord, FileChanges, renew_dependent_files};
 use lote_jobs::follow::progress::INTERRUPTED_EXIT_CODE;
-use lote_jobs::submit::expansion::table_rows;
+use lote_jobs::submit::lists::table_rows;
 use lote_jobs::submit::{ProgramRecord, warn_about_newer_script};
 use lote_jobs::{follow, local_programs};
 use lote_terminal::output::OutputFormat;

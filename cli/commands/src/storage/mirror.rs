@@ -15,7 +15,7 @@ use futures::{StreamExt, stream};
 use lote_api::file_storage::job_files::count_files;
 use lote_client::reporting::api_error::format_error;
 use lote_client::{BlobFingerprint, Client, ListedBlob, unanswered_kind};
-use lote_files::sent_files::fingerprint_file;
+use lote_files::checksums::fingerprint_file;
 use lote_terminal::output::one_line;
 use lote_terminal::{confirmation, errln, note};
 use lote_types::parse::shell;

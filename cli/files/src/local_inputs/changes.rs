@@ -73,7 +73,7 @@ impl InputOrigin {
 }
 
 /// A local input that differs from its copy.
-pub(crate) struct ChangedInput {
+pub struct ChangedInput {
     /// The id with which the job is resumed.
     stage: String,
     /// It is escaped for a terminal.
@@ -81,7 +81,7 @@ pub(crate) struct ChangedInput {
 }
 
 /// Compares the copies in `mirror`. Only the machine that has made them can find a change.
-pub(crate) async fn find_changed_input(
+pub async fn find_changed_input(
     client: &Client,
     mirror: &str,
 ) -> anyhow::Result<Option<ChangedInput>> {

@@ -1,6 +1,7 @@
 //! Downloads files of a job's tasks. Local files that changed after the job was submitted are kept.
 //! It is an error if a file that was asked for does not arrive.
 
+use crate::checksums::fingerprint_file;
 use crate::durable;
 use crate::sent_files::{self, keep_attributes};
 use anyhow::{Context, anyhow, ensure};
@@ -292,8 +293,7 @@ impl FileCollector<'_> {
                 target.display()
             );
             if !is_untouched(&existing, self.since) && !is_as_sent(target)? {
-                let is_same = sent_files::fingerprint_file(target)?
-                    == sent_files::fingerprint_file(temporary.path())?;
+                let is_same = fingerprint_file(target)? == fingerprint_file(temporary.path())?;
                 return Ok(if is_same {
                     DownloadOutcome::Unchanged
                 } else {

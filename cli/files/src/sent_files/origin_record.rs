@@ -69,6 +69,11 @@ impl FileOrigins {
         }
     }
 
+    /// Where a file comes from that was sent unchanged. A script's line ends may be converted.
+    pub fn path_of(&self, name: &str) -> Option<&Path> {
+        self.files.get(name).filter(|_| name != SCRIPT).map(PathBuf::as_path)
+    }
+
     /// A file's local path and current metadata.
     fn local_file(&self, name: &str) -> Option<(&Path, Metadata)> {
         let path = self.files.get(name)?;

@@ -5,9 +5,9 @@
 //! leads to them.
 
 use super::home_dir;
+use super::mentions::{expand_home, script_and_arguments, uncommented_words};
 use super::python_environments::{self, list_folder, site_packages};
 use super::scan::FolderScan;
-use super::warnings::{expand_home, script_and_arguments, uncommented_words};
 use lote_api::job_control::submission::Submission;
 use std::path::{Path, PathBuf};
 

@@ -2,7 +2,7 @@
 //! environment along, and leaves no records.
 
 use super::take_snapshot::SnapshotListing;
-use super::{hash_cache, probe_hosts, scan, upload};
+use super::{hash_cache, probe_hosts, sendable, upload};
 use anyhow::Context;
 use lote_api::file_storage::submitter_folder::{FolderProbeResults, deleted_results_path};
 use lote_api::job_control::submission::Submission;
@@ -43,7 +43,7 @@ impl TrialFolder {
             let folder = tempfile::Builder::new()
                 .prefix(".lote-doctor-")
                 .tempdir_in(parent.canonicalize()?)?;
-            scan::check_sendable(folder.path()).map(|()| folder)
+            sendable::check_sendable(folder.path()).map(|()| folder)
         };
 
         let folder = create_in(".".into())

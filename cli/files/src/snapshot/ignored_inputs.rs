@@ -2,9 +2,9 @@
 //! succeed with a wrong result, as `cat missing | wc -l` does. Blocking.
 
 use super::ignore_rules::{Exclusion, IGNORE_FILE};
+use super::mentions::uncommented_words;
 use super::python_environments::normalize;
 use super::scan::FolderScan;
-use super::warnings::uncommented_words;
 use super::{abbreviated_list, display_path};
 use anyhow::ensure;
 use lote_api::job_control::submission::{Submission, SubmissionTasks};

@@ -34,6 +34,9 @@ pub use notes::short_path;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+/// Without these, a task would load an installed library instead of the project's own.
+const LIBRARY_PATH_VARIABLES: [&str; 4] = ["PYTHONPATH", "LD_LIBRARY_PATH", "R_LIBS", "PERL5LIB"];
+
 pub struct ProjectListing {
     listing: SnapshotListing,
     mount: ProjectMount,
@@ -105,11 +108,20 @@ impl ProjectListing {
         (path.is_absolute() || self.mount == ProjectMount::BeneathScratch) && self.has(path)
     }
 
-    /// Adds the variables that activate an environment, unless the user has passed them.
+    /// Adds the variables that activate an environment or lead to the project's libraries, unless
+    /// the user has passed them.
     pub fn add_variables(&self, environment: &mut BTreeMap<String, String>) {
         for name in ACTIVATION_VARIABLES.into_iter().chain(["PATH"]) {
             if let Ok(value) = std::env::var(name)
                 && (name == "PATH" || self.has(Path::new(&value)))
+            {
+                environment.entry(name.to_owned()).or_insert(value);
+            }
+        }
+
+        for name in LIBRARY_PATH_VARIABLES {
+            if let Ok(value) = std::env::var(name)
+                && value.split(':').any(|folder| self.shows(Path::new(folder)))
             {
                 environment.entry(name.to_owned()).or_insert(value);
             }

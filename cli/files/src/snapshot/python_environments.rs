@@ -3,7 +3,7 @@
 //!
 //! The search reads only an environment's own metadata, not scripts or imports.
 
-use super::{display_path, home_dir, scan};
+use super::{display_path, home_dir, sendable};
 use lote_shared::snapshots::is_python_environment;
 use lote_types::spec::folder_snapshot::is_sendable_folder;
 use std::collections::{BTreeMap, BTreeSet};
@@ -110,7 +110,7 @@ impl RequiredFolders {
 
     fn add_aliases(&mut self, folder: &Path, reason: &str) {
         for alias in link_chain(folder).chain(folder.canonicalize()) {
-            if !self.folders.contains_key(&alias) && scan::check_sendable(&alias).is_ok() {
+            if !self.folders.contains_key(&alias) && sendable::check_sendable(&alias).is_ok() {
                 self.folders.insert(alias.clone(), reason.to_owned());
                 self.add_dependencies(&alias);
             }

@@ -3,11 +3,12 @@
 
 use super::ignore_rules::{self, Exclusion, IGNORE_FILE, IgnoreRules, ProjectRules};
 use super::python_environments::is_installation;
-use super::{abbreviated_list, display_path, home_dir};
+use super::sendable::check_sendable;
+use super::{abbreviated_list, display_path};
 use anyhow::{Context, bail, ensure};
 use lote_client::identity::withhold_credentials;
 use lote_shared::snapshots::index::{ENTRIES_MAX, as_path};
-use lote_shared::snapshots::{PRIVATE_NAMES, is_python_environment};
+use lote_shared::snapshots::is_python_environment;
 use lote_types::format;
 use lote_types::spec::folder_snapshot::is_sendable_folder;
 use std::collections::BTreeMap;
@@ -59,30 +60,6 @@ pub struct FolderScan {
     pub lacks_repository: bool,
     /// The entries that the [`IgnoreRules`] leave out.
     pub(super) excluded: Vec<(PathBuf, Exclusion)>,
-}
-
-/// Refuses a folder that must never be sent with a job.
-pub(crate) fn check_sendable(folder: &Path) -> anyhow::Result<()> {
-    let canonical = folder.canonicalize().with_context(|| display_path(folder))?;
-    let name = display_path(folder);
-    ensure!(canonical.is_dir(), "{name} is not a folder; specify the folder that contains it");
-
-    let holds_home = home_dir()
-        .and_then(|home| home.canonicalize().ok())
-        .is_some_and(|home| home.starts_with(&canonical));
-    ensure!(!holds_home, "{name} contains your whole home folder; change to a project's folder");
-
-    ensure!(
-        is_sendable_folder(folder) && is_sendable_folder(&canonical),
-        "{name} is a system folder; change to a project's folder"
-    );
-    ensure!(
-        !PRIVATE_NAMES.iter().any(|private| canonical.ends_with(private)),
-        "{name} may contain secret keys; change to a project's folder"
-    );
-    ensure!(folder.to_str().is_some(), "the name of {name} is not valid UTF-8; rename it");
-
-    withhold_credentials::refuse_key_folder(folder, "change to a project's folder")
 }
 
 /// Whether the walk failed at a file that has just been deleted, or at a link that dangles or leads

@@ -5,7 +5,7 @@ use super::ignore_rules::{IGNORE_FILE, ProjectRules};
 use super::python_environments::{self, RequiredFolders};
 use super::scan::{FolderScan, ScanPurpose};
 use super::upload_report::{OtherFolder, OutwardLinks, UploadReport};
-use super::{abbreviated_list, base_python, display_path, home_dir, needed_libc, upload, warnings};
+use super::{abbreviated_list, base_python, display_path, home_dir, needed_libc, sendable, upload};
 use anyhow::{Context, ensure};
 use lote_api::file_storage::submitter_folder::FolderProbeResults;
 use lote_client::Client;
@@ -218,7 +218,7 @@ impl SnapshotListing {
 
         report.outward_links = outward_links.map(|(names, targets)| OutwardLinks {
             names,
-            advice: warnings::advice_for_outside_paths(Path::new(&snapshot.folder.path), &targets),
+            advice: sendable::advice_for_outside_paths(Path::new(&snapshot.folder.path), &targets),
         });
         Ok((snapshot, report))
     }

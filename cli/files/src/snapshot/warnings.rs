@@ -3,18 +3,14 @@
 //! Paths are found by their look, in any language, so the findings are warnings and never refusals.
 
 use super::ignore_rules::IGNORE_FILE;
-use super::python_environments::{self, normalize};
+use super::mentions::{expand_home, script_and_arguments, uncommented_words};
+use super::python_environments::normalize;
+use super::sendable::advice_for_outside_paths;
 use super::take_snapshot::SnapshotListing;
-use super::{
-    abbreviated_list, display_path, first_command, first_program, hash_cache, home_dir, scan,
-};
-use crate::find_script::find_script;
+use super::{abbreviated_list, display_path, first_program, hash_cache, home_dir};
 use lote_api::job_control::submission::{Submission, SubmissionTasks};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-
-const HOME_PREFIXES: [&str; 3] = ["~/", "$HOME/", "${HOME}/"];
-const SEPARATORS: &str = "\"'`=<>|&;:,()[]";
 
 pub fn for_job(submission: &Submission, listing: &SnapshotListing) -> Vec<String> {
     let job_warnings = [
@@ -29,42 +25,6 @@ pub fn for_job(submission: &Submission, listing: &SnapshotListing) -> Vec<String
         .into_iter()
         .chain(job_warnings.into_iter().flatten())
         .collect()
-}
-
-/// Says how tasks can read these paths outside `project`. Names `--with` only for a folder that it
-/// accepts.
-pub fn advice_for_outside_paths<'a>(
-    project: &Path,
-    paths: impl IntoIterator<Item = &'a PathBuf>,
-) -> String {
-    let mut folders =
-        paths.into_iter().filter_map(|path| path.ancestors().find(|folder| folder.is_dir()));
-    match folders
-        .find(|folder| !project.starts_with(folder) && scan::check_sendable(folder).is_ok())
-    {
-        Some(folder) => {
-            format!(
-                "`--with {0}` or LOTE_WITH={0} sends a copy of that folder for the job to read",
-                display_path(folder)
-            )
-        }
-        None => format!("move the input files into {}", display_path(project)),
-    }
-}
-
-/// The text of the script that a job in `folder` runs, if it has one, and the job's arguments.
-pub fn script_and_arguments<'a>(
-    submission: &'a Submission,
-    folder: &Path,
-) -> (Option<String>, &'a [String]) {
-    let command = first_command(submission);
-    if submission.process.start.is_script() {
-        return (submission.process.text.clone(), command.get(1..).unwrap_or_default());
-    }
-
-    let file = find_script(command).map(|name| folder.join(name));
-    let file = file.filter(|file| file.starts_with(folder) && file.is_file());
-    (file.map(|file| python_environments::read_text(&file)), command)
 }
 
 fn outside_paths_warning(submission: &Submission, listing: &SnapshotListing) -> Option<String> {
@@ -97,18 +57,6 @@ fn outside_paths_warning(submission: &Submission, listing: &SnapshotListing) -> 
         abbreviated_list(paths.iter().map(display_path)),
         advice_for_outside_paths(folder, &paths)
     ))
-}
-
-/// The words of a command or script, without its comments.
-pub fn uncommented_words(text: &str) -> impl Iterator<Item = &str> {
-    let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
-    lines.flat_map(|line| line.split(|c: char| c.is_whitespace() || SEPARATORS.contains(c)))
-}
-
-/// Expands a word that begins with `~` or `$HOME`.
-pub fn expand_home(word: &str, home: Option<&Path>) -> Option<PathBuf> {
-    let relative = HOME_PREFIXES.iter().find_map(|prefix| word.strip_prefix(prefix))?;
-    Some(normalize(&home?.join(relative)))
 }
 
 /// The paths in a command or script that begin above `folder`, or in the home folder.

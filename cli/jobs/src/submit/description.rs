@@ -1,26 +1,26 @@
 //! The description of a job, which every submitting command builds, and which all later steps read.
 
+pub mod command_source;
 mod inputs;
 
 pub use inputs::{JobInputs, is_local_path};
 
+use self::command_source::CommandSource;
 use super::SubmitArguments;
-use super::checks::{file_warnings, ignored_array};
-use super::expansion::command_source::CommandSource;
-use super::expansion::lists;
+use super::lists;
 use super::notify;
 use super::options::list_options::ListArguments;
 use super::options::observe_options::ObserveArguments;
 use super::options::output::OutputArguments;
+use super::options::place_options::PlaceArguments;
 use super::options::remote_option::RemoteArguments;
 use super::options::resources::ResourceArguments;
-use super::options::script_options::{DirectiveUse, SubmittedScript};
+use super::options::script::SubmittedScript;
 use super::options::slurm::JobRequest;
 use super::options::slurm_settings::SlurmSettings;
 use super::options::start_conditions::{AfterSpec, StartArguments};
 use super::options::store_option::StoreArguments;
 use super::options::typed_options::TypedOptions;
-use super::placement::workdir_and_env::PlaceArguments;
 use anyhow::{bail, ensure};
 use lote_api::job_control::submission::Submission;
 use lote_api::stored_jobs::local_facts::{Locale, StageOrigin};
@@ -32,10 +32,9 @@ use lote_client::identity::secret_arguments;
 use lote_client::jobs::reference;
 use lote_files::sent_files::FileOptions;
 use lote_files::snapshot::SnapshotArguments;
-use lote_terminal::note;
 use lote_types::parse::array_ranges::TaskNumbers;
 use lote_types::parse::duration::Seconds;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 #[derive(Debug, Default)]
 pub struct JobDescription {
@@ -218,17 +217,30 @@ impl SubmitArguments {
 }
 
 impl JobDescription {
-    /// Checks the options, and reads standard input and the script.
-    pub fn read_sources(&mut self, directives: DirectiveUse) -> anyhow::Result<()> {
-        self.check_selection()?;
-        self.check_stored_options()?;
-        for warning in file_warnings::check_options(self, Path::exists)? {
-            note!("warning: {warning}");
-        }
-
-        self.tasks.input = self.tasks.read_input()?;
-        self.script = directives.read_script(self)?;
-        ignored_array::check(self)
+    /// A job from Slurm's commands. `resources` is its request for each machine.
+    pub fn for_slurm(
+        script: Vec<u8>,
+        request: &JobRequest,
+        resources: ResourceArguments,
+        pool: Option<String>,
+        slurm: SlurmSettings,
+    ) -> JobDescription {
+        let name = Some(slurm.order.name.clone());
+        let mut job = JobDescription {
+            tasks: TaskTemplate { input: Some(script), ..TaskTemplate::default() },
+            settings: Submission { name, slots: Some(1), ..Submission::default() },
+            pool,
+            place: PlaceArguments::for_sbatch(
+                PathBuf::from(&slurm.order.work_dir),
+                std::iter::empty(),
+            ),
+            remote: RemoteArguments::new(slurm.remotes.clone()),
+            slurm: Some(slurm),
+            common: ClientOptions::from_environment(),
+            ..JobDescription::default()
+        };
+        job.apply_slurm_request(request, resources);
+        job
     }
 
     /// Whether the job has a task for each of some local files, and works on them where they are.
@@ -237,7 +249,7 @@ impl JobDescription {
     }
 
     /// Refuses the options that do not fit the files of `--each` or `--each-folder`.
-    fn check_selection(&self) -> anyhow::Result<()> {
+    pub(super) fn check_selection(&self) -> anyhow::Result<()> {
         let lists = &self.tasks.lists;
         let splits_list = lists.null || lists.colsep.is_some() || lists.header.is_some();
         ensure!(
@@ -263,7 +275,7 @@ impl JobDescription {
     }
 
     /// Refuses the first option that only a stored job, or only another job, can have.
-    fn check_stored_options(&self) -> anyhow::Result<()> {
+    pub(super) fn check_stored_options(&self) -> anyhow::Result<()> {
         if !self.is_stored && self.stage.is_some() {
             return Ok(());
         }

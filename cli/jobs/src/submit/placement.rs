@@ -1,7 +1,6 @@
-//! The third step of a submission: decides in which pool and folder its tasks run, and with which
-//! variables.
+//! Decides in which pool a job's tasks run, as whom, and where their results go.
 
 pub mod default_pool;
+pub mod destination;
+pub(super) mod result_store;
 pub(super) mod script_variables;
-mod withheld_secrets;
-pub mod workdir_and_env;

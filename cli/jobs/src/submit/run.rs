@@ -1,7 +1,7 @@
 //! `lote run`: runs a command on a pool as if it were local. It forwards input, output and the exit
 //! code, and a signal that ends `lote` also ends the command.
 
-use super::expansion::stdin;
+use super::stdin;
 use super::submitter::{self, Submitter};
 use super::{DirectiveUse, JobDescription, SubmitArguments, generate_id};
 use crate::follow;

@@ -1,6 +1,7 @@
 //! Submits a command with the options of `lote job submit` as the job of a schedule.
 
-use super::prepare::{PreparedJob, SubmitDestination};
+use super::placement::destination::SubmitDestination;
+use super::prepare::PreparedJob;
 use super::{DirectiveUse, JobDescription, SubmitArguments, TasksToSubmit};
 use anyhow::bail;
 use lote_api::job_control::schedule::{ScheduleReceipt, ScheduleSubmission, UnschedulableOption};

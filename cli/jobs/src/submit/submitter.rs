@@ -1,11 +1,13 @@
 //! Takes a job from its description to the cluster: its tasks, their placement, and the request.
 
 use super::awaited_jobs::await_earlier_stages;
-use super::checks::{common_inputs, dry_run, sweep_checks};
-use super::options::{remote_option, store_option};
-use super::prepare::{PreparedJob, SubmitDestination};
+use super::checks::common_inputs;
+use super::expansion::task_set::sweep_checks;
+use super::placement::destination::SubmitDestination;
+use super::placement::result_store;
+use super::prepare::PreparedJob;
 use super::resume::{ProgramRecord, ResumedJob};
-use super::{JobDescription, TasksToSubmit, send};
+use super::{JobDescription, TasksToSubmit, dry_run, new_job_id, send};
 use crate::follow::progress::StoredResume;
 use crate::local_time;
 use async_trait::async_trait;
@@ -13,11 +15,13 @@ use futures::future::LocalBoxFuture;
 use lote_api::errors::Code;
 use lote_api::job_control::submission::{Submission, SubmissionReceipt};
 use lote_api::routes;
+use lote_client::identity::run_as_submitter::VouchedSubmitter;
 use lote_client::jobs::labels;
 use lote_client::{Client, has_code};
 use lote_files::sent_files::origin_record::FileOrigins;
 use lote_files::snapshot;
 use lote_terminal::note;
+use lote_types::spec::StartConditions;
 use std::process::ExitCode;
 
 /// Submits one kind of job. The crate of stages implements this for stored jobs.
@@ -37,7 +41,7 @@ pub struct CreatedJob {
     pub count: u64,
     pub resume: Option<StoredResume>,
     /// What a command that waits for the job does when it has ended.
-    pub final_check: Option<LocalBoxFuture<'static, ()>>,
+    pub final_check: Option<LocalBoxFuture<'static, anyhow::Result<()>>>,
 }
 
 /// Submits every job that is not a stored job.
@@ -103,7 +107,7 @@ pub async fn submit_tasks(
     }
     if destination.place.is_here() {
         if submission.remotes.is_some() {
-            remote_option::check_before_snapshot(client, person.as_ref(), &mut submission).await?;
+            check_before_snapshot(client, person.as_ref(), &mut submission).await?;
         }
         snapshot::choose_placement(client, &job.snapshot, person.as_ref(), &mut submission).await?;
     }
@@ -130,7 +134,7 @@ pub async fn submit_tasks(
     } else if let Some(folder) = &results
         && job.id.is_some()
     {
-        folder_warning = store_option::check_occupied(client, folder).await;
+        folder_warning = result_store::check_occupied(client, folder).await;
     }
     common_inputs::note_large_copies(client, &submission).await;
 
@@ -147,6 +151,26 @@ pub async fn submit_tasks(
         note!("warning: {warning}");
     }
     Ok(run.announce(client, job, &destination, &receipt).await)
+}
+
+/// Refuses the job before its snapshot is read and uploaded, which can take minutes.
+async fn check_before_snapshot(
+    client: &Client,
+    person: Option<&VouchedSubmitter>,
+    submission: &mut Submission,
+) -> anyhow::Result<()> {
+    // One task stands in for the job's tasks, which may be too many to copy.
+    let tasks = std::mem::take(&mut submission.tasks);
+    let trial = Submission {
+        dry_run: true,
+        id: new_job_id(),
+        command: vec!["true".to_owned()],
+        start: StartConditions::default(),
+        ..submission.clone()
+    };
+    submission.tasks = tasks;
+
+    send::send_request(client, person, &trial).await.map(drop)
 }
 
 /// What is needed of a submission after it has been sent.

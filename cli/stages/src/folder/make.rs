@@ -15,7 +15,7 @@ use crate::shell_line::SKIPS_NOTHING;
 use anyhow::Context;
 use lote_client::common_options::{client, print_json_value};
 use lote_jobs::follow::progress::{EndedJob, INTERRUPTED_EXIT_CODE};
-use lote_jobs::submit::checks::dry_run::print_commands;
+use lote_jobs::submit::dry_run::print_commands;
 use lote_jobs::submit::send::UnconfirmedSubmission;
 use lote_jobs::submit::submitter::submit_tasks;
 use lote_jobs::submit::{JobDescription, job_id_from_name};

@@ -8,7 +8,7 @@ use super::workspace::Workspace;
 use lote_api::job_control::submission::SubmissionTasks;
 use lote_api::stored_jobs::array_variables;
 use lote_jobs::submit::expansion::selected_files::{EmptySelection, select_local};
-use lote_jobs::submit::placement::workdir_and_env::TaskVariables;
+use lote_jobs::submit::options::place_options::TaskVariables;
 use lote_jobs::submit::{JobDescription, TasksToSubmit};
 use lote_reads::variables;
 use lote_types::model::files::result_stamp::{Digest, DigestHasher};

@@ -2,7 +2,7 @@
 
 use lote_api::job_control::submission::{Submission, SubmissionTasks};
 use lote_api::stored_jobs::submitting::PlannedJob;
-use lote_jobs::submit::checks::dry_run::print_commands;
+use lote_jobs::submit::dry_run::print_commands;
 use lote_jobs::submit::send::warn_about_inputs;
 use lote_jobs::submit::{JobDescription, TasksToSubmit};
 use lote_terminal::note;

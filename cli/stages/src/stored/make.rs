@@ -30,7 +30,7 @@ use lote_api::stored_jobs::submitting::PlannedJob;
 use lote_client::Client;
 use lote_client::common_options::client;
 use lote_jobs::follow::progress::INTERRUPTED_EXIT_CODE;
-use lote_jobs::submit::prepare::SubmitDestination;
+use lote_jobs::submit::placement::destination::SubmitDestination;
 use lote_jobs::submit::{JobDescription, TasksToSubmit};
 use lote_terminal::note;
 use outcome::MakeOutcome;

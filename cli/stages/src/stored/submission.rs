@@ -3,6 +3,7 @@
 
 use super::observation::{CheckedStage, StageObserver, earlier_stages};
 use super::remote_cluster::RemoteCluster;
+use super::sources::StageSources;
 use super::{delivered_inputs, moves};
 use anyhow::{Context, bail};
 use lote_api::job_control::retry::{CopiedFiles, DependentFiles};
@@ -28,7 +29,8 @@ use lote_jobs::submit::checks::common_inputs::note_large_copies;
 use lote_jobs::submit::expansion::selected_files;
 use lote_jobs::submit::local_digest::LocalFiles;
 use lote_jobs::submit::local_digest::locale::InheritedLocale;
-use lote_jobs::submit::prepare::{PreparedJob, SubmitDestination};
+use lote_jobs::submit::placement::destination::SubmitDestination;
+use lote_jobs::submit::prepare::PreparedJob;
 use lote_jobs::submit::resume::fetch_next_run;
 use lote_jobs::submit::submitter::{CreatedJob, SentRun};
 use lote_jobs::submit::{JobDescription, TasksToSubmit};
@@ -42,6 +44,7 @@ pub(super) struct LocalPlan {
     pub job: PlannedJob,
     /// Where the job's sent files come from.
     origin: FileOrigins,
+    sources: StageSources,
     observed: Option<(StageObserver, CheckedStage)>,
 }
 
@@ -49,6 +52,7 @@ pub(super) struct LocalPlan {
 pub(super) struct PendingJob {
     pub planned: PlannedJob,
     origin: FileOrigins,
+    sources: StageSources,
     observed: Option<(StageObserver, CheckedStage)>,
     destination: SubmitDestination,
     dependent_containers: DependentFiles<CopiedFiles>,
@@ -67,9 +71,9 @@ impl PendingJob {
         let dependent_containers =
             stored.next_run.iter().flat_map(|run| run.dependent_containers.clone()).collect();
 
-        let LocalPlan { job: planned, origin, observed } =
+        let LocalPlan { job: planned, origin, sources, observed } =
             stored.plan(client, job, task_set, &destination).await?;
-        Ok(PendingJob { planned, origin, observed, destination, dependent_containers })
+        Ok(PendingJob { planned, origin, sources, observed, destination, dependent_containers })
     }
 
     /// Also returns the observer, if the job's tasks are observed.
@@ -78,7 +82,14 @@ impl PendingJob {
         client: &Client,
         job: &JobDescription,
     ) -> anyhow::Result<(CreatedJob, Option<StageObserver>)> {
-        let PendingJob { mut planned, origin, observed, destination, dependent_containers } = self;
+        let PendingJob {
+            mut planned,
+            origin,
+            sources,
+            observed,
+            destination,
+            dependent_containers,
+        } = self;
         // A narrowed run requeues no other job.
         if !planned.selected.stored.iter().any(|stored| stored.is_narrowed) {
             planned.selected.dependent_files =
@@ -107,6 +118,9 @@ impl PendingJob {
             None
         });
         let (observer, checked) = observed.unzip();
+        if observer.is_some() {
+            sources.remember(client, &stage);
+        }
         if let Some(checked) = checked
             && let Err(error) = checked.save(client).await
         {
@@ -205,6 +219,7 @@ impl StoredSubmission {
         let id = submission.id.clone();
         let files = job.inputs.local_files.iter().chain(local_files.sent.keys());
         let delivered_stages = delivered_inputs::find_stages(client, job, files).await?;
+        let sources = StageSources::new(&local_files.sent, &origin, job.inputs.has_local());
         let request = PlanRequest {
             submission,
             resumes: job.resumes,
@@ -262,7 +277,7 @@ impl StoredSubmission {
         }
 
         note_large_copies(client, &planned.selected).await;
-        Ok(LocalPlan { job: planned, origin, observed })
+        Ok(LocalPlan { job: planned, origin, sources, observed })
     }
 
     /// Plans the job with the submitter's locale, unless it keeps tasks that had another one.
@@ -356,23 +371,33 @@ async fn check_reads(
     Ok(Some((observer, checked)))
 }
 
-/// Warns if the results of a job that has just ended are outdated already. Unlike with `lote make`,
-/// that does not decide the exit code.
-pub(super) async fn warn_if_outdated(client: Client, job: String, mut observer: StageObserver) {
+/// Fails if the tasks of a job that has just ended had other files than in the user's shell. Unlike
+/// `lote make`, it only warns of results that became outdated meanwhile.
+pub(super) async fn check_ended_job(
+    client: Client,
+    job: String,
+    mut observer: StageObserver,
+) -> anyhow::Result<()> {
     let check = async {
         let checked = observer.check(&client).await?;
         checked.save(&client).await.map(|()| checked)
     };
-
-    match check.await {
-        Ok(checked) => {
-            checked.print_unobserved();
-            if let Some(Problem { message, remedy, .. }) = checked.find_problem(&job) {
-                note!("warning: {}; {remedy}", one_line(&message));
-            }
+    let checked = match check.await {
+        Ok(checked) => checked,
+        Err(error) => {
+            note!("warning: {}", format_error(&error));
+            return Ok(());
         }
-        Err(error) => note!("warning: {}", format_error(&error)),
+    };
+    checked.print_unobserved();
+
+    if let Some(Problem { message, remedy, .. }) = checked.find_wrong_files(&job) {
+        bail!("{}; {remedy}", one_line(&message));
     }
+    if let Some(Problem { message, remedy, .. }) = checked.find_problem(&job) {
+        note!("warning: {}; {remedy}", one_line(&message));
+    }
+    Ok(())
 }
 
 /// Refuses to build on outdated results of an earlier stage, and returns the warning about orphaned

@@ -1,5 +1,8 @@
 //! Walks a syntax tree, and notes the context of each placeholder and the use of variables.
 
+mod documents;
+mod statements;
+
 use super::words::{children, has_unescaped};
 use super::{Context, LinePlaceholder, Quoting, ShellLine, UnclearSyntax, range_of};
 use std::collections::BTreeSet;
@@ -68,7 +71,7 @@ impl<'a> Reader<'a, '_> {
         self.set_context(node.byte_range(), context);
 
         match node.kind() {
-            kind if super::statements::is_statement(kind) => {
+            kind if statements::is_statement(kind) => {
                 self.read_statement(node, context, false)?;
             }
             "if_statement" | "elif_clause" | "while_statement" => {

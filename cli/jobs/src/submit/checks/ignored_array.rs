@@ -1,7 +1,7 @@
 //! Refuses a job of one task whose script asks for an array, because only one part would run.
 
 use crate::submit::JobDescription;
-use crate::submit::options::script_options::SCRIPT_BYTES_MAX;
+use crate::submit::options::script::SCRIPT_BYTES_MAX;
 use crate::submit::options::slurm::{find_foreign_array, parse_directives};
 use anyhow::bail;
 use lote_files::find_script::find_batch_script;

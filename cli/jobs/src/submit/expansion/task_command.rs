@@ -1,9 +1,9 @@
 //! Builds the command line that nodes run, and finds the files that it needs.
 
-use super::command_source::CommandSource;
 use crate::submit::JobDescription;
-use crate::submit::options::script_options::{ScriptFile, ScriptKind};
-use crate::submit::placement::workdir_and_env::PlaceArguments;
+use crate::submit::description::command_source::CommandSource;
+use crate::submit::options::place_options::PlaceArguments;
+use crate::submit::options::script::{ScriptFile, ScriptKind};
 use anyhow::Context;
 use lote_client::text_encoding;
 use lote_files::find_script::find_script;

@@ -1,10 +1,11 @@
 //! Turns a command and its range, lists or table into the tasks of a job.
 
-use super::command_source::{CommandSource, is_empty_command, shell_command};
-use super::lists::{self, SweepList};
-use crate::submit::checks::sweep_checks;
-use crate::submit::expansion::{selected_files, stdin, table_rows};
-use crate::submit::{JobDescription, TaskTemplate, stored_spec};
+pub(in crate::submit) mod sweep_checks;
+
+use super::{selected_files, stored_spec};
+use crate::submit::description::command_source::{CommandSource, is_empty_command, shell_command};
+use crate::submit::lists::{self, SweepList, table_rows};
+use crate::submit::{JobDescription, TaskTemplate, stdin};
 use anyhow::{anyhow, bail, ensure};
 use lote_api::job_control::size_limits::LIST_ROWS_MAX;
 use lote_api::job_control::submission::SubmissionTasks;

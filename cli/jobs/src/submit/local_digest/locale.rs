@@ -4,7 +4,7 @@
 //! a stage again. So that a stage still has the results of one locale, its new tasks get that of
 //! the tasks that it keeps.
 
-use crate::submit::placement::workdir_and_env::PlaceArguments;
+use crate::submit::options::place_options::PlaceArguments;
 use lote_api::stored_jobs::local_facts::Locale;
 use lote_api::stored_jobs::plan::PlanRequest;
 use lote_reads::variables::is_locale;

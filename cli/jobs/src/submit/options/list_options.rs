@@ -1,6 +1,6 @@
 //! The options that give a job one task for each line, row, value or stored file.
 
-use crate::submit::expansion::lists;
+use crate::submit::lists;
 use std::path::{Path, PathBuf};
 
 #[derive(Debug, Default, clap::Args)]

@@ -1,6 +1,6 @@
 //! The options for a task's output files, and for the warning signal before its time limit.
 
-use crate::submit::placement::workdir_and_env::PlaceArguments;
+use crate::submit::options::place_options::PlaceArguments;
 use anyhow::{Context, bail, ensure};
 use lote_api::job_control::submission::SubmissionTasks;
 use lote_client::Client;

@@ -3,14 +3,8 @@
 //! The coordinator decides which options can be combined with it
 //! (`api/native/job_control/submission/remotes.rs`).
 
-use crate::submit::new_job_id;
-use crate::submit::send::send_request;
 use anyhow::ensure;
-use lote_api::job_control::submission::Submission;
-use lote_client::Client;
-use lote_client::identity::run_as_submitter::VouchedSubmitter;
 use lote_types::model::RemoteChoice;
-use lote_types::spec::StartConditions;
 
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct RemoteArguments {
@@ -38,26 +32,6 @@ impl RemoteArguments {
         };
         (!merged.names.is_empty()).then_some(merged)
     }
-}
-
-/// Refuses the job before its snapshot is read and uploaded, which can take minutes.
-pub(in crate::submit) async fn check_before_snapshot(
-    client: &Client,
-    person: Option<&VouchedSubmitter>,
-    submission: &mut Submission,
-) -> anyhow::Result<()> {
-    // One task stands in for the job's tasks, which may be too many to copy.
-    let tasks = std::mem::take(&mut submission.tasks);
-    let trial = Submission {
-        dry_run: true,
-        id: new_job_id(),
-        command: vec!["true".to_owned()],
-        start: StartConditions::default(),
-        ..submission.clone()
-    };
-    submission.tasks = tasks;
-
-    send_request(client, person, &trial).await.map(drop)
 }
 
 /// Refuses `--collect`, which the coordinator does not know of.

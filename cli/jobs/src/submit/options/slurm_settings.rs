@@ -1,10 +1,6 @@
 //! Support for jobs that commands such as `sbatch` submit, rather than `lote job submit`.
 
-use super::remote_option::RemoteArguments;
-use super::resources::ResourceArguments;
-use super::slurm::{JobRequest, JobSize};
-use crate::submit::placement::workdir_and_env::PlaceArguments;
-use crate::submit::{JobDescription, TaskTemplate};
+use super::slurm::JobSize;
 use lote_api::job_control::submission::{Notification, Submission};
 use lote_client::Client;
 use lote_client::common_options::ClientOptions;
@@ -54,34 +50,6 @@ pub struct SlurmSettings {
     pub mails_summary: bool,
     /// The job's number, set once the job is created.
     pub number: OnceLock<u64>,
-}
-
-impl JobDescription {
-    /// A job from Slurm's commands. `resources` is its request for each machine.
-    pub fn for_slurm(
-        script: Vec<u8>,
-        request: &JobRequest,
-        resources: ResourceArguments,
-        pool: Option<String>,
-        slurm: SlurmSettings,
-    ) -> JobDescription {
-        let name = Some(slurm.order.name.clone());
-        let mut job = JobDescription {
-            tasks: TaskTemplate { input: Some(script), ..TaskTemplate::default() },
-            settings: Submission { name, slots: Some(1), ..Submission::default() },
-            pool,
-            place: PlaceArguments::for_sbatch(
-                PathBuf::from(&slurm.order.work_dir),
-                std::iter::empty(),
-            ),
-            remote: RemoteArguments::new(slurm.remotes.clone()),
-            slurm: Some(slurm),
-            common: ClientOptions::from_environment(),
-            ..JobDescription::default()
-        };
-        job.apply_slurm_request(request, resources);
-        job
-    }
 }
 
 /// A client for the default cluster, for commands that have no `--data-dir`.

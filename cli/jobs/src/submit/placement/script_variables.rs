@@ -5,10 +5,10 @@
 
 use crate::submit::JobDescription;
 use crate::submit::local_digest::{LocalDigest, LocalFiles};
-use crate::submit::options::script_options::{SCRIPT_BYTES_MAX, ScriptKind, SubmittedScript};
+use crate::submit::options::script::{SCRIPT_BYTES_MAX, ScriptKind, SubmittedScript};
 use crate::submit::options::slurm::ArrayRequest;
 use crate::submit::own_code::may_be_code;
-use crate::submit::prepare::SubmitDestination;
+use crate::submit::placement::destination::SubmitDestination;
 use lote_api::stored_jobs::array_variables;
 use lote_api::stored_jobs::local_facts::Division;
 use lote_files::snapshot::project::ProjectListing;

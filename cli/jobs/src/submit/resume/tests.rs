@@ -1,7 +1,7 @@
 //! Which task a row of a resumed table becomes.
 
 use super::*;
-use crate::submit::expansion::table_rows;
+use crate::submit::lists::table_rows;
 use lote_types::model::JobId;
 use lote_types::spec::table_row::TableVersion;
 

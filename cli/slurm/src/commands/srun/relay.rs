@@ -10,7 +10,7 @@ use lote_api::routes;
 use lote_client::Client;
 use lote_client::identity::run_as_submitter::VouchedSubmitter;
 use lote_jobs::shell::forward::relay;
-use lote_jobs::submit::placement::workdir_and_env::PlaceArguments;
+use lote_jobs::submit::options::place_options::PlaceArguments;
 use lote_steps::inherited_environment::{Variables, capture};
 use lote_steps::launcher::{ConnectedPart, StepLauncher, terminal_size};
 use lote_steps::state_machine::{EndingRules, StepStateMachine};

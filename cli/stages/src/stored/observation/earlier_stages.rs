@@ -3,11 +3,12 @@
 
 use super::stage_lists::FetchedLists;
 use super::{describe_surroundings, explain};
+use crate::stored::sources::StageSources;
 use lote_api::stored_jobs::problems::{Problem, StageCheck};
 use lote_api::stored_jobs::read_lists::SavedCheck;
 use lote_api::stored_jobs::recipe::StageId;
 use lote_client::Client;
-use lote_reads::comparison::Surroundings;
+use lote_reads::comparison::{Change, Surroundings};
 use lote_shared::machine_id;
 use std::path::{Path, PathBuf};
 
@@ -45,8 +46,12 @@ async fn find_problem(client: &Client, stage: &StageId) -> anyhow::Result<Option
         site: fetched.lists.site,
         ..describe_surroundings(folder.into(), to_paths(&roots), to_paths(&ignored))
     };
-    let changes =
+    let mut changes =
         explain::count_tasks(fetched.compare(&surroundings, None).changes, &fetched.lists);
+    if changes.is_empty() && origin.is_some() {
+        let source = StageSources::find_changed(client, stage, Path::new(folder)).await?;
+        changes.extend(source.map(|path| (Change::Changed(path), 1)));
+    }
 
     let job = &stage.job;
     Ok(changes.first().map(|(change, tasks)| {

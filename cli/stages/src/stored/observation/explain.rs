@@ -101,14 +101,25 @@ impl CheckedStage {
 
     /// For a job that has ended, why its results are outdated already.
     pub fn find_problem(&self, job: &str) -> Option<Problem> {
-        let (change, tasks) = self.changes.first()?;
+        self.changes.first().map(|(change, tasks)| self.explain(job, change, *tasks))
+    }
+
+    /// For a job that has ended, a file that its tasks lacked, or that they took for an input.
+    pub fn find_wrong_files(&self, job: &str) -> Option<Problem> {
+        let mut changes = self.changes.iter();
+        let (change, tasks) =
+            changes.find(|(change, _)| matches!(change, Change::Lacked(_) | Change::Mixed(_)))?;
+        Some(self.explain(job, change, *tasks))
+    }
+
+    fn explain(&self, job: &str, change: &Change, tasks: u64) -> Problem {
         let message = match change {
             Change::Lacked(_) | Change::Mixed(_) | Change::Dropped(_) | Change::Lost => {
                 describe(change)
             }
             _ => format!("{} since a task of job `{job}` started", describe(change)),
         };
-        Some(to_problem(job, change, *tasks, message, advise(change, self.has_project)))
+        to_problem(job, change, tasks, message, advise(change, self.has_project))
     }
 }
 

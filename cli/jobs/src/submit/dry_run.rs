@@ -1,6 +1,6 @@
 //! `--dry-run`: prints the command of each task, as a shell would read it.
 
-use crate::submit::expansion::command_source::CommandSource;
+use crate::submit::description::command_source::CommandSource;
 use crate::submit::resume::ResumedJob;
 use crate::submit::{JobDescription, TasksToSubmit};
 use lote_api::job_control::submission::SubmissionTasks;

@@ -2,7 +2,7 @@
 //! Pure.
 
 use crate::submit::TaskTemplate;
-use crate::submit::expansion::command_source::{CommandSource, is_empty_command};
+use crate::submit::description::command_source::{CommandSource, is_empty_command};
 use crate::submit::expansion::task_set::Sweep;
 use lote_api::job_control::submission::warnings::find_variables;
 use lote_sweeps::column_names;

@@ -1,7 +1,6 @@
 //! Describes a job with `lote:` paths or local inputs to the cluster, and checks its size.
 
-use super::JobDescription;
-use super::expansion::lists;
+use crate::submit::{JobDescription, lists};
 use anyhow::ensure;
 use lote_api::stored_jobs::plan::{RECIPE_TASKS_MAX, REQUEST_BYTES_MAX};
 use lote_api::stored_jobs::submitting::check_size;
@@ -10,7 +9,10 @@ use lote_types::parse::parallel_placeholders::placeholders;
 use lote_types::spec::stored_job::StoredJob;
 
 /// Describes the job as far as its options do.
-pub(super) fn from_options(job: &JobDescription, templates: &SweepTemplates) -> StoredJob {
+pub(in crate::submit) fn from_options(
+    job: &JobDescription,
+    templates: &SweepTemplates,
+) -> StoredJob {
     let SweepTemplates { command, files, .. } = templates;
     let each = job.inputs.selected_path().map(str::to_owned);
     StoredJob {

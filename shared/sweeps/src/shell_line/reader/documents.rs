@@ -1,8 +1,8 @@
 //! Reads here-documents, and checks that the grammar has found the end that the shell finds.
 
-use super::reader::Reader;
-use super::words::{children, has_unescaped};
-use super::{Context, HereDocument, Quoting, UnclearSyntax, is_escaping};
+use super::Reader;
+use crate::shell_line::words::{children, has_unescaped};
+use crate::shell_line::{Context, HereDocument, Quoting, UnclearSyntax, is_escaping};
 use std::ops::Range;
 use tree_sitter::Node;
 

@@ -2,7 +2,7 @@
 
 use super::{find_duplicate, is_device};
 use crate::submit::JobDescription;
-use crate::submit::expansion::command_source::CommandSource;
+use crate::submit::description::command_source::CommandSource;
 use anyhow::bail;
 use lote_sweeps::programs::find_shell_script;
 use lote_sweeps::shell_line::ShellLine;

@@ -1,27 +1,20 @@
-//! Applies the `#SBATCH` lines of a script to the options of `lote job submit`.
+//! Completes a job's description from standard input, and from the `#SBATCH` lines of its script.
 //!
-//! [`super::slurm`] reads them. This module says which directives the command passes to it, and
-//! with which defaults; released scripts rely on both. Options on the command line override the
-//! script's.
+//! [`super::options::slurm`] reads those lines. This module says which directives the command passes
+//! to it, and with which defaults; released scripts rely on both. Options on the command line
+//! override the script's.
 
-use super::slurm::dependency::JobNaming;
-use super::slurm::{
-    Directive, Directives, JobRequest, RequestDefaults, find_foreign_directive, parse_directives,
-};
-use super::start_conditions::AfterSpec;
-use crate::submit::JobDescription;
+use super::checks::{file_warnings, ignored_array};
+use super::description::JobDescription;
+use super::options::script::{ScriptKind, SubmittedScript};
+use super::options::slurm::dependency::JobNaming;
+use super::options::slurm::{Directive, Directives, JobRequest, RequestDefaults, parse_directives};
+use super::options::start_conditions::AfterSpec;
 use anyhow::bail;
-use lote_client::text_encoding;
 use lote_shared::clock;
 use lote_terminal::note;
-use lote_types::spec::slurm::SlurmJobOptions;
 use lote_types::spec::{DependencyTarget, StartConditions, UserHold};
-use std::fs::File;
-use std::io::Read;
-use std::path::PathBuf;
-
-/// Only this much of a script is read, because its options are at the top.
-pub const SCRIPT_BYTES_MAX: u64 = 1024 * 1024;
+use std::path::Path;
 
 const DEFAULTS: RequestDefaults<'static> =
     RequestDefaults { export: "NONE", mail_user: "", cores: None, job_naming: JobNaming::Ids };
@@ -82,63 +75,6 @@ const EQUIVALENTS: [(&str, &str); 9] = [
     ("wait", "--wait"),
 ];
 
-/// The script that a job runs, with the facts that its Slurm variables have to reflect.
-#[derive(Debug)]
-pub struct SubmittedScript {
-    pub text: String,
-    pub(in crate::submit) kind: ScriptKind,
-    pub order: SlurmJobOptions,
-    /// `None` for a script from standard input.
-    pub(in crate::submit) file: Option<ScriptFile>,
-}
-
-#[derive(Debug)]
-pub(in crate::submit) struct ScriptFile {
-    /// The word of the command that names it.
-    pub path: PathBuf,
-    /// Its first [`SCRIPT_BYTES_MAX`] bytes, from which the options were read.
-    pub start: Vec<u8>,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::submit) enum ScriptKind {
-    /// The script has no `#SBATCH` lines.
-    Plain,
-    DirectivesIgnored,
-    DirectivesFollowed,
-}
-
-impl SubmittedScript {
-    /// Reads the script that came by standard input, or the file that the command runs.
-    fn read(command: &[String], input: Option<&[u8]>) -> Option<SubmittedScript> {
-        let mut bytes = Vec::new();
-        let mut file = None;
-        match input {
-            Some(input) if command.is_empty() => bytes.extend_from_slice(input),
-            _ => {
-                let path = lote_files::find_script::find_batch_script(command)?;
-                File::open(path).ok()?.take(SCRIPT_BYTES_MAX).read_to_end(&mut bytes).ok()?;
-                file = Some(ScriptFile { path: path.to_owned(), start: bytes.clone() });
-            }
-        }
-        let text = String::from_utf8_lossy(&text_encoding::normalize_script(bytes)).into_owned();
-
-        if let Some((line, text)) = find_foreign_directive(&text) {
-            note!(
-                "`{text}` on line {line} of the script is ignored, as are any similar lines; `lote \
-                 submit --help` lists the options to use instead"
-            );
-        }
-
-        Some(SubmittedScript {
-            text,
-            kind: ScriptKind::Plain,
-            order: SlurmJobOptions::default(),
-            file,
-        })
-    }
-}
-
 /// What a command does with the `#SBATCH` lines of its script.
 #[derive(Debug, Clone, Copy)]
 pub enum DirectiveUse {
@@ -149,8 +85,23 @@ pub enum DirectiveUse {
     Unread,
 }
 
+impl JobDescription {
+    /// Checks the options, and reads standard input and the script.
+    pub fn read_sources(&mut self, directives: DirectiveUse) -> anyhow::Result<()> {
+        self.check_selection()?;
+        self.check_stored_options()?;
+        for warning in file_warnings::check_options(self, Path::exists)? {
+            note!("warning: {warning}");
+        }
+
+        self.tasks.input = self.tasks.read_input()?;
+        self.script = directives.read_script(self)?;
+        ignored_array::check(self)
+    }
+}
+
 impl DirectiveUse {
-    pub fn read_script(self, job: &mut JobDescription) -> anyhow::Result<Option<SubmittedScript>> {
+    fn read_script(self, job: &mut JobDescription) -> anyhow::Result<Option<SubmittedScript>> {
         let script = match self {
             DirectiveUse::Unread => None,
             _ => SubmittedScript::read(&job.tasks.command, job.tasks.input.as_deref()),

@@ -6,7 +6,7 @@ mod redirections;
 
 pub use redirections::refuse_overwriting;
 
-use crate::submit::expansion::command_source::CommandSource;
+use crate::submit::description::command_source::CommandSource;
 use crate::submit::expansion::task_set::Sweep;
 use crate::submit::options::slurm::parse_directives;
 use crate::submit::{JobDescription, TaskTemplate};

@@ -1,7 +1,7 @@
 //! Decides where a job's command comes from, and what becomes of standard input.
 
-use crate::submit::expansion::{lists, stdin};
 use crate::submit::{SubmitArguments, TaskTemplate};
+use crate::submit::{lists, stdin};
 use anyhow::{bail, ensure};
 use std::io::IsTerminal;
 

@@ -1,9 +1,11 @@
 //! The inputs of a list of tasks: the lines of `--each`, the rows of `--table`, or the arguments
 //! after `:::`, by the rules of GNU parallel.
 
-pub use super::list_file::STDIN;
-use super::list_file::{ListFormat, check_row_count, display_name, read_bytes, read_text};
-use super::table_rows;
+mod list_file;
+pub mod table_rows;
+
+pub use self::list_file::STDIN;
+use self::list_file::{ListFormat, check_row_count, display_name, read_bytes, read_text};
 use anyhow::{Context, ensure};
 use lote_api::job_control::size_limits::{LIST_ROWS_MAX, LIST_TASKS_MAX};
 use lote_sweeps::table::{self, Header, InputTable};

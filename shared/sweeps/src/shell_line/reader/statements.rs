@@ -4,9 +4,9 @@
 //! `a && b | c > f | d`, and may continue a command on the next line. But its tokens are right, so
 //! this module puts them in a row and divides them at the operators.
 
-use super::reader::Reader;
-use super::words::{children, has_unescaped, is_literal, unquote};
-use super::{Context, PipeWriter, Quoting, UnclearSyntax};
+use super::Reader;
+use crate::shell_line::words::{children, has_unescaped, is_literal, unquote};
+use crate::shell_line::{Context, PipeWriter, Quoting, UnclearSyntax};
 use tree_sitter::Node;
 
 /// The nodes that only group the tokens of statements.

@@ -1,0 +1,182 @@
+//! Keeps the path of a submission straight: no two modules of its crates may import each other,
+//! directly or through others. Only a parent and its children may.
+
+use crate::sources::SourceFile;
+use std::collections::{BTreeMap, BTreeSet};
+use syn::visit::{self, Visit};
+use syn::{ItemMod, ItemUse, UseTree};
+
+const SOURCE_DIRS: [&str; 4] =
+    ["shared/sweeps/src/", "cli/files/src/", "cli/jobs/src/", "cli/stages/src/"];
+
+/// The segments of a path, such as `["submit", "options"]`.
+type Segments = Vec<String>;
+
+/// For each module, the siblings that it or its children import.
+type ImportGraph = BTreeMap<Segments, BTreeSet<Segments>>;
+
+pub fn check(files: &[SourceFile]) -> Vec<String> {
+    let mut complaints = Vec::new();
+    for source_dir in SOURCE_DIRS {
+        let graph = Modules::read(files, source_dir).import_graph();
+        for (importer, siblings) in &graph {
+            for sibling in siblings.iter().filter(|sibling| reaches(&graph, sibling, importer)) {
+                complaints.push(format!(
+                    "{source_dir}{}.rs: imports `{}`, which leads back to it",
+                    importer.join("/"),
+                    sibling.join("::")
+                ));
+            }
+        }
+    }
+    complaints
+}
+
+fn reaches(graph: &ImportGraph, start: &Segments, goal: &Segments) -> bool {
+    let mut seen = BTreeSet::new();
+    let mut pending = vec![start];
+    while let Some(module) = pending.pop() {
+        if seen.insert(module) {
+            pending.extend(graph.get(module).into_iter().flatten());
+        }
+    }
+    seen.contains(goal)
+}
+
+/// The modules of one crate, with the paths that each mentions.
+struct Modules(BTreeMap<Segments, Vec<Segments>>);
+
+impl Modules {
+    fn read(files: &[SourceFile], source_dir: &str) -> Self {
+        let modules = files.iter().filter_map(|file| {
+            let name = file.path.strip_prefix(source_dir)?.strip_suffix(".rs")?;
+            let module: Segments = name.split('/').map(str::to_owned).collect();
+            if module.iter().any(|segment| segment == "tests") {
+                return None;
+            }
+
+            let mut mentioned = MentionedPaths::default();
+            // The compiler reports a file that does not parse.
+            mentioned.visit_file(&syn::parse_file(&file.text).ok()?);
+            Some((module, mentioned.0))
+        });
+        Self(modules.collect())
+    }
+
+    fn import_graph(&self) -> ImportGraph {
+        let mut graph = ImportGraph::new();
+        for (module, paths) in &self.0 {
+            for target in paths.iter().filter_map(|path| self.defining_module(module, path)) {
+                let first_difference = module.iter().zip(&target).position(|(a, b)| a != b);
+                if let Some(depth) = first_difference {
+                    let siblings = graph.entry(module[..=depth].to_vec()).or_default();
+                    siblings.insert(target[..=depth].to_vec());
+                }
+            }
+        }
+        graph
+    }
+
+    /// The module of this crate that defines what `module` calls `path`.
+    fn defining_module(&self, module: &[String], path: &[String]) -> Option<Segments> {
+        let mut target = module.to_vec();
+        for segment in path {
+            let child = [target.as_slice(), std::slice::from_ref(segment)].concat();
+            match segment.as_str() {
+                "self" => {}
+                "crate" => target.clear(),
+                "super" => drop(target.pop()),
+                _ if self.0.contains_key(&child) => target = child,
+                _ if target == module => return None,
+                _ => return self.reexported_from(&target, segment).or(Some(target)),
+            }
+        }
+        Some(target)
+    }
+
+    /// An import through a parent's re-export would otherwise hide a cycle.
+    fn reexported_from(&self, module: &Segments, name: &String) -> Option<Segments> {
+        let imports = self.0.get(module)?.iter().filter(|path| path.last() == Some(name));
+        imports.filter_map(|path| self.defining_module(module, path)).next()
+    }
+}
+
+#[derive(Default)]
+struct MentionedPaths(Vec<Segments>);
+
+impl MentionedPaths {
+    fn add_imports(&mut self, prefix: &[String], tree: &UseTree) {
+        let joined = |name: &syn::Ident| [prefix, &[name.to_string()]].concat();
+        match tree {
+            UseTree::Path(path) => self.add_imports(&joined(&path.ident), &path.tree),
+            UseTree::Name(name) => self.0.push(joined(&name.ident)),
+            UseTree::Rename(rename) => self.0.push(joined(&rename.ident)),
+            UseTree::Glob(_) => self.0.push(prefix.to_vec()),
+            UseTree::Group(group) => {
+                group.items.iter().for_each(|item| self.add_imports(prefix, item));
+            }
+        }
+    }
+}
+
+impl Visit<'_> for MentionedPaths {
+    fn visit_item_use(&mut self, item: &ItemUse) {
+        self.add_imports(&[], &item.tree);
+    }
+
+    fn visit_path(&mut self, path: &syn::Path) {
+        // A single segment is a variable or a name that was imported.
+        if path.segments.len() > 1 {
+            self.0.push(path.segments.iter().map(|segment| segment.ident.to_string()).collect());
+        }
+        visit::visit_path(self, path);
+    }
+
+    /// Inline modules hold tests, which may use any module.
+    fn visit_item_mod(&mut self, _: &ItemMod) {}
+
+    /// `pub(in crate::submit)` imports nothing.
+    fn visit_visibility(&mut self, _: &syn::Visibility) {}
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn complaints(modules: &[(&str, &str)]) -> Vec<String> {
+        let file = |(name, text): &(&str, &str)| SourceFile {
+            path: format!("cli/jobs/src/{name}.rs"),
+            text: (*text).to_owned(),
+        };
+        check(&modules.iter().map(file).collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn a_parent_and_its_children_may_import_each_other() {
+        let modules = [
+            ("submit", "use self::send::post;"),
+            ("submit/send", "use super::{Job, options::Options};"),
+            ("submit/options", "mod tests { use crate::submit::send; }"),
+        ];
+
+        assert_eq!(complaints(&modules), [""; 0]);
+    }
+
+    #[test]
+    fn a_cycle_is_found_through_children_and_reexports() {
+        let modules = [
+            ("submit", "pub use send::Receipt;"),
+            ("submit/send", "fn post() { super::options::read(); }"),
+            ("submit/options", ""),
+            ("submit/options/lists", "use crate::submit::Receipt;"),
+        ];
+
+        assert_eq!(
+            complaints(&modules),
+            [
+                "cli/jobs/src/submit/options.rs: imports `submit::send`, which leads back to it",
+                "cli/jobs/src/submit/send.rs: imports `submit::options`, which leads back to it",
+            ]
+        );
+    }
+}
