@@ -67,6 +67,22 @@ def test_the_commands_of_the_manual(queue):
     wait_for("all results", lambda: len(list(queue.project.glob("*.ckpt"))) == 101, PATIENCE)
 
 
+def test_a_stage_in_your_folder_runs_in_allocations_and_stays_current(queue):
+    queue.add_remote("-- -c 2")
+    script = f"""
+        lote make loud --remote {queue.name} 'tr a-z A-Z <{{}} >{{}}.out' ::: first second 2>&1
+        lote make book 'cat *.out >book' 2>&1; cat book
+    """
+    queue.write("first", "one\n")
+    queue.write("second", "two\n")
+    assert queue.run(script).endswith("ONE\nTWO\n")
+    assert queue.run(script).count(", 0 to run") == 2
+
+    queue.write("second", "new\n")
+    said = queue.run(script)
+    assert "loud: 1 done, 1 to run (`second` has changed)" in said and said.endswith("ONE\nNEW\n")
+
+
 def test_python_calls_run_in_allocations(queue):
     queue.add_remote("-- -c 2")
     assert remote_calls.run(queue.project, queue.name, queue.run) <= {"n1", "n2"}
