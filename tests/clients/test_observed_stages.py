@@ -397,3 +397,10 @@ def test_a_library_path_into_the_project_is_passed(ann):
 
     variables = ann("lote storage cp lote:out/r . >/dev/null 2>&1; cat r")
     assert "/project/src\n" in variables and "R_LIBS" not in variables
+
+
+def test_a_database_that_a_library_updates_in_a_hidden_folder_causes_no_run(ann):
+    ann("lote up --detach; mkdir -p ~/.cache/tool; echo 0 >~/.cache/tool/usage")
+    stage = "lote make use --store r{} 'echo {} 1<>~/.cache/tool/usage; touch r{}' ::: 1 22"
+    ann(stage)
+    assert "0 to run" in ann(stage)

@@ -112,9 +112,18 @@ impl Recorder {
             !flags.empties() && self.read(thread, path, access)
         };
 
-        if flags.empties() || flags.only_writes() || (is_missing && flags.creates()) {
+        let is_written = flags.empties() || flags.only_writes() || (is_missing && flags.creates());
+        if is_written || (flags.writes() && self.is_program_state(thread, path, access)) {
             self.write(thread, path, access);
         }
+    }
+
+    /// Libraries update their databases in hidden folders. Elsewhere, a database that changes
+    /// while the task has it open may be an input that someone else has changed.
+    fn is_program_state(&mut self, thread: pid_t, path: &[u8], access: Access) -> bool {
+        let (real, _) = self.resolve(thread, path, access);
+        matches!(self.places.classify(&real), Some((Area::Machine, _)))
+            && parents(&real).any(|parent| split(parent).1.starts_with(b"."))
     }
 
     /// Returns whether nothing is at the path.

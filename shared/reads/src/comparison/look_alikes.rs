@@ -89,8 +89,9 @@ impl LookAlikes {
             let mut has = |question, word| search.has_word(list, question, word, files);
             let is_sought = match resemblance {
                 Resemblance::Folder => true,
-                Resemblance::Ending => has_listed_top && has(Question::Ending, ending),
-                Resemblance::EndingBelow => has_listed_top && has(Question::EndingBelow, ending),
+                Resemblance::Ending | Resemblance::EndingBelow => {
+                    has_listed_top && has(Question::Ending, ending)
+                }
             };
             // Python imports a module without its ending.
             if is_sought && !has(Question::OwnName, name.trim_end_matches(".py")) {

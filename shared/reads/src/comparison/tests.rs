@@ -396,7 +396,7 @@ fn a_look_alike_is_mixed_only_if_a_search_for_inputs_has_found_it() {
         ("open(name + '.n')", Resemblance::Ending, true, false),
         ("tar cf all .", Resemblance::Ending, false, false),
         ("rglob('*.n')", Resemblance::EndingBelow, false, true),
-        ("glob('*.n')", Resemblance::EndingBelow, false, false),
+        ("grep -r x --include '*.n'", Resemblance::EndingBelow, false, true),
     ] {
         let facts = [
             ("merge.py", Fact::Content(content_of(script))),
