@@ -1,10 +1,12 @@
 //! Keeps the path of a submission straight: no two modules of its crates may import each other,
 //! directly or through others. Only a parent and its children may.
+//!
+//! It reads the formatted text. With `syn` in this crate, the tests would no longer share their
+//! build with `cargo run`.
 
+use super::production_lines;
 use crate::sources::SourceFile;
 use std::collections::{BTreeMap, BTreeSet};
-use syn::visit::{self, Visit};
-use syn::{ItemMod, ItemUse, UseTree};
 
 const SOURCE_DIRS: [&str; 4] =
     ["shared/sweeps/src/", "cli/files/src/", "cli/jobs/src/", "cli/stages/src/"];
@@ -51,14 +53,8 @@ impl Modules {
         let modules = files.iter().filter_map(|file| {
             let name = file.path.strip_prefix(source_dir)?.strip_suffix(".rs")?;
             let module: Segments = name.split('/').map(str::to_owned).collect();
-            if module.iter().any(|segment| segment == "tests") {
-                return None;
-            }
-
-            let mut mentioned = MentionedPaths::default();
-            // The compiler reports a file that does not parse.
-            mentioned.visit_file(&syn::parse_file(&file.text).ok()?);
-            Some((module, mentioned.0))
+            let is_test = module.iter().any(|segment| segment == "tests");
+            (!is_test).then(|| (module, mentioned_paths(file)))
         });
         Self(modules.collect())
     }
@@ -101,42 +97,33 @@ impl Modules {
     }
 }
 
-#[derive(Default)]
-struct MentionedPaths(Vec<Segments>);
+/// The paths that a file imports or spells out, apart from those of its comments and tests.
+fn mentioned_paths(file: &SourceFile) -> Vec<Segments> {
+    let mut paths = Vec::new();
+    // The prefixes of the open braces, such as `super::` in `super::{a, b}`.
+    let mut prefixes = vec![String::new()];
 
-impl MentionedPaths {
-    fn add_imports(&mut self, prefix: &[String], tree: &UseTree) {
-        let joined = |name: &syn::Ident| [prefix, &[name.to_string()]].concat();
-        match tree {
-            UseTree::Path(path) => self.add_imports(&joined(&path.ident), &path.tree),
-            UseTree::Name(name) => self.0.push(joined(&name.ident)),
-            UseTree::Rename(rename) => self.0.push(joined(&rename.ident)),
-            UseTree::Glob(_) => self.0.push(prefix.to_vec()),
-            UseTree::Group(group) => {
-                group.items.iter().for_each(|item| self.add_imports(prefix, item));
+    for (_, line) in production_lines(file) {
+        let code = line.split("//").next().unwrap_or_default();
+        for piece in code.split_inclusive(|c| !is_in_path(c)) {
+            let word = piece.trim_end_matches(|c| !is_in_path(c));
+            let path = format!("{}{word}", prefixes.last().map_or("", String::as_str));
+
+            if piece.ends_with("::{") {
+                prefixes.push(path);
+            } else if !word.is_empty() && path.contains("::") {
+                paths.push(path.split("::").map(str::to_owned).collect());
+            }
+            if piece.ends_with('}') && prefixes.len() > 1 {
+                prefixes.pop();
             }
         }
     }
+    paths
 }
 
-impl Visit<'_> for MentionedPaths {
-    fn visit_item_use(&mut self, item: &ItemUse) {
-        self.add_imports(&[], &item.tree);
-    }
-
-    fn visit_path(&mut self, path: &syn::Path) {
-        // A single segment is a variable or a name that was imported.
-        if path.segments.len() > 1 {
-            self.0.push(path.segments.iter().map(|segment| segment.ident.to_string()).collect());
-        }
-        visit::visit_path(self, path);
-    }
-
-    /// Inline modules hold tests, which may use any module.
-    fn visit_item_mod(&mut self, _: &ItemMod) {}
-
-    /// `pub(in crate::submit)` imports nothing.
-    fn visit_visibility(&mut self, _: &syn::Visibility) {}
+fn is_in_path(character: char) -> bool {
+    character.is_alphanumeric() || "_:".contains(character)
 }
 
 #[cfg(test)]
@@ -156,7 +143,7 @@ mod tests {
         let modules = [
             ("submit", "use self::send::post;"),
             ("submit/send", "use super::{Job, options::Options};"),
-            ("submit/options", "mod tests { use crate::submit::send; }"),
+            ("submit/options", "// Unlike `super::send`, it is pure."),
         ];
 
         assert_eq!(complaints(&modules), [""; 0]);
