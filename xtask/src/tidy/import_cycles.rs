@@ -75,25 +75,33 @@ impl Modules {
 
     /// The module of this crate that defines what `module` calls `path`.
     fn defining_module(&self, module: &[String], path: &[String]) -> Option<Segments> {
+        let (target, item) = self.resolve(module, path)?;
+
+        // An import through a parent's re-export would otherwise hide a cycle.
+        let mut imports = self.0.get(&target).into_iter().flatten();
+        let import = imports.find(|path| item.is_some() && path.last() == item);
+        let source = import.filter(|_| module.starts_with(&target));
+        Some(source.and_then(|path| self.resolve(&target, path)).map_or(target, |(it, _)| it))
+    }
+
+    /// The last module of a path into this crate, and the name that follows it.
+    fn resolve<'a>(
+        &self,
+        module: &[String],
+        path: &'a [String],
+    ) -> Option<(Segments, Option<&'a String>)> {
         let mut target = module.to_vec();
         for segment in path {
             let child = [target.as_slice(), std::slice::from_ref(segment)].concat();
             match segment.as_str() {
                 "self" => {}
                 "crate" => target.clear(),
-                "super" => drop(target.pop()),
+                "super" => _ = target.pop(),
                 _ if self.0.contains_key(&child) => target = child,
-                _ if target == module => return None,
-                _ => return self.reexported_from(&target, segment).or(Some(target)),
+                _ => return (target != module).then_some((target, Some(segment))),
             }
         }
-        Some(target)
-    }
-
-    /// An import through a parent's re-export would otherwise hide a cycle.
-    fn reexported_from(&self, module: &Segments, name: &String) -> Option<Segments> {
-        let imports = self.0.get(module)?.iter().filter(|path| path.last() == Some(name));
-        imports.filter_map(|path| self.defining_module(module, path)).next()
+        Some((target, None))
     }
 }
 
