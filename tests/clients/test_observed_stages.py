@@ -149,7 +149,7 @@ def test_a_later_stage_notices_what_an_earlier_one_has_read(ann):
 @pytest.mark.parametrize("source", ["name.sh", "in/a"])
 def test_a_later_stage_notices_a_change_of_what_an_earlier_one_was_sent(ann, source):
     ann("lote up --detach; mkdir in; echo 'cat in/*' >name.sh; echo old >in/a")
-    first = "lote make first --input in/ --store a 'sh name.sh >a'"
+    first = "lote make first --input ./in/ --store a 'sh name.sh >a'"
     second = "lote make second --input lote:first/ --store b 'cp a b'"
     ann(f"{first}; {second}")
 
@@ -172,7 +172,7 @@ def test_array_tasks_get_their_numbers_and_run_again_if_they_read_a_changed_boun
 
 def test_the_tracer_changes_neither_exit_codes_nor_signals(ann):
     ann("lote up --detach")
-    for line, code in [("exit 3", 3), ("kill -TERM $$", 143), ("kill -KILL $$", 137), ("yes | head -1", 141)]:
+    for line, code in [("exit 3", 3), ("kill -TERM $$", 143), ("kill -KILL $$", 137), ("kill -PIPE $$", 141)]:
         for option in ["", "--no-observe"]:
             ann(f"lote run -n {option} --store-in lote:codes --store out --shell '{line}'", code)
 
@@ -384,16 +384,16 @@ def test_in_a_lab_another_user_learns_nothing_from_the_lists_of_a_shared_stage(l
 
 def test_a_waiting_submission_fails_if_a_task_lacked_a_file_of_the_folder(ann):
     ann("lote up --detach; echo 7 >rate")
-    job = "lote submit --wait --store r %s --shell 'name=ra; cat ${name}te >r || echo 1 >r'"
+    job = "lote submit --id j --resume --wait --store r %s --shell 'name=ra; cat ${name}te >r || echo 1 >r'"
 
-    assert "looked for `rate`" in ann(job % "--id lacking", 1)
-    ann(job % "--id ignoring --ignore rate")
+    assert "looked for `rate`" in ann(job % "--store-in lote:out", 1)
+    ann(job % "--store-in lote:out --ignore rate")
 
 
 def test_a_library_path_into_the_project_is_passed(ann):
     ann("lote up --detach; mkdir -p project/src")
     ann("""cd project; export PERL5LIB=$PWD/src R_LIBS=/elsewhere
-        lote submit --id j --wait --with . --store r --store-in lote:out --shell 'env >r'""")
+        lote submit --id j --wait --no-observe --with . --store r --store-in lote:out --shell 'env >r'""")
 
     variables = ann("lote storage cp lote:out/r . >/dev/null 2>&1; cat r")
     assert "/project/src\n" in variables and "R_LIBS" not in variables
