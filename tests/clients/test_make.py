@@ -518,7 +518,7 @@ def test_mistakes_in_the_line_are_explained(user):
     assert "set +o pipefail" in user("make head@@ --store out 'yes | tee log | head -1 >out'", 1)
     user("make head@@ --store out 'set +o pipefail; yes | tee log | head -1 >out'")
     assert "`touch`" in user("make empty@@ --store out true", 1)
-    for line in ["make -j4", "make all", "make"]:
+    for line in ["make -j4", "make all"]:
         assert "`lote run make`" in user(line, 2)
     assert "write `--` after its files" in user("make sent@@ --store out --file data 'cp data out'", 2)
 

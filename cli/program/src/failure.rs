@@ -7,9 +7,14 @@ use lote_client::reporting::api_error::ApiError;
 use lote_client::reporting::error_report::CodedMessage;
 use lote_jobs::submit::send::UnconfirmedSubmission;
 use lote_shared::manual::Manual;
+use lote_stages::make::MissingLine;
 use lote_terminal::output::{OutputFormat, plain};
 use lote_terminal::{Output, note};
 use std::ffi::OsString;
+use std::process::ExitCode;
+
+/// The exit code that clap gives to a wrong command line.
+const USAGE_EXIT_CODE: u8 = 2;
 
 /// The `--output` of the command, which may belong to any level of subcommands.
 pub fn output_format(matches: &ArgMatches) -> OutputFormat {
@@ -62,9 +67,14 @@ fn explain_make_usage(error: &clap::Error, argv: &[OsString]) -> Option<&'static
     (error.kind() == ErrorKind::UnknownArgument).then_some(hint)
 }
 
-/// Prints the error of a command, and where to look or what to do next.
-pub fn print_error(error: &anyhow::Error, output: OutputFormat) {
+/// Prints the error of a command, and where to look or what to do next. Returns the exit code.
+pub fn print_error(error: &anyhow::Error, output: OutputFormat) -> ExitCode {
     let mut report = CodedMessage::from_error(error);
+    let mut exit_code = ExitCode::FAILURE;
+    if error.is::<MissingLine>() {
+        report.code = CommandCode::InvalidArguments.as_str();
+        exit_code = USAGE_EXIT_CODE.into();
+    }
     if error.is::<UnconfirmedSubmission>() {
         report.code = CommandCode::SubmissionUnconfirmed.as_str();
     }
@@ -78,4 +88,5 @@ pub fn print_error(error: &anyhow::Error, output: OutputFormat) {
     }
 
     report.report_as_error(output);
+    exit_code
 }

@@ -362,10 +362,7 @@ pub fn main(build: &'static str, manual: ManualFiles, slurm: ExternalSubcommands
         Ok(code) => code,
         // A log was being copied, and its reader has seen enough, as `head` does.
         Err(error) if Output::is_closed_pipe(&error) => ExitCode::SUCCESS,
-        Err(error) => {
-            failure::print_error(&error, output);
-            ExitCode::FAILURE
-        }
+        Err(error) => failure::print_error(&error, output),
     };
 
     if dies_of_ctrl_c {

@@ -80,6 +80,18 @@ pub struct MakeArguments {
     has_short_no_stdin: bool,
 }
 
+/// A usage error that clap cannot find, because some forms of the command need no line.
+#[derive(Debug, thiserror::Error)]
+pub enum MissingLine {
+    #[error(
+        "a stage needs a name and a line, as in `lote make total 'cat *.n > total.txt'`; `lote run \
+         make` runs the program `make`"
+    )]
+    NotGiven,
+    #[error("put all options before the line; if --file is the last, write `--` after its files")]
+    TakenForFile,
+}
+
 /// What a command asks for.
 enum Request {
     Overview(OutputFormat),
@@ -179,15 +191,8 @@ impl MakeArguments {
                 Ok(Request::Tidy { tidying: Tidying::Prune(name), is_dry_run })
             }
             None if is_plain => Ok(Request::Overview(submit.common.output)),
-            _ if submit.typed.has("files") => {
-                bail!(
-                    "put all options before the line; if --file is the last, write `--` after its files"
-                )
-            }
-            _ => bail!(
-                "a stage needs a name and a line, as in `lote make total 'cat *.n > total.txt'`; \
-                 `lote run make` runs the program `make`"
-            ),
+            _ if submit.typed.has("files") => bail!(MissingLine::TakenForFile),
+            _ => bail!(MissingLine::NotGiven),
         }
     }
 
