@@ -112,7 +112,7 @@ def test_tasks_see_only_the_project_and_change_nothing_in_it(anna, folder):
     )
     for option in ["--sync .", "--bring never", "--folder lib", "--image x", "--stdout x", "--here"]:
         assert option.split()[0] in anna(f"{single} --with . {option} true", 1)
-    anna(f'{single} --with lib --shell "test ! -e gone && mv $PWD/lib/a out"; test -e lib/a')
+    anna(f'{single} --with lib --ignore gone --shell "test ! -e gone && mv $PWD/lib/a out"; test -e lib/a')
 
     leftovers = ["folders/*/stages/*", "folders/unsent/*", "overlay-work/*"]
     wait_for("the stages' removal", lambda: not any(list(folder.rglob(pattern)) for pattern in leftovers))
