@@ -173,7 +173,7 @@ impl Attempt {
             .map_or_else(|| files.content(path), |after| files.content_at(path, after));
         let after =
             usage.after.as_ref().map_or_else(|| files.size_and_time(path), Sighting::size_and_time);
-        // `touch`, `flock` and `2>>` would make such an empty file anew.
+        // `touch`, `flock` and `2>>` would recreate such an empty file.
         let is_marker = was_written_by_task
             && usage.begins_with_amending()
             && [before.size_and_time(), after].iter().all(|it| it.is_some_and(|it| it.bytes == 0));
@@ -389,7 +389,7 @@ impl PathUse {
                     && before.inode == after.inode
             }
             (Sighting::File(before), None) => today == Some(before.size_and_time),
-            // `ln -sf` makes the same link anew.
+            // `ln -sf` recreates the same link.
             (Sighting::Link(_), _) => false,
             (Sighting::Missing, _) => *left == Content::Missing,
             (Sighting::Folder, _) => *left == Content::Folder,

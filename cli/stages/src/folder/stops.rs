@@ -18,8 +18,8 @@ pub enum Stop {
     )]
     Edited(FilePath),
     #[error(
-        "a task would add to `{}` a second time; add --fresh to have the file set aside and made \
-         anew, or --ignore {} if it is no result",
+        "a task would add to `{}` a second time; add --fresh to set the file aside and recreate \
+         it, or --ignore {} if it is not a result",
         display(.0), quote(.0)
     )]
     SecondAppend(FilePath),

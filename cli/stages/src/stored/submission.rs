@@ -371,8 +371,8 @@ async fn check_reads(
     Ok(Some((observer, checked)))
 }
 
-/// Fails if the tasks of a job that has just ended had other files than in the user's shell. Unlike
-/// `lote make`, it only warns of results that became outdated meanwhile.
+/// Fails if a task of the job lacked one of the user's files, or mistook one for an input. Unlike
+/// `lote make`, it only warns if results became outdated while the job was running.
 pub(super) async fn check_ended_job(
     client: Client,
     job: String,
