@@ -15,6 +15,7 @@ use lote_types::model::{FillType, HostKey, NodeKey, Resources};
 use std::cell::OnceCell;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
+use std::ops::Range;
 
 pub(super) type SiteIndex = usize;
 
@@ -29,13 +30,26 @@ struct NodeSite<'a> {
     is_promised: bool,
 }
 
+/// The sites of one pool.
+struct PoolSites {
+    all: Range<SiteIndex>,
+    /// The sites that had free resources when the plan began.
+    open: Vec<SiteIndex>,
+}
+
+/// A task that this plan has added to a machine.
+struct Booking<'a> {
+    task: &'a TaskRecord,
+    site: SiteIndex,
+    footprint: Footprint,
+}
+
 pub(super) struct PlannedMachine<'a> {
     /// One of the hosts (workers) that run on the machine.
     pub host: HostKey,
     /// The resources in use: the claims in the state plus the claims that this plan has added.
     pub used: Resources,
-    /// The tasks that this plan has added.
-    booked: Vec<(&'a TaskRecord, SiteIndex, Footprint)>,
+    booked: Vec<Booking<'a>>,
     pub reservations: Vec<MachineReservation>,
     /// Whether a preempted task is still ending on the machine; found when it is first needed.
     has_ending_victim: OnceCell<bool>,
@@ -87,10 +101,28 @@ struct SiteRank {
     strands_gpus: bool,
     /// The node's position in the task's data locality ranking.
     distance: usize,
-    /// Best-fit key. In a pool with one node per machine: total GPUs, then the remaining GPUs,
-    /// cores and memory. In other pools the key follows the pool's `FillType` setting.
-    fit: [u64; 4],
+    fit: Fit,
     site: SiteIndex,
+}
+
+/// How closely a task fits a site; lower is better. Only sites of one pool are compared, and they
+/// all have the same variant.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Fit {
+    /// In a pool with one node per machine, the task takes the machine that it leaves fullest,
+    /// among those with the fewest GPUs.
+    Machine {
+        gpus: u32,
+        remaining_gpus: u32,
+        remaining_cores: u32,
+        remaining_memory_mib: u64,
+    },
+    Pack {
+        free_slots: u32,
+    },
+    Spread {
+        free_slots: Reverse<u32>,
+    },
 }
 
 /// The minimum free memory that a machine needs for its free GPUs to count as usable.
@@ -100,17 +132,23 @@ const MEMORY_FOR_GPU_MIB: u64 = 4_096;
 /// is rechecked before use.
 type SiteRanking = BinaryHeap<Reverse<SiteRank>>;
 
+/// The requirements by which tasks share a [`SiteRanking`].
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct RankingKey {
+    shape: ShapeKey,
+    slots: u16,
+    machines: u16,
+}
+
 pub(super) struct MachineTable<'a> {
     cluster: &'a Cluster,
     purpose: PlanPurpose,
     sites: Vec<NodeSite<'a>>,
     by_node: BTreeMap<NodeKey, SiteIndex>,
     machines: Vec<PlannedMachine<'a>>,
-    /// For each pool: all its sites (nodes), and the sites that had free resources when the plan
-    /// began.
-    pools: Vec<(std::ops::Range<SiteIndex>, Vec<SiteIndex>)>,
+    pools: Vec<PoolSites>,
     has_sized_pool: bool,
-    rankings: BTreeMap<(ShapeKey, u16, u16), SiteRanking>,
+    rankings: BTreeMap<RankingKey, SiteRanking>,
 }
 
 impl<'a> MachineTable<'a> {
@@ -169,7 +207,7 @@ impl<'a> MachineTable<'a> {
             }
 
             table.has_sized_pool |= !follows_machines;
-            table.pools.push((first_site..table.sites.len(), open_sites));
+            table.pools.push(PoolSites { all: first_site..table.sites.len(), open: open_sites });
         }
 
         table
@@ -178,7 +216,7 @@ impl<'a> MachineTable<'a> {
     /// Whether planning is worthwhile. Always true with a pool of an Azure VM size, whose
     /// dispatcher must learn which jobs lack slots.
     pub fn has_room(&self) -> bool {
-        self.has_sized_pool || self.pools.iter().any(|(_, open)| !open.is_empty())
+        self.has_sized_pool || self.pools.iter().any(|pool| !pool.open.is_empty())
     }
 
     pub fn site_of(&self, node: NodeKey) -> Option<SiteIndex> {
@@ -241,7 +279,7 @@ impl<'a> MachineTable<'a> {
             holders.extend(cluster.task(plain).map(|task| (task, Footprint::from_slots(slots))));
         }
 
-        for &(task, booked_site, footprint) in &machine.booked {
+        for &Booking { task, site: booked_site, footprint } in &machine.booked {
             holders.push((
                 task,
                 if booked_site == site { footprint } else { Footprint { slots: 0, ..footprint } },
@@ -263,7 +301,7 @@ impl<'a> MachineTable<'a> {
         if task.needs.slots > 1 || task.needs.is_alone {
             return;
         }
-        for site in &mut self.sites[self.pools[pool].0.clone()] {
+        for site in &mut self.sites[self.pools[pool].all.clone()] {
             site.is_promised = site.is_promised || view.suits(task, &site.node);
         }
     }
@@ -276,13 +314,13 @@ impl<'a> MachineTable<'a> {
         self.node(site).has.minus(&self.machine(site).used)
     }
 
-    pub fn pool_sites(&self, pool: usize) -> std::ops::Range<SiteIndex> {
-        self.pools[pool].0.clone()
+    pub fn pool_sites(&self, pool: usize) -> Range<SiteIndex> {
+        self.pools[pool].all.clone()
     }
 
     /// The pool's sites that had free resources when the plan began.
     pub fn open_sites(&self, pool: usize) -> &[SiteIndex] {
-        &self.pools[pool].1
+        &self.pools[pool].open
     }
 
     /// Whether the site has the free resources for a task that takes one slot.
@@ -330,7 +368,7 @@ impl<'a> MachineTable<'a> {
         pool: usize,
         task: &WaitingTask,
     ) -> impl Iterator<Item = SiteIndex> {
-        self.pools[pool].0.clone().filter(move |site| view.suits(task, self.node(*site)))
+        self.pools[pool].all.clone().filter(move |site| view.suits(task, self.node(*site)))
     }
 
     /// Whether the task could start on idle machines: the machines are large enough, and the limits
@@ -400,14 +438,14 @@ impl<'a> MachineTable<'a> {
             strands_gpus: wastes_gpu_machine && !for_gpus.fit_in(&remaining),
             distance: usize::MAX,
             fit: match spec.fill_type {
-                _ if spec.follows_machines => [
-                    node.has.gpus.into(),
-                    remaining.gpus.into(),
-                    remaining.cores.into(),
-                    remaining.memory_mib,
-                ],
-                FillType::Pack => [u64::from(*free_slots), 0, 0, 0],
-                FillType::Spread => [u64::from(u32::MAX - *free_slots), 0, 0, 0],
+                _ if spec.follows_machines => Fit::Machine {
+                    gpus: node.has.gpus,
+                    remaining_gpus: remaining.gpus,
+                    remaining_cores: remaining.cores,
+                    remaining_memory_mib: remaining.memory_mib,
+                },
+                FillType::Pack => Fit::Pack { free_slots: *free_slots },
+                FillType::Spread => Fit::Spread { free_slots: Reverse(*free_slots) },
             },
             site,
         })
@@ -439,10 +477,14 @@ impl<'a> MachineTable<'a> {
         held: &HeldResources,
         read: impl FnOnce(&Self, &mut SiteRanking) -> T,
     ) -> T {
-        let key = task.is_typical.then_some((entry.shape(), task.needs.slots, task.machines));
+        let key = task.is_typical.then_some(RankingKey {
+            shape: entry.shape(),
+            slots: task.needs.slots,
+            machines: task.machines,
+        });
         let mut ranking = key.and_then(|key| self.rankings.remove(&key)).unwrap_or_else(|| {
             self.pools[entry.pool]
-                .1
+                .open
                 .iter()
                 .filter_map(|site| self.rank(view, *site, task, held))
                 .map(Reverse)
@@ -484,7 +526,7 @@ impl<'a> MachineTable<'a> {
         {
             let rank = |node: NodeKey| {
                 self.site_of(node)
-                    .filter(|site| self.pools[entry.pool].0.contains(site))
+                    .filter(|site| self.pools[entry.pool].all.contains(site))
                     .and_then(|site| self.rank(view, site, task, held))
             };
             let affinity_rank = task
@@ -513,7 +555,7 @@ impl<'a> MachineTable<'a> {
         self.with_ranking(view, entry, task, held, |machines, ranking| {
             let mut ranks: Vec<SiteRank> = ranking
                 .drain()
-                .filter_map(|cached| machines.rank(view, cached.0.site, task, held))
+                .filter_map(|Reverse(cached)| machines.rank(view, cached.site, task, held))
                 .collect();
             ranks.sort_unstable();
             ranking.extend(ranks.iter().copied().map(Reverse));
@@ -526,7 +568,7 @@ impl<'a> MachineTable<'a> {
         let footprint = self.footprint(task, site, site);
         let machine = self.machine_mut(site);
         machine.used = machine.used.plus(&footprint.resources);
-        machine.booked.push((task.record, site, footprint));
+        machine.booked.push(Booking { task: task.record, site, footprint });
     }
 
     /// Allocates the task's resources and slots on a site (a node). Returns the number of slots.
